@@ -86,8 +86,15 @@ def ca(directory: str, name: str, days: int) -> None:
     "--lifetime", metavar="DURATION", callback=duration, help="A lifetime such as 10m, instead."
 )
 @click.option("--replace", is_flag=True, help="Replace an existing certificate.")
+@click.option("--witness", is_flag=True, help="Mark it as a witness's, which gets no pushed files.")
 def issue(
-    node_id: str, directory: str, out: str | None, days: int, lifetime: float | None, replace: bool
+    node_id: str,
+    directory: str,
+    out: str | None,
+    days: int,
+    lifetime: float | None,
+    replace: bool,
+    witness: bool,
 ) -> None:
     """Issue a node's certificate and key.
 
@@ -114,7 +121,7 @@ def issue(
         )
     signer = KeyPair(read_file(folder / CA), read_file(folder / CA_KEY))
     try:
-        pair = make_node(signer, node_id, lasts, datetime.now(UTC))
+        pair = make_node(signer, node_id, lasts, datetime.now(UTC), is_witness=witness)
     except ValueError as error:
         raise TLSFailed(
             f"{folder / CA} and {folder / CA_KEY} cannot sign: {error}",
@@ -138,7 +145,10 @@ def issue(
     help="Confirm a member's key by its SHA-256 instead of at a prompt. Repeat it for each member.",
 )
 @click.option(
-    "--without", metavar="ID", multiple=True, help="Lock this member out, as if it were absent."
+    "--without",
+    metavar="ID",
+    multiple=True,
+    help="Lock this member out, as if it were absent, or end this node's invitation.",
 )
 @click.option("--dry-run", is_flag=True, help="Show the members' keys, and change nothing.")
 @pass_setup

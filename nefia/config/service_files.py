@@ -121,13 +121,14 @@ def files_of(config: Config) -> list[Path]:
     """
     words = (word for service in config.services for word in _words_of(service))
     named = [Path(word) for word in words if os.path.isabs(word) and os.path.isfile(word)]
-    found = files_in_keys(config) + [p for p in named if is_inside(config, p) and _is_portable(p)]
+    found = files_in_keys(config.services)
+    found += [path for path in named if is_inside(config, path) and _is_portable(path)]
     return [path for path in dict.fromkeys(found) if not is_own(config, path)]
 
 
-def files_in_keys(config: Config) -> list[Path]:
+def files_in_keys(services: Iterable[ServiceConfig]) -> list[Path]:
     """Return the files that nefia itself reads for the services."""
-    values = (value for service in config.services for _, value in values_of(service))
+    values = (value for service in services for _, value in values_of(service))
     return [value for value in values if isinstance(value, Path)]
 
 

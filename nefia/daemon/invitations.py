@@ -15,7 +15,7 @@ import ssl
 import stat
 import time
 from base64 import b64encode
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
@@ -50,6 +50,7 @@ from nefia.config.service_files import (
     files_of,
     read_files,
 )
+from nefia.daemon.threads import in_thread
 from nefia.node.node import Node
 from nefia.tls.certificates import (
     NODE_LIFETIME,
@@ -81,10 +82,10 @@ from nefia.tls.keystore import (
     write_file,
 )
 from nefia.tls.openssl import ec, serialization
-from nefia.tls.own_ca import load_ca
+from nefia.tls.own_ca import key_of, load_ca
 
 FILE_NAME, FORMAT_1_NAME = "invitations.2.json", "invitations.json"
-"""The name is the format's version. Format 1 lacks `witness` and `sealed_key`."""
+"""The name is the format's version. Format 1 lacks `witness`, `sealed_key` and `ca`."""
 PORTS_ABOVE = 50
 """The invitation port is this far above the Raft port: 9750 for 9700."""
 TOKEN_SECONDS = 3600.0
@@ -100,8 +101,6 @@ VOUCHED_SECONDS = 300.0
 """How long the leader accepts a signed addition. It allows for clocks that differ."""
 
 _log = structlog.get_logger("nefia.invitations")
-_in_thread = partial(trio.to_thread.run_sync, abandon_on_cancel=True)
-"""Disk access runs in a thread, so that a hung disk neither costs the lease nor blocks a stop."""
 
 
 @define
@@ -124,11 +123,17 @@ class Invitation:
     witness: bool = False
     sealed_key: str = field(default="", repr=False)
     """The operator key, which only the holder of the whole token can decrypt, or empty."""
+    ca: str = ""
+    """The fingerprint of the key of the token's CA, or empty if it is not known."""
 
     @property
     def is_expired(self) -> bool:
         """True once the token has expired and this member has stopped waiting for the machine."""
         return time.time() >= self.until + (AWAITED_SECONDS if self.key else 0.0)
+
+    def is_of(self, replaced_cas: Collection[str]) -> bool:
+        """Return whether its CA is replaced. An unknown one is older than any rotation."""
+        return self.ca in replaced_cas if self.ca else bool(replaced_cas)
 
     def matches(self, proof: str, *said: bytes) -> bool:
         return is_proved(proof, bytes.fromhex(self.secret), JOIN, *said)
@@ -168,9 +173,19 @@ class ServerIdentity:
 
 
 class Inviter:
-    """Manages the invitations of a daemon with TLS. `node` raises NefiaError while none runs."""
+    """Manages the invitations of a daemon with TLS. `node` raises NefiaError while none runs.
 
-    def __init__(self, config: Config, node: Callable[[], Node]) -> None:
+    `replaced_cas` returns the CAs that a rotation replaces. Their invitations end, since the new
+    machine would be locked out.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        node: Callable[[], Node],
+        replaced_cas: Callable[[], Collection[str]] = tuple,
+    ) -> None:
+        self._replaced_cas = replaced_cas
         self._config = config
         self._node = node
         self._files = tls_files(config.cluster)
@@ -204,13 +219,19 @@ class Inviter:
         except ValueError as error:
             raise InvalidArgument(str(error)) from None
         self._require_non_member(node_id)
-        authority = await _in_thread(self._load_ca)
+        authority = await in_thread(self._load_ca)
         others = [each for each in self._invitations if each.node_id != node_id]
         if sum(not each.is_expired for each in others) >= MAX_INVITATIONS:
             raise Overloaded(f"{MAX_INVITATIONS} nodes are invited already; let some of them join")
         [certificate] = parse_certificates(authority.certificate)
         token, until = Token.make(certificate), time.time() + TOKEN_SECONDS
         invitation = Invitation(node_id, token.secret.hex(), until, user=caller_user())
+        invitation.ca = key_of(certificate)
+        if invitation.is_of(self._replaced_cas()):
+            raise TLSFailed(
+                "the CA is being replaced",
+                hint="when that has finished, run the command where nefia cert rotate-ca ran",
+            )
         invitation.witness, invitation.sealed_key = witness, "" if witness else sealed_key
         replaces_a_used_one = any(each.key for each in self._invitations if each.node_id == node_id)
         self._invitations = [*others, invitation]
@@ -229,10 +250,19 @@ class Inviter:
             "expires_at": format_second(until),
         }
 
+    def pending(self) -> list[str]:
+        """Return the nodes that this member has invited, and that may still be added."""
+        return [each.node_id for each in self._current() if not each.is_expired]
+
+    def _current(self) -> list[Invitation]:
+        """Return the invitations that no CA rotation has ended."""
+        replaced = self._replaced_cas() if self._invitations else ()
+        return [each for each in self._invitations if not each.is_of(replaced)]
+
     def _unexpired(self) -> list[Invitation]:
         """Return the unexpired invitations. A used one still answers the same key, in case the
         first answer was lost."""
-        return [each for each in self._invitations if time.time() < each.until]
+        return [each for each in self._current() if time.time() < each.until]
 
     def _require_non_member(self, node_id: str) -> None:
         node = self._node()
@@ -259,9 +289,9 @@ class Inviter:
         """Save the invitations. If that fails, they only get lost when the daemon stops."""
         content = json.dumps([asdict(each) for each in self._invitations]).encode()
         try:
-            await _in_thread(write_file, self._path, content, MODES[KEY])
-            with suppress(OSError):
-                await _in_thread(self._old_path.unlink)
+            await in_thread(write_file, self._path, content, MODES[KEY])
+            with suppress(Permission):
+                await in_thread(self._old_path.unlink)
         except Permission as error:
             _log.warning("invitations_not_kept", reason=error.message)
         self._notify()
@@ -273,8 +303,10 @@ class Inviter:
     # The port.
 
     async def _serve_while_open(self) -> None:
+        """Serve until no token is valid, or a rotation has outdated this member's identity."""
+        replaced = self._replaced_cas()
         try:
-            proof = await _in_thread(self._load_identity)
+            proof = await in_thread(self._load_identity)
             listeners = await self._listen()
         except (NefiaError, OSError, ValueError) as error:
             await self._expire_all(str(error))
@@ -286,7 +318,7 @@ class Inviter:
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(trio.serve_listeners, partial(self._serve, proof), listeners)
-                while self._unexpired():
+                while self._unexpired() and replaced == self._replaced_cas():
                     await self._wait_for_change()
                     await self._add_joined_nodes()
                 nursery.cancel_scope.cancel()
@@ -348,7 +380,7 @@ class Inviter:
             # Attempts are not limited. Nobody guesses 128 bits, and a limit would let a stranger
             # cancel the invitations of others.
             raise Permission(
-                "this token is not valid here: it has expired, or a newer one has replaced it",
+                "this token is not valid here: it has expired, or it or its CA was replaced",
                 hint="run nefia cluster invite again, and use the line that it prints",
             )
         key = requested_key(question.request.encode())
@@ -365,7 +397,7 @@ class Inviter:
             first_second = self._node().replica.raft.log.configuration.not_before
             invitation.began = max(int(time.time()), first_second(invitation.node_id))
         await self._save()
-        text = await _in_thread(self._join_bundle, invitation, key)
+        text = await in_thread(self._join_bundle, invitation, key)
         _log.info("certificate_issued", node_id=invitation.node_id, key=invitation.key)
         secret = bytes.fromhex(invitation.secret)
         return {"answer": text, "proof": prove(secret, WELCOME, *said, text.encode())}
@@ -386,13 +418,20 @@ class Inviter:
         text, directory = current_text(config), directory_of(config)
         shared = untrusted(lambda: shared_part(text, directory, for_witness=invitation.witness))
         copied = {} if invitation.witness else read_files(config, files_of(config))
-        needed = files_in_keys(config)
+        needed = files_in_keys(config.services)
         files = [_packed(p, file, is_optional=p not in needed) for p, file in copied.items()]
         trust = [directory / name for name in (OPERATOR_PIN, STATEMENTS)]
         if sum(len(each["content"]) for each in files) > MAX_SENT_FILES_BYTES:
             raise Overloaded(f"the services' files are larger than {MAX_SENT_FILES_BYTES} bytes")
         began = datetime.fromtimestamp(invitation.began, UTC)
-        certificate = sign_node(self._load_ca(), invitation.node_id, key, NODE_LIFETIME, began)
+        certificate = sign_node(
+            self._load_ca(),
+            invitation.node_id,
+            key,
+            NODE_LIFETIME,
+            began,
+            is_witness=invitation.witness,
+        )
         node = self._node()
         return json.dumps(
             {
@@ -420,7 +459,7 @@ class Inviter:
         for each in [*self._invitations]:
             try:
                 members = self._node().replica.raft.log.configuration
-                if each.is_expired or members.get(each.node_id) is not None:
+                if each.node_id not in self.pending() or members.get(each.node_id) is not None:
                     await self._forget(each)
                 elif each.key:
                     set_caller(each.user)
@@ -448,7 +487,7 @@ class Inviter:
         try:
             await node.membership.add(node_id, address, **asked)
         except NotLeader:
-            proof = await _in_thread(self._vouch, node.cluster_id, node_id, address, began)
+            proof = await in_thread(self._vouch, node.cluster_id, node_id, address, began)
             request = {"action": "add_peer", "id": node_id, "addr": address, "invitation": proof}
             await node.forward(request | asked)
         _log.info("invited_node_added", node_id=node_id, address=address)

@@ -13,12 +13,12 @@ import math
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
 
 import structlog
 import trio
 
-from nefia.base.errors import Conflict, NefiaError, NotLeader, Permission
+from nefia.base.errors import Conflict, NefiaError, NotLeader
+from nefia.daemon.threads import in_thread
 from nefia.node.node import Node
 from nefia.state.cluster.statements import decode_statement, encode_statement
 from nefia.state.commands import PutStatement
@@ -26,20 +26,10 @@ from nefia.state.records import Refusal, Statement
 from nefia.tls.keystore import MODES, STATEMENTS, write_file
 from nefia.tls.operator_key import require_signed
 
-T = TypeVar("T")
-
 RETRY_SECONDS = 2.0
 """How often a statement is verified or submitted again, since the operator may pin a key."""
 
 _log = structlog.get_logger("nefia.statements")
-
-
-async def in_thread(function: Callable[..., T], *arguments: object) -> T:
-    """Use the disk in a thread. Raises Permission for an OSError, which must not end the daemon."""
-    try:
-        return await trio.to_thread.run_sync(function, *arguments, abandon_on_cancel=True)
-    except OSError as error:
-        raise Permission(str(error)) from None
 
 
 class Statements:

@@ -92,6 +92,9 @@ class RotationPlan(msgspec.Struct, frozen=True, kw_only=True):
             return None
         return Step.SWITCH if self.ca_key in own.trusted else Step.TRUST
 
+    def is_finished(self, node_id: str, own: Progress) -> bool:
+        return own.issuer == self.ca_key and self.next_step(node_id, own) is None
+
     def blockers(self, step: Step, others: Mapping[str, Progress | None]) -> list[str]:
         """Return the members that must advance before `step`. None means no answer."""
 

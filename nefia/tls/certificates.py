@@ -25,6 +25,8 @@ SUBJECT_PUBLIC_KEY_INFO = serialization.PublicFormat.SubjectPublicKeyInfo
 
 ID_PREFIX = "nefia://"
 """A certificate names its node by a subject alternative name: this URI prefix, then the id."""
+WITNESS_UNIT = "nefia witness"
+"""A certificate with this organizational unit in its subject is a witness's."""
 CA_LIFETIME, NODE_LIFETIME = timedelta(days=3650), timedelta(days=365)
 """The default lifetimes."""
 MAX_NAME_CHARACTERS = 64
@@ -65,6 +67,7 @@ class Description:
     """The extended key usages, by name or as dotted OIDs. None if the extension is missing."""
     node_ids: frozenset[str]
     """The node ids that the certificate names, if any."""
+    is_witness: bool
     may_sign: bool
     """False if a key usage extension rules out digital signatures."""
     is_ca: bool
@@ -76,7 +79,7 @@ class Description:
     @property
     def shown(self) -> PeerCertificate:
         return PeerCertificate(
-            self.node_ids, self.key_fingerprint, int(self.not_before.timestamp())
+            self.node_ids, self.key_fingerprint, int(self.not_before.timestamp()), self.is_witness
         )
 
 
@@ -98,6 +101,7 @@ def describe(certificate: x509.Certificate) -> Description:
     key_usage = _extension(certificate, x509.KeyUsage)
     constraints = _extension(certificate, x509.BasicConstraints)
     uris = names.get_values_for_type(x509.UniformResourceIdentifier) if names else []
+    units = certificate.subject.get_attributes_for_oid(x509.NameOID.ORGANIZATIONAL_UNIT_NAME)
     return Description(
         subject=_shown(certificate.subject),
         issuer=_shown(certificate.issuer),
@@ -108,6 +112,7 @@ def describe(certificate: x509.Certificate) -> Description:
         node_ids=frozenset(
             printable(uri.removeprefix(ID_PREFIX)) for uri in uris if uri.startswith(ID_PREFIX)
         ),
+        is_witness=any(unit.value == WITNESS_UNIT for unit in units),
         may_sign=key_usage is None or key_usage.digital_signature,
         is_ca=constraints is not None and constraints.ca,
         fingerprint=certificate.fingerprint(hashes.SHA256()).hex(),
@@ -170,10 +175,12 @@ def make_ca(name: str, lifetime: timedelta, now: datetime) -> KeyPair:
     return KeyPair(certificate.public_bytes(serialization.Encoding.PEM), private_key_pem(key))
 
 
-def make_node(ca: KeyPair, node_id: str, lifetime: timedelta, now: datetime) -> KeyPair:
+def make_node(
+    ca: KeyPair, node_id: str, lifetime: timedelta, now: datetime, *, is_witness: bool = False
+) -> KeyPair:
     """Create a node's key and certificate. Raises ValueError as `sign_node` does."""
     key = ec.generate_private_key(ec.SECP256R1())
-    certificate = sign_node(ca, node_id, key.public_key(), lifetime, now)
+    certificate = sign_node(ca, node_id, key.public_key(), lifetime, now, is_witness=is_witness)
     return KeyPair(certificate, private_key_pem(key))
 
 
@@ -183,6 +190,8 @@ def sign_node(
     key: ec.EllipticCurvePublicKey,
     lifetime: timedelta,
     now: datetime,
+    *,
+    is_witness: bool = False,
 ) -> bytes:
     """Return a PEM certificate that names the node and expires no later than the CA.
 
@@ -198,7 +207,7 @@ def sign_node(
     names = x509.SubjectAlternativeName([x509.UniformResourceIdentifier(ID_PREFIX + node_id)])
     issuer_key = x509.AuthorityKeyIdentifier.from_issuer_public_key(signing_key.public_key())
     builder = (
-        _builder(_name(node_id), signer.subject, key, now, end)
+        _builder(_name(node_id, is_witness=is_witness), signer.subject, key, now, end)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(_key_usage("digital_signature"), critical=True)
         .add_extension(x509.ExtendedKeyUsage([o for o, n in _USAGES.items() if n != ANY]), False)
@@ -241,8 +250,10 @@ def _builder(
     )
 
 
-def _name(common_name: str) -> x509.Name:
-    return x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, common_name)])
+def _name(common_name: str, *, is_witness: bool = False) -> x509.Name:
+    unit = x509.NameAttribute(x509.NameOID.ORGANIZATIONAL_UNIT_NAME, WITNESS_UNIT)
+    name = x509.NameAttribute(x509.NameOID.COMMON_NAME, common_name)
+    return x509.Name([unit, name] if is_witness else [name])
 
 
 _KEY_USAGES = (

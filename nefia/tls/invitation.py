@@ -152,7 +152,8 @@ def require_ca(token: Token, leaf: bytes, presented: Sequence[bytes]) -> None:
         raise TLSFailed(
             "the server is not a member of the cluster that issued the invitation: its "
             f"certificate {why_not}",
-            hint="the token was not sent to it. Check the address, and look for a proxy in between",
+            hint="the token was not sent to it. Check the address, and look for a proxy in "
+            "between. If the CA was replaced since, run nefia cluster invite again",
         )
 
 

@@ -120,11 +120,11 @@ def is_due(credentials: Credentials, now: datetime) -> bool:
 def certify(
     ca: KeyPair, old: x509.Certificate, node_id: str, lifetime: timedelta, now: datetime
 ) -> bytes:
-    """Return a certificate for the key of `old`. Raises TLSFailed unless that is `node_id`'s."""
-    key = old.public_key()
-    if describe(old).node_ids != {node_id} or not isinstance(key, ec.EllipticCurvePublicKey):
+    """Return a certificate with the key and role of `old`. Raises TLSFailed for another node's."""
+    key, described = old.public_key(), describe(old)
+    if described.node_ids != {node_id} or not isinstance(key, ec.EllipticCurvePublicKey):
         raise TLSFailed(f"the certificate is not one that nefia has issued to {node_id}")
-    return sign_node(ca, node_id, key, lifetime, now)
+    return sign_node(ca, node_id, key, lifetime, now, is_witness=described.is_witness)
 
 
 def renew(ca: KeyPair, old: x509.Certificate, node_id: str, now: datetime) -> bytes:

@@ -10,6 +10,7 @@ import socket
 import ssl
 import time
 from collections.abc import Callable
+from datetime import UTC, datetime
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
@@ -33,11 +34,13 @@ from nefia.daemon import invitations
 from nefia.daemon.invitations import Inviter
 from nefia.node.node import Node
 from nefia.raft.configuration import Configuration, Member, RevokedName
-from nefia.tls.certificates import describe, parse_certificates
+from nefia.tls import own_ca
+from nefia.tls.certificates import NODE_LIFETIME, describe, parse_certificates
 from nefia.tls.invitation import Token, is_vouched
 from nefia.tls.keystore import CA, CA_KEY, CERT, KEY, MODES, tls_paths, write_file
 from nefia.tls.openssl import ec
 from tests.processes import free_ports
+from tests.tls.cluster import new_ca, write_credentials
 from tests.waiting import eventually
 
 CLUSTER = "c0ffee"
@@ -416,6 +419,33 @@ async def test_a_witness_gets_no_files_and_no_operator_key(scene: Scene) -> None
     assert server["sealed_key"] == "sealed"
     assert (witness["files"], witness["sealed_key"]) == ([], "")
     assert "services" not in witness["shared"]
+    ca = own_ca.load_ca(scene.inviter._files)
+    for answer in answers:
+        first = own_ca.parse_certificate(answer["certificate"].encode())
+        later = own_ca.certify(ca, first, answer["node_id"], NODE_LIFETIME, datetime.now(UTC))
+        for certificate in (first, own_ca.parse_certificate(later)):
+            assert describe(certificate).shown.is_witness == (answer is witness)
+
+
+async def test_a_ca_rotation_ends_the_invitations_and_later_ones_work(scene: Scene) -> None:
+    await join(*await scene.invite("joined"))
+    address, unused = await scene.invite("unused")
+    old = own_ca.parse_certificate((scene.directory / CA).read_bytes())
+    scene.inviter._replaced_cas = lambda: [own_ca.key_of(old)]
+    scene.member.runs.add("joined")
+    assert scene.inviter.pending() == []
+    with pytest.raises(TLSFailed, match="being replaced"):
+        await scene.invite()
+    await eventually(lambda: not scene.inviter._invitations and refuses(address))
+    assert scene.member.members == ["node-1"]
+    new = new_ca()
+    write_credentials(scene.directory, new, "node-1")
+    write_file(scene.directory / CA_KEY, new.key, MODES[CA_KEY])
+    address, token = await scene.invite()
+    assert (await join(address, token))["authority"] == new.certificate.decode()
+    with pytest.raises(TLSFailed) as refused:
+        await join(address, unused)
+    assert "If the CA was replaced" in refused.value.hint
 
 
 async def test_the_invitations_of_an_earlier_version_are_kept(scene: Scene) -> None:

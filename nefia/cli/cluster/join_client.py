@@ -75,7 +75,7 @@ def _connect(address: str) -> Iterator[ssl.SSLSocket]:
         raise PeerUnreachable(
             f"{address}: nothing listens there",
             hint="an invitation is valid for one hour and one machine; if it has expired, "
-            "run nefia cluster invite again",
+            "or the CA was replaced, run nefia cluster invite again",
         ) from None
     except (OSError, ValueError, KeyError, TypeError, OverflowError, RecursionError) as error:
         why = printable(getattr(error, "strerror", None) or str(error))

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 import trio
 
@@ -13,12 +13,11 @@ from nefia.config.push.bundle import MAX_BUNDLE_BYTES, digest_of
 from nefia.config.push.store import PushStore, Version
 from nefia.daemon.push import messages
 from nefia.daemon.push.messages import CHUNK_BYTES, Answer, Fetch
+from nefia.daemon.threads import in_thread
 from nefia.node.node import Node
 
 FETCH_SECONDS = 10.0
 """The time limit for one chunk of a bundle."""
-
-T = TypeVar("T")
 
 
 class Bundles:
@@ -29,19 +28,8 @@ class Bundles:
         self.offered: dict[bytes, bytes] = {}
         """The bundles that this node is having checked, by digest. They are not on disk."""
         self._node = node
-        self._disk = trio.CapacityLimiter(1)
-
-    async def on_disk(self, function: Callable[..., T], *arguments: object) -> T:
-        """Run `function` in a thread. One runs at a time, even if its caller was cancelled.
-
-        Raises Permission in place of an OSError, which must not end the daemon.
-        """
-        try:
-            return await trio.to_thread.run_sync(
-                function, *arguments, abandon_on_cancel=True, limiter=self._disk
-            )
-        except OSError as error:
-            raise Permission(str(error)) from None
+        self.on_disk = partial(in_thread, limiter=trio.CapacityLimiter(1))
+        """Runs one function at a time, even if an earlier caller was cancelled."""
 
     def connected(self) -> list[str]:
         """Return the members to which this node has a connection."""
@@ -50,9 +38,17 @@ class Bundles:
         return [peer for peer in sorted(others) if node.certificate_of(peer)]
 
     def may_lead(self, node_id: str) -> bool:
-        """Return whether the member has reported that it is not a witness."""
-        report = self._node().member_health.report_of(node_id)
-        return report is not None and report.may_lead
+        """Return whether the member is connected, and a witness by neither report nor certificate.
+
+        The report alone is not enough, since a compromised witness can lie in it.
+        """
+        node = self._node()
+        report, certificate = node.member_health.report_of(node_id), node.certificate_of(node_id)
+        return bool(report and report.may_lead and certificate and not certificate.is_witness)
+
+    def require_may_lead(self, peer: str) -> None:
+        if not self.may_lead(peer):
+            raise Permission(f"{peer} is not known to run services, and a witness gets no files")
 
     async def obtain(self, version: Version, sources: Iterable[str]) -> bytes:
         """Return a bundle that is durable here, fetching it if needed. Raises NefiaError."""
@@ -95,8 +91,7 @@ class Bundles:
 
     async def send(self, peer: str, version: Version, offset: int) -> Answer:
         """Answer a `Fetch`. Raises NotFound and Permission."""
-        if not self.may_lead(peer):
-            raise Permission(f"{peer} is not known to run services, and a witness gets no files")
+        self.require_may_lead(peer)
         data = self.offered.get(version.digest) or await self.on_disk(self.store.bundle, version)
         if data is None:
             raise NotFound("it does not have them")

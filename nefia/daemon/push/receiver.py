@@ -166,6 +166,7 @@ class Receiver:
                 if not self._node().may_lead:
                     return Answer(is_witness=True)
                 if isinstance(request, Check):
+                    self.bundles.require_may_lead(peer)  # The answer quotes the files.
                     return await self._check(peer, version_of(statement))
                 return await self._keep(peer, version_of(statement))
             case Fetch(number, digest, offset):

@@ -13,6 +13,7 @@ from nefia.admin.actions import statement as statement_actions
 from nefia.admin.actions.dispatcher import Dispatcher
 from nefia.admin.actions.session import SessionLifetimes
 from nefia.base.errors import NefiaError, OutcomeUnknown
+from nefia.base.streams import PeerCertificate
 from nefia.config import Config, load
 from nefia.config.push.bundle import KIND, check_audience, digest_of, pack
 from nefia.daemon.push.receiver import Receiver
@@ -102,7 +103,7 @@ class Machines(Cluster):
         daemon = self.daemons[name] = Daemon(directory / "nefia.yaml", scope=trio.CancelScope())
         finish_push(daemon.path)
         daemon.config = daemon.load()
-        node.certificate_of = node._mesh.met  # The network in memory has no TLS.
+        node.certificate_of = partial(self._certificate_of, node)
         statements = Statements(directory, lambda: node)
         parts = lambda: daemon.config, lambda: node, statements
         daemon.receiver = Receiver(*parts, daemon.reload)
@@ -110,6 +111,12 @@ class Machines(Cluster):
         subject = statement_actions.ACTIONS, statement_actions.StatementActions(statements.commit)
         process.actions = Dispatcher(node, SessionLifetimes(1, 1), tls_subjects=[subject])
         self.nursery.start_soon(self._run_parts, process, daemon, statements)
+
+    def _certificate_of(self, node, name):
+        """The network in memory has no TLS."""
+        if name == node.replica.raft.node_id or node._mesh.met(name):
+            return PeerCertificate(frozenset([name]), name, is_witness=name in self.witnesses)
+        return None
 
     async def _run_parts(self, process, daemon, statements):
         async def serve(*_):

@@ -200,6 +200,12 @@ async def test_files_must_be_durable_on_a_majority_of_the_servers(machines):
     statement = machines.up["n3"].machine.statements.records[KIND]
     with pytest.raises(Permission, match="a witness gets no files"):
         await messages.ask(machines.up["n3"].node, "n1", Fetch(1, statement.body, 0), 1)
+    machines.up["n3"].node.member_health.update(may_lead=True)
+    await machines.until(lambda: machines.up["n1"].node.member_health.report_of("n3").may_lead)
+    for request in (Fetch(1, statement.body, 0), Check(machines.signed("n1", 1, is_check=True))):
+        with pytest.raises(Permission, match="a witness gets no files"):
+            await messages.ask(machines.up["n3"].node, "n1", request, 1)
+    machines.up["n3"].node.member_health.update(may_lead=False)
     assert not any(b"second" in it for p, it in machines.files().items() if "n3" in p.parts)
 
     machines.edit("n1", "third")

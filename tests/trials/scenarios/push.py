@@ -135,6 +135,51 @@ def change(hub: Hub) -> None:
         hub.settled()
 
 
+def broken(hub: Hub) -> None:
+    """Followers push the repair and the removal of a service that all nodes have given up on."""
+    form(hub, config=CONFIG + SECOND_IP)
+
+    def push_first(machine: Machine, keys: str, *, fails: bool = False) -> None:
+        """Push a first service with these keys, or its removal."""
+        text = re.sub(r".*name: bad.*\n", "", (machine.root / YAML).read_text())
+        added = f"\\1- {{name: bad, kind: hook, {keys}}}\n" if keys else ""
+        (machine.root / YAML).write_text(re.sub(r"( *)- name: hub-address", added + r"\g<0>", text))
+        hub.type(machine, "nefia config push --yes", fails=fails)
+
+    def all_have_given_up() -> bool:
+        time.sleep(LOOK_SECONDS)
+        shown = hub.machines[0].run("nefia", "cluster", "members", "-o", "wide").stdout
+        return shown.count("times in a row") == len(hub.machines)
+
+    for remedy, is_stopped in (("on_promote: [/bin/true]", False), ("", False), ("", True)):
+        leader = hub.settled()
+        push_first(leader, "on_promote: [/bin/false]", fails=True)
+        assert (hub.leader(), hub.answers()) == (leader, True)
+        hub.type(leader, "nefia cluster transfer-leader")
+        until(all_have_given_up, "all nodes have given up")
+        leader = hub.leader()
+        if is_stopped:
+            hub.type(leader, "nefia service stop bad")
+            until(hub.answers, "the hub answers")
+        pusher, before = next(each for each in hub.machines if each is not leader), elections(hub)
+        push_first(pusher, remedy)
+        hub.settled()
+        hub.type(pusher, "nefia cluster history --limit 12")
+        assert elections(hub) == before
+
+    hub.say("the first service breaks on all nodes, and the hub behind it comes back by itself")
+    for machine in hub.machines:
+        hub.type(machine, "touch /run/ok")
+    checked = "check: [test, -e, /run/ok], check_interval: 200ms, start_timeout: 1s"
+    push_first(pusher, f"on_promote: [/bin/true], {checked}")
+    with listening(hub, "a fault common to all nodes"):
+        for machine in hub.machines:
+            hub.type(machine, "rm /run/ok")
+        until(lambda: all_have_given_up() and hub.answers(), "the hub answers")
+        hub.type(pusher, "nefia service list")
+        hub.type(hub.leader(), "touch /run/ok")
+
+
 def refusals(hub: Hub) -> None:
     """Each refused push leaves all files as they were."""
     first, second, third = form(hub)
@@ -240,6 +285,11 @@ def witness(hub: Hub) -> None:
     hub.type(third, "nefia cluster status --check; nefia cluster members -o wide")
     hub.type(third, "nefia config push --yes", fails=True)
     key = re.search(r"PrivateKey = (\S+)", (first.root / "etc/wireguard/wg0.conf").read_text())[1]
+    edit(hub, third, "may_lead: false", "may_lead: true")
+    hub.type(third, "systemctl restart nefia")
+    until(lambda: "gets no files" in status_of(third).get("warning", ""), "its claim is refused")
+    edit(hub, third, "may_lead: true", "may_lead: false")
+    hub.type(third, "systemctl restart nefia")
     hub.type(third, f"! grep -rlF '{key}' /etc/nefia /etc/wireguard /var/lib/nefia", shows=False)
     assert not (third.root / "etc/nefia/operator-key.pem").exists()
     with changes_go_on(hub):
@@ -255,4 +305,4 @@ def witness(hub: Hub) -> None:
                 hub.switch_on(machine)
 
 
-SCENARIOS = (change, refusals, killed, history, witness)
+SCENARIOS = (change, broken, refusals, killed, history, witness)
