@@ -18,8 +18,11 @@ from nefia.raft.leader_preference import best_first, is_second_choice, should_de
 from nefia.raft.messages import PreVote, PreVoteReply, RequestVote, TimeoutNow, VoteReply
 from nefia.raft.quorum import VoteResult, vote_result
 from nefia.raft.timing import (
+    EAGER_RETRY_SECONDS,
     ELECTION_SPREAD,
+    FIRST_CHOICE_SPREAD,
     GRANT_HOLD_SECONDS,
+    OTHERS_SPREAD,
     QUICK_RETRIES,
     RANK_JITTER_SECONDS,
     RANK_STAGGER_SECONDS,
@@ -68,9 +71,15 @@ class Election:
 
     def reset_timer(self) -> None:
         """Wait a whole randomized timeout for a leader."""
-        spread = self._random.uniform(0, ELECTION_SPREAD)
         raft = self._raft
-        if is_second_choice(raft.node_id, self._voters - {raft.leader_id}, raft.eligibility):
+        successors = best_first(self._voters - {raft.leader_id}, raft.eligibility)
+        if raft.leader_id is None:
+            spread = self._random.uniform(0, ELECTION_SPREAD)
+        elif raft.node_id in successors[:1]:
+            spread = self._random.uniform(*FIRST_CHOICE_SPREAD)
+        else:
+            spread = self._random.uniform(*OTHERS_SPREAD)
+        if is_second_choice(raft.node_id, successors, raft.eligibility):
             spread += 1.5 * ELECTION_SPREAD  # The better voters' timeouts all end earlier.
         timeout = raft.options.heartbeat_timeout * (1 + spread)
         self.due = self._raft.now + timeout + self._deferral_seconds
@@ -91,8 +100,12 @@ class Election:
         of the current round still count until then.
         """
         if self._lost_rounds < QUICK_RETRIES:
+            delay = self._random.uniform(*RETRY_SECONDS)
+            is_pre_vote = self._raft.role is Role.PRE_CANDIDATE
+            if is_pre_vote and self._lost_rounds < len(EAGER_RETRY_SECONDS):
+                delay = EAGER_RETRY_SECONDS[self._lost_rounds]
             self._lost_rounds += 1
-            self.due = min(self.due, self._raft.now + self._random.uniform(*RETRY_SECONDS))
+            self.due = min(self.due, self._raft.now + delay)
 
     def campaign_by_rank(self) -> None:
         """Campaign early, staggered by rank so that the survivors do not split the vote."""
@@ -100,6 +113,8 @@ class Election:
         node_id = self._raft.node_id
         rank = others.index(node_id) if node_id in others else len(others)
         stagger = rank * RANK_STAGGER_SECONDS + self._random.uniform(0, RANK_JITTER_SECONDS)
+        if self.leader_lost and rank == 0:
+            stagger = 0.0  # Unlike nodes that have just started, the survivors agree on the ranks.
         self.due = min(self.due, self._raft.now + stagger + self._deferral_seconds)
 
     @property

@@ -46,6 +46,11 @@ ELECTION_SPREAD = 0.15
 quick.
 """
 
+FIRST_CHOICE_SPREAD = (0.002, 0.01)
+OTHERS_SPREAD = (0.03, ELECTION_SPREAD)
+"""The same part for the followers of a known leader. Its preferred successor campaigns first, so
+that the election overlaps the wait for the old tenure (`CLOCK_MARGIN`)."""
+
 RANK_STAGGER_SECONDS = 0.030
 RANK_JITTER_SECONDS = 0.010
 """After a leader's crash the survivors campaign one after the other, to avoid a split vote."""
@@ -53,7 +58,11 @@ RANK_JITTER_SECONDS = 0.010
 RETRY_SECONDS = (0.010, 0.100)
 """A lost round is retried after a random delay in this range."""
 
-QUICK_RETRIES = 8
+EAGER_RETRY_SECONDS = (0.002, 0.004, 0.008)
+"""The first refused pre-votes are repeated after these delays: the voter is probably about to
+notice the leader's loss too."""
+
+QUICK_RETRIES = 8 + len(EAGER_RETRY_SECONDS)
 """After this many quick retries a node waits whole timeouts, since another node may lead."""
 
 GRANT_HOLD_SECONDS = (0.100, 0.150)

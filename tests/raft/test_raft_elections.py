@@ -20,7 +20,7 @@ from nefia.raft.messages import (
     TimeoutNow,
     VoteReply,
 )
-from nefia.raft.timing import RANK_JITTER_SECONDS, RANK_STAGGER_SECONDS, Options
+from nefia.raft.timing import CLOCK_MARGIN, RANK_JITTER_SECONDS, RANK_STAGGER_SECONDS, Options
 from tests.raft.raft_cluster import Cluster, log_of, members
 
 
@@ -321,6 +321,32 @@ def test_survivors_of_a_crash_ask_in_the_order_of_their_ranks() -> None:
         wait = cluster[node_id].election.due - cluster.now
         assert rank * RANK_STAGGER_SECONDS <= wait
         assert wait <= rank * RANK_STAGGER_SECONDS + RANK_JITTER_SECONDS
+
+
+def test_the_best_survivor_asks_at_once_and_again_when_the_other_has_noticed() -> None:
+    cluster = Cluster(members("abc"))
+    cluster.elect("a")
+    cluster.crash("a")
+    cluster["b"].peer_lost(cluster.now, "a")
+    cluster.pass_time(0.001)
+    assert cluster.said("c", PreVoteReply)[-1].recipient == "b"
+    assert not cluster.leaders()
+    cluster["c"].peer_lost(cluster.now, "a")
+    cluster.pass_time(0.002)
+    assert cluster.leaders() == ["b"]
+
+
+@pytest.mark.parametrize("lost", "abcde")
+def test_a_silent_leader_is_replaced_before_its_tenure_ends_but_not_before_the_timeout(
+    lost: str,
+) -> None:
+    cluster = Cluster(members("abcde"))
+    cluster.elect(lost)
+    cluster.crash(lost)
+    cluster.pass_time(cluster.options.heartbeat_timeout)
+    assert not cluster.leaders()
+    cluster.pass_time(cluster.options.heartbeat_timeout * CLOCK_MARGIN)
+    assert cluster.leaders() == [min(cluster.nodes)]
 
 
 def test_a_crash_costs_far_less_than_the_timeout() -> None:
