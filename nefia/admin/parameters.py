@@ -21,7 +21,7 @@ from typing import Annotated, Any, Literal, TypeAlias
 import msgspec
 from attrs import Factory, field, frozen
 from msgspec import Meta, Struct, defstruct
-from msgspec.structs import asdict
+from msgspec.structs import asdict, astuple
 
 from nefia.base.errors import InvalidArgument
 from nefia.base.text import format_duration, parse_duration
@@ -380,7 +380,8 @@ class Decoding:
             gc=False,
         )
         self._made = form.made
-        self._keys = [parameter.key for parameter in form.parameters]
+        first = len(base.__struct_fields__)
+        self._own_fields = slice(first, first + len(form.parameters))
         self._unfinished = [
             (place, parameter.name, parameter.kind.finish, parameter.default)
             for place, parameter in enumerate(form.parameters)
@@ -390,7 +391,7 @@ class Decoding:
     def make(self, decoded: Any) -> Any:
         """Run the checks that a type cannot express, and build the `params`. Raises
         InvalidArgument."""
-        values = [getattr(decoded, key) for key in self._keys]
+        values = [*astuple(decoded)[self._own_fields]]
         for place, name, finish, default in self._unfinished:
             if values[place] is not default:
                 values[place] = finish(name, values[place])

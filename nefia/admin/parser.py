@@ -40,7 +40,7 @@ def parse_request(line: bytes | None) -> AdminRequest | BadLine:
     if line is None or len(line) > MAX_LINE_BYTES:
         error = TooLarge(f"the line is longer than {MAX_LINE_BYTES} bytes; it was dropped")
         return BadLine(None, error)
-    if brackets(line) > MAX_CONTAINERS and containers(line) > MAX_CONTAINERS:
+    if len(line) > MAX_CONTAINERS and _has_too_many_containers(line):
         most = f"the line has more than {MAX_CONTAINERS} arrays and objects"
         return BadLine(_seq_alone(line), TooLarge(most, hint="send such data as a string"))
     for decode in _DECODERS:
@@ -60,6 +60,10 @@ def parse_request(line: bytes | None) -> AdminRequest | BadLine:
             line,
         )
     return parse_carefully(line)
+
+
+def _has_too_many_containers(line: bytes) -> bool:
+    return brackets(line) > MAX_CONTAINERS and containers(line) > MAX_CONTAINERS
 
 
 def parse_carefully(line: bytes) -> AdminRequest | BadLine:

@@ -101,6 +101,8 @@ class LineBuffer:
 
     def feed(self, data: bytes | bytearray) -> list[bytes | None]:
         *ends, rest = bytes(data).split(b"\n")
+        if not (rest or self._begun or self._too_long or len(data) > MAX_LINE_BYTES):
+            return [*ends]
         lines = [self._end(ends[0])] if ends else []
         # A chunk within the limit cannot contain a line that exceeds it.
         lines += ends[1:] if len(data) <= MAX_LINE_BYTES else map(_whole, ends[1:])

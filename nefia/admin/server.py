@@ -246,6 +246,7 @@ class _Connection:
         """Send answers until the client has stopped sending and all of them are out."""
         while self._in_flight or not self._read_all:
             await self._work.wait()
+            self._send_now()
             self._work = trio.Event()
             lines, answered = self._lines_out, self._answered
             self._lines_out, self._answered = bytearray(), 0
@@ -262,7 +263,8 @@ class _Connection:
 
     async def _dispatch_all(self, lines: list[bytes | None]) -> None:
         budget = self._clients.lines
-        self._clients.max_request_bytes = self._clients.scaled(MAX_ASKED_BYTES_OF_ALL)
+        if self._in_flight or len(lines) > 1:  # Otherwise the client is below every limit.
+            self._clients.max_request_bytes = self._clients.scaled(MAX_ASKED_BYTES_OF_ALL)
         for line in lines:
             while self._is_full():
                 self._room = trio.Event()
@@ -388,16 +390,18 @@ class _Connection:
         self._answered += 1
         if self._answered == self._in_flight:
             self._send_now()  # No other answer is pending, so there is nothing to batch with.
-        else:
+        elif self._answered == 1:
             self._work.set()
-        if self.unsent_bytes > MAX_UNSENT_BYTES:
+        unsent_bytes = len(self._lines_out) + self._sending_bytes
+        if unsent_bytes > MAX_UNSENT_BYTES:
             self.evict()
-        elif self.unsent_bytes > MAX_UNSENT_BYTES_OF_ALL // MAX_CONNECTIONS:
+        elif unsent_bytes > MAX_UNSENT_BYTES_OF_ALL // MAX_CONNECTIONS:
             self._clients.evict_largest()
 
     def _send_now(self) -> None:
         """Send without waiting, and leave to `_write` what the kernel does not take."""
-        self._lines_out[:] = send_now(self._stream, bytes(self._lines_out)) or b""
+        if 0 < len(self._lines_out) <= SEND_CHUNK_BYTES:
+            self._lines_out[:] = send_now(self._stream, bytes(self._lines_out)) or b""
         if not self._lines_out:
             answered, self._answered = self._answered, 0
             self._mark_sent(answered)

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from enum import IntEnum
 
 import trio
-from attrs import frozen
+from msgspec import Struct
 from trio.abc import Stream
 
 from nefia.base.clock import NodeClock
@@ -55,9 +55,9 @@ class FrameKind(IntEnum):
     REQUEST = 3
     ANSWER = 4
     PING = 5
-    """Keeps an idle lane alive. The dialling side sends it, and it is not answered individually."""
+    """Keeps an idle lane alive. The dialling side sends it, and each batch gets one answer."""
     PONG = 6
-    """Says that data has arrived since the last pong."""
+    """Answers a ping, or says that other data arrives while the pings are held up."""
     GOODBYE = 7
     """Says that the sender's process is about to exit on purpose."""
     DATA = 8
@@ -67,8 +67,7 @@ class FrameKind(IntEnum):
 _KINDS = {int(kind): kind for kind in FrameKind}
 
 
-@frozen
-class Frame:
+class Frame(Struct, frozen=True, gc=False):
     kind: FrameKind
     body: bytes
 
@@ -104,6 +103,8 @@ class FrameReader:
         Raises `Malformed` for an unknown kind, and for an excessive length as soon as it is seen.
         The reader is unusable afterwards.
         """
+        if not self._buffer:
+            return None
         start = self._offset + _LENGTH_BYTES
         if len(self._buffer) < start:
             self._forget_returned()

@@ -59,7 +59,7 @@ class EventRecorder:
         """Record the start and the end of each member's log repair, while this node leads."""
         raft, known = self.replica.raft, frozenset[str]()
         while raft.leader is not None:
-            changed = self.replica.changed
+            noticed = self.replica.noticed
             repairing = raft.leader.repairs.repairing
             for node_id in sorted(repairing - known):
                 await self.record_with_retry(
@@ -68,7 +68,7 @@ class EventRecorder:
             for node_id in sorted(known - repairing):
                 await self.record(LOG_REPAIRED, node_id, "")
             known = repairing
-            await changed.wait()
+            await noticed.wait()
 
     async def record_service_action(self, name: str, what: str) -> None:
         """Record an operator's action on a service. `what` is a participle such as "restarted"."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from contextlib import suppress
 
 from attrs import frozen
@@ -51,10 +52,8 @@ class Housekeeping:
         while True:
             now = self.clock.now()
             due_ms = machine.next_expiry_ms()
-            if due_ms is None:
-                await applier.applied.wait()
-                continue
-            next_ms = min(due_ms, machine.time_ms + TIME_ENTRY_SECONDS * 1000)
+            latest_ms = machine.time_ms + TIME_ENTRY_SECONDS * 1000
+            next_ms = math.inf if due_ms is None else min(due_ms, latest_ms)
             wait_ms = next_ms - self.replica.cluster_ms(now)
             if wait_ms <= 0:
                 return

@@ -96,6 +96,8 @@ class Raft:
         """The time of the latest input. It never decreases."""
         self.hard_state = hard_state or HardState()
         """The term and vote. `update_hard_state` changes them and schedules the write."""
+        self.term = self.hard_state.term
+        """A copy of `hard_state.term`, which is read dozens of times for each message."""
         self.log = log or Log()
         """Ends at or after `commit_index`. No entry has a term above the current one."""
         self.durability = Durability(self.log.last_index)
@@ -143,15 +145,11 @@ class Raft:
     # Queries.
 
     @property
-    def term(self) -> int:
-        return self.hard_state.term
-
-    @property
     def deadline(self) -> float:
         """When `tick` is due next, or infinity if no timer runs."""
         if self.halted:
             return math.inf
-        if self._can_emit_committed:
+        if self.applied_index < self.commit_index and self._can_emit_committed:
             return self.now
         if self.leader:
             return self.leader.deadline
@@ -172,11 +170,10 @@ class Raft:
         """True if a write has taken a heartbeat timeout. The node can then neither lead nor
         vote.
         """
-        began = (self.durability.in_flight_since, self.storing_since)
-        return any(
-            since is not None and self.now - since >= self.options.heartbeat_timeout
-            for since in began
-        )
+        for since in (self.durability.in_flight_since, self.storing_since):
+            if since is not None and self.now - since >= self.options.heartbeat_timeout:
+                return True
+        return False
 
     @property
     def removed(self) -> bool:
@@ -439,7 +436,8 @@ class Raft:
 
     def _finish_pass(self) -> None:
         """Emit committed entries, evict old ones from memory, and check the invariants."""
-        self._emit_committed()
+        if self.applied_index < self.commit_index:
+            self._emit_committed()
         durable_index = self.durability.durable_index
         applies = not self.repair.lacks_snapshot
         self.log.evict(min(self.applied_index, durable_index) if applies else durable_index)
@@ -481,8 +479,7 @@ class Raft:
 
     @property
     def _can_emit_committed(self) -> bool:
-        waits = self._fetching or self.repair.lacks_snapshot
-        return self.applied_index < self.commit_index and not waits
+        return not (self._fetching or self.repair.lacks_snapshot)
 
     def _require_leader(self, now: float) -> Leader:
         if self._advance_clock(now) and self.leader:
@@ -521,8 +518,7 @@ class Raft:
     def discard_log(self, hard_state: HardState) -> None:
         """Empty the log and the state, and adopt `hard_state`, which marks a pending repair."""
         self.become_follower(self.term, None, "its log contradicts the cluster's and is discarded")
-        self.hard_state = hard_state
-        self.durability.hard_state_changed()
+        self._store(hard_state)
         self.commit_index = 0
         self.restore(EMPTY_BASE)
 
@@ -597,12 +593,17 @@ class Raft:
         hard_state = evolve(self.hard_state, **changes)
         assert hard_state.term >= self.term
         if hard_state != self.hard_state:
-            self.hard_state = hard_state
-            self.durability.hard_state_changed()
+            self._store(hard_state)
+
+    def _store(self, hard_state: HardState) -> None:
+        self.hard_state, self.term = hard_state, hard_state.term
+        self.durability.hard_state_changed()
 
     # Message dispatch (paper, figure 2, "Rules for Servers").
 
     def _receive(self, message: Message) -> None:
+        if message.term == self.term and type(message) in (AppendEntries, AppendReply):
+            return self._dispatch(message)  # Nearly all messages are these.
         match message:
             case PreVote() | RequestVote() if self.repair.has_amnesia:
                 return None  # A node that may have forgotten a vote must not vote.
@@ -625,15 +626,18 @@ class Raft:
     def _dispatch(self, message: Message) -> None:
         """Process a message of the current term."""
         match message:
+            case AppendEntries():
+                self._on_leader_message(message)
+                self._follower.on_append_entries(message)
+            case AppendReply() | InstallSnapshotReply():
+                if self.leader:
+                    self.leader.on_reply(message)
             case RequestVote():
                 self.election.on_request_vote(message)
             case VoteReply():
                 self.election.on_vote_reply(message)
             case PreVoteReply():
                 self.election.on_pre_vote_reply(message)
-            case AppendEntries():
-                self._on_leader_message(message)
-                self._follower.on_append_entries(message)
             case InstallSnapshot():
                 self._on_leader_message(message)
                 self._follower.on_install_snapshot(message)
@@ -641,9 +645,6 @@ class Raft:
                 self.election.on_timeout_now(message)
             case RepairComplete():
                 self.repair.on_healed(message)
-            case AppendReply() | InstallSnapshotReply():
-                if self.leader:
-                    self.leader.on_reply(message)
             case PreVote():
                 raise AssertionError("pre-votes are of no term")
             case _:
@@ -668,7 +669,9 @@ class Raft:
             self.become_follower(self.term, leader_id, f"{leader_id} leads")
         self.heard_at = self.contact_at = self.now
         self.repair.tail_unchecked = False
-        if type(message) is AppendEntries and message.clear:
+        if message.tenure_ms == self.hard_state.tenure_ms:
+            pass
+        elif type(message) is AppendEntries and message.clear:
             self.update_hard_state(tenure_ms=message.tenure_ms)
         else:
             self.update_hard_state(tenure_ms=max(self.hard_state.tenure_ms, message.tenure_ms))

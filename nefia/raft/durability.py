@@ -126,6 +126,8 @@ class Durability:
         self.in_flight_since = None
         self._durable_version = self._out_version
         self.durable_index = max(self.durable_index, self._out_last_index)
+        if not self._withheld:
+            return []
         due = [message for needed, message in self._withheld if needed <= self._durable_version]
         self._withheld = [item for item in self._withheld if item[0] > self._durable_version]
         return [message for message in due if message.term == term]

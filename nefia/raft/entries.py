@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from operator import attrgetter
 from typing import TypeAlias
 
-from attrs import frozen
+from attrs import field, frozen
 
 from nefia.raft.configuration import Configuration
 
@@ -22,13 +24,21 @@ class Entry:
     index: int
     term: int
     payload: Payload = None
+    size_bytes: int = field(init=False, eq=False, repr=False)
 
-    @property
-    def size_bytes(self) -> int:
+    @size_bytes.default
+    def _size_bytes(self) -> int:
         payload = self.payload
         if isinstance(payload, bytes):
             return ENTRY_OVERHEAD_BYTES + len(payload)
         return ENTRY_OVERHEAD_BYTES + (payload.size_bytes if payload else 0)
+
+
+def size_of(entries: Iterable[Entry]) -> int:
+    return sum(map(_size_bytes, entries))
+
+
+_size_bytes = attrgetter("size_bytes")
 
 
 @frozen

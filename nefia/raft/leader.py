@@ -22,7 +22,7 @@ from nefia.raft.effects import (
     TransferAborted,
     TransferSent,
 )
-from nefia.raft.entries import Entry, Payload, SnapshotMeta
+from nefia.raft.entries import Entry, Payload, SnapshotMeta, size_of
 from nefia.raft.leader_preference import rank
 from nefia.raft.messages import (
     AppendEntries,
@@ -116,6 +116,8 @@ class Leader:
         self._heartbeat_due = raft.now
         self._confirmed_round = 0
         """The newest round that a majority has answered. It is at most `rounds.latest`."""
+        self._quorum_deadline = raft.now + raft.options.leader_lease
+        """When the leader steps down because no majority has answered for a lease (6.2)."""
         self._confirmed_at = -math.inf
         """When that round began. The lease counts from here, so it never decreases."""
 
@@ -133,19 +135,15 @@ class Leader:
             return -math.inf  # The target may be elected at any moment.
         return self._confirmed_at + self.raft.options.leader_lease
 
-    @property
-    def _quorum_deadline(self) -> float:
-        """When the leader steps down because no majority has answered for a lease (6.2)."""
-        return max(self._confirmed_at, self.began_at) + self.raft.options.leader_lease
-
-    @property
     def _write_deadline(self) -> float:
         since = self.raft.durability.in_flight_since
         return math.inf if since is None else since + self.raft.options.heartbeat_timeout
 
     @property
     def deadline(self) -> float:
-        due = min(self._heartbeat_due, self.pacer.due, self._quorum_deadline, self._write_deadline)
+        due = min(
+            self._heartbeat_due, self.pacer.due, self._quorum_deadline, self._write_deadline()
+        )
         return min(due, self._transfer.deadline) if self._transfer else due
 
     @property
@@ -159,9 +157,9 @@ class Leader:
     def check_deadlines(self) -> None:
         """Step down or abort a transfer if a deadline has passed. This precedes every input."""
         now = self.raft.now
-        if self._voters <= {self.raft.node_id}:
+        if self.raft.log.configuration.voters <= {self.raft.node_id}:
             self._confirm()  # A sole voter is its own majority.
-        if now >= self._write_deadline:
+        if now >= self._write_deadline():
             self.resign("a disk write has stalled")
         elif now >= self._quorum_deadline:
             silent = now - max(self._confirmed_at, self.began_at)
@@ -206,6 +204,7 @@ class Leader:
             begun_at = self.raft.now
         if begun_at is not None:
             self._confirmed_at = max(self._confirmed_at, begun_at)
+            self._quorum_deadline = self._confirmed_at + self.raft.options.leader_lease
         self._answer_reads()
 
     @property
@@ -279,7 +278,7 @@ class Leader:
             return
         if departure := self._departures.get(node_id):
             last = departure.index if departure.deadline < math.inf else departure.index - 1
-        while progress.may_send and progress.next_index <= last:
+        while progress.next_index <= last and progress.may_send:
             first = progress.next_index
             if first <= log.base_index:
                 progress.begin_snapshot()
@@ -296,27 +295,27 @@ class Leader:
     def _send_append(
         self, node_id: str, progress: Progress, prev_index: int, entries: tuple[Entry, ...]
     ) -> None:
-        prev_term = self.raft.log.term_at(prev_index)
+        raft, pacer = self.raft, self.pacer
+        prev_term = raft.log.term_at(prev_index)
         if prev_term is None:  # Compacted: name no position, so that the follower commits nothing.
             prev_index = prev_term = 0
-        self.raft.send(
+        raft.send(
             AppendEntries(
-                sender=self.raft.node_id,
+                sender=raft.node_id,
                 recipient=node_id,
-                term=self.raft.term,
+                term=raft.term,
                 prev_log_index=prev_index,
                 prev_log_term=prev_term,
                 entries=entries,
-                commit_index=self.raft.commit_index,
+                commit_index=pacer.commit_index if entries and pacer.held else raft.commit_index,
                 round=self.rounds.latest,
-                cluster_ms=self.raft.cluster_ms,
-                tenure_ms=self.raft.options.tenure_ms,
-                clear=self.raft.now >= self.predecessors_end_at,
+                cluster_ms=raft.cluster_ms,
+                tenure_ms=raft.options.tenure_ms,
+                clear=raft.now >= self.predecessors_end_at,
             )
         )
         if entries:
-            size_bytes = sum(entry.size_bytes for entry in entries)
-            progress.sent(entries[-1].index, size_bytes, self.raft.now, self.rounds.latest)
+            progress.sent(entries[-1].index, size_of(entries), raft.now, self.rounds.latest)
 
     def fetched(self, node_id: str, entries: Sequence[Entry]) -> None:
         progress = self.progress.get(node_id)
@@ -344,7 +343,8 @@ class Leader:
                 self._advance_commit()
             if self.raft.leader is not self:
                 return  # The leader has committed its own removal.
-            self._drop_departures()
+            if self._departures:
+                self._drop_departures()
         if is_new_round:
             self._confirm()
         if reply.sender not in self.progress:
@@ -352,7 +352,8 @@ class Leader:
         self._replicate(reply.sender, progress)
         self.repairs.announce_completion(reply.sender)
         self._advance_transfer()
-        self._maybe_promote(reply.sender, progress)
+        if reply.sender not in self.raft.log.configuration.voters:
+            self._maybe_promote(reply.sender, progress)
 
     def _advance_commit(self) -> None:
         """Commit the highest entry that a majority has stored, if it is of this term (5.4.2)."""

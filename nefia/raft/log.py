@@ -146,6 +146,8 @@ class Log:
         """Return at least one entry from `first` to `last`. `first` must be in memory."""
         assert self._tail_first <= first <= last <= self.last_index
         start = first - self._tail_first
+        if first == last:
+            return (self._tail[start],)
         window = self._tail[start : start + min(last - first + 1, limit)]
         total_bytes = 0
         for count, entry in enumerate(window):

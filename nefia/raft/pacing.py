@@ -7,6 +7,9 @@ changes only when entries are sent, which Raft leaves open. Heartbeats never wai
 The followers that are served at once are the preferred successors, so that the node which campaigns
 first after a crash also has the newest log. If one of them is slow, or has stopped answering, all
 followers are served at once. No entry waits for longer than one batch.
+
+During a batch, entries carry the commit index of its beginning. All followers thus apply entries in
+batches, which is cheaper too. A follower never learns of a commit before the next message anyway.
 """
 
 from __future__ import annotations
@@ -35,6 +38,8 @@ class Pacer:
         self.held: Collection[str] = ()
         """The followers that are sent no entries until `due`."""
         self.due = math.inf
+        self.commit_index = 0
+        """The leader's commit index when the batch began."""
         self._leader = leader
 
     def release(self) -> None:
@@ -53,6 +58,7 @@ class Pacer:
             and delay_seconds < SLOW_FACTOR * each.store_seconds
         ]
         self.due = raft.now + BATCH_SECONDS if self.held else math.inf
+        self.commit_index = raft.commit_index
 
     def _preferred(self) -> list[str]:
         """Return the best successors, as many as make a majority with the leader."""

@@ -68,16 +68,10 @@ class Progress:
         """True if another message with entries may be sent now."""
         if self.fetching:
             return False
-        match self.mode:
-            case Mode.PROBE:
-                return not self.probe_in_flight
-            case Mode.REPLICATE:
-                return (
-                    len(self._in_flight) < MAX_IN_FLIGHT_MESSAGES
-                    and self._in_flight_bytes < MAX_IN_FLIGHT_BYTES
-                )
-            case Mode.SNAPSHOT:
-                return False
+        if self.mode is Mode.REPLICATE:
+            has_room = len(self._in_flight) < MAX_IN_FLIGHT_MESSAGES
+            return has_room and self._in_flight_bytes < MAX_IN_FLIGHT_BYTES
+        return self.mode is Mode.PROBE and not self.probe_in_flight
 
     def sent(self, last_index: int, size_bytes: int, now: float, round_: int = 0) -> None:
         """Note that a message with entries up to `last_index` was sent in `round_`."""

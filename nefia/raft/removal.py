@@ -61,6 +61,10 @@ class RemovalTracker:
     def observe(self) -> None:
         """Emit notices for a new configuration, a committed configuration and a removal."""
         raft, log = self._raft, self._raft.log
+        is_settled = self._committed_index == log.configuration_index
+        is_in_doubt = self._was_removed or raft.hard_state.removed_by or self.reported != (0, 0)
+        if log.configuration is self._in_force and is_settled and not is_in_doubt:
+            return
         if log.configuration is not self._in_force:
             self._in_force = log.configuration
             raft.notice(ConfigurationChanged(log.configuration_index, log.configuration, False))

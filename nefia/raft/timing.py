@@ -35,6 +35,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
+from functools import cached_property
 
 from attrs import field, frozen
 
@@ -97,7 +98,7 @@ class Options:
         """The time that services have to stop after the lease has ended."""
         return self.heartbeat_timeout - self.leader_lease
 
-    @property
+    @cached_property
     def tenure_ms(self) -> int:
         """The lease plus the stop budget."""
         return math.ceil((self.leader_lease + self.stop_budget) * 1000)

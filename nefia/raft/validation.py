@@ -75,7 +75,8 @@ def _why_impossible(message: Message, raft: Raft) -> str:
     numbers = _NUMBERS[type(message)](message)
     if min(numbers) < 0 or max(numbers) > MAX_NUMBER:
         return "with a number that is out of range"
-    if skips_too_many_epochs(raft.term, message.term) and not _may_have_missed_epochs(raft):
+    is_far_ahead = message.term > raft.term and skips_too_many_epochs(raft.term, message.term)
+    if is_far_ahead and not _may_have_missed_epochs(raft):
         return f"of term {message.term}, too far ahead of {raft.term}"
     match message:
         case AppendEntries():

@@ -98,16 +98,23 @@ def _finite(value: object, _: object) -> float:
 
 
 def _unstructure_class(cls: Any, converter: Converter) -> Hook:
-    """Build the hook that turns an instance into the tuple of its fields, in definition order."""
+    """Build the hook that turns an instance into the list of its fields, in definition order."""
     fields = attrs.fields(attrs.resolve_types(cls))
-    if len(fields) > 1 and all(field.type in _SCALARS for field in fields):
-        return attrgetter(*[field.name for field in fields])
-    parts = [(field.name, converter.get_unstructure_hook(field.type)) for field in fields]
+    names = [field.name for field in fields]
+    values_of = attrgetter(*names) if len(names) > 1 else lambda it: [getattr(it, n) for n in names]
+    converted = [
+        (position, converter.get_unstructure_hook(field.type))
+        for position, field in enumerate(fields)
+        if field.type not in _SCALARS
+    ]
 
-    def unstructure(value: object) -> tuple[object, ...]:
-        return tuple([hook(getattr(value, name)) for name, hook in parts])
+    def unstructure(value: object) -> list[object]:
+        values = list(values_of(value))
+        for position, hook in converted:
+            values[position] = hook(values[position])
+        return values
 
-    return unstructure
+    return unstructure if converted else values_of
 
 
 def _structure_class(cls: Any, converter: Converter) -> Callable[[object, object], object]:
@@ -145,7 +152,7 @@ def _encoded_kind(kind: Any) -> type | None:
 
 def _unstructure_tuple(kind: Any, converter: Converter) -> Hook:
     hook = converter.get_unstructure_hook(get_args(kind)[0])
-    return lambda items: [hook(item) for item in items]
+    return lambda items: list(map(hook, items))
 
 
 def _structure_tuple(kind: Any, converter: Converter) -> Callable[[object, object], object]:
@@ -261,31 +268,27 @@ def _structure_entry(value: Any, _: object = None) -> Entry:
 
 def _structure_appended(value: object, _: object) -> tuple[Entry, ...]:
     """Structure a message's entries, and refuse more than a leader sends (`Log.in_memory`)."""
-    size_bytes = 0
-
-    def counted(item: object) -> Entry:
-        nonlocal size_bytes
-        entry = _structure_entry(item)
-        size_bytes += entry.size_bytes
-        if size_bytes > MAX_APPEND_BYTES and size_bytes > entry.size_bytes:
-            raise ValueError(f"entries of more than {MAX_APPEND_BYTES} bytes")
-        return entry
-
-    return _structure_entries(value, counted)
+    return _structure_entries(value, MAX_APPEND_BYTES)
 
 
-def _structure_entries(
-    value: object, structure: Callable[[object], Entry] = _structure_entry
-) -> tuple[Entry, ...]:
+def _structure_entries(value: object, max_bytes: float = math.inf) -> tuple[Entry, ...]:
+    """Structure consecutive entries. Only a single one may be larger than `max_bytes`."""
     if type(value) is not list:
         raise TypeError("list of entries expected")
-    entries = tuple([structure(item) for item in value])
-    if any(entry.index != entries[0].index + i for i, entry in enumerate(entries)):
-        raise ValueError("the entries are not consecutive")
-    terms = [entry.term for entry in entries]
-    if terms != sorted(terms):
-        raise ValueError("the terms of the entries go back")
-    return entries
+    entries: list[Entry] = []
+    size_bytes = 0
+    for item in value:
+        entry = _structure_entry(item)
+        size_bytes += entry.size_bytes
+        if entries:
+            if size_bytes > max_bytes:
+                raise ValueError(f"entries of more than {max_bytes} bytes")
+            if entry.index != entries[-1].index + 1:
+                raise ValueError("the entries are not consecutive")
+            if entry.term < entries[-1].term:
+                raise ValueError("the terms of the entries go back")
+        entries.append(entry)
+    return tuple(entries)
 
 
 _unstructure_configuration = _converter.get_unstructure_hook(Configuration)
@@ -438,14 +441,13 @@ def decode_batch(payload: bytes) -> Batch:
     return _untrusted(parse, memoryview(payload)[1:])
 
 
-def encode_change(change: Change) -> bytes:
-    """Encode a change for `batch_of`. Raises the same errors as `Codec.encode`."""
-    return _pack(change)
+encode_change: Callable[[Change], bytes] = _pack
+"""Encodes a change for `batch_of`. Raises the same errors as `Codec.encode`."""
 
 
 def batch_of(changes: Iterable[bytes]) -> bytes:
     """Build the payload of a command entry from changes that are already encoded."""
-    return BATCH_BYTE + _pack(([msgspec.Raw(change) for change in changes],))
+    return BATCH_BYTE + _pack((list(map(msgspec.Raw, changes)),))
 
 
 RECORDS: Codec[Record] = Codec(
@@ -470,7 +472,7 @@ RECORDS: Codec[Record] = Codec(
 
 def encode_entries(entries: Iterable[Entry]) -> bytes:
     """Encode entries for the log: the same form as inside AppendEntries, without a type byte."""
-    return _pack([_unstructure_entry(entry) for entry in entries])
+    return _pack(list(map(_unstructure_entry, entries)))
 
 
 def decode_entries(data: bytes) -> tuple[Entry, ...]:

@@ -67,7 +67,7 @@ class Dispatcher:
         An action that is a single command is proposed without a task, since this is the hot path.
         """
         action = ACTIONS[request.action]
-        if action.view is None or request.forward or request.wait_ms:
+        if action.view is None or request.forward or (action.may_wait and request.wait_ms):
             if request.action == "watch":
                 return self._cluster.events(request)
             return partial(self._reply_to, request, reply)

@@ -9,6 +9,7 @@ into `Raft.eligibility`, from which `raft.leader_preference` decides who should 
 from __future__ import annotations
 
 import math
+import operator
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
@@ -152,7 +153,7 @@ class MemberHealth:
                 self.refresh()
         service_lease = self._replica.applier.machine.service_lease
         seen = service_lease, service_lease.own_changes, self._replica.raft.log.configuration
-        if self._seen is None or any(a is not b for a, b in zip(self._seen, seen, strict=True)):
+        if self._seen is None or any(map(operator.is_not, self._seen, seen)):
             if self._seen and self._seen[-1] is not seen[-1]:
                 self.notify()  # A promotion changes no eligibility, but matters to the waiters.
             self._seen = seen

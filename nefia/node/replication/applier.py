@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 
 import structlog
 import trio
-from attrs import frozen
+from msgspec import Struct
 
 from nefia.base.errors import (
     NoLeader,
@@ -29,8 +29,7 @@ MAX_TRACE_CHARACTERS = 4_000
 _log = structlog.get_logger("nefia.node")
 
 
-@frozen
-class _Proposed:
+class _Proposed(Struct, frozen=True):
     """A batch that this node proposed. The entry at its index holds it only if it has `term`."""
 
     term: int

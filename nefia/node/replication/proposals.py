@@ -45,7 +45,7 @@ Settle: TypeAlias = Callable[[Outcome | NefiaError], None]
 """Receives the outcome of a change, or its error."""
 
 
-class Proposal(Struct, eq=False):
+class Proposal(Struct, eq=False, gc=False):
     """One proposed change."""
 
     command: Command
@@ -74,18 +74,12 @@ class Proposals:
         self.budget = ApplyBudget()
         self._queues: OrderedDict[Hashable, deque[Proposal]] = OrderedDict()
         """The queue of each client. None is empty, and the first is served next."""
-        self._waiting = 0
+        self.waiting = 0
+        """The number of queued changes."""
+        self.deadline = math.inf
+        """When `expire` is due next, or infinity."""
         self._unsettled: deque[Proposal] = deque()
         """Ordered by deadline. That is the order of arrival, because all have the same timeout."""
-
-    def __bool__(self) -> bool:
-        """Return whether any change is queued."""
-        return bool(self._queues)
-
-    @property
-    def deadline(self) -> float:
-        """When `expire` is due next, or infinity."""
-        return self._unsettled[0].deadline if self._unsettled else math.inf
 
     def add(
         self,
@@ -97,14 +91,17 @@ class Proposals:
     ) -> None:
         """Queue a change. Raises Overloaded (see `MAX_WAITING`)."""
         queue = self._queues.get(client) or deque()
-        if self._waiting >= MAX_WAITING and (
-            len(queue) >= MAX_WAITING // len(self._queues) or self._waiting >= 2 * MAX_WAITING
+        if self.waiting >= MAX_WAITING and (
+            len(queue) >= MAX_WAITING // len(self._queues) or self.waiting >= 2 * MAX_WAITING
         ):
-            raise Overloaded(f"{self._waiting} changes are already waiting", hint="try again later")
+            raise Overloaded(f"{self.waiting} changes are already waiting", hint="try again later")
         proposal = Proposal(command, request_id, settle, deadline, client)
+        if not queue:
+            self._queues[client] = queue
         queue.append(proposal)
-        self._queues[client] = queue
-        self._waiting += 1
+        self.waiting += 1
+        if not self._unsettled:
+            self.deadline = deadline
         self._unsettled.append(proposal)
 
     def next_batch(self, time_ms: int) -> tuple[bytes, list[tuple[Change, Proposal]]]:
@@ -121,7 +118,8 @@ class Proposals:
             size_bytes += len(part)
             if batch and size_bytes > MAX_BATCH_BYTES:
                 break
-            queues.move_to_end(proposal.client)
+            if len(queues) > 1:
+                queues.move_to_end(proposal.client)
             self._take_first(queue)
             budget.take(proposal.command, len(part))
             parts.append(part)
@@ -135,26 +133,24 @@ class Proposals:
 
     def expire(self, now: float) -> None:
         """Fail the overdue changes: definitely if still queued, else with an unknown outcome."""
-        self._forget_settled()
-        while self.deadline <= now:
-            proposal = self._unsettled.popleft()
+        unsettled = self._unsettled
+        while unsettled and (unsettled[0].settled or unsettled[0].deadline <= now):
+            proposal = unsettled.popleft()
+            if proposal.settled:
+                continue
             queue = self._queues.get(proposal.client)
             if queue and queue[0] is proposal:
                 self._take_first(queue).end(_NEVER_PROPOSED)
-            elif not proposal.settled:
+            else:
                 proposal.end(outcome_unknown(_UNCONFIRMED, proposal.request_id))
+        self.deadline = unsettled[0].deadline if unsettled else math.inf
 
     def _take_first(self, queue: deque[Proposal]) -> Proposal:
         proposal = queue.popleft()
-        self._waiting -= 1
+        self.waiting -= 1
         if not queue:
             del self._queues[proposal.client]
         return proposal
-
-    def _forget_settled(self) -> None:
-        unsettled = self._unsettled
-        while unsettled and unsettled[0].settled:
-            unsettled.popleft()
 
 
 def entry_replaced() -> NotLeader:

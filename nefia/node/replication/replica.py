@@ -100,6 +100,8 @@ class Replica:
         """Set, and replaced, when the role, leader, configuration or applied state changes."""
         self.observers: list[Callable[[], None]] = []
         """Called whenever `changed` is set."""
+        self.noticed = trio.Event()
+        """Set, and replaced, at each notice of the core. Unlike `changed`, it ignores writes."""
         self.notice_observers: list[Callable[[Notice], None]] = []
         """Called with each notice of the core."""
         self.lease_monitor = LeaseMonitor(raft.options.leader_lease)
@@ -194,7 +196,8 @@ class Replica:
         NoLeader, NewerFormat and Overloaded.
         """
         validate(command, request_id)
-        self.require_leader()
+        if self.raft.leader is None:
+            self.require_leader()
         if command.level > 1 and command.level > self.feature_level:
             raise NewerFormat(
                 f"a member runs a version of nefia that does not know {command.action}",
@@ -224,7 +227,7 @@ class Replica:
     def proceed(self) -> None:
         """Turn the queued proposals into an entry now, since the caller has no more to add."""
         # The end of a pending write runs a pass anyway.
-        if self._proposals and not self.raft.write_in_flight:
+        if self._proposals.waiting and not self.raft.write_in_flight:
             self._run_pass()
 
     async def change(
@@ -262,10 +265,11 @@ class Replica:
 
     def cluster_ms(self, now: float) -> int:
         """Return the cluster time. A leader's never precedes the stamps of its predecessors."""
-        stamped_ms = self.applier.machine.time_ms
-        if self.raft.leader is not None and stamped_ms > self.cluster_clock.read(now):
+        time_ms, stamped_ms = self.cluster_clock.read(now), self.applier.machine.time_ms
+        if self.raft.leader is not None and stamped_ms > time_ms:
             self.cluster_clock.lead(now, stamped_ms)
-        return self.cluster_clock.read(now)
+            return stamped_ms
+        return time_ms
 
     # Role checks.
 
@@ -359,18 +363,17 @@ class Replica:
         for action in inputs:
             action(now)
         self.raft.tick(now)
-        if self._proposals:
+        if self._proposals.waiting:
             self._propose(now)
         self._proposals.expire(now)
         self._perform(self.raft.take(), nursery)
         self._update_leadership(now, nursery)
-        if self._proposals and self._may_propose():
+        if self._proposals.waiting and self._may_propose():
             self._wake.set()  # Applying entries has freed some of the apply budget.
 
     def _step(self, now: float, message: Message) -> None:
-        match message:
-            case InstallSnapshot() if not self._installer.may_install(message.snapshot):
-                return
+        if type(message) is InstallSnapshot and not self._installer.may_install(message.snapshot):
+            return
         self.raft.step(now, message)
         if isinstance(message, AppendEntries) and message.term == self.raft.term:
             self.cluster_clock.heard(now, message.term, message.cluster_ms)
@@ -517,6 +520,8 @@ class Replica:
     # Logging.
 
     def _report(self, notice: Notice) -> None:
+        self.noticed.set()
+        self.noticed = trio.Event()
         for observe in self.notice_observers:
             observe(notice)
         match notice:

@@ -61,5 +61,6 @@ def _asked(kind: type[Command]) -> Callable[[Command], object]:
 
 def validate(command: Command, request_id: str = "") -> None:
     """Raise InvalidArgument or TooLarge if this request must not be proposed."""
-    printable("request_id", request_id, limits.MAX_REQUEST_ID_BYTES)
+    if request_id:
+        printable("request_id", request_id, limits.MAX_REQUEST_ID_BYTES)
     command.check()

@@ -42,7 +42,8 @@ class NewTask(CommandPart, frozen=True):
 
     def check(self) -> None:
         json_text("payload", self.payload, limits.MAX_PAYLOAD_BYTES)
-        printable("key", self.key, limits.MAX_KEY_BYTES)
+        if self.key:
+            printable("key", self.key, limits.MAX_KEY_BYTES)
         task_options(self.queue, self.host, self.priority, self.delay_ms, self.max_attempts)
 
 
@@ -53,6 +54,8 @@ class PushTasks(Command, frozen=True, tag=5):
 
     def check(self) -> None:
         tasks = self.tasks
+        if len(tasks) == 1 and len(tasks[0].payload) <= limits.MAX_PUSH_BYTES:
+            return tasks[0].check()
         if not tasks:
             raise InvalidArgument("There is no task to push.")
         if len(tasks) > limits.MAX_PUSH_TASKS:
@@ -63,6 +66,7 @@ class PushTasks(Command, frozen=True, tag=5):
         at_most("tasks", size_bytes, limits.MAX_PUSH_BYTES)
         for task in tasks:
             task.check()
+        return None
 
     @property
     def weight(self) -> int:

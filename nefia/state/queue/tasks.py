@@ -417,11 +417,11 @@ class Queue:
         It handles a bounded number of each. Returns True if none are left overdue.
         """
         timers = self.index.timers
-        all_ready, left = False, MAX_EXPIRIES_PER_APPLY
+        is_done, left = False, MAX_EXPIRIES_PER_APPLY
         while left > 0:
             if not timers or timer_ms(timer := timers[0]) > now:
                 self.index.ready_before = (now + 1, 0)  # It never decreases.
-                all_ready = True
+                is_done = True
                 break
             task = self.table[timer_number(timer)]
             if task.state is LEASED:
@@ -430,19 +430,20 @@ class Queue:
             else:
                 self.index.promote(task)
                 left -= 1
-        all_removed = [self._remove_finished(has_key, now) for has_key in self.index.finished]
-        return all_ready and all(all_removed)
+        for has_key, finished in self.index.finished.items():
+            if finished and not self._remove_finished(has_key, now):
+                is_done = False
+        return is_done
 
     def _effort(self, task: Task) -> int:
         return 1 if self.format3 else effort(task.size_bytes)
 
     def has_backlog(self, now: int) -> bool:
         most = MAX_EXPIRIES_PER_APPLY // effort(self.index.largest_bytes)
-        kept = [(timers, self._kept_ms(has_key)) for has_key, timers in self.index.finished.items()]
-        return any(
-            len(timers) > most and timer_ms(timers[most]) + kept_ms <= now
-            for timers, kept_ms in ((self.index.timers, 0), *kept)
-        )
+        for has_key, timers in self.index.finished.items():
+            if len(timers) > most and timer_ms(timers[most]) + self._kept_ms(has_key) <= now:
+                return True
+        return len(self.index.timers) > most and timer_ms(self.index.timers[most]) <= now
 
     def _kept_ms(self, has_key: bool) -> int:
         return max(self.retention_ms, KEY_MEMORY_MS) if has_key else self.retention_ms

@@ -100,7 +100,7 @@ def header_of(
 ) -> FrameHeader:
     """Build the header of a frame whose encoded `entries` take `size` bytes."""
     first, last = entries[0], entries[-1]
-    configured = any(type(entry.payload) is Configuration for entry in entries)
+    configured = Configuration in [type(entry.payload) for entry in entries]
     return FrameHeader(
         sequence, first.index, last.index, first.term, last.term, int(configured), *replaced, size
     )
@@ -109,23 +109,19 @@ def header_of(
 def seal(head: FrameHeader, body: bytes, seed: int, sector: int) -> bytes:
     """Return the sectors of a frame that will start at `sector` of the segment with this `seed`."""
     content = _HEAD.pack(*head) + body
+    content += bytes(-len(content) % _CONTENT_BYTES)
     sealed: list[bytes] = []
-    kind = _BEGINS
-    for number, start in enumerate(range(0, len(content), _CONTENT_BYTES), sector):
-        part = bytes((kind,)) + content[start : start + _CONTENT_BYTES]
-        part = part.ljust(_CHECKED_BYTES, b"\0")
-        sealed += part, _CHECKSUM.pack(crc32(part, _seeded(seed, number)))
-        kind = _CONTINUES
+    kind, continues = bytes((_BEGINS,)), bytes((_CONTINUES,))
+    for seeded, start in enumerate(range(0, len(content), _CONTENT_BYTES), seed + sector):
+        part = kind + content[start : start + _CONTENT_BYTES]
+        sealed += part, _CHECKSUM.pack(crc32(part, seeded & _ALL_BITS))
+        kind = continues
     return b"".join(sealed)
 
 
 def seed_of(instance_id: str, number: int) -> int:
     """Return the checksum seed of segment `number` in the data directory `instance_id`."""
     return crc32(f"{instance_id} {number}".encode())
-
-
-def _seeded(seed: int, sector: int) -> int:
-    return (seed + sector) & _ALL_BITS
 
 
 def scan(

@@ -1,0 +1,117 @@
+"""A leader sends entries at once to a majority, and to the other followers in batches."""
+
+from __future__ import annotations
+
+import pytest
+
+from nefia.raft.leader_preference import Ability, Eligibility
+from nefia.raft.messages import AppendEntries
+from nefia.raft.pacing import BATCH_SECONDS
+from tests.raft.raft_cluster import Cluster, member, members
+
+STEP_SECONDS = BATCH_SECONDS / 100
+
+
+def write(cluster, *, late=""):
+    """Propose a command to `a`, and return its index. The nodes in `late` answer much later."""
+    index = cluster["a"].propose(cluster.now, [b"x"])
+    cluster.perform("a")
+    cluster.now += STEP_SECONDS
+    while prompt := [message for message in cluster.queue if message.recipient not in late]:
+        cluster.arrive(prompt[0])
+    if late:
+        cluster.now += 9 * STEP_SECONDS
+    cluster.deliver()
+    return index
+
+
+def busy(voters="abc", learners="", eligibility=None, late=""):
+    """Return a cluster whose leader `a` has measured its followers, and has just sent a batch."""
+    cluster = Cluster(members(voters, learners))
+    cluster.elect("a").eligibility = eligibility or {}
+    for _ in range(4):
+        cluster.pass_time(2 * BATCH_SECONDS)
+        write(cluster, late=late)
+    return cluster
+
+
+def holders(cluster, index):
+    return "".join(name for name, raft in cluster.nodes.items() if raft.log.last_index >= index)
+
+
+@pytest.mark.parametrize(
+    ("voters", "learners", "majority"),
+    [("ab", "", "ab"), ("abc", "", "ab"), ("abcd", "", "abc"), ("abcde", "f", "abc")],
+)
+def test_a_majority_commits_at_once_and_the_others_get_one_batch(voters, learners, majority):
+    cluster = busy(voters, learners)
+    *_, index = [write(cluster) for _ in range(5)]
+    assert (holders(cluster, index), cluster["a"].commit_index) == (majority, index)
+    cluster.sent.clear()
+    cluster.pass_time(BATCH_SECONDS)
+    assert holders(cluster, index) == voters + learners
+    batches = [len(each.entries) for each in cluster.said("a", AppendEntries) if each.entries]
+    assert batches == [5] * (len(voters + learners) - len(majority))
+
+
+def test_a_write_after_a_pause_goes_to_all_at_once():
+    cluster = busy()
+    cluster.pass_time(BATCH_SECONDS)
+    assert holders(cluster, write(cluster)) == "abc"
+
+
+@pytest.mark.parametrize(
+    "eligibility", [{"b": Eligibility(Ability.WITNESS)}, {"c": Eligibility(priority=90)}]
+)
+def test_the_preferred_successor_has_every_committed_entry(eligibility):
+    cluster = busy(eligibility=eligibility)
+    assert holders(cluster, write(cluster)) == "ac"
+
+
+def test_a_stalled_follower_costs_one_batch():
+    cluster = busy()
+    cluster.cut("a", "b")
+    first = write(cluster)
+    assert cluster["a"].commit_index < first
+    cluster.pass_time(BATCH_SECONDS)
+    assert cluster["a"].commit_index == first
+    assert [write(cluster) == cluster["a"].commit_index for _ in range(5)] == [True] * 5
+
+
+def test_a_slow_successor_does_not_slow_down_the_writes():
+    cluster = busy(late="b")
+    assert holders(cluster, write(cluster)) == "abc"
+
+
+def test_heartbeats_do_not_wait():
+    cluster = busy()
+    write(cluster)
+    cluster["a"].read(cluster.now, token=1)  # A read begins a round of heartbeats.
+    assert sorted(message.recipient for message in cluster.collect("a")) == ["b", "c"]
+
+
+def test_a_transfer_does_not_wait():
+    cluster = busy()
+    write(cluster)
+    cluster["a"].transfer(cluster.now, "c")
+    cluster.deliver()
+    assert cluster.leaders() == ["c"]
+
+
+def test_a_change_of_members_does_not_wait():
+    cluster = busy()
+    write(cluster)
+    leader = cluster["a"]
+    larger = leader.log.configuration.with_member(member("d", voter=False))
+    index = leader.change(cluster.now, larger)
+    cluster.deliver()
+    assert holders(cluster, index) == "abc"
+
+
+def test_followers_apply_in_batches_and_the_next_heartbeat_completes_them():
+    cluster = busy()
+    before = cluster["b"].applied_index
+    *_, index = [write(cluster) for _ in range(5)]
+    assert cluster["b"].applied_index == before
+    cluster.pass_time(cluster.options.heartbeat_interval)
+    assert cluster["b"].applied_index == cluster["c"].applied_index == index
