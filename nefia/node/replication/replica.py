@@ -125,6 +125,7 @@ class Replica:
         self._violation: ProtocolViolation | None = None
         self._inputs: list[Callable[[float], None]] = []
         self._proposals = Proposals()
+        self._held_until = -math.inf
         self._reads: dict[int, Promise[Machine]] = {}
         """The reads that wait for a majority to confirm the leadership, by token."""
         self._next_token = 0
@@ -230,6 +231,13 @@ class Replica:
         if self._proposals.waiting and not self.raft.write_in_flight:
             self._run_pass()
 
+    def hold_proposals(self, seconds: float) -> None:
+        """Queue proposals for this long, so that they share an entry with an urgent one to come.
+
+        Each call replaces the last, so 0 ends the hold.
+        """
+        self._held_until = self._clock.now() + seconds if seconds else -math.inf
+
     async def change(
         self, command: Command, request_id: str = "", client: Hashable = None
     ) -> Outcome:
@@ -256,6 +264,16 @@ class Replica:
         with self._clock.deadline_scope(self._clock.now() + self.apply_timeout):
             return await promise.wait()
         raise NoQuorum("no majority has confirmed within the apply timeout that this node leads")
+
+    async def inherited_state(self) -> Machine:
+        """Return the machine once it has all that earlier leaders committed (5.4.2).
+
+        Call it in the leadership scope. Unlike `read`, it needs no further round of heartbeats.
+        """
+        promise: Promise[Machine] = Promise()
+        if self.raft.leader is not None:  # Otherwise that scope is being cancelled.
+            self.applier.answer_at(self.raft.leader.term_start, promise)
+        return await promise.wait()
 
     def _ask_read(self, token: int, now: float) -> None:
         try:
@@ -327,7 +345,8 @@ class Replica:
         raise self._fatal
 
     def _next_deadline(self) -> float:
-        return min(self.raft.deadline, self._proposals.deadline)
+        due = min(self.raft.deadline, self._proposals.deadline)
+        return min(due, self._held_until) if self._held_until > self.raft.now else due
 
     def _run_pass(self) -> None:
         """Run one pass in the calling task. Waking the loop instead would cost a Trio tick.
@@ -395,6 +414,8 @@ class Replica:
     def _may_propose(self) -> bool:
         raft = self.raft
         if raft.leader is None or raft.leader.transferring or raft.write_in_flight:
+            return False
+        if raft.now < self._held_until:
             return False
         budget, machine = self._proposals.budget, self.applier.machine
         return budget.slide(raft.term, raft.applied_index, machine, raft.cluster_ms)
