@@ -23,7 +23,8 @@ from nefia.base.clock import TrioNodeClock, tick
 from nefia.base.errors import NefiaError, NewerFormat, NoLeader, NotMember, TLSFailed
 from nefia.base.status_warnings import add_warnings
 from nefia.base.text import format_second, printable
-from nefia.daemon.statements import Statements, in_thread
+from nefia.daemon.statements import Statements
+from nefia.daemon.threads import in_thread
 from nefia.net.trust import Trust
 from nefia.node.node import Node
 from nefia.node.replication.forwarding import part_of
@@ -62,6 +63,8 @@ class Report(msgspec.Struct, frozen=True):
     """The public key that it has pinned, or ""."""
     obstacle: str
     """Why it could not take part in a CA rotation, or ""."""
+    invited: list[str]
+    """The nodes that it has invited, and whose invitations a rotation would end."""
 
 
 class CertificateManager:
@@ -72,12 +75,14 @@ class CertificateManager:
         reloader: CredentialsReloader,
         statements: Statements,
         node: Callable[[], Node],
+        invited: Callable[[], list[str]],
         *,
         renews: bool,
     ) -> None:
         self._reloader = reloader
         self._statements = statements
         self._node = node
+        self._invited = invited
         self._renews = renews
         self._files, self._node_id = reloader.files, reloader.node_id
         self._loaded = reloader.credentials
@@ -94,8 +99,11 @@ class CertificateManager:
         """The CA and the members at the last search. Any change of them starts another."""
         self._problem = ""
         """Why the latest renewal or step has failed."""
-        self._waiting = ""
-        """For whom the next step of a rotation waits."""
+        self._blockers: list[str] = []
+        """The members for which the next step of a rotation waited at the last attempt."""
+        self._unfinished: set[str] = set()
+        """The other members of a rotation that this daemon has not yet seen finish it."""
+        self._replaced_cas: list[str] = []
 
     async def run(self) -> None:
         """Work until cancelled. No fault of a peer or a file ends it."""
@@ -114,7 +122,10 @@ class CertificateManager:
             self._refresh()
             plan = self._plan()
             step = plan.next_step(self._node_id, self._own) if plan else None
-            self._waiting = await self._take(plan, step) if plan and step else ""
+            if plan and step:
+                await self._take(plan, step)
+            elif plan and self._unfinished:
+                await self._follow_others(plan)
             # Once this node has its new certificate, the rotation does not hold up its renewal.
             if self._renews and self._issuer and step in (None, Step.DISTRUST):
                 what = "the renewal of this node's certificate"
@@ -138,9 +149,9 @@ class CertificateManager:
         """Add where the CA key is, and any warnings, to the `status` response."""
         if self._holder:
             status["ca_key_on"] = self._holder
-        add_warnings(status, self._waiting, self._problem, self._key_warning())
         with suppress(NefiaError):
-            add_warnings(status, self._left_out_warning())
+            add_warnings(status, self._rotation_warning(), self._left_out_warning())
+        add_warnings(status, self._problem, self._key_warning())
 
     # Asking the members.
 
@@ -187,9 +198,9 @@ class CertificateManager:
 
     async def report(self) -> dict[str, Any]:
         """Return the result of the action `certificate_report`."""
-        return {"report": msgspec.to_builtins(await in_thread(self._read_report))}
+        return {"report": msgspec.to_builtins(await in_thread(self._read_report, self._invited()))}
 
-    def _read_report(self) -> Report:
+    def _read_report(self, invited: list[str]) -> Report:
         credentials, signs_for, pin = self._reloader.in_use, "", ""
         with suppress(TLSFailed):
             ca = own_ca.parse_certificate(own_ca.load_ca(self._files).certificate)
@@ -208,7 +219,8 @@ class CertificateManager:
         except NefiaError as error:
             obstacles.append(error.message)
         certificate = own_ca.pem_of(credentials.certificate).decode()
-        return Report(certificate, Progress.of(credentials), signs_for, pin, "; ".join(obstacles))
+        progress = Progress.of(credentials)
+        return Report(certificate, progress, signs_for, pin, "; ".join(obstacles), invited)
 
     # Renewal.
 
@@ -306,26 +318,57 @@ class CertificateManager:
         statement = self._statements.accepted(ca_rotation.KIND)
         return RotationPlan.decode(statement.body) if statement else None
 
-    async def _take(self, plan: RotationPlan, step: Step) -> str:
-        """Take the step, or return a warning that says for whom it waits."""
-        if step is not Step.TRUST:
-            others = (plan.certificates.keys() & self._configuration.ids) - {self._node_id}
-            reports = await self._reports_of(others)
-            progress = {
-                n: r.progress if isinstance(r, Report) else None for n, r in reports.items()
-            }
-            if blockers := plan.blockers(step, progress):
-                return self._waiting_warning(step, blockers)
-        self._waiting = ""
+    def replaced_cas(self) -> list[str]:
+        """Return the CAs that the newest rotation replaces, as last known while no node runs."""
+        with suppress(NefiaError):
+            self._replaced_cas = plan.replaces if (plan := self._plan()) else []
+        return self._replaced_cas
+
+    def _others_in(self, plan: RotationPlan) -> set[str]:
+        return (plan.certificates.keys() & self._configuration.ids) - {self._node_id}
+
+    async def _progress_of(self, node_ids: Iterable[str]) -> dict[str, Progress | None]:
+        reports = await self._reports_of(node_ids)
+        return {n: r.progress if isinstance(r, Report) else None for n, r in reports.items()}
+
+    async def _follow_others(self, plan: RotationPlan) -> None:
+        """Note who has finished the rotation, after this node has."""
+        self._unfinished &= self._others_in(plan)
+        found = await self._progress_of(filter(self._node().certificate_of, self._unfinished))
+        self._unfinished -= {n for n, it in found.items() if it and plan.is_finished(n, it)}
+
+    async def _take(self, plan: RotationPlan, step: Step) -> None:
+        """Take the step, unless it has to wait for other members."""
+        self._unfinished = self._others_in(plan)
+        others = await self._progress_of(() if step is Step.TRUST else self._unfinished)
+        self._blockers = plan.blockers(step, others)
+        if self._blockers:
+            return
         if step is Step.DISTRUST:
             # Connections that this node has dialled may still rest on the peers' old certificates.
             await self._node().renew_connections()
         await in_thread(plan.take, step, self._files, self._node_id, datetime.now(UTC))
         _log.info("ca_rotation_step", step=step.name.lower())
         await self._reloader.reload("the CA is being replaced")
+
+    def _rotation_warning(self) -> str:
+        """Describe an unfinished rotation. It asks nobody, since a dead member answers late."""
+        if (plan := self._plan()) is None:
+            return ""
+        self._refresh()
+        absent = {each for each in self._others_in(plan) if not self._node().certificate_of(each)}
+        if step := plan.next_step(self._node_id, self._own):
+            return self._waiting_warning(step, sorted({*self._blockers, *absent}))
+        if unfinished := ", ".join(sorted(absent & self._unfinished)):
+            return (
+                f"the CA rotation is finished here, but not known to be on {unfinished}; start "
+                "each, or remove it if it is gone for good"
+            )
         return ""
 
     def _waiting_warning(self, step: Step, blockers: list[str]) -> str:
+        if not blockers:
+            return "the CA rotation is in progress, so the old CA is still trusted"
         meanwhile = "the old CA is still trusted"
         if step is Step.SWITCH:
             end = format_second(self._loaded.expires_at.timestamp())

@@ -241,7 +241,10 @@ class Daemon:
     def _make_inviter(self) -> Inviter:
         from nefia.daemon.invitations import Inviter
 
-        return Inviter(self._config, lambda: self.node)
+        return Inviter(self._config, lambda: self.node, self._replaced_cas)
+
+    def _replaced_cas(self) -> Sequence[str]:
+        return self._certificates.replaced_cas() if self._certificates else ()
 
     def _make_statements(self) -> Statements | None:
         if self._credentials is None or self._config.path is None:
@@ -264,8 +267,9 @@ class Daemon:
         from nefia.daemon.certificates import CertificateManager
 
         renews = self._config.cluster.tls_auto_renew
+        invited = self._inviter.pending if self._inviter else list
         return CertificateManager(
-            self._credentials, self._statements, lambda: self.node, renews=renews
+            self._credentials, self._statements, lambda: self.node, invited, renews=renews
         )
 
     def _tls_subjects(self) -> list[tuple[Sequence[Action], object]]:
@@ -596,11 +600,14 @@ class Daemon:
             self._node.member_health.update(priority=self._config.priority)
             self._node.limiter.configure(self._config.state_limit)
         await self._open_guard()
-        await self._service_factory.reload(
-            self._config.services, self._guard, on_replaced=on_applied
-        )
-        if self._node is not None:
-            self._node.drift_monitor.update(reloaded.alike)
+
+        def on_replaced() -> None:
+            """Failures count for one digest, so a late one would move the new services away."""
+            if self._node is not None:
+                self._node.drift_monitor.update(reloaded.alike)
+            on_applied()
+
+        await self._service_factory.reload(self._config.services, self._guard, on_replaced)
         _log.info("configuration_reloaded", services=len(self._config.services))
         return True
 

@@ -11,15 +11,14 @@ import math
 import os
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
-from pathlib import Path
 
 import trio
 
 from nefia.base.clock import NodeClock, sleep, tick
 from nefia.base.text import printable
 from nefia.config import ServiceConfig
-from nefia.config.schema.keys import values_of
 from nefia.config.schema.systemd import SystemdConfig
+from nefia.config.service_files import files_in_keys
 from nefia.config.validation.service_programs import NEEDED_TO_START, missing_programs
 from nefia.node.placement.member_health import MAX_REASON_CHARACTERS, MemberHealth
 from nefia.services.checks.health import Health
@@ -95,7 +94,7 @@ class EligibilityCheck:
         yield "links", self._watch_links
         yield "hold", partial(self._repeat, "hold", self._lasting_hold, HOLD_CHECK_SECONDS)
         commands = (getattr(each, key, ()) for each in self._configs for key in NEEDED_TO_START)
-        if _files_in_keys(self._configs) or any(commands):
+        if files_in_keys(self._configs) or any(commands):
             yield "files", partial(self._repeat, "files", self._unreadable, FILES_SECONDS)
         if units := [each.unit for each in self._configs if isinstance(each, SystemdConfig)]:
             ask_systemd = partial(why_cannot_run, units)
@@ -175,15 +174,9 @@ class EligibilityCheck:
         return "the files of its services are on a disk that does not answer"
 
 
-def _files_in_keys(configs: Sequence[ServiceConfig]) -> list[Path]:
-    """Return the files that the services name, other than programs."""
-    values = (value for config in configs for _, value in values_of(config))
-    return [value for value in values if isinstance(value, Path)]
-
-
 def why_unreadable(configs: Sequence[ServiceConfig]) -> str:
     """Return the problem with the first missing file or program, or ""."""
     found = [
-        f"{path} cannot be read" for path in _files_in_keys(configs) if not os.access(path, os.R_OK)
+        f"{path} cannot be read" for path in files_in_keys(configs) if not os.access(path, os.R_OK)
     ]
     return next(iter(found or missing_programs(configs)), "")
