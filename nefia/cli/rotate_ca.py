@@ -86,10 +86,13 @@ def rotate_ca(
     show_table(("ID", "ADDRESS", "KEY SHA-256"), rows)
     for member in absent:
         note(f"{member['id']} will be locked out: {printable(member['error'] or '--without')}")
+    for node_id in sorted(_invited(survey)):
+        note(f"The invitation of {printable(node_id)} will end.")
     if dry_run:
         return
+    _require_no_invitation(survey, without)
     _require_confirmed([key for *_, key in rows], confirmed)
-    _require_unchanged(survey, setup.ask("certificate_survey", timeout=None))
+    _require_unchanged(survey, setup.ask("certificate_survey", timeout=None), without)
     plan = _make_plan(survey, candidates, absent, files)
     version = survey["next_version"]
     statement = operator_key.sign(directory, survey["cluster_id"], KIND, version, plan.encode())
@@ -107,7 +110,7 @@ def rotate_ca(
 def _present(survey: dict[str, Any], without: Sequence[str], own_id: str) -> list[dict[str, Any]]:
     """Return the members to certify, which must be able to continue without the others."""
     members = survey["members"]
-    if unknown := {*without} - {member["id"] for member in members}:
+    if unknown := {*without} - {member["id"] for member in members} - _invited(survey):
         raise NotMember(f"--without: {printable(min(unknown))} is not a member of this cluster")
     if own_id in without:
         raise InvalidArgument(f"--without: {own_id} is this node", hint="run it on another member")
@@ -124,6 +127,22 @@ def _present(survey: dict[str, Any], without: Sequence[str], own_id: str) -> lis
     if survey["leader_id"] not in ids:
         raise NoLeader("no leader answers", hint="see nefia cluster why")
     return present
+
+
+def _invited(survey: dict[str, Any]) -> set[str]:
+    """Return the nodes that any member has invited, and that are not members yet."""
+    members = survey["members"]
+    invited = {node_id for m in members if m["report"] for node_id in m["report"]["invited"]}
+    return invited - {member["id"] for member in members}
+
+
+def _require_no_invitation(survey: dict[str, Any], without: Sequence[str]) -> None:
+    """An invited machine cannot be certified, because the operator cannot confirm its key yet."""
+    if invited := [*map(printable, sorted(_invited(survey) - {*without}))]:
+        raise Conflict(
+            f"replacing the CA would end the invitation of {', '.join(invited)}",
+            hint=f"let it join first, or add --without {invited[0]} and invite it again afterwards",
+        )
 
 
 def _candidate(member: dict[str, Any], cas: tuple[x509.Certificate, ...], pin: str) -> Candidate:
@@ -167,11 +186,14 @@ def _require_confirmed(keys: list[str], confirmed: Sequence[str]) -> None:
         raise InvalidArgument("the keys were not confirmed")
 
 
-def _require_unchanged(before: dict[str, Any], after: dict[str, Any]) -> None:
+def _require_unchanged(
+    before: dict[str, Any], after: dict[str, Any], without: Sequence[str]
+) -> None:
     """The operator may have taken long, and a member that has joined since would be locked out."""
     keys = [{m["id"]: m["key"] for m in survey["members"]} for survey in (before, after)]
     if keys[0] != keys[1]:
         raise Conflict("the members have changed meanwhile", hint="run the command again")
+    _require_no_invitation(after, without)
 
 
 def _make_plan(
@@ -230,7 +252,7 @@ def _wait(setup: Setup, plan: RotationPlan) -> None:
         if member["report"] is None:
             return False
         progress = msgspec.convert(member["report"]["progress"], Progress)
-        return progress.issuer == plan.ca_key and not plan.next_step(member["id"], progress)
+        return plan.is_finished(member["id"], progress)
 
     waiting, deadline = [*plan.certificates], time.monotonic() + WAIT_SECONDS
     while waiting and time.monotonic() < deadline:

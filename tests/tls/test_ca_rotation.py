@@ -7,6 +7,7 @@ from itertools import permutations
 import pytest
 import trio
 
+from nefia.admin.why import explain
 from nefia.base.errors import Conflict, InvalidArgument, NewerFormat, NotFound, Permission
 from nefia.cli import rotate_ca
 from nefia.tls import operator_key, own_ca
@@ -150,7 +151,7 @@ async def test_a_lost_ca_is_replaced_from_a_follower_without_an_election(capsys)
         assert (await follower.ask("invite", id="node-4"))["token"]
 
 
-@pytest.mark.parametrize("step", [Step.TRUST, Step.SWITCH])
+@pytest.mark.parametrize("step", Step)
 async def test_the_rotation_finishes_when_the_leader_is_killed_at_a_step(step, monkeypatch):
     async with tls_cluster() as cluster:
         leader, follower, _ = cluster.members
@@ -169,8 +170,13 @@ async def test_the_rotation_finishes_when_the_leader_is_killed_at_a_step(step, m
         await reached.wait()
         if step is Step.SWITCH:
             await soon(lambda: CA_KEY in follower.contents())
+        if step is Step.DISTRUST:
+            await soon(lambda: has_finished(follower, cluster.ca))
+        else:
+            await soon(lambda: follower.warning)
         await leader.kill()
-        await soon(lambda: f"rotation waits for {leader.id}," in follower.warning)
+        said = "not known to be on" if step is Step.DISTRUST else "rotation waits for"
+        await soon(lambda: f"{said} {leader.id}" in follower.warning)
         if step is Step.SWITCH:  # A member that has switched need not wait to use the new CA.
             await soon(lambda: follower.node.status().get("ca_key_on") == follower.id)
             assert (await follower.ask("invite", id="node-4"))["token"]
@@ -178,6 +184,7 @@ async def test_the_rotation_finishes_when_the_leader_is_killed_at_a_step(step, m
         await leader.start()
         await soon(lambda: all(has_finished(member, cluster.ca) for member in cluster.members))
         await cluster.require_connected()
+        await soon(lambda: "rotation" not in follower.warning)
 
 
 async def test_an_absent_member_and_the_old_ca_are_locked_out_and_revocations_stay():
@@ -187,7 +194,11 @@ async def test_an_absent_member_and_the_old_ca_are_locked_out_and_revocations_st
         await leader.ask("remove_peer", id="node-9", revoke=True)
         revoked = leader.node.replica.raft.log.configuration.revoked_names
         await absent.kill()
-        await leader.rotate_ca([leader.key, follower.key])
+        await leader.ask("invite", id="node-4")
+        refusal = await error_of(follower.rotate_ca([leader.key, follower.key]))
+        assert "--without node-4" in refusal.hint
+        await leader.rotate_ca([leader.key, follower.key], "node-4")
+        assert leader.daemon._inviter.pending() == []
         assert leader.contents()[RETIRED_CA_KEY] == cluster.ca.key
         assert leader.node.replica.raft.log.configuration.revoked_names == revoked != ()
         assert f"replaced without {absent.id}" in follower.warning
@@ -217,3 +228,16 @@ async def test_a_disk_error_in_a_step_is_reported_and_retried(monkeypatch):
             await first.rotate_ca([member.key for member in cluster.members])
             await soon(lambda: "Input/output error" in first.warning)
         await soon(lambda: len(first.credentials.cas) == 2)
+
+
+async def test_the_status_mentions_a_rotation_before_a_silent_member_has_timed_out(monkeypatch):
+    async def never(*_):
+        await trio.sleep_forever()
+
+    async with tls_cluster() as cluster:
+        first, second, _ = cluster.members
+        monkeypatch.setattr(rotate_ca, "_wait", lambda *_: None)
+        second.daemon._certificates._take = never
+        await first.rotate_ca([member.key for member in cluster.members])
+        await soon(lambda: second.daemon._statements.accepted("ca"))
+        assert "the CA rotation is in progress" in " ".join(explain(second.node.status()))

@@ -144,6 +144,9 @@ def kill_leader_at(hub, step, operators):
         hub.say(f"{leader.name} was killed at the step {step}")
         hub.leader()
         at_leisure(hub.answers, "the hub answers through the tunnel")
+        if step == "trust":  # The others wait for it, and must say so.
+            for machine in hub.machines:
+                assert "CA rotation" in hub.type(machine, "nefia cluster why || true")
         hub.switch_on(leader)
         if operators is not leader:
             command.result()
