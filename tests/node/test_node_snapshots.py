@@ -151,7 +151,7 @@ async def test_an_embedded_machine_counts_with_its_last_snapshot(nursery: trio.N
 
 @pytest.mark.parametrize(
     ("raft", "threshold"),
-    [("{}", None), ("{snapshot_threshold: 5}", 5)],
+    [("{}", None), ("{snapshot_threshold: 8192}", 8192), ("{snapshot_threshold: 5}", 5)],
 )
 def test_the_threshold_is_set_only_by_a_file_that_has_it(tmp_path, raft, threshold) -> None:
     path = tmp_path / "nefia.yaml"
