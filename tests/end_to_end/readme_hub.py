@@ -19,7 +19,7 @@ from tests.opened import Opened
 from tests.waiting import at_leisure
 
 VIRTUAL_IP = "10.231.7.10"
-WIREGUARD_GO = "wireguard-go"
+WIREGUARD_GO, LOG_WRITER = "wireguard-go", "log writer"
 
 
 class HubNode(Daemon):
@@ -54,9 +54,11 @@ class HubNode(Daemon):
 
 def _job_of(pid: int) -> str:
     words = Path(f"/proc/{pid}/cmdline").read_text().split("\0")
-    if "nefia.guard" in words:
-        # A release forks the writer of the guard's log, which keeps only a pipe and the streams.
-        return "guard" if len(os.listdir(f"/proc/{pid}/fd")) > 4 else "guard's log writer"
+    if words[0] == "dd":
+        return LOG_WRITER
+    if {"nefia.guard", "nefia.services.guard"}.intersection(words):
+        # In a release the writer is a fork of the guard, with only a pipe and the streams.
+        return "guard" if len(os.listdir(f"/proc/{pid}/fd")) > 4 else LOG_WRITER
     return words[words.index("-m") + 1] if "-m" in words else Path(words[0]).name
 
 
