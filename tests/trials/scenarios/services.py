@@ -16,6 +16,7 @@ from tests.waiting import at_leisure
 
 SECOND = "  - {{name: second, kind: address, address: {}/24}}\n"
 SLEEPER = "  - {{name: {}, kind: command, run: [sleep, '{}']}}\n"
+REACTOR = "  - {name: reactor, kind: reactor, rules: [{name: all, do: [{action: alert}]}]}\n"
 OLD, NEW = "10.99.0.20", "10.99.0.21"
 BEFORE = SECOND.format(OLD) + SLEEPER.format("kept", 7001) + SLEEPER.format("removed", 7002)
 AFTER = SECOND.format(NEW) + SLEEPER.format("kept", 7001) + SLEEPER.format("added", 7003)
@@ -121,15 +122,19 @@ def reload(hub: Hub) -> None:
     assert "10.99.0.2" not in hub.type(other, "ip -br address | sed 's,10.99.0.2/,,'")
     hub.type(other, "systemctl kill --kill-whom=main --signal=CONT nefia")
 
-    hub.say("a daemon that has started without services gets its first")
+    hub.say("a daemon that has started without services gets a Reactor, and then a guard")
     for machine in hub.machines:
         set_services(hub, machine, "")
         hub.type(machine, "systemctl restart nefia")
     leader = hub.leader()
     term = status_of(leader)["term"]
     for machine in hub.machines:
-        set_services(hub, machine, with_hub(""))
+        set_services(hub, machine, f"\n{REACTOR}")
+    all_run(leader, "reactor")
+    for machine in hub.machines:
+        set_services(hub, machine, with_hub(REACTOR))
     assert (hub.settled(), status_of(leader)["term"]) == (leader, term)
+    assert hub.type(leader, "nefia cluster history", shows=False).count("reactor runs") == 1
 
 
 def set_post_up(hub: Hub, hook: str) -> None:
