@@ -26,10 +26,9 @@ def main() -> None:
     """Run the command in sys.argv and exit with its code."""
     gc.set_threshold(IMPORTED_OBJECTS)
     if "daemon" in sys.argv[1:]:  # Before the imports, which take most of a daemon's start.
-        from nefia.daemon.startup import defer_reloads, defer_unused_imports
+        from nefia.daemon.startup import defer_reloads
 
         defer_reloads()
-        defer_unused_imports()
     from nefia.cli.root import root
 
     root.main(prog_name="nefia")

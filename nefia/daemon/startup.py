@@ -9,7 +9,7 @@ from importlib import import_module
 from pathlib import Path
 from types import ModuleType
 
-UNUSED_MODULES = ("asyncio", "bz2", "idna", "lzma")
+UNUSED_MODULES = frozenset({"asyncio", "bz2", "idna", "lzma"})
 """structlog, Trio and shutil import these for features that the daemon does not normally use."""
 
 _deferred: list[int] = []
@@ -22,17 +22,24 @@ class _DeferredModule(ModuleType):
     """
 
     def __getattr__(self, name: str) -> object:
-        if name.startswith("__") and name not in ("__path__", "__version__"):
-            raise AttributeError(name)  # Something is only inspecting all modules.
+        if name.startswith("__"):
+            raise AttributeError(name)  # The import system is only inspecting it.
         if sys.modules.get(self.__name__) is self:
-            sys.modules.pop(self.__name__, None)
+            del sys.modules[self.__name__]
         return getattr(import_module(self.__name__), name)
 
 
-def defer_unused_imports() -> None:
-    """Keep `UNUSED_MODULES` out of memory for as long as nothing uses them."""
-    for name in UNUSED_MODULES:
-        sys.modules.setdefault(name, _DeferredModule(name))
+def import_libraries() -> None:
+    """Import Trio and structlog without `UNUSED_MODULES`. Later importers get the real ones."""
+    placeholders = {name: _DeferredModule(name) for name in UNUSED_MODULES - sys.modules.keys()}
+    sys.modules.update(placeholders)
+    try:
+        for name in ("trio", "nefia.daemon.logs"):
+            import_module(name)
+    finally:
+        for name, placeholder in placeholders.items():
+            if sys.modules.get(name) is placeholder:
+                del sys.modules[name]
 
 
 def defer_reloads() -> None:

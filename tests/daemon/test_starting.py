@@ -90,12 +90,11 @@ cli.main()
 
 
 def test_unused_modules_stay_out_of_the_daemon_until_they_are_used() -> None:
-    program = "from nefia.daemon import startup; startup.defer_unused_imports()"
-    program += "; import nefia.daemon.main, nefia.daemon.daemon, inspect; inspect.stack()"
-    parts = {"asyncio.events", "_bz2", "idna.core", "_lzma"}
-    assert not parts & loaded_by(program)
-    program += "; import asyncio.queues; from idna import encode"
-    assert parts - loaded_by(program) == {"_bz2", "_lzma"}
+    program = "from nefia.daemon import startup; startup.import_libraries()"
+    program += "; import nefia.daemon.main, nefia.daemon.daemon, trio._socket"
+    assert not {"asyncio", "_bz2", "idna", "_lzma"} & loaded_by(program)
+    program += "; assert trio._socket._idna.encode('bücher') == b'xn--bcher-kva'; import asyncio"
+    assert {"asyncio.events", "idna.core"} <= loaded_by(program)
 
 
 def test_the_guard_locks_no_parser_and_no_openssl_into_memory() -> None:
