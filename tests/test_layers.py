@@ -245,7 +245,8 @@ def test_modules_have_no_import_cycle() -> None:
     for module in graph:
         if within(module, "nefia.raft"):
             graph[module].discard("nefia.raft.core")
-    graph["nefia.raft.repair"].discard("nefia.raft.leader")
+    for part in ("nefia.raft.repair", "nefia.raft.pacing"):
+        graph[part].discard("nefia.raft.leader")
     assert import_cycle(graph) == []
 
 

@@ -380,6 +380,8 @@ class Leader:
         progress = self.progress.get(node_id)
         if progress:
             progress.lost_messages()
+        if self.pacer.held:
+            self._send_batch()  # A commit may need another follower now.
 
     # Snapshots (5.3).
 

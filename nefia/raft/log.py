@@ -10,7 +10,7 @@ from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 
 from nefia.raft.configuration import Configuration
-from nefia.raft.entries import Entry, SnapshotMeta
+from nefia.raft.entries import Entry, SnapshotMeta, size_of
 
 MEMORY_BYTES = 16 * 1024 * 1024
 """The amount of durable, applied entries kept in memory for followers that lag a little."""
@@ -45,8 +45,7 @@ class Log:
         """The (index, configuration) of each configuration entry after the base, ascending."""
         self._tail = list(tail)
         """The entries in memory. They are consecutive and end at `last_index`."""
-        self._tail_bytes = sum(entry.size_bytes for entry in self._tail)
-        self._dropped_bytes = 0
+        self._tail_bytes = size_of(self._tail)
         self.memory_bytes = MEMORY_BYTES
         """A node with a small state limit lowers this, to keep less than `MEMORY_BYTES`."""
         self.last_index = self.base_index if last_index is None else last_index
@@ -72,11 +71,6 @@ class Log:
     @property
     def first_in_memory(self) -> int:
         return self._tail_first
-
-    @property
-    def appended_bytes(self) -> int:
-        """The total size of the entries held since the start, less the truncated ones."""
-        return self._dropped_bytes + self._tail_bytes
 
     def term_at(self, index: int) -> int | None:
         """Return the term of entry `index`, or None if it is compacted or beyond the end."""
@@ -178,7 +172,7 @@ class Log:
         """Drop the entries from `index` on, and roll back any configuration among them (4.1)."""
         assert self.first_index <= index <= self.last_index
         keep = max(0, index - self._tail_first)
-        self._tail_bytes -= sum(entry.size_bytes for entry in self._tail[keep:])
+        self._tail_bytes -= size_of(self._tail[keep:])
         del self._tail[keep:]
         self._tail_first = min(self._tail_first, index)
         self.last_index = index - 1
@@ -229,8 +223,6 @@ class Log:
 
     def _drop_from_memory(self, through: int) -> None:
         count = min(max(0, through + 1 - self._tail_first), len(self._tail))
-        dropped_bytes = sum(entry.size_bytes for entry in self._tail[:count])
-        self._tail_bytes -= dropped_bytes
-        self._dropped_bytes += dropped_bytes
+        self._tail_bytes -= size_of(self._tail[:count])
         del self._tail[:count]
         self._tail_first = self.last_index + 1 if not self._tail else self._tail[0].index

@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import cast
 
 import trio
-from trio.abc import Stream
+from trio.abc import SendStream, Stream
 
 from nefia.base.streams import PeerCertificate, receive, send_now
 from nefia.tls.connection import TlsObject
@@ -21,6 +21,28 @@ from nefia.tls.credentials import verify_chain
 from nefia.tls.openssl import SSL, crypto
 
 RECEIVE_BYTES = 64 * 1024
+
+
+class _Sender(SendStream):
+    """Sends the encrypted bytes in order. A task that reads may send too: the alert of an error."""
+
+    def __init__(self, transport: Stream) -> None:
+        self.unsent = b""
+        """What the socket did not take of `TlsStream.send_now`. It precedes the next bytes."""
+        self._transport = transport
+        self._turns = trio.StrictFIFOLock()
+
+    async def send_all(self, data: bytes | bytearray | memoryview) -> None:
+        async with self._turns:
+            data, self.unsent = self.unsent + data, b""
+            await self._transport.send_all(data)
+
+    async def wait_send_all_might_not_block(self) -> None:
+        async with self._turns:
+            await self._transport.wait_send_all_might_not_block()
+
+    async def aclose(self) -> None:
+        await self._transport.aclose()
 
 
 class TlsStream(Stream):
@@ -36,13 +58,14 @@ class TlsStream(Stream):
     ) -> None:
         self.transport_stream = transport
         self._tls = TlsObject(context, to_plaintext)
+        self._sender = _Sender(transport)
         self._stream = trio.SSLStream(
-            transport, cast(ssl.SSLContext, self._tls), server_side=server_side
+            trio.StapledStream(self._sender, transport),
+            cast(ssl.SSLContext, self._tls),
+            server_side=server_side,
         )
         self._may_send_now = False
         """True if trio's stream has completed a send, and has not been used for another since."""
-        self._unsent = b""
-        """The encrypted bytes of `send_now` that the socket did not take."""
 
     @property
     def certificate(self) -> PeerCertificate:
@@ -79,14 +102,13 @@ class TlsStream(Stream):
         rest = send_now(self.transport_stream, self._tls.outgoing.read())
         if rest is None:
             return None
-        self._may_send_now, self._unsent = False, rest
+        self._may_send_now, self._sender.unsent = False, rest
         return b""
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         self._may_send_now = False
-        if self._unsent:
-            unsent, self._unsent = self._unsent, b""
-            await self.transport_stream.send_all(unsent)
+        if self._sender.unsent:
+            await self._sender.send_all(b"")
         await self._stream.send_all(data)
         self._may_send_now = True
 

@@ -31,8 +31,8 @@ HOSTILE_MUTANTS = (
     _mutant(
         "a message may hold more members than a leader puts into one",
         "nefia/state/codec.py",
-        "        if size_bytes > MAX_APPEND_BYTES and size_bytes > entry.size_bytes:\n",
-        "        if False:\n",
+        "            if size_bytes > max_bytes:\n",
+        "            if False:\n",
         WIRE,
     ),
     _mutant(

@@ -395,7 +395,7 @@ MUTANTS = (
     Mutant(
         16,
         "a certificate for something else will do",
-        "nefia/tls/network.py",
+        "nefia/tls/connection.py",
         "    if depth == 0 and (why_not := why_not_node_certificate(certificate)):\n",
         "    if depth == 0 and (why_not := ''):\n",
         ("tests/tls/test_tls_object.py",),

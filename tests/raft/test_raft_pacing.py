@@ -115,3 +115,12 @@ def test_followers_apply_in_batches_and_the_next_heartbeat_completes_them():
     assert cluster["b"].applied_index == before
     cluster.pass_time(cluster.options.heartbeat_interval)
     assert cluster["b"].applied_index == cluster["c"].applied_index == index
+
+
+def test_a_lost_connection_costs_nothing():
+    cluster = busy()
+    cluster.cut("a", "b")
+    index = write(cluster)
+    cluster["a"].unreachable(cluster.now, "b")
+    cluster.deliver()
+    assert cluster["a"].commit_index == index

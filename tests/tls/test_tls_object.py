@@ -383,3 +383,30 @@ async def test_the_shortcut_notices_a_forgery_and_a_truncation(
     assert isinstance(caught.value.__cause__, ssl.SSLError)
     for stream in (near, far):
         await trio.aclose_forcefully(stream)
+
+
+async def test_an_alert_waits_for_the_rest_of_a_message(context: SSL.Context) -> None:
+    near, far = await over_sockets(context)
+    while near.send_now(bytes(10_000)) is None:
+        pass
+
+    async def fail() -> None:
+        with pytest.raises(trio.BrokenResourceError):
+            await near.receive_some(100)
+
+    async def finish() -> None:
+        with suppress(trio.BrokenResourceError):
+            await near.send_all(b"")
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(finish)
+        nursery.start_soon(fail)
+        await far.transport_stream.send_all(b"\x17\x03\x03\x00\x20" + bytes(32))
+        await trio.testing.wait_all_tasks_blocked()
+        with pytest.raises(trio.BrokenResourceError) as caught:
+            while await far.receive_some(1 << 16):
+                pass
+    assert "bad record mac" in str(caught.value.__cause__)
+    assert "alert" in str(caught.value.__cause__), "it decrypted everything before the alert"
+    for stream in (near, far):
+        await trio.aclose_forcefully(stream)
