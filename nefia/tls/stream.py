@@ -123,7 +123,9 @@ class TlsStream(Stream):
             try:
                 return tls.read(max_bytes)
             except ssl.SSLError:
-                pass  # trio waits for the rest of a record, or meets the error or the end again.
+                # trio waits for the rest of a record, or meets the error or the end again.
+                if alert := tls.outgoing.read():
+                    await self._sender.send_all(alert)
         return await self._stream.receive_some(max_bytes)
 
     async def aclose(self) -> None:

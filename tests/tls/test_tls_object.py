@@ -398,14 +398,17 @@ async def test_an_alert_waits_for_the_rest_of_a_message(context: SSL.Context) ->
         with suppress(trio.BrokenResourceError):
             await near.send_all(b"")
 
+    async def read_all() -> None:
+        while await far.receive_some(1 << 16):
+            pass
+
     async with trio.open_nursery() as nursery:
         nursery.start_soon(finish)
         nursery.start_soon(fail)
         await far.transport_stream.send_all(b"\x17\x03\x03\x00\x20" + bytes(32))
         await trio.testing.wait_all_tasks_blocked()
         with pytest.raises(trio.BrokenResourceError) as caught:
-            while await far.receive_some(1 << 16):
-                pass
+            await read_all()
     assert "bad record mac" in str(caught.value.__cause__)
     assert "alert" in str(caught.value.__cause__), "it decrypted everything before the alert"
     for stream in (near, far):
