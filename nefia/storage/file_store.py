@@ -17,7 +17,7 @@ import trio
 from outcome import Outcome, Value
 
 from nefia.base import errors
-from nefia.base.clock import NodeClock, TrioNodeClock, sleep
+from nefia.base.clock import NodeClock, TrioNodeClock, sleep, tick
 from nefia.raft.effects import Write
 from nefia.raft.entries import Entry
 from nefia.storage import files
@@ -119,8 +119,10 @@ class FileStore:
         self._space = room
 
     async def _watch_space(self) -> None:
+        """Measure the free space, and free the memory that the last read from disk has taken."""
         while True:
-            await sleep(self._clock, SPACE_CHECK_SECONDS)
+            await tick(self._clock, SPACE_CHECK_SECONDS)
+            self._files.drop_cache()
             with suppress(errors.NefiaError):
                 await self._do(self._reader, self._measure_space)
 
