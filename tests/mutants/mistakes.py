@@ -34,6 +34,7 @@ MISTAKES = {
     23: "one client's greed, wait or end is another's loss",
     24: "the leader is not eligible, while another node is",
     25: "sound data are erased, or a repair that is possible does not happen",
+    26: "entries that are sent in batches delay a commit or a failover",
 }
 
 

@@ -7,6 +7,7 @@ from tests.mutants.fairness_mutants import FAIRNESS_MUTANTS
 from tests.mutants.fencing_mutants import FENCING_MUTANTS
 from tests.mutants.hostile_mutants import HOSTILE_MUTANTS
 from tests.mutants.mistakes import Mutant
+from tests.mutants.pacing_mutants import PACING_MUTANTS
 from tests.mutants.placement_mutants import PLACEMENT_MUTANTS
 from tests.mutants.proof_mutants import PROOF_MUTANTS
 from tests.mutants.repair_mutants import REPAIR_MUTANTS
@@ -480,6 +481,7 @@ MUTANTS = (
     *PROOF_MUTANTS,
     *FENCING_MUTANTS,
     *PLACEMENT_MUTANTS,
+    *PACING_MUTANTS,
     *CORRUPTION_MUTANTS,
     *REPAIR_MUTANTS,
     *STORAGE_MUTANTS,

@@ -30,6 +30,7 @@ from nefia.raft.messages import (
     TimeoutNow,
     VoteReply,
 )
+from nefia.raft.pacing import BATCH_SECONDS
 from nefia.raft.progress import Progress
 from nefia.raft.quorum import agreed_value, majority
 from tests.simulation.tenures import Overlap, Tenures
@@ -182,6 +183,18 @@ class Checkers:
             f"entry {index} was committed but is durable only on {sorted(stored)}",
         )
 
+    def _check_pacing(self, raft: Raft) -> None:
+        """Entries wait for at most one batch, and only for followers that no commit needs."""
+        assert raft.leader
+        pacer, progress = raft.leader.pacer, raft.leader.progress
+        if not pacer.held:
+            return
+        voters = raft.log.configuration.voters
+        require(2 * len(voters.difference(pacer.held)) > len(voters), "no majority is served")
+        require(raft.deadline <= raft.now + BATCH_SECONDS, "a batch is not due in time")
+        if any(progress[n].next_index <= raft.log.last_index for n in pacer.held if n in progress):
+            self.world.count("inputs while entries wait for a batch")
+
     def _leads(self, node: SimulatedNode, raft: Raft, seen: _Seen) -> None:
         assert raft.leader
         if seen.leader_term != raft.term:
@@ -191,6 +204,7 @@ class Checkers:
             self._elected(node, raft)
         self._check_right_to_lead(node, raft, seen)
         self._check_lease_start(node, raft, seen)
+        self._check_pacing(raft)
         try:
             begun = self.tenures.begun
             self.tenures.observe(node, raft, self.world.now)
