@@ -6,6 +6,7 @@ from attrs import evolve
 
 from nefia.admin.why import explain
 from nefia.node.placement import leader_placement
+from nefia.raft.effects import Role
 from tests.node.service_stubs import ServiceCluster
 from tests.node.test_node_placement import run_on
 from tests.node.test_node_reload import A, B, C, D
@@ -201,6 +202,22 @@ async def test_a_priority_does_not_bring_the_services_back_but_an_operator_does(
     await trio.sleep(3)
     assert leaders(services) == ["n1", "n2", "n1"]
     assert services.cluster.up["n1"].node.member_health.placement.attempts == {}
+
+
+async def test_an_automatic_switchover_tells_only_its_target_to_campaign(services, monkeypatch):
+    """The transfer ends the lease, which cancels the task that has made it."""
+    monkeypatch.setattr("nefia.state.cluster.placement.FIRST_FAILBACK_MS", 1000)
+    await services.cluster.ask("n1", "transfer_leader", to="n3")
+    await run_on(services, "n3")
+    services.prefer("n3", 90)
+    await services.cluster.ask("n3", "transfer_leader", to="n1")
+    await run_on(services, "n1")
+    notices = []
+    services.cluster.up["n3"].node.replica.notice_observers.append(notices.append)
+    services.prefer("n2", 70)
+    await trio.sleep(4)
+    assert leaders(services) == ["n1", "n3", "n1", "n2"]
+    assert not [each for each in notices if getattr(each, "new", None) is Role.CANDIDATE]
 
 
 async def test_a_node_that_comes_back_is_tried_too(services):

@@ -87,16 +87,23 @@ async def services_stopped(
     Services start only once a term, so that a guard never confuses two tenures. They therefore
     need an election to start again.
     """
-    were_stopped = False
+    were_stopped, raft = False, replica.raft
+
+    def has_successor() -> bool:
+        """A resignation would tell a second node to campaign, which might beat the chosen one."""
+        return raft.leader is not None and raft.leader.transfer_sent
+
     try:
         were_stopped = await services.stand_down(reason)
         yield
     except trio.Cancelled:  # For example, the client has gone.
-        services.resign_when_stopped()
+        if not has_successor():
+            services.resign_when_stopped()
         raise
     except NefiaError as error:
         if were_stopped:
-            replica.resign("the services have stopped, and the leadership transfer failed")
+            if not has_successor():
+                replica.resign("the services have stopped, and the leadership transfer failed")
             error.changed = error.changed or True
             outcome = "the services have stopped, and start after an election"
             error.hint = "; ".join(filter(None, (outcome, error.hint)))

@@ -161,11 +161,12 @@ def broken(hub: Hub) -> None:
         if is_stopped:
             hub.type(leader, "nefia service stop bad")
             until(hub.answers, "the hub answers")
-        pusher, before = next(each for each in hub.machines if each is not leader), elections(hub)
+        pusher = next(each for each in hub.machines if each is not leader)
+        term = status_of(leader)["term"]
         push_first(pusher, remedy)
         hub.settled()
         hub.type(pusher, "nefia cluster history --limit 12")
-        assert elections(hub) == before
+        assert status_of(leader)["term"] == term
 
     hub.say("the first service breaks on all nodes, and the hub behind it comes back by itself")
     for machine in hub.machines:
