@@ -5,6 +5,7 @@ import trio
 
 from nefia.raft.entries import HardState, RepairState
 from tests.node.snapshots import BY_HAND, fill, tasks, with_snapshots
+from tests.storage.memory_store import MemoryStore
 
 
 async def stopped_with_one_copy(nursery):
@@ -77,3 +78,13 @@ async def test_voters_that_start_together_elect_a_leader_without_a_timeout(nurse
         await cluster.start(name)
     await cluster.new_leader()
     assert trio.current_time() - began < 0.3
+
+
+async def test_a_running_voter_answers_from_its_memory(nursery, monkeypatch):
+    """A read from disk scans a whole segment, which takes megabytes."""
+    cluster = with_snapshots(nursery, BY_HAND)
+    await cluster.form("n1", "n2", "n3")
+    cluster.crash("n3")
+    await fill(cluster, 5)
+    monkeypatch.setattr(MemoryStore, "read", None)
+    assert await task_counts(cluster) == [5, 5, 5]

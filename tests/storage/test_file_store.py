@@ -227,6 +227,22 @@ async def test_free_space_is_looked_at(tmp_path: Path, monkeypatch: pytest.Monke
     await store.close()
 
 
+async def test_a_read_from_disk_takes_memory_only_briefly(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(file_store, "SPACE_CHECK_SECONDS", 0.01)
+    await filled(tmp_path)
+    store = await open_store(tmp_path, "node-1")
+    await store.load(0)
+    await store.read(7, 9, ALL_BYTES)
+    assert store._files._reader._cache
+    async with trio.open_nursery() as nursery:
+        await nursery.start(store.run)
+        await eventually(lambda: not store._files._reader._cache)
+        nursery.cancel_scope.cancel()
+    await store.close()
+
+
 @pytest.mark.parametrize(
     ("free_gib", "size_gib", "is_low"),
     [(0.9, 5, True), (1.1, 5, False), (9, 100, True), (11, 100, False), (0, 1, True)],

@@ -126,8 +126,10 @@ class TailCheck:
         return encode_entries(entries)
 
     async def _read_after(self, index: int, term: int) -> tuple[Entry, ...]:
-        log = self._raft.log
+        log, durable = self._raft.log, self._raft.durability.durable_index
         if log.term_at(index) == term and index < log.last_index:
+            if log.first_in_memory <= index + 1 <= durable:  # A read would scan a whole segment.
+                return log.in_memory(index + 1, durable, FETCH_BYTES, durable - index)
             entries = await self._store.read(index + 1, log.last_index, FETCH_BYTES)
             # The disk may still hold entries that have just been replaced.
             places = [(index, term), *[(entry.index, entry.term) for entry in entries]]

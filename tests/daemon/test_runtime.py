@@ -1,0 +1,24 @@
+"""The daemon's garbage collection."""
+
+from __future__ import annotations
+
+import gc
+import weakref
+
+import trio
+
+from nefia.daemon.runtime import YOUNG_COLLECTION_SECONDS, collect_periodically
+
+
+async def test_a_leader_frees_cycles_that_are_too_few_for_the_threshold(autojump_clock):
+    gc.disable()
+    try:
+        garbage = type("Garbage", (), {})  # A class refers to itself.
+        seen = weakref.ref(garbage)
+        del garbage
+        assert seen() is not None
+        with trio.move_on_after(YOUNG_COLLECTION_SECONDS + 1):
+            await collect_periodically(may_pause=lambda: False)
+        assert seen() is None
+    finally:
+        gc.enable()
