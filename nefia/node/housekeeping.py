@@ -32,7 +32,7 @@ class Housekeeping:
         """Commit this node's retention settings if they differ from those in force."""
         while True:
             with suppress(NefiaError):
-                if (await self.replica.read()).retention != self.retention:
+                if (await self.replica.inherited_state()).retention != self.retention:
                     await self.replica.change(self.retention)
                 return
             await sleep(self.clock, RETRY_SECONDS)

@@ -367,6 +367,7 @@ class Node:
         """Run the leader's tasks. This is the leadership scope, which the lease's end cancels."""
         set_caller("")  # Do not inherit the caller of the request that started this task.
         _log.info("leadership_begins", term=term)
+        self.services.leadership_begins()
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._housekeeping.advance_time)

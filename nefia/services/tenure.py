@@ -53,7 +53,10 @@ from nefia.state.records import Refusal
 POLL_SECONDS = 0.02
 """The pause between checks of a service that an operator has just started or stopped."""
 RETRY_SECONDS = 0.2
-"""The pause between attempts at a read or a commit that a tenure needs."""
+"""The pause between attempts at a commit that a tenure needs."""
+HOLD_SECONDS = 0.02
+"""How long other changes may wait for `acquired` or `released`. Each write that went ahead of those
+would prolong a failover."""
 NO_GUARD = "the guard is missing or still cleaning up; see nefia cluster why"
 BETTER_LEADER_SECONDS = 1.0
 """A leader that is about to transfer leadership to a better voter starts nothing for this long."""
@@ -140,6 +143,10 @@ class TenureManager(LeaderServices):
             guard.on_lease = self._acknowledged
 
     # Calls from the node.
+
+    def leadership_begins(self) -> None:
+        if self.supervisor.all:
+            self._replica.hold_proposals(HOLD_SECONDS)
 
     def renewed(self, lease_end: float) -> None:
         self._lease_end = lease_end
@@ -280,12 +287,7 @@ class TenureManager(LeaderServices):
 
     async def _await_previous_tenures(self) -> None:
         raft = self._replica.raft
-        machine = None
-        while machine is None:
-            try:
-                machine = await self._replica.read()
-            except NefiaError:
-                await sleep(self._clock, RETRY_SECONDS)
+        machine = await self._replica.inherited_state()
         if not machine.service_lease.is_released_for(raft.term) and raft.leader is not None:
             before = machine.service_lease.term
             wait_seconds = max(0.0, raft.leader.predecessors_end_at - self._clock.now())
@@ -341,6 +343,7 @@ class TenureManager(LeaderServices):
 
     async def _commit(self, command: Command) -> None:
         """Retry until the command is committed. Losing the leadership cancels this."""
+        self._replica.hold_proposals(0)
         while True:
             try:
                 outcome = await self._replica.change(command)
@@ -419,6 +422,7 @@ class TenureManager(LeaderServices):
             raise lost[0]
         reason = self._stop_reason or "planned"
         await self.supervisor.stop(reason)
+        self._replica.hold_proposals(HOLD_SECONDS)
         if self._guard is not None and self._begun:
             self._guard.end(reason)
             await self._guard.over()
@@ -519,14 +523,15 @@ class TenureManager(LeaderServices):
         slots = trio.Semaphore(MAX_PENDING_EVENTS)
 
         async def write(task_status: trio.TaskStatus[None]) -> None:
-            async with slots:
-                kind, detail = self._pending_events.popleft()
-                task_status.started()
-                await self._node.history.record_with_retry(kind, self._replica.raft.node_id, detail)
+            kind, detail = self._pending_events.popleft()
+            task_status.started()
+            await self._node.history.record_with_retry(kind, self._replica.raft.node_id, detail)
+            slots.release()
 
         async with trio.open_nursery() as nursery:
             while True:
-                while self._pending_events:
-                    await nursery.start(write)
-                self._has_pending_events = trio.Event()
-                await self._has_pending_events.wait()
+                await slots.acquire()
+                if not self._pending_events:
+                    self._has_pending_events = trio.Event()
+                    await self._has_pending_events.wait()
+                await nursery.start(write)

@@ -84,7 +84,7 @@ PROOF_MUTANTS = (
     _of_cluster(
         "the commitment is read before the own no-op is applied",
         LEADERSHIP,
-        "machine = await self._replica.read()",
+        "machine = await self._replica.inherited_state()",
         "machine = self._replica.applier.machine",
     ),
     _of_cluster(

@@ -31,6 +31,19 @@ async def test_a_killed_process_is_lost_within_milliseconds(
     assert one.events.lost == []
 
 
+async def test_a_lost_peer_is_not_redialled_during_the_failover(
+    autojump_clock: MockClock, meshes: Meshes
+) -> None:
+    one, two = await meshes.connected("one", "two")
+    await trio.sleep(1)
+    meshes.kill(one)
+    await trio.sleep(FEW_MILLISECONDS)
+    assert two.events.lost
+    dials = len(meshes.net.dials)
+    await trio.sleep(0.04)
+    assert len(meshes.net.dials) == dials
+
+
 async def test_each_death_is_reported_once(autojump_clock: MockClock, meshes: Meshes) -> None:
     one, two, three = await meshes.connected("one", "two", "three")
     meshes.kill(one)

@@ -255,11 +255,7 @@ class LeaderPlacement:
 
         A transfer target that did not become the leader has failed too.
         """
-        while True:
-            with suppress(NefiaError):
-                machine = await self._replica.read()
-                break
-            await sleep(self._clock, RETRY_SECONDS)
+        machine = await self._replica.inherited_state()
         self._member_health.reload_state()
         served, node_id = self._member_health.placement.served, self._replica.raft.node_id
         called = self._member_health.placement.called

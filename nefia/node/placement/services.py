@@ -22,6 +22,9 @@ class LeaderServices:
         at the latest when the stop budget is over.
         """
 
+    def leadership_begins(self) -> None:
+        """Note that `lead` is about to be called, before any other task of the leader runs."""
+
     def renewed(self, lease_end: float) -> None:
         """Note that the lease now ends at `lease_end`, on the node's clock."""
 

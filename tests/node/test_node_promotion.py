@@ -1,0 +1,54 @@
+"""How many writes lie between an election and the start of the services."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import pytest
+import trio
+
+from nefia.services.tenure import HOLD_SECONDS
+from nefia.state.commands import PledgeTenure, RecordEvent, ReleaseTenure
+from tests.node.cluster import Cluster, Process
+from tests.node.service_stubs import ServiceCluster
+
+
+@pytest.fixture
+async def services(nodes: Cluster, nursery: trio.Nursery) -> ServiceCluster:
+    made = ServiceCluster(nodes, nursery)
+    await nodes.form("n1", "n2", "n3")
+    await nodes.until(lambda: len(made.lives.running()) == 2)
+    await trio.sleep(1)
+    return made
+
+
+def entries_of(process: Process) -> list[tuple[float, set[type]]]:
+    """Return a list that gets the time and the kinds of commands of each entry it proposes."""
+    applier, entries = process.node.replica.applier, []
+    expect = applier.expect
+
+    def note(index, term, batch):
+        entries.append((trio.current_time(), {type(change.command) for change, _ in batch}))
+        expect(index, term, batch)
+
+    applier.expect = note
+    return entries
+
+
+async def test_no_bookkeeping_is_written_ahead_of_acquired_or_released(services) -> None:
+    old, new = (entries_of(services.cluster.up[name]) for name in ("n1", "n2"))
+    services.guards["n1"].over = partial(trio.sleep, 0.001)  # A real guard is another process.
+    await services.cluster.ask("n1", "transfer_leader", to="n2")
+    await services.cluster.until(lambda: len(services.lives.running()) == 2)
+    assert {RecordEvent, PledgeTenure} <= new[0][1]
+    assert {RecordEvent, ReleaseTenure} <= old[-1][1]
+
+
+async def test_other_changes_wait_only_briefly_for_a_tenure_that_cannot_begin(services) -> None:
+    new = services.cluster.up["n2"]
+    entries = entries_of(new)
+    services.cluster.crash("n1")
+    await services.cluster.until(lambda: entries)
+    at, kinds = entries[0]
+    assert PledgeTenure not in kinds
+    assert HOLD_SECONDS <= at - new.raft.leader.began_at < 2 * HOLD_SECONDS
