@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import structlog
@@ -259,15 +260,16 @@ class LeaderPlacement:
         self._member_health.reload_state()
         served, node_id = self._member_health.placement.served, self._replica.raft.node_id
         called = self._member_health.placement.called
-        if machine.service_lease.held and served:
-            await self._note_fault(served, is_suspect=False)
-        elif called not in ("", node_id):
-            await self._note_fault(called, is_suspect=True)
-        if called:
-            await self._write(Remember(SERVED, CALLED, ""))
         serves = node_id if self._own.ability.is_eligible else ""
-        if served != serves:
-            await self._write(Remember(SERVED, NODE, serves))
+        async with trio.open_nursery() as nursery:  # A second entry would delay the services.
+            if machine.service_lease.held and served:
+                nursery.start_soon(partial(self._note_fault, served, is_suspect=False))
+            elif called not in ("", node_id):
+                nursery.start_soon(partial(self._note_fault, called, is_suspect=True))
+            if called:
+                nursery.start_soon(self._write, Remember(SERVED, CALLED, ""))
+            if served != serves:
+                nursery.start_soon(self._write, Remember(SERVED, NODE, serves))
 
     async def _record_state(self) -> None:
         self._write_failed, own_id = False, self._replica.raft.node_id
