@@ -108,8 +108,7 @@ class RaftConfig:
         _ENTRIES,
         SNAPSHOT_THRESHOLD,
         "The number of new log entries after which a snapshot is taken. Unless the file has this "
-        "key, the snapshot also waits until the log is [as large as the "
-        "state](backup.md#automatic-snapshots).",
+        "key, the number [rises with the state's size](backup.md#automatic-snapshots).",
     )
     names_snapshot_threshold: bool = field(default=False, eq=False)
     """True if the file has that key, even with the default value. This is not a key itself."""

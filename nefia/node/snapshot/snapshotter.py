@@ -1,15 +1,15 @@
 """Takes snapshots while the state keeps changing, and compacts the log behind them (5.1).
 
-A snapshot rewrites the whole state, so it waits until the log since the last one is as large as the
-state. Snapshots then add a bounded share to each change's cost, whatever the state's size.
-The measure is the size that the state counts against its limit (`state.footprint`), which is
-several times its snapshot. So a state that only grows is not rewritten: that would free no space.
+A snapshot rewrites the whole state, so the log between two snapshots grows with the state. They
+then add a bounded share to each change's cost, whatever the state's size. The measure is what
+the state counts against its limit (`state.footprint`). That is more than the changes which built it
+take in the log, so a state that only grows is seldom rewritten: that would free no space.
 
 Unless one is requested, a snapshot is due when the log since the last one
 
 * is larger than both the state and `max_log_bytes`; or
 * has `snapshot_threshold` entries, which is checked every `snapshot_interval`. If the operator has
-  not set that key, the log must also be as large as the state, with `ENTRY_COST_BYTES` an entry.
+  not set that key, the threshold rises with the state (`STATE_BYTES_PER_ENTRY`).
 
 No change waits for a snapshot, and one that fails is retried later.
 
@@ -46,8 +46,9 @@ from nefia.state import footprint
 from nefia.storage.snapshot.format import Encoder, SnapshotInfo, SnapshotOrigin
 from nefia.storage.snapshot.interface import SnapshotStore
 
-ENTRY_COST_BYTES = 1024
-"""A small entry takes a sector on disk, and its replay as long as that of this many bytes."""
+STATE_BYTES_PER_ENTRY = 4096
+"""The default threshold is one entry for this much state. Replaying that many small entries takes
+about twice as long as loading the state, and each fills at most one block of the disk."""
 MARKS_PER_LOG = 16
 """The size of the trailing log is known to this fraction of `max_log_bytes`."""
 MAX_MARKS = 4 * MARKS_PER_LOG
@@ -138,11 +139,10 @@ class Snapshotter:
 
     @property
     def _has_many_entries(self) -> bool:
-        entries = self._entries_since
         if self._settings.threshold is not None:
-            return entries >= self._settings.threshold
-        log_bytes = self._bytes_since + entries * ENTRY_COST_BYTES
-        return entries >= SNAPSHOT_THRESHOLD and log_bytes > self._state_bytes
+            return self._entries_since >= self._settings.threshold
+        scaled = self._state_bytes / STATE_BYTES_PER_ENTRY
+        return self._entries_since >= max(SNAPSHOT_THRESHOLD, scaled)
 
     def _mark(self) -> None:
         """Note how many bytes precede the applied index, so that `_compact` can go by size."""
