@@ -449,9 +449,8 @@ MUTANTS = (
         19,
         "the leader's own view of its lease counts, not the guard's",
         LEADERSHIP,
-        "        if self._guard is None:\n            self._acknowledged(lease_end)\n",
-        "        self._acknowledged(lease_end)\n"
-        "        if self._guard is None:\n            pass\n",
+        "        else:\n            self._acknowledged(lease_end)\n",
+        "        self._acknowledged(lease_end)\n",
         SERVICES,
         simulated=False,
     ),
@@ -470,7 +469,9 @@ MUTANTS = (
         19,
         "released is committed before the services have stopped",
         LEADERSHIP,
-        "        await self.supervisor.stop(reason)\n        if self._guard is not None:\n"
+        "        await self.supervisor.stop(reason)\n"
+        "        self._replica.hold_proposals(HOLD_SECONDS)\n"
+        "        if self._guard is not None and self._begun:\n"
         "            self._guard.end(reason)\n            await self._guard.over()\n"
         "        await self._commit(ReleaseTenure(tenure.term))\n",
         "        await self._commit(ReleaseTenure(tenure.term))\n"
