@@ -30,6 +30,11 @@ for change in (
     assert not all(watch.take_change() for _ in range(5)), "it never rests"
     ip(change)
     assert watch.take_change(), change
+ip("address add 192.0.2.10/24 dev lo valid_lft 3 preferred_lft 3")
+while watch.take_change():
+    pass
+ip("address replace 192.0.2.10/24 dev lo valid_lft 3 preferred_lft 3")
+assert not watch.take_change(), "a virtual IP was renewed"
 watch.close()
 assert watch.take_change()
 """
