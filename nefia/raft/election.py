@@ -62,6 +62,8 @@ class Election:
         self._raft = raft
         self._random = random
         self._campaign: _Campaign | None = None
+        self._timeout_inputs: object = None
+        self._timeout_range: list[float] = []
         self._lost_rounds = 0
         """The number of rounds lost since a leader was last heard."""
         if raft.log.configuration.voters != {raft.node_id}:  # A sole voter campaigns at once.
@@ -72,17 +74,24 @@ class Election:
     def reset_timer(self) -> None:
         """Wait a whole randomized timeout for a leader."""
         raft = self._raft
+        # This runs for each of the leader's messages, and these inputs seldom change.
+        inputs = raft.leader_id, raft.log.configuration, raft.eligibility, raft.options
+        if inputs != self._timeout_inputs:
+            self._timeout_inputs, self._timeout_range = inputs, self._shortest_and_longest_timeout()
+        self.due = raft.now + self._random.uniform(*self._timeout_range)
+
+    def _shortest_and_longest_timeout(self) -> list[float]:
+        raft = self._raft
         successors = best_first(self._voters - {raft.leader_id}, raft.eligibility)
         if raft.leader_id is None:
-            spread = self._random.uniform(0, ELECTION_SPREAD)
-        elif raft.node_id in successors[:1]:
-            spread = self._random.uniform(*FIRST_CHOICE_SPREAD)
+            spread = 0.0, ELECTION_SPREAD
         else:
-            spread = self._random.uniform(*OTHERS_SPREAD)
+            spread = FIRST_CHOICE_SPREAD if raft.node_id in successors[:1] else OTHERS_SPREAD
+        least = 1.0
         if is_second_choice(raft.node_id, successors, raft.eligibility):
-            spread += 1.5 * ELECTION_SPREAD  # The better voters' timeouts all end earlier.
-        timeout = raft.options.heartbeat_timeout * (1 + spread)
-        self.due = self._raft.now + timeout + self._deferral_seconds
+            least += 1.5 * ELECTION_SPREAD  # The better voters' timeouts all end earlier.
+        timeout = raft.options.heartbeat_timeout
+        return [timeout * (least + share) + self._deferral_seconds for share in spread]
 
     def retry_soon(self) -> None:
         """Retry after a lost round: quickly at first, then after whole timeouts."""
