@@ -11,6 +11,7 @@ import pytest
 
 from nefia.guard.kinds.wireguard_lease import LeaseMessages
 from nefia.guard.linux.nftables import table_name
+from tests import ROOT
 from tests.hosts import Host, needs_hosts
 
 PORT = 51820
@@ -46,7 +47,8 @@ def tables(host: Host) -> str:
 
 
 def perform(host: Host, program: str) -> str:
-    return host.run(sys.executable, "-c", HEAD + program)
+    """Run the program with this tree's nefia: entering a host changes the directory."""
+    return host.run("env", f"PYTHONPATH={ROOT}", sys.executable, "-c", HEAD + program)
 
 
 @pytest.mark.parametrize(
