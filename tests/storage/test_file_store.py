@@ -483,8 +483,8 @@ async def test_two_threads_read_one_log(tmp_path: Path, monkeypatch: pytest.Monk
     log = LogFiles(path)
     scan = LogReader.scan
 
-    def forgotten(reader: LogReader, number: int) -> SegmentScan:
-        scanned = scan(reader, number)
+    def forgotten(reader: LogReader, number: int, **options: int) -> SegmentScan:
+        scanned = scan(reader, number, **options)
         reader.forget()
         return scanned
 

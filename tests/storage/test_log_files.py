@@ -220,9 +220,9 @@ def test_a_log_that_is_replaced_while_it_is_read_is_not_corrupt(
     log.write(Write(1, entries=entries(Random(1), 1, 9, 1)))
     scan = LogReader.scan
 
-    def late(reader: LogReader, number: int) -> SegmentScan:
+    def late(reader: LogReader, number: int, **options: int) -> SegmentScan:
         log.write(Write(2, snapshot=SnapshotMeta(5, 2, VOTERS, 1)))
-        return scan(reader, number)
+        return scan(reader, number, **options)
 
     monkeypatch.setattr(LogReader, "scan", late)
     with pytest.raises(KeyError):

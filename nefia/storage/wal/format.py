@@ -125,9 +125,13 @@ def seed_of(instance_id: str, number: int) -> int:
 
 
 def scan(
-    data: bytes, seed: int, sectors: int, known: Mapping[int, FrameHeader] | None = None
+    data: bytes,
+    seed: int,
+    sectors: int,
+    known: Mapping[int, FrameHeader] | None = None,
+    start: int = 1,
 ) -> SegmentScan:
-    """Find the frames in a segment that should have `sectors` sectors.
+    """Find the frames in a segment that should have `sectors` sectors, from sector `start` on.
 
     `known` maps sectors to headers that are known from elsewhere. They stand in for corrupt ones.
     """
@@ -136,7 +140,7 @@ def scan(
     for at in heads:
         kinds[at] = _BEGINS
     frames: list[Frame] = []
-    end = at = 1
+    end = at = start
     while (at := kinds.find(_BEGINS, at)) >= 0:
         head = heads.get(at) or FrameHeader._make(_HEAD.unpack_from(data, at * SECTOR_BYTES + 1))
         end = at + head.sectors
