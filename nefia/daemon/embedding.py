@@ -29,7 +29,9 @@ from nefia.base.errors import (
     ShuttingDown,
     unwrapped,
 )
+from nefia.base.text import format_duration
 from nefia.config import Config
+from nefia.config.validation.cluster import MIN_STOP_BUDGET
 from nefia.daemon.daemon import Daemon
 from nefia.daemon.runtime import require_assertions
 from nefia.services.interface import Tenure
@@ -168,6 +170,8 @@ async def open_node(
     and others.
     """
     _check_process()
+    if serve is not None:
+        _check_stop_budget(config)
     node: EmbeddedNode[M] = EmbeddedNode(_name_of(machine()))
     daemon = node._daemon = Daemon(config, machine, partial(serve, node) if serve else None)
     failure: BaseException | None = None
@@ -212,6 +216,17 @@ def _check_process() -> None:
         raise InvalidConfiguration(
             "nefia needs a clock that keeps running while the machine is suspended",
             hint="trio.run(main, clock=nefia.BootClock())",
+        )
+
+
+def _check_stop_budget(config: Config) -> None:
+    """Refuse the short budget that virtual IPs allow: nftables does not fence `serve`."""
+    raft = config.cluster.raft
+    if config.services and round(raft.heartbeat_timeout - raft.leader_lease, 6) < MIN_STOP_BUDGET:
+        raise InvalidConfiguration(
+            f"serve needs at least {format_duration(MIN_STOP_BUDGET)} between leader_lease and "
+            "heartbeat_timeout, to stop once the lease is lost",
+            hint="write a shorter leader_lease or a longer heartbeat_timeout",
         )
 
 

@@ -15,6 +15,7 @@ import trio
 from nefia.base.errors import OutcomeUnknown, Permission
 from nefia.cli.cluster.join import _operator_files
 from nefia.config import load
+from nefia.daemon.push.requirements import new_obstacles
 from nefia.tls.invitation import Token, seal_key
 from nefia.tls.keystore import OPERATOR_KEY, OPERATOR_PIN, STATEMENTS
 from nefia.tls.openssl import ed25519
@@ -127,3 +128,20 @@ def test_a_lost_answer_or_a_failing_service_is_reported(tmp_path_factory, action
     usual["config_push"] = {"version": 1, "installed": ["node-1"], "behind": {}}
     with FakeDaemon(state_dir, **usual | answers):
         assert told in run("--config", member.setup.config, "config", "push", "--yes").stderr
+
+
+def test_a_push_is_checked_against_the_timeouts_in_force(tmp_path):
+    """Otherwise it would commit, every node would refuse to load it, and none could serve."""
+    address = {"name": "ip", "kind": "address", "address": "192.0.2.10/24", "interface": "lo"}
+    command = {"name": "app", "kind": "command", "run": ["/bin/sleep", "9"]}
+    short = {"leader_lease": "200ms", "heartbeat_timeout": "250ms", "election_timeout": "250ms"}
+
+    def loaded(raft, *services):
+        path = tmp_path / "nefia.yaml"
+        path.write_text(json.dumps({"cluster": {"raft": raft}, "services": services}))
+        return load(path, state_dir="/var/lib/nefia", environ={}, is_root=False)
+
+    pushed = loaded({}, address, command)
+    assert new_obstacles(loaded({}, address), pushed, []) == []
+    [obstacle] = new_obstacles(loaded(short, address), pushed, [])
+    assert "the leader_lease in force leaves 50ms" in obstacle

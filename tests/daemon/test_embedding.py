@@ -269,6 +269,22 @@ def test_an_invalid_machine_is_refused(workdir: Path, machine: type[Words]) -> N
     run(main)
 
 
+def test_serve_is_refused_under_the_short_stop_budget_of_virtual_ips(workdir: Path) -> None:
+    raft = {"leader_lease": "200ms", "heartbeat_timeout": "250ms", "election_timeout": "250ms"}
+    address = {"name": "ip", "kind": "address", "address": "192.0.2.10/24", "interface": "lo"}
+    path = workdir / "nefia.yaml"
+    settings = {"state_dir": str(workdir), "cluster": {"raft": raft}, "services": [address]}
+    path.write_text(json.dumps(settings))
+
+    async def main() -> None:
+        config = nefia.load_config(path)
+        with pytest.raises(InvalidConfiguration, match="serve needs at least 200ms"):
+            async with nefia.open_node(config, machine=Words, serve=trio.sleep_forever):
+                pass
+
+    run(main)
+
+
 def test_a_command_is_bytes(workdir: Path) -> None:
     """This node would accept text, but the nodes that decode the entry would not."""
 
