@@ -401,6 +401,7 @@ class _Connection:
     def _send_now(self) -> None:
         """Send without waiting, and leave to `_write` what the kernel does not take."""
         if 0 < len(self._lines_out) <= SEND_CHUNK_BYTES:
+            # The rest is never empty, since a plain socket holds nothing back.
             self._lines_out[:] = send_now(self._stream, bytes(self._lines_out)) or b""
         if not self._lines_out:
             answered, self._answered = self._answered, 0

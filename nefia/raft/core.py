@@ -128,8 +128,9 @@ class Raft:
         self.why_unsupported: Callable[[int, Payload], str] = lambda index, payload: ""
         """Says why this version cannot apply a payload, or returns "". The driver sets it."""
         self.eligibility: EligibilityMap = {}
-        """How well each member would lead (`leader_preference`). The driver sets it. It affects who
-        campaigns first and who receives a transfer, but never a vote."""
+        """How well each member would lead (`leader_preference`). It affects who campaigns first
+        and who receives a transfer, but never a vote. The driver replaces it, and never changes it
+        in place."""
         self.halted = False
         """True after `write_failed`. A halted node takes no further part in the protocol."""
         self.effects = Effects()
@@ -149,7 +150,7 @@ class Raft:
         """When `tick` is due next, or infinity if no timer runs."""
         if self.halted:
             return math.inf
-        if self.applied_index < self.commit_index and self._can_emit_committed:
+        if self.applied_index < self.commit_index and self._may_apply:
             return self.now
         if self.leader:
             return self.leader.deadline
@@ -465,7 +466,7 @@ class Raft:
 
     def _emit_committed(self) -> None:
         """Give the driver one batch of committed entries, so that it has time for other work."""
-        if not self._can_emit_committed or self.effects.committed:
+        if not self._may_apply or self.effects.committed:
             return
         first = self.applied_index + 1
         if first < self.log.first_in_memory:
@@ -478,7 +479,7 @@ class Raft:
         self.applied_index = entries[-1].index
 
     @property
-    def _can_emit_committed(self) -> bool:
+    def _may_apply(self) -> bool:
         return not (self._fetching or self.repair.lacks_snapshot)
 
     def _require_leader(self, now: float) -> Leader:
@@ -669,11 +670,10 @@ class Raft:
             self.become_follower(self.term, leader_id, f"{leader_id} leads")
         self.heard_at = self.contact_at = self.now
         self.repair.tail_unchecked = False
-        if message.tenure_ms == self.hard_state.tenure_ms:
-            pass
-        elif type(message) is AppendEntries and message.clear:
-            self.update_hard_state(tenure_ms=message.tenure_ms)
-        else:
-            self.update_hard_state(tenure_ms=max(self.hard_state.tenure_ms, message.tenure_ms))
+        tenure_ms = message.tenure_ms
+        if not (type(message) is AppendEntries and message.clear):
+            tenure_ms = max(self.hard_state.tenure_ms, tenure_ms)
+        if tenure_ms != self.hard_state.tenure_ms:
+            self.update_hard_state(tenure_ms=tenure_ms)
         self.removal.clear_report()
         self.election.leader_heard()

@@ -8,8 +8,8 @@ The followers that are served at once are the preferred successors, so that the 
 first after a crash also has the newest log. If one of them is slow, or has stopped answering, all
 followers are served at once. No entry waits for longer than one batch.
 
-During a batch, entries carry the commit index of its beginning. All followers thus apply entries in
-batches, which is cheaper too. A follower never learns of a commit before the next message anyway.
+During a batch, entries carry the commit index of its beginning. So all followers apply entries
+together, which is cheaper too, and up to one batch later than they otherwise would.
 """
 
 from __future__ import annotations

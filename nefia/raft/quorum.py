@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from collections.abc import Set as AbstractSet
 from enum import Enum
-from itertools import repeat
 
 
 def majority(voters: Collection[str]) -> int:
@@ -42,5 +41,5 @@ def agreed_value(voters: AbstractSet[str], values: Mapping[str, int]) -> int:
     """
     if not voters:
         return 0
-    ranked = sorted(map(values.get, voters, repeat(0)), reverse=True)
+    ranked = sorted((values.get(voter, 0) for voter in voters), reverse=True)
     return ranked[majority(voters) - 1]

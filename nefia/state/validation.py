@@ -93,8 +93,7 @@ _skip_json = msgspec.json.Decoder(msgspec.Raw).decode
 
 def json_text(label: str, text: bytes, limit_bytes: int) -> None:
     """Check that `text` is JSON in UTF-8. Skipping it takes a third of the time of parsing it."""
-    if len(text) > limit_bytes:
-        at_most(label, len(text), limit_bytes)
+    at_most(label, len(text), limit_bytes)
     try:
         _skip_json(text)
         text.isascii() or text.decode()

@@ -430,9 +430,7 @@ MUTANTS = (
         19,
         "a tenure is answered before it is durable",
         CORE,
-        "            self.update_hard_state(tenure_ms=max(self.hard_state.tenure_ms, "
-        "message.tenure_ms))\n",
-        "            tenure_ms = max(self.hard_state.tenure_ms, message.tenure_ms)\n"
+        "            self.update_hard_state(tenure_ms=tenure_ms)\n",
         "            self.hard_state = evolve(self.hard_state, tenure_ms=tenure_ms)\n",
         TENURES,
     ),
