@@ -190,9 +190,9 @@ class Mesh:
                 await channel.flush()
 
     def met(self, peer: str) -> Welcome | None:
-        """Return the latest welcome of `peer`, or None if no lane to it is up."""
+        """Return the latest welcome of `peer`, or None if no lane is up or it is exiting."""
         link = self._links.get(peer)
-        return link.welcome if link and link.channels else None
+        return link.welcome if link and link.channels and not link.liveness.said_goodbye else None
 
     def shown_by(self, peer: str) -> PeerCertificate | None:
         """Return the certificate that `peer` has presented, or this node's own for its own id.
