@@ -278,9 +278,10 @@ class Lease:
         return int(remaining * MILLISECONDS) if remaining > TICK_SECONDS else 0
 
     def _apply(self) -> None:
-        """The kernel counts a timeout from its arrival, which this process may be slow to cause.
+        """Send the lease's end to the kernel, and repeat a message that was late.
 
-        Each further attempt allows for twice the delay, until nothing is left of the lease.
+        The kernel counts a timeout from its arrival. So a repeat shortens it by an allowance, which
+        begins at `LATE_SECONDS` and doubles until nothing is left of the lease.
         """
         allowance = 0.0
         while milliseconds := self._milliseconds_after(arrival := boottime() + allowance):
