@@ -21,6 +21,8 @@ from nefia.base.text import without_controls
 MAX_LINE_BYTES = 2048
 _READ_BYTES = 64 * 1024
 _STDIN, _STDOUT, _STDERR = 0, 1, 2
+_DD = ("dd", f"bs={_READ_BYTES}", "conv=notrunc")
+"""Without notrunc, uutils' dd ends by cutting off what others have since appended to a log file."""
 
 
 class GuardLog:
@@ -117,8 +119,10 @@ def _copy_to_stderr(read_end: int) -> None:
         os.dup2(read_end, _STDIN)
         os.dup2(_STDERR, _STDOUT)
         os.dup2(os.open(os.devnull, os.O_WRONLY), _STDERR)  # dd ends with statistics there.
-        with suppress(OSError):  # A system without dd is served by the loop below.
-            os.execvp("dd", ["dd", f"bs={_READ_BYTES}"])
+        # A system whose dd is missing or lacks an operand is served by the loop below.
+        with suppress(OSError):
+            if os.spawnvp(os.P_WAIT, _DD[0], [*_DD, f"if={os.devnull}", f"of={os.devnull}"]) == 0:
+                os.execvp(_DD[0], _DD)
         while data := os.read(_STDIN, _READ_BYTES):
             while data:
                 data = data[os.write(_STDOUT, data) :]

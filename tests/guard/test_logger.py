@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -32,11 +33,22 @@ def test_nothing_that_a_command_prints_controls_a_terminal(
         assert (fields["line"], fields["count"]) == ("\ufffd[2J\ufffd31mred\ufffd", 1)
 
 
-@pytest.mark.parametrize("has_dd", [True, False])
-def test_the_writer_copies_the_lines_and_adds_nothing(tmp_path: Path, has_dd: bool) -> None:
+DDS = {
+    "usual": 'exec {dd} "$@"',
+    "missing": None,
+    "minimal": 'case "$*" in *conv=*) exit 1; esac; exec {dd} "$@"',
+    "truncating": '{dd} "$@"; case "$*" in *conv=notrunc*) ;; *) echo truncated; esac',
+}
+
+
+@pytest.mark.parametrize("script", DDS.values(), ids=DDS)
+def test_the_writer_copies_the_lines_and_nothing_else(tmp_path: Path, script: str | None) -> None:
+    if script:
+        (tmp_path / "dd").write_text(f"#!/bin/sh\n{script.format(dd=shutil.which('dd'))}\n")
+        (tmp_path / "dd").chmod(0o755)
     program = "from nefia.guard.logger import GuardLog as L; L({}).info('output', line='last')"
-    path = os.environ["PATH"] if has_dd else str(tmp_path)
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, env={"PATH": path})
+    environ = {"PATH": str(tmp_path)}
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, env=environ)
     [line] = done.stderr.splitlines()
     assert b"line=last" in line
     assert not done.stdout
