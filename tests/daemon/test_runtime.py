@@ -3,11 +3,20 @@
 from __future__ import annotations
 
 import gc
+import linecache
 import weakref
 
 import trio
 
+from nefia.base.footprint import freeze_objects
 from nefia.daemon.runtime import YOUNG_COLLECTION_SECONDS, collect_periodically
+
+
+def test_an_embedded_node_leaves_its_programs_source_alone(monkeypatch):
+    monkeypatch.setattr(gc, "freeze", lambda: None)
+    monkeypatch.setitem(linecache.cache, "<cell 1>", (5, None, ["pass\n"], "<cell 1>"))
+    freeze_objects()
+    assert linecache.getline("<cell 1>", 1) == "pass\n"
 
 
 async def test_a_leader_frees_cycles_that_are_too_few_for_the_threshold(autojump_clock):
