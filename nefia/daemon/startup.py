@@ -22,7 +22,7 @@ class _DeferredModule(ModuleType):
     """
 
     def __getattr__(self, name: str) -> object:
-        if name.startswith("__"):
+        if name.startswith("__") and name != "__path__":
             raise AttributeError(name)  # The import system is only inspecting it.
         if sys.modules.get(self.__name__) is self:
             del sys.modules[self.__name__]

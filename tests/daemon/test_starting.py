@@ -97,6 +97,13 @@ def test_unused_modules_stay_out_of_the_daemon_until_they_are_used() -> None:
     assert {"asyncio.events", "idna.core"} <= loaded_by(program)
 
 
+def test_a_library_may_import_a_part_of_an_unused_module() -> None:
+    program = "from nefia.daemon.startup import _DeferredModule as M; import sys"
+    assert "idna.codec" in loaded_by(
+        f"{program}; sys.modules['idna'] = M('idna'); import idna.codec"
+    )
+
+
 def test_the_guard_locks_no_parser_and_no_openssl_into_memory() -> None:
     unneeded = {"_hashlib", "_ssl", "nefia.config.parsing", "nefia.config.validation"}
     assert not unneeded & loaded_by("import nefia.guard.__main__")
