@@ -646,6 +646,7 @@ class Node:
 
     def on_lane_down(self, peer: str) -> None:
         self.replica.post(lambda now: self._raft.unreachable(now, peer))
+        self.member_health.notify()
         self._addresses.drop_guest(peer)
 
     def on_key_revoked(self, index: int, term: int) -> None:

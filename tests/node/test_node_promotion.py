@@ -7,10 +7,11 @@ from functools import partial
 import pytest
 import trio
 
-from nefia.services.tenure import HOLD_SECONDS
+from nefia.services.tenure import BETTER_LEADER_SECONDS, HOLD_SECONDS
 from nefia.state.commands import PledgeTenure, RecordEvent, ReleaseTenure
 from tests.node.cluster import Cluster, Process
 from tests.node.service_stubs import ServiceCluster
+from tests.node.test_node_placement import known
 
 
 @pytest.fixture
@@ -52,3 +53,19 @@ async def test_other_changes_wait_only_briefly_for_a_tenure_that_cannot_begin(se
     at, kinds = entries[0]
     assert PledgeTenure not in kinds
     assert HOLD_SECONDS <= at - new.raft.leader.began_at < 2 * HOLD_SECONDS
+
+
+async def test_a_suspect_successor_does_not_wait_for_a_predecessor_that_has_exited(
+    services,
+) -> None:
+    nodes = services.cluster
+    for name in ("n2", "n3"):
+        for is_down, ability in ((True, "UNFIT"), (False, "SUSPECT")):
+            services.links_down[name].set(is_down)
+            await known(services, name, ability)
+    await nodes.up["n1"].node.leave()
+    await trio.sleep(0.02)  # A process takes a moment to exit.
+    nodes.crash("n1")
+    exited = trio.current_time()
+    await nodes.until(lambda: len(services.lives.running()) == 2)
+    assert trio.current_time() - exited < BETTER_LEADER_SECONDS / 4

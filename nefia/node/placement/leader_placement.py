@@ -141,6 +141,7 @@ class LeaderPlacement:
     def has_better_leader(self) -> bool:
         """True if an answering voter would be a better leader once it has caught up."""
         heard = followers.counting(self._replica.raft, self._clock.now())
+        heard &= frozenset(self._member_health.connected())  # One that is exiting has answered too.
         others = [evolve(c, is_caught_up=c.node_id in heard) for c in self._candidates()]
         return self._successor(others) is not None
 
@@ -179,6 +180,7 @@ class LeaderPlacement:
         caught_up = frozenset(
             filter(self._member_health.is_examined, followers.caught_up(raft, now))
         )
+        caught_up &= frozenset(self._member_health.connected())
         candidates = []
         for voter in sorted(raft.log.configuration.voters - {raft.node_id}):
             eligibility = raft.eligibility.get(voter, UNKNOWN)
