@@ -72,7 +72,11 @@ class LogReader:
         return [int(stem) for stem in stems if stem.isdecimal()]
 
     def scan(
-        self, number: int, sectors: int = 0, known: dict[int, FrameHeader] | None = None
+        self,
+        number: int,
+        sectors: int = 0,
+        known: dict[int, FrameHeader] | None = None,
+        start: int = 1,
     ) -> SegmentScan:
         """See `format.scan`. Without `sectors`, the file's length is taken to be correct."""
         self._cache.pop(number, None)
@@ -82,13 +86,14 @@ class LogReader:
         except FileNotFoundError:
             data = b""
         seed = wal_format.seed_of(self._instance_id, number)
-        scanned = wal_format.scan(data, seed, sectors or len(data) // SECTOR_BYTES, known)
+        scanned = wal_format.scan(data, seed, sectors or len(data) // SECTOR_BYTES, known, start)
         self._cache[number] = {found.sector: found for found in scanned.frames}
         return scanned
 
     def entries(self, spans: Sequence[Span]) -> Iterator[Entry]:
         for span in spans:
-            yield from self._entries_of(span)
+            # The frames before it would take megabytes, which Python may never give back.
+            yield from self._entries_of(span, start=span.place.sector)
 
     def newest(self, spans: Sequence[Span]) -> Iterator[Entry]:
         """Yield the entries of `spans`, the last one first."""
@@ -100,12 +105,12 @@ class LogReader:
         for number in list(self._cache)[: max(0, len(self._cache) - remembered)]:
             self._cache.pop(number, None)
 
-    def _entries_of(self, span: Span) -> Sequence[Entry]:
+    def _entries_of(self, span: Span, start: int = 1) -> Sequence[Entry]:
         """Raises DataDamaged if the entries can no longer be read."""
         number, sector = span.place
         found = self._cache.get(number, {}).get(sector)
         if found is None or found.entries is None:  # It may have been cached during its write.
-            there = self.scan(number).frames
+            there = self.scan(number, start=start).frames
             found = next((each for each in there if each.sector == sector), None)
         if found is None or found.entries is None:
             raise errors.DataDamaged(
