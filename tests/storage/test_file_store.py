@@ -477,6 +477,15 @@ async def test_the_lock_is_kept_until_the_snapshots_are_through(
     await eventually(is_free)
 
 
+async def test_reading_the_end_of_a_segment_keeps_no_earlier_frames(tmp_path: Path) -> None:
+    log = LogFiles(await filled(tmp_path))
+    log.load(0)
+    log.drop_cache()
+    assert log.read(199, 200, ALL_BYTES) == (marked(199), marked(200))
+    assert [len(frames) for frames in log._reader._cache.values()] == [1]
+    assert log.read(7, 7, ALL_BYTES) == (marked(7),)
+
+
 async def test_two_threads_read_one_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """One thread may evict data that the other has just read."""
     path = await filled(tmp_path)
