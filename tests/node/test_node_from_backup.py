@@ -40,10 +40,12 @@ async def test_it_leads_in_a_new_epoch_and_takes_the_old_ids(cluster: Cluster) -
         await cluster.push("n1", number)
     token = (await cluster.ask("n1", "queue_claim", worker="w"))["task"]["token"]
     await old.node.replica.change(PutStatement.of(Statement("config", 1, 1, b"", b"")))
+    old.node.member_health.update(services=("web",))  # A removed service would be forgotten.
     await old.node.replica.change(Remember(placement.STOPPED, "web", placement.YES))
     await old.node.replica.change(Remember(placement.DRAINED, "n1", placement.YES))
     await restore_n1(cluster)
     new = await cluster.start("n1")
+    new.node.member_health.update(services=("web",))
     await cluster.new_leader()
     assert not new.machine.statements.records
     assert new.machine.service_lease.remembered(placement.STOPPED) == {"web": placement.YES}

@@ -34,7 +34,7 @@ def test_a_batch_holds_the_proposals_in_order() -> None:
     changes = tuple(Change(7, f"r{number}", AdvanceTime()) for number in range(3))
     assert decode_batch(payload) == Batch(changes)
     assert tuple(change for change, _ in batch) == changes
-    assert not proposals
+    assert not proposals.waiting
     for _, proposal in batch:
         proposal.end(TimeOutcome())
         proposal.end(NoLeader("too late"))
@@ -88,7 +88,7 @@ def test_a_timed_out_proposal_says_whether_it_may_still_happen() -> None:
     assert isinstance(third, NoQuorum)
     assert third.changed is False
     assert proposals.deadline == math.inf
-    assert not proposals
+    assert not proposals.waiting
 
 
 def test_a_proposal_that_is_not_in_the_log_is_refused_without_a_trace() -> None:
@@ -97,7 +97,7 @@ def test_a_proposal_that_is_not_in_the_log_is_refused_without_a_trace() -> None:
     gone = NoLeader("none")
     proposals.fail_waiting(gone)
     assert ends == [gone, gone]
-    assert not proposals
+    assert not proposals.waiting
 
 
 def test_a_flooding_client_neither_delays_nor_shuts_out_another() -> None:
