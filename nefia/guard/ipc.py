@@ -226,6 +226,8 @@ class Statuses(_Message, frozen=True, tag="statuses"):
     services: dict[str, Section]
     """The result of `Plan.status`, by service."""
     means: FencingSupport = FencingSupport()
+    no_nftables: str = ""
+    """The reason why the configured virtual IPs could get no lease in the kernel, if any."""
 
 
 FromGuard: TypeAlias = (

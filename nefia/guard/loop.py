@@ -17,6 +17,7 @@ from typing import Any, assert_never
 from nefia.base.commitment import SECRET_BYTES
 from nefia.base.errors import NefiaError
 from nefia.config import ServiceConfig
+from nefia.config.schema.services import AddressConfig
 from nefia.guard import sandbox
 from nefia.guard.commands import describe_exit
 from nefia.guard.connection import DaemonConnection, DaemonGone, has_ended, pidfd_of_peer
@@ -60,6 +61,7 @@ from nefia.guard.ipc import (
 from nefia.guard.kinds import wireguard
 from nefia.guard.kinds.factory import demotion_of, from_section, plan_of, removal_of, with_env
 from nefia.guard.lifecycle import ServiceSpec
+from nefia.guard.linux import nftables
 from nefia.guard.linux.processes import CLOSED, Child, Children
 from nefia.guard.linux.syscalls import BootTimer, KillTimer, boottime
 from nefia.guard.logger import GuardLog
@@ -95,6 +97,7 @@ class GuardLoop:
         self._log = log
         self._children = children
         self._support = support
+        self._has_addresses = False
         self._kill_timer = KillTimer()
         self._machine = TenureMachine(boottime(), lambda: os.urandom(SECRET_BYTES))
         self._notifier = FenceNotifier(log)
@@ -241,7 +244,9 @@ class GuardLoop:
             case Renew(lease_end):
                 machine.renew(now, lease_end)
             case Configure(seq, services, unfinished):
-                self._clean(seq, [from_section(section) for section in services], unfinished)
+                configs = [from_section(section) for section in services]
+                self._has_addresses = any(isinstance(each, AddressConfig) for each in configs)
+                self._clean(seq, configs, unfinished)
             case Recipients(addresses):
                 self._notifier.set_peers(addresses)
             case Begin(seq, term, lease_end, stop_budget):
@@ -259,7 +264,8 @@ class GuardLoop:
             case Ask(only):
                 plans = {name: plan for name, plan in machine.running.items() if only in ("", name)}
                 shown = {name: self._status(plan) for name, plan in plans.items()}
-                self._send(Statuses(shown, self._support))
+                no_nftables = nftables.why_unusable() if self._has_addresses else ""
+                self._send(Statuses(shown, self._support, no_nftables))
             case _:
                 assert_never(message)
         self._perform_effects()

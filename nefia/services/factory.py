@@ -69,8 +69,9 @@ class ServiceFactory:
             health=self._health,
             before_services=self.flows.serve,
         )
+        stop_budget = node.replica.raft.options.stop_budget
         self._eligibility = EligibilityCheck(
-            node.member_health, clock, self._configs, guard, self._health
+            node.member_health, clock, self._configs, guard, self._health, stop_budget
         )
         nursery.start_soon(self._health.run)
         if node.may_lead:

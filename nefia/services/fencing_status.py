@@ -16,6 +16,10 @@ SYSTEMD_SECONDS = 0.1
 """The time allowed for systemd to notice the guard's death and to act on it."""
 NFTABLES_SECONDS = 0.02
 """The delay that `guard.linux.nftables` tolerates in a renewal, plus one tick of the kernel."""
+NFTABLES_NEEDED = (
+    f"which a stop budget below {MIN_STOP_BUDGET * 1000:g} ms needs; make nftables work on this "
+    "node, or raise heartbeat_timeout"
+)
 EXPIRY_SECONDS = 1.0
 """The kernel removes an address up to this long after its lifetime has run out."""
 OK, MISSING, TOO_SLOW = "ok", "missing", "too_slow"
@@ -55,12 +59,13 @@ def why_unsafe(detail: Mapping[str, Any], budget: float) -> str:
 
     A short stop budget is allowed only for services that the kernel fences.
     """
-    if detail.get("lease_in_kernel", True) or round(budget, 6) >= MIN_STOP_BUDGET:
+    if detail.get("lease_in_kernel", True) or not needs_nftables(budget):
         return ""
-    return (
-        f"nftables holds no lease for it, which a stop budget below {MIN_STOP_BUDGET * 1000:g} ms "
-        "needs; make nftables work on this node, or raise heartbeat_timeout"
-    )
+    return f"nftables holds no lease for it, {NFTABLES_NEEDED}"
+
+
+def needs_nftables(budget: float) -> bool:
+    return round(budget, 6) < MIN_STOP_BUDGET
 
 
 def _mechanisms(

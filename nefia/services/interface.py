@@ -160,6 +160,9 @@ class Guard(Protocol):
     def lease_end(self) -> float:
         """The latest end of the lease that the guard has acknowledged, or -infinity."""
 
+    no_nftables: str
+    """The reason why the guard could give virtual IPs no lease in the kernel, or ""."""
+
     on_lease: Callable[[float], None]
     """Called with each newly acknowledged lease end."""
 

@@ -89,6 +89,16 @@ def test_a_short_stop_budget_runs_no_address_that_the_kernel_does_not_fence(tmp_
         assert lan.serving() is node
 
 
+def test_a_node_without_nftables_is_not_eligible_under_a_short_stop_budget(tmp_path) -> None:
+    raft = {"leader_lease": "30s", "heartbeat_timeout": "30050ms", "election_timeout": "31s"}
+    with Lan(tmp_path, [SERVICE], count=1, raft=raft) as lan:
+        [node] = lan.nodes
+        node.prefix = (*node.prefix, "setpriv", "--bounding-set=-net_admin")
+        lan.cluster.form()
+        told = "it lacks nftables (Operation not permitted)"
+        until(lambda: told in node.cli("cluster", "why").stdout, "the node says what it lacks")
+
+
 def test_raft_never_comes_from_an_ipv6_virtual_ip(tmp_path) -> None:
     only_members = """table inet members { chain input { type filter hook input priority 0;
         tcp dport 9700 ip6 saddr != { 2001:db8::11, 2001:db8::12 } counter drop; }; }"""

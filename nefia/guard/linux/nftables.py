@@ -227,6 +227,15 @@ def _shared_socket() -> Netlink:
     return Netlink(NETLINK_NETFILTER)
 
 
+def why_unusable() -> str:
+    """Return why this process cannot use nftables, or ""."""
+    try:
+        Table("nefia").exists(_shared_socket())
+    except OSError as error:
+        return error.strerror or str(error)
+    return ""
+
+
 class Lease:
     """One service's lease in the kernel. Ends are seconds on CLOCK_BOOTTIME.
 

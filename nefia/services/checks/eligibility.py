@@ -22,6 +22,7 @@ from nefia.config.service_files import files_in_keys
 from nefia.config.validation.service_programs import NEEDED_TO_START, missing_programs
 from nefia.node.placement.member_health import MAX_REASON_CHARACTERS, MemberHealth
 from nefia.services.checks.health import Health
+from nefia.services.fencing_status import NFTABLES_NEEDED, needs_nftables
 from nefia.services.interface import Guard
 from nefia.services.systemd_units import why_cannot_run
 
@@ -49,7 +50,9 @@ class EligibilityCheck:
         configs: Sequence[ServiceConfig],
         guard: Guard | None,
         health: Health,
+        stop_budget: float = math.inf,
     ) -> None:
+        self._needs_nftables = needs_nftables(stop_budget)
         self._member_health = member_health
         self._clock = clock
         self._configs = configs
@@ -91,6 +94,9 @@ class EligibilityCheck:
     def _checks(self) -> Iterator[tuple[str, Callable[[], Awaitable[None]]]]:
         if self._guard is not None:
             yield "guard", partial(self._watch_guard, self._guard)
+            if self._needs_nftables:
+                ask_guard = partial(_why_unfenced, self._guard)
+                yield "nftables", partial(self._repeat, "nftables", ask_guard, HOLD_CHECK_SECONDS)
         yield "links", self._watch_links
         yield "hold", partial(self._repeat, "hold", self._lasting_hold, HOLD_CHECK_SECONDS)
         commands = (getattr(each, key, ()) for each in self._configs for key in NEEDED_TO_START)
@@ -172,6 +178,10 @@ class EligibilityCheck:
                 limiter=self._threads,
             )
         return "the files of its services are on a disk that does not answer"
+
+
+async def _why_unfenced(guard: Guard) -> str:
+    return guard.no_nftables and f"it lacks nftables ({guard.no_nftables}), {NFTABLES_NEEDED}"
 
 
 def why_unreadable(configs: Sequence[ServiceConfig]) -> str:

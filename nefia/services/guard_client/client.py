@@ -82,6 +82,7 @@ class GuardClient:
     ) -> None:
         self.on_lease: Callable[[float], None] = lambda lease_end: None
         self.lease_end = -math.inf
+        self.no_nftables = ""
         self._configs = services
         self.units = systemd_units.Units(
             state_dir, lambda: _units_of(self._configs), lambda: _units_of(self.started.values())
@@ -389,6 +390,7 @@ class GuardClient:
     def _handle_statuses(self, statuses: Statuses) -> None:
         if self._is_fenced:
             self._expect_message_by(math.inf)  # In a tenure, the lease's end sets the deadline.
+        self.no_nftables = statuses.no_nftables
         for name, detail in statuses.services.items():
             if service := self.services.get(name):
                 kind = service.config.kind
