@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 import os
 import signal
+import stat
 import time
 from collections.abc import Mapping
 from contextlib import suppress
@@ -21,8 +22,6 @@ from nefia.base.text import without_controls
 MAX_LINE_BYTES = 2048
 _READ_BYTES = 64 * 1024
 _STDIN, _STDOUT, _STDERR = 0, 1, 2
-_DD = ("dd", f"bs={_READ_BYTES}", "conv=notrunc")
-"""Without notrunc, uutils' dd ends by cutting off what others have since appended to a log file."""
 
 
 class GuardLog:
@@ -111,7 +110,8 @@ def _start_writer() -> int:
 def _copy_to_stderr(read_end: int) -> None:
     """Become dd, which takes a hundredth of the memory of this copy of the guard.
 
-    cat may use splice(2), which would hold the pipe's lock while stderr blocks.
+    cat may use splice(2), which would hold the pipe's lock while stderr blocks. A log in a file
+    gets the loop below instead: dd ends at a full disk, and that of uutils truncates the file.
     """
     for number in (signal.SIGINT, signal.SIGHUP, signal.SIGTERM):
         signal.signal(number, signal.SIG_IGN)
@@ -119,14 +119,12 @@ def _copy_to_stderr(read_end: int) -> None:
         os.dup2(read_end, _STDIN)
         os.dup2(_STDERR, _STDOUT)
         os.dup2(os.open(os.devnull, os.O_WRONLY), _STDERR)  # dd ends with statistics there.
-        # A system whose dd is missing or lacks an operand is served by the loop below.
-        with suppress(OSError):
-            if os.spawnvp(os.P_WAIT, _DD[0], [*_DD, f"if={os.devnull}", f"of={os.devnull}"]) == 0:
-                os.execvp(_DD[0], _DD)
+        if not stat.S_ISREG(os.fstat(_STDOUT).st_mode):
+            with suppress(OSError):  # This system has no dd.
+                os.execvp("dd", ["dd", f"bs={_READ_BYTES}"])
         while data := os.read(_STDIN, _READ_BYTES):
-            while data:
-                data = data[os.write(_STDOUT, data) :]
-    except OSError:
-        pass  # Nobody reads stderr, so the guard goes on without a log.
+            with suppress(OSError):  # The lines are lost, and later ones may fit again.
+                while data:
+                    data = data[os.write(_STDOUT, data) :]
     finally:
         os._exit(0)

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
+
 import pytest
 
 from nefia.daemon.logs import printable_values, renderer_for
@@ -44,3 +47,10 @@ def test_a_line_begins_with_the_event(environ: dict[str, str], line: str) -> Non
 def test_an_event_without_details_is_a_word() -> None:
     event = {"event": "ready", "level": "info", "timestamp": "now"}
     assert renderer_for({"JOURNAL_STREAM": "8:1"})(None, "info", event) == "<6>ready"
+
+
+def test_a_full_disk_under_the_log_does_not_end_the_process() -> None:
+    program = "from nefia.daemon.logs import *; configure({}); structlog.get_logger().info('x')"
+    with open("/dev/full", "wb") as full:
+        assert subprocess.run([sys.executable, "-c", program], stderr=full).returncode == 0
+    assert b"event=x" in subprocess.run([sys.executable, "-c", program], capture_output=True).stderr
