@@ -1,4 +1,4 @@
-"""Compare write throughput with the last release and with other systems, interleaved round by round.
+"""Compare write throughput with the last release and other systems, interleaved round by round.
 
     python -m benchmarks.compare [--rounds 5] [--only nefia,release] [--commit COMMIT]...
 
@@ -19,7 +19,16 @@ from pathlib import Path
 
 from attrs import evolve, frozen
 
-from benchmarks.measure import HEADERS, Cluster, Figures, machine, measure, median, sync_seconds
+from benchmarks.measure import (
+    HEADERS,
+    Cluster,
+    Figures,
+    machine,
+    measure,
+    median,
+    positive,
+    sync_seconds,
+)
 from benchmarks.measure import table as markdown
 from benchmarks.nefia_cluster import NefiaCluster
 from benchmarks.peers.etcd import EtcdCluster
@@ -76,13 +85,15 @@ def one_round(peer: Peer, directory: Path, seconds: float) -> list[Figures]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
-    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--rounds", type=positive, default=5)
     parser.add_argument("--only", help=f"some of: {', '.join(PEERS)}; the first letters will do")
     parser.add_argument("--commit", action="append", default=[], help="measure this one too")
     parser.add_argument("--seconds", type=float, default=10.0, help="of one measurement, at most")
     parser.add_argument("--directory", type=Path, default=Path(tempfile.gettempdir()))
     options = parser.parse_args()
     wanted = tuple((options.only or "").split(","))
+    if unknown := [word for word in wanted if not any(n.startswith(word) for n in PEERS)]:
+        parser.error(f"{unknown[0]!r} begins none of: {', '.join(PEERS)}")
     peers = {name: peer for name, peer in PEERS.items() if name.startswith(wanted)}
     peers |= {commit: Peer(partial(NefiaCluster, release=commit)) for commit in options.commit}
     for name, peer in list(peers.items()):

@@ -34,6 +34,8 @@ from benchmarks.measure import (
     measure,
     median,
     memory_mib,
+    positive,
+    require_known,
     shown,
     sync_seconds,
     table,
@@ -321,12 +323,13 @@ USUAL = "nodes,payload,in-flight,log,state"
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
     parser.add_argument("--only", default=USUAL, help="which tables, with commas")
-    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--rounds", type=positive, default=3)
     parser.add_argument("--against", metavar="COMMIT", help="also measure this commit")
     parser.add_argument("--seconds", type=float, default=5.0, help="of one measurement, at most")
     parser.add_argument("--quick", action="store_true", help="one short round, to see it work")
     parser.add_argument("--directory", type=Path, default=Path(tempfile.gettempdir()))
     options = parser.parse_args()
+    require_known(parser, options.only.split(","), TABLES)
     make = partial(Budget, directory=options.directory, against=options.against)
     budget = make(1, 1.0, 10_000) if options.quick else make(options.rounds, options.seconds, 10**9)
     sync = sync_seconds(options.directory)

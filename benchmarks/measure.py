@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import operator
 import os
 import platform
@@ -115,6 +116,21 @@ def measure_once(cluster: Cluster, plan: LoadPlan, payload_bytes: int) -> Figure
 def median(rounds: Sequence[Figures]) -> Figures:
     """Return the median of each figure, taken separately."""
     return Figures(*map(statistics.median, zip(*(each.row() for each in rounds), strict=True)))
+
+
+def positive(text: str) -> int:
+    """Parse an option that counts rounds or trials."""
+    if (number := int(text)) < 1:
+        raise argparse.ArgumentTypeError("it must be at least 1")
+    return number
+
+
+def require_known(
+    parser: argparse.ArgumentParser, given: Iterable[str], known: Iterable[str]
+) -> None:
+    names = [*known]
+    if unknown := [name for name in given if name not in names]:
+        parser.error(f"{unknown[0]!r} is none of: {', '.join(names)}")
 
 
 def cpu_of(pids: Iterable[int]) -> float:

@@ -15,7 +15,7 @@ from typing import Any
 
 from attrs import define, field, frozen
 
-from benchmarks.measure import machine, measure_once, sync_seconds, table
+from benchmarks.measure import machine, measure_once, positive, sync_seconds, table
 from benchmarks.nefia_cluster import NefiaCluster
 from nefia.admin.client import AdminClient
 from nefia.base.errors import NefiaError
@@ -115,7 +115,7 @@ def one_round(situation: Situation, directory: Path, seconds: float) -> dict[str
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
-    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--rounds", type=positive, default=3)
     parser.add_argument("--seconds", type=float, default=5.0, help="of one measurement")
     parser.add_argument("--directory", type=Path, default=Path(tempfile.gettempdir()))
     options = parser.parse_args()

@@ -15,6 +15,7 @@ import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
+from benchmarks.measure import positive
 from tests.end_to_end.cluster import Cluster, new_cluster
 from tests.trials.failover_time import next_change
 
@@ -45,7 +46,7 @@ def failover_milliseconds(cluster: Cluster) -> float:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--rounds", type=int, default=7)
+    parser.add_argument("--rounds", type=positive, default=7)
     parser.add_argument("--count", type=int, default=3000)
     parser.add_argument("--in-flight", type=int, default=64)
     asked = parser.parse_args()

@@ -19,6 +19,7 @@ from pathlib import Path
 import trio
 from trio.abc import Stream
 
+from benchmarks.measure import positive
 from nefia.net.channel import RECEIVE_BYTES
 from nefia.tls.credentials import load_credentials
 from nefia.tls.keystore import TlsFiles
@@ -111,7 +112,7 @@ async def ping_pong(wrap: Wrap, _: int) -> float:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--rounds", type=int, default=9)
+    parser.add_argument("--rounds", type=positive, default=9)
     parser.add_argument("--megabytes", type=int, default=64)
     asked = parser.parse_args()
     with tempfile.TemporaryDirectory() as name:

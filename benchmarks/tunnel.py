@@ -17,6 +17,7 @@ from collections.abc import Callable
 from ipaddress import IPv4Address
 from pathlib import Path
 
+from benchmarks.measure import positive
 from nefia.tls.tunnel_keys import new_preshared_key, new_private_key, public_key_of
 from tests.end_to_end.cluster import Cluster, Daemon
 from tests.end_to_end.tunnels import write_tunnel
@@ -78,7 +79,7 @@ def measure(directory: Path, count: int) -> dict[str, float]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--peers", type=int, nargs="+", default=[10, 1000, 10_000])
-    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--rounds", type=positive, default=3)
     options = parser.parse_args()
     results: dict[int, list[dict[str, float]]] = {count: [] for count in options.peers}
     for _ in range(options.rounds):

@@ -13,15 +13,16 @@ import statistics
 import tempfile
 from pathlib import Path
 
-from benchmarks.measure import machine
+from benchmarks.measure import machine, positive, require_known
 from tests.end_to_end.vpn import FAULTS, Vpn
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("faults", metavar="FAULT", nargs="*", default=FAULTS, help=str(FAULTS))
-    parser.add_argument("--trials", type=int, default=10)
+    parser.add_argument("--trials", type=positive, default=10)
     options = parser.parse_args()
+    require_known(parser, options.faults, FAULTS)
     print(f"{machine()}\n")
     print("| fault | tunnel | client | median | worst |", "|---|---|---|---|---|", sep="\n")
     for fault in options.faults:

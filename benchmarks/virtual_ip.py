@@ -31,7 +31,7 @@ from pathlib import Path
 
 from attrs import frozen
 
-from benchmarks.measure import machine, table
+from benchmarks.measure import machine, positive, require_known, table
 from tests.end_to_end.cluster import Cluster, Daemon
 from tests.end_to_end.virtual_ip_watch import holders
 from tests.hosts import Host, Switch
@@ -275,10 +275,11 @@ def summary(seconds: list[float]) -> str:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("systems", metavar="SYSTEM", nargs="*", help=", ".join(SYSTEMS))
-    parser.add_argument("--trials", type=int, default=10)
+    parser.add_argument("--trials", type=positive, default=10)
     parser.add_argument("--fault", action="append", choices=FAULTS, help="by default all")
     parser.add_argument("--idle", type=float, metavar="SECONDS", help="count needless failovers")
     options = parser.parse_args()
+    require_known(parser, options.systems, SYSTEMS)
     if unknown := set(options.systems) - SYSTEMS.keys():
         parser.error(f"unknown system: {', '.join(unknown)}")
     systems, faults = options.systems or [*SYSTEMS], options.fault or [*FAULTS]

@@ -99,6 +99,8 @@ def main() -> None:
     parser.add_argument("--trials", type=int, default=20)
     parser.add_argument("--tls", action="store_true", help="once without TLS and once with it")
     asked = parser.parse_args()
+    if not {*asked.kinds} <= {"kill", "stop", "cut"}:
+        parser.error("the kinds are kill, stop and cut")
     print("| the leader is | trials | min | median | worst |")
     print("|---|---|---|---|---|")
     for kind, tls in product(asked.kinds, (False, True) if asked.tls else (False,)):
