@@ -68,8 +68,8 @@ def ca(directory: str, name: str, days: int) -> None:
     write_files(folder, {CA_KEY: pair.key, CA: pair.certificate})
     line(f"Wrote {folder / CA} and {folder / CA_KEY}.")
     note(
-        f"Every node needs {CA}. Anyone with {CA_KEY} can add nodes, so keep it off the "
-        "nodes.\nNext: nefia cert issue --node ID"
+        f"Every node needs {CA}. Anyone with {CA_KEY} can add nodes, so guard it. Certificates "
+        "renew themselves only if a member has it.\nNext: nefia cert issue --node ID"
     )
 
 
@@ -86,7 +86,11 @@ def ca(directory: str, name: str, days: int) -> None:
     "--lifetime", metavar="DURATION", callback=duration, help="A lifetime such as 10m, instead."
 )
 @click.option("--replace", is_flag=True, help="Replace an existing certificate.")
-@click.option("--witness", is_flag=True, help="Mark it as a witness's, which gets no pushed files.")
+@click.option(
+    "--witness/--no-witness",
+    default=None,
+    help="Mark it as a witness's, which gets no pushed files. --replace keeps the mark by default.",
+)
 def issue(
     node_id: str,
     directory: str,
@@ -94,7 +98,7 @@ def issue(
     days: int,
     lifetime: float | None,
     replace: bool,
-    witness: bool,
+    witness: bool | None,
 ) -> None:
     """Issue a node's certificate and key.
 
@@ -120,6 +124,8 @@ def issue(
             hint="create one with `nefia cert ca`, or name its directory with --directory",
         )
     signer = KeyPair(read_file(folder / CA), read_file(folder / CA_KEY))
+    if witness is None:
+        witness = replace and _is_of_witness(target / CERT)
     try:
         pair = make_node(signer, node_id, lasts, datetime.now(UTC), is_witness=witness)
     except ValueError as error:
@@ -134,6 +140,17 @@ def issue(
         f"Copy the three files to {node_id}, for example into /etc/nefia, as its tls_cert_file, "
         "tls_key_file and tls_ca_file. A running daemon reloads them automatically."
     )
+
+
+def _is_of_witness(path: Path) -> bool:
+    from nefia.tls.certificates import describe, untrusted
+    from nefia.tls.openssl import x509
+
+    try:
+        pem = path.read_bytes()
+        return untrusted(lambda: describe(x509.load_pem_x509_certificate(pem))).is_witness
+    except (OSError, ValueError):
+        return False
 
 
 @cert.command("rotate-ca")

@@ -176,7 +176,8 @@ def argument_or_option(
             given = [kwargs.pop(positional), kwargs.pop(name)]
             values = [value for value in given if value is not None]
             if len(values) != 1:
-                raise click.UsageError(f"Give the {name} once: as an argument or with --{name}.")
+                once = " once" if values else ""
+                raise click.UsageError(f"Give the {name}{once}: as an argument or with --{name}.")
             return function(*args, **kwargs, **{key or name: values[0]})
 
         both: dict[str, Any] = {"metavar": name.upper(), "type": kind, "shell_complete": complete}

@@ -6,6 +6,7 @@ import errno
 import grp
 import os
 import pwd
+import re
 import shutil
 import socket
 import time
@@ -119,6 +120,8 @@ def _open(
 ) -> Backup:
     from nefia.storage.backup import archive, encryption
 
+    if digest is not None and not re.fullmatch(r"[0-9a-fA-F]{64}", digest.strip()):
+        raise InvalidArgument("--sha256 must be the 64 hex digits that nefia backup has printed")
     sealed = read_limited(file, archive.MAX_BYTES)
     if not sealed.startswith(encryption.MAGIC):
         raise DataDamaged(

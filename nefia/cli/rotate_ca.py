@@ -88,9 +88,9 @@ def rotate_ca(
         note(f"{member['id']} will be locked out: {printable(member['error'] or '--without')}")
     for node_id in sorted(_invited(survey)):
         note(f"The invitation of {printable(node_id)} will end.")
+    _require_no_invitation(survey, without)
     if dry_run:
         return
-    _require_no_invitation(survey, without)
     _require_confirmed([key for *_, key in rows], confirmed)
     _require_unchanged(survey, setup.ask("certificate_survey", timeout=None), without)
     plan = _make_plan(survey, candidates, absent, files)
@@ -141,7 +141,8 @@ def _require_no_invitation(survey: dict[str, Any], without: Sequence[str]) -> No
     if invited := [*map(printable, sorted(_invited(survey) - {*without}))]:
         raise Conflict(
             f"replacing the CA would end the invitation of {', '.join(invited)}",
-            hint=f"let it join first, or add --without {invited[0]} and invite it again afterwards",
+            hint=f"let it join and start its daemon first, or add --without {invited[0]} and "
+            "invite it again afterwards",
         )
 
 

@@ -10,7 +10,7 @@ import structlog
 import trio
 from attrs import evolve, frozen
 
-from nefia.base.errors import InvalidConfiguration, NefiaError
+from nefia.base.errors import NefiaError
 from nefia.config import EXTERNAL_KINDS, Config, load
 from nefia.config.diff import differing, listed
 from nefia.config.schema.keys import values_of
@@ -35,6 +35,10 @@ class Reloaded:
     alike: Mapping[str, str]
 
 
+class _NeedsRestart(Exception):
+    """The file is valid, but its services do not suit the timeouts in force."""
+
+
 class Reloader:
     """Reads the file. `warning` is empty if the file is valid and all of it is in force."""
 
@@ -50,6 +54,10 @@ class Reloader:
             reloaded, waiting = await trio.to_thread.run_sync(
                 _read, running, abandon_on_cancel=True
             )
+        except _NeedsRestart as error:
+            self.warning = f"the last reload changed nothing: {error}"
+            _log.error("configuration_not_reloaded", error=str(error))
+            return None
         except NefiaError as error:
             first, *more = error.message.splitlines()
             others = f" and {len(more)} more" if more else ""
@@ -82,7 +90,10 @@ async def watch_files(config: Callable[[], Config], drift_monitor: DriftMonitor)
 
 
 def _read(running: Config) -> tuple[Reloaded, list[str]]:
-    """Return the new configuration, and the changed keys that need a restart. Raises NefiaError."""
+    """Return the new configuration, and the changed keys that need a restart.
+
+    Raises NefiaError and `_NeedsRestart`.
+    """
     assert running.path is not None
     found = load(
         running.path,
@@ -92,9 +103,7 @@ def _read(running: Config) -> tuple[Reloaded, list[str]]:
     )
     config = evolve(running, **{key: getattr(found, key) for key in RELOADABLE_KEYS})
     for finding in check_stop_budget(config):  # `load` has checked the file's timeouts.
-        raise InvalidConfiguration(
-            f"the leader_lease in force {finding.message}, and restart the daemon"
-        )
+        raise _NeedsRestart(f"the leader_lease in force {finding.message}, and restart the daemon")
     # A first service of its kind needs a slow import, which would stall the leader's heartbeats.
     for service in config.services:
         module = "guard_client.client" if service.kind in EXTERNAL_KINDS else "reactor.service"

@@ -71,6 +71,18 @@ def test_nothing_is_replaced_unasked(ca_dir: Path) -> None:
     assert (ca_dir / "node-1" / CERT).read_bytes() != before
 
 
+def test_a_replaced_certificate_keeps_the_mark_of_a_witness(ca_dir: Path) -> None:
+    def is_marked_after(*options: str) -> bool:
+        done("cert", "issue", "--node", "w", "--directory", str(ca_dir), *options)
+        files = TlsFiles(cert=ca_dir / "w" / CERT, key=ca_dir / "w" / KEY, ca=ca_dir / CA)
+        return load_credentials(files).path[0].is_witness
+
+    assert is_marked_after("--witness")
+    assert is_marked_after("--replace")
+    assert not is_marked_after("--replace", "--no-witness")
+    assert not is_marked_after("--replace")
+
+
 def test_a_ca_is_never_replaced(ca_dir: Path) -> None:
     before = (ca_dir / CA_KEY).read_bytes()
     assert run("cert", "ca", "--directory", str(ca_dir)).exit_code == EXIT_FAILED

@@ -361,6 +361,7 @@ def test_a_backup_that_another_has_made_is_refused_by_its_digest(machine: Machin
     earlier = hashlib.sha256(machine.file.read_bytes()).hexdigest()
     machine.lose()
     machine.refuses(lambda: machine.restore("--yes", "--sha256", earlier), "SHA-256")
+    machine.refuses(lambda: machine.restore("--yes", "--sha256", earlier[:12]), "64 hex digits")
     assert "add --sha256" in machine.restore("--dry-run").stderr
     restored = machine.restore(
         "--yes", "--sha256", hashlib.sha256(machine.file.read_bytes()).hexdigest().upper()

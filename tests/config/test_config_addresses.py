@@ -38,7 +38,7 @@ def test_only_virtual_ips_may_have_a_short_stop_budget(workspace) -> None:
     ip, app = service(address="192.0.2.10/24"), {"name": "app", "kind": "command", "run": ["app"]}
     raft = {"leader_lease": "200ms", "heartbeat_timeout": "250ms"}
     assert workspace.mistakes(ip, raft=raft) == []
-    assert "services need at least 200ms" in workspace.mistake(ip, app, raft=raft)
+    assert "the service app needs at least 200ms" in workspace.mistake(ip, app, raft=raft)
     raft["heartbeat_timeout"] = "249ms"
     assert "virtual IPs need at least 50ms" in workspace.mistake(ip, raft=raft)
 

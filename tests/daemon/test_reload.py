@@ -31,3 +31,4 @@ async def test_a_service_that_needs_longer_timeouts_waits_for_the_restart(tmp_pa
     assert await reloading.read(running) is None
     assert "the leader_lease in force leaves 50ms" in reloading.warning
     assert "restart the daemon" in reloading.warning
+    assert "invalid" not in reloading.warning

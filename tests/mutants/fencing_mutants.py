@@ -32,8 +32,8 @@ FENCING_MUTANTS = (
     _mutant(
         "any service may have a short stop budget",
         "nefia/config/validation/cluster.py",
-        "only_addresses = all(",
-        "only_addresses = any(",
+        "least = MIN_STOP_BUDGET if others else",
+        "least = MIN_STOP_BUDGET if len(others) == len(config.services) else",
         "tests/config/test_config_addresses.py",
     ),
     _mutant(

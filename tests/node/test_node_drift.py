@@ -128,6 +128,7 @@ async def test_a_witness_differs_only_by_its_timeouts(nodes):
     assert [each.node.drift_monitor.warning for each in nodes.up.values()] == ["", "", ""]
     await configure(nodes, n3={"cluster.raft.max_pool": "4"})
     assert "n3 differs from leader n1: cluster.raft" in nodes.up["n1"].node.drift_monitor.warning
+    assert "A push does not copy these keys" in nodes.up["n1"].node.drift_monitor.warning
 
 
 async def test_a_member_of_an_earlier_version_gets_only_the_report_that_it_knows(

@@ -169,7 +169,7 @@ async def test_a_failure_says_why(tmp_path: Path) -> None:
         await app.start(TENURE)  # It runs for a moment.
         with trio.fail_after(LIMIT_SECONDS):
             error = await app.failed()
-        assert error.message == "app has ended by itself: exit code 7: nothing works"
+        assert error.message == "it has ended by itself: exit code 7: nothing works"
         with pytest.raises(ServiceFailed, match="h did not start: false: exit code 1"):
             await one_shot.start(TENURE)
 

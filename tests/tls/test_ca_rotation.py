@@ -197,6 +197,7 @@ async def test_an_absent_member_and_the_old_ca_are_locked_out_and_revocations_st
         await leader.ask("invite", id="node-4")
         refusal = await error_of(follower.rotate_ca([leader.key, follower.key]))
         assert "--without node-4" in refusal.hint
+        assert await error_of(follower.rotate_ca([], dry_run=True)), "a dry run refuses too"
         await leader.rotate_ca([leader.key, follower.key], "node-4")
         assert leader.daemon._inviter.pending() == []
         assert leader.contents()[RETIRED_CA_KEY] == cluster.ca.key

@@ -56,14 +56,15 @@ def check_timeouts(config: Config) -> Iterator[Finding]:
 def check_stop_budget(config: Config) -> Iterator[Finding]:
     raft = config.cluster.raft
     budget = round(raft.heartbeat_timeout - raft.leader_lease, 6)  # 0.35 - 0.15 < 0.2
-    only_addresses = all(isinstance(each, AddressConfig) for each in config.services)
-    least = MIN_ADDRESS_BUDGET if only_addresses else MIN_STOP_BUDGET
+    others = [each.name for each in config.services if not isinstance(each, AddressConfig)]
+    least = MIN_STOP_BUDGET if others else MIN_ADDRESS_BUDGET
     if config.services and raft.leader_lease < raft.heartbeat_timeout and budget < least:
+        who = f"the service {others[0]} needs" if others else "virtual IPs need"
+        rule = " (only virtual IPs may have less)" if others else ""
         yield Finding(
             ("cluster.raft.leader_lease", "cluster.raft.heartbeat_timeout", "services"),
-            f"leaves {format_duration(budget)} until heartbeat_timeout; "
-            f"{'virtual IPs' if only_addresses else 'services'} need at least "
-            f"{format_duration(least)} to stop once the lease is lost, so write a "
+            f"leaves {format_duration(budget)} until heartbeat_timeout; {who} at least "
+            f"{format_duration(least)} to stop once the lease is lost{rule}, so write a "
             "shorter leader_lease or a longer heartbeat_timeout",
         )
 

@@ -161,6 +161,12 @@ class DriftMonitor:
             found = []
         if not found:
             return ""
+        keys = [key for each in health.members for key in self._keys_of(each) or ()]
+        if keys and not any(key.startswith("services") for key in keys):
+            return (
+                f"{'; '.join(found)}. A push does not copy these keys: make them equal in each "
+                "nefia.yaml, and restart the daemons one by one"
+            )
         return (
             f"{'; '.join(found)}. Run nefia config push on the node that is right, or make it "
             "equal on all nodes and run systemctl reload nefia. Keys below cluster.raft need a "

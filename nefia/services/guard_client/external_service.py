@@ -149,7 +149,7 @@ class ExternalService:
             nursery.start_soon(self._monitor)
             await self._failed.wait()
             nursery.cancel_scope.cancel()
-        return ServiceFailed(f"{self.config.name} has ended by itself: {self._failure}")
+        return ServiceFailed(f"it has ended by itself: {self._failure}")
 
     async def _monitor(self) -> None:
         """Poll for failures that the guard does not announce, such as a deleted interface.
