@@ -1,4 +1,4 @@
-"""Frees what a long-running process needed only to start."""
+"""Frees the memory that a long-running process does not need."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ import ctypes
 import gc
 import linecache
 from contextlib import suppress
+
+_libc = ctypes.CDLL(None)
 
 
 def forget_generated_source() -> None:
@@ -16,9 +18,14 @@ def forget_generated_source() -> None:
     linecache.clearcache()
 
 
+def free_memory() -> None:
+    """Collect all objects that are not frozen, and give malloc's free pages back to the kernel."""
+    gc.collect()
+    with suppress(AttributeError):  # The C library is not glibc.
+        _libc.malloc_trim(0)
+
+
 def freeze_objects() -> None:
     """Free what is not needed, and exclude the surviving objects from later collections."""
-    gc.collect()
+    free_memory()
     gc.freeze()
-    with suppress(AttributeError):  # The C library is not glibc.
-        ctypes.CDLL(None).malloc_trim(0)

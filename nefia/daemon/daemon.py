@@ -10,6 +10,7 @@ transfer leadership and say goodbye to its peers, and only then cancels the rest
 
 from __future__ import annotations
 
+import math
 import os
 import secrets
 import signal
@@ -301,7 +302,7 @@ class Daemon:
             await self.start(nursery)
             self._manager.tell("READY=1")
             nursery.start_soon(self._manager.feed_watchdog, self._pulse)
-            nursery.start_soon(collect_periodically, self._may_pause)
+            nursery.start_soon(collect_periodically, self._state_bytes, self._may_pause)
 
     @asynccontextmanager
     async def opened(self) -> AsyncIterator[trio.Nursery]:
@@ -364,6 +365,11 @@ class Daemon:
 
     def _state_limit(self) -> int | None:
         return self._node.replica.applier.machine.budget.limit_bytes if self._node else None
+
+    def _state_bytes(self) -> float:
+        if self._node is None or self._node.replica.applier.failure is not None:
+            return math.inf  # A half-changed state cannot be measured.
+        return self._node.replica.applier.machine.budget.used_bytes
 
     def _may_pause(self) -> bool:
         return self._node is None or not self._node.leads

@@ -9,11 +9,12 @@ import stat
 import sys
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
+from itertools import count
 
 import trio
 
 from nefia.base.errors import InvalidConfiguration, Permission
-from nefia.base.footprint import forget_generated_source, freeze_objects
+from nefia.base.footprint import forget_generated_source, free_memory, freeze_objects
 from nefia.base.system import notify_manager
 from nefia.config import Config
 
@@ -38,9 +39,10 @@ millisecond.
 MIDDLE_COLLECTIONS = 10
 NO_FULL_COLLECTIONS = 1_000_000
 
-YOUNG_COLLECTION_SECONDS = 30.0
+COLLECTION_SECONDS = 30.0
 """Each refused dial leaves a cycle in Trio. `YOUNG_OBJECTS` of those would take megabytes."""
-FULL_COLLECTION_SECONDS = 600.0
+COLLECTIONS_PER_FREEZE = 20
+SMALL_STATE_BYTES = 4 << 20
 
 
 def require_assertions() -> None:
@@ -125,11 +127,19 @@ def tune_interpreter() -> None:
         mallopt(M_ARENA_MAX, ARENAS)
 
 
-async def collect_periodically(may_pause: Callable[[], bool]) -> None:
-    """Collect the young objects often, and all of them at times when `may_pause` allows it."""
-    while True:
-        for _ in range(round(FULL_COLLECTION_SECONDS / YOUNG_COLLECTION_SECONDS)):
-            await trio.sleep(YOUNG_COLLECTION_SECONDS)
-            gc.collect(1)
-        if may_pause():
+async def collect_periodically(
+    state_bytes: Callable[[], float], may_pause: Callable[[], bool]
+) -> None:
+    """Free memory until cancelled.
+
+    With a small state that takes milliseconds. With a large one, only the young objects are
+    collected often, and all of them at times when `may_pause` allows it.
+    """
+    for number in count(1):
+        await trio.sleep(COLLECTION_SECONDS)
+        if state_bytes() < SMALL_STATE_BYTES:
+            free_memory()
+        elif number % COLLECTIONS_PER_FREEZE == 0 and may_pause():
             freeze_objects()
+        else:
+            gc.collect(1)
