@@ -22,6 +22,10 @@ from nefia.base.text import without_controls
 MAX_LINE_BYTES = 2048
 _READ_BYTES = 64 * 1024
 _STDIN, _STDOUT, _STDERR = 0, 1, 2
+_COPY = ("dd", f"bs={_READ_BYTES}")
+"""cat may use splice(2), which would hold the pipe's lock while stderr blocks."""
+_COPY_TO_FILE = ("sh", "-c", 'while IFS= read -r line; do printf "%s\\n" "$line"; done')
+"""dd would end at a full disk, and that of uutils truncates the file when it exits."""
 
 
 class GuardLog:
@@ -108,20 +112,16 @@ def _start_writer() -> int:
 
 
 def _copy_to_stderr(read_end: int) -> None:
-    """Become dd, which takes a hundredth of the memory of this copy of the guard.
-
-    cat may use splice(2), which would hold the pipe's lock while stderr blocks. A log in a file
-    gets the loop below instead: dd ends at a full disk, and that of uutils truncates the file.
-    """
+    """Become a program that takes a hundredth of the memory of this copy of the guard."""
     for number in (signal.SIGINT, signal.SIGHUP, signal.SIGTERM):
         signal.signal(number, signal.SIG_IGN)
     try:
         os.dup2(read_end, _STDIN)
         os.dup2(_STDERR, _STDOUT)
         os.dup2(os.open(os.devnull, os.O_WRONLY), _STDERR)  # dd ends with statistics there.
-        if not stat.S_ISREG(os.fstat(_STDOUT).st_mode):
-            with suppress(OSError):  # This system has no dd.
-                os.execvp("dd", ["dd", f"bs={_READ_BYTES}"])
+        command = _COPY_TO_FILE if stat.S_ISREG(os.fstat(_STDOUT).st_mode) else _COPY
+        with suppress(OSError):  # This system lacks the program.
+            os.execvp(command[0], command)
         while data := os.read(_STDIN, _READ_BYTES):
             with suppress(OSError):  # The lines are lost, and later ones may fit again.
                 while data:

@@ -54,7 +54,7 @@ class HubNode(Daemon):
 
 def _job_of(pid: int) -> str:
     words = Path(f"/proc/{pid}/cmdline").read_text().split("\0")
-    if words[0] == "dd":
+    if words[0] == "dd" or "read -r line" in words[-2]:
         return LOG_WRITER
     if {"nefia.guard", "nefia.services.guard"}.intersection(words):
         # In a release the writer is a fork of the guard, with only a pipe and the streams.
