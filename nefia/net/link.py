@@ -348,6 +348,7 @@ class _DialledLane:
         self._context = context
         self._number = number
         self._failures = 0
+        self._incarnation = ""
         self._asked_at: float | None = None
         """When this connection was asked for a welcome that has not come yet."""
 
@@ -404,6 +405,9 @@ class _DialledLane:
             return None
         up_at = context.clock.now()
         link.reached_at = address
+        if welcome.incarnation != self._incarnation:
+            # The failures of the peer's last process must not delay noticing this one's end.
+            self._incarnation, self._failures = welcome.incarnation, 0
         # Set both at once, since `disconnect_untrusted` may run at the next checkpoint.
         self.channel, self.renewal = channel, trio.Event()
         if link.leaving:
