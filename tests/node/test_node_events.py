@@ -38,6 +38,7 @@ class Reacting(ServiceCluster):
             CONFIG, node=node, clock=process.clock, network=network, nursery=self._nursery
         )
         node.services = TenureManager(node, process.clock, [reactor, *guard.services], guard=guard)
+        node.member_health.update(services=("reactor", *node.member_health.own.services))
 
     def told(self, name: str) -> list[dict[str, Any]]:
         machine = max((p.machine for p in self.cluster.up.values()), key=lambda m: m.applied_index)

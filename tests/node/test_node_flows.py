@@ -101,7 +101,7 @@ async def test_a_failure_blocks_nothing_and_is_reported_while_it_lasts(
     await serve(gateway, flows.TIMEOUT_SECONDS + 3 * POLL_SECONDS)
     assert f"may not survive a failover, since conntrackd {failure}" in gateway.flows.warning
     gateway.failure = ""
-    await trio.sleep(flows.TIMEOUT_SECONDS + POLL_SECONDS)
+    await trio.sleep(flows.TIMEOUT_SECONDS + POLL_SECONDS + 0.001)  # A check may just have begun.
     assert not gateway.flows.warning
 
 
