@@ -67,7 +67,7 @@ class FrameKind(IntEnum):
 _KINDS = {int(kind): kind for kind in FrameKind}
 
 
-class Frame(Struct, frozen=True, gc=False):
+class Frame(Struct, frozen=True):
     kind: FrameKind
     body: bytes
 

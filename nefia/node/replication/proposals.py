@@ -45,7 +45,7 @@ Settle: TypeAlias = Callable[[Outcome | NefiaError], None]
 """Receives the outcome of a change, or its error."""
 
 
-class Proposal(Struct, eq=False, gc=False):
+class Proposal(Struct, eq=False):
     """One proposed change."""
 
     command: Command
