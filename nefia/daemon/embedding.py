@@ -31,7 +31,7 @@ from nefia.base.errors import (
 )
 from nefia.base.text import format_duration
 from nefia.config import Config
-from nefia.config.validation.cluster import MIN_STOP_BUDGET
+from nefia.config.validation.cluster import MIN_STOP_BUDGET, needs_nftables
 from nefia.daemon.daemon import Daemon
 from nefia.daemon.runtime import require_assertions
 from nefia.services.interface import Tenure
@@ -222,7 +222,7 @@ def _check_process() -> None:
 def _check_stop_budget(config: Config) -> None:
     """Refuse the short budget that virtual IPs allow: nftables does not fence `serve`."""
     raft = config.cluster.raft
-    if config.services and round(raft.heartbeat_timeout - raft.leader_lease, 6) < MIN_STOP_BUDGET:
+    if config.services and needs_nftables(raft.heartbeat_timeout - raft.leader_lease):
         raise InvalidConfiguration(
             f"serve needs at least {format_duration(MIN_STOP_BUDGET)} between leader_lease and "
             "heartbeat_timeout, to stop once the lease is lost",

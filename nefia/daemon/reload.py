@@ -14,7 +14,7 @@ from nefia.base.errors import NefiaError
 from nefia.config import EXTERNAL_KINDS, Config, load
 from nefia.config.diff import differing, listed
 from nefia.config.schema.keys import values_of
-from nefia.config.validation.cluster import check_stop_budget
+from nefia.config.validation.cluster import why_restart_needed
 from nefia.node.monitors.config_drift import DriftMonitor
 from nefia.node.settings import config_digests, file_digests
 
@@ -102,8 +102,8 @@ def _read(running: Config) -> tuple[Reloaded, list[str]]:
         is_root=os.geteuid() == 0,
     )
     config = evolve(running, **{key: getattr(found, key) for key in RELOADABLE_KEYS})
-    for finding in check_stop_budget(config):  # `load` has checked the file's timeouts.
-        raise _NeedsRestart(f"the leader_lease in force {finding.message}, and restart the daemon")
+    if why := why_restart_needed(config):  # `load` has checked the file's timeouts.
+        raise _NeedsRestart(why)
     # A first service of its kind needs a slow import, which would stall the leader's heartbeats.
     for service in config.services:
         module = "guard_client.client" if service.kind in EXTERNAL_KINDS else "reactor.service"

@@ -8,7 +8,7 @@ from typing import Any
 from attrs import frozen
 
 from nefia.config import EXTERNAL_KINDS
-from nefia.config.validation.cluster import MIN_STOP_BUDGET
+from nefia.config.validation.cluster import MIN_STOP_BUDGET, needs_nftables
 from nefia.guard.ipc import FencingSupport
 from nefia.guard.state_machine import FENCE_AT, FENCE_TAKES
 
@@ -62,10 +62,6 @@ def why_unsafe(detail: Mapping[str, Any], budget: float) -> str:
     if detail.get("lease_in_kernel", True) or not needs_nftables(budget):
         return ""
     return f"nftables holds no lease for it, {NFTABLES_NEEDED}"
-
-
-def needs_nftables(budget: float) -> bool:
-    return round(budget, 6) < MIN_STOP_BUDGET
 
 
 def _mechanisms(

@@ -39,8 +39,8 @@ FENCING_MUTANTS = (
     _mutant(
         "a reload adds a service to a short stop budget",
         "nefia/daemon/reload.py",
-        "in check_stop_budget(config):",
-        "in check_stop_budget(found):",
+        "why_restart_needed(config):",
+        "why_restart_needed(found):",
         "tests/daemon/test_reload.py",
     ),
     _mutant(

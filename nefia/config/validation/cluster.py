@@ -69,6 +69,18 @@ def check_stop_budget(config: Config) -> Iterator[Finding]:
         )
 
 
+def why_restart_needed(config: Config) -> str:
+    """Return why new services do not suit the timeouts with which the daemon runs, or ""."""
+    for finding in check_stop_budget(config):
+        return f"the leader_lease in force {finding.message}, and restart the daemon"
+    return ""
+
+
+def needs_nftables(stop_budget: float) -> bool:
+    """Return whether the budget is so short that only the kernel can keep it."""
+    return round(stop_budget, 6) < MIN_STOP_BUDGET
+
+
 def check_peers(config: Config) -> Iterator[Finding]:
     cluster = config.cluster
     repeats = duplicates(enumerate(peer.id for peer in cluster.peers))

@@ -12,7 +12,7 @@ from attrs import evolve
 from nefia.config import Config
 from nefia.config.push.plan import lacking
 from nefia.config.schema.systemd import SystemdConfig
-from nefia.config.validation.cluster import check_stop_budget
+from nefia.config.validation.cluster import why_restart_needed
 from nefia.services.systemd_units import why_cannot_run
 from nefia.services.virtual_ip.interfaces import missing_interfaces
 
@@ -25,10 +25,8 @@ def new_obstacles(running: Config, pushed: Config, missing: Sequence[str]) -> li
     known = {*lacking(running), *missing_interfaces(running.services)}
     found = [each for each in missing if each not in known]
     # The files may have longer timeouts, but those apply only after a restart.
-    found += [
-        f"the leader_lease in force {finding.message}, and restart the daemon"
-        for finding in check_stop_budget(evolve(running, services=pushed.services))
-    ]
+    if why := why_restart_needed(evolve(running, services=pushed.services)):
+        found.append(why)
     hint = "first add the service to this node's file, with its own interface"
     return found + [f"{e}; {hint}" for e in missing_interfaces(pushed.services) if e not in known]
 

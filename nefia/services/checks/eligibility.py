@@ -19,10 +19,11 @@ from nefia.base.text import printable
 from nefia.config import ServiceConfig
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.config.service_files import files_in_keys
+from nefia.config.validation.cluster import needs_nftables
 from nefia.config.validation.service_programs import NEEDED_TO_START, missing_programs
 from nefia.node.placement.member_health import MAX_REASON_CHARACTERS, MemberHealth
 from nefia.services.checks.health import Health
-from nefia.services.fencing_status import NFTABLES_NEEDED, needs_nftables
+from nefia.services.fencing_status import NFTABLES_NEEDED
 from nefia.services.interface import Guard
 from nefia.services.systemd_units import why_cannot_run
 
