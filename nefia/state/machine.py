@@ -51,6 +51,7 @@ from nefia.state.records import (
     StateLimit,
     Statement,
     Task,
+    TasksOutcome,
     TaskState,
     TimeOutcome,
     TunnelPeer,
@@ -196,10 +197,13 @@ class Machine:
         outcomes: list[Outcome] = []
         is_format3 = changes and type(changes[0]) is Format3Change
         perform = self._perform_format3 if is_format3 else self._perform
+        performed = changes[:failing]
         try:
             # `extend` keeps the outcomes before an exception, so their count locates the failed
             # change.
-            outcomes.extend(map(perform, changes if failing is None else changes[:failing]))
+            outcomes.extend(map(perform, performed[:1]))
+            if rest := performed[1:]:
+                outcomes.extend(self._push_together(rest) or map(perform, rest))
             self._queue.flush()
             self.budget.end_entry()
         except Exception as error:
@@ -238,8 +242,9 @@ class Machine:
             self._nothing_overdue = False
         if not self._nothing_overdue:
             self._queue.flush()
+            if self._queue.has_due_timer(now):  # A lease that runs out adds an error to its task.
+                self.budget.spare_bytes = 0
             self._nothing_overdue = self._expire(now)
-            self.budget.spare_bytes = 0
         command, request_id = change.command, change.request_id
         if type(command) is not PushTasks:
             self._queue.flush()
@@ -253,6 +258,31 @@ class Machine:
             outcome = self._handlers[type(command)](command, now)
             self.budget.remember(request_id, command, outcome, now)
         return outcome
+
+    def _push_together(self, changes: Sequence[Change]) -> list[Outcome]:
+        """Perform plain pushes as one command, which is much faster than `_perform` for each.
+
+        Returns no outcomes, and changes nothing, unless the result is certain to be the same: each
+        change pushes one task without a key or a request id, nothing expires between them, and all
+        of them are admitted.
+        """
+        now = self.time_ms
+        tasks = [
+            new
+            for change in changes
+            if type(command := change.command) is PushTasks
+            and change.time_ms <= now
+            and not change.request_id
+            and len(command.tasks) == 1
+            and not (new := command.tasks[0]).key
+        ]
+        are_plain = len(tasks) == len(changes) and self._nothing_overdue
+        if not (are_plain and self.budget.admit_from_spare(tasks)):
+            return []
+        outcome = self._queue.push(PushTasks(tuple(tasks)), now)
+        if not isinstance(outcome, TasksOutcome):
+            return []
+        return [TasksOutcome((task,), (True,)) for task in outcome.tasks]
 
     def _perform_format3(self, change: Change) -> Outcome:
         parts = self._sessions, self._queue, self._requests

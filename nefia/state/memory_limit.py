@@ -19,11 +19,13 @@ Admission is part of applying. It depends only on the state and the command, nev
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from attrs import frozen
 
 from nefia.base.text import format_size
 from nefia.state import commands, footprint, limits
-from nefia.state.commands import Command, PushTasks
+from nefia.state.commands import Command, NewTask, PushTasks
 from nefia.state.deduplication import RequestCache, without_payloads
 from nefia.state.footprint import MAX_NEW_TASK_BYTES
 from nefia.state.queue.tasks import Queue
@@ -178,9 +180,7 @@ class Budget:
         if limit is None:
             return self._requests.refusal() if has_id else None
         if type(command) is PushTasks:
-            most_bytes = 0
-            for new in command.tasks:
-                most_bytes += MAX_NEW_TASK_BYTES + 2 * len(new.payload)
+            most_bytes = _most_bytes(command.tasks)
         elif type(command) is commands.AckTask and len(command.result) <= _FREE_RESULT_BYTES:
             most_bytes = 0
         elif type(command) in _ONGOING_WORK:
@@ -195,6 +195,16 @@ class Budget:
         elif refusal := self._exact_refusal(command, limit, has_id, now):
             return refusal
         return self._requests.refusal() if has_id else None
+
+    def admit_from_spare(self, tasks: Iterable[NewTask]) -> bool:
+        """Admit these tasks if the state is known to have room for them, without measuring it."""
+        if self.limit is None:
+            return True
+        most_bytes = _most_bytes(tasks)
+        if most_bytes > self.spare_bytes:
+            return False
+        self.spare_bytes -= most_bytes
+        return True
 
     def early_refusal(self, push: PushTasks, request_id: str, now: int) -> Refusal | None:
         """Like `refusal`, for a leader that has not proposed `push` yet. It changes no record."""
@@ -259,6 +269,14 @@ class Budget:
         if type(command) is commands.RetryTask or type(command) is commands.SweepTasks:
             return id_bytes + footprint.UNFINISHED_BYTES
         return id_bytes
+
+
+def _most_bytes(tasks: Iterable[NewTask]) -> int:
+    """Return an upper bound of the bytes that a push adds."""
+    most_bytes = 0
+    for new in tasks:
+        most_bytes += MAX_NEW_TASK_BYTES + 2 * len(new.payload)
+    return most_bytes
 
 
 def _is_essential(command: Command) -> bool:

@@ -36,6 +36,8 @@ MAX_UNHASHED_RECORDS = 256
 A larger number would save work when the same records change repeatedly, but would delay more
 changes each time.
 """
+MANY_RECORDS = 32
+"""This many new records are hashed at once, which spares looking them up again."""
 
 
 _pack = msgspec.msgpack.Encoder().encode
@@ -240,13 +242,16 @@ class NumberedTable(DigestedTable[int, R]):
 
     def extend(self, first: int, records: Sequence[R]) -> None:
         """Add new records with consecutive numbers, starting at `first`."""
-        unhashed, block = self._unhashed, self._own_block(first)
-        for number, record in enumerate(records, first):
-            position = number & BLOCK_MASK
-            if not position:
-                block = self._own_block(number)
-            block[position] = record
-            unhashed[number] = None
+        done = 0
+        while done < len(records):
+            start = (first + done) & BLOCK_MASK
+            part = records[done : done + BLOCK_SIZE - start]
+            self._own_block(first + done)[start : start + len(part)] = part
+            done += len(part)
+        if done >= MANY_RECORDS:
+            self._sum += hash_sum(records)
+        else:
+            self._unhashed.update(dict.fromkeys(range(first, first + done)))
         self._count += len(records)
         if self.observe is not None:
             for record in records:

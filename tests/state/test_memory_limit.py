@@ -315,3 +315,14 @@ def test_a_node_that_loads_a_snapshot_counts_and_decides_the_same(seed):
         assert driver.machine.budget.spare_bytes <= max(0, MIB - used(driver))
         refused += any(getattr(each, "code", "") == "overloaded" for each in outcomes)
     assert refused
+
+
+def test_leases_that_run_out_use_up_spare_room():
+    driver = limited()
+    driver.do(c.PushTasks((c.NewTask(b"1"),) * 500))
+    driver.do(c.ClaimTasks("w" * 100, "", "", 1000, 500))
+    driver.do(c.TouchSession(NEW_SESSION.id))
+    driver.machine.budget.spare_bytes = LIMIT - used(driver)
+    driver.wait(2000)
+    driver.do(c.TouchSession(NEW_SESSION.id))
+    assert driver.machine.budget.spare_bytes <= LIMIT - used(driver)

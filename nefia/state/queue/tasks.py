@@ -171,23 +171,22 @@ class Queue:
 
     def push(self, command: commands.PushTasks, now: int) -> Outcome:
         """Add all tasks or none. The caller must `flush` before anything but another push."""
-        added_bytes = 0
-        for new in command.tasks:
+        tasks, added_bytes, has_keys = command.tasks, 0, False
+        for new in tasks:
             added_bytes += RECORD_OVERHEAD_BYTES + len(new.payload)
+            if new.key:
+                has_keys = True
         if self.index.size_bytes + added_bytes > MAX_TASKS_BYTES:
             return Refusal(
                 "overloaded",
                 f"All tasks, finished ones too, take {MAX_TASKS_BYTES} bytes, the most allowed.",
             )
-        if len(command.tasks) == 1:
-            task, added = self._push_one(command.tasks[0], now)
-            return TasksOutcome((task,), (added,))
-        if not self.format3 and self._keyed_bytes(command.tasks, now) > MAX_NAMED_BYTES:
+        if not has_keys:
+            return TasksOutcome(tuple(self._add(tasks, now)), (True,) * len(tasks))
+        if len(tasks) > 1 and not self.format3 and self._keyed_bytes(tasks, now) > MAX_NAMED_BYTES:
             return _NAMED_TASKS_TOO_LARGE
-        pushed = [self._push_one(new, now) for new in command.tasks]
-        return TasksOutcome(
-            tuple([task for task, _ in pushed]), tuple([added for _, added in pushed])
-        )
+        pushed, changed = zip(*[self._push_one(new, now) for new in tasks], strict=True)
+        return TasksOutcome(pushed, changed)
 
     def _keyed_bytes(self, tasks: Sequence[NewTask], now: int) -> int:
         """Return the size of the tasks in the answer to those of `tasks` that have a key."""
@@ -202,35 +201,42 @@ class Queue:
         return total_bytes
 
     def _push_one(self, new: NewTask, now: int) -> tuple[Task, bool]:
-        queue = intern(new.queue or DEFAULT_QUEUE)
-        if new.key and (holder := self._holder(queue, new.key, now)) is not None:
+        """Add a task unless another holds its key. Return the task, and whether it is new."""
+        if new.key and (holder := self._holder(new.queue or DEFAULT_QUEUE, new.key, now)):
             return holder, False
-        self.last_task = number = self.last_task + 1
-        task = Task(
-            number,
-            queue,
-            intern(new.host),
-            new.payload,
-            new.priority,
-            now + new.delay_ms if new.delay_ms else now,
-            0,  # attempt
-            new.max_attempts,
-            new.key,
-            PENDING,
-            "",  # worker
-            0,  # token
-            0,  # lease_expires_ms
-            b"",  # result
-            "",  # error
-            now,
-            now,
-            0,  # finished_ms
-        )
-        self._pushed.append(task)
-        self.index.count(RECORD_OVERHEAD_BYTES + len(new.payload))
+        (task,) = self._add((new,), now)
         if new.key:
             self.index.hold_key(task)
         return task, True
+
+    def _add(self, tasks: Sequence[NewTask], now: int) -> list[Task]:
+        added: list[Task] = []
+        for number, new in enumerate(tasks, self.last_task + 1):
+            task = Task(
+                number,
+                intern(new.queue or DEFAULT_QUEUE),
+                intern(new.host),
+                new.payload,
+                new.priority,
+                now + new.delay_ms if new.delay_ms else now,
+                0,  # attempt
+                new.max_attempts,
+                new.key,
+                PENDING,
+                "",  # worker
+                0,  # token
+                0,  # lease_expires_ms
+                b"",  # result
+                "",  # error
+                now,
+                now,
+                0,  # finished_ms
+            )
+            added.append(task)
+            self.index.count(RECORD_OVERHEAD_BYTES + len(new.payload))
+        self.last_task += len(added)
+        self._pushed += added
+        return added
 
     def flush(self) -> None:
         """Move pushed tasks into the table and the index. Doing so in a batch halves the cost."""
@@ -434,6 +440,11 @@ class Queue:
             if finished and not self._remove_finished(has_key, now):
                 is_done = False
         return is_done
+
+    def has_due_timer(self, now: int) -> bool:
+        """Return True if a delay or a lease has ended, which `expire` has yet to handle."""
+        timers = self.index.timers
+        return bool(timers) and timer_ms(timers[0]) <= now
 
     def _effort(self, task: Task) -> int:
         return 1 if self.format3 else effort(task.size_bytes)
