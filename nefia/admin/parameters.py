@@ -73,13 +73,8 @@ def json_bytes(value: Any) -> bytes:
         return _careful_encoder.encode(value).encode("utf-8", "backslashreplace")
 
 
-def append_json(text: bytearray, value: Any) -> None:
-    """Append `json_bytes(value)` to `text`, which saves a copy."""
-    start = len(text)
-    try:
-        _encoder.encode_into(value, text, start)
-    except UnicodeEncodeError:
-        text[start:] = json_bytes(value)
+json_lines: Callable[[Iterable[Any]], bytes] = _encoder.encode_lines
+"""Encodes values as lines of JSON. Raises UnicodeEncodeError for a lone surrogate."""
 
 
 def shown(value: Any) -> str:

@@ -6,7 +6,8 @@ This module does no I/O. `parser` turns the lines of a `LineBuffer` into request
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from contextlib import suppress
 from math import isfinite
 from typing import Any, Literal, NoReturn, TypeAlias
 
@@ -18,9 +19,9 @@ from nefia.admin import MAX_LINE_BYTES
 from nefia.admin.parameters import (
     MAX_NESTING,
     MAX_SHOWN_CHARACTERS,
-    append_json,
     brackets,
     json_bytes,
+    json_lines,
     shown,
 )
 from nefia.base.errors import InvalidArgument, NefiaError, TooLarge
@@ -83,6 +84,11 @@ Handler: TypeAlias = Callable[[AdminRequest, Reply], Callable[[], Awaitable[None
 """Performs a request and calls the reply once: at once, later, or in the function that it returns
 for the server to run as a task. It may instead return a stream, whose events are the answer."""
 
+Answers: TypeAlias = Sequence[tuple[AdminRequest, Result]]
+
+Proposer: TypeAlias = Callable[[Sequence[AdminRequest], Callable[[Answers], None]], None]
+"""Proposes requests that are one command each, in order, and without a task. It calls back with one
+result for each request, and with as many at a time as it has."""
 
 AnswerLine: TypeAlias = Callable[[bytes], Awaitable[bytes]]
 """Answers a request line with an answer line, within this process. It never raises."""
@@ -143,21 +149,26 @@ class _Answer(Struct, gc=False):
     result: JsonObject
 
 
-def append_answer(lines: bytearray, seq: Seq, result: JsonObject) -> None:
-    """Append an answer to `lines`. One above `MAX_LINE_BYTES` becomes a TooLarge error."""
-    start = len(lines)
-    append_json(lines, _Answer(seq, True, result))
-    lines += b"\n"
-    size_bytes = len(lines) - start
-    if size_bytes > MAX_LINE_BYTES:
-        lines[start:] = _too_long(seq, size_bytes)
+def encode_answer(seq: Seq, result: Result) -> bytes:
+    """Return one answer as a line. One above `MAX_LINE_BYTES` becomes a TooLarge error."""
+    if isinstance(result, NefiaError):
+        return encode_error(seq, result)
+    line = json_bytes(_Answer(seq, True, result)) + b"\n"
+    return line if len(line) <= MAX_LINE_BYTES else _too_long(seq, len(line))
 
 
-def encode_answer(seq: Seq, result: JsonObject) -> bytes:
-    """Return one answer as a line."""
-    lines = bytearray()
-    append_answer(lines, seq, result)
-    return bytes(lines)
+def encode_answers(answers: Answers) -> bytes:
+    """Return the lines that `encode_answer` gives. Most are encoded in one call."""
+    succeeded = [
+        _Answer(request.seq, True, result)
+        for request, result in answers
+        if not isinstance(result, NefiaError)
+    ]
+    if len(succeeded) == len(answers):
+        with suppress(UnicodeEncodeError):
+            if len(lines := json_lines(succeeded)) <= MAX_LINE_BYTES:
+                return lines
+    return b"".join([encode_answer(request.seq, result) for request, result in answers])
 
 
 def encode_event(seq: Seq, event: dict[str, Any]) -> bytes:

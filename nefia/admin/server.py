@@ -1,8 +1,8 @@
 """The admin server: many clients on one Unix socket, each with many requests in flight.
 
-Answers are sent in the order in which they complete. The handler calls back when a change is
-committed, and gets a task only for a request that takes several steps. One writer for each
-connection sends all completed answers at once.
+Answers are sent in the order in which they complete. The changes that arrive together are proposed
+and answered together, without a task. Any other request goes to the handler, and gets a task. One
+writer for each connection sends all completed answers at once.
 
 The cost of a client is bounded. While too many of its requests are unanswered or its answers
 unread, the server stops reading from it. A client that does not read at all is disconnected.
@@ -33,14 +33,17 @@ from nefia.admin.parser import parse_request
 from nefia.admin.protocol import (
     REQUEST_ID_BYTES,
     AdminRequest,
+    Answers,
     BadLine,
     Handler,
     LineBuffer,
+    Proposer,
     Reply,
     Result,
     Seq,
     Stream,
-    append_answer,
+    encode_answer,
+    encode_answers,
     encode_error,
     encode_event,
 )
@@ -51,6 +54,7 @@ from nefia.base.fairness import YieldBudget, turn
 from nefia.base.streams import receive, send_now
 
 CLAIM = "queue_claim"
+_COMMANDS = frozenset(name for name, action in ACTIONS.items() if action.view is not None)
 MAX_CONNECTIONS = 512
 MAX_IN_FLIGHT_PER_CONNECTION = 4096
 """The most requests that were read but whose answers are not yet in the socket. At this limit the
@@ -105,7 +109,7 @@ async def serve_admin(
     path: str | Path,
     handler: Handler,
     *,
-    proceed: Callable[[], None] = lambda: None,
+    propose: Proposer | None = None,
     unread: Unread = lambda claim: None,
     state_limit: Callable[[], int | None] = lambda: None,
     group: str | None = None,
@@ -113,9 +117,9 @@ async def serve_admin(
 ) -> None:
     """Serve on the socket `path` until cancelled. Members of `group` may connect too.
 
-    `proceed` is called after `handler` has been given all requests that arrived together. `unread`
-    is called with the request id of a claim whose client left without reading the answer.
-    `state_limit` returns the current state limit in bytes.
+    Without `propose`, `handler` performs all requests. `unread` is called with the request id of a
+    claim whose client left without reading the answer. `state_limit` returns the current state
+    limit in bytes.
 
     Raises the errors of `socket_file.listening`.
     """
@@ -124,7 +128,7 @@ async def serve_admin(
 
         async def serve(stream: trio.SocketStream) -> None:
             if len(clients.all) < MAX_CONNECTIONS:
-                await serve_connection(stream, handler, proceed, clients)
+                await serve_connection(stream, handler, propose, clients)
             else:
                 await _reject(stream)
 
@@ -134,12 +138,12 @@ async def serve_admin(
 async def serve_connection(
     stream: trio.abc.Stream,
     handler: Handler,
-    proceed: Callable[[], None] = lambda: None,
+    propose: Proposer | None = None,
     clients: _Clients | None = None,
 ) -> None:
     """Serve one client on `stream` until it leaves, and close the stream."""
     async with stream:
-        await _Connection(stream, handler, proceed, clients or _Clients()).run()
+        await _Connection(stream, handler, propose, clients or _Clients()).run()
 
 
 class _Clients:
@@ -176,12 +180,14 @@ class _Connection:
         self,
         stream: trio.abc.Stream,
         handler: Handler,
-        proceed: Callable[[], None],
+        propose: Proposer | None,
         clients: _Clients,
     ) -> None:
         self._stream = stream
         self._handler = handler
-        self._proceed = proceed
+        self._propose = propose
+        self._changes: list[AdminRequest] = []
+        """The requests for `_propose`. They are handed over before this task yields."""
         self._clients = clients
         self._nursery: trio.Nursery
         self._is_disconnected = False
@@ -263,21 +269,29 @@ class _Connection:
 
     async def _dispatch_all(self, lines: list[bytes | None]) -> None:
         budget = self._clients.lines
+        costs = [LINE_COST_BYTES + len(line or b"") for line in lines]
         if self._in_flight or len(lines) > 1:  # Otherwise the client is below every limit.
             self._clients.max_request_bytes = self._clients.scaled(MAX_ASKED_BYTES_OF_ALL)
-        for line in lines:
+        if len(lines) > 1:  # A yield between two changes would put them into separate entries.
+            await budget.renew_for(sum(costs))
+        for line, cost_bytes in zip(lines, costs, strict=True):
             while self._is_full():
                 self._room = trio.Event()
-                self._proceed()
+                self._propose_changes()
                 await self._room.wait()
-            if not budget.covers(LINE_COST_BYTES + len(line or b"")):
-                self._proceed()
+            if not budget.covers(cost_bytes):
+                self._propose_changes()
                 await budget.renewed()
             self._dispatch(line)
         self._unparsed_bytes = self._lines.begun_bytes
         if self._unparsed_bytes > MAX_UNSENT_BYTES_OF_ALL // MAX_CONNECTIONS:
             self._clients.evict_largest()
-        self._proceed()
+        self._propose_changes()
+
+    def _propose_changes(self) -> None:
+        if self._changes and self._propose:
+            changes, self._changes = self._changes, []
+            self._propose(changes, self._reply_all)
 
     def _is_full(self) -> bool:
         if (
@@ -299,14 +313,15 @@ class _Connection:
         request = parse_request(line)
         if isinstance(request, BadLine):
             self._clients.lines.charge(BAD_LINE_COST_BYTES)
-            self._reply(request.seq, 0, request.error)
+            self._add_lines(encode_error(request.seq, request.error), 1)
             return
         self._count(len(request.line))
-        reply = partial(self._reply, request.seq, len(request.line))
-        if request.action == CLAIM:
-            if request.wait_ms and not request.request_id:
-                request = replace(request, request_id=secrets.token_hex(REQUEST_ID_BYTES))
-            reply = partial(self._reply_to_claim, request)
+        if self._propose and is_one_command(request):
+            self._changes.append(request)
+            return
+        if request.wait_ms and not request.request_id:
+            request = replace(request, request_id=secrets.token_hex(REQUEST_ID_BYTES))
+        reply = partial(self._reply_to, request)
         if rest := self._handler(request, reply):
             if isinstance(rest, AsyncGenerator):
                 self._nursery.start_soon(self._stream_events, request.seq, rest, reply)
@@ -359,38 +374,41 @@ class _Connection:
                 async for events in stream:
                     self._in_flight += len(events)
                     for event in events:
-                        self._lines_out += encode_event(seq, event)
-                        self._line_added()
+                        self._add_lines(encode_event(seq, event), 1)
                     while self._lines_out or self._sending_bytes:
                         await self._sent.wait()
             except NefiaError as error:
                 reply(error)
 
-    def _reply(self, seq: Seq, request_bytes: int, result: Result) -> None:
+    def _reply_all(self, answers: Answers) -> None:
+        others = [len(request.line) for request, _ in answers if request.action != CLAIM]
+        if len(others) == len(answers) > 1 and not self._is_disconnected:
+            self._count(-sum(others))
+            self._add_lines(encode_answers(answers), len(answers))
+        else:
+            for request, result in answers:
+                self._reply_to(request, result)
+
+    def _reply_to(self, request: AdminRequest, result: Result) -> None:
+        if not self._is_disconnected:
+            self._count(-len(request.line))
+            self._add_lines(encode_answer(request.seq, result), 1)
+        if request.action != CLAIM or isinstance(result, NefiaError) or not request.request_id:
+            return
+        if self._is_disconnected:
+            self._clients.unread(request.request_id)
+        else:
+            self._newest_claim = request.request_id
+
+    def _add_lines(self, lines: bytes, count: int) -> None:
         if self._is_disconnected:
             return
-        self._count(-request_bytes)
-        if isinstance(result, NefiaError):
-            self._lines_out += encode_error(seq, result)
-        else:
-            append_answer(self._lines_out, seq, result)
-        self._line_added()
-
-    def _reply_to_claim(self, claim: AdminRequest, result: Result) -> None:
-        self._reply(claim.seq, len(claim.line), result)
-        if isinstance(result, NefiaError) or not claim.request_id:
-            return
-        if self._is_disconnected:
-            self._clients.unread(claim.request_id)
-        else:
-            self._newest_claim = claim.request_id
-
-    def _line_added(self) -> None:
+        self._lines_out += lines
         self._newest_claim = ""
-        self._answered += 1
-        if self._answered == self._in_flight:
-            self._send_now()  # No other answer is pending, so there is nothing to batch with.
-        elif self._answered == 1:
+        self._answered += count
+        if self._answered == self._in_flight or (count > 1 and not self._sending_bytes):
+            self._send_now()  # There is nothing to batch with, or this is a batch already.
+        elif self._answered == count:
             self._work.set()
         unsent_bytes = len(self._lines_out) + self._sending_bytes
         if unsent_bytes > MAX_UNSENT_BYTES:
@@ -449,6 +467,12 @@ class _Connection:
             self._newest_claim = ""
         self._is_disconnected = True
         self._lines, self._lines_out = LineBuffer(), bytearray()
+
+
+def is_one_command(request: AdminRequest) -> bool:
+    """Return True if `request` needs no task: it is one command, which does not wait or travel."""
+    name = request.action
+    return name in _COMMANDS and not (request.forward or (name == CLAIM and request.wait_ms))
 
 
 def _user_of(stream: trio.abc.Stream) -> str:

@@ -24,10 +24,11 @@ class YieldBudget:
 
     Many small jobs block the loop as long as one large job does, so work is counted in bytes, or an
     equivalent in bytes. A turn that still took long is followed by an equally long sleep, because a
-    heartbeat and its reply need several rounds of the loop.
+    heartbeat and its reply need several rounds of the loop. Without `sleeps` it is not.
     """
 
-    def __init__(self, round_bytes: int) -> None:
+    def __init__(self, round_bytes: int, *, sleeps: bool = True) -> None:
+        self._sleeps = sleeps
         self._round_bytes = self._left_bytes = round_bytes
         self._turns = trio.Semaphore(1)
         self._renewed_at = -math.inf
@@ -54,10 +55,15 @@ class YieldBudget:
         async with self._turns:
             await trio.lowlevel.checkpoint()
             took_seconds = trio.current_time() - max(arrived_at, self._renewed_at)
-            if took_seconds > LONG_TURN_SECONDS:
+            if self._sleeps and took_seconds > LONG_TURN_SECONDS:
                 await trio.sleep(min(took_seconds, MAX_REST_SECONDS))
         self._renewed_at = trio.current_time()
         self._left_bytes = self._round_bytes
+
+    async def renew_for(self, size_bytes: int) -> None:
+        """Renew the budget unless it covers `size_bytes`, so that a series of jobs is not split."""
+        if self._left_bytes < min(size_bytes, self._round_bytes):
+            await self.renewed()
 
     async def spend(self, size_bytes: int) -> None:
         """Wait until `size_bytes` of work may be done. This is no checkpoint if it need not

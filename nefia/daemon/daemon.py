@@ -35,7 +35,15 @@ from nefia.admin.actions.requeue import ClaimRequeuer
 from nefia.admin.actions.session import SessionLifetimes
 from nefia.admin.actions.table import PEER_ACTIONS
 from nefia.admin.parser import parse_request
-from nefia.admin.protocol import AdminRequest, BadLine, Reply, Stream, encode_answer, encode_error
+from nefia.admin.protocol import (
+    AdminRequest,
+    Answers,
+    BadLine,
+    Reply,
+    Stream,
+    encode_answer,
+    encode_error,
+)
 from nefia.admin.server import serve_admin
 from nefia.base.clock import BootClock, TrioNodeClock
 from nefia.base.errors import (
@@ -323,7 +331,7 @@ class Daemon:
             lambda task_status: serve_admin(
                 socket_path,
                 self.handle,
-                proceed=self._proceed,
+                propose=self._propose,
                 unread=self._requeuer.add,
                 state_limit=self._state_limit,
                 group=self._config.admin_group,
@@ -386,10 +394,12 @@ class Daemon:
             reply(error)
             return None
 
-    def _proceed(self) -> None:
-        """Tell the replica that the current batch of requests is complete."""
-        if self._node is not None:
-            self._node.replica.proceed()
+    def _propose(self, requests: Sequence[AdminRequest], reply: Callable[[Answers], None]) -> None:
+        """Act as the admin server's `Proposer`."""
+        if self._dispatcher is None:
+            reply([(request, self._unavailable) for request in requests])
+        else:
+            self._dispatcher.propose(requests, reply)
 
     def _dispatcher_for(self, request: AdminRequest) -> Dispatcher:
         if not self._config.cluster.enabled and request.action in CLUSTER_ACTIONS:

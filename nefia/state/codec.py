@@ -16,7 +16,7 @@ it propagates unchanged.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from operator import attrgetter
 from types import NoneType, UnionType
 from typing import Annotated, Any, Generic, TypeVar, Union, get_args, get_origin
@@ -445,9 +445,11 @@ encode_change: Callable[[Change], bytes] = _pack
 """Encodes a change for `batch_of`. Raises the same errors as `Codec.encode`."""
 
 
-def batch_of(changes: Iterable[bytes]) -> bytes:
+def batch_of(changes: Sequence[bytes]) -> bytes:
     """Build the payload of a command entry from changes that are already encoded."""
-    return BATCH_BYTE + _pack((list(map(msgspec.Raw, changes)),))
+    count = len(changes)
+    lists = _pack(([None] * count,))  # Each None takes one byte, and they come last.
+    return b"".join([BATCH_BYTE, lists[: len(lists) - count], *changes])
 
 
 RECORDS: Codec[Record] = Codec(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncGenerator, Callable, Collection
+from collections.abc import AsyncGenerator, Collection
 from contextlib import AbstractContextManager
 from types import SimpleNamespace
 from typing import Any, cast
@@ -15,6 +15,7 @@ from nefia.admin.actions.dispatcher import Dispatcher
 from nefia.admin.actions.session import SessionLifetimes
 from nefia.admin.parser import parse_request
 from nefia.admin.protocol import AdminRequest, Result, encode_answer
+from nefia.admin.server import is_one_command
 from nefia.base.errors import NefiaError, NotLeader, OtherMachine, Overloaded
 from nefia.node import node as node_module
 from nefia.node.placement.services import LeaderServices
@@ -65,24 +66,26 @@ class Node:
 
     async def change(self, command: Command, request_id: str, client: object) -> Outcome:
         await trio.lowlevel.checkpoint()
+        return self._apply(command, request_id)
+
+    def propose(self, changes, settle, client):
+        ended = []
+        for position, (command, request_id) in enumerate(changes):
+            try:
+                ended.append((position, self._apply(command, request_id)))
+            except NefiaError as error:
+                ended.append((position, error))
+        settle(ended)
+
+    def proceed(self):
+        pass
+
+    def _apply(self, command, request_id):
         validate(command, request_id)
         self.require_leader()
         self.changes.append(command)
         change = Change(self.time_ms, request_id, command)
         return self.state.apply(self.state.applied_index + 1, [change])[0]
-
-    def propose(
-        self,
-        command: Command,
-        request_id: str,
-        settle: Callable[[Outcome | NefiaError], None],
-        client: object,
-    ) -> None:
-        validate(command, request_id)
-        self.require_leader()
-        self.changes.append(command)
-        change = Change(self.time_ms, request_id, command)
-        settle(self.state.apply(self.state.applied_index + 1, [change])[0])
 
     async def read(self) -> Machine:
         await trio.lowlevel.checkpoint()
@@ -173,7 +176,9 @@ async def ask(node: Node, action: str, **params: Any) -> dict[str, Any]:
         cast("node_module.Node", node), SessionLifetimes(ttl_ms=3_600_000, idle_timeout_ms=60_000)
     )
     ended: list[Result] = []
-    if rest := handler.handle(request, ended.append):
+    if is_one_command(request):
+        handler.propose([request], lambda answers: ended.extend(result for _, result in answers))
+    elif rest := handler.handle(request, ended.append):
         assert not isinstance(rest, AsyncGenerator)
         await rest()
     (end,) = ended

@@ -131,7 +131,7 @@ async def flooded(handler: Handler, clients: int, data: bytes) -> int:
         for here, _ in pairs:
             await here.send_all(data)
         for _, there in pairs:
-            nursery.start_soon(serve_connection, there, handler, lambda: None, shared)
+            nursery.start_soon(serve_connection, there, handler, None, shared)
         await trio.testing.wait_all_tasks_blocked()
         served = len(shared.all)
         nursery.cancel_scope.cancel()

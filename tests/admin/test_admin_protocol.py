@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -20,8 +21,8 @@ from nefia.admin.protocol import (
     AdminRequest,
     BadLine,
     LineBuffer,
-    append_answer,
     encode_answer,
+    encode_answers,
     encode_error,
 )
 from nefia.admin.views import PushedView, Views
@@ -247,14 +248,21 @@ class TestAnswers:
             error = json.loads(line)["error"]
             assert (error["code"], error["changed"]) == ("too_large", "unknown")
 
-    def test_are_appended_to_earlier_ones(self) -> None:
-        lines = bytearray(b"before\n")
-        for seq, result in ((1, {}), ("\ud800", {}), (3, {"a": "x" * MAX_LINE_BYTES}), (4, {})):
-            append_answer(lines, seq, result)
-        before, *answers, after = bytes(lines).split(b"\n")
-        assert (before, after) == (b"before", b"")
-        assert [json.loads(answer)["seq"] for answer in answers] == [1, "\ud800", 3, 4]
-        assert [json.loads(answer)["ok"] for answer in answers] == [True, True, False, True]
+    @pytest.mark.parametrize(
+        ("seq", "result", "ok"),
+        [
+            (2, {}, True),
+            ("\ud800", {}, True),
+            (2, {"a": "x" * (MAX_LINE_BYTES - 50)}, True),
+            (2, {"a": "x" * MAX_LINE_BYTES}, False),
+            (2, Internal("no"), False),
+        ],
+    )
+    def test_are_the_same_in_a_batch(self, seq, result, ok) -> None:
+        pairs = [(1, {"a": 1}), (seq, result), (None, {})]
+        lines = encode_answers([(SimpleNamespace(seq=seq), each) for seq, each in pairs])
+        assert lines == b"".join([encode_answer(*pair) for pair in pairs])
+        assert [json.loads(line)["ok"] for line in lines.splitlines()] == [True, ok, True]
 
     def test_hold_a_task_whatever_the_seq(self) -> None:
         """There are two encoders, and one of them cannot encode a lone surrogate."""

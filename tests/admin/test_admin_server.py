@@ -228,7 +228,7 @@ class TestConnection:
             for gate in gates:
                 mine, theirs = trio.testing.lockstep_stream_pair()
                 ends.append(mine)
-                nursery.start_soon(serve_connection, theirs, gate, lambda: None, clients)
+                nursery.start_soon(serve_connection, theirs, gate, None, clients)
                 await mine.send_all(b"".join(line(id="1", seq=seq) for seq in range(100)))
             await trio.testing.wait_all_tasks_blocked()
             for seq in range(10):
@@ -542,26 +542,95 @@ class TestClient:
             assert client.call("queue_push", payload=sent) == {"payload": sent}
 
 
-# Requests that arrive together are dispatched together, so that they share one log entry.
+# Changes that arrive together are proposed together, so that they share one log entry.
 
 
-async def test_the_handler_may_proceed_when_it_has_all_that_arrived_together() -> None:
-    order: list[object] = []
-    mine, theirs = trio.testing.memory_stream_pair()
+class Batches:
+    """A `Proposer` that holds each batch until the test answers it."""
 
-    def handle(request: AdminRequest, reply: Reply) -> None:
-        order.append(request.seq)
-        reply({})
+    def __init__(self):
+        self.held = []
 
+    def __call__(self, requests, reply):
+        self.held.append((requests, reply))
+
+    @property
+    def seqs(self):
+        return [[request.seq for request in requests] for requests, _ in self.held]
+
+    def answer(self, number, result=lambda request: {"n": request.seq}):
+        requests, reply = self.held[number]
+        reply([(request, result(request)) for request in requests])
+
+
+@asynccontextmanager
+async def proposing(pair=trio.testing.memory_stream_pair, clients=None):
+    batches, (mine, theirs) = Batches(), pair()
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(serve_connection, theirs, handle, lambda: order.append("proceed"))
-        await mine.send_all(b"".join(line(id="1", seq=seq) for seq in (1, 2, 3)))
+        nursery.start_soon(serve_connection, theirs, echo, batches, clients)
+        yield Client(mine), batches
+        nursery.cancel_scope.cancel()
+
+
+async def send_settled(client, *lines):
+    await client.send(*lines)
+    await trio.testing.wait_all_tasks_blocked()
+
+
+async def test_changes_that_arrive_together_are_proposed_together():
+    async with proposing() as (client, batches):
+        others = line("queue_get", id="1", seq="read"), line(id="1", seq="far", forward=True)
+        await send_settled(client, line(id="1", seq=1), *others, b"?\n", line(id="1", seq=2))
+        await send_settled(client, line(id="1", seq=3), line(id="1", seq=4).rstrip())
+        await client.stream.send_eof()
         await trio.testing.wait_all_tasks_blocked()
-        assert order == [1, 2, 3, "proceed"]
-        await mine.send_all(line(id="1", seq=4) + line(id="1", seq=5).rstrip())
+        assert batches.seqs == [[1, 2], [3], [4]]
+        assert [(await client.answer())["seq"] for _ in range(3)] == ["read", "far", None]
+        batches.answer(0, lambda request: NotFound("no") if request.seq == 1 else {})
+        assert [(await client.answer())["ok"] for _ in range(2)] == [False, True]
+
+
+async def test_a_nearly_spent_budget_does_not_split_a_batch():
+    async with proposing() as (client, batches):
+        for _ in range(10):
+            await send_settled(client, *[line(id="1", seq=seq) for seq in range(150)])
+        assert batches.seqs == [[*range(150)]] * 10
+
+
+async def test_changes_are_proposed_before_the_server_waits_for_room(monkeypatch):
+    monkeypatch.setattr(server, "MAX_IN_FLIGHT_PER_CONNECTION", 3)
+    async with proposing() as (client, batches):
+        await send_settled(client, *[line(id="1", seq=seq) for seq in range(5)])
+        assert batches.seqs == [[0, 1, 2]]
+        batches.answer(0)
         await trio.testing.wait_all_tasks_blocked()
-        assert order[4:] == [4, "proceed"]
-        await mine.send_eof()
+        assert batches.seqs == [[0, 1, 2], [3, 4]]
+
+
+async def test_a_batch_of_answers_does_not_overtake_one_that_is_being_sent(monkeypatch):
+    sent_early = []
+
+    def send_now(stream, data):
+        sent_early.append(data)
+        return data
+
+    monkeypatch.setattr(server, "send_now", send_now)
+    async with proposing(trio.testing.lockstep_stream_pair) as (client, batches):
+        for first in (0, 2):
+            await send_settled(client, line(id="1", seq=first), line(id="1", seq=first + 1))
+        batches.answer(0)
         await trio.testing.wait_all_tasks_blocked()
-        assert order[6:] == [5, "proceed"]
-        await mine.aclose()
+        sent_early.clear()
+        batches.answer(1)
+        assert not sent_early, "these bytes would land in the middle of a line"
+        assert [(await client.answer())["seq"] for _ in range(4)] == [0, 1, 2, 3]
+
+
+async def test_claims_that_are_answered_together_after_their_client_left_are_requeued():
+    unread = []
+    clients = server._Clients(unread.append)
+    async with proposing(clients=clients) as (client, batches):
+        claims = [line("queue_claim", worker="w", request_id=name) for name in "ab"]
+        await send_settled(client, claims[0], line(id="1", request_id="other"), claims[1])
+    batches.answer(0)
+    assert (unread, clients.request_bytes) == (["a", "b"], 0)

@@ -22,7 +22,7 @@ async def test_unanswered_requests_shrink_with_the_limit(
         for _ in range(3):
             here, there = trio.testing.memory_stream_pair()
             await here.send_all(LINE * 30)
-            nursery.start_soon(server.serve_connection, there, lambda *_: None, tuple, clients)
+            nursery.start_soon(server.serve_connection, there, lambda *_: None, None, clients)
         await trio.testing.wait_all_tasks_blocked()
         asked_bytes = clients.request_bytes
         nursery.cancel_scope.cancel()

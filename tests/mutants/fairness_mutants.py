@@ -113,4 +113,11 @@ FAIRNESS_MUTANTS = (
         "claim is None:",
         DEDUPLICATION,
     ),
+    _mutant(
+        "a batch of answers is sent into the middle of another",
+        SERVER,
+        "(count > 1 and not self._sending_bytes)",
+        "count > 1",
+        ("tests/admin/test_admin_server.py",),
+    ),
 )

@@ -17,10 +17,8 @@ LARGE = b"1" * 250_000
 async def test_many_claims_are_applied_a_few_at_a_time(cluster: Cluster) -> None:
     replica = cluster.up["n1"].node.replica
     with counted_rounds() as rounds:
-        for _ in range(100):
-            replica.propose(
-                ClaimTasks("w", "", "", 1000, MAX_EFFORT // 4), "", lambda _: rounds.note()
-            )
+        claims = [(ClaimTasks("w", "", "", 1000, MAX_EFFORT // 4), "")] * 100
+        replica.propose(claims, lambda ended: [rounds.note() for _ in ended])
         replica.proceed()
         await trio.sleep(1)
     assert rounds.done.total() == 100, "the next ones wait for no heartbeat"

@@ -126,7 +126,7 @@ async def test_a_leader_that_records_no_switchover_is_asked_why(services, reason
         services.guards["n1"].is_deaf = True
     elif "disk" in reason:
         services.cluster.disks["n1"].stall()
-        old.node.replica.propose(RecordEvent("note", "n1", 1, "", "", 0), "", lambda outcome: None)
+        old.node.replica.propose([(RecordEvent("note", "n1", 1, "", "", 0), "")], lambda _: None)
     else:
         propose = old.node.replica.propose
 

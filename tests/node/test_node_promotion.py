@@ -29,7 +29,7 @@ def entries_of(process: Process) -> list[tuple[float, set[type]]]:
     expect = applier.expect
 
     def note(index, term, batch):
-        entries.append((trio.current_time(), {type(change.command) for change, _ in batch}))
+        entries.append((trio.current_time(), {type(change.command) for change in batch.changes}))
         expect(index, term, batch)
 
     applier.expect = note

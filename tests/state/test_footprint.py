@@ -119,7 +119,7 @@ def worked(steps, ids):
                 c.Change(now, f"{number}-{n:032}" if ids else "", step(n))
                 for n in range(20 * entry + 1, 20 * entry + 21)
             ]
-            payload = codec.batch_of(map(codec.encode_change, changes))
+            payload = codec.batch_of([codec.encode_change(change) for change in changes])
             machine.apply(machine.applied_index + 1, codec.decode_batch(payload).changes)
     machine.digest()
     return machine

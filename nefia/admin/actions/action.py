@@ -131,7 +131,6 @@ class Action:
     """Set if the action proposes exactly one command, which needs no task."""
     shape: Shape = field(init=False)
     """The parameters together with the common ones."""
-    may_wait: bool = field(init=False)
 
     @property
     def may_be_forwarded(self) -> bool:
@@ -144,10 +143,6 @@ class Action:
     @shape.default
     def _shape(self) -> Shape:
         return Shape(self.parameters + COMMON[self.access])
-
-    @may_wait.default
-    def _may_wait(self) -> bool:
-        return any(parameter.key == "wait_ms" for parameter in self.parameters)
 
 
 def action(access: Access, *parameters: Parameter, result: str) -> Callable[[Perform], Action]:

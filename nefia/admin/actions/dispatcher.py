@@ -3,18 +3,27 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from typing import Any
 
 from nefia.admin.actions import cluster, queue, service, session, tunnel
-from nefia.admin.actions.action import Access, Action, View
+from nefia.admin.actions.action import Access, Action
 from nefia.admin.actions.context import Context, to_forward
 from nefia.admin.actions.table import ACTIONS
-from nefia.admin.protocol import REQUEST_ID_BYTES, AdminRequest, JsonObject, Reply, Stream
+from nefia.admin.protocol import (
+    REQUEST_ID_BYTES,
+    AdminRequest,
+    Answers,
+    JsonObject,
+    Reply,
+    Result,
+    Stream,
+)
 from nefia.base.caller import caller_key
 from nefia.base.errors import NefiaError, NotLeader, OutcomeUnknown, TLSFailed
 from nefia.node.node import Node
+from nefia.state.commands import Command
 from nefia.state.records import Outcome, Refusal
 
 SLOW_ACTIONS = frozenset(
@@ -62,32 +71,46 @@ class Dispatcher:
     def handle(
         self, request: AdminRequest, reply: Reply
     ) -> Callable[[], Awaitable[None]] | Stream | None:
-        """Act as the admin server's `Handler`.
+        """Act as the admin server's `Handler`."""
+        if request.action == "watch":
+            return self._cluster.events(request)
+        return partial(self._reply_to, request, reply)
 
-        An action that is a single command is proposed without a task, since this is the hot path.
-        """
-        action = ACTIONS[request.action]
-        if action.view is None or request.forward or (action.may_wait and request.wait_ms):
-            if request.action == "watch":
-                return self._cluster.events(request)
-            return partial(self._reply_to, request, reply)
-        try:
-            command = action.command(self._handlers[request.action], request)
-            settle = partial(self._settle, action.view, request, reply)
-            self._node.replica.propose(command, request.request_id, settle, caller_key())
-        except NefiaError as error:
-            reply(error)
-        return None
+    def propose(self, requests: Sequence[AdminRequest], reply: Callable[[Answers], None]) -> None:
+        """Act as the admin server's `Proposer`."""
+        handlers, replica = self._handlers, self._node.replica
+        proposed: list[AdminRequest] = []
+        changes: list[tuple[Command, str]] = []
+        for request in requests:
+            try:
+                command = ACTIONS[request.action].command(handlers[request.action], request)
+            except NefiaError as error:
+                reply([(request, error)])
+            else:
+                proposed.append(request)
+                changes.append((command, request.request_id))
+        replica.propose(changes, partial(self._settle, proposed, reply), caller_key())
+        replica.proceed()
 
     def _settle(
-        self, view: View, request: AdminRequest, reply: Reply, outcome: Outcome | NefiaError
+        self,
+        requests: Sequence[AdminRequest],
+        reply: Callable[[Answers], None],
+        ended: list[tuple[int, Outcome | NefiaError]],
     ) -> None:
-        if isinstance(outcome, NefiaError):
-            reply(outcome)
-        elif isinstance(outcome, Refusal):
-            reply(outcome.to_error())
-        else:
-            reply(view(self._context.views(), request, outcome))
+        views = self._context.views()
+        answers: list[tuple[AdminRequest, Result]] = []
+        for position, outcome in ended:
+            request = requests[position]
+            if isinstance(outcome, NefiaError):
+                answers.append((request, outcome))
+            elif type(outcome) is Refusal:
+                answers.append((request, outcome.to_error()))
+            else:
+                view = ACTIONS[request.action].view
+                assert view is not None, request.action
+                answers.append((request, view(views, request, outcome)))
+        reply(answers)
 
     async def _reply_to(self, request: AdminRequest, reply: Reply) -> None:
         try:

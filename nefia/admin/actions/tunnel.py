@@ -35,6 +35,7 @@ from nefia.base.text import format_address, format_instant, format_second
 from nefia.config.diff import listed
 from nefia.config.tunnel.references import competing_routes
 from nefia.node.replication.promise import Promise
+from nefia.node.replication.proposals import Result
 from nefia.services.tenure import TenureManager
 from nefia.services.tunnel.peer_directory import (
     FilePeers,
@@ -261,15 +262,16 @@ class TunnelActions:
         self, commands: Sequence[AddTunnelPeer], refused: dict[str, str]
     ) -> list[str]:
         """Commit the commands together, and return the names of the peers that were added."""
-        replica, client = self._node.replica, caller_key()
-        promises = []
-        for command in commands:
-            promise: Promise[Outcome] = Promise()
-            replica.propose(command, "", promise.settle, client)
-            promises.append((command, promise))
-        replica.proceed()
+        promises = [Promise[Outcome]() for _ in commands]
+
+        def settle(ended: list[tuple[int, Result]]) -> None:
+            for position, result in ended:
+                promises[position].settle(result)
+
+        self._node.replica.propose([(each, "") for each in commands], settle, caller_key())
+        self._node.replica.proceed()
         names = []
-        for command, promise in promises:
+        for command, promise in zip(commands, promises, strict=True):
             if isinstance(outcome := await promise.wait(), Refusal):
                 refused[command.public_key] = outcome.message
             else:

@@ -10,16 +10,19 @@ from collections.abc import Callable, Sequence
 
 import structlog
 import trio
-from msgspec import Struct
 
 from nefia.base.errors import (
     NoLeader,
 )
 from nefia.node.replication.decoding import PayloadDecoder
 from nefia.node.replication.promise import Promise
-from nefia.node.replication.proposals import Proposal, entry_replaced, outcome_unknown
+from nefia.node.replication.proposals import (
+    ProposedEntry,
+    entry_replaced,
+    outcome_unknown,
+    settle_all,
+)
 from nefia.raft.entries import Entry
-from nefia.state.commands import Change
 from nefia.state.machine import CommandFailed, Machine
 from nefia.state.records import Outcome
 
@@ -27,13 +30,6 @@ DIGEST_INTERVAL_ENTRIES = 1024
 MAX_DIGESTS = 32
 MAX_TRACE_CHARACTERS = 4_000
 _log = structlog.get_logger("nefia.node")
-
-
-class _Proposed(Struct, frozen=True):
-    """A batch that this node proposed. The entry at its index holds it only if it has `term`."""
-
-    term: int
-    batch: Sequence[tuple[Change, Proposal]]
 
 
 class Applier:
@@ -57,22 +53,22 @@ class Applier:
         """The size of the entries that this process has applied, including replayed ones."""
         self._failing: dict[int, int] = {}
         """The position of the change that is known to fail, by entry index."""
-        self._proposed: dict[int, _Proposed] = {}
+        self._proposed: dict[int, tuple[int, ProposedEntry]] = {}
+        """The term and the changes of each entry that this node proposed, by index."""
         self._reads: list[tuple[int, int, Promise[Machine]]] = []  # heap: index, order, promise
         self._read_order = 0
         self._is_closed = False
 
-    def expect(self, index: int, term: int, batch: Sequence[tuple[Change, Proposal]]) -> None:
+    def expect(self, index: int, term: int, batch: ProposedEntry) -> None:
         """Settle `batch` with the outcomes of the entry at `index`, if that entry has `term`."""
-        self._proposed[index] = _Proposed(term, batch)
+        self._proposed[index] = term, batch
 
     def abandon_proposals(self, why: str) -> None:
         """Fail the proposals in the log, because this node will never learn their outcomes."""
         told = f"{why}, before the change was confirmed"
-        for proposed in self._proposed.values():
-            for _, proposal in proposed.batch:
-                proposal.end(outcome_unknown(told, proposal.request_id))
+        proposals = [each for _, batch in self._proposed.values() for each in batch.proposals]
         self._proposed.clear()
+        settle_all(proposals, [outcome_unknown(told, each.request_id) for each in proposals])
 
     def restore(self, machine: Machine) -> None:
         """Switch to a snapshot's state, which covers the entries that were still to be applied."""
@@ -134,16 +130,12 @@ class Applier:
         """Apply one entry. Raises NewerFormat, or CommandFailed, which leaves `machine`
         unusable.
         """
-        proposed = self._proposed.get(entry.index)
-        own = proposed is not None and proposed.term == entry.term
+        term, batch = self._proposed.get(entry.index, (None, None))
+        own = batch if term == entry.term else None
         outcomes: list[Outcome] = []
         if isinstance(entry.payload, bytes):
             # The leader does not decode what it has encoded itself.
-            changes: Sequence[Change] = (
-                [change for change, _ in proposed.batch]
-                if proposed is not None and own
-                else self.decoder.changes(entry.index, entry.payload)
-            )
+            changes = own.changes if own else self.decoder.changes(entry.index, entry.payload)
             outcomes = machine.apply(entry.index, changes, self._failing.get(entry.index))
         elif entry.payload is None:
             machine.skip(entry.index)
@@ -152,15 +144,10 @@ class Applier:
             machine.configure(entry.index, entry.term, entry.payload)
         if not entry.index % DIGEST_INTERVAL_ENTRIES:
             self.digests.append((entry.index, machine.digest()))
-        if proposed is None:
-            return
-        del self._proposed[entry.index]
-        if own:
-            for (_, proposal), outcome in zip(proposed.batch, outcomes, strict=True):
-                proposal.end(outcome)
-        else:
-            for _, proposal in proposed.batch:
-                proposal.end(entry_replaced())
+        if batch is not None:
+            del self._proposed[entry.index]
+            proposals = batch.proposals
+            settle_all(proposals, outcomes if own else [entry_replaced() for _ in proposals])
 
     def _notify_applied(self) -> None:
         self._answer_reads()

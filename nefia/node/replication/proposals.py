@@ -2,14 +2,15 @@
 
 A `Proposal` waits in `Proposals` until the next entry is made, and then in `applier.Applier` until
 that entry is committed and applied. Every change takes this path, so nothing here awaits or starts
-a task: the proposer is called back, and deadlines are checked once a pass.
+a task: the proposer is called back, once for all its changes in an entry, and deadlines are checked
+once a pass.
 """
 
 from __future__ import annotations
 
 import math
-from collections import OrderedDict, deque
-from collections.abc import Callable, Hashable
+from collections import OrderedDict, defaultdict, deque
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from typing import TypeAlias
 
 from msgspec import Struct
@@ -41,8 +42,10 @@ _NEVER_PROPOSED = NoQuorum(
 )
 _UNCONFIRMED = "the change was proposed, but no majority confirmed it within the apply timeout"
 
-Settle: TypeAlias = Callable[[Outcome | NefiaError], None]
-"""Receives the outcome of a change, or its error."""
+Result: TypeAlias = Outcome | NefiaError
+
+Settle: TypeAlias = Callable[[list[tuple[int, Result]]], None]
+"""Receives some results of the changes that were proposed together, each with its position."""
 
 
 class Proposal(Struct, eq=False):
@@ -50,17 +53,32 @@ class Proposal(Struct, eq=False):
 
     command: Command
     request_id: str
+    position: int
+    """Its place among the changes that were proposed together."""
     settle: Settle
-    """Called exactly once, by `end`."""
+    """Receives its result exactly once, from `settle_all`."""
     deadline: float
     """When the proposer stops waiting, on the node's clock."""
     client: Hashable
     settled: bool = False
 
-    def end(self, result: Outcome | NefiaError) -> None:
-        if not self.settled:
-            self.settled = True
-            self.settle(result)
+
+def settle_all(proposals: Iterable[Proposal], results: Iterable[Result]) -> None:
+    """Give each proposal its result, unless it has one. Each proposer is called once."""
+    due: defaultdict[Settle, list[tuple[int, Result]]] = defaultdict(list)
+    for proposal, result in zip(proposals, results, strict=True):
+        if not proposal.settled:
+            proposal.settled = True
+            due[proposal.settle].append((proposal.position, result))
+    for settle, settled in due.items():
+        settle(settled)
+
+
+class ProposedEntry(Struct, frozen=True):
+    """The changes of one entry, and the proposal of each."""
+
+    changes: Sequence[Change]
+    proposals: Sequence[Proposal]
 
 
 class Proposals:
@@ -81,76 +99,82 @@ class Proposals:
         self._unsettled: deque[Proposal] = deque()
         """Ordered by deadline. That is the order of arrival, because all have the same timeout."""
 
-    def add(
-        self,
-        command: Command,
-        request_id: str,
-        settle: Settle,
-        deadline: float,
-        client: Hashable = None,
-    ) -> None:
-        """Queue a change. Raises Overloaded (see `MAX_WAITING`)."""
+    def add(self, proposals: Sequence[Proposal]) -> None:
+        """Queue changes of one client. Those beyond `MAX_WAITING` are settled with Overloaded."""
+        if not proposals:
+            return
+        client = proposals[0].client
         queue = self._queues.get(client) or deque()
-        if self.waiting >= MAX_WAITING and (
-            len(queue) >= MAX_WAITING // len(self._queues) or self.waiting >= 2 * MAX_WAITING
-        ):
-            raise Overloaded(f"{self.waiting} changes are already waiting", hint="try again later")
-        proposal = Proposal(command, request_id, settle, deadline, client)
-        if not queue:
+        room = MAX_WAITING - self.waiting
+        if room < len(proposals):
+            share = MAX_WAITING // (len(self._queues) + (not queue))
+            room = max(0, room, min(share - len(queue), room + MAX_WAITING))
+        taken, refused = proposals[:room], proposals[room:]
+        if taken:
             self._queues[client] = queue
-        queue.append(proposal)
-        self.waiting += 1
-        if not self._unsettled:
-            self.deadline = deadline
-        self._unsettled.append(proposal)
+            queue += taken
+            self.waiting += len(taken)
+            if not self._unsettled:
+                self.deadline = taken[0].deadline
+            self._unsettled += taken
+        if refused:
+            full = Overloaded(f"{self.waiting} changes are already waiting", hint="try again later")
+            settle_all(refused, [full] * len(refused))
 
-    def next_batch(self, time_ms: int) -> tuple[bytes, list[tuple[Change, Proposal]]]:
+    def next_batch(self, time_ms: int) -> tuple[bytes, ProposedEntry]:
         """Dequeue the changes of one entry, stamped with `time_ms`. Return its payload and them."""
         queues, budget = self._queues, self.budget
         parts: list[bytes] = []
-        batch: list[tuple[Change, Proposal]] = []
+        changes: list[Change] = []
+        proposals: list[Proposal] = []
         size_bytes = 0
-        while queues and len(batch) < MAX_BATCH_CHANGES and budget.left > 0:
-            queue = queues[next(iter(queues))]
+        queue: deque[Proposal] | None = None
+        for _ in range(min(self.waiting, MAX_BATCH_CHANGES)):
+            queue = queue or next(iter(queues.values()))
             proposal = queue[0]
             change = Change(time_ms, proposal.request_id, proposal.command)
             part = encode_change(change)
             size_bytes += len(part)
-            if batch and size_bytes > MAX_BATCH_BYTES:
+            if budget.left <= 0 or (parts and size_bytes > MAX_BATCH_BYTES):
                 break
-            if len(queues) > 1:
-                queues.move_to_end(proposal.client)
-            self._take_first(queue)
             budget.take(proposal.command, len(part))
             parts.append(part)
-            batch.append((change, proposal))
-        return batch_of(parts), batch
+            changes.append(change)
+            proposals.append(queue.popleft())
+            if not queue:
+                del queues[proposal.client]
+            elif len(queues) > 1:
+                queues.move_to_end(proposal.client)
+                queue = None
+        self.waiting -= len(proposals)
+        return batch_of(parts), ProposedEntry(changes, proposals)
 
     def fail_waiting(self, error: NefiaError) -> None:
         """Fail all queued changes. They are not in the log, so they have certainly not happened."""
-        while self._queues:
-            self._take_first(next(iter(self._queues.values()))).end(error)
+        waiting = [proposal for queue in self._queues.values() for proposal in queue]
+        self._queues.clear()
+        self.waiting = 0
+        settle_all(waiting, [error] * len(waiting))
 
     def expire(self, now: float) -> None:
         """Fail the overdue changes: definitely if still queued, else with an unknown outcome."""
         unsettled = self._unsettled
         while unsettled and (unsettled[0].settled or unsettled[0].deadline <= now):
             proposal = unsettled.popleft()
-            if proposal.settled:
-                continue
-            queue = self._queues.get(proposal.client)
-            if queue and queue[0] is proposal:
-                self._take_first(queue).end(_NEVER_PROPOSED)
-            else:
-                proposal.end(outcome_unknown(_UNCONFIRMED, proposal.request_id))
+            if not proposal.settled:
+                settle_all([proposal], [self._timed_out(proposal)])
         self.deadline = unsettled[0].deadline if unsettled else math.inf
 
-    def _take_first(self, queue: deque[Proposal]) -> Proposal:
-        proposal = queue.popleft()
+    def _timed_out(self, proposal: Proposal) -> NefiaError:
+        """Dequeue an overdue proposal if it is still queued, and return its error."""
+        queue = self._queues.get(proposal.client)
+        if not queue or queue[0] is not proposal:
+            return outcome_unknown(_UNCONFIRMED, proposal.request_id)
+        queue.popleft()
         self.waiting -= 1
         if not queue:
             del self._queues[proposal.client]
-        return proposal
+        return _NEVER_PROPOSED
 
 
 def entry_replaced() -> NotLeader:

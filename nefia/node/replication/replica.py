@@ -8,7 +8,7 @@ that timers need. This module makes no protocol decisions.
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable, Hashable, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
 from functools import partial
 from typing import TypeVar, assert_never
 
@@ -30,7 +30,7 @@ from nefia.base.errors import (
 from nefia.node.monitors.lease_monitor import LeaseMonitor
 from nefia.node.replication.applier import Applier
 from nefia.node.replication.promise import Promise
-from nefia.node.replication.proposals import Proposals, Settle
+from nefia.node.replication.proposals import Proposal, Proposals, Result, Settle
 from nefia.node.snapshot.installer import Installer
 from nefia.raft.configuration import Configuration
 from nefia.raft.core import Raft
@@ -185,29 +185,43 @@ class Replica:
     # Changes and reads.
 
     def propose(
-        self, command: Command, request_id: str, settle: Settle, client: Hashable = None
+        self, changes: Iterable[tuple[Command, str]], settle: Settle, client: Hashable = None
     ) -> None:
-        """Queue `command`. `settle` receives its outcome or its error. Call `proceed` next.
+        """Queue commands, each with its request id or "". Call `proceed` next.
 
-        NotLeader, NoLeader and NoQuorum mean that nothing was changed. OutcomeUnknown means that
-        the change was proposed but not confirmed within the apply timeout. The commands of one
-        `client` keep their order; None stands for nefia itself.
+        `settle` receives the outcome or the error of each, perhaps before this returns. The
+        commands of one `client` keep their order; None stands for nefia itself.
 
-        Every command is validated here. Raises like `validate`, and NotInitialized, NotLeader,
-        NoLeader, NewerFormat and Overloaded.
+        Every command is validated here. OutcomeUnknown means that the change was proposed but not
+        confirmed within the apply timeout. After any other error nothing was changed: those of
+        `validate`, NotInitialized, NotLeader, NoLeader, NoQuorum, NewerFormat and Overloaded.
         """
-        validate(command, request_id)
-        if self.raft.leader is None:
-            self.require_leader()
-        if command.level > 1 and command.level > self.feature_level:
+        deadline = self._clock.now() + self.apply_timeout
+        may_refuse = self.raft.leader is None or self.applier.machine.budget.was_full
+        proposals: list[Proposal] = []
+        refused: list[tuple[int, Result]] = []
+        for position, (command, request_id) in enumerate(changes):
+            try:
+                validate(command, request_id)
+                if may_refuse or command.level > 1:
+                    self._require_possible(command, request_id)
+            except NefiaError as error:
+                refused.append((position, error.with_traceback(None)))
+            else:
+                proposals.append(Proposal(command, request_id, position, settle, deadline, client))
+        self._proposals.add(proposals)
+        if refused:
+            settle(refused)
+
+    def _require_possible(self, command: Command, request_id: str) -> None:
+        self.require_leader()
+        if command.level > max(1, self.feature_level):
             raise NewerFormat(
                 f"a member runs a version of nefia that does not know {command.action}",
                 hint="upgrade all members first; nefia cluster members -o json has their levels",
             )
         if self.applier.machine.budget.was_full:
             self._require_room(command, request_id)
-        deadline = self._clock.now() + self.apply_timeout
-        self._proposals.add(command, request_id, settle, deadline, client)
 
     def _require_room(self, command: Command, request_id: str) -> None:
         """Refuse a push before the log does, if the state has no room for it. Raises Overloaded.
@@ -243,7 +257,7 @@ class Replica:
     ) -> Outcome:
         """Propose `command`, wait for it and return its outcome. Raises the errors of `propose`."""
         promise: Promise[Outcome] = Promise()
-        self.propose(command, request_id, promise.settle, client)
+        self.propose([(command, request_id)], lambda ended: promise.settle(ended[0][1]), client)
         self.proceed()
         return await promise.wait()
 
@@ -361,7 +375,8 @@ class Replica:
             self.end(error)
             return
         due = self._next_deadline()
-        if due < self._due:
+        # Every message postpones a follower's deadline. Letting its timer fire early costs less.
+        if due < self._due or (due > self._due and self.raft.leader is not None):
             self._due = due
             self._clock.move_deadline(self._timer, due)
 
