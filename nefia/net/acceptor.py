@@ -16,7 +16,7 @@ from trio.abc import Listener, Stream
 
 from nefia.base.clock import LogThrottle
 from nefia.base.errors import NefiaError
-from nefia.base.fairness import YieldBudget, turn
+from nefia.base.fairness import YieldBudget
 from nefia.base.streams import HandshakeLimiter, remote_name, tls_failure
 from nefia.net.channel import (
     MAX_ASK_BYTES,
@@ -70,8 +70,9 @@ MAX_STRANGERS = 64
 MAX_UNFINISHED_BYTES = 16 << 20
 """The limit on all incomplete frames from strangers. Beyond it, the largest sender is dropped."""
 MAX_INLINE_BYTES = 4 * 1024
-"""A member's batch up to this size is decoded at once. Larger batches take turns, so that other
-tasks run between them."""
+"""A member's batch up to this size is always decoded at once, so that heartbeats never wait."""
+MEMBER_ROUND_BYTES = 128 * 1024
+"""The bytes of members' larger batches that are processed in one tick of the event loop."""
 ROUND_BYTES = 16 * 1024
 """The bytes processed in one tick of the event loop: once for strangers, and once for requests."""
 FRAME_COST_BYTES = 512
@@ -119,7 +120,7 @@ class Acceptor:
         self._context = context
         self._links = links
         self._handshakes = HandshakeLimiter()
-        self._turns = trio.Semaphore(1)
+        self._member_budget = YieldBudget(MEMBER_ROUND_BYTES, sleeps=False)
         self._stranger_budget = YieldBudget(ROUND_BYTES)
         self._request_budget = YieldBudget(ROUND_BYTES)
         self._inbound: list[Inbound] = []
@@ -274,7 +275,7 @@ class Acceptor:
             self._inbound.remove(inbound)
             raise Disconnected(late.message)
         if self._is_stranger(inbound.peer):
-            inbound.channel.on_data = self._bound_strangers
+            inbound.channel.on_data = partial(self._bound_strangers, inbound.peer)
         try:
             with inbound.scope:
                 await self._purposes[inbound.hello.purpose](inbound)
@@ -366,7 +367,7 @@ class Acceptor:
             if self._is_stranger(inbound.peer):
                 await self._stranger_budget.spend(size_bytes + FRAME_COST_BYTES * len(frames))
             elif size_bytes > MAX_INLINE_BYTES:
-                await turn(self._turns)
+                await self._member_budget.spend(size_bytes)
             messages = [
                 _message(f, inbound.peer, me) for f in frames if f.kind is FrameKind.MESSAGE
             ]
@@ -410,8 +411,10 @@ class Acceptor:
             due = inbound.ponged_at + OVERDUE_PINGS * context.ping_seconds
             context.clock.move_deadline(inbound.ping_due, due)
 
-    def _bound_strangers(self) -> None:
+    def _bound_strangers(self, sender: str) -> None:
         """Limit incomplete frames. A sender that never finishes them could exhaust the memory."""
+        if not self._is_stranger(sender):
+            return  # To a node that has just joined, the leader was a stranger.
         strangers = self._strangers()
         if sum(i.channel.unfinished_bytes for i in strangers) > MAX_UNFINISHED_BYTES:
             largest = max(strangers, key=lambda i: i.channel.unfinished_bytes)

@@ -38,14 +38,14 @@ HOSTILE_MUTANTS = (
     _mutant(
         "large messages of many are decoded in one go",
         "nefia/net/acceptor.py",
-        "                await turn(self._turns)\n",
+        "                await self._member_budget.spend(size_bytes)\n",
         "                pass\n",
         ACCEPTING,
     ),
     _mutant(
         "unfinished frames without limit",
         "nefia/net/acceptor.py",
-        "            inbound.channel.on_data = self._bound_strangers\n",
+        "            inbound.channel.on_data = partial(self._bound_strangers, inbound.peer)\n",
         "            pass\n",
         ACCEPTING,
     ),

@@ -17,9 +17,9 @@ from nefia.base.errors import OtherCluster
 from nefia.base.streams import MAX_PENDING_HANDSHAKES
 from nefia.net.acceptor import (
     MAX_ASKS_PER_PEER,
-    MAX_INLINE_BYTES,
     MAX_STRANGERS,
     MAX_UNFINISHED_BYTES,
+    MEMBER_ROUND_BYTES,
 )
 from nefia.net.channel import (
     MAX_BATCH_FRAMES,
@@ -434,7 +434,7 @@ async def test_large_messages_take_turns(autojump_clock: MockClock, here: Here) 
     channels = [await here.enter(hello_of(f"peer{n}")) for n in range(8)]
     async with trio.open_nursery() as nursery:
         for n, channel in enumerate(channels):
-            message = MESSAGES.encode(large(f"peer{n}", "here", size_bytes=2 * MAX_INLINE_BYTES))
+            message = MESSAGES.encode(large(f"peer{n}", "here", size_bytes=MEMBER_ROUND_BYTES))
             nursery.start_soon(partial(channel.send, FrameKind.MESSAGE, message))
         while len(heard) < len(channels):
             rounds += 1
