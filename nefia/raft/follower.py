@@ -83,6 +83,7 @@ class Follower:
 
     def _append_missing(self, entries: Sequence[Entry]) -> None:
         """Skip known entries, truncate at a conflict and append the rest (figure 2, steps 3, 4)."""
+        self._raft.is_storing = False
         for position, entry in enumerate(entries):
             term_here = self._raft.log.term_at(entry.index)
             if term_here == entry.term:
@@ -92,6 +93,7 @@ class Follower:
                 self._raft.log.truncate_from(entry.index)
             self._raft.log.append(entries[position:])
             self._raft.durability.log_changed(entry.index)
+            self._raft.is_storing = True
             break
 
     def on_install_snapshot(self, message: InstallSnapshot) -> None:

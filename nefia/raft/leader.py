@@ -249,7 +249,7 @@ class Leader:
         # itself only once that write is durable.
         self.raft.durability.log_changed(first)
         is_urgent = log.configuration_index >= first
-        if is_urgent or not self.pacer.held:
+        if is_urgent or not self.pacer.hold_entry():
             self._send_batch()
         else:
             self._replicate_all()

@@ -38,9 +38,26 @@ class Pacer:
         self.held: Collection[str] = ()
         """The followers that are sent no entries until `due`."""
         self.due = math.inf
+        """When the timer ends the batch."""
         self.commit_index = 0
         """The leader's commit index when the batch began."""
+        self._full_at = math.inf
+        """From this time on, a new entry ends the batch."""
+        self._is_empty = True
         self._leader = leader
+
+    def hold_entry(self) -> bool:
+        """Add a new entry to the batch. Return False if it must end the batch instead.
+
+        The timer counts from the first entry that is held. Under steady load an entry then ends the
+        batch before the timer does, which saves the leader a wake-up.
+        """
+        now = self._leader.raft.now
+        if not self.held or now >= self._full_at:
+            return False
+        if self._is_empty:
+            self.due, self._is_empty = now + BATCH_SECONDS, False
+        return True
 
     def release(self) -> None:
         """End the batch. The caller then sends what was held back."""
@@ -57,8 +74,8 @@ class Pacer:
             and each.next_index > raft.log.last_index
             and delay_seconds < SLOW_FACTOR * each.store_seconds
         ]
-        self.due = raft.now + BATCH_SECONDS if self.held else math.inf
-        self.commit_index = raft.commit_index
+        self.due = self._full_at = raft.now + BATCH_SECONDS if self.held else math.inf
+        self.commit_index, self._is_empty = raft.commit_index, True
 
     def _preferred(self) -> list[str]:
         """Return the best successors, as many as make a majority with the leader."""

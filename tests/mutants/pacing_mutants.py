@@ -43,4 +43,22 @@ PACING_MUTANTS = (
         TESTS,
         simulated=False,
     ),
+    Mutant(
+        NUMBER,
+        "each held entry postpones the batch",
+        PACING,
+        "        if self._is_empty:\n",
+        "        if True:\n",
+        TESTS,
+        simulated=False,
+    ),
+    Mutant(
+        NUMBER,
+        "a follower whose disk hangs stops applying",
+        "nefia/raft/follower.py",
+        "        self._raft.is_storing = False\n",
+        "",
+        TESTS,
+        simulated=False,
+    ),
 )

@@ -167,6 +167,7 @@ def test_applied_entries_are_not_compacted_before_they_are_durable() -> None:
         round=1,
     )
     follower.step(cluster.now, append)
+    follower.step(cluster.now, append)  # Without new entries, it applies although it is writing.
     follower.take()
     assert follower.applied_index == durable_index + 1
     follower.compact(cluster.now, follower.applied_index)

@@ -54,6 +54,48 @@ def test_a_majority_commits_at_once_and_the_others_get_one_batch(voters, learner
     assert batches == [5] * (len(voters + learners) - len(majority))
 
 
+def test_under_steady_load_an_entry_ends_the_batch_before_the_timer():
+    cluster = busy()
+    leader, began, sent_to_all = cluster["a"], cluster.now, []
+    while cluster.now < began + 3.5 * BATCH_SECONDS:
+        cluster.now += 0.35 * BATCH_SECONDS
+        assert cluster.now < leader.leader.pacer.due
+        sent_to_all.append(holders(cluster, write(cluster)) == "abc")
+    assert sent_to_all[:9] == [False, False, True] * 3
+
+
+def test_later_entries_do_not_postpone_the_first_that_is_held():
+    cluster = busy()
+    cluster.now += BATCH_SECONDS / 4
+    first = write(cluster)
+    cluster.now += BATCH_SECONDS / 2
+    write(cluster)
+    cluster.pass_time(BATCH_SECONDS / 2)
+    assert holders(cluster, first) == "abc"
+
+
+def test_a_follower_acknowledges_entries_before_it_applies_earlier_ones():
+    cluster = Cluster(members("ab"))
+    cluster.elect("a")
+    committed = write(cluster)
+    cluster.slow_disks.add("b")
+    write(cluster)
+    assert cluster["b"].applied_index < cluster["b"].commit_index == committed
+    assert cluster["b"].deadline > cluster.now, "its driver must not spin meanwhile"
+    cluster.finish_write("b")
+    assert cluster["b"].applied_index == committed
+
+
+def test_a_follower_whose_disk_hangs_applies_at_the_next_heartbeat():
+    cluster = Cluster(members("ab"))
+    cluster.elect("a")
+    committed = write(cluster)
+    cluster.slow_disks.add("b")
+    write(cluster)
+    cluster.pass_time(cluster.options.heartbeat_interval)
+    assert cluster["b"].applied_index == committed
+
+
 def test_a_write_after_a_pause_goes_to_all_at_once():
     cluster = busy()
     cluster.pass_time(BATCH_SECONDS)
