@@ -15,7 +15,7 @@ import trio
 from nefia.base.clock import TrioNodeClock
 from nefia.config.schema.services import CommandConfig, WireguardConfig
 from nefia.config.validation.service_programs import unconditional_commands
-from nefia.services.checks import health
+from nefia.services.checks import client, health
 from nefia.services.checks.client import Checks
 from nefia.services.checks.eligibility import why_unreadable
 from nefia.services.interface import Tenure
@@ -70,6 +70,33 @@ async def test_checks_end_with_the_daemon(tmp_path: Path) -> None:
         pid = await abandon_one(checks, tmp_path / "pid")
         nursery.cancel_scope.cancel()
     await eventually(lambda: not lives(pid))
+
+
+SLOW_HELPER = """
+import subprocess, sys, threading, time
+from nefia.services.checks import helper
+
+is_ending = threading.Event()
+
+class SlowPopen(subprocess.Popen):
+    def __init__(self, *arguments, **options):
+        super().__init__(*arguments, **options)
+        is_ending.wait()
+        time.sleep(0.05)
+
+def kill(runner, kill=helper.CommandRunner.kill):
+    is_ending.set()
+    kill(runner)
+
+subprocess.Popen, helper.CommandRunner.kill = SlowPopen, kill
+helper.main()
+"""
+"""A helper whose threads learn a check's pid only after the helper has been told to end."""
+
+
+async def test_a_check_that_is_just_starting_ends_with_the_daemon(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(client, "module_command", lambda _: [sys.executable, "-c", SLOW_HELPER])
+    await test_checks_end_with_the_daemon(tmp_path)
 
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP])

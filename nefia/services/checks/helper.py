@@ -63,12 +63,17 @@ class _Slot:
         if self._runner is not None:
             self._runner.kill()
 
-    def _result(self, request: CheckRequest) -> str:
-        deadline = time.monotonic() + KILL_SECONDS
+    def take(self, deadline: float) -> bool:
+        """Kill the running check, and keep others from running. Return False if it does not end."""
         while not self._taken.acquire(timeout=KILL_AGAIN_SECONDS):
             if time.monotonic() >= deadline:
-                return "the previous check still hangs, and cannot be killed"
+                return False
             self.kill()
+        return True
+
+    def _result(self, request: CheckRequest) -> str:
+        if not self.take(time.monotonic() + KILL_SECONDS):
+            return "the previous check still hangs, and cannot be killed"
         results = SimpleQueue[str]()
         # The exec and the user look-up may hang too, so another thread than this one does them.
         threading.Thread(target=self._perform, args=(request, results), daemon=True).start()
@@ -122,6 +127,10 @@ def main() -> None:
     finally:
         for slot in slots.values():
             slot.kill()
+        # A check that is just starting can be killed only when its thread has learnt its pid.
+        deadline = time.monotonic() + KILL_SECONDS
+        for slot in slots.values():
+            slot.take(deadline)
     os._exit(0)  # Do not wait for threads that hang in the kernel.
 
 
