@@ -36,12 +36,15 @@ from tests.processes import lives, pid_in
 from tests.waiting import until
 
 DETACH = """
-import os, sys
+import os, sys, time
 if os.fork():
     os._exit(0)
 os.setsid()
+parent = os.getpid()
 if os.fork():
     os._exit(0)
+while os.getppid() == parent:  # Until then, the guard could attribute it by its parent.
+    time.sleep(0.001)
 environment = {} if sys.argv[2] == "unmarked" else dict(os.environ)
 script = f"echo $$ > {sys.argv[1]}; exec sleep 1000"
 os.closerange(3, 100)
