@@ -178,7 +178,7 @@ class Leader:
         options, now = self.raft.options, self.raft.now
         self.rounds.begin(now)
         self._heartbeat_due = now + options.heartbeat_interval
-        if now >= self.predecessors_end_at:
+        if now >= self.predecessors_end_at and self.raft.hard_state.tenure_ms != options.tenure_ms:
             self.raft.update_hard_state(tenure_ms=options.tenure_ms)
         for node_id, progress in self.progress.items():
             unanswered = progress.unanswered_since()

@@ -355,7 +355,7 @@ class Replica:
             with self._clock.deadline_scope(self._due) as self._timer:
                 await self._wake.wait()
             self._wake = trio.Event()
-            self._run_pass()
+            self._try_pass()
         raise self._fatal
 
     def _next_deadline(self) -> float:
@@ -363,22 +363,28 @@ class Replica:
         return min(due, self._held_until) if self._held_until > self.raft.now else due
 
     def _run_pass(self) -> None:
-        """Run one pass in the calling task. Waking the loop instead would cost a Trio tick.
-
-        An exception here is a bug or a disk failure. It ends `run`, and does not reach the caller.
-        """
-        if self._fatal is not None or self._nursery is None:
-            return
-        try:
-            self._pass(self._clock.now(), self._nursery)
-        except Exception as error:
-            self.end(error)
+        """Run one pass in the calling task. Waking the loop instead would cost a Trio tick."""
+        if not self._try_pass():
             return
         due = self._next_deadline()
         # Every message postpones a follower's deadline. Letting its timer fire early costs less.
         if due < self._due or (due > self._due and self.raft.leader is not None):
             self._due = due
             self._clock.move_deadline(self._timer, due)
+
+    def _try_pass(self) -> bool:
+        """Run a pass, and return True, unless the node has ended.
+
+        An exception here is a bug or a disk failure. It ends `run`, and does not reach the caller.
+        """
+        if self._fatal is not None or self._nursery is None:
+            return False
+        try:
+            self._pass(self._clock.now(), self._nursery)
+        except Exception as error:
+            self.end(error)
+            return False
+        return True
 
     def end(self, error: Exception) -> None:
         """Make `run` raise `error`."""
