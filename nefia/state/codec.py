@@ -448,8 +448,8 @@ encode_change: Callable[[Change], bytes] = _pack
 def batch_of(changes: Sequence[bytes]) -> bytes:
     """Build the payload of a command entry from changes that are already encoded."""
     count = len(changes)
-    lists = _pack(([None] * count,))  # Each None takes one byte, and they come last.
-    return b"".join([BATCH_BYTE, lists[: len(lists) - count], *changes])
+    placeholders = _pack(([None] * count,))  # The arrays' headers, and then one byte for each None.
+    return b"".join([BATCH_BYTE, placeholders[: len(placeholders) - count], *changes])
 
 
 RECORDS: Codec[Record] = Codec(

@@ -262,9 +262,9 @@ class Machine:
     def _push_together(self, changes: Sequence[Change]) -> list[Outcome]:
         """Perform plain pushes as one command, which is much faster than `_perform` for each.
 
-        Returns no outcomes, and changes nothing, unless the result is certain to be the same: each
-        change pushes one task without a key or a request id, nothing expires between them, and all
-        of them are admitted.
+        Returns no outcomes, and changes no record, unless the result is certain to be the same:
+        each change pushes one task without a key or a request id, nothing expires between them, and
+        all of them are admitted. Nodes may differ in whether they take this path.
         """
         now = self.time_ms
         tasks = [
@@ -279,7 +279,12 @@ class Machine:
         are_plain = len(tasks) == len(changes) and self._nothing_overdue
         if not (are_plain and self.budget.admit_from_spare(tasks)):
             return []
-        outcome = self._queue.push(PushTasks(tuple(tasks)), now)
+        try:
+            outcome = self._queue.push(PushTasks(tuple(tasks)), now)
+        except ENVIRONMENT_ERRORS:
+            raise
+        except Exception:
+            return []  # Only `_perform` finds the change that fails, on which all nodes must agree.
         if not isinstance(outcome, TasksOutcome):
             return []
         return [TasksOutcome((task,), (True,)) for task in outcome.tasks]

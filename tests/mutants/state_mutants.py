@@ -92,4 +92,13 @@ STATE_MUTANTS = (
         ("tests/state/test_memory_limit.py",),
         simulated=False,
     ),
+    Mutant(
+        NUMBER,
+        "a push that fails is blamed on the first of those performed together",
+        "nefia/state/machine.py",
+        "            return []  # Only `_perform`",
+        "            raise  # Only `_perform`",
+        TOGETHER,
+        simulated=False,
+    ),
 )

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from nefia.state import commands as c
-from nefia.state.machine import Machine
+from nefia.state.machine import CommandFailed, Machine
 from nefia.state.queue import tasks
 from nefia.state.records import Refusal
 
@@ -75,3 +75,16 @@ def test_leases_keep_expiring_between_pushes_while_many_are_overdue():
         assert together.apply(index, changes) == alone.apply(index, changes)
     assert together.digest() == alone.digest()
     assert 0 < together.queue_stats()["default"].leased < 4000
+
+
+def test_a_push_that_fails_is_found_at_its_own_position(monkeypatch):
+    def intern(name):
+        assert name != "poison"
+        return name
+
+    monkeypatch.setattr(tasks, "intern", intern)
+    names = ["a"] * 8 + ["poison", "a"]
+    machine = Machine()
+    with pytest.raises(CommandFailed) as failed:
+        machine.apply(1, [c.Change(0, "", c.PushTasks((c.NewTask(b"1", n),))) for n in names])
+    assert failed.value.position == 8

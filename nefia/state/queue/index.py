@@ -146,6 +146,11 @@ class TaskIndex:
 
     # Updating the index.
 
+    def count_new(self, sizes: Sequence[int]) -> None:
+        """Account for new tasks, given the `size_bytes` of each."""
+        self.size_bytes += sum(sizes)
+        self.largest_bytes = max([self.largest_bytes, *sizes])
+
     def count(self, size_bytes: int, former_bytes: int = 0) -> None:
         """Account for a task whose size has changed from `former_bytes`."""
         self.size_bytes += size_bytes - former_bytes

@@ -210,7 +210,9 @@ class Queue:
         return task, True
 
     def _add(self, tasks: Sequence[NewTask], now: int) -> list[Task]:
+        """Add all tasks. If one raises an exception, nothing has changed."""
         added: list[Task] = []
+        sizes: list[int] = []
         for number, new in enumerate(tasks, self.last_task + 1):
             task = Task(
                 number,
@@ -233,7 +235,8 @@ class Queue:
                 0,  # finished_ms
             )
             added.append(task)
-            self.index.count(RECORD_OVERHEAD_BYTES + len(new.payload))
+            sizes.append(RECORD_OVERHEAD_BYTES + len(new.payload))
+        self.index.count_new(sizes)
         self.last_task += len(added)
         self._pushed += added
         return added
