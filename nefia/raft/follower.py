@@ -83,7 +83,7 @@ class Follower:
 
     def _append_missing(self, entries: Sequence[Entry]) -> None:
         """Skip known entries, truncate at a conflict and append the rest (figure 2, steps 3, 4)."""
-        self._raft.is_storing = False
+        self._raft.defers_apply = False
         for position, entry in enumerate(entries):
             term_here = self._raft.log.term_at(entry.index)
             if term_here == entry.term:
@@ -93,7 +93,8 @@ class Follower:
                 self._raft.log.truncate_from(entry.index)
             self._raft.log.append(entries[position:])
             self._raft.durability.log_changed(entry.index)
-            self._raft.is_storing = True
+            # A node that is behind with applying must not fall further behind.
+            self._raft.defers_apply = self._raft.applied_index == self._raft.commit_index
             break
 
     def on_install_snapshot(self, message: InstallSnapshot) -> None:

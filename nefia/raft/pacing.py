@@ -1,7 +1,7 @@
 """Decides which followers get each entry at once, and which get entries in batches.
 
-An entry commits on a majority, so the other followers are in no hurry. Sending to them only once
-every `BATCH_SECONDS` saves them and the leader most of the cost of a message and a disk write. This
+An entry commits on a majority, so the other followers are in no hurry. Holding their entries for up
+to `BATCH_SECONDS` saves them and the leader most of the cost of a message and a disk write. This
 changes only when entries are sent, which Raft leaves open. Heartbeats never wait.
 
 The followers that are served at once are the preferred successors, so that the node which campaigns
@@ -9,7 +9,7 @@ first after a crash also has the newest log. If one of them is slow, or has stop
 followers are served at once. No entry waits for longer than one batch.
 
 During a batch, entries carry the commit index of its beginning. So all followers apply entries
-together, which is cheaper too, and up to one batch later than they otherwise would.
+together, which is cheaper too, and up to twice `BATCH_SECONDS` later than they otherwise would.
 """
 
 from __future__ import annotations

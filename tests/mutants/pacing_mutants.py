@@ -56,7 +56,7 @@ PACING_MUTANTS = (
         NUMBER,
         "a follower whose disk hangs stops applying",
         "nefia/raft/follower.py",
-        "        self._raft.is_storing = False\n",
+        "        self._raft.defers_apply = False\n",
         "",
         TESTS,
         simulated=False,

@@ -86,6 +86,17 @@ def test_a_follower_acknowledges_entries_before_it_applies_earlier_ones():
     assert cluster["b"].applied_index == committed
 
 
+def test_a_follower_that_keeps_getting_entries_builds_no_backlog():
+    cluster = Cluster(members("abc"))
+    cluster.elect("a").eligibility = {"c": Eligibility(priority=90)}
+    cluster.slow_disks.add("b")
+    for _ in range(5):
+        cluster.now += 1.1 * BATCH_SECONDS
+        write(cluster)
+        assert cluster["b"].commit_index - cluster["b"].applied_index <= 2
+    assert cluster["b"].commit_index >= 5
+
+
 def test_a_follower_whose_disk_hangs_applies_at_the_next_heartbeat():
     cluster = Cluster(members("ab"))
     cluster.elect("a")
