@@ -66,9 +66,9 @@ class _Slot:
     def take(self, deadline: float) -> bool:
         """Kill the running check, and keep others from running. Return False if it does not end."""
         while not self._taken.acquire(timeout=KILL_AGAIN_SECONDS):
+            self.kill()
             if time.monotonic() >= deadline:
                 return False
-            self.kill()
         return True
 
     def _result(self, request: CheckRequest) -> str:
