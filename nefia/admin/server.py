@@ -381,9 +381,9 @@ class _Connection:
                 reply(error)
 
     def _reply_all(self, answers: Answers) -> None:
-        others = [len(request.line) for request, _ in answers if request.action != CLAIM]
-        if len(others) == len(answers) > 1 and not self._is_disconnected:
-            self._count(-sum(others))
+        # A claim is answered by itself, since its tasks return if its answer is not read.
+        if len(answers) > 1 and CLAIM not in [request.action for request, _ in answers]:
+            self._count(-sum([len(request.line) for request, _ in answers]))
             self._add_lines(encode_answers(answers), len(answers))
         else:
             for request, result in answers:
@@ -470,7 +470,7 @@ class _Connection:
 
 
 def is_one_command(request: AdminRequest) -> bool:
-    """Return True if `request` needs no task: it is one command, which does not wait or travel."""
+    """Return True if no task is needed: it is one command, neither forwarded nor waiting."""
     name = request.action
     return name in _COMMANDS and not (request.forward or (name == CLAIM and request.wait_ms))
 

@@ -24,7 +24,7 @@ class YieldBudget:
 
     Many small jobs block the loop as long as one large job does, so work is counted in bytes, or an
     equivalent in bytes. A turn that still took long is followed by an equally long sleep, because a
-    heartbeat and its reply need several rounds of the loop. Without `sleeps` it is not.
+    heartbeat and its reply need several rounds of the loop. `sleeps=False` omits that sleep.
     """
 
     def __init__(self, round_bytes: int, *, sleeps: bool = True) -> None:

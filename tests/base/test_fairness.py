@@ -9,11 +9,14 @@ from trio.testing import MockClock
 from nefia.base.fairness import YieldBudget
 
 
-@pytest.mark.parametrize(("turn_seconds", "all_seconds"), [(0.01, 0.03), (0.1, 0.5)])
+@pytest.mark.parametrize(
+    ("turn_seconds", "sleeps", "all_seconds"),
+    [(0.01, True, 0.03), (0.1, True, 0.5), (0.1, False, 0.3)],
+)
 async def test_a_long_turn_is_followed_by_a_rest(
-    autojump_clock: MockClock, turn_seconds: float, all_seconds: float
+    autojump_clock: MockClock, turn_seconds: float, sleeps: bool, all_seconds: float
 ) -> None:
-    allowance = YieldBudget(1)
+    allowance = YieldBudget(1, sleeps=sleeps)
 
     async def work() -> None:
         await allowance.spend(2)

@@ -7,7 +7,10 @@ import json
 import pytest
 import trio
 
+from nefia.admin.parser import parse_request
+from nefia.admin.protocol import encode_answer
 from nefia.base.errors import Conflict, NoLeader, NoQuorum, NotLeader, OutcomeUnknown
+from nefia.state.commands import NewTask, PushTasks
 from tests.node.cluster import Cluster
 
 
@@ -17,6 +20,52 @@ async def test_a_change_is_applied_everywhere(cluster: Cluster) -> None:
     for process in cluster.up.values():
         assert process.machine.get_task(task["id"]).payload == b'{"a":1}'
     assert len(cluster.digests()) == 1
+
+
+def proposed_together(process, *requests):
+    """Propose requests as the admin server does, and return the list that gets their results."""
+    lines = [json.dumps(each | {"seq": seq}).encode() for seq, each in enumerate(requests)]
+    answers = []
+    process.actions.propose([parse_request(line) for line in lines], answers.extend)
+    return answers
+
+
+async def test_each_request_of_a_batch_gets_its_own_result(cluster: Cluster) -> None:
+    push = {"action": "queue_push"}
+    answers = proposed_together(
+        cluster.up["n1"],
+        push | {"payload": "first"},
+        push | {"payload": "invalid", "max_attempts": 0},
+        {"action": "queue_cancel", "id": "99"},
+        push | {"payload": "last"},
+        {"action": "queue_cancel", "id": "1"},
+    )
+    await cluster.until(lambda: len(answers) == 5)
+    shown = {request.seq: json.loads(encode_answer(0, result)) for request, result in answers}
+    assert [shown[seq]["error"]["code"] for seq in (1, 2)] == ["invalid_argument", "not_found"]
+    tasks = [shown[seq]["result"]["task"] for seq in (0, 3, 4)]
+    assert [(task["id"], task["payload"], task["state"]) for task in tasks] == [
+        ("1", "first", "pending"),
+        ("2", "last", "pending"),
+        ("1", "first", "cancelled"),
+    ]
+
+
+async def test_a_follower_refuses_each_request_of_a_batch(cluster: Cluster) -> None:
+    answers = proposed_together(cluster.up["n2"], *[{"action": "queue_push", "payload": 1}] * 2)
+    assert [(request.seq, type(error)) for request, error in answers] == [
+        (0, NotLeader),
+        (1, NotLeader),
+    ]
+
+
+async def test_commands_that_are_changed_together_have_a_result_each(cluster: Cluster) -> None:
+    replica = cluster.up["n1"].node.replica
+    commands = [PushTasks((NewTask(payload),)) for payload in (b"1", b"no JSON", b"2")]
+    first, error, last = await replica.change_all(commands)
+    assert (first.tasks[0].payload, last.tasks[0].payload) == (b"1", b"2")
+    assert error.code == "invalid_argument"
+    assert await replica.change_all([]) == []
 
 
 async def test_a_follower_names_the_leader(cluster: Cluster) -> None:

@@ -130,10 +130,11 @@ async def test_a_leader_that_records_no_switchover_is_asked_why(services, reason
     else:
         propose = old.node.replica.propose
 
-        def refuse_events(command, *arguments):
-            if isinstance(command, RecordEvent):
-                raise Overloaded("too many changes are waiting")
-            propose(command, *arguments)
+        def refuse_events(changes, settle, client):
+            if isinstance(changes[0][0], RecordEvent):
+                settle([(0, Overloaded("too many changes are waiting"))])
+            else:
+                propose(changes, settle, client)
 
         monkeypatch.setattr(old.node.replica, "propose", refuse_events)
         await services.cluster.ask("n1", "transfer_leader", reason=reason)

@@ -23,8 +23,9 @@ from nefia.admin.protocol import (
 from nefia.base.caller import caller_key
 from nefia.base.errors import NefiaError, NotLeader, OutcomeUnknown, TLSFailed
 from nefia.node.node import Node
+from nefia.node.replication.proposals import ChangeResult
 from nefia.state.commands import Command
-from nefia.state.records import Outcome, Refusal
+from nefia.state.records import Refusal
 
 SLOW_ACTIONS = frozenset(
     {"add_peer", "remove_peer", "transfer_leader", "drain", "service_stop", "service_start"}
@@ -96,7 +97,7 @@ class Dispatcher:
         self,
         requests: Sequence[AdminRequest],
         reply: Callable[[Answers], None],
-        ended: list[tuple[int, Outcome | NefiaError]],
+        ended: list[tuple[int, ChangeResult]],
     ) -> None:
         views = self._context.views()
         answers: list[tuple[AdminRequest, Result]] = []

@@ -34,8 +34,6 @@ from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NotFound, O
 from nefia.base.text import format_address, format_instant, format_second
 from nefia.config.diff import listed
 from nefia.config.tunnel.references import competing_routes
-from nefia.node.replication.promise import Promise
-from nefia.node.replication.proposals import Result
 from nefia.services.tenure import TenureManager
 from nefia.services.tunnel.peer_directory import (
     FilePeers,
@@ -51,7 +49,7 @@ from nefia.state.commands import (
     SetKeyDisabled,
 )
 from nefia.state.limits import MAX_LIFETIME_MS
-from nefia.state.records import Outcome, PeerState, Refusal, TunnelOutcome
+from nefia.state.records import PeerState, Refusal, TunnelOutcome
 from nefia.state.tables import page_of
 from nefia.state.tunnels.peers import Tunnels
 from nefia.state.tunnels.validation import MAX_16_BITS, MAX_ALLOWED_IPS
@@ -262,20 +260,17 @@ class TunnelActions:
         self, commands: Sequence[AddTunnelPeer], refused: dict[str, str]
     ) -> list[str]:
         """Commit the commands together, and return the names of the peers that were added."""
-        promises = [Promise[Outcome]() for _ in commands]
-
-        def settle(ended: list[tuple[int, Result]]) -> None:
-            for position, result in ended:
-                promises[position].settle(result)
-
-        self._node.replica.propose([(each, "") for each in commands], settle, caller_key())
-        self._node.replica.proceed()
+        results = await self._node.replica.change_all(commands, caller_key())
         names = []
-        for command, promise in zip(commands, promises, strict=True):
-            if isinstance(outcome := await promise.wait(), Refusal):
-                refused[command.public_key] = outcome.message
-            else:
+        for command, result in zip(commands, results, strict=True):
+            if isinstance(result, Refusal):
+                refused[command.public_key] = result.message
+            elif not isinstance(result, NefiaError):
                 names.append(command.name)
+        if errors := [each for each in results if isinstance(each, NefiaError)]:
+            if names or any(error.changed for error in errors):
+                errors[0].changed = "unknown"
+            raise errors[0]
         return names
 
     @action(

@@ -36,15 +36,15 @@ MAX_BATCH_BYTES = 1024 * 1024
 """The limits on the changes of one entry. An entry always takes at least one change."""
 
 
-_NEVER_PROPOSED = NoQuorum(
+_NEVER_PROPOSED = (
     "the change timed out waiting for other changes, a leadership transfer or the disk; it was "
     "not made"
 )
 _UNCONFIRMED = "the change was proposed, but no majority confirmed it within the apply timeout"
 
-Result: TypeAlias = Outcome | NefiaError
+ChangeResult: TypeAlias = Outcome | NefiaError
 
-Settle: TypeAlias = Callable[[list[tuple[int, Result]]], None]
+Settle: TypeAlias = Callable[[list[tuple[int, ChangeResult]]], None]
 """Receives some results of the changes that were proposed together, each with its position."""
 
 
@@ -63,9 +63,9 @@ class Proposal(Struct, eq=False):
     settled: bool = False
 
 
-def settle_all(proposals: Iterable[Proposal], results: Iterable[Result]) -> None:
+def settle_all(proposals: Iterable[Proposal], results: Iterable[ChangeResult]) -> None:
     """Give each proposal its result, unless it has one. Each proposer is called once."""
-    due: defaultdict[Settle, list[tuple[int, Result]]] = defaultdict(list)
+    due: defaultdict[Settle, list[tuple[int, ChangeResult]]] = defaultdict(list)
     for proposal, result in zip(proposals, results, strict=True):
         if not proposal.settled:
             proposal.settled = True
@@ -100,15 +100,15 @@ class Proposals:
         """Ordered by deadline. That is the order of arrival, because all have the same timeout."""
 
     def add(self, proposals: Sequence[Proposal]) -> None:
-        """Queue changes of one client. Those beyond `MAX_WAITING` are settled with Overloaded."""
+        """Queue changes of one client. Those that `MAX_WAITING` refuses get Overloaded."""
         if not proposals:
             return
         client = proposals[0].client
         queue = self._queues.get(client) or deque()
-        room = MAX_WAITING - self.waiting
-        if room < len(proposals):
-            share = MAX_WAITING // (len(self._queues) + (not queue))
-            room = max(0, room, min(share - len(queue), room + MAX_WAITING))
+        clients = len(self._queues) + (not queue)
+        below_limit = MAX_WAITING - self.waiting
+        below_share = min(MAX_WAITING // clients - len(queue), 2 * MAX_WAITING - self.waiting)
+        room = max(0, below_limit, below_share)
         taken, refused = proposals[:room], proposals[room:]
         if taken:
             self._queues[client] = queue
@@ -130,12 +130,14 @@ class Proposals:
         size_bytes = 0
         queue: deque[Proposal] | None = None
         for _ in range(min(self.waiting, MAX_BATCH_CHANGES)):
+            if budget.left <= 0:
+                break
             queue = queue or next(iter(queues.values()))
             proposal = queue[0]
             change = Change(time_ms, proposal.request_id, proposal.command)
             part = encode_change(change)
             size_bytes += len(part)
-            if budget.left <= 0 or (parts and size_bytes > MAX_BATCH_BYTES):
+            if parts and size_bytes > MAX_BATCH_BYTES:
                 break
             budget.take(proposal.command, len(part))
             parts.append(part)
@@ -174,7 +176,7 @@ class Proposals:
         self.waiting -= 1
         if not queue:
             del self._queues[proposal.client]
-        return _NEVER_PROPOSED
+        return NoQuorum(_NEVER_PROPOSED)
 
 
 def entry_replaced() -> NotLeader:

@@ -30,7 +30,7 @@ from nefia.base.errors import (
 from nefia.node.monitors.lease_monitor import LeaseMonitor
 from nefia.node.replication.applier import Applier
 from nefia.node.replication.promise import Promise
-from nefia.node.replication.proposals import Proposal, Proposals, Result, Settle
+from nefia.node.replication.proposals import ChangeResult, Proposal, Proposals, Settle
 from nefia.node.snapshot.installer import Installer
 from nefia.raft.configuration import Configuration
 from nefia.raft.core import Raft
@@ -199,7 +199,7 @@ class Replica:
         deadline = self._clock.now() + self.apply_timeout
         may_refuse = self.raft.leader is None or self.applier.machine.budget.was_full
         proposals: list[Proposal] = []
-        refused: list[tuple[int, Result]] = []
+        refused: list[tuple[int, ChangeResult]] = []
         for position, (command, request_id) in enumerate(changes):
             try:
                 validate(command, request_id)
@@ -260,6 +260,24 @@ class Replica:
         self.propose([(command, request_id)], lambda ended: promise.settle(ended[0][1]), client)
         self.proceed()
         return await promise.wait()
+
+    async def change_all(
+        self, commands: Sequence[Command], client: Hashable = None
+    ) -> list[ChangeResult]:
+        """Propose `commands` together, and return the outcome or the error of each."""
+        results: dict[int, ChangeResult] = {}
+        complete = trio.Event()
+
+        def settle(ended: list[tuple[int, ChangeResult]]) -> None:
+            results.update(ended)
+            if len(results) == len(commands):
+                complete.set()
+
+        self.propose([(command, "") for command in commands], settle, client)
+        self.proceed()
+        if commands:
+            await complete.wait()
+        return [results[position] for position in range(len(commands))]
 
     async def read(self) -> Machine:
         """Return the machine for a linearizable read (6.4). Use it before the next checkpoint.
