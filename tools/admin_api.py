@@ -54,7 +54,13 @@ These are a request, its answer, and an error:
 ```
 
 * `seq` is an optional number, or a string of up to {MAX_SEQ_CHARACTERS} characters. Answers repeat
-  it, and arrive in any order.
+  it, and arrive in any order. It is null in the answer to a line that is too long or unreadable.
+* The leader makes one connection's changes of tasks and sessions in the order of their lines.
+  Reads, waiting claims and forwarded requests keep no order.
+* A follower opens a connection to the leader for each request that it forwards, and sends 12 at a
+  time for all its clients. Send a large load to the leader's own socket.
+* A client that closes only its sending side gets its answers for 10 s. After a full close, some of
+  its unanswered requests may have been performed.
 * An error's `changed` is `false`, `true` or `"unknown"`, and a `hint` may say what to do.
   `not_leader` has `leader_id` and `leader_addr`. `timeout` has the `request_id` to retry with.
 * Durations are text such as `"1m30s"`. Times are RFC 3339 in UTC. Unknown parameters are errors.

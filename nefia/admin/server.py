@@ -1,8 +1,9 @@
 """The admin server: many clients on one Unix socket, each with many requests in flight.
 
 Answers are sent in the order in which they complete. The changes that arrive together are proposed
-and answered together, without a task. Any other request goes to the handler, and gets a task. One
-writer for each connection sends all completed answers at once.
+and answered together, without a task. Any other request goes to the handler and gets a task, and so
+does a change that must be forwarded. One writer for each connection sends all completed answers at
+once.
 
 The cost of a client is bounded. While too many of its requests are unanswered or its answers
 unread, the server stops reading from it. A client that does not read at all is disconnected.
@@ -49,7 +50,7 @@ from nefia.admin.protocol import (
 )
 from nefia.admin.socket_file import listening
 from nefia.base.caller import set_caller
-from nefia.base.errors import NefiaError, Overloaded
+from nefia.base.errors import NefiaError, NotLeader, Overloaded
 from nefia.base.fairness import YieldBudget, turn
 from nefia.base.streams import receive, send_now
 
@@ -188,6 +189,9 @@ class _Connection:
         self._propose = propose
         self._changes: list[AdminRequest] = []
         """The requests for `_propose`. They are handed over before this task yields."""
+        self._to_forward, self._forwarded = trio.open_memory_channel[AdminRequest](
+            MAX_IN_FLIGHT_PER_CONNECTION
+        )
         self._clients = clients
         self._nursery: trio.Nursery
         self._is_disconnected = False
@@ -216,6 +220,7 @@ class _Connection:
             async with trio.open_nursery() as self._nursery:
                 self._nursery.start_soon(self._write)
                 self._nursery.start_soon(self._read)
+                self._nursery.start_soon(self._forward)
         finally:
             self._disconnect()
             self._clients.all.remove(self)
@@ -259,6 +264,13 @@ class _Connection:
             if not await self._send(lines):
                 return
             self._mark_sent(answered)
+        self._to_forward.close()
+
+    async def _forward(self) -> None:
+        """Start the tasks of the changes that must be forwarded, as this connection's caller."""
+        async for request in self._forwarded:
+            self._count(-TASK_BYTES)
+            self._handle(request)
 
     async def _disconnect_fairly(self, *, unread: bool = False) -> None:
         """Disconnect within the shared budget, since many clients with many tasks may leave at
@@ -315,10 +327,15 @@ class _Connection:
             self._clients.lines.charge(BAD_LINE_COST_BYTES)
             self._add_lines(encode_error(request.seq, request.error), 1)
             return
-        self._count(len(request.line))
         if self._propose and is_one_command(request):
+            # One that may be forwarded reserves the room for its task.
+            self._count(len(request.line) + TASK_BYTES * request.forward)
             self._changes.append(request)
-            return
+        else:
+            self._count(len(request.line))
+            self._handle(request)
+
+    def _handle(self, request: AdminRequest) -> None:
         if request.wait_ms and not request.request_id:
             request = replace(request, request_id=secrets.token_hex(REQUEST_ID_BYTES))
         reply = partial(self._reply_to, request)
@@ -381,6 +398,8 @@ class _Connection:
                 reply(error)
 
     def _reply_all(self, answers: Answers) -> None:
+        """Take the results of `_propose`."""
+        answers = [each for each in answers if not (each[0].forward and self._forwards(*each))]
         # A claim is answered by itself, since its tasks return if its answer is not read.
         if len(answers) > 1 and CLAIM not in [request.action for request, _ in answers]:
             self._count(-sum([len(request.line) for request, _ in answers]))
@@ -388,6 +407,14 @@ class _Connection:
         else:
             for request, result in answers:
                 self._reply_to(request, result)
+
+    def _forwards(self, request: AdminRequest, result: Result) -> bool:
+        """Pass `request` on and return True if it must be forwarded. Otherwise it needs no task."""
+        if isinstance(result, NotLeader):
+            self._to_forward.send_nowait(request)
+            return True
+        self._count(-TASK_BYTES)
+        return False
 
     def _reply_to(self, request: AdminRequest, result: Result) -> None:
         if not self._is_disconnected:
@@ -470,9 +497,8 @@ class _Connection:
 
 
 def is_one_command(request: AdminRequest) -> bool:
-    """Return True if no task is needed: it is one command, neither forwarded nor waiting."""
-    name = request.action
-    return name in _COMMANDS and not (request.forward or (name == CLAIM and request.wait_ms))
+    """Return True if a leader needs no task for `request`: it is one command, and never waits."""
+    return request.action in _COMMANDS and not (request.action == CLAIM and request.wait_ms)
 
 
 def _user_of(stream: trio.abc.Stream) -> str:

@@ -176,7 +176,7 @@ async def ask(node: Node, action: str, **params: Any) -> dict[str, Any]:
         cast("node_module.Node", node), SessionLifetimes(ttl_ms=3_600_000, idle_timeout_ms=60_000)
     )
     ended: list[Result] = []
-    if is_one_command(request):
+    if is_one_command(request) and (node.leads or not request.forward):
         handler.propose([request], lambda answers: ended.extend(result for _, result in answers))
     elif rest := handler.handle(request, ended.append):
         assert not isinstance(rest, AsyncGenerator)

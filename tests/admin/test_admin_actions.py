@@ -29,8 +29,7 @@ from nefia.base.errors import (
     TooLarge,
 )
 from nefia.base.text import format_instant
-from nefia.state.commands import Change, Command, RecordEvent
-from nefia.state.records import Outcome
+from nefia.state.commands import Change, RecordEvent
 from tests.admin.perfect_node import START_MS, WALL_MS, Node, ask
 
 
@@ -348,10 +347,11 @@ class TestForwarding:
     async def test_other_errors_are_not_forwarded(
         self, node: Node, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        async def no_leader(command: Command, request_id: str, client: object) -> Outcome:
+        def no_leader() -> None:
             raise NoLeader("nobody leads")
 
-        monkeypatch.setattr(node, "change", no_leader)
+        node.leads = False
+        monkeypatch.setattr(node, "require_leader", no_leader)
         with pytest.raises(NoLeader):
             await ask(node, "queue_push", payload=1, forward=True)
         assert node.forwarded == []

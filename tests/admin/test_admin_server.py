@@ -28,6 +28,7 @@ from nefia.base.errors import (
     NefiaError,
     NoDaemon,
     NotFound,
+    NotLeader,
     OutcomeUnknown,
     Permission,
     TooLarge,
@@ -579,15 +580,53 @@ async def send_settled(client, *lines):
 
 async def test_changes_that_arrive_together_are_proposed_together():
     async with proposing() as (client, batches):
-        others = line("queue_get", id="1", seq="read"), line(id="1", seq="far", forward=True)
-        await send_settled(client, line(id="1", seq=1), *others, b"?\n", line(id="1", seq=2))
+        others = line("queue_get", id="1", seq="read"), b"?\n"
+        await send_settled(client, line(id="1", seq=1, forward=True), *others, line(id="1", seq=2))
         await send_settled(client, line(id="1", seq=3), line(id="1", seq=4).rstrip())
         await client.stream.send_eof()
         await trio.testing.wait_all_tasks_blocked()
         assert batches.seqs == [[1, 2], [3], [4]]
-        assert [(await client.answer())["seq"] for _ in range(3)] == ["read", "far", None]
+        assert [(await client.answer())["seq"] for _ in range(2)] == ["read", None]
         batches.answer(0, lambda request: NotFound("no") if request.seq == 1 else {})
         assert [(await client.answer())["ok"] for _ in range(2)] == [False, True]
+
+
+NOT_LEADER = NotLeader("another node leads", leader_id="n2", leader_addr="h:1")
+
+
+async def test_only_a_change_that_may_be_forwarded_and_finds_no_leader_goes_to_the_handler():
+    clients = server._Clients()
+    async with proposing(clients=clients) as (client, batches):
+        results = [NOT_LEADER, NOT_LEADER, NotFound("no"), {"id": "proposed"}]
+        lines = [line(id="handled", seq=seq, forward=seq > 0) for seq in range(4)]
+        await send_settled(client, *lines)
+        await client.stream.send_eof()
+        batches.answer(0, lambda request: results[request.seq])
+        answers = sorted([await client.answer() for _ in lines], key=lambda each: each["seq"])
+        shown = [each["result"]["id"] if each["ok"] else each["error"]["code"] for each in answers]
+        assert shown == ["not_leader", "handled", "not_found", "proposed"]
+        assert clients.request_bytes == 0
+
+
+async def test_changes_that_may_be_forwarded_count_as_tasks():
+    """When the leadership ends, all of them get a task at once."""
+    async with proposing() as (client, batches):
+        await send_settled(client, *[line(id="1", forward=True)] * 1000)
+        most = server.MAX_ASKED_BYTES // server.TASK_BYTES
+        assert most * 0.9 < sum(map(len, batches.seqs)) <= most
+
+
+async def test_a_change_is_not_forwarded_for_a_client_that_has_left():
+    clients, handled = server._Clients(), []
+    batches, (mine, theirs) = Batches(), trio.testing.memory_stream_pair()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(
+            serve_connection, theirs, lambda *it: handled.append(it), batches, clients
+        )
+        await send_settled(Client(mine), line(id="1", forward=True))
+        nursery.cancel_scope.cancel()
+    batches.answer(0, lambda _: NOT_LEADER)
+    assert (handled, clients.request_bytes) == ([], 0)
 
 
 async def test_a_nearly_spent_budget_does_not_split_a_batch():

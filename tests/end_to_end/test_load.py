@@ -88,3 +88,24 @@ def test_a_frozen_follower_costs_the_others_nothing(cluster: Cluster) -> None:
     assert grown_bytes < GROWTH * BATCHES * BATCH_TASKS * TASK_BYTES
     cluster.wait_equal()
     assert cluster.wait_leader() is leader
+
+
+def pipelined(daemon: Daemon, count: int) -> list[int]:
+    """Send pushes that may be forwarded, all before reading, and return their task ids in order."""
+    push = {"action": "queue_push", "forward": True}
+    lines = [json.dumps(push | {"seq": seq, "payload": seq}) + "\n" for seq in range(count)]
+    with socket.socket(socket.AF_UNIX) as client:
+        client.settimeout(60)
+        client.connect(str(daemon.socket))
+        client.sendall("".join(lines).encode())
+        with client.makefile("rb") as received:
+            answers = sorted([json.loads(next(received)) for _ in lines], key=lambda it: it["seq"])
+    assert [answer["result"]["task"]["payload"] for answer in answers] == [*range(count)]
+    return [int(answer["result"]["task"]["id"]) for answer in answers]
+
+
+def test_pipelined_changes_keep_their_order_on_the_leader_and_arrive_from_a_follower(cluster):
+    leader = cluster.wait_leader()
+    follower = next(daemon for daemon in cluster.daemons if daemon is not leader)
+    assert pipelined(leader, 2000) == [*range(1, 2001)]
+    assert sorted(pipelined(follower, 50)) == [*range(2001, 2051)]

@@ -99,7 +99,7 @@ class Pushes:
     payload_bytes: int
     batch: int
     forward: bool = True
-    """Needed on a follower. On the leader it only adds cost."""
+    """Needed on a follower. On the leader it limits the requests in flight further."""
 
     def line(self) -> Callable[[int], bytes]:
         """Return a function that builds request n. Raises TooLarge if it exceeds the line limit."""

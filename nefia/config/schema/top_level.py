@@ -125,7 +125,7 @@ class RaftConfig:
     max_pool: int = setting(
         whole_number(1, MAX_CONNECTIONS_PER_PEER),
         3,
-        "The maximum number of connections to each peer.",
+        "The maximum number of lasting connections to each peer.",
     )
     transport_timeout: float = setting(
         _TIMEOUT, "10s", "A connection that makes no progress for this long is closed."
