@@ -20,6 +20,7 @@ from nefia.admin.parameters import (
 )
 from nefia.admin.protocol import MAX_SEQ_CHARACTERS
 from nefia.admin.server import (
+    LAST_ANSWERS_SECONDS,
     MAX_ASKED_BYTES,
     MAX_ASKED_BYTES_OF_ALL,
     MAX_CONCURRENT_READS,
@@ -33,6 +34,7 @@ from nefia.admin.server import (
 )
 from nefia.base.errors import BY_CODE, EXIT_CODES, EXIT_FAILED
 from nefia.base.text import format_duration
+from nefia.net.link import MAX_CONCURRENT_ASKS
 from nefia.node.watchers import MAX_UNREAD_EVENTS, MAX_WATCHERS
 from nefia.state import limits
 from nefia.state.commands import OWN_QUEUE_PREFIX
@@ -55,12 +57,13 @@ These are a request, its answer, and an error:
 
 * `seq` is an optional number, or a string of up to {MAX_SEQ_CHARACTERS} characters. Answers repeat
   it, and arrive in any order. It is null in the answer to a line that is too long or unreadable.
-* The leader makes one connection's changes of tasks and sessions in the order of their lines.
-  Reads, waiting claims and forwarded requests keep no order.
-* A follower opens a connection to the leader for each request that it forwards, and sends 12 at a
-  time for all its clients. Send a large load to the leader's own socket.
-* A client that closes only its sending side gets its answers for 10 s. After a full close, some of
-  its unanswered requests may have been performed.
+* The leader makes one connection's changes of tasks and sessions in the order of their lines,
+  and a failed change does not stop later ones. Reads, waiting claims and the requests that a
+  follower forwards keep no order.
+* A follower opens a connection to the leader for each request that it forwards. All its clients
+  share {MAX_CONCURRENT_ASKS} of these, besides waiting claims. Send a large load to the leader.
+* A client that closes only its sending side gets answers for {LAST_ANSWERS_SECONDS:g} s.
+  After a full close, some of its unanswered requests may have been performed.
 * An error's `changed` is `false`, `true` or `"unknown"`, and a `hint` may say what to do.
   `not_leader` has `leader_id` and `leader_addr`. `timeout` has the `request_id` to retry with.
 * Durations are text such as `"1m30s"`. Times are RFC 3339 in UTC. Unknown parameters are errors.

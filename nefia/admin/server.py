@@ -189,9 +189,9 @@ class _Connection:
         self._propose = propose
         self._changes: list[AdminRequest] = []
         """The requests for `_propose`. They are handed over before this task yields."""
-        self._to_forward, self._forwarded = trio.open_memory_channel[AdminRequest](
-            MAX_IN_FLIGHT_PER_CONNECTION
-        )
+        channel = trio.open_memory_channel[AdminRequest](MAX_IN_FLIGHT_PER_CONNECTION)
+        self._forward_sender, self._forward_receiver = channel
+        """Carries changes from `_reply_all`, which runs in any task, to `_forward`."""
         self._clients = clients
         self._nursery: trio.Nursery
         self._is_disconnected = False
@@ -264,11 +264,11 @@ class _Connection:
             if not await self._send(lines):
                 return
             self._mark_sent(answered)
-        self._to_forward.close()
+        self._forward_sender.close()
 
     async def _forward(self) -> None:
         """Start the tasks of the changes that must be forwarded, as this connection's caller."""
-        async for request in self._forwarded:
+        async for request in self._forward_receiver:
             self._count(-TASK_BYTES)
             self._handle(request)
 
@@ -329,7 +329,7 @@ class _Connection:
             return
         if self._propose and is_one_command(request):
             # One that may be forwarded reserves the room for its task.
-            self._count(len(request.line) + TASK_BYTES * request.forward)
+            self._count(len(request.line) + (TASK_BYTES if request.forward else 0))
             self._changes.append(request)
         else:
             self._count(len(request.line))
@@ -397,24 +397,25 @@ class _Connection:
             except NefiaError as error:
                 reply(error)
 
-    def _reply_all(self, answers: Answers) -> None:
-        """Take the results of `_propose`."""
-        answers = [each for each in answers if not (each[0].forward and self._forwards(*each))]
+    def _reply_all(self, results: Answers) -> None:
+        """Answer with the results of `_propose`, except for the changes that must be forwarded."""
+        answers, answered_bytes = [], 0
+        for answer in results:
+            request, result = answer
+            if request.forward:
+                if isinstance(result, NotLeader):
+                    self._forward_sender.send_nowait(request)
+                    continue
+                self._count(-TASK_BYTES)
+            answers.append(answer)
+            answered_bytes += len(request.line)
         # A claim is answered by itself, since its tasks return if its answer is not read.
         if len(answers) > 1 and CLAIM not in [request.action for request, _ in answers]:
-            self._count(-sum([len(request.line) for request, _ in answers]))
+            self._count(-answered_bytes)
             self._add_lines(encode_answers(answers), len(answers))
         else:
             for request, result in answers:
                 self._reply_to(request, result)
-
-    def _forwards(self, request: AdminRequest, result: Result) -> bool:
-        """Pass `request` on and return True if it must be forwarded. Otherwise it needs no task."""
-        if isinstance(result, NotLeader):
-            self._to_forward.send_nowait(request)
-            return True
-        self._count(-TASK_BYTES)
-        return False
 
     def _reply_to(self, request: AdminRequest, result: Result) -> None:
         if not self._is_disconnected:

@@ -594,7 +594,7 @@ async def test_changes_that_arrive_together_are_proposed_together():
 NOT_LEADER = NotLeader("another node leads", leader_id="n2", leader_addr="h:1")
 
 
-async def test_only_a_change_that_may_be_forwarded_and_finds_no_leader_goes_to_the_handler():
+async def test_only_a_change_with_forward_that_is_refused_with_not_leader_goes_to_the_handler():
     clients = server._Clients()
     async with proposing(clients=clients) as (client, batches):
         results = [NOT_LEADER, NOT_LEADER, NotFound("no"), {"id": "proposed"}]

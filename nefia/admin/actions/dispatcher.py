@@ -127,8 +127,8 @@ class Dispatcher:
             return await self._queue.claim_and_wait(request)  # It finds the leader by itself.
         try:
             return await self._perform(request)
-        except NotLeader:
-            if not request.forward:
+        except NotLeader as error:
+            if error.changed or not request.forward:  # The leader would not report a first part.
                 raise
         if ACTIONS[request.action].access is Access.READ:
             return await self._forward_read(request)

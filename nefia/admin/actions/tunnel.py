@@ -217,9 +217,10 @@ class TunnelActions:
             try:
                 for first in range(0, len(commands), IMPORTED_AT_ONCE):
                     part = commands[first : first + IMPORTED_AT_ONCE]
-                    names += await self._commit_all(part, refused)
+                    await self._commit_all(part, names, refused)
             except NefiaError as error:
-                error.changed = "unknown" if names else error.changed
+                if names:  # A copy, since other clients may have been given the same error.
+                    raise NefiaError.from_json(error.to_json() | {"changed": "unknown"}) from None
                 raise
             if names:
                 await self._record(
@@ -257,21 +258,20 @@ class TunnelActions:
         return await self._in_thread(complete)
 
     async def _commit_all(
-        self, commands: Sequence[AddTunnelPeer], refused: dict[str, str]
-    ) -> list[str]:
-        """Commit the commands together, and return the names of the peers that were added."""
+        self, commands: Sequence[AddTunnelPeer], names: list[str], refused: dict[str, str]
+    ) -> None:
+        """Commit the commands together, and add each peer to `names` or `refused`, or raise."""
         results = await self._node.replica.change_all(commands, caller_key())
-        names = []
+        errors = []
         for command, result in zip(commands, results, strict=True):
-            if isinstance(result, Refusal):
+            if isinstance(result, NefiaError):
+                errors.append(result)
+            elif isinstance(result, Refusal):
                 refused[command.public_key] = result.message
-            elif not isinstance(result, NefiaError):
+            else:
                 names.append(command.name)
-        if errors := [each for each in results if isinstance(each, NefiaError)]:
-            if names or any(error.changed for error in errors):
-                errors[0].changed = "unknown"
-            raise errors[0]
-        return names
+        if errors:
+            raise next((error for error in errors if error.changed), errors[0])
 
     @action(
         Access.CHANGE,
