@@ -135,9 +135,6 @@ class Raft:
         """True after `write_failed`. A halted node takes no further part in the protocol."""
         self.effects = Effects()
         """The output that has accumulated since the last `take`."""
-        self.defers_apply = False
-        """True from a leader's new entries until a write ends or its next message arrives. The
-        leader waits for that write's acknowledgement, so applying is put off until it is sent."""
         self._fetching = False
         """True while the driver reads committed entries from storage for the state machine."""
         self.removal = RemovalTracker(self)
@@ -296,7 +293,7 @@ class Raft:
         """Note that the write numbered `sequence` is durable."""
         # Release the messages first: the write is durable even if the node is halted or deposed.
         self.effects.send += self.durability.persisted(sequence, self.term)
-        self.defers_apply = False
+        self._follower.defers_apply = False
         if not self._advance_clock(now):
             return
         self.repair.persisted()
@@ -484,7 +481,7 @@ class Raft:
 
     @property
     def _may_apply(self) -> bool:
-        return not (self._fetching or self.defers_apply or self.repair.lacks_snapshot)
+        return not (self._fetching or self._follower.defers_apply or self.repair.lacks_snapshot)
 
     def _require_leader(self, now: float) -> Leader:
         if self._advance_clock(now) and self.leader:

@@ -20,9 +20,12 @@ if TYPE_CHECKING:
 
 
 class Follower:
-    """Handles the messages of the current term's leader. It has no state of its own."""
+    """Handles the messages of the current term's leader."""
 
     def __init__(self, raft: Raft) -> None:
+        self.defers_apply = False
+        """True from a leader's new entries until a write ends or its next message arrives. The
+        leader waits for that write's acknowledgement, so applying is put off until it is sent."""
         self._raft = raft
 
     def _answer(
@@ -83,7 +86,7 @@ class Follower:
 
     def _append_missing(self, entries: Sequence[Entry]) -> None:
         """Skip known entries, truncate at a conflict and append the rest (figure 2, steps 3, 4)."""
-        self._raft.defers_apply = False
+        self.defers_apply = False
         for position, entry in enumerate(entries):
             term_here = self._raft.log.term_at(entry.index)
             if term_here == entry.term:
@@ -94,7 +97,7 @@ class Follower:
             self._raft.log.append(entries[position:])
             self._raft.durability.log_changed(entry.index)
             # A node that is behind with applying must not fall further behind.
-            self._raft.defers_apply = self._raft.applied_index == self._raft.commit_index
+            self.defers_apply = self._raft.applied_index == self._raft.commit_index
             break
 
     def on_install_snapshot(self, message: InstallSnapshot) -> None:
