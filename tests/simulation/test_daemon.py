@@ -29,7 +29,9 @@ def test_all_properties_hold(batch: int) -> None:
     # A cluster in which nothing happens would pass trivially.
     assert counts["elections won"] > SEEDS_PER_BATCH
     assert counts["entries committed"] > 60
-    assert counts["operations judged"] > 120
+    # A seed that corrupts too many logs for any repair ends without a verdict on its history.
+    judged = SEEDS_PER_BATCH - counts["clusters left with too few whole logs"]
+    assert counts["operations judged"] > 40 * judged
     assert counts["histories linearizable"] > SEEDS_PER_BATCH
 
 
