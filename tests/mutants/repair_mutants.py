@@ -35,8 +35,8 @@ REPAIR_MUTANTS = (
         "nefia/storage/startup.py",
         "        machine = None\n",
         "        machine = None\n"
-        "        from nefia.raft.entries import NOTHING\n"
-        "        await store.write(Write(0, snapshot=NOTHING))\n",
+        "        from nefia.raft.entries import EMPTY_BASE\n"
+        "        await store.write(Write(0, snapshot=EMPTY_BASE))\n",
     ),
     simulated(
         "a fetched snapshot replaces the entries after it",
