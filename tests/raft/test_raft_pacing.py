@@ -35,6 +35,16 @@ def busy(voters="abc", learners="", eligibility=None, late=""):
     return cluster
 
 
+def with_a_writing_follower():
+    """Return a cluster in which `b` is writing an entry, and the committed index before it."""
+    cluster = Cluster(members("ab"))
+    cluster.elect("a")
+    committed = write(cluster)
+    cluster.slow_disks.add("b")
+    write(cluster)
+    return cluster, committed
+
+
 def holders(cluster, index):
     return "".join(name for name, raft in cluster.nodes.items() if raft.log.last_index >= index)
 
@@ -75,11 +85,7 @@ def test_later_entries_do_not_postpone_the_first_that_is_held():
 
 
 def test_a_follower_acknowledges_entries_before_it_applies_earlier_ones():
-    cluster = Cluster(members("ab"))
-    cluster.elect("a")
-    committed = write(cluster)
-    cluster.slow_disks.add("b")
-    write(cluster)
+    cluster, committed = with_a_writing_follower()
     assert cluster["b"].applied_index < cluster["b"].commit_index == committed
     assert cluster["b"].deadline > cluster.now, "its driver must not spin meanwhile"
     cluster.finish_write("b")
@@ -98,11 +104,7 @@ def test_a_follower_that_keeps_getting_entries_builds_no_backlog():
 
 
 def test_a_follower_whose_disk_hangs_applies_at_the_next_heartbeat():
-    cluster = Cluster(members("ab"))
-    cluster.elect("a")
-    committed = write(cluster)
-    cluster.slow_disks.add("b")
-    write(cluster)
+    cluster, committed = with_a_writing_follower()
     cluster.pass_time(cluster.options.heartbeat_interval)
     assert cluster["b"].applied_index == committed
 
