@@ -17,9 +17,12 @@ BATCHES, SEEDS_PER_BATCH, SECONDS = 4, 3, 20.0
 
 @pytest.mark.parametrize("batch", range(BATCHES))
 def test_all_properties_hold(batch: int) -> None:
-    first = batch * SEEDS_PER_BATCH
     counts: Counter[str] = Counter()
-    for seed in range(first, first + SEEDS_PER_BATCH):
+    seeds = range(batch, 2 * BATCHES * SEEDS_PER_BATCH, BATCHES)
+    for done, seed in enumerate(seeds):
+        # A seed that corrupts too many logs for any repair ends unjudged, and another replaces it.
+        if done - counts["clusters left with too few whole logs"] == SEEDS_PER_BATCH:
+            break
         report = simulate(seed, SECONDS)
         counts += report.counts
         replay = f"--kind daemon --seed {seed} --seconds {SECONDS:g} --transcript"
@@ -29,9 +32,7 @@ def test_all_properties_hold(batch: int) -> None:
     # A cluster in which nothing happens would pass trivially.
     assert counts["elections won"] > SEEDS_PER_BATCH
     assert counts["entries committed"] > 60
-    # A seed that corrupts too many logs for any repair ends without a verdict on its history.
-    judged = SEEDS_PER_BATCH - counts["clusters left with too few whole logs"]
-    assert counts["operations judged"] > 40 * judged
+    assert counts["operations judged"] > 120
     assert counts["histories linearizable"] > SEEDS_PER_BATCH
 
 

@@ -60,7 +60,7 @@ async def test_a_key_that_the_leader_has_not_seen_is_renewed():
         await member.daemon._certificates._reloader.reload("a new key")
         # These clusters warn at once, even while a reload reconnects to the CA key's holder.
         await soon(lambda: not is_due(member.credentials, ago(NOW)))
-        await soon(lambda: not member.warning)
+        assert not member.warning
 
 
 async def test_only_the_current_key_of_a_current_member_is_renewed():
