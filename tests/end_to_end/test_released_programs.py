@@ -17,6 +17,7 @@ from tests import ROOT
 from tests.end_to_end.cluster import PATIENT, Daemon, all_tasks, new_cluster
 from tests.manual.pages import blocks, program
 from tests.processes import free_ports
+from tests.releases import RELEASES
 from tests.trials.workers import install, running
 from tests.waiting import until
 
@@ -79,12 +80,14 @@ def test_the_worker_in_shell_on_a_follower(nodes, release, workdir):
         assert outcomes(leader, queue, {"to": "a"}, {}) == [("done", "a"), ("dead", None)]
 
 
-def test_the_timer_script_on_both_nodes(nodes, workdir):
-    path = install(workdir, tick=program(EXAMPLES["c22b662"], "tick.sh"))
+@pytest.mark.parametrize("release", RELEASES[1:])
+def test_the_timer_script_on_both_nodes(nodes, release, workdir):
+    queue = f"ticks-{release}"
+    path = install(workdir, tick=program(EXAMPLES[release], "tick.sh"))
     for node in nodes[:2]:
         environment = os.environ | {"PATH": path, "NEFIA_STATE_DIR": str(node.state_dir)}
-        subprocess.run(["tick", "ticks", str(2**32)], env=environment, check=True, timeout=60)
-    assert [task["payload"] for task in all_tasks(nodes[0], queue="ticks")] == [{"tick": 0}]
+        subprocess.run(["tick", queue, str(2**32)], env=environment, check=True, timeout=60)
+    assert [task["payload"] for task in all_tasks(nodes[0], queue=queue)] == [{"tick": 0}]
 
 
 @each_release

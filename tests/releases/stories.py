@@ -9,21 +9,27 @@ from __future__ import annotations
 
 import sys
 from base64 import b64encode
+from functools import partial
 from random import Random
 
 import msgspec
 
-from nefia.state import commands
+from nefia.state import commands, records
 from nefia.state.machine import Machine
 
-try:
-    from nefia.state import wire
+HAS_LEVEL_2 = hasattr(commands, "SweepTasks")
+HAS_LEVEL_3 = hasattr(commands, "SetStateLimit")
+if HAS_LEVEL_3:
+    from nefia.state import codec, restore
+
+    steps = partial(restore.steps, level=3)
+elif HAS_LEVEL_2:
+    from nefia.state import wire as codec
     from nefia.state.replacing import steps
-except ImportError:  # e82f0cb
-    from nefia import wire
+else:
+    from nefia import wire as codec
     from nefia.admin.restoring import steps
 
-HAS_LEVEL_2 = hasattr(commands, "SweepTasks")
 HOUR_MS = 3_600_000
 QUEUES, HOSTS = ("mail", "backup", "default", "_own"), ("", "", "web-1", "web-2")
 
@@ -41,8 +47,8 @@ class Story:
         self.steps.append([b"\x01" + msgspec.msgpack.encode(commands.Batch(batch)), None])
 
     def mark(self):
-        records = self.machine.snapshot_records()
-        self.steps[-1][1] = [wire.RECORDS.encode(record) for _, record in records]
+        held = self.machine.snapshot_records()
+        self.steps[-1][1] = [codec.RECORDS.encode(record) for _, record in held]
 
     def wait(self, duration_ms):
         self.now += duration_ms
@@ -115,6 +121,19 @@ def random_command(story, random):
             commands.RemoveTasks((task_id,)),
             commands.AddTunnelPeer(*peer, lifetime_ms=pick((0, 9000)), networks=("10.8.0.0/24",)),
             commands.RemoveTunnelPeer(*peer),
+        ]
+    if HAS_LEVEL_3:
+        key, version = peer[2], random.randint(1, 1 + len(story.steps) // 20)
+        named = ("hub", f"{name}ü", key)
+        sighting = records.PeerSighting("hub", key, pick(("", "192.0.2.1:51820")), version)
+        choices += [
+            commands.ClaimOldestTasks(*claim),
+            commands.AddTunnelPeerV3(*named, keepalive_seconds=25, networks=("10.8.0.0/24",)),
+            pick((commands.RemoveTunnelPeerV3(*named), commands.SetKeyDisabled(key, False))),
+            commands.SetKeyDisabled(key, pick((False, True))),
+            commands.RecordSightings((sighting,)),
+            commands.PutStatement(pick(records.STATEMENT_KINDS), version, 1, b"body", b"s" * 64),
+            commands.SetStateLimit(pick((256, 512)) << 20),
         ]
     return pick(choices)
 

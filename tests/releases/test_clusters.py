@@ -12,9 +12,13 @@ from tests.waiting import until
 
 pytestmark = pytest.mark.end_to_end
 
+STATE_LIMITS = {"6a9db37": 4 << 30}
+"""The default that a release has stored. An upgrade gives an older cluster no limit."""
 
-def start_and_check(cluster, expected, *, keeps_tail):
+
+def start_and_check(cluster, release, *, keeps_tail):
     """Start the lagging node with one other, whose log must win, and then the third."""
+    expected = data.answers(release)
     had_tail, compacted, lagging = cluster.daemons
     first, last = (had_tail, compacted) if keeps_tail else (compacted, had_tail)
     first.start()
@@ -32,7 +36,7 @@ def start_and_check(cluster, expected, *, keeps_tail):
     data.check_requests(leader, expected)
     data.check_listings(leader, expected)
     data.check_tokens(leader, expected)
-    assert leader.status()["state_size"]["limit_bytes"] is None
+    assert leader.status()["state_size"]["limit_bytes"] == STATE_LIMITS.get(release)
     cluster.wait_equal()
     return tail
 
@@ -45,8 +49,7 @@ def test_nodes_that_stopped_at_different_indexes_end_with_equal_state(release, t
         directory = tmp_path / f"keeps-tail-{keeps_tail}"
         data.unpack(release, directory)
         with cluster_of(release, directory) as cluster:
-            expected = data.answers(release)
-            tails[keeps_tail] = start_and_check(cluster, expected, keeps_tail=keeps_tail)
+            tails[keeps_tail] = start_and_check(cluster, release, keeps_tail=keeps_tail)
     assert tails[False] == []
     assert sorted(state for _, state in tails[True]) == ["leased", "pending"]
     if release == "e82f0cb":

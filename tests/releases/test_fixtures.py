@@ -18,6 +18,7 @@ from tests.releases.record import NODES
 CHECKSUMS = {
     "e82f0cb": "d7722bc6b702a0dc806bb0f7582bffe89b1c37a2090331ea48e8159c3d7fadd5",
     "c22b662": "610eadad50888663b4de8aae31b0a94ab89ec2f470709e72913271ea6958b251",
+    "6a9db37": "90be9f449e6213e267399b17cb79d63c35ec2709d2849fb953ffa829a1c56879",
 }
 
 each_release = pytest.mark.parametrize("release", RELEASES)

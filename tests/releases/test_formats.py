@@ -13,7 +13,7 @@ from nefia.state import records
 from nefia.storage.snapshot import format as snapshot_format
 from nefia.storage.snapshot.format import FORMAT_1_KINDS, KindSize, SnapshotInfo
 from nefia.tls.invitation import EXCHANGE_VERSION, require_version
-from tests.releases import data
+from tests.releases import RELEASES, data
 from tests.releases.record import cluster_of
 from tests.storage.sample_snapshots import described
 
@@ -72,9 +72,10 @@ def test_a_join_is_refused_if_the_member_speaks_a_newer_exchange():
         require_version({"version": 2})
 
 
-def test_the_members_file_of_the_previous_release_is_read(tmp_path):
-    data.unpack("c22b662", tmp_path)
-    first, *others = cluster_of("c22b662", tmp_path).daemons
+@pytest.mark.parametrize("release", RELEASES[1:])
+def test_the_members_file_of_a_release_is_read(release, tmp_path):
+    data.unpack(release, tmp_path)
+    first, *others = cluster_of(release, tmp_path).daemons
     config = load(first.config, state_dir=str(first.state_dir), environ={}, is_root=False)
     assert [(peer.id, peer.address) for peer in known_peers(config)] == [
         (other.node_id, other.address) for other in others

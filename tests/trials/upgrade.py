@@ -2,12 +2,14 @@
 
 | trial    | what it shows                                                                     |
 |----------|-----------------------------------------------------------------------------------|
-| rolling  | a rolling upgrade from c22b662 under load, with commands and snapshots both ways  |
-| repair   | a corrupt snapshot is repaired beside c22b662, once one other node is upgraded    |
+| rolling  | a rolling upgrade under load, with commands and snapshots both ways               |
+| repair   | a corrupt snapshot is repaired in a cluster of two versions                       |
 | guard    | a guard that was left running is named as the cause, and a restart cures it       |
 | format3  | e82f0cb, killed under load, is migrated; mixed nodes refuse each other            |
 | killed   | a process that is killed at each step of the migration loses nothing              |
 | replay   | random entries make the same state as in each release                             |
+
+The first three run once for each release that can share a cluster with today's code.
 """
 
 from __future__ import annotations
@@ -43,7 +45,19 @@ from tests.releases.record import stories_of
 from tests.trials.corruption import flip_bit, snapshots_of
 from tests.waiting import until
 
-FIRST, PREVIOUS, TODAY = RELEASES[0], RELEASES[-1], None
+
+@frozen
+class Release:
+    """What a release says about itself."""
+
+    version: str
+    feature_level: int
+    guard_version: int
+
+
+FIRST, TODAY = RELEASES[0], None
+MIXABLE = {"c22b662": Release("0.1.0", 2, GV), "6a9db37": Release("0.2.0", 3, 7)}
+"""The releases whose nodes can run together with today's."""
 SERVICES = [{"name": "app", "kind": "command", "run": ["sleep", "3600"]}]
 SHORT_LOG = {"trailing_logs": 10}
 """A node that was away needs a snapshot once the leader has taken one."""
