@@ -22,11 +22,13 @@ import subprocess
 import sys
 import tempfile
 from contextlib import contextmanager
+from functools import partial
 from itertools import count
 from multiprocessing import get_context
 from pathlib import Path
 
 import trio
+from attrs import frozen
 
 import nefia
 from nefia.base.build import build_id
@@ -52,11 +54,11 @@ class Release:
 
     version: str
     feature_level: int
-    guard_version: int
+    guard_version: int | None
 
 
 FIRST, TODAY = RELEASES[0], None
-MIXABLE = {"c22b662": Release("0.1.0", 2, GV), "6a9db37": Release("0.2.0", 3, 7)}
+MIXABLE = {"c22b662": Release("0.1.0", 2, None), "6a9db37": Release("0.2.0", 3, 7)}
 """The releases whose nodes can run together with today's."""
 SERVICES = [{"name": "app", "kind": "command", "run": ["sleep", "3600"]}]
 SHORT_LOG = {"trailing_logs": 10}
@@ -108,24 +110,25 @@ def check_logs(cluster):
         assert not bad, (daemon.node_id, bad[:3])
 
 
-def rolling(directory):
-    with running(PREVIOUS, directory) as cluster:
+def rolling(old, directory):
+    with running(old, directory) as cluster:
         one, two, three = cluster.form().daemons
         cluster.lead_with(one)
         with Load(cluster) as load:
             load.goes_on()
             restart_by_snapshot(cluster, load, three, TODAY)
-            restart_by_snapshot(cluster, load, three, PREVIOUS)  # A downgrade is still possible.
+            restart_by_snapshot(cluster, load, three, old)  # A downgrade is still possible.
             restart_by_snapshot(cluster, load, three, TODAY)
-            commands(cluster, TODAY, leader=one, follower=three)
-            commands(cluster, PREVIOUS, leader=three, follower=one)
-            restart_by_snapshot(cluster, load, two, PREVIOUS)
+            commands(cluster, TODAY, old, leader=one, follower=three)
+            commands(cluster, old, TODAY, leader=three, follower=one)
+            restart_by_snapshot(cluster, load, two, old)
             builds = {m["id"]: (m["version"], m["build"]) for m in three.call("members")["members"]}
-            assert builds["node-1"] == ("0.1.0", None), builds
+            assert builds["node-1"][0] == MIXABLE[old].version, builds
+            assert builds["node-1"][1] != build_id(), builds
             assert builds["node-3"] == (nefia.__version__, build_id()), builds
             restart_by_snapshot(cluster, load, two, TODAY)
             cluster.lead_with(one)
-            assert serving(cluster).status()["feature_level"] < FEATURES
+            assert serving(cluster).status()["feature_level"] == MIXABLE[old].feature_level
             assert one.stop() == 0
             load.goes_on()
             start_as(TODAY, one)
@@ -137,7 +140,8 @@ def rolling(directory):
         data.check_requests(serving(cluster), {"requests": load.answered})
         assert run(TODAY, one, "cluster", "members", "-o", "wide").count(build_id()) == 3
         check_logs(cluster)
-        newer_data_is_refused(cluster, directory / "level-3.snapshot")
+        if MIXABLE[old].feature_level < 3:
+            newer_data_is_refused(cluster, old, directory / "level-3.snapshot")
     return f"{len(load.answered)} changes, none lost; longest wait {load.longest_silence:.1f} s"
 
 
@@ -154,7 +158,7 @@ def restart_by_snapshot(cluster, load, follower, release):
         cluster.wait_equal()
 
 
-def commands(cluster, release, *, leader, follower):
+def commands(cluster, release, other, *, leader, follower):
     """Use one release's command with a leader of the other, directly and through a follower."""
     cluster.lead_with(leader)
     serving(cluster)
@@ -181,15 +185,15 @@ def commands(cluster, release, *, leader, follower):
         assert run(release, leader, *words.split()), words
     saved = str(leader.state_dir / "saved.snapshot")
     run(release, leader, "snapshot", "save", saved)
-    for client in (TODAY, PREVIOUS):
+    for client in (release, other):
         run(client, leader, "snapshot", "inspect", saved)
 
 
-def newer_data_is_refused(cluster, saved):
+def newer_data_is_refused(cluster, old, saved):
     """Level 3 alone leaves a snapshot readable. With its records it is newer, and never corrupt."""
     leader, newer = serving(cluster), EXIT_CODES["newer_format"]
     run(TODAY, leader, "snapshot", "save", str(saved))
-    run(PREVIOUS, leader, "snapshot", "inspect", str(saved))
+    run(old, leader, "snapshot", "inspect", str(saved))
     for daemon in cluster.daemons:
         configure(daemon, state_limit="256MiB")
         daemon.process.send_signal(signal.SIGHUP)
@@ -199,11 +203,11 @@ def newer_data_is_refused(cluster, saved):
         return b'"state_limit"' in saved.read_bytes()
 
     until(has_level_3_record, "the state limit is in a snapshot")
-    assert "has format 2" in run(PREVIOUS, leader, "snapshot", "inspect", str(saved), status=newer)
+    assert "has format 2" in run(old, leader, "snapshot", "inspect", str(saved), status=newer)
     assert leader.stop() == 0
     leader.config.write_text(leader.config.read_text().replace(', "state_limit": "256MiB"', ""))
     snapshots = sorted((leader.state_dir / "cluster" / "snapshots").rglob("*"))
-    assert "has format 2" in run(PREVIOUS, leader, "daemon", status=newer)
+    assert "has format 2" in run(old, leader, "daemon", status=newer)
     assert sorted((leader.state_dir / "cluster" / "snapshots").rglob("*")) == snapshots
     start_as(TODAY, leader)
     serving(cluster)
@@ -211,8 +215,8 @@ def newer_data_is_refused(cluster, saved):
     check_logs(cluster)
 
 
-def repair(directory):
-    with running(PREVIOUS, directory) as cluster:
+def repair(old, directory):
+    with running(old, directory) as cluster:
         one, two, three = cluster.form().daemons
         cluster.lead_with(one)
         with Load(cluster) as load:
@@ -223,11 +227,12 @@ def repair(directory):
             for path in snapshots_of(three):
                 flip_bit(path / "data", 100)
             start_as(TODAY, three)
-            until(lambda: "older nefia" in run(TODAY, three, "cluster", "why"), "why says why")
-            load.goes_on()
-            assert two.stop() == 0
-            load.goes_on()  # The node without a snapshot still stores entries for the quorum.
-            start_as(TODAY, two)
+            if MIXABLE[old].feature_level < 3:  # Such a release sends no snapshot for a repair.
+                until(lambda: "older nefia" in run(TODAY, three, "cluster", "why"), "why says why")
+                load.goes_on()
+                assert two.stop() == 0
+                load.goes_on()  # The node without a snapshot still stores entries for the quorum.
+                start_as(TODAY, two)
             until(lambda: three.status()["healthy"], "the snapshot is repaired")
             load.goes_on()
         cluster.wait_equal()
@@ -250,15 +255,18 @@ def own_guard(daemon, release):
         process.wait()
 
 
-def guard(directory):
-    with running(PREVIOUS, directory, size=1) as cluster:
+def guard(old, directory):
+    with running(old, directory, size=1) as cluster:
         [node] = cluster.daemons
-        with own_guard(node, PREVIOUS):
+        with own_guard(node, old):
             serving(cluster.form())
             assert node.stop() == 0
             start_as(TODAY, node)
-            until(lambda: "the guard speaks version" in node.log_text, "the daemon says why")
-            assert "systemctl restart nefia-guard" in node.log_text
+            if MIXABLE[old].guard_version == ipc.VERSION:
+                serving(cluster)
+            else:
+                until(lambda: "the guard speaks version" in node.log_text, "the daemon says why")
+                assert "systemctl restart nefia-guard" in node.log_text
         serving(cluster)
         assert node.stop() == 0
         with own_guard(node, TODAY):  # The package stops both units, and starts both.
@@ -358,17 +366,26 @@ def replay(_):
     return f"{states} states equal"
 
 
-TRIALS = {trial.__name__: trial for trial in (rolling, repair, guard, format3, killed, replay)}
+TRIALS = {
+    **{
+        trial.__name__: {f"{trial.__name__} from {old}": partial(trial, old) for old in MIXABLE}
+        for trial in (rolling, repair, guard)
+    },
+    **{trial.__name__: {trial.__name__: trial} for trial in (format3, killed, replay)},
+}
+"""Each trial's runs, by their titles."""
 
 
 def main(names):
     if unknown := set(names) - set(TRIALS):
         sys.exit(f"no such trial: {', '.join(sorted(unknown))}; there are {', '.join(TRIALS)}")
+    assert (FIRST, *MIXABLE) == RELEASES, "a release is missing from MIXABLE"
     for release in RELEASES:
         install(release)
     for name in names or TRIALS:
-        with tempfile.TemporaryDirectory(prefix="nefia-upgrade-") as directory:
-            print(f"{name}: {TRIALS[name](Path(directory))}", flush=True)
+        for title, trial in TRIALS[name].items():
+            with tempfile.TemporaryDirectory(prefix="nefia-upgrade-") as directory:
+                print(f"{title}: {trial(Path(directory))}", flush=True)
 
 
 if __name__ == "__main__":
