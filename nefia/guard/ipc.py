@@ -14,7 +14,7 @@ from msgspec import Struct
 
 from nefia.base.errors import NefiaError
 
-VERSION = 7
+VERSION = 8
 """Raise this with every change to a message. `GuardHello` must stay as it is."""
 SOCKET_NAME = "guard.sock"
 LOCK_NAME = "guard.lock"
@@ -84,6 +84,8 @@ class End(_Message, frozen=True, tag="end"):
 
     seq: int
     reason: str
+    force: bool = False
+    """Fence now, even if a graceful stop has begun, because a successor may already serve."""
 
 
 class HubFacts(Struct, frozen=True, forbid_unknown_fields=True, gc=False):

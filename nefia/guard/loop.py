@@ -251,8 +251,8 @@ class GuardLoop:
                 self._notifier.set_peers(addresses)
             case Begin(seq, term, lease_end, stop_budget):
                 machine.begin(now, seq, term=term, lease_end=lease_end, stop_budget=stop_budget)
-            case End(seq, reason):
-                machine.end(now, seq, reason)
+            case End(seq, reason, force):
+                machine.end(now, seq, reason, force=force)
             case Start():
                 self._start(message)
             case Finish(seq, name):

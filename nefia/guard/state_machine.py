@@ -6,7 +6,8 @@ order. `deadline` says when `tick` is due. These rules hold for any order of eve
 * A step that starts something begins only before the lease ends.
 * A daemon cannot begin the same term twice, nor an older term.
 * Half of the stop budget after the tenure's end, all that is left is fenced. The tenure ends with
-  the lease, or earlier if the daemon says so or disconnects.
+  the lease, or earlier if the daemon says so or disconnects. A daemon that has heard of a later
+  term has it fenced at once.
 * Until that fence is done a kill timer is armed, so the kernel kills a guard that is too late.
 * The tenure is over, and another may begin, only when a census finds nothing.
 * Its secret is sent only then, and only once the daemon's process has ended (`fence_proof`).
@@ -177,11 +178,13 @@ class TenureMachine:
             self._services.renew()
         self._out.send(LeaseHeld(tenure.lease_end))
 
-    def end(self, now: float, seq: int, reason: str) -> None:
+    def end(self, now: float, seq: int, reason: str, *, force: bool = False) -> None:
         self._advance_time(now)
         self._last_seq = seq
         self._proof.discard()  # A daemon that can say this can also commit `released`.
         self._end(reason)
+        if force and self._tenure is not None and not self._tenure.is_fenced:
+            self._fence_all(self._tenure)
         if self.is_idle:
             self._out.send(Over(seq))
 

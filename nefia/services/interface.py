@@ -176,8 +176,11 @@ class Guard(Protocol):
     def renew(self, lease_end: float) -> None:
         """Extend the lease without waiting. The guard acknowledges it through `on_lease`."""
 
-    def end(self, reason: str) -> None:
-        """End the tenure without waiting. All external services have only the stop budget."""
+    def end(self, reason: str, *, force: bool = False) -> None:
+        """End the tenure without waiting. All external services have only the stop budget.
+
+        With `force` they are fenced at once, even if the tenure has ended before.
+        """
 
     async def over(self) -> None:
         """Wait until there is a guard that runs nothing, so that a tenure may begin."""

@@ -110,6 +110,25 @@ def test_a_guard_that_wakes_late_skips_the_graceful_stop(machine: TenureMachine)
     assert any(isinstance(effect, KillAll) for effect in machine.take())
 
 
+@pytest.mark.parametrize("now", [0.1, 1.1], ids=["within the lease", "during the graceful stop"])
+def test_a_forced_end_fences_at_once(machine: TenureMachine, now: float) -> None:
+    started(machine)
+    machine.end(now, 3, "a later term", force=True)
+    assert any(isinstance(effect, KillAll) for effect in machine.take())
+    machine.renew(now, 2.0)
+    assert said(machine) == []
+
+
+def test_a_forced_end_does_not_interrupt_the_clean_up(machine: TenureMachine) -> None:
+    machine.start(0.0, 2, order("hook", Plan(after=(Run(("after",)),))))
+    machine.end(0.1, 3, "the lease has ended")
+    machine.seen(0.2, Census())
+    machine.seen(0.2, Census())
+    assert any(isinstance(effect, Spawn) for effect in machine.take())
+    machine.end(0.3, 4, "a later term", force=True)
+    assert machine.take() == []
+
+
 def test_clean_up_waits_until_all_are_gone(machine: TenureMachine) -> None:
     hook = Plan(after=(Run(("after",)),))
     machine.start(0.0, 2, order("hook", hook))

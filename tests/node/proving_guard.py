@@ -66,10 +66,10 @@ class ProvingGuard(StubGuard):
         self._on_begin(self.node, commitment)
         return commitment
 
-    def end(self, reason: str) -> None:
+    def end(self, reason: str, *, force: bool = False) -> None:
         if self.has_daemon() and self._back.is_set():
             self._proof.discard()
-            super().end(reason)
+            super().end(reason, force=force)
 
     def vanish(self) -> None:
         self._proof.discard()

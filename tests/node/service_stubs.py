@@ -353,7 +353,7 @@ class StubGuard:
             self._set_lease(lease_end)
             self.on_lease(lease_end)
 
-    def end(self, reason: str) -> None:
+    def end(self, reason: str, *, force: bool = False) -> None:
         if self.has_daemon():
             self.end_all()
             self._set_lease(-math.inf)

@@ -148,14 +148,15 @@ class GuardClient:
         if self._connection is not None and math.isfinite(lease_end):
             self._connection.renew(Renew(lease_end))
 
-    def end(self, reason: str) -> None:
+    def end(self, reason: str, *, force: bool = False) -> None:
         self._set_available(False)
         if self.lease_end > -math.inf:
             now = self._clock.now()
             self._expect_message_by(min(self._message_due, now + FENCE_AT * self._stop_budget))
         self.lease_end = -math.inf
         if self._connection is not None:
-            self._connection.send(End(self._expect_over(self._connection.next_seq()), reason))
+            seq = self._expect_over(self._connection.next_seq())
+            self._connection.send(End(seq, reason, force))
 
     async def over(self) -> None:
         await self._over.wait()
