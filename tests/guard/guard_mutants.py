@@ -41,8 +41,8 @@ MUTANTS = (
     Mutant(
         "the daemon's word ends the tenure",
         "state_machine",
-        "        self._end(reason)\n        if self.is_idle:",
-        "        if self.is_idle:",
+        "        self._end(reason)\n        if force",
+        "        if force",
     ),
     Mutant(
         "what is left at half of the budget is ended by force",
