@@ -87,6 +87,7 @@ from nefia.node.node import Node, open_node
 from nefia.node.settings import Settings
 from nefia.services.embedded import PROGRAM_STOP_SECONDS, EmbeddedService, Serve
 from nefia.services.factory import ServiceFactory
+from nefia.services.guard_client import promotion_file
 from nefia.services.systemd_units import remove_gates
 from nefia.storage.file_store import FileStore, open_store
 
@@ -97,7 +98,7 @@ if TYPE_CHECKING:
     from nefia.daemon.push.receiver import Receiver
     from nefia.daemon.push.sender import Sender
     from nefia.daemon.statements import Statements
-    from nefia.services.interface import Guard
+    from nefia.services.guard_client.client import GuardClient
     from nefia.state.application import Host
     from nefia.tls.reloader import CredentialsReloader
 
@@ -198,7 +199,7 @@ class Daemon:
         self._manager = ServiceManager(os.environ)
         self._plain_network = TcpNetwork(config.cluster.raft.transport_timeout)
         self._network: Network = self._plain_network
-        self._guard: Guard | None = None
+        self._guard: GuardClient | None = None
         self._service_factory: ServiceFactory | None = None
         self._reloader = Reloader()
         self._one_reload = trio.Lock()
@@ -317,6 +318,8 @@ class Daemon:
         """Open the daemon's outermost nursery. The guard outlives it."""
         make_state_dir(self._config)
         async with trio.open_nursery() as self._guard_nursery:
+            if promotion_file.exists(self._config.state_dir):  # Its hooks may be removed by now.
+                self._guard = await self._guard_nursery.start(self._keep_guard)
             await self._open_guard()
             if self._guard is None:
                 await remove_gates(self._config.state_dir)
@@ -342,7 +345,11 @@ class Daemon:
         # The admin server runs already, so that clients learn why a slow start takes so long.
         if self._http is not None:  # Before the node, which must not lead if the daemon may exit.
             await nursery.start(self._http.run, self._set_unavailable)
-        await nursery.start(self._supervise_node)
+        try:
+            await nursery.start(self._supervise_node)
+        except Exception:
+            await self._await_demotions()
+            raise
         if self._credentials is not None:
             nursery.start_soon(self._credentials.run)
         if self._certificates is not None:
@@ -357,7 +364,16 @@ class Daemon:
         if self._guard is None and any(s.kind in EXTERNAL_KINDS for s in self._config.services):
             self._guard = await self._guard_nursery.start(self._keep_guard)
 
-    async def _keep_guard(self, task_status: trio.TaskStatus[Guard]) -> None:
+    async def _await_demotions(self) -> None:
+        """Let the guard demote the recorded hooks, although this daemon is about to exit.
+
+        The power loss that left them promoted may also be why the node cannot start.
+        """
+        if self._guard is not None and promotion_file.exists(self._config.state_dir):
+            with trio.move_on_after(STOP_SECONDS):
+                await self._guard.over()
+
+    async def _keep_guard(self, task_status: trio.TaskStatus[GuardClient]) -> None:
         from nefia.guard import NODE_ID
         from nefia.services.guard_client.client import open_guard
 
@@ -628,7 +644,7 @@ class Daemon:
         return True
 
     def _annotate(self, status: dict[str, Any]) -> None:
-        """Add the state of certificates, connection tracking, virtual IPs and the last reload."""
+        """Add the state of certificates, connection tracking, virtual IPs, hooks and reloads."""
         if self._credentials is not None:
             self._credentials.annotate(status)
         if self._certificates is not None:
@@ -644,6 +660,8 @@ class Daemon:
             warnings.append(self._service_factory.flows.warning)
         if self._service_factory is not None:
             warnings.append(self._service_factory.addresses.warning)
+        if self._guard is not None:
+            warnings.append(self._guard.promotions.warning)
         add_warnings(status, *warnings)
 
     async def stop(self, everything: trio.CancelScope, reason: str) -> None:

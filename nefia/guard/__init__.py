@@ -10,6 +10,7 @@ it stays small and in memory, and it never blocks. See docs/guarantees.md.
 * `kinds` turns each service of nefia.yaml into a `plan`.
 * `ipc` defines the messages to and from the daemon, and `connection` carries them.
 * `fence_notifier` sends the proof to the other members.
+* `identity` lets the next daemon tell whether this guard has demoted its hooks.
 * `commands` and `sandbox` give commands their environment and explain their failures.
 * `__main__` starts the process, and `logger` writes its log.
 """

@@ -26,6 +26,7 @@ from nefia.base.errors import EXIT_FAILED, EXIT_USAGE
 from nefia.base.footprint import forget_generated_source, freeze_objects
 from nefia.base.system import notify_manager
 from nefia.config import ServiceConfig
+from nefia.guard.identity import note_clean_exit
 from nefia.guard.ipc import (
     LOCK_NAME,
     PREDECESSOR_TIMEOUT_SECONDS,
@@ -92,6 +93,7 @@ def main(arguments: Sequence[str]) -> int:
     if listener is not None:
         notify_manager(notify, "READY=1")
     guard.run()
+    note_clean_exit(state_dir)
     os.close(lock)
     return 0
 

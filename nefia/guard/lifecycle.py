@@ -233,7 +233,8 @@ class Lifecycles:
         """Remove an earlier guard's leftovers of these services, each within `seconds`."""
         assert not self._services
         for name, plan in plans.items():
-            spec = ServiceSpec(name, plan, LEFTOVERS_ENVIRONMENT, seconds, seconds)
+            limit = plan.leftovers_seconds or seconds
+            spec = ServiceSpec(name, plan, LEFTOVERS_ENVIRONMENT, limit, limit)
             service = self._add(spec, Phase.CLEANING)
             self._clean_up(service, plan.leftovers)
 

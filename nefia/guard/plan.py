@@ -63,6 +63,8 @@ class Plan:
     leftovers: Iterable[Step] = ()
     """Steps that remove what an earlier guard may have left. They run before `start`, and also when
     a guard starts."""
+    leftovers_seconds: float | None = None
+    """The time limit for those steps when a guard starts, if the service has one of its own."""
     start: tuple[Step, ...] = ()
     """Steps that start the service."""
     main: tuple[str, ...] = ()

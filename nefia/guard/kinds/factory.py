@@ -98,8 +98,12 @@ def demotion_of(start: Start) -> tuple[str, Plan]:
     if not isinstance(config, HookConfig):
         raise GuardMessageMalformed(f"{config.name} is not a hook")
     environment = {**start.environment, REASON: "its guard has died", **dict(config.env)}
-    plan = Plan(leftovers=_runs(config.on_demote), account=start.account, environment=environment)
-    return config.name, plan
+    return config.name, Plan(
+        leftovers=_runs(config.on_demote),
+        leftovers_seconds=config.stop_timeout,
+        account=start.account,
+        environment=environment,
+    )
 
 
 def _runs(argv: tuple[str, ...]) -> tuple[Run, ...]:

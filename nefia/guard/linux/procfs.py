@@ -38,6 +38,11 @@ def still_runs(pid: int) -> bool:
     return any(not process.exits for process in _read_processes([str(pid)]))
 
 
+def started_at(pid: int) -> int | None:
+    """Return `Process.started`, or None if there is no such process."""
+    return next((process.started for process in _read_processes([str(pid)])), None)
+
+
 def exiting() -> list[int]:
     """Return all exiting processes of the machine.
 

@@ -20,7 +20,9 @@ import trio
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import GuardLost
 from nefia.config import EXTERNAL_KINDS, ServiceConfig
+from nefia.config.schema.services import HookConfig
 from nefia.config.schema.systemd import SystemdConfig
+from nefia.guard.identity import identity_of
 from nefia.guard.ipc import (
     Ask,
     Begin,
@@ -37,7 +39,6 @@ from nefia.guard.ipc import (
     Recipients,
     Renew,
     Section,
-    Start,
     Statuses,
     ToGuard,
 )
@@ -53,6 +54,7 @@ from nefia.services.guard_client.connection import (
 )
 from nefia.services.guard_client.external_service import ExternalService, UnitService
 from nefia.services.guard_client.fallback_fencing import fence_without_guard
+from nefia.services.guard_client.promotions import Promotions
 
 UNIT_ONLY = "NEFIA_GUARD"
 """If this variable is `unit`, systemd runs the guard, and the daemon never starts one itself."""
@@ -107,10 +109,7 @@ class GuardClient:
         """The service that was last started under each name, which gets the guard's messages."""
         self.started: dict[str, ServiceConfig] = {}
         """The services that the guard was asked to run and that may not be gone, by name."""
-        self.undemoted: dict[str, Start] = {}
-        """The hooks that the current guard has started and not stopped, by name."""
-        self._unfinished: tuple[Start, ...] = ()
-        """The hooks of a dead guard, until another guard has run their `on_demote`."""
+        self.promotions = Promotions(state_dir, clock)
         self._is_fenced = True
         """False from the beginning of a tenure until the guard sends `Fenced`."""
         self._has_replaced_guard = False
@@ -223,9 +222,7 @@ class GuardClient:
                 self._lose(error)
                 self._watchdog, self._message_due, self._is_fenced = None, math.inf, True
                 pid, self._pid = self._pid, None
-                undemoted, self.undemoted = self.undemoted, {}
                 if pid is not None and not still_runs(pid):
-                    self._unfinished += tuple(undemoted.values())
                     await self._fence_in_its_place()
                 if not had_one:
                     await sleep(self._clock, RETRY_SECONDS)
@@ -251,6 +248,7 @@ class GuardClient:
         try:
             hello = await connection.hello(self._clock)
             _log.info("guard_found" if process is None else "guard_started", pid=hello.pid)
+            await self.promotions.connected(identity_of(connection.pid), self._configs)
             self._connection, self._pid = connection, connection.pid
             self._loss, self._lost = None, trio.Event()
             connection.send(Recipients(list(self._fence_peers)))
@@ -318,7 +316,7 @@ class GuardClient:
     def _configure(self, connection: GuardConnection) -> None:
         seq = self._expect_over(connection.next_seq())
         try:
-            connection.send(Configure(seq, _sections(self._configs), self._unfinished))
+            connection.send(Configure(seq, _sections(self._configs), self.promotions.orphans()))
         except GuardMessageMalformed as error:
             connection.close(f"the services of nefia.yaml are too large: {error.message}")
 
@@ -359,9 +357,8 @@ class GuardClient:
             case Pledged(commitment):
                 self._commitment, self._is_fenced = commitment, False
             case Over(seq):
-                self.undemoted.clear()
+                self.promotions.guard_is_idle(has_demoted_orphans=seq == self._over_seq)
                 if seq == self._over_seq and self._loss is None:
-                    self._unfinished = ()
                     self.started.clear()
                     self.services.clear()
                     self._over.set()
@@ -411,7 +408,9 @@ def _units_of(services: Iterable[ServiceConfig]) -> set[str]:
 
 
 def _sections(services: Sequence[ServiceConfig]) -> list[Section]:
-    return [to_section(each) for each in services if each.kind in EXTERNAL_KINDS]
+    """Leave out the hooks. Their leftovers are `Promotions.orphans`, which need the room."""
+    external = (each for each in services if each.kind in EXTERNAL_KINDS)
+    return [to_section(each) for each in external if not isinstance(each, HookConfig)]
 
 
 @asynccontextmanager
@@ -428,6 +427,7 @@ async def open_guard(
     client = GuardClient(services, state_dir, clock, environment or {})
     async with trio.open_nursery() as nursery:
         nursery.start_soon(client.run)
+        nursery.start_soon(client.promotions.run)
         nursery.start_soon(client.units.run, clock)
         yield client
         nursery.cancel_scope.cancel()

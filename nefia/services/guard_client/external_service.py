@@ -29,6 +29,7 @@ from nefia.guard.ipc import (
 from nefia.guard.kinds.factory import removal_of, to_section
 from nefia.node.settings import script_digests
 from nefia.services import systemd_units
+from nefia.services.guard_client.promotions import Promotions
 from nefia.services.interface import Tenure
 from nefia.services.tunnel.hook_script import build_hook_script
 
@@ -48,7 +49,7 @@ class GuardLink(Protocol):
     units: systemd_units.Units
     services: dict[str, ExternalService]
     started: dict[str, ServiceConfig]
-    undemoted: dict[str, Start]
+    promotions: Promotions
 
     async def ask(self, make: Callable[[int], ToGuard]) -> str: ...
     def send(self, message: ToGuard) -> None: ...
@@ -97,13 +98,9 @@ class ExternalService:
 
     async def _start(self, start: Start) -> str:
         """Have the guard start the service. Return the error, or ""."""
-
-        def numbered(seq: int) -> Start:
-            if isinstance(self.config, HookConfig):
-                self._guard.undemoted[self.config.name] = start
-            return replace(start, seq=seq)
-
-        return await self._guard.ask(numbered)
+        if isinstance(self.config, HookConfig):
+            await self._guard.promotions.add(self.config, start)
+        return await self._guard.ask(lambda seq: replace(start, seq=seq))
 
     async def finish(self) -> None:
         """Have the guard run the rest of the start. Raises ServiceFailed."""
@@ -176,7 +173,7 @@ class ExternalService:
         name = self.config.name
         error = await self._guard.ask(lambda seq: Stop(seq, name, reason))
         if not error:
-            self._guard.undemoted.pop(name, None)
+            self._guard.promotions.stopped(name)
             self._guard.started.pop(name, None)
         return error
 
