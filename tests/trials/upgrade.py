@@ -54,11 +54,11 @@ class Release:
 
     version: str
     feature_level: int
-    guard_version: int | None
+    guard_version: int
 
 
 FIRST, TODAY = RELEASES[0], None
-MIXABLE = {"c22b662": Release("0.1.0", 2, None), "6a9db37": Release("0.2.0", 3, 7)}
+MIXABLE = {"c22b662": Release("0.1.0", 2, 6), "6a9db37": Release("0.2.0", 3, 7)}
 """The releases whose nodes can run together with today's."""
 SERVICES = [{"name": "app", "kind": "command", "run": ["sleep", "3600"]}]
 SHORT_LOG = {"trailing_logs": 10}
