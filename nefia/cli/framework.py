@@ -162,7 +162,7 @@ def _global_options() -> list[click.Parameter]:
             help="The daemon's state directory, which has admin.sock.",
             callback=_remember,
             expose_value=False,
-            type=click.Path(),
+            type=click.Path(readable=False),  # admin_group may traverse it, but not list it.
         ),
     ]
 

@@ -65,6 +65,13 @@ class TestStatus:
         )
         assert (result.exit_code, result.stderr) == (0, "")
 
+    def test_admin_group_need_not_list_the_state_directory(
+        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        monkeypatch.setattr(os, "access", lambda _, mode: not mode & os.R_OK)
+        result, _ = ask(tmp_path, "status", STATUS, f"--state-dir={tmp_path}", "cluster", "status")
+        assert result.exit_code == 0
+
     def test_without_a_leader(self, tmp_path: Path) -> None:
         lost = STATUS | {"state": "Candidate", "is_leader": False, "leader_id": None}
         result, _ = ask(tmp_path, "status", lost, "cluster", "status")

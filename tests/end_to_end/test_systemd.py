@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import shutil
 import socket
 import subprocess
@@ -207,6 +208,22 @@ def test_the_unit_fits_the_daemon(workdir: Path) -> None:
 @pytest.mark.parametrize("name", ["nefia.service", "nefia-guard.service"])
 def test_a_unit_sees_an_environment_below_root_or_home(name: str) -> None:
     assert settings(UNIT.with_name(name))["ProtectHome"] == "read-only"
+
+
+@pytest.mark.parametrize("name", ["nefia.service", "nefia-guard.service"])
+@pytest.mark.parametrize(("before", "after"), [(None, 0o700), (0o755, 0o710), (0o710, 0o710)])
+def test_a_unit_closes_the_state_directory_but_not_to_admin_group(
+    name: str, before: int | None, after: int, tmp_path: Path
+) -> None:
+    """`tests/trials/shipped.py` tries this with systemd."""
+    unit, directory = settings(UNIT.with_name(name)), tmp_path / "state"
+    assert "StateDirectory" not in unit
+    if before is not None:
+        directory.mkdir()
+        directory.chmod(before)
+    command = unit["ExecStartPre"].removeprefix("+").replace("/var/lib/nefia", str(directory))
+    subprocess.run(shlex.split(command), umask=int(unit["UMask"], 8), check=True)
+    assert directory.stat().st_mode & 0o777 == after
 
 
 def test_the_guard_may_raise_its_priority() -> None:
