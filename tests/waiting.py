@@ -48,9 +48,10 @@ as_soon_as = partial(until, max_pause=POLL_SECONDS)
 
 
 async def eventually(condition: Callable[[], object], seconds: float = LIMIT_SECONDS) -> float:
-    """Wait until `condition` holds, and return how long that took."""
+    """Assert that `condition` comes to hold, and return how long that took."""
     began = trio.current_time()
-    with trio.fail_after(seconds):
+    with trio.move_on_after(seconds):
         while not condition():  # noqa: ASYNC110 - a test may wait for anything
             await trio.sleep(TRIO_POLL_SECONDS)
-    return trio.current_time() - began
+        return trio.current_time() - began
+    raise AssertionError(f"not within {seconds:g} s: {condition}")

@@ -76,8 +76,9 @@ class Workspace:
         return []
 
     def mistake(self, *services: dict[str, Any], **cluster: Any) -> str:
-        [one] = self.mistakes(*services, **cluster)
-        return one
+        found = self.mistakes(*services, **cluster)
+        assert len(found) == 1
+        return found[0]
 
 
 @pytest.fixture

@@ -474,7 +474,7 @@ MUTANTS = (
         "        await self._commit(ReleaseTenure(tenure.term))\n",
         "        await self._commit(ReleaseTenure(tenure.term))\n"
         "        self._replica.resign(reason)\n        await trio.sleep_forever()\n",
-        SERVICES,
+        (f"{SERVICES[0]}::test_a_stopped_daemon_switches_its_services_over",),
         simulated=False,
     ),
     *PROOF_MUTANTS,

@@ -1,13 +1,16 @@
 """Plant each mistake in a copy of the tree, and report which simulator or test notices it.
 
 `python -m tests.mutants.run [--only NAME] [--seeds 200] [--seconds 30]` prints a Markdown table,
-and fails if a mutant survives. The simulator runs before the tests. Each mutant takes at most
+and fails unless each mutant is killed: by a checker's violation or a failed assertion. A mutant
+that first causes any other exception, or whose tests do not end, is broken, because it shows
+nothing about the checks. The simulator runs before the tests. Each mutant takes at most
 `SIMULATION_TIMEOUT_SECONDS` plus `TESTS_TIMEOUT_SECONDS`.
 """
 
 from __future__ import annotations
 
 import argparse
+import json
 import os
 import shutil
 import subprocess
@@ -16,13 +19,13 @@ import tempfile
 from collections import Counter
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
 from attrs import evolve, frozen
 
 from tests import ROOT
+from tests.mutants.failures import crash_in_text
 from tests.mutants.mistakes import MISTAKES, Mutant
 from tests.mutants.mutants import MUTANTS
 
@@ -33,7 +36,7 @@ TESTS_TIMEOUT_SECONDS = 300.0
 CONTROL_TIMEOUT_SECONDS = 1200.0
 """The limit for running all mutants' tests on the unchanged tree."""
 SHOWN_CHARACTERS = 110
-SURVIVED = "SURVIVED"
+SURVIVED, BROKEN = "SURVIVED", "BROKEN"
 SIMULATOR, TEST = "simulator, ", "test: "
 
 SIMULATORS = {
@@ -45,18 +48,21 @@ SIMULATORS = {
 """Each simulator's module, and an expression that returns or raises a seed's violation."""
 SIMULATION = """
 import sys, nefia
+from tests.mutants.failures import crash_in
 from {} import simulate
 assert nefia.__file__.startswith(sys.argv[3]), nefia.__file__
 for seed in range(int(sys.argv[1])):
     try:
         violation = {}
     except Exception as error:
+        if crash := crash_in(error):
+            sys.exit(" ".join(crash.split()))
         violation = f"{{type(error).__name__}}: {{error}}"
     print(" ".join(violation.split()), flush=True)
     if violation:
         break
 """
-"""This program prints one line for each seed: its violation, or an empty line."""
+"""This program prints one line for each seed: its violation, or an empty line. A crash ends it."""
 
 
 @frozen
@@ -66,6 +72,12 @@ class Verdict:
 
     by: str = ""
     seeds_without: int | None = None
+    crash: str = ""
+    """The error of a broken mutant, which `by` has run into."""
+
+    @property
+    def is_killed(self) -> bool:
+        return bool(self.by) and not self.crash
 
 
 class NotApplicable(Exception):
@@ -94,10 +106,10 @@ def judged(mutant: Mutant, seeds: int, seconds: float) -> Verdict:
         copy_tree(tree)
         (tree / mutant.file).write_text(planted(mutant, tree))
         verdict = simulated(tree, mutant, seeds, seconds) if mutant.simulated else Verdict()
-        if not verdict.by:
-            with suppress(subprocess.TimeoutExpired):
-                verdict = evolve(verdict, by=tested(tree, mutant.tests, TESTS_TIMEOUT_SECONDS))
-        return verdict
+        if verdict.by:
+            return verdict
+        of_tests = tested(tree, mutant.tests, TESTS_TIMEOUT_SECONDS)
+        return evolve(of_tests, seeds_without=verdict.seeds_without)
 
 
 def control(mutants: Sequence[Mutant]) -> None:
@@ -106,8 +118,8 @@ def control(mutants: Sequence[Mutant]) -> None:
         tree = Path(directory).resolve()
         copy_tree(tree)
         tests = tuple(sorted({test for mutant in mutants for test in mutant.tests}))
-        if failed := tested(tree, tests, CONTROL_TIMEOUT_SECONDS):
-            raise RuntimeError(f"nothing is planted, and yet there fails {failed}")
+        if (verdict := tested(tree, tests, CONTROL_TIMEOUT_SECONDS)).by:
+            raise RuntimeError(f"nothing is planted, and yet fails {verdict.by} {verdict.crash}")
 
 
 def simulated(tree: Path, mutant: Mutant, seeds: int, seconds: float) -> Verdict:
@@ -121,47 +133,74 @@ def simulated(tree: Path, mutant: Mutant, seeds: int, seconds: float) -> Verdict
     except subprocess.TimeoutExpired as cut:
         # The mutant may have caused the hang, but a hang does not count as a diagnosis.
         return Verdict(seeds_without=(cut.stdout or b"").count(b"\n"))
-    if end.returncode != 0:
-        raise RuntimeError(f"the simulation could not be run:\n{end.stderr}")
     lines = end.stdout.splitlines()
     passed = lines.count("")
-    said = f"{SIMULATOR}seed {len(lines)}: {lines[-1]}" if passed < len(lines) else ""
-    return Verdict(said, passed)
+    seed = f"{SIMULATOR}seed {passed + 1}"
+    if end.returncode != 0:
+        return Verdict(seed, passed, last_line(end))
+    if passed == len(lines):
+        return Verdict(seeds_without=passed)
+    if crash := crash_in_text(lines[-1]):
+        return Verdict(seed, passed, crash)
+    return Verdict(f"{seed}: {lines[-1]}", passed)
 
 
-def tested(tree: Path, tests: tuple[str, ...], limit: float) -> str:
-    """Return the first of `tests` that fails, or "" if none does. Raises TimeoutExpired."""
-    command = [sys.executable, "-m", "pytest", "-q", "-x", "-p", "no:cacheprovider", *tests]
-    end = subprocess.run(command, cwd=tree, capture_output=True, text=True, timeout=limit)
+def tested(tree: Path, tests: tuple[str, ...], limit: float) -> Verdict:
+    """Return the verdict of the first of `tests` that fails."""
+    failure = tree / "first-failure.json"
+    command = [sys.executable, "-m", "pytest", "-q", "-x", "-p", "no:cacheprovider"]
+    command += ["-p", "tests.mutants.failures", f"--first-failure={failure}", *tests]
+    try:
+        end = subprocess.run(command, cwd=tree, capture_output=True, text=True, timeout=limit)
+    except subprocess.TimeoutExpired:
+        return Verdict(TEST + " ".join(tests), crash=f"no end within {limit:g} s")
     if end.returncode == 0:
-        return ""
-    failed = [line for line in end.stdout.splitlines() if line.startswith("FAILED ")]
-    if end.returncode != 1 or not failed:
-        raise RuntimeError(f"the tests could not be run:\n{end.stdout}{end.stderr}")
-    return TEST + failed[0].removeprefix("FAILED ").partition(" - ")[0]
+        return Verdict()
+    if not failure.exists():
+        return Verdict(TEST + " ".join(tests), crash=last_line(end))
+    test, crash = json.loads(failure.read_text())
+    return Verdict(TEST + test, crash=crash)
+
+
+def last_line(end: subprocess.CompletedProcess[str]) -> str:
+    """Return why a program has failed, which is the last thing that it says."""
+    said = (end.stdout + end.stderr).strip()
+    return said.rpartition("\n")[2] or f"exit status {end.returncode}"
 
 
 def row(mutant: Mutant, verdict: Verdict) -> str:
-    shown = (verdict.by or SURVIVED).replace("|", "/")
-    if len(shown) > SHOWN_CHARACTERS and not shown.startswith(TEST):
-        shown = shown[: SHOWN_CHARACTERS - 3] + "..."
-    if shown.startswith(TEST):
-        shown = f"`{shown.removeprefix(TEST)}`"
+    if verdict.by.startswith(TEST):
+        shown = f"`{verdict.by.removeprefix(TEST)}`"
+    else:
+        shown = shortened(verdict.by or SURVIVED)
+    if verdict.crash:
+        shown = f"{BROKEN}, {shown}: {shortened(verdict.crash)}"
     without = "not asked" if verdict.seeds_without is None else str(verdict.seeds_without)
-    return f"| {mutant.mistake} | {mutant.name} | {shown} | {without} |"
+    return f"| {mutant.mistake} | {mutant.name} | {shown.replace('|', '/')} | {without} |"
+
+
+def shortened(text: str) -> str:
+    return text if len(text) <= SHOWN_CHARACTERS else text[: SHOWN_CHARACTERS - 3] + "..."
+
+
+def outcome(verdict: Verdict) -> str:
+    return BROKEN if verdict.crash else verdict.by.partition(" ")[0].strip(",:") or SURVIVED
 
 
 def summary(verdicts: Sequence[tuple[Mutant, Verdict]]) -> str:
     survived = sorted({mutant.mistake for mutant, verdict in verdicts if not verdict.by})
-    by_simulator = sorted(
-        {mutant.mistake for mutant, verdict in verdicts if verdict.by.startswith(SIMULATOR)}
-    )
-    kinds = Counter(verdict.by.partition(" ")[0].strip(",:") or SURVIVED for _, verdict in verdicts)
+    by_simulator = sorted({m.mistake for m, verdict in verdicts if outcome(verdict) == "simulator"})
+    kinds = Counter(outcome(verdict) for _, verdict in verdicts)
     said = ", ".join(f"{kind}: {kinds[kind]}" for kind in sorted(kinds))
     lines = [
         f"{len(verdicts)} mutants of {len({m.mistake for m, _ in verdicts})} mistakes; {said}",
         f"mistakes that the simulator notices: {', '.join(map(str, by_simulator)) or 'none'}",
         *(f"mistake {number} is survived: {MISTAKES[number]}" for number in survived),
+        *(
+            f"{mutant.name!r} is broken: repair it, or name a test that asserts what it breaks"
+            for mutant, verdict in verdicts
+            if verdict.crash
+        ),
     ]
     return "\n".join(lines)
 
@@ -188,7 +227,7 @@ def main(arguments: list[str] | None = None) -> int:
             print(row(mutant, verdict), flush=True)
             verdicts.append((mutant, verdict))
     print(f"\n{summary(verdicts)}")
-    return 0 if all(verdict.by for _, verdict in verdicts) else 1
+    return 0 if all(verdict.is_killed for _, verdict in verdicts) else 1
 
 
 if __name__ == "__main__":

@@ -288,9 +288,9 @@ async def test_a_forbidden_frame_closes_a_peers_lane(
     channel = await here.enter(hello_of("peer"))
     await channel.send(kind, body)
     await ends(channel)
+    assert here.node.events.messages == []
     [told] = here.reasons("garbage")
     assert reason in str(told)
-    assert here.node.events.messages == []
 
 
 async def test_a_bug_is_not_hidden(autojump_clock: MockClock) -> None:

@@ -20,9 +20,10 @@ SILENCE_SECONDS = 1.3
 
 async def change_after(cluster: Cluster, old: str, limit_seconds: float) -> None:
     """Check that another node acknowledges the next change within the limit."""
-    with trio.fail_after(limit_seconds):
+    with trio.move_on_after(limit_seconds) as limit:
         leader = await cluster.new_leader(old)
         await cluster.push(leader, f"after {old}")
+    assert not limit.cancelled_caught, f"no other node acknowledged within {limit_seconds} s"
 
 
 async def test_failover_after_a_crash_takes_300_ms(cluster: Cluster) -> None:

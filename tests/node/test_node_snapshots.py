@@ -45,6 +45,7 @@ async def test_a_snapshot_is_taken_when_enough_was_applied(nursery: trio.Nursery
     await fill(cluster, 50)
     await cluster.until(lambda: all(base_index(cluster, name) > 30 for name in cluster.up))
     for name in cluster.up:
+        assert held(cluster, name), "the log is compacted, but there is no snapshot"
         newest = held(cluster, name)[0]
         assert base_index(cluster, name) == newest - TRAILING
         assert len(held(cluster, name)) <= FEW.retain

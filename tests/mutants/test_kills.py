@@ -1,0 +1,90 @@
+"""Only a violation or a failed assertion kills a mutant. Any other failure breaks the run."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from attrs import evolve
+
+from tests import ROOT
+from tests.mutants import run
+from tests.mutants.failures import crash_in
+from tests.mutants.mutants import CORE, MUTANTS
+from tests.mutants.run import Verdict
+from tests.simulation.checkers import Violation
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        AssertionError("1 == 2"),
+        Violation("two leaders"),
+        pytest.fail.Exception("DID NOT RAISE <class 'ValueError'>"),
+        ExceptionGroup("", [ExceptionGroup("", [AssertionError()])]),
+        AssertionError("at 1.5000 s: AssertionError:  (log.py:9 append)"),
+    ],
+    ids=repr,
+)
+def test_a_failed_check_is_no_crash(error: BaseException) -> None:
+    assert crash_in(error) == ""
+
+
+@pytest.mark.parametrize(
+    ("error", "crash"),
+    [
+        (KeyError(1), "KeyError: 1"),
+        (ExceptionGroup("", [AssertionError(), TypeError("x")]), "TypeError: x"),
+        (AssertionError("at 1.5000 s: DataDamaged: x"), "DataDamaged: x"),
+        (AssertionError("'internal' == 'ok'\nNameError: x"), "NameError: x"),
+    ],
+    ids=repr,
+)
+def test_any_other_exception_is_a_crash(error: BaseException, crash: str) -> None:
+    assert crash_in(error) == crash
+
+
+def verdict_of(text: str, tree: Path, monkeypatch: pytest.MonkeyPatch) -> Verdict:
+    monkeypatch.setenv("PYTHONPATH", str(ROOT))
+    (tree / "test_it.py").write_text(f"import pytest, time\n{text}\n")
+    return run.tested(tree, ("test_it.py",), 60)
+
+
+def test_a_failed_assertion_kills(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    verdict = verdict_of("def test_a(): assert 1 == 2", tmp_path, monkeypatch)
+    assert (verdict.by, verdict.is_killed) == ("test: test_it.py::test_a", True)
+
+
+CRASHES = {
+    "NameError": "def test_a(): missing",
+    "in collect": "import missing",
+    "in setup": "@pytest.fixture\ndef a(): assert False\ndef test_a(a): pass",
+    "Timeout": "@pytest.mark.timeout(0.01)\ndef test_a(): time.sleep(30)",
+    "TypeError": "def test_a(): print('a daemon has logged TypeError: x'); assert False",
+    "no tests ran": "",
+}
+
+
+@pytest.mark.parametrize("crash", CRASHES)
+def test_other_failures_do_not(crash: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    verdict = verdict_of(CRASHES[crash], tmp_path, monkeypatch)
+    assert crash in verdict.crash
+    assert not verdict.is_killed
+
+
+def test_tests_that_do_not_end_do_not_kill(tmp_path: Path) -> None:
+    verdict = run.tested(tmp_path, ("test_it.py",), 0.001)
+    assert (verdict.crash, verdict.is_killed) == ("no end within 0.001 s", False)
+
+
+@pytest.mark.parametrize("simulator", ["core", "corruptions"])
+def test_a_crash_in_a_simulator_fails_the_run(
+    simulator: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """The first raises the exception, and the second reports it like a violation."""
+    old = "        if index <= self.commit_index:\n            return\n"
+    mutant = evolve(MUTANTS[0], file=CORE, old=old, new="        {}[index]\n", simulator=simulator)
+    monkeypatch.setattr(run, "MUTANTS", [mutant])
+    monkeypatch.setattr(run, "control", lambda _: None)
+    assert run.main([]) == 1
+    assert "| BROKEN, simulator, seed 1: KeyError: " in capsys.readouterr().out
