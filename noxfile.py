@@ -198,6 +198,13 @@ def install_by_the_manual(session: nox.Session) -> None:
 
 
 @nox.session
+def shipped(session: nox.Session) -> None:
+    """The package and its units on three Debian machines, as in .ci/run; about three minutes."""
+    install(session, "test")
+    session.run("python", "-m", "tests.trials.shipped", *session.posargs)
+
+
+@nox.session
 def machines(session: nox.Session) -> None:
     """Three Debian machines form a hub, are hurt and upgraded; about ten minutes. As root, with
     mmdebstrap and systemd-nspawn; the arguments are those of tests/trials/machines.py."""

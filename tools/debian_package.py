@@ -20,7 +20,10 @@ RELEASES = {"bookworm": "deb12", "trixie": "deb13"}
 NEEDED = "ca-certificates,debhelper,dpkg-dev,make,python3-venv"
 NETWORK = ("/etc/resolv.conf", "/etc/hosts", "/etc/ssl/certs/ca-certificates.crt")
 """Files by which this machine reaches PyPI: a network may have a CA of its own."""
-BUILD = "cd /root/nefia && env -u TMPDIR PATH=/usr/sbin:/usr/bin DH_QUIET=1 debian/rules binary"
+BUILD = """
+cd /root/nefia && env -u TMPDIR -u PIP_FIND_LINKS PATH=/usr/sbin:/usr/bin debian/rules binary
+"""
+"""The variables that it unsets name directories of this machine."""
 CHANGELOG = """\
 nefia ({version}) {release}; urgency=medium
 
@@ -55,15 +58,20 @@ def commits(source: Path) -> int:
     return int(subprocess.run(count, cwd=source, check=True, capture_output=True).stdout)
 
 
+def build_system(release: str) -> Path:
+    """Return the root directory of a Debian that can build packages, which is made on first use."""
+    return system(release, f"--include={NEEDED}")
+
+
 def _build_in(release: str, source: Path, out: Path) -> None:
     """Raises CalledProcessError, with what failed on stderr."""
     out.mkdir(parents=True, exist_ok=True)
     root = source.with_name("system")
-    with layer(system(release, f"--include={NEEDED}"), root):
+    with layer(build_system(release), root):
         shutil.copytree(source, root / "root/nefia")
         for path in filter(Path.exists, map(Path, NETWORK)):
             shutil.copy(path, root / path.relative_to("/"))
-        subprocess.run(["chroot", root, "sh", "-c", BUILD], check=True)
+        subprocess.run(["chroot", root, "sh", "-c", BUILD], check=True, stdout=subprocess.DEVNULL)
         [package] = root.glob("root/nefia_*.deb")
         shutil.copy(package, out)
 

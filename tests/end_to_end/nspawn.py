@@ -15,6 +15,7 @@ import os
 import subprocess
 import tempfile
 import time
+from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
@@ -61,12 +62,19 @@ def end_group(group: Path) -> None:
         os.rmdir(directory)
 
 
+def inner_pid(pid: int) -> int | None:
+    """Return the process's pid in its nested namespace, or None if it has none or is gone."""
+    with suppress(OSError):
+        status = Path(f"/proc/{pid}/status").read_text()
+        _, *inner = status.partition("NSpid:")[2].splitlines()[0].split()
+        return int(inner[-1]) if inner else None
+    return None
+
+
 def is_init(pid: int, root: Path) -> bool:
     """Return whether the process is PID 1 of a nested namespace, with `root` as its root."""
     try:
-        status = Path(f"/proc/{pid}/status").read_text()
-        _, *inner = status.partition("NSpid:")[2].splitlines()[0].split()
-        return inner[-1:] == ["1"] and root.samefile(f"/proc/{pid}/root") and not root.samefile("/")
+        return inner_pid(pid) == 1 and root.samefile(f"/proc/{pid}/root") and not root.samefile("/")
     except OSError:
         return False
 
@@ -139,6 +147,28 @@ class Machine(Opened):
             pids = (self._group / "payload/init.scope/cgroup.procs").read_text().split()
             return next((pid for pid in map(int, pids) if is_init(pid, self.root)), None)
         return None
+
+    def _pids(self, unit: str = "") -> Iterator[int]:
+        """Yield the processes of the machine or of one unit, as seen from here."""
+        top = self._group / "payload/system.slice" / unit if unit else self._group
+        for directory, _, _ in os.walk(top):
+            with suppress(OSError):
+                yield from map(int, Path(directory, "cgroup.procs").read_text().split())
+
+    def command_lines(self) -> set[bytes]:
+        """Return the content of /proc/PID/cmdline of each process. This starts nothing there."""
+        found = set()
+        for pid in self._pids():
+            with suppress(OSError):
+                found.add(Path(f"/proc/{pid}/cmdline").read_bytes())
+        return found
+
+    def main_pid(self, service: str) -> int:
+        """Return the pid of a service's main process, as seen from here."""
+        inner = self.run("systemctl", "show", "--value", "--property=MainPID", service).stdout
+        pids = self._pids(f"{service}.service")
+        [pid] = [each for each in pids if inner_pid(each) == int(inner)]
+        return pid
 
     @property
     def prefix(self) -> tuple[str, ...]:

@@ -22,6 +22,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from importlib import import_module
 from pathlib import Path
 
@@ -31,7 +32,7 @@ from tests.trials import scenarios
 from tests.trials.hub import Hub, changes_go_on, elections, form, listening
 from tests.trials.images import INSTALL, image_of_checkout
 from tests.waiting import until
-from tools.debian_package import ROOT, build
+from tools.debian_package import ROOT, build, build_system
 
 LATE_SECONDS = 3.0
 """A machine gets its address this long after its systemd has started nefia."""
@@ -169,12 +170,14 @@ def remove(hub: Hub) -> None:
 def packages(commit: str, release: str, directory: Path) -> tuple[Path, Path]:
     """Build the packages of an earlier commit and of this checkout."""
     source = directory / "earlier"
-    subprocess.run(["git", "worktree", "add", "--quiet", "--detach", source, commit], check=True)
-    try:
-        earlier = build(source, release, directory)
-    finally:
-        subprocess.run(["git", "worktree", "remove", "--force", source], check=True)
-    return earlier, build(ROOT, release, directory)
+    subprocess.run(["git", "clone", "--quiet", "--shared", "-n", ROOT, source], check=True)
+    commit = subprocess.check_output(["git", "rev-parse", commit], cwd=ROOT, text=True).strip()
+    subprocess.run(["git", "checkout", "--quiet", "--detach", commit], cwd=source, check=True)
+    build_system(release)  # Both builds need it, and only one may make it.
+    with ThreadPoolExecutor() as pool:
+        earlier = pool.submit(build, source, release, directory / "earlier-package")
+        later = pool.submit(build, ROOT, release, directory / "later-package")
+    return earlier.result(), later.result()
 
 
 def faults_and_upgrade(options: argparse.Namespace, directory: Path) -> None:

@@ -1,0 +1,226 @@
+"""CI's run of what is shipped: the Debian package and its units, on three machines with systemd.
+
+    python -m tests.trials.shipped [--packages EARLIER LATER]
+
+The machines form the README's hub from the last release's package, with a command and a unit
+beside it. They are upgraded to this checkout's package by the manual's playbook, and go through a
+failover, a stuck guard and a reload. No service may ever run on two of them.
+
+The exit status is `NOT_RUN` if this host cannot do all of that. It is decided by trying a bare
+Debian before nefia is built, so that no failure of nefia can be taken for it.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from pathlib import Path
+
+from tests import ROOT
+from tests.end_to_end.nspawn import Machine, base_image
+from tests.end_to_end.virtual_ip_watch import repeating
+from tests.freezer import has_freezer, unkillable
+from tests.hosts import TOOLS, Switch
+from tests.manual.pages import blocks
+from tests.releases import RELEASES
+from tests.trials.hub import VIRTUAL_IP, Hub, changes_go_on, join, listening, status_of
+from tests.trials.machines import install, packages, try_units, upgrade
+from tests.waiting import at_leisure
+from tools.debian_package import build_system
+
+NOT_RUN = 77
+DEBIAN = "bookworm"
+PROGRAMS = (*TOOLS, "git", "mmdebstrap", "systemd-nspawn", "wg-quick", "wireguard-go")
+MEMORY, NEEDED_BYTES = Path("/dev/shm"), 3 << 30
+SAMPLE_SECONDS = 0.05
+"""A shorter overlap may go unseen."""
+SLEEPERS = {"command": b"sleep\x007001\x00", "unit": b"sleep\x007002\x00"}
+"""The command line of each service's process. Both ignore SIGTERM, so only force ends them."""
+SERVICES = """\
+  - name: command
+    kind: command
+    run: [sh, -c, "trap '' TERM; exec sleep 7001"]
+    stop_timeout: 200ms
+  - {name: unit, kind: systemd, unit: sleeper.service, stop_timeout: 200ms}
+"""
+UNIT = """\
+[Service]
+ExecStart=sh -c 'trap "" TERM; exec sleep 7002'
+"""
+
+
+class CannotRun(Exception):
+    """This host lacks something. The text says what."""
+
+
+def check_host(directory: Path) -> None:
+    """Build the bare systems, and boot one. Raises CannotRun."""
+    if os.geteuid() != 0:
+        raise CannotRun("containers need root")
+    if missing := [each for each in PROGRAMS if shutil.which(each) is None]:
+        raise CannotRun(f"these programs are missing: {', '.join(missing)}")
+    if " cgroup2 " not in Path("/proc/self/mounts").read_text():
+        raise CannotRun("cgroup v2 is not mounted")
+    if not Path("/dev/net/tun").exists():
+        raise CannotRun("wireguard-go needs /dev/net/tun")
+    if subprocess.run(["git", "cat-file", "-e", RELEASES[-1]], cwd=ROOT).returncode:
+        raise CannotRun(f"this clone lacks the last release, commit {RELEASES[-1]}")
+    try:
+        with ThreadPoolExecutor() as pool:
+            image, _ = pool.map(lambda make: make(DEBIAN), (base_image, build_system))
+    except subprocess.CalledProcessError as error:
+        raise CannotRun("mmdebstrap could not build a bare Debian") from error
+    try:
+        with Switch() as switch, Machine(image, directory, "bare", switch, "10.99.0.1"):
+            pass
+    except (AssertionError, OSError, subprocess.SubprocessError) as error:
+        raise CannotRun(f"a bare Debian does not boot in systemd-nspawn: {error}") from error
+
+
+def form(hub: Hub, package: Path) -> None:
+    """Form the hub with the README's commands, and connect the remote host as its client."""
+    first, *others = [hub.add(f"node-{n}") for n in (1, 2, 3)]
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(lambda machine: install(hub, machine, package), hub.machines))
+    for machine in hub.machines:
+        (machine.root / "etc/systemd/system/sleeper.service").write_text(UNIT)
+    [cluster] = [block.text for block in blocks("README.md") if block.text.startswith("cluster:")]
+    config = first.root / "etc/nefia/nefia.yaml"
+    config.write_text(f"{cluster}services:\n{SERVICES}")
+    hub.type(first, f"nefia tunnel init --virtual-ip {VIRTUAL_IP}/24")
+    hub.type(first, "nefia cluster init --tls")
+    hub.type(first, "systemctl enable --now nefia")
+    for machine in others:
+        join(hub, first, machine)
+    hub.type(first, "nefia tunnel add laptop --output /root/wg0.conf")
+    hub.remote.run("wg-quick", "up", shutil.copy(first.root / "root/wg0.conf", hub.directory))
+    serving(hub)
+
+
+def sleepers(machine: Machine) -> set[str]:
+    """Return the services that have a process there, whatever nefia says about them."""
+    running = machine.command_lines()
+    return {name for name, line in SLEEPERS.items() if line in running}
+
+
+def serving(hub: Hub) -> Machine:
+    """Return the leader of the healthy hub, once it runs all services."""
+    leader = hub.settled()
+    at_leisure(lambda: sleepers(leader) == SLEEPERS.keys(), f"{leader.name} runs the services")
+    return leader
+
+
+@contextmanager
+def never_on_two(hub: Hub) -> Iterator[None]:
+    """Raises AssertionError after the block if a service ran on two machines at once."""
+    overlaps: set[str] = set()
+
+    def sample() -> None:
+        # The second pass keeps a move between two looks from counting as an overlap.
+        first = {machine: sleepers(machine) for machine in hub.machines}
+        both = {each.name: found & sleepers(each) for each, found in first.items() if found}
+        for service in SLEEPERS:
+            if len(names := [name for name in both if service in both[name]]) > 1:
+                overlaps.add(f"the {service} ran on {' and '.join(names)} at once")
+
+    with repeating(sample, SAMPLE_SECONDS):
+        yield
+    assert not overlaps, "; ".join(sorted(overlaps))
+
+
+@contextmanager
+def step(hub: Hub, title: str) -> Iterator[Machine]:
+    """Yield the leader. The hub must work again after the block, without an overlap."""
+    hub.say(f"== {title}")
+    with never_on_two(hub), listening(hub, title):
+        yield serving(hub)
+        serving(hub)
+
+
+def await_successor(hub: Hub, leader: Machine) -> None:
+    others = [machine for machine in hub.machines if machine is not leader]
+    at_leisure(lambda: SLEEPERS.keys() in map(sleepers, others), "a successor runs the services")
+    at_leisure(hub.answers, "the successor's hub answers")
+
+
+def stick_guard(hub: Hub, leader: Machine) -> None:
+    """The guard can neither run nor be killed, as when it waits for a lock in the kernel."""
+    with unkillable(leader.main_pid("nefia-guard")):
+        await_successor(hub, leader)
+        assert not sleepers(leader), f"{leader.name} still runs {sleepers(leader)}"
+
+
+def reload(hub: Hub) -> None:
+    """`admin_group` keeps its access whatever systemd runs, and a reload moves nothing."""
+    machine = hub.follower()
+    hub.type(machine, "groupadd ops && useradd --groups ops ada && useradd eve")
+    hub.type(machine, "echo 'admin_group: ops' >> /etc/nefia/nefia.yaml")
+    for command in ("restart nefia", "reload nefia", "restart nefia-guard"):
+        hub.type(machine, f"systemctl {command}")
+        hub.type(machine, "runuser -u ada -- nefia cluster status")
+    hub.type(machine, "runuser -u ada -- nefia --state-dir /var/lib/nefia cluster status")
+    assert "denied" in hub.type(machine, "runuser -u ada -- ls /var/lib/nefia", fails=True)
+    assert "may not" in hub.type(machine, "runuser -u eve -- nefia cluster status", fails=True)
+    leader = hub.settled()
+    term = status_of(leader)["term"]
+    hub.type(leader, "systemctl reload nefia")
+    try_units(hub)
+    assert (serving(hub), status_of(leader)["term"]) == (leader, term)
+
+
+def run(earlier: Path, later: Path, directory: Path) -> None:
+    with Hub(directory, base_image(DEBIAN)) as hub:
+        form(hub, earlier)
+        with changes_go_on(hub):
+            with step(hub, "a rolling upgrade"):
+                upgrade(hub, later, directory)
+            with step(hub, "a failover") as leader:
+                hub.switch_off(leader)
+                await_successor(hub, leader)
+                hub.switch_on(leader)
+            if has_freezer():
+                with step(hub, "a stuck guard") as leader:
+                    stick_guard(hub, leader)
+            with step(hub, "a reload"):
+                reload(hub)
+
+
+def scratch() -> Path | None:
+    """Prefer memory, where one machine's `apt-get` does not delay the leader's writes."""
+    is_usable = os.access(MEMORY, os.W_OK) and shutil.disk_usage(MEMORY).free > NEEDED_BYTES
+    return MEMORY if is_usable else None
+
+
+def main(arguments: list[str] | None = None) -> int:
+    parser = argparse.ArgumentParser(prog="python -m tests.trials.shipped")
+    parser.add_argument("--packages", type=Path, nargs=2, help="earlier and later, already built")
+    options = parser.parse_args(arguments)
+    with tempfile.TemporaryDirectory(prefix="nefia-shipped-", dir=scratch()) as name:
+        directory = Path(name)
+        try:
+            check_host(directory / "bare")
+        except CannotRun as lack:
+            return not_run("the package and its units", str(lack))
+        run(*options.packages or packages(RELEASES[-1], DEBIAN, directory), directory)
+    if not has_freezer():
+        return not_run("the stuck guard", "it needs the freezer of cgroup v1. The rest has passed")
+    print("The package and its units have passed.")
+    return 0
+
+
+def not_run(what: str, reason: str) -> int:
+    print("!" * 100, f"NOT TESTED: {what}: {reason}.", "!" * 100, sep="\n", file=sys.stderr)
+    return NOT_RUN
+
+
+if __name__ == "__main__":
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("told to end"))  # Clean up on SIGTERM.
+    sys.exit(main())
