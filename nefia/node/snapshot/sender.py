@@ -156,7 +156,8 @@ class SnapshotSender:
                 _log.warning("snapshot_not_installed", peer=peer, match_index=match_index)
                 self._replica.post(partial(self._failed, peer))
                 return
-            if match_index >= self._replica.raft.log.last_index - PROMOTION_LAG_ENTRIES:
+            # Even in a short log, a follower that never installs the snapshot must be noticed.
+            if match_index >= max(index, self._replica.raft.log.last_index - PROMOTION_LAG_ENTRIES):
                 return
             self._snapshotter.held[peer] = max(index, match_index)
             await sleep(self._clock, WATCH_SECONDS)
