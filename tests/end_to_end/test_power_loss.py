@@ -1,0 +1,69 @@
+"""A hook's `on_demote` after its daemon, or daemon and guard together, have died."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from nefia.services.guard_client import promotion_file
+from tests.end_to_end.cluster import PATIENT, Daemon, new_cluster
+from tests.processes import lives
+from tests.services.test_guard_client import guard_of
+from tests.waiting import until
+
+
+def configure(daemon: Daemon, *services: dict[str, object]) -> None:
+    config = json.loads(daemon.config.read_text()) | {"services": services}
+    daemon.config.write_text(json.dumps(config))
+
+
+def said(daemon: Daemon) -> list[str]:
+    return daemon.log.with_name("said").read_text().split()
+
+
+@pytest.fixture
+def promoted(workdir: Path) -> Iterator[Daemon]:
+    (workdir / "said").touch()
+    on, off = (["sh", "-c", f"echo {word} >> {workdir}/said"] for word in ("on", "off"))
+    with new_cluster(workdir, 1, raft=PATIENT) as cluster:
+        (daemon,) = cluster.daemons
+        configure(daemon, {"name": "dhcp", "kind": "hook", "on_promote": on, "on_demote": off})
+        cluster.form()
+        until(lambda: said(daemon) == ["on"], "the hook is promoted")
+        yield daemon
+
+
+def lose_power(daemon: Daemon) -> None:
+    daemon.pause()
+    os.kill(guard := guard_of(daemon.state_dir), signal.SIGKILL)
+    daemon.kill()
+    until(lambda: not lives(guard), "the guard is dead")
+
+
+def test_it_runs_although_no_service_is_left(promoted: Daemon) -> None:
+    lose_power(promoted)
+    configure(promoted)
+    promoted.start()
+    until(lambda: said(promoted) == ["on", "off"], "the hook is demoted")
+    until(lambda: not promotion_file.exists(promoted.state_dir), "and forgotten")
+
+
+def test_it_runs_although_the_node_cannot_start(promoted: Daemon) -> None:
+    lose_power(promoted)
+    (promoted.state_dir / "cluster" / "restoring").touch()
+    assert promoted.cli("daemon").returncode != 0
+    assert said(promoted) == ["on", "off"]
+
+
+def test_it_runs_once_if_the_guard_outlives_the_daemon(promoted: Daemon) -> None:
+    promoted.kill()
+    promoted.start()
+    until(lambda: said(promoted).count("on") == 2, "the hook is promoted again")
+    assert promoted.stop() == 0
+    assert said(promoted) == ["on", "off", "on", "off"]
+    assert not promotion_file.exists(promoted.state_dir)
