@@ -99,6 +99,7 @@ MESSAGES = {
     "entries_salvaged": "Salvaged intact entries from a corrupt log.",
     "entries_copied": "Copied log entries from another voter.",
     "entries_set_aside": "Kept a copy of log entries before replacing them.",
+    "committed_entries_lost": "A node has lost log entries that it had acknowledged.",
     "gap_filled": "Fetched lost log entries from a peer.",
     "gap_not_filled": "Could not fetch lost log entries from a peer.",
     "command_failed": "A committed command could not be applied, and changed nothing.",

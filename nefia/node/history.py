@@ -29,6 +29,7 @@ DISK_LOW = "disk_low"
 CERTIFICATE_EXPIRING = "certificate_expiring"
 LOG_CORRUPTED = "log_damaged"
 LOG_REPAIRED = "log_healed"
+ENTRIES_LOST = "entries_lost"
 
 RETRY_SECONDS = 1.0
 """The longest wait before a change that a busy leader has refused is retried."""

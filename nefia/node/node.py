@@ -482,6 +482,7 @@ class Node:
             *self.limiter.warnings(),
             self.fence_proofs.warning,
             self._digest_checker.warning,
+            *self.health_events.warnings(),
         )
 
     async def members(self) -> dict[str, Any]:

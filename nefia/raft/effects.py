@@ -12,7 +12,7 @@ from typing import TypeAlias
 from attrs import define, field, frozen
 
 from nefia.raft.configuration import Configuration
-from nefia.raft.entries import Entry, HardState, SnapshotMeta
+from nefia.raft.entries import Entry, HardState, Loss, SnapshotMeta
 from nefia.raft.messages import Message
 
 
@@ -32,6 +32,8 @@ class Write:
     """If set, it replaces the whole log before `entries` are written."""
     compact: SnapshotMeta | None = None
     """If set, the log's new base. The entries up to it may be deleted."""
+    loss: Loss | None = None
+    """The committed entries that this write drops. The driver sets it (`node.monitors.losses`)."""
 
 
 @frozen
@@ -141,6 +143,13 @@ class RepairFinished:
     node_id: str
 
 
+@frozen
+class LogWentBack:
+    """A voter lacks entries that it has acknowledged to this leader, and reports no corruption."""
+
+    loss: Loss
+
+
 Notice: TypeAlias = (
     RoleChanged
     | LeaderChanged
@@ -150,6 +159,7 @@ Notice: TypeAlias = (
     | Removed
     | RepairStarted
     | RepairFinished
+    | LogWentBack
 )
 
 

@@ -94,6 +94,16 @@ EMPTY_BASE = SnapshotMeta(0, 0, Configuration(), 0)
 """The base of a log that has never been compacted."""
 
 
+@frozen
+class Loss:
+    """At least the committed entries `first` to `last` are gone from a log that had them."""
+
+    first: int
+    last: int
+    follower: str = ""
+    """The follower whose log that is, or "" for this node's own."""
+
+
 # The kinds of corruption that a node can find when it opens its log.
 
 

@@ -17,12 +17,13 @@ from nefia.base.errors import ChangeInProgress, NotMember, PeerUnreachable, Woul
 from nefia.raft.configuration import PROMOTED, Configuration, Note, is_single_server_change
 from nefia.raft.effects import (
     Fetch,
+    LogWentBack,
     ReadReady,
     SendSnapshot,
     TransferAborted,
     TransferSent,
 )
-from nefia.raft.entries import Entry, Payload, SnapshotMeta, size_of
+from nefia.raft.entries import Entry, Loss, Payload, SnapshotMeta, size_of
 from nefia.raft.leader_preference import rank
 from nefia.raft.messages import (
     AppendEntries,
@@ -336,8 +337,7 @@ class Leader:
         self.repairs.on_reply(reply)
         is_new_round = progress.heard(reply.round, self.raft.now)
         if isinstance(reply, AppendReply) and not reply.success:
-            index, _ = self.raft.log.newest_at_most(reply.hint_index, reply.hint_term)
-            progress.refused(reply.prev_log_index, index + 1, reply.round)
+            self._on_refusal(reply, progress)
         elif progress.matched(reply.match_index, self.rounds.latest):
             if reply.match_index > self.raft.commit_index:
                 self._advance_commit()
@@ -354,6 +354,15 @@ class Leader:
         self._advance_transfer()
         if reply.sender not in self.raft.log.configuration.voters:
             self._maybe_promote(reply.sender, progress)
+
+    def _on_refusal(self, reply: AppendReply, progress: Progress) -> None:
+        index, _ = self.raft.log.newest_at_most(reply.hint_index, reply.hint_term)
+        acknowledged = progress.match_index
+        progress.refused(reply.prev_log_index, index + 1, reply.round)
+        is_sound = reply.sender in self._voters - self.repairs.repairing
+        if progress.match_index < acknowledged and is_sound:
+            first = min(reply.hint_index + 1, acknowledged)
+            self.raft.notice(LogWentBack(Loss(first, acknowledged, reply.sender)))
 
     def _advance_commit(self) -> None:
         """Commit the highest entry that a majority has stored, if it is of this term (5.4.2)."""

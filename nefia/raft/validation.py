@@ -51,13 +51,19 @@ class ProtocolViolation(Exception):
 class CommitConflict(ProtocolViolation):
     """The sender's log conflicts with entries that this node has committed."""
 
+    def __init__(self, message: str, index: int) -> None:
+        super().__init__(message)
+        self.index = index
+        """The first entry that is known to conflict."""
+
 
 def check(message: Message, raft: Raft) -> None:
     """Raise ProtocolViolation if `raft` must not process `message`."""
     if why := _why_impossible(message, raft):
         raise ProtocolViolation(f"{message.sender} sends {type(message).__name__} {why}")
-    if why := _why_conflicting(message, raft):
-        raise CommitConflict(f"{message.sender} sends {type(message).__name__} {why}")
+    if conflict := _conflict(message, raft):
+        index, why = conflict
+        raise CommitConflict(f"{message.sender} sends {type(message).__name__} {why}", index)
     if why := _why_unsupported_payload(message, raft):
         raise ProtocolViolation(f"{message.sender} sends {type(message).__name__} with {why}")
 
@@ -130,10 +136,13 @@ def _check_leader(message: AppendEntries | InstallSnapshot, raft: Raft) -> str:
     return ""
 
 
-def _why_conflicting(message: Message, raft: Raft) -> str:
-    """Check leader completeness: a later leader has all committed entries (paper, figure 3)."""
+def _conflict(message: Message, raft: Raft) -> tuple[int, str] | None:
+    """Check leader completeness: a later leader has all committed entries (paper, figure 3).
+
+    Returns the index of a conflicting entry, and a clause that describes the conflict.
+    """
     if message.term < raft.term:
-        return ""
+        return None
     match message:
         case AppendEntries():
             positions = [(message.prev_log_index, message.prev_log_term)]
@@ -142,16 +151,17 @@ def _why_conflicting(message: Message, raft: Raft) -> str:
         case InstallSnapshot():
             positions = [(message.snapshot.index, message.snapshot.term)]
         case _:
-            return ""
+            return None
     log = raft.log
     for index, term in positions:
         if index < log.base_index and term > log.base_term:
-            return (
-                f"with entry {index} of term {term}; the committed term is at most {log.base_term}"
-            )
-        if log.base_index <= index <= raft.commit_index and log.term_at(index) != term:
-            return f"with entry {index} of term {term}; the committed term is {log.term_at(index)}"
-    return ""
+            committed = f"at most {log.base_term}"
+        elif log.base_index <= index <= raft.commit_index and log.term_at(index) != term:
+            committed = str(log.term_at(index))
+        else:
+            continue
+        return index, f"with entry {index} of term {term}; the committed term is {committed}"
+    return None
 
 
 def _why_unsupported_payload(message: Message, raft: Raft) -> str:

@@ -19,12 +19,14 @@ from outcome import Outcome, Value
 from nefia.base import errors
 from nefia.base.clock import NodeClock, TrioNodeClock, sleep, tick
 from nefia.raft.effects import Write
-from nefia.raft.entries import Entry
+from nefia.raft.entries import Entry, Loss
 from nefia.storage import files
+from nefia.storage.commit_mark import MarkWriter, read_mark
 from nefia.storage.format3.migration import migrate_if_needed
-from nefia.storage.interface import LOW_BYTES, DiskSpace, Ended, Identity, Stored
+from nefia.storage.interface import LOW_BYTES, NO_MARK, DiskSpace, Ended, Identity, Mark, Stored
 from nefia.storage.io_thread import IoThread, Job, Then
 from nefia.storage.locking import DirectoryLock
+from nefia.storage.loss_file import describe
 from nefia.storage.snapshot.file_store import SNAPSHOTS_DIRECTORY, FileSnapshots
 from nefia.storage.wal import log_files
 from nefia.storage.wal.direct_writer import DirectWriter
@@ -43,6 +45,8 @@ RECORD_END_SECONDS = 1.0
 
 SPACE_CHECK_SECONDS = 5.0
 """The interval at which the file system's free space is measured."""
+LOSSES_CHECK_SECONDS = 0.25
+"""While there are warnings about lost entries, their file is checked at this interval."""
 
 _log = structlog.get_logger("nefia.storage")
 
@@ -95,6 +99,9 @@ class FileStore:
         them."""
         self._files: LogFiles
         self._space = DiskSpace(LOW_BYTES, LOW_BYTES)  # A placeholder until it is measured.
+        self.commit_mark = NO_MARK
+        self._marks = MarkWriter(data_dir, lambda: self.identity, clock)
+        self._has_lost = trio.Event()
 
     @property
     def identity(self) -> Identity:
@@ -126,10 +133,31 @@ class FileStore:
             with suppress(errors.NefiaError):
                 await self._do(self._reader, self._measure_space)
 
+    def mark_committed(self, mark: Mark) -> None:
+        self._marks.set(mark)
+
+    @property
+    def losses(self) -> tuple[str, ...]:
+        return self._files.losses.warnings
+
+    def record_loss(self, loss: Loss) -> None:
+        self._begin_maintenance(partial(self._files.losses.add, describe(loss)))
+        self._has_lost.set()
+
+    async def _watch_losses(self) -> None:
+        while True:
+            if not self.losses:
+                await self._has_lost.wait()
+                self._has_lost = trio.Event()
+            await sleep(self._clock, LOSSES_CHECK_SECONDS)
+            await self._begin_maintenance(self._files.losses.refresh).wait()
+
     async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._record_ends)
             nursery.start_soon(self._watch_space)
+            nursery.start_soon(self._watch_losses)
+            nursery.start_soon(self._marks.run)
             with suppress(OSError):  # Without it, the writing thread does all writes.
                 self._direct = DirectWriter(2 * MAX_QUICK_BYTES)
             task_status.started()
@@ -159,6 +187,8 @@ class FileStore:
 
     def begin_write(self, write: Write, ended: Ended) -> None:
         self._written.set()
+        if write.loss is not None:
+            self._has_lost.set()
         tell = partial(self._tell, ended, time.perf_counter())
         # The event loop may append only if the thread has nothing but maintenance jobs.
         direct = self._direct if self._writer.unfinished == self._maintenance_jobs else None
@@ -234,7 +264,8 @@ class FileStore:
         deadline = self._clock.now() + CLOSE_TIMEOUT_SECONDS
         with self._clock.deadline_scope(deadline) as scope:
             scope.shield = True
-            async with trio.open_nursery() as nursery:  # Neither waits for the other.
+            async with trio.open_nursery() as nursery:  # None waits for another.
+                nursery.start_soon(self._marks.close)
                 nursery.start_soon(self._snapshots.close)
                 nursery.start_soon(self._writer.run, self._opened.close)
         self._writer.stop()
@@ -277,6 +308,7 @@ class FileStore:
         if opened.may_begin:
             opened.begin()
         self._files = opened
+        self.commit_mark = read_mark(self._data_dir, opened.identity)
         self._measure_space()
 
     def _is_known(self) -> bool:

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Protocol, TypeAlias
+from typing import NamedTuple, Protocol, TypeAlias
 
 import trio
 from attrs import frozen
 
 from nefia.raft.configuration import Configuration
 from nefia.raft.effects import Write
-from nefia.raft.entries import Corruption, Entry, HardState, SnapshotMeta
+from nefia.raft.entries import Corruption, Entry, HardState, Loss, SnapshotMeta
 from nefia.storage.snapshot.interface import SnapshotStore
 
 LOW_BYTES = 1024**3
@@ -63,6 +63,15 @@ class Stored:
     """What is missing after `last_index`, if anything."""
 
 
+class Mark(NamedTuple):
+    """An entry that is known to be committed."""
+
+    index: int  # type: ignore[assignment]
+    term: int
+
+
+NO_MARK = Mark(0, 0)
+
 Ended: TypeAlias = Callable[[Exception | None], None]
 """Called when a write has ended, with None or its error."""
 
@@ -87,6 +96,24 @@ class LogStore(Protocol):
     @property
     def snapshots(self) -> SnapshotStore:
         """The snapshots in the same data directory."""
+        ...
+
+    @property
+    def commit_mark(self) -> Mark:
+        """A mark that an earlier run gave to `mark_committed` in this lineage, or `NO_MARK`."""
+        ...
+
+    def mark_committed(self, mark: Mark) -> None:
+        """Store `mark` soon, while `run` runs. A crash may lose it."""
+        ...
+
+    @property
+    def losses(self) -> tuple[str, ...]:
+        """A warning for each recorded `Loss`, until the operator ends it."""
+        ...
+
+    def record_loss(self, loss: Loss) -> None:
+        """Record a loss soon, without waiting. That of a `Write` is recorded before the write."""
         ...
 
     async def load(self, tail_bytes: int) -> Stored:

@@ -14,6 +14,7 @@ from nefia.raft.effects import (
     ConfigurationChanged,
     Effects,
     LeaderChanged,
+    LogWentBack,
     Notice,
     Removed,
     RepairFinished,
@@ -159,6 +160,8 @@ def show_notice(notice: Notice) -> str | None:
             return f"hears that {node_id} heals"
         case RepairFinished(node_id=node_id):
             return f"{node_id} has healed"
+        case LogWentBack(loss=loss):
+            return f"sees that {loss.follower} has lost {loss.first}..{loss.last}"
         case _:
             assert_never(notice)
 

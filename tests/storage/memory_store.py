@@ -20,8 +20,9 @@ from nefia.base import errors
 from nefia.base.clock import NodeClock, sleep
 from nefia.raft.configuration import Configuration
 from nefia.raft.effects import Write
-from nefia.raft.entries import EMPTY_BASE, Corruption, Entry, Gap, HardState, SnapshotMeta
-from nefia.storage.interface import DiskSpace, Ended, Identity, Stored
+from nefia.raft.entries import EMPTY_BASE, Corruption, Entry, Gap, HardState, Loss, SnapshotMeta
+from nefia.storage.interface import NO_MARK, DiskSpace, Ended, Identity, Mark, Stored
+from nefia.storage.loss_file import describe
 from nefia.storage.wal.reader import END_MISSING
 from tests.storage.memory_snapshots import MemorySnapshots, SnapshotArea
 
@@ -61,6 +62,8 @@ class Disk:
         self.lost: list[Entry] = []
         self.behind: list[Entry] = []
         self.end_is_missing = False
+        self.commit_mark = NO_MARK
+        self.losses: list[Loss] = []
         self.owner: MemoryStore | None = None
         self.snapshot_area = SnapshotArea()
         self.space = DiskSpace(ENOUGH_BYTES, ENOUGH_BYTES)
@@ -179,6 +182,8 @@ class Disk:
 
     def _apply(self, write: Write) -> None:
         self.end_is_missing = False
+        if write.loss is not None:
+            self.losses.append(write.loss)
         lost, behind = self.lost, self.behind
         if write.entries or write.snapshot or not behind:
             self.lost, self.behind = [], []
@@ -247,6 +252,7 @@ class MemoryStore:
         self._corruption = disk.corruption
         self._nursery: trio.Nursery
         self.snapshots = MemorySnapshots(self, disk.snapshot_area)
+        self.commit_mark = disk.commit_mark
         disk.owner = self
 
     @property
@@ -256,6 +262,17 @@ class MemoryStore:
     @property
     def space(self) -> DiskSpace:
         return self._disk.space
+
+    def mark_committed(self, mark: Mark) -> None:
+        if self._disk.owner is self:
+            self._disk.commit_mark = mark
+
+    @property
+    def losses(self) -> tuple[str, ...]:
+        return tuple(map(describe, self._disk.losses))
+
+    def record_loss(self, loss: Loss) -> None:
+        self._disk.losses.append(loss)
 
     async def load(self, tail_bytes: int) -> Stored:
         disk = await self._read_disk()

@@ -16,6 +16,7 @@ from nefia.node.cluster import followers
 from nefia.node.history import (
     CERTIFICATE_EXPIRING,
     DISK_LOW,
+    ENTRIES_LOST,
     LOG_CORRUPTED,
     UNFIT,
     UNREACHABLE,
@@ -40,7 +41,7 @@ repair.
 """
 LACKING_SECONDS = 10.0
 """A new service reaches the members one by one. Lacking it is an event only after this long."""
-PROBLEM_KINDS = (DISK_LOW, MEMORY_LOW, CERTIFICATE_EXPIRING, LOG_CORRUPTED)
+PROBLEM_KINDS = (DISK_LOW, MEMORY_LOW, CERTIFICATE_EXPIRING, LOG_CORRUPTED, ENTRIES_LOST)
 """The kinds of events that a member can report about itself."""
 
 
@@ -88,6 +89,17 @@ class HealthEvents:
         if self._repair_report_left > 0 and raft.hard_state.repair is None and raft.leader_id:
             self._repair_report_left -= CHECK_SECONDS
             yield LOG_CORRUPTED, "it was repaired from the other members"
+        if self._store.losses:
+            yield ENTRIES_LOST, _lost_entries(raft.node_id)
+
+    def warnings(self) -> Iterator[str]:
+        """Yield the warnings about lost entries. Any node's status shows that a member has some."""
+        raft = self._replica.raft
+        yield from self._store.losses
+        for node_id in sorted(raft.log.configuration.ids - {raft.node_id}):
+            report = self._member_health.report_of(node_id)
+            if report is not None and ENTRIES_LOST in report.problems:
+                yield _lost_entries(node_id)
 
     # The leader.
 
@@ -137,6 +149,10 @@ class HealthEvents:
             (line.kind, line.node_id) == (kind, node_id) and line.time_ms > since_ms
             for line in self._replica.applier.machine.history_after(0)
         )
+
+
+def _lost_entries(node_id: str) -> str:
+    return f"{node_id} knows of acknowledged entries that a node has lost; see its status"
 
 
 def _printable(text: str) -> str:

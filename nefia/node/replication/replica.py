@@ -28,6 +28,7 @@ from nefia.base.errors import (
     Overloaded,
 )
 from nefia.node.monitors.lease_monitor import LeaseMonitor
+from nefia.node.monitors.losses import LossMonitor
 from nefia.node.replication.applier import Applier
 from nefia.node.replication.promise import Promise
 from nefia.node.replication.proposals import ChangeResult, Proposal, Proposals, Settle
@@ -39,6 +40,7 @@ from nefia.raft.effects import (
     Effects,
     Fetch,
     LeaderChanged,
+    LogWentBack,
     Notice,
     Removed,
     RepairFinished,
@@ -50,7 +52,7 @@ from nefia.raft.effects import (
 )
 from nefia.raft.entries import EMPTY_BASE
 from nefia.raft.messages import AppendEntries, InstallSnapshot, Message
-from nefia.raft.validation import ProtocolViolation
+from nefia.raft.validation import CommitConflict, ProtocolViolation
 from nefia.state.cluster.clock import ClusterClock
 from nefia.state.commands import Command, PushTasks, validate
 from nefia.state.machine import Machine
@@ -105,6 +107,7 @@ class Replica:
         self.notice_observers: list[Callable[[Notice], None]] = []
         """Called with each notice of the core."""
         self.lease_monitor = LeaseMonitor(raft.options.leader_lease)
+        self._losses = LossMonitor(raft, store, applier.machine)
         self._store = store
         self._installer = installer
         self._clock = clock
@@ -418,6 +421,8 @@ class Replica:
                 self._step(now, message)
             except ProtocolViolation as violation:
                 self._violation = violation
+                if isinstance(violation, CommitConflict):
+                    self._losses.conflict_index = violation.index
         for action in inputs:
             action(now)
         self.raft.tick(now)
@@ -462,15 +467,16 @@ class Replica:
     def _perform(self, effects: Effects, nursery: trio.Nursery) -> None:
         for message in effects.send:
             self._send(message)
-        if effects.write is not None:
-            ended = partial(self._written, effects.write.sequence)
-            self._store.begin_write(effects.write, ended)
         for fetch in effects.fetch:
             nursery.start_soon(self._fetch, fetch)
         if effects.restore is not None:
             self.applier.restore(self._installer.install(effects.restore))
             if effects.restore == EMPTY_BASE:
                 nursery.start_soon(self._discard_snapshots)
+        if effects.write is not None:
+            write = self._losses.inspect(effects.write, self.applier.machine)
+            self._store.begin_write(write, partial(self._written, write.sequence))
+        self._losses.advance()
         for order in effects.snapshots:
             nursery.start_soon(self._send_snapshot, order)
         if effects.committed:
@@ -614,5 +620,7 @@ class Replica:
                 _log.warning("member_heals", node=notice.node_id)
             case RepairFinished():
                 _log.info("log_healed", node=notice.node_id)
+            case LogWentBack():
+                self._store.record_loss(notice.loss)
             case _:
                 assert_never(notice)

@@ -31,12 +31,14 @@ from nefia.raft.entries import (
     Corruption,
     Entry,
     Gap,
+    Loss,
     SnapshotMeta,
 )
 from nefia.raft.repair import tail_gap
 from nefia.state import codec
 from nefia.storage import files
 from nefia.storage.interface import Identity, Stored
+from nefia.storage.loss_file import LossFile, describe
 from nefia.storage.wal import format as wal_format
 from nefia.storage.wal import set_aside, stable_store
 from nefia.storage.wal.direct_writer import File, open_file
@@ -109,6 +111,8 @@ class LogFiles:
 
     def __init__(self, path: Path) -> None:
         """Read and check all files without changing them. Call `begin` next."""
+        self.losses = LossFile(path.parent)
+        self.losses.refresh()
         self._path = path
         self._failure: errors.DiskFailed | None = None
         self._identity_file = stable_store.read_identity(path)
@@ -183,7 +187,7 @@ class LogFiles:
             self._renew(kept, (*there, *added, *rest), **changes)
             if self._must_set_aside:
                 self._must_set_aside = False
-                set_aside.prune_logs(self._path, files.ASIDE_PREFIX)
+                set_aside.prune_logs(self._path, files.ASIDE_PREFIX, self.losses.names)
         if self._runs.behind and not isinstance(self._found, Gap):
             # The hard state records the amnesia. Only a gap remains to be repaired here.
             self._found = self._runs.gap(self._runs.last.last_place)
@@ -331,31 +335,31 @@ class LogFiles:
             if self._state_files is None:
                 self.begin(**changes)
             if write.snapshot is not None:
-                if write.snapshot == EMPTY_BASE and self._runs.last.last_index:
-                    self._discard()
+                if (write.snapshot == EMPTY_BASE or write.loss) and self._runs.last.last_index:
+                    self._discard(write.loss)
                 if write.entries:
                     self._runs.cut(write.entries[0].index)
                 behind = tuple(self._reader.entries(self._runs.spans_after(write.snapshot)))
                 self._runs = Runs(write.snapshot)
                 self._renew((), behind + write.entries, base=write.snapshot, **changes)
-                set_aside.prune_logs(self._path, files.DISCARDED_PREFIX)
+                set_aside.prune_logs(self._path, files.DISCARDED_PREFIX, self.losses.names)
             else:
                 if changes:
                     self._change(**changes)
                 if write.entries:
-                    self._keep_replaced(write.entries[0].index)
+                    self._keep_replaced(write.entries[0].index, write.loss)
                     self._append(write.entries)
             if write.compact is not None:
                 self._compact(write.compact)
 
-    def _discard(self) -> None:
+    def _discard(self, loss: Loss | None) -> None:
         """Set the whole log aside. The next state goes to new files, because these are kept."""
-        set_aside.keep_log(self._path, files.DISCARDED_PREFIX)
+        self._record(loss, set_aside.keep_log(self._path, files.DISCARDED_PREFIX))
         self.close()
         self._state_files = None
         self._runs.cut(self._runs.log.first_index)
 
-    def _keep_replaced(self, first: int) -> None:
+    def _keep_replaced(self, first: int, loss: Loss | None) -> None:
         """Set aside any entries from `first` on, with the one before that says where they fit."""
         log = self._runs.log
         if first > log.last_index:
@@ -367,7 +371,18 @@ class LogFiles:
         frame = wal_format.seal(
             head, body, wal_format.seed_of(self.identity.instance_id, 1), FIRST_SECTOR
         )
-        set_aside.keep_replaced(self._path, name_of(1), self._segment_header(1) + frame)
+        segment = self._segment_header(1) + frame
+        self._record(loss, set_aside.keep_replaced(self._path, name_of(1), segment))
+        set_aside.prune_logs(self._path, set_aside.REPLACED_PREFIX, self.losses.names)
+
+    def _record(self, loss: Loss | None, kept: Path | None) -> None:
+        """Record a loss while the log still has its entries, so that no crash can hide it."""
+        if loss is not None:
+            entries: Sequence[Entry] = ()
+            with suppress(KeyError):  # They are compacted.
+                first = max(loss.first, self._runs.log.first_index)
+                entries = self.read(first, loss.last, MAX_QUICK_BYTES)
+            self.losses.add(describe(loss, entries, kept))
 
     def addition(self, write: Write) -> Append | None:
         """Return the one append that makes `write` durable, or None if it needs the method `write`.

@@ -5,9 +5,10 @@
   stay valid when the state files that name them are lost. `startup.salvage` copies those back.
 * `discarded-log-<n>/` holds a log that contradicted the cluster's, or that `recover` gave up.
 * `replaced-log-<n>/` holds entries that a new leader overwrote, and the entry before them. They
-  were never acknowledged, unless another node's disk has lost a write without a trace. Nothing
-  is kept if a snapshot replaces the whole log, or if the disk is full.
+  were never acknowledged, unless another node has lost a write without a trace. Nothing is kept
+  if the disk is full, or if a snapshot replaces a log that is not known to have lost anything.
 
+A copy stays while a warning about lost entries names it (`storage.loss_file`).
 `nefia cluster recover --from-log` continues from any of them.
 """
 
@@ -16,6 +17,7 @@ from __future__ import annotations
 import errno
 import filecmp
 import os
+from collections.abc import Callable
 from pathlib import Path
 
 import structlog
@@ -33,36 +35,44 @@ _NO_HARD_LINKS = (errno.EPERM, errno.EXDEV, errno.EOPNOTSUPP, errno.EMLINK)
 _log = structlog.get_logger("nefia.storage")
 
 
-def keep_log(log: Path, prefix: str) -> None:
+def keep_log(log: Path, prefix: str) -> Path | None:
     """Durably keep the current files of `log`, unless they are kept already. Raises OSError.
 
     They are hard links, which need no free space, so the caller must not write to them again.
+    Returns the copy, or None if the log has no segments.
     """
     earlier = kept_logs(log, prefix)
-    if not _segments(log) or (earlier and _is_unreplaced(earlier[0], log)):
-        return
+    if not _segments(log):
+        return None
+    if earlier and _is_unreplaced(earlier[0], log):
+        return earlier[0]
     unfinished = log.with_name(_UNFINISHED)
     files.remove(unfinished)
     link_files(log, unfinished)
-    _log.warning("log_set_aside", kept_as=str(_publish(log, prefix)))
+    kept = _publish(log, prefix)
+    _log.warning("log_set_aside", kept_as=str(kept))
+    return kept
 
 
-def keep_replaced(log: Path, name: str, segment: bytes) -> None:
+def keep_replaced(log: Path, name: str, segment: bytes) -> Path | None:
     """Durably keep a segment with entries of `log` that will be overwritten. Raises OSError.
 
-    A full disk is no error: the log itself is preallocated, and the quorum may need this node.
+    Returns the copy, or None if the disk is full. That is no error: the log itself is preallocated,
+    and the quorum may need this node.
     """
     unfinished = log.with_name(_UNFINISHED)
     files.remove(unfinished)
     try:
         files.make_directory(unfinished)
         files.write_new(unfinished / name, [segment])
-        _log.info("entries_set_aside", kept_as=str(_publish(log, REPLACED_PREFIX)))
+        kept = _publish(log, REPLACED_PREFIX)
     except OSError as error:
         if error.errno not in (errno.ENOSPC, errno.EDQUOT):
             raise
         files.remove(unfinished)
-    prune_logs(log, REPLACED_PREFIX)
+        return None
+    _log.info("entries_set_aside", kept_as=str(kept))
+    return kept
 
 
 def _publish(log: Path, prefix: str) -> Path:
@@ -75,10 +85,11 @@ def _publish(log: Path, prefix: str) -> Path:
     return kept
 
 
-def prune_logs(log: Path, prefix: str) -> None:
+def prune_logs(log: Path, prefix: str, is_needed: Callable[[Path], bool]) -> None:
     """Delete all but the newest `MAX_LOGS`. The replacement of the newest must be durable."""
     for path in kept_logs(log, prefix)[MAX_LOGS:]:
-        files.remove(path)
+        if not is_needed(path):
+            files.remove(path)
 
 
 def kept_logs(log: Path, prefix: str) -> list[Path]:
