@@ -174,6 +174,7 @@ MESSAGES = {
     "tenure_ended": "The tenure has ended.",
     "tenure_over": "The tenure is over, and no service runs on this node.",
     "tenure_refused": "The guard refused to begin a tenure.",
+    "tenure_superseded": "A member is in a later term, although this node still ran the services.",
     "tenure_proven_over": "The previous leader's guard has proven that its services have stopped.",
     "renewal_failed": "Could not renew the lease in the kernel.",
     "fenced": "Fenced the services.",
@@ -186,6 +187,7 @@ MESSAGES = {
     "stray_service_stays": "Could not remove a virtual IP from a node that does not run it.",
     # Virtual IPs, tunnels and connection tracking.
     "address_conflict": "Another machine claims a virtual IP.",
+    "address_conflict_over": "The member that claimed a virtual IP has given it up.",
     "address_restored": "Restored a virtual IP that something else had removed.",
     "address_claims_not_heard": "Cannot listen for other machines that claim a virtual IP.",
     "tunnel_changed": "The peers of a tunnel changed.",

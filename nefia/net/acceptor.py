@@ -22,6 +22,7 @@ from nefia.net.channel import (
     MAX_ASK_BYTES,
     MAX_FRAME_BYTES,
     MAX_HELLO_BYTES,
+    TERM_BYTES,
     Channel,
     Disconnected,
     Frame,
@@ -344,6 +345,7 @@ class Acceptor:
             link.opened(inbound, inbound.hello.incarnation)
             link.announced = inbound.hello.address
             link.kick()
+            link.heard(inbound.hello.instance_id, 0)
         else:
             self._context.events.on_stranger(inbound.peer, inbound.hello.address)
         try:
@@ -371,16 +373,30 @@ class Acceptor:
             messages = [
                 _message(f, inbound.peer, me) for f in frames if f.kind is FrameKind.MESSAGE
             ]
+            term = max([message.term for message in messages], default=None)
             if not self._answers_count(inbound):
                 messages = [m for m in messages if not isinstance(m, ANSWERS)]
             if messages:
                 if inbound.peer not in self._links:  # The link may have been dropped meanwhile.
                     self._context.events.on_stranger(inbound.peer, inbound.hello.address)
                 await self._context.events.receive(messages)
+            if term is not None:
+                self._exchange_terms(inbound, term)
             inbound.busy = False
             if len(frames) > len(messages):
                 self._handle_others(inbound, frames)
             del frames, messages  # An idle lane must not keep them alive.
+
+    def _exchange_terms(self, inbound: Inbound, term: int) -> None:
+        """Report the peer's term, and tell it this node's if that is later.
+
+        Raft's own refusal travels on a lane of this node, which may be down or backing off for
+        seconds after a pause of the peer. The lane that brought the message is known to work.
+        """
+        if link := self._links.get(inbound.peer):
+            link.heard(inbound.hello.instance_id, term)
+        if term < self._context.events.term:
+            self._pong(inbound)
 
     def _handle_others(self, inbound: Inbound, frames: Sequence[Frame]) -> None:
         """Handle the frames that are not messages. All pings of a batch get one answer."""
@@ -405,7 +421,7 @@ class Acceptor:
             welcome = welcome_for(inbound.hello, context.local(), None)
             inbound.channel.post(FrameKind.HANDSHAKE, encode(welcome))
         else:
-            inbound.channel.post(FrameKind.PONG)
+            inbound.channel.post(FrameKind.PONG, context.events.term.to_bytes(TERM_BYTES))
         inbound.ponged_at = context.clock.now()
         if inbound.ping_due is not None:
             due = inbound.ponged_at + OVERDUE_PINGS * context.ping_seconds

@@ -39,6 +39,8 @@ _HEADER = struct.Struct(">IB")
 _LENGTH_BYTES = 4
 FRAME_OVERHEAD_BYTES = _HEADER.size
 
+TERM_BYTES = 8
+
 RECEIVE_BYTES = 64 * 1024
 MAX_BATCH_FRAMES = 128
 """The limit on the frames of one batch. `RECEIVE_BYTES` alone could hold 13,000 empty ones."""
@@ -57,7 +59,8 @@ class FrameKind(IntEnum):
     PING = 5
     """Keeps an idle lane alive. The dialling side sends it, and each batch gets one answer."""
     PONG = 6
-    """Answers a ping, or says that other data arrives while the pings are held up."""
+    """Answers a ping or a message of an earlier term, or says that other data arrives while the
+    pings are held up. Its body is the sender's term in `TERM_BYTES`; before 0.3.0 it was empty."""
     GOODBYE = 7
     """Says that the sender's process is about to exit on purpose."""
     DATA = 8

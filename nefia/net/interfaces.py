@@ -42,6 +42,11 @@ class SnapshotSink(Protocol):
 class MeshEvents(Protocol):
     """The node's callbacks. Those that are not async must not block."""
 
+    @property
+    def term(self) -> int:
+        """This node's current term."""
+        ...
+
     async def receive(self, messages: Sequence[Message]) -> None:
         """Process a non-empty batch of one peer's messages, in the order sent on one lane.
 
@@ -66,6 +71,12 @@ class MeshEvents(Protocol):
     def view(self) -> ClusterView:
         """Return the view for a node that probes this one."""
         ...
+
+    def on_member_heard(self, peer: str, term: int) -> None:
+        """A member with its recorded data directory has shown `term`, on any connection.
+
+        `term` is 0 if the member has only opened a lane. Messages go to `receive` first.
+        """
 
     def on_stranger(self, peer: str, address: str) -> None:
         """A node that `set_peers` does not name has opened a lane, and announced `address`."""

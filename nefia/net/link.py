@@ -11,7 +11,7 @@ from attrs import frozen
 
 from nefia.base.clock import sleep, tick
 from nefia.base.errors import NefiaError, PeerUnreachable
-from nefia.net.channel import Channel, Disconnected, FrameKind, run_until_disconnected
+from nefia.net.channel import TERM_BYTES, Channel, Disconnected, FrameKind, run_until_disconnected
 from nefia.net.clones import CloneTracker
 from nefia.net.dialer import PeerRefused, hello_to, probe, reach
 from nefia.net.handshake import (
@@ -156,7 +156,19 @@ class Link:
     async def _probe(self) -> Welcome:
         """Return the peer's current welcome. Raises NefiaError, also if it refuses this node."""
         seconds = self._context.attempt_seconds
-        return await probe(self._context, self.reached_at, self.peer, seconds)
+        return self.probed(await probe(self._context, self.reached_at, self.peer, seconds))
+
+    def probed(self, welcome: Welcome) -> Welcome:
+        """Report the term in the peer's answer to a probe, and return that answer."""
+        me = self._context.local()
+        if welcome.view and (welcome.cluster_id, welcome.lineage) == (me.cluster_id, me.lineage):
+            self.heard(welcome.instance_id, welcome.view.term)
+        return welcome
+
+    def heard(self, instance_id: str, term: int) -> None:
+        """Report the peer's term, unless it is no member or has been replaced."""
+        if not (self.target.is_guest or differ(self.target.instance, instance_id)):
+            self._context.events.on_member_heard(self.peer, term)
 
     def send(self, message: Message) -> bool:
         """Queue `message` on its lane. Return False if that lane is down or full."""
@@ -227,6 +239,7 @@ class Link:
             return None
         if differ(welcome.instance_id, self.target.instance):
             return None
+        self.probed(welcome)
         self.clones.clear(welcome.incarnation)
         if self.reached_at != self.target.address:
             self.reached_at = self.target.address
@@ -417,7 +430,7 @@ class _DialledLane:
             link.lane_up(welcome, self._number, up_at - began)
             end = await run_until_disconnected(
                 channel.write_loop,
-                partial(self._read, channel),
+                partial(self._read, channel, welcome),
                 partial(self._ping, channel),
                 self._until_renewal,
             )
@@ -432,11 +445,13 @@ class _DialledLane:
         await self.renewal.wait()
         raise Disconnected("reconnecting, because certificates have changed or the peer has moved")
 
-    async def _read(self, channel: Channel) -> None:
+    async def _read(self, channel: Channel, welcome: Welcome) -> None:
         """Read the peer's few frames. Reading also detects the end of the connection."""
         while True:
             for frame in await channel.receive():
                 match frame.kind:
+                    case FrameKind.PONG if len(frame.body) == TERM_BYTES:
+                        self._link.heard(welcome.instance_id, int.from_bytes(frame.body))
                     case FrameKind.PONG:
                         pass
                     case FrameKind.GOODBYE:

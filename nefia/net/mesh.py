@@ -149,11 +149,16 @@ class Mesh:
 
         Raises PeerUnreachable, OtherNode (also for a wiped node), OtherCluster and NewerFormat.
         """
-        return await dialer.probe(self._context, address, expected_id or "", timeout_seconds)
+        welcome = await dialer.probe(self._context, address, expected_id or "", timeout_seconds)
+        return self._probed(welcome)
 
     async def look(self, address: str, expected_id: str, timeout_seconds: float) -> Welcome:
         """Like `probe`, but the node answers whatever its cluster and data directory."""
-        return await dialer.look(self._context, address, expected_id, timeout_seconds)
+        return self._probed(await dialer.look(self._context, address, expected_id, timeout_seconds))
+
+    def _probed(self, welcome: Welcome) -> Welcome:
+        link = self._links.get(welcome.node_id)
+        return link.probed(welcome) if link else welcome
 
     async def renew(self) -> None:
         """Reconnect all lanes, peer by peer, so that they use the current certificates.

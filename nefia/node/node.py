@@ -55,6 +55,7 @@ from nefia.node.placement.leader_placement import LeaderPlacement
 from nefia.node.placement.leadership_transfer import LeadershipTransfer
 from nefia.node.placement.member_health import HealthReport, MemberHealth
 from nefia.node.placement.resignations import Resignations
+from nefia.node.placement.returning_members import ReturningMembers
 from nefia.node.placement.services import LeaderServices
 from nefia.node.replication.applier import Applier
 from nefia.node.replication.forwarding import (
@@ -77,7 +78,7 @@ from nefia.node.snapshot.snapshotter import Snapshotter
 from nefia.node.watchers import Watchers
 from nefia.raft.configuration import Configuration
 from nefia.raft.core import Raft
-from nefia.raft.effects import ConfigurationChanged, Notice
+from nefia.raft.effects import ConfigurationChanged, Notice, Superseded
 from nefia.raft.leader_preference import Eligibility
 from nefia.raft.messages import Message
 from nefia.raft.validation import ProtocolViolation
@@ -311,6 +312,7 @@ class Node:
         )
         self.placement = LeaderPlacement(self.transfers, self.member_health)
         self.fence_proofs = FenceProofs(replica, clock)
+        self.returning_members = ReturningMembers(self._raft)
 
     def _wire_monitors(self) -> None:
         settings, history, health = self._settings, self.history, self.member_health
@@ -332,7 +334,8 @@ class Node:
             b"\x13": _at_once(lambda _, request: self._resignations.answer(request)),
         }
         """The protocols between members, by the first byte of their requests, which is the tag in
-        their codec. The daemon adds those of a push. Any other request is a forwarded one."""
+        their codec. The daemon adds those of a push, and the services one for hardware addresses.
+        Any other request is a forwarded one."""
 
     # Tasks.
 
@@ -587,6 +590,10 @@ class Node:
         own = self._mesh.shown_by(self._raft.node_id)
         return own is not None and own.key == self._revoked_key
 
+    @property
+    def term(self) -> int:
+        return self._raft.term
+
     def view(self) -> ClusterView:
         raft = self._raft
         leader = raft.log.configuration.get(raft.leader_id or "")
@@ -624,6 +631,10 @@ class Node:
 
     def on_other_cluster(self, peer: str, address: str) -> None:
         self.prober.meet(peer, address)
+
+    def on_member_heard(self, peer: str, term: int) -> None:
+        self.replica.learn_term(peer, term)
+        self.returning_members.heard(peer, term)
 
     def on_stranger(self, peer: str, address: str) -> None:
         self._addresses.add_guest(peer, address)
@@ -674,6 +685,8 @@ class Node:
     def _on_notice(self, notice: Notice) -> None:
         if isinstance(notice, ConfigurationChanged) and notice.committed:
             self._mesh.apply_trust()
+        elif isinstance(notice, Superseded):
+            self.services.superseded(notice.node_id, notice.term)
 
 
 def _utc_ms() -> int:

@@ -32,6 +32,7 @@ from nefia.raft.effects import (
     RepairFinished,
     Role,
     RoleChanged,
+    Superseded,
 )
 from nefia.raft.election import Election
 from nefia.raft.entries import EMPTY_BASE, Entry, HardState, Payload, SnapshotMeta
@@ -116,6 +117,8 @@ class Raft:
         afterwards (4.2.3)."""
         self.led_until = -math.inf
         """When this node last stopped leading."""
+        self.is_incumbent = False
+        """True if this node won the current term and has not asked another to campaign."""
         self.contact_at = now
         """When this node last heard a leader, stopped leading or started. A voter measures the rest
         of the previous tenure from here (`timing`)."""
@@ -256,6 +259,20 @@ class Raft:
         if self._advance_clock(now):
             self.removal.reported = max(self.removal.reported, (term, index))
             self._finish_pass()
+
+    def learn_term(self, now: float, node_id: str, term: int) -> None:
+        """Note the term of `node_id`, from a keepalive, a handshake or a message that was ignored.
+
+        A member in a later term would refuse the next heartbeat, so an incumbent yields now. Leader
+        stickiness still protects it from removed nodes (4.2.3).
+        """
+        if not (self._advance_clock(now) and self.is_incumbent and term > self.term):
+            return
+        is_possible = term <= validation.MAX_NUMBER and (
+            not validation.skips_too_many_epochs(self.term, term)
+        )
+        if is_possible and node_id in self.log.configuration.ids:
+            self._follow_later_term(node_id, term, None)
 
     def transfer(self, now: float, target: str | None) -> str:
         """Start a leadership transfer to `target`, or to the best follower (3.10).
@@ -575,6 +592,7 @@ class Raft:
     def become_leader(self) -> None:
         self._become(Role.LEADER, "won the election", self.node_id)
         self.election.leader_heard()
+        self.is_incumbent = True
         self.leader = Leader(self)
         self.leader.begin()
 
@@ -598,6 +616,8 @@ class Raft:
             self._store(hard_state)
 
     def _store(self, hard_state: HardState) -> None:
+        if hard_state.term != self.term:
+            self.is_incumbent = False
         self.hard_state, self.term = hard_state, hard_state.term
         self.durability.hard_state_changed()
 
@@ -619,11 +639,15 @@ class Raft:
                 return self.election.on_pre_vote_reply(message)
         if message.term > self.term:
             known = isinstance(message, AppendEntries | InstallSnapshot)
-            leader_id = message.sender if known else None
-            self.become_follower(message.term, leader_id, f"{message.sender} has a newer term")
+            self._follow_later_term(message.sender, message.term, message.sender if known else None)
         if message.term < self.term:
             return self._refuse_stale(message)
         return self._dispatch(message)
+
+    def _follow_later_term(self, node_id: str, term: int, leader_id: str | None) -> None:
+        if self.is_incumbent:
+            self.notice(Superseded(node_id, term))
+        self.become_follower(term, leader_id, f"{node_id} has a newer term")
 
     def _dispatch(self, message: Message) -> None:
         """Process a message of the current term."""

@@ -65,7 +65,8 @@ class ReadReady:
     index: int
 
 
-# Notices report events to logs, the status and waiting callers. Safety does not depend on them.
+# Notices report events to logs, the status and waiting callers. The log's safety does not depend on
+# them.
 
 
 class Role(Enum):
@@ -105,6 +106,16 @@ class ConfigurationChanged:
     index: int
     configuration: Configuration
     committed: bool
+
+
+@frozen
+class Superseded:
+    """`node_id` is in a later `term` than the one that this node led, and nobody was asked to
+    campaign. A successor may already serve, as after a pause that this node's clock did not show.
+    """
+
+    node_id: str
+    term: int
 
 
 @frozen
@@ -154,6 +165,7 @@ Notice: TypeAlias = (
     RoleChanged
     | LeaderChanged
     | ConfigurationChanged
+    | Superseded
     | TransferSent
     | TransferAborted
     | Removed

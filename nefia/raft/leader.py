@@ -561,6 +561,7 @@ class Leader:
             self.raft.notice(TransferAborted(transfer.target, reason))
 
     def _send_timeout_now(self, target: str) -> None:
+        self.raft.is_incumbent = False
         self.raft.send(TimeoutNow(sender=self.raft.node_id, recipient=target, term=self.raft.term))
 
     def _best_follower(self) -> str | None:

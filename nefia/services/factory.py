@@ -23,8 +23,12 @@ from nefia.services.interface import Guard, Service
 from nefia.services.tenure import TenureManager
 from nefia.services.tunnel.replicated_state import ReplicaTunnelStore
 from nefia.services.tunnel.service import Tunnel
+from nefia.services.virtual_ip.member_macs import MemberMacs
 
 STRAYS_SECONDS = 10.0
+RECALL_PAUSES_SECONDS = (0.1, 1.0)
+"""The pauses before each packet that calls a tunnel's peers back. The first lets the returning
+member fence its own tunnel."""
 
 _log = structlog.get_logger("nefia.services")
 
@@ -79,7 +83,11 @@ class ServiceFactory:
             nursery.start_soon(self._eligibility.run)
             nursery.start_soon(self.flows.run)
         nursery.start_soon(self._watch_for_strays)
-        nursery.start_soon(self.addresses.run, lambda: self._tenures.is_serving)
+        macs = MemberMacs(node, self._health.links)
+        nursery.start_soon(self.addresses.run, lambda: self._tenures.is_serving, macs.is_member)
+        node.returning_members.observers.append(self._reclaim_clients)
+        self._recall_wanted = trio.Event()
+        nursery.start_soon(self._recall_tunnel_peers)
         if guard is not None:
             nursery.start_soon(update_fence_peers, node, guard, clock)
 
@@ -136,6 +144,25 @@ class ServiceFactory:
             store = ReplicaTunnelStore(self._node.replica, config.name, lambda: self._configs)
             return Tunnel(service, store, self._clock)
         return service
+
+    def _reclaim_clients(self) -> None:
+        """Take back the clients that a returning member may have captured as a stale leader."""
+        self.addresses.reclaim()
+        if self._running_tunnels():
+            self._recall_wanted.set()
+
+    def _running_tunnels(self) -> list[Tunnel]:
+        services = [each.service for each in self._tenures.supervisor.all]
+        return [each for each in services if isinstance(each, Tunnel) and each.is_up]
+
+    async def _recall_tunnel_peers(self) -> None:
+        while True:
+            await self._recall_wanted.wait()
+            self._recall_wanted = trio.Event()
+            for seconds in RECALL_PAUSES_SECONDS:
+                await sleep(self._clock, seconds)
+                for tunnel in self._running_tunnels():
+                    await tunnel.recall_peers()
 
     async def _watch_for_strays(self) -> None:
         """Log once each tunnel that is up although this node is a standby."""

@@ -13,6 +13,9 @@ A tenure ends with a planned stop, which commits `released`, or with the lease. 
 the lease counts, since only that is certain to be enforced. A guard accepts one tenure for each
 term. So a leader that loses its tenure resigns, unless it lost the guard too and gets a new one.
 
+A later term that this leader did not ask for ends the tenure by force. No clock shows a
+hypervisor's pause, so the lease may seem to hold while a successor already serves.
+
 docs/guarantees.md explains why this is safe.
 """
 
@@ -65,6 +68,9 @@ CANCELLED = "the services have stopped for a request that was cancelled"
 GONE_AT = 0.75
 """The fraction of the stop budget after which the kernel kills a process whose embedded service
 still runs. The daemon fences at half of the budget, which can log the reason."""
+UNWIND_SECONDS = 0.1
+"""How long the services inside this process have to handle their cancellation when a tenure ends by
+force. They need some time, because fencing an embedded service kills the whole program."""
 MAX_PENDING_EVENTS = 64
 """The most service events that may wait for the history. Beyond that, the oldest are dropped."""
 
@@ -120,6 +126,9 @@ class TenureManager(LeaderServices):
         """The current tenure's scope. Its deadline is the lease's end as the guard knows it."""
         self._begun = False
         """The guard has accepted the current tenure, and so needs its renewals."""
+        self._inner_stop, self._inner_stop_due = trio.CancelScope(), math.inf
+        """The scope in which the current tenure's services inside this process stop after a lost
+        lease, and its deadline."""
         self._guard_added = trio.Event()
         self._stop_reason: str | None = None
         """Set by a planned stop. Nothing is started any more in this term."""
@@ -166,6 +175,25 @@ class TenureManager(LeaderServices):
         gone_by = lease_end + GONE_AT * raft.options.stop_budget
         self._gone_by = math.inf if is_alone else gone_by
         self._set_deadline(self._gone_by)
+
+    def superseded(self, node_id: str, term: int) -> None:
+        now, budget = self._clock.now(), self._replica.raft.options.stop_budget
+        if not self.is_serving or now >= self._lease_end + budget / 2:
+            return  # The lease's end has fenced them.
+        if self._guard is not None:
+            self._guard.end(f"{node_id} has a newer term", force=True)
+        self._stop_inner_by(now + UNWIND_SECONDS)
+        _log.warning(
+            "tenure_superseded",
+            by=node_id,
+            term=term,
+            then="the services are fenced now, since another node may already run them",
+            hint="check whether this machine was paused, as by a hypervisor",
+        )
+
+    def _stop_inner_by(self, when: float) -> None:
+        self._inner_stop_due = min(self._inner_stop_due, when)
+        self._clock.move_deadline(self._inner_stop, self._inner_stop_due)
 
     async def stand_down(self, reason: str) -> bool:
         self._stop_reason, was_serving = reason, self.is_serving
@@ -361,6 +389,7 @@ class TenureManager(LeaderServices):
         reason = raft.campaign_reason or "it was elected"
         tenure = Tenure(raft.node_id, self._node.cluster_id, term, reason)
         self._stopped = trio.Event()
+        self._inner_stop, self._inner_stop_due = trio.CancelScope(shield=True), math.inf
         self._node.member_health.notify()  # The cluster records which node serves.
         end = _End.EXPIRED
         try:
@@ -453,9 +482,9 @@ class TenureManager(LeaderServices):
         now = self._clock.now()
         if self._guard is not None:
             self._guard.end(reason)
+        self._stop_inner_by(min(now + budget / 2, self._gone_by))
         try:
-            with self._clock.deadline_scope(min(now + budget / 2, self._gone_by)) as graceful:
-                graceful.shield = True
+            with self._inner_stop:
                 await self.supervisor.stop_at_once(reason)
         finally:
             self.supervisor.fence()

@@ -32,11 +32,14 @@ class Lan(Opened):
         self.switch, private = (stack.enter_context(Switch()) for _ in range(2))
         self.client = stack.enter_context(Host())
         self._plug_in(self.client, 100)
+        self._ports = {}
         self.hosts: dict[Daemon, Host] = {}
         for number in range(1, self._count + 1):
             host = stack.enter_context(Host())
-            self._plug_in(host, number)
-            private.plug_in(host, f"10.231.7.{number}/24", "eth1")
+            self._ports[host] = {
+                self.switch: self._plug_in(host, number),
+                private: private.plug_in(host, f"10.231.7.{number}/24", "eth1"),
+            }
             at = f"[2001:db8::1{number}]" if self._over_ipv6 else f"10.231.7.{number}"
             node = Daemon(
                 self._directory, f"n{number}", f"{at}:9700", prefix=host.prefix, raft=self._raft
@@ -47,8 +50,16 @@ class Lan(Opened):
         self.cluster = stack.enter_context(Cluster(self.nodes))
 
     def _plug_in(self, host, number):
-        self.switch.plug_in(host, f"192.0.2.{number}/24")
+        port = self.switch.plug_in(host, f"192.0.2.{number}/24")
         host.run("ip", "address", "add", f"2001:db8::1{number}/64", "dev", "eth0", "nodad")
+        return port
+
+    def connect(self, node, *, clients: bool, members: bool):
+        """Choose which switches forward the node's frames. Its links keep their carrier."""
+        ports = self._ports[self.hosts[node]].items()
+        for (switch, port), forwards in zip(ports, (clients, members), strict=True):
+            words = ("master", "switch") if forwards else ("nomaster",)
+            switch.run("ip", "link", "set", port, *words)
 
     @staticmethod
     def configure(node, services):

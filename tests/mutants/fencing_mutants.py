@@ -74,7 +74,7 @@ FENCING_MUTANTS = (
     _mutant(
         "a foreign claim is not answered",
         MONITOR,
-        "announce(link, [claim.ip], has_lease)",
+        "announce(held.link, [claim.ip], has_lease)",
         "pass",
         "tests/services/test_conflict_monitor.py",
     ),

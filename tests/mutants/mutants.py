@@ -8,6 +8,7 @@ from tests.mutants.fencing_mutants import FENCING_MUTANTS
 from tests.mutants.hostile_mutants import HOSTILE_MUTANTS
 from tests.mutants.mistakes import Mutant
 from tests.mutants.pacing_mutants import PACING_MUTANTS
+from tests.mutants.pause_mutants import PAUSE_MUTANTS
 from tests.mutants.placement_mutants import PLACEMENT_MUTANTS
 from tests.mutants.proof_mutants import PROOF_MUTANTS
 from tests.mutants.repair_mutants import REPAIR_MUTANTS
@@ -479,6 +480,7 @@ MUTANTS = (
     ),
     *PROOF_MUTANTS,
     *FENCING_MUTANTS,
+    *PAUSE_MUTANTS,
     *PLACEMENT_MUTANTS,
     *PACING_MUTANTS,
     *CORRUPTION_MUTANTS,

@@ -32,6 +32,8 @@ class Recorder:
 
     def __init__(self, node: Node) -> None:
         self.node = node
+        self.term = 0
+        self.heard: list[tuple[str, int]] = []
         self.messages: list[Message] = []
         self.met: list[str] = []
         self.seen: list[Welcome] = []
@@ -80,6 +82,9 @@ class Recorder:
 
     def on_other_cluster(self, peer: str, address: str) -> None:
         self.neighbours[peer] = address
+
+    def on_member_heard(self, peer: str, term: int) -> None:
+        self.heard.append((peer, term))
 
     def on_stranger(self, peer: str, address: str) -> None:
         self.strangers.append((peer, address))

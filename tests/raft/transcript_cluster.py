@@ -21,6 +21,7 @@ from nefia.raft.effects import (
     RepairStarted,
     Role,
     RoleChanged,
+    Superseded,
     TransferAborted,
     TransferSent,
     Write,
@@ -150,6 +151,8 @@ def show_notice(notice: Notice) -> str | None:
         case ConfigurationChanged(index=index, configuration=configuration, committed=committed):
             state = "committed" if committed else "in force"
             return f"configuration {index} {show_members(configuration)} is {state}"
+        case Superseded():
+            return None
         case TransferSent(target=target):
             return f"hands over to {target}"
         case TransferAborted(target=target, reason=reason):

@@ -28,6 +28,9 @@ class LeaderServices:
     def renewed(self, lease_end: float) -> None:
         """Note that the lease now ends at `lease_end`, on the node's clock."""
 
+    def superseded(self, node_id: str, term: int) -> None:
+        """Fence the services now, because `node_id` is in a later term (`effects.Superseded`)."""
+
     async def stand_down(self, reason: str) -> bool:
         """Stop the services gracefully and commit that, before leadership is given up.
 

@@ -47,6 +47,7 @@ from nefia.raft.effects import (
     RepairStarted,
     RoleChanged,
     SendSnapshot,
+    Superseded,
     TransferAborted,
     TransferSent,
 )
@@ -156,6 +157,12 @@ class Replica:
         self._run_pass()
         if self._violation is not None:
             raise self._violation
+
+    def learn_term(self, node_id: str, term: int) -> None:
+        """Give the core a term that `node_id` has shown on any connection."""
+        if term > self.raft.term:
+            self._inputs.append(lambda now: self.raft.learn_term(now, node_id, term))
+            self._run_pass()
 
     def resign(self, reason: str) -> None:
         """Step down in the next pass, if this node leads."""
@@ -610,6 +617,8 @@ class Replica:
                     voters=sorted(notice.configuration.voters),
                     learners=sorted(notice.configuration.ids - notice.configuration.voters),
                 )
+            case Superseded():
+                pass  # It matters only to running services, which report it.
             case TransferAborted():
                 _log.warning("transfer_failed", target=notice.target, reason=notice.reason)
             case TransferSent():

@@ -250,6 +250,16 @@ class Device:
         if sections:
             await self._run(("wg", "addconf", self._name, "/dev/stdin"), sections)
 
+    async def prepare_keepalives(self, present: Mapping[str, PeerStatus]) -> None:
+        """Have the next `set_peers` send a packet to each peer that has been connected.
+
+        WireGuard sends a keepalive at once only when its interval changes from off to on.
+        """
+        keys = {key for key, each in present.items() if each.latest_handshake and each.endpoint}
+        self._staged |= keys
+        off = {"PersistentKeepalive": "off"}
+        await self._add("".join([_section("Peer", {"PublicKey": key} | off) for key in keys]))
+
     def abandon_last_endpoints(self, present: Mapping[str, PeerStatus]) -> None:
         """Have `set_peers` restore the configured endpoint of peers that have not answered."""
         silent = {key: it.endpoint for key, it in present.items() if not it.latest_handshake}

@@ -253,6 +253,16 @@ class Tunnel:
         """Bring the link's peers up to date. Return False if the tunnel is down or wg fails."""
         return await self._try(self._sync_peers)
 
+    async def recall_peers(self) -> None:
+        """Send each peer a packet, so that one that has roamed to another hub comes back."""
+        await self._try(self._recall_peers)
+
+    async def _recall_peers(self) -> None:
+        async with self._device_lock:
+            present = await self._read_peers()
+            await self._device.prepare_keepalives(present)
+            await self._apply_peers(self._hub, present)
+
     async def _try(self, change: Callable[[], Awaitable[None]]) -> bool:
         if not self.is_up:
             return False

@@ -1,14 +1,15 @@
 """Finds second owners of the virtual IPs: a copy on this node, or another machine's claim.
 
 A node removes a virtual IP that it has without running its service. The node that runs the service
-probes for other owners, and answers their claims. Both are logged, and stand in status for a while.
+probes for other owners, and answers their claims (`conflicts`). Both become status warnings.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, suppress
+from functools import partial
 
 import structlog
 import trio
@@ -28,6 +29,7 @@ from nefia.guard.kinds.virtual_ip.records import DIRECTORY, in_use
 from nefia.guard.linux.netlink import IPV4_BYTES, NETLINK_ROUTE, Address, Netlink, unpacked
 from nefia.services.checks.links import Links
 from nefia.services.virtual_ip.claims import PAUSE_SECONDS, Claim, listen
+from nefia.services.virtual_ip.conflicts import WARNING_SECONDS, Conflicts, IsMember
 
 SCAN_SECONDS = 1.0
 RETRY_SECONDS = 60.0
@@ -36,8 +38,10 @@ SETTLE_SECONDS = 0.25
 DEFEND_SECONDS = 10.0
 """An address is defended at most once in this time, so two owners cannot flood the network (RFC
 5227, 2.4)."""
-WARNING_SECONDS = 300.0
-PROBES_AT_ONCE = 50
+RECLAIM_PAUSES_SECONDS = (0.05, 0.15, 0.3, 0.5, 0.0)
+"""The pause after each announcement that takes clients back. The other owner may need a moment to
+fall silent, and a frame may be lost."""
+ADDRESSES_AT_ONCE = 50
 MAX_CLAIMS_WAITING = 1000
 
 _log = structlog.get_logger("nefia.services")
@@ -48,7 +52,9 @@ class _Held:
     """A virtual IP whose service runs here, on the interface with the index `link`."""
 
     link: int
-    claims: trio.MemorySendChannel[tuple[Claim, int]]
+    source: bytes | None
+    """The node's own link-local address there, which an IPv6 probe needs."""
+    claims: trio.MemorySendChannel[tuple[Claim, _Held]]
     defended_at: float = -math.inf
 
 
@@ -79,6 +85,8 @@ class AddressMonitor:
         self._configs: list[AddressConfig] = []
         self._reconfigured = trio.Event()
         self._findings = _Findings(clock)
+        self._conflicts = Conflicts(clock, self.reclaim)
+        self._reclaim_wanted = trio.Event()
         self._held: dict[bytes, list[_Held]] = {}
         self._running: dict[str, dict[bytes, int]] = {}
         """For each service that runs here, when each of its addresses was created."""
@@ -95,7 +103,7 @@ class AddressMonitor:
     @property
     def warning(self) -> str:
         """The recent findings, for the status; empty if there are none."""
-        return "; ".join(self._findings.sentences())
+        return "; ".join([*self._findings.sentences(), *self._conflicts.sentences()])
 
     def why_no_link(self, config: AddressConfig) -> str:
         """Return the reason why a service without `interface` has no working one, or ""."""
@@ -109,9 +117,10 @@ class AddressMonitor:
 
     # On every node.
 
-    async def run(self, is_serving: Callable[[], bool]) -> None:
+    async def run(self, is_serving: Callable[[], bool], is_member: IsMember) -> None:
         """Scan this node's addresses until cancelled. `is_serving` returns True during a tenure."""
         async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._conflicts.forget_members, is_member)
             for protocol in self._wanted:
                 nursery.start_soon(self._listen, protocol)
             while True:
@@ -210,22 +219,46 @@ class AddressMonitor:
         def has_lease() -> bool:
             return self._clock.now() < trio.current_effective_deadline()
 
-        claims, waiting = trio.open_memory_channel[tuple[Claim, int]](MAX_CLAIMS_WAITING)
+        claims, waiting = trio.open_memory_channel[tuple[Claim, _Held]](MAX_CLAIMS_WAITING)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch, config, claims)
-            async for claim, link in waiting:
-                if has_lease():
+            nursery.start_soon(self._reclaim_when_asked, config, has_lease)
+            async for claim, held in waiting:
+                if not has_lease():
+                    continue
+                if (now := self._clock.now()) >= held.defended_at + DEFEND_SECONDS:
+                    held.defended_at = now
                     with suppress(OSError):  # The guard's next announcement may get through.
-                        announce(link, [claim.ip], has_lease)
-                    self._findings.report(
-                        "address_conflict",
-                        f"the machine with the MAC address {claim.mac.hex(':')} on "
-                        f"{claim.interface} has claimed the virtual IP {unpacked(claim.ip)}; "
-                        "remove the address there",
+                        announce(held.link, [claim.ip], has_lease)
+                ask_again = partial(probe, held.link, [claim.ip], held.source)
+                self._conflicts.note(claim, ask_again, nursery)
+
+    def reclaim(self) -> None:
+        """Announce all addresses that this node holds, now and a few more times."""
+        self._reclaim_wanted.set()
+        self._reclaim_wanted = trio.Event()
+
+    async def _reclaim_when_asked(
+        self, config: AddressConfig, has_lease: Callable[[], bool]
+    ) -> None:
+        wanted = self._reclaim_wanted
+        while True:
+            await wanted.wait()
+            wanted = self._reclaim_wanted
+            for seconds in RECLAIM_PAUSES_SECONDS:
+                with suppress(OSError):  # The next announcement may get through.
+                    present, _ = await trio.to_thread.run_sync(
+                        _locate, config, abandon_on_cancel=True
                     )
+                    for link, ips in _in_batches(present):
+                        announce(link, ips, has_lease)
+                        await sleep(self._clock, PAUSE_SECONDS)
+                with self._clock.deadline_scope(self._clock.now() + seconds):
+                    await wanted.wait()
+                    break
 
     async def _watch(
-        self, config: AddressConfig, claims: trio.MemorySendChannel[tuple[Claim, int]]
+        self, config: AddressConfig, claims: trio.MemorySendChannel[tuple[Claim, _Held]]
     ) -> None:
         self._running[config.name] = {}
         held: dict[bytes, _Held] = {}
@@ -236,11 +269,15 @@ class AddressMonitor:
                     present, own = await trio.to_thread.run_sync(
                         _locate, config, abandon_on_cancel=True
                     )
+                    sources = {each.link: each.ip for each in own if is_link_local(each.ip)}
                     for each in present:
                         if each.ip not in held:
-                            held[each.ip] = _Held(each.link, claims)
+                            held[each.ip] = _Held(each.link, sources.get(each.link), claims)
                             self._hold(each.ip, held[each.ip])
-                    await self._probe(present, own)
+                    for link, ips in _in_batches(present):
+                        # The pause also lets the listener open its socket before the first answer.
+                        await sleep(self._clock, PAUSE_SECONDS)
+                        probe(link, ips, sources.get(link))
                 await sleep(self._clock, config.announce_interval)
         finally:
             self._running.pop(config.name, None)
@@ -253,15 +290,6 @@ class AddressMonitor:
         self._held.setdefault(ip, []).append(held)
         self._wanted[ETH_ARP if len(ip) == IPV4_BYTES else ETH_IPV6].set()
 
-    async def _probe(self, addresses: Sequence[Address], own: Iterable[Address]) -> None:
-        sources = {each.link: each.ip for each in own if is_link_local(each.ip)}
-        for link in {each.link for each in addresses}:
-            ips = [each.ip for each in addresses if each.link == link]
-            for start in range(0, len(ips), PROBES_AT_ONCE):
-                # The pause also lets the listener open its socket before the first answer.
-                await sleep(self._clock, PAUSE_SECONDS)
-                probe(link, ips[start : start + PROBES_AT_ONCE], sources.get(link))
-
     async def _listen(self, protocol: int) -> None:
         """The socket stays open from the first tenure on: closing it would stall the event loop."""
         await self._wanted[protocol].wait()
@@ -273,13 +301,18 @@ class AddressMonitor:
                 await sleep(self._clock, RETRY_SECONDS)
 
     def _on_claim(self, claim: Claim) -> None:
-        now = self._clock.now()
         for held in self._held.get(claim.ip, ()):
-            is_foreign = claim.interface == self._name(held.link) and not self._links.has(claim.mac)
-            if is_foreign and now >= held.defended_at + DEFEND_SECONDS:
-                held.defended_at = now
+            if claim.interface == self._name(held.link) and not self._links.has(claim.mac):
                 with suppress(trio.WouldBlock):
-                    held.claims.send_nowait((claim, held.link))
+                    held.claims.send_nowait((claim, held))
+
+
+def _in_batches(addresses: Sequence[Address]) -> Iterator[tuple[int, list[bytes]]]:
+    """Yield an interface's index with some of its addresses, until all have come."""
+    for link in {each.link for each in addresses}:
+        ips = [each.ip for each in addresses if each.link == link]
+        for start in range(0, len(ips), ADDRESSES_AT_ONCE):
+            yield link, ips[start : start + ADDRESSES_AT_ONCE]
 
 
 def _was_recreated(address: Address, created: dict[bytes, int]) -> bool:

@@ -1,0 +1,38 @@
+"""Notices the members that a leader hears late in its term.
+
+Such a member may be an earlier leader that has woken from a pause, and has served for a moment. It
+may have captured clients with frames that this node never saw, such as a unicast ARP reply. So the
+services announce themselves again when the member is first heard, and once more when it has reached
+this term, since it has fenced its own services by then.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from nefia.raft.core import Raft
+
+
+class ReturningMembers:
+    """Calls `observers` whenever a member shows this leader a later term than it has before.
+
+    Terms only grow, so no member can cause an endless series of announcements.
+    """
+
+    def __init__(self, raft: Raft) -> None:
+        self.observers: list[Callable[[], None]] = []
+        self._raft = raft
+        self._own_term = 0
+        self._shown: dict[str, int] = {}
+        """The latest term that each member has shown while this node led `_own_term`."""
+
+    def heard(self, node_id: str, term: int) -> None:
+        raft = self._raft
+        if raft.leader is None or term > raft.term:
+            return
+        if self._own_term != raft.term:
+            self._own_term, self._shown = raft.term, {}
+        if term > self._shown.get(node_id, -1):
+            self._shown[node_id] = term
+            for observe in self.observers:
+                observe()

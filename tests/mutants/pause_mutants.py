@@ -1,0 +1,120 @@
+"""The mechanisms that deal with a leader after a pause of its machine, each taken away."""
+
+from __future__ import annotations
+
+from tests.mutants.mistakes import Mutant
+
+CORE = "nefia/raft/core.py"
+ACCEPTOR, LINK = "nefia/net/acceptor.py", "nefia/net/link.py"
+TENURE = "nefia/services/tenure.py"
+CONFLICTS = "nefia/services/virtual_ip/conflicts.py"
+FACTORY = "nefia/services/factory.py"
+OF_CORE, OF_NET = "tests/raft/test_raft_superseded.py", "tests/net/test_net_terms.py"
+OF_NODE, OF_CONFLICTS = "tests/node/test_node_pause.py", "tests/services/test_conflicts.py"
+OF_DAEMONS = "tests/end_to_end/test_pause.py::"
+
+
+def _mutant(name: str, file: str, old: str, new: str, test: str) -> Mutant:
+    return Mutant(19, f"pause: {name}", file, old, new, (test,), simulated=False)
+
+
+PAUSE_MUTANTS = (
+    _mutant(
+        "a later term does not end the tenure by force",
+        TENURE,
+        'newer term", force=True)',
+        'newer term")',
+        OF_NODE,
+    ),
+    _mutant(
+        "the guard stops gracefully although it is told to use force",
+        "nefia/guard/state_machine.py",
+        "if force and self._tenure",
+        "if False and self._tenure",
+        "tests/guard/test_state_machine.py::test_a_forced_end_fences_at_once",
+    ),
+    _mutant(
+        "a service in the daemon keeps half of the stop budget",
+        TENURE,
+        "        self._stop_inner_by(now + UNWIND_SECONDS)\n",
+        "",
+        OF_NODE,
+    ),
+    _mutant(
+        "a resignation ends the tenure by force",
+        "nefia/raft/leader.py",
+        "        self.raft.is_incumbent = False\n",
+        "",
+        OF_CORE,
+    ),
+    _mutant(
+        "a removed node deposes the leader",
+        CORE,
+        "if is_possible and node_id in self.log.configuration.ids:",
+        "if is_possible:",
+        OF_CORE,
+    ),
+    _mutant(
+        "a replaced node deposes the leader",
+        LINK,
+        "self.target.is_guest or differ(self.target.instance, instance_id)",
+        "self.target.is_guest",
+        OF_NET,
+    ),
+    _mutant(
+        "a stale leader is answered only on the member's own lane",
+        ACCEPTOR,
+        "if term < self._context.events.term:",
+        "if False:",
+        OF_NODE,
+    ),
+    _mutant(
+        "the term of a request that stickiness ignores is lost",
+        ACCEPTOR,
+        "link.heard(inbound.hello.instance_id, term)",
+        "pass",
+        OF_NODE,
+    ),
+    _mutant(
+        "the successor does not notice the old leader's return",
+        "nefia/node/node.py",
+        "        self.returning_members.heard(peer, term)\n",
+        "",
+        OF_NODE,
+    ),
+    _mutant(
+        "a return does not make the successor announce its addresses",
+        FACTORY,
+        "        self.addresses.reclaim()\n",
+        "",
+        OF_DAEMONS + "test_clients_are_taken_back_when_the_old_leader_returns",
+    ),
+    _mutant(
+        "a tunnel's peers stay with the old leader",
+        FACTORY,
+        "await tunnel.recall_peers()",
+        "pass",
+        OF_DAEMONS + "test_clients_are_taken_back_when_the_old_leader_returns",
+    ),
+    _mutant(
+        "the other claimant has the last word",
+        CONFLICTS,
+        "                self._last_word()\n",
+        "",
+        OF_CONFLICTS,
+    ),
+    _mutant(
+        "two machines fight for ever",
+        CONFLICTS,
+        "if conflict.last_words < MAX_LAST_WORDS:",
+        "if True:",
+        OF_CONFLICTS,
+    ),
+    _mutant(
+        "a stranger is forgotten like a member",
+        CONFLICTS,
+        "elif answer and not conflict.is_open:",
+        "elif not conflict.is_open:",
+        OF_CONFLICTS,
+    ),
+)
