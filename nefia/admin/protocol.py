@@ -57,6 +57,8 @@ class AdminRequest(Struct, frozen=True, gc=False):
     forward: bool
     consistency: Literal["linearizable", "local"]
     line: bytes
+    delivery: str = ""
+    """Set for a claim that this node releases if its client leaves (`actions.requeue`)."""
 
     @property
     def wait_ms(self) -> int:
@@ -89,6 +91,9 @@ Answers: TypeAlias = Sequence[tuple[AdminRequest, Result]]
 Proposer: TypeAlias = Callable[[Sequence[AdminRequest], Callable[[Answers], None]], None]
 """Proposes requests that are one command each, in order, and without a task. It calls back with one
 result for each request, and with as many at a time as it has."""
+
+Requeue: TypeAlias = Callable[[AdminRequest], None]
+"""Is told of a claim that may have leased tasks, and whose client has left without the answer."""
 
 AnswerLine: TypeAlias = Callable[[bytes], Awaitable[bytes]]
 """Answers a request line with an answer line, within this process. It never raises."""

@@ -14,7 +14,6 @@ a `NefiaError` is a bug, and stops the daemon.
 
 from __future__ import annotations
 
-import secrets
 import select
 import socket
 import struct
@@ -22,17 +21,15 @@ from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing, suppress
 from functools import partial
 from pathlib import Path
-from typing import TypeAlias
 
 import structlog
 import trio
-from msgspec.structs import replace
 
 from nefia.admin.actions.action import Access
+from nefia.admin.actions.requeue import with_delivery
 from nefia.admin.actions.table import ACTIONS
 from nefia.admin.parser import parse_request
 from nefia.admin.protocol import (
-    REQUEST_ID_BYTES,
     AdminRequest,
     Answers,
     BadLine,
@@ -40,6 +37,7 @@ from nefia.admin.protocol import (
     LineBuffer,
     Proposer,
     Reply,
+    Requeue,
     Result,
     Seq,
     Stream,
@@ -101,8 +99,6 @@ LAST_ANSWERS_SECONDS = 10.0
 _UCRED = struct.Struct("3i")
 """The pid, uid and gid of SO_PEERCRED; see unix(7)."""
 
-Unread: TypeAlias = Callable[[str], None]
-
 _log = structlog.get_logger()
 
 
@@ -111,16 +107,15 @@ async def serve_admin(
     handler: Handler,
     *,
     propose: Proposer | None = None,
-    unread: Unread = lambda claim: None,
+    unread: Requeue = lambda claim: None,
     state_limit: Callable[[], int | None] = lambda: None,
     group: str | None = None,
     task_status: trio.TaskStatus[list[trio.SocketListener]] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Serve on the socket `path` until cancelled. Members of `group` may connect too.
 
-    Without `propose`, `handler` performs all requests. `unread` is called with the request id of a
-    claim whose client left without reading the answer. `state_limit` returns the current state
-    limit in bytes.
+    Without `propose`, `handler` performs all requests. `unread` is called with each claim whose
+    client left without reading the answer. `state_limit` returns the current state limit in bytes.
 
     Raises the errors of `socket_file.listening`.
     """
@@ -152,7 +147,7 @@ class _Clients:
 
     def __init__(
         self,
-        unread: Unread = lambda claim: None,
+        unread: Requeue = lambda claim: None,
         state_limit: Callable[[], int | None] = lambda: None,
     ) -> None:
         self._state_limit = state_limit
@@ -202,8 +197,8 @@ class _Connection:
         self._unparsed_bytes = 0
         """The bytes of a line that is incomplete, or complete and waiting to be parsed."""
         self._waiting = 0
-        self._newest_claim = ""
-        """The request id of the last answer, if that answered a claim."""
+        self._newest_claim: AdminRequest | None = None
+        """The claim that the last answer was for, if any."""
         self._lines_out = bytearray()
         self._answered = 0
         """The number of lines in `_lines_out`. Each of them counts as in flight."""
@@ -222,7 +217,7 @@ class _Connection:
                 self._nursery.start_soon(self._read)
                 self._nursery.start_soon(self._forward)
         finally:
-            self._disconnect()
+            self._discard(unread=self._sending_bytes > 0)
             self._clients.all.remove(self)
             self._clients.request_bytes -= self._request_bytes
 
@@ -327,6 +322,8 @@ class _Connection:
             self._clients.lines.charge(BAD_LINE_COST_BYTES)
             self._add_lines(encode_error(request.seq, request.error), 1)
             return
+        if request.action == CLAIM:
+            request = with_delivery(request)
         if self._propose and is_one_command(request):
             # One that may be forwarded reserves the room for its task.
             self._count(len(request.line) + (TASK_BYTES if request.forward else 0))
@@ -336,8 +333,6 @@ class _Connection:
             self._handle(request)
 
     def _handle(self, request: AdminRequest) -> None:
-        if request.wait_ms and not request.request_id:
-            request = replace(request, request_id=secrets.token_hex(REQUEST_ID_BYTES))
         reply = partial(self._reply_to, request)
         if rest := self._handler(request, reply):
             if isinstance(rest, AsyncGenerator):
@@ -421,18 +416,18 @@ class _Connection:
         if not self._is_disconnected:
             self._count(-len(request.line))
             self._add_lines(encode_answer(request.seq, result), 1)
-        if request.action != CLAIM or isinstance(result, NefiaError) or not request.request_id:
+        if not request.delivery or isinstance(result, NefiaError):
             return
         if self._is_disconnected:
-            self._clients.unread(request.request_id)
+            self._clients.unread(request)
         else:
-            self._newest_claim = request.request_id
+            self._newest_claim = request
 
     def _add_lines(self, lines: bytes, count: int) -> None:
         if self._is_disconnected:
             return
         self._lines_out += lines
-        self._newest_claim = ""
+        self._newest_claim = None
         self._answered += count
         if self._answered == self._in_flight or (count > 1 and not self._sending_bytes):
             self._send_now()  # There is nothing to batch with, or this is a batch already.
@@ -488,11 +483,12 @@ class _Connection:
     def _discard(self, *, unread: bool = False) -> None:
         """Drop this client's buffers, and keep no further answers for it.
 
-        `unread` says that the client has not read its last answer.
+        `unread` says that the client has not read its last answer. `_sending_bytes` proves that
+        only once the writer has ended: until it runs again, it still counts bytes that are sent.
         """
-        if self._newest_claim and (unread or self.unsent_bytes):
+        if self._newest_claim and (unread or self._lines_out):
             self._clients.unread(self._newest_claim)
-            self._newest_claim = ""
+            self._newest_claim = None
         self._is_disconnected = True
         self._lines, self._lines_out = LineBuffer(), bytearray()
 

@@ -1,7 +1,7 @@
 """Recent request ids and their outcomes, so that a retried request gets its first answer again.
 
 Two requests are the same if the caller asked for the same thing. Fields that the leader fills in (a
-new session's id and lifetimes) may differ in a retry, and so may the wait of a claim.
+new session's id and lifetimes) may differ in a retry, and so may a claim's wait and delivery.
 
 Refusals are remembered like other outcomes. Two answers are not final and are not remembered:
 `overloaded`, so that a retry is really executed, and the empty answer to a claim that keeps
@@ -20,7 +20,14 @@ from hashlib import blake2b
 from msgspec.structs import astuple, replace
 
 from nefia.state import footprint, format3
-from nefia.state.commands import ClaimTasks, Command, PushTasks
+from nefia.state.commands import (
+    ClaimTasks,
+    ClaimTasksV4,
+    Command,
+    PushTasks,
+    ReleaseClaim,
+    ReleaseDelivery,
+)
 from nefia.state.limits import (
     MAX_EXPIRIES_PER_APPLY,
     MAX_REQUESTS,
@@ -29,7 +36,16 @@ from nefia.state.limits import (
     effort,
 )
 from nefia.state.queue.tasks import interned
-from nefia.state.records import Outcome, Refusal, Request, Task, TasksOutcome, TaskState
+from nefia.state.records import (
+    SEVERAL,
+    UNNAMED,
+    Outcome,
+    Refusal,
+    Request,
+    Task,
+    TasksOutcome,
+    TaskState,
+)
 from nefia.state.tables import NumberedTable, canonical_plain
 
 FINGERPRINT_BYTES = 16
@@ -98,9 +114,9 @@ class RequestCache:
             return None
         is_same = first.fingerprint == fingerprint(command)
         if is_same or first.fingerprint == fingerprint(command, as_format3=True):
-            if isinstance(command, ClaimTasks) and not (first.repeated or self.format3):
+            if isinstance(command, ClaimTasks) and not self.format3 and _is_shared(first, command):
                 assert number is not None
-                self.table.put(number, replace(first, repeated=True), first)
+                self.table.put(number, replace(first, delivery=SEVERAL), first)
             if type(command) is PushTasks:
                 return _with_payloads(first.outcome, command)
             return first.outcome
@@ -115,7 +131,8 @@ class RequestCache:
         if expired is not None:
             self._forget(expired)
         asked = fingerprint(command, as_format3=self.format3)
-        request = Request(request_id, asked, now + REQUEST_MEMORY_MS, outcome)
+        delivery = command.delivery if isinstance(command, ClaimTasksV4) else UNNAMED
+        request = Request(request_id, asked, now + REQUEST_MEMORY_MS, outcome, delivery)
         number, self._next = self._next, self._next + 1
         self.table.put(number, request, None)
         self._count(request)
@@ -127,12 +144,14 @@ class RequestCache:
             self._orphans.add(task.number)
             self.footprint_bytes += footprint.of_orphan(task)
 
-    def withdraw(self, request_id: str) -> tuple[Task, ...]:
+    def withdraw(self, release: ReleaseClaim) -> tuple[Task, ...]:
         """Forget a claim whose answer no client can have received, and return its tasks."""
-        number = self._numbers.get(request_id)
+        number = self._numbers.get(release.claim)
         claim = None if number is None else self.table[number]
-        if number is None or claim is None or claim.repeated:
+        if number is None or claim is None or claim.delivery is SEVERAL:
             return ()
+        if isinstance(release, ReleaseDelivery) and claim.delivery != release.delivery:
+            return ()  # Another delivery has leased the tasks, and its client may be at work.
         tasks = claim.outcome.tasks if isinstance(claim.outcome, TasksOutcome) else ()
         if not tasks or any(task.state is not TaskState.LEASED for task in tasks):
             return ()  # The request was not a claim, or it leased nothing.
@@ -185,6 +204,14 @@ class RequestCache:
                 self._orphans.remove(task.number)
                 self.footprint_bytes -= footprint.of_orphan(task)
         return size_bytes
+
+
+def _is_shared(first: Request, retry: ClaimTasks) -> bool:
+    """Return True if `retry` may carry the answer to another connection than `first` did.
+
+    A node that follows the leader through a failover repeats the claim for the same delivery.
+    """
+    return not isinstance(retry, ClaimTasksV4) or retry.delivery != first.delivery
 
 
 def _sharing(request: Request) -> list[Task]:

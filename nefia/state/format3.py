@@ -17,7 +17,7 @@ These rules never change. fixtures/releases/e82f0cb holds the states that they m
 
 from __future__ import annotations
 
-from nefia.state.commands import Batch, Change, ClaimTasks, Command, RecordEvent
+from nefia.state.commands import Batch, Change, ClaimTasks, ClaimTasksV4, Command, RecordEvent
 
 BACKOFF_MS = (*(1000 << doublings for doublings in range(10)), 600_000)
 
@@ -32,7 +32,7 @@ class Format3Batch(Batch, frozen=True):
 
 def content(command: Command) -> object:
     """Return what the first release hashed into the fingerprint of this request."""
-    if type(command) is ClaimTasks and not command.or_no_host:
+    if (type(command) is ClaimTasks or type(command) is ClaimTasksV4) and not command.or_no_host:
         return command.worker, command.queue, command.host, command.lease_ms, command.limit
     if type(command) is RecordEvent:
         return command.kind, command.node_id, command.term, command.detail, command.reason

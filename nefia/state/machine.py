@@ -147,10 +147,13 @@ class Machine:
             PushTasks: queue.push,
             commands.ClaimTasks: queue.claim,
             commands.ClaimOldestTasks: queue.claim,
+            commands.ClaimTasksV4: queue.claim,
+            commands.ClaimOldestTasksV4: queue.claim,
             commands.ExtendTask: queue.extend,
             commands.AckTask: queue.ack,
             commands.FailTask: queue.fail,
             commands.ReleaseClaim: self._release_claim,
+            commands.ReleaseDelivery: self._release_claim,
             commands.CancelTask: queue.cancel,
             commands.RetryTask: queue.retry,
             commands.SweepTasks: queue.sweep,
@@ -326,7 +329,7 @@ class Machine:
         return commands.SetRetention(self._queue.retention_ms, self._session_gc_ms)
 
     def _release_claim(self, command: commands.ReleaseClaim, now: int) -> Outcome:
-        return self._queue.release(self._requests.withdraw(command.claim), now)
+        return self._queue.release(self._requests.withdraw(command), now)
 
     def _advance_time(self, _: commands.AdvanceTime, now: int) -> Outcome:
         if self._pending_restore is not None and self._pending_restore.end_ms <= now:

@@ -47,6 +47,8 @@ _ONGOING_WORK = frozenset(
     {
         commands.ClaimTasks,
         commands.ClaimOldestTasks,
+        commands.ClaimTasksV4,
+        commands.ClaimOldestTasksV4,
         commands.ExtendTask,
         commands.AckTask,
         commands.FailTask,

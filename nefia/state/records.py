@@ -385,6 +385,10 @@ Outcome: TypeAlias = (
 )
 
 
+UNNAMED, SEVERAL = False, True
+"""The values of `Request.delivery` besides a name. Below feature level 4 there are no others."""
+
+
 class Request(_Value, frozen=True):
     """A request id that was used, with the request's fingerprint and outcome."""
 
@@ -392,12 +396,15 @@ class Request(_Value, frozen=True):
     fingerprint: bytes
     expires_ms: int
     outcome: Outcome
-    repeated: bool = False
-    """True if a claim was retried, so that a client may have received its answer."""
+    delivery: str | bool = UNNAMED
+    """The one delivery of a claim that was answered with its tasks (`ClaimTasksV4.delivery`), or
+    `SEVERAL` once a retry has got them too. Such a claim is never released."""
 
     def check(self) -> None:
         validation.not_empty("request_id", self.id, limits.MAX_REQUEST_ID_BYTES)
         between("expires_ms", self.expires_ms, 0, limits.MAX_TIME_MS)
+        if isinstance(self.delivery, str):
+            validation.not_empty("delivery", self.delivery, limits.MAX_DELIVERY_BYTES)
         match self.outcome:
             case Refusal(code) if code not in BY_CODE:
                 raise InvalidArgument(f'"{code}" is no code of an error.')

@@ -20,6 +20,7 @@ from nefia.base.errors import NefiaError, NotLeader, OtherMachine, Overloaded
 from nefia.node import node as node_module
 from nefia.node.placement.services import LeaderServices
 from nefia.node.watchers import Watcher
+from nefia.state.codec import FEATURES
 from nefia.state.commands import Change, Command, validate
 from nefia.state.machine import Machine
 from nefia.state.records import Outcome
@@ -55,6 +56,7 @@ class Node:
     waiters = watchers = raft = repair = replica
     node_id = "n1"
     lacks_snapshot = False
+    feature_level = FEATURES
 
     @property
     def services(self) -> _Services:

@@ -13,11 +13,11 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from nefia.admin.actions.dispatcher import Dispatcher
-from nefia.admin.actions.requeue import TRIES, ClaimRequeuer
+from nefia.admin.actions.requeue import TRIES, ClaimRequeuer, with_delivery
 from nefia.admin.actions.session import SessionLifetimes
 from nefia.admin.parser import parse_request
 from nefia.admin.protocol import AdminRequest, Reply
-from nefia.admin.server import serve_admin
+from nefia.admin.server import _Clients, serve_admin, serve_connection
 from nefia.base.fairness import YieldBudget
 from nefia.node import node as node_module
 from tests.admin.perfect_node import Node
@@ -47,9 +47,12 @@ class ClaimServer:
         await self.stock.wait()
         reply(TASK)
 
+    def note(self, claim: AdminRequest) -> None:
+        self.unread.append(claim.request_id)
+
     async def client(self, nursery: trio.Nursery, path: Path) -> trio.SocketStream:
         async def serve(task_status: trio.TaskStatus[Any]) -> None:
-            await serve_admin(path, self, unread=self.unread.append, task_status=task_status)
+            await serve_admin(path, self, unread=self.note, task_status=task_status)
 
         await nursery.start(serve)
         return await trio.open_unix_socket(path)
@@ -120,22 +123,62 @@ async def test_all_claims_of_a_client_that_is_closing_are_detected(
     assert sorted(shop.unread) == sorted(shop.asked) != []
 
 
-async def test_a_task_is_released_as_soon_as_there_is_a_leader(
-    autojump_clock: trio.testing.MockClock, nursery: trio.Nursery
+@pytest.mark.parametrize(("is_sent", "unread"), [(True, []), (False, ["r"])])
+async def test_an_answer_that_the_writer_holds_is_requeued_only_if_it_was_not_sent(
+    shop: ClaimServer, monkeypatch: pytest.MonkeyPatch, is_sent: bool, unread: list[str]
+) -> None:
+    """The writer runs again only after the reader has seen the client close."""
+    client, stream = map(trio.SocketStream, trio.socket.socketpair())
+    began = trio.Event()
+
+    async def send_slowly(data: bytes) -> None:
+        began.set()
+        if not is_sent:
+            await trio.sleep_forever()
+        with trio.CancelScope(shield=True):
+            await stream.socket.send(data)
+            await wait_all_tasks_blocked(0.05)
+
+    monkeypatch.setattr(stream, "send_all", send_slowly)
+    monkeypatch.setattr("nefia.admin.server.send_now", lambda _, data: data)
+    async with trio.open_nursery() as nursery, client:
+        nursery.start_soon(serve_connection, stream, shop, None, _Clients(shop.note))
+        await client.send_all(CLAIM)
+        await began.wait()
+        if is_sent:
+            assert json.loads(await client.receive_some())["result"] == TASK
+    assert shop.unread == unread
+
+
+def delivered(line: bytes) -> AdminRequest:
+    request = parse_request(line)
+    assert isinstance(request, AdminRequest)
+    return with_delivery(request)
+
+
+def test_each_sending_of_a_claim_is_another_delivery() -> None:
+    assert "" != delivered(CLAIM).delivery != delivered(CLAIM).delivery
+
+
+@pytest.mark.parametrize(
+    ("code", "tries"), [("no_leader", TRIES - 1), ("newer_format", 1), ("invalid_argument", 1)]
+)
+async def test_a_release_is_retried_unless_a_member_is_too_old_for_it(
+    autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, code: str, tries: int
 ) -> None:
     asked: list[dict[str, Any]] = []
 
     async def answer(line: bytes) -> bytes:
         asked.append(json.loads(line))
-        return json.dumps({"ok": len(asked) == TRIES - 1}).encode()
+        return json.dumps({"ok": len(asked) == TRIES - 1, "error": {"code": code}}).encode()
 
     returns = ClaimRequeuer(answer)
     nursery.start_soon(returns.run)
-    returns.add("r")
+    returns.add(claim := delivered(CLAIM))
     await trio.sleep(60)
     await wait_all_tasks_blocked()
-    release = {"action": "queue_release", "claim": "r", "forward": True}
-    assert asked == [release] * (TRIES - 1)
+    release = {"action": "queue_release", "claim": "r", "delivery": claim.delivery, "forward": True}
+    assert asked == [release] * tries
 
 
 WAITS_IN = {"its change": "change", "the queue": "wait", "the leader": "forward"}
@@ -160,7 +203,7 @@ async def test_a_cancelled_claim_may_hold_a_task_unless_it_was_only_waiting(
         forever,
     )
     node.leads = where != "the leader"
-    told: list[str] = []
+    told: list[AdminRequest] = []
     actions = Dispatcher(
         cast("node_module.Node", node), SessionLifetimes(1, 1), requeue=told.append
     )
@@ -169,4 +212,4 @@ async def test_a_cancelled_claim_may_hold_a_task_unless_it_was_only_waiting(
     assert isinstance(request, AdminRequest)
     with trio.move_on_after(1):
         await actions(request)
-    assert told == requeued
+    assert [claim.request_id for claim in told] == requeued

@@ -672,4 +672,4 @@ async def test_claims_that_are_answered_together_after_their_client_left_are_req
         claims = [line("queue_claim", worker="w", request_id=name) for name in "ab"]
         await send_settled(client, claims[0], line(id="1", request_id="other"), claims[1])
     batches.answer(0)
-    assert (unread, clients.request_bytes) == (["a", "b"], 0)
+    assert ([claim.request_id for claim in unread], clients.request_bytes) == (["a", "b"], 0)

@@ -13,9 +13,10 @@ from random import Random
 from typing import Any
 from uuid import uuid4
 
+import pytest
 from attrs import define, field, frozen
 
-from nefia.base.errors import NefiaError
+from nefia.base.errors import NefiaError, OutcomeUnknown
 from tests.end_to_end.cluster import Cluster, Daemon, all_tasks, paused
 from tests.waiting import until
 
@@ -178,6 +179,21 @@ def test_no_task_is_lost_and_no_token_has_two_holders(cluster: Cluster) -> None:
             worker.join()
     judge(ledger, all_tasks(cluster.wait_healthy()))
     cluster.wait_equal()
+
+
+def test_a_late_release_does_not_give_the_task_to_a_second_worker(cluster: Cluster) -> None:
+    leader = cluster.wait_healthy()
+    follower = next(daemon for daemon in cluster.daemons if daemon is not leader)
+    leader.call("queue_push", payload=1)
+    claim = {"lease": "5m", "forward": True}
+    repeated = claim | {"worker": "first", "wait": "1m", "request_id": "r"}
+    with paused(leader):
+        with pytest.raises(OutcomeUnknown):
+            follower.call("queue_claim", timeout=0.3, **repeated)
+        held = follower.call("queue_claim", **repeated)["task"]
+    cluster.wait_healthy()
+    assert follower.call("queue_claim", worker="second", wait="2s", **claim)["task"] is None
+    follower.call("queue_ack", id=held["id"], token=held["token"], forward=True)
 
 
 def all_done(cluster: Cluster) -> bool:

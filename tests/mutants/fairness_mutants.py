@@ -8,9 +8,11 @@ FAIRNESS = ("tests/admin/test_admin_fairness.py",)
 WAITERS = ("tests/node/test_node_waiters.py",)
 QUEUE = ("tests/node/test_node_queue.py",)
 REQUEUE = ("tests/admin/test_admin_requeue.py",)
+RELEASES = ("tests/node/test_node_releases.py",)
 DEDUPLICATION = ("tests/state/test_deduplication.py",)
 CONTEXT = "nefia/admin/actions/context.py"
 ACTIONS = "nefia/admin/actions/cluster.py"
+CLAIMS = "nefia/admin/actions/queue.py"
 SERVER = "nefia/admin/server.py"
 WAITING = "nefia/node/claim_waiters.py"
 DIALER = "nefia/net/dialer.py"
@@ -109,9 +111,44 @@ FAIRNESS_MUTANTS = (
     _mutant(
         "a task is taken back from who has asked for it again",
         "nefia/state/deduplication.py",
-        "claim is None or claim.repeated:",
+        "claim is None or claim.delivery is SEVERAL:",
         "claim is None:",
         DEDUPLICATION,
+    ),
+    _mutant(
+        "release: it undoes any delivery of the claim",
+        "nefia/state/deduplication.py",
+        "if isinstance(release, ReleaseDelivery) and claim.delivery != release.delivery:",
+        "if False:",
+        ("tests/simulation/test_daemon.py::test_workers_keep_the_tasks_that_they_have_read",),
+    ),
+    _mutant(
+        "release: a retry of a named delivery goes unnoticed",
+        "nefia/state/deduplication.py",
+        " or retry.delivery != first.delivery",
+        "",
+        DEDUPLICATION,
+    ),
+    _mutant(
+        "release: a leader acts for the client of a follower",
+        CLAIMS,
+        "            if claim.delivery:",
+        "            if claim := replace(claim, **self.delivery_of(claim)):",
+        RELEASES,
+    ),
+    _mutant(
+        "release: an older daemon's is obeyed",
+        CLAIMS,
+        "        self._refuse_release_by_old_daemon()\n",
+        "",
+        RELEASES,
+    ),
+    _mutant(
+        "release: an answer counts as unsent until its writer runs again",
+        SERVER,
+        "(unread or self._lines_out)",
+        "(unread or self.unsent_bytes)",
+        REQUEUE,
     ),
     _mutant(
         "a batch of answers is sent into the middle of another",

@@ -7,7 +7,7 @@ API. Each leadership, the time that a node spends in its leadership scope, is re
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from random import Random
 from typing import Any
 from weakref import WeakKeyDictionary
@@ -16,6 +16,7 @@ import trio
 from attrs import define, evolve, field
 
 from nefia.admin.actions.dispatcher import Dispatcher
+from nefia.admin.actions.requeue import ClaimRequeuer
 from nefia.admin.actions.session import SessionLifetimes
 from nefia.admin.parser import parse_request
 from nefia.admin.protocol import BadLine, encode_answer, encode_error
@@ -106,6 +107,9 @@ class Process:
     node: Node
     actions: Dispatcher
     clock: PausableClock
+    requeuer: ClaimRequeuer
+    requeues: bool = False
+    """True once `requeuer` runs, which the first of `tests.node.connections` causes."""
     scope: trio.CancelScope = field(factory=trio.CancelScope)
     calls: set[trio.CancelScope] = field(factory=set)
     leadership: Leadership | None = None
@@ -117,6 +121,11 @@ class Process:
     @property
     def machine(self) -> Machine:
         return self.node.replica.applier.machine
+
+    async def runs(self) -> None:
+        """Wait while the process is paused."""
+        await self.clock.running.wait()
+        await trio.lowlevel.checkpoint_if_cancelled()
 
 
 @define(eq=False)
@@ -193,7 +202,14 @@ class Cluster:
             await store.close()
             raise
         lifetimes = SessionLifetimes(ttl_ms=3_600_000, idle_timeout_ms=60_000)
-        process = Process(name, node, Dispatcher(node, lifetimes), clock)
+
+        async def release(line: bytes) -> bytes:
+            await process.runs()
+            return await self._answer(name, line)
+
+        requeuer = ClaimRequeuer(release)
+        actions = Dispatcher(node, lifetimes, requeue=requeuer.add)
+        process = Process(name, node, actions, clock, requeuer)
         self.up[name] = process
         self._watch_leaderships(process)
         self.started(process)
@@ -214,6 +230,14 @@ class Cluster:
             assert isinstance(error, NefiaError)
             self.failures[process.name] = error
             self.crash(process.name)
+
+    async def run_in(self, process: Process, run: Callable[[], Awaitable[None]]) -> None:
+        """Run a part of the daemon besides the node, until it returns or the process dies."""
+        if self.up.get(process.name) is process:
+            with trio.CancelScope() as scope:
+                process.calls.add(scope)
+                await run()
+            process.calls.discard(scope)
 
     def _watch_leaderships(self, process: Process) -> None:
         """Record leaderships by wrapping the replica's entry to the leadership scope."""

@@ -11,6 +11,7 @@ from attrs import evolve
 from nefia.base.errors import Overloaded
 from nefia.node.monitors.state_limit import derived_limit
 from nefia.node.settings import SnapshotSettings
+from nefia.state.codec import FEATURES
 from tests.node.cluster import SETTINGS
 from tests.waiting import eventually
 
@@ -84,7 +85,7 @@ async def test_an_upgraded_cluster_has_none_until_it_is_set(nodes):
         await trio.sleep(5)
     leader = await nodes.new_leader()
     assert await limits(nodes) == {None}
-    assert nodes.up[leader].node.replica.feature_level == 3
+    assert nodes.up[leader].node.replica.feature_level == FEATURES
     reload(nodes, leader, 64)
     assert await limits(nodes) == {64}
 

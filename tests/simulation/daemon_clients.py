@@ -76,6 +76,8 @@ class Client:
                 if random.random() < 0.1:
                     args["delay"] = "500ms"
                 return args
+            case "queue_claim" if self._world.scenario.workers:
+                return None
             case "queue_claim":
                 return {
                     "worker": self.name,

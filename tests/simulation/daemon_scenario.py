@@ -58,6 +58,7 @@ class Scenario:
     """Times are in seconds, and rates per second.
 
     * `rates`: the speed of each node's clock.
+    * `workers`: if there are any, they claim in place of the clients (`daemon_workers`).
     * `lost_write_chance`: the chance that a crash loses a write in flight.
     * `block_bytes`: the block size of snapshot transfers.
     * `stall_chance`: the chance that a node freezes while its services are being stopped.
@@ -74,6 +75,7 @@ class Scenario:
     rates: tuple[float, ...]
     clients: int
     client_rate: float
+    workers: int
     faults: tuple[tuple[str, float], ...]
     changes: tuple[tuple[str, float], ...]
     lost_write_chance: float
@@ -126,4 +128,5 @@ def draw(seed: int, seconds: float) -> Scenario:
         ),
         block_bytes=random.choice([100, 500, BLOCK_BYTES]),
         stall_chance=random.choice([0.0, 0.3, 0.6]),
+        workers=random.choice([0, 0, 3]),
     )

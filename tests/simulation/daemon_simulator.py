@@ -27,6 +27,7 @@ from tests.simulation.daemon_clients import CALL_TIMEOUT_SECONDS, Client, Operat
 from tests.simulation.daemon_faults import Faults
 from tests.simulation.daemon_journal import Journal
 from tests.simulation.daemon_scenario import MAX_CLOCK_DRIFT, Scenario, draw
+from tests.simulation.daemon_workers import Worker, check_leases
 from tests.simulation.daemon_world import World
 from tests.simulation.linearizability import Model
 from tests.simulation.models import QueueModel, SessionModel
@@ -79,7 +80,10 @@ class Simulation:
         await self._form(world)
         shared: dict[str, list[str]] = {"tasks": [], "sessions": []}
         clients = [Client(world, number) for number in range(self.scenario.clients)]
+        workers = [Worker(world, number) for number in range(self.scenario.workers)]
         async with trio.open_nursery() as calling:
+            for worker in workers:
+                calling.start_soon(worker.run)
             for client in clients:
                 calling.start_soon(client.run, shared)
             with trio.move_on_after(self.scenario.seconds):
@@ -97,9 +101,10 @@ class Simulation:
             self.report.recovery_timeouts = await self._recovers(world, quorum)
             await self._serves(world, quorum, eligible)
             await self._converges(world, faults)
-            for client in clients:
-                client.done = True
+            for each in (*clients, *workers):
+                each.done = True
         await self._read_all(world, shared)
+        check_leases(world, workers, world.up[await world.new_leader()])
         self._judge(world)
 
     async def _form(self, world: World) -> None:
@@ -192,7 +197,8 @@ class Simulation:
         self.journal.count("entries committed", world.checkers.committed_index)
         changes = {index for index, _ in world.checkers.configurations}
         self.journal.count("membership changes", len(changes & {*world.checkers.entries}))
-        self._check(QueueModel(), world)
+        if not self.scenario.workers:
+            self._check(QueueModel(), world)
         self._check(SessionModel(), world)
 
     def _check(self, model: Model[S], world: World) -> None:

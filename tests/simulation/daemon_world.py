@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
 from random import Random
@@ -237,6 +237,15 @@ class World(Cluster):
         except* (DiskFailed, DataDamaged, MemoryError):
             self.journal.record(process.name, "ends, to read its disk anew")
             self.journal.count("nodes ended by a failed disk")
+            if self.up.get(process.name) is process:
+                self.bring_down(process.name)
+                self.revive_later(process.name)
+
+    async def run_in(self, process: Process, run: Callable[[], Awaitable[None]]) -> None:
+        NODE.set(process.name)
+        try:
+            await super().run_in(process, run)
+        except* MemoryError:
             if self.up.get(process.name) is process:
                 self.bring_down(process.name)
                 self.revive_later(process.name)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
+from itertools import count, islice
 
 import pytest
 
@@ -13,6 +14,7 @@ from tests.simulation.daemon_simulator import simulate
 from tests.simulation.jobs import unequal_under_hash_seeds
 
 BATCHES, SEEDS_PER_BATCH, SECONDS = 4, 3, 20.0
+WORKER_SEEDS = 4
 
 
 @pytest.mark.parametrize("batch", range(BATCHES))
@@ -34,6 +36,17 @@ def test_all_properties_hold(batch: int) -> None:
     assert counts["entries committed"] > 60
     assert counts["operations judged"] > 120
     assert counts["histories linearizable"] > SEEDS_PER_BATCH
+
+
+def test_workers_keep_the_tasks_that_they_have_read() -> None:
+    counts: Counter[str] = Counter()
+    with_workers = (seed for seed in count(1000) if draw(seed, SECONDS).workers)
+    for seed in islice(with_workers, WORKER_SEEDS):
+        report = simulate(seed, SECONDS)
+        assert not report.violation, f"seed {seed}: {report.violation}"
+        counts += report.counts
+    assert counts["connections closed without an answer"] > 20
+    assert counts["leases checked"] > 20
 
 
 def test_a_seed_is_deterministic_under_any_hash_seed() -> None:

@@ -119,6 +119,9 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.SetKeyDisabled("k=", True),
     c.RecordSightings((wire_records.SIGHTING,)),
     c.PutStatement.of(wire_records.STATEMENT),
+    c.ClaimTasksV4("worker-1", "mail", "", 30_000, 2, delivery="d-1"),
+    c.ClaimOldestTasksV4("worker-1", "", "", 30_000, 2, delivery="d-1"),
+    c.ReleaseDelivery("r-1", "d-1"),
 )
 
 CHANGE_EXAMPLES = tuple(Change(1_234_567, "r-1", command) for command in COMMAND_EXAMPLES)

@@ -3,8 +3,11 @@ nothing, even after a leader change or a snapshot."""
 
 from __future__ import annotations
 
+from io import BytesIO
+from itertools import permutations
+
 import pytest
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from nefia.state import deduplication
 from nefia.state.commands import (
@@ -12,16 +15,20 @@ from nefia.state.commands import (
     AdvanceTime,
     CancelTask,
     ClaimTasks,
+    ClaimTasksV4,
     NewTask,
     OpenSession,
     PushTasks,
     ReleaseClaim,
+    ReleaseDelivery,
     TouchSession,
     UpdateSession,
 )
 from nefia.state.records import Outcome, TasksOutcome, TaskState
 from nefia.state.watch_events import WatchEvent
+from nefia.storage.snapshot import format as snapshot_format
 from tests.state.state_driver import HOUR_MS, NEW_SESSION, Driver
+from tests.storage.sample_snapshots import described
 
 PUSH = PushTasks((NewTask(b"1"),))
 CLAIM = ClaimTasks("worker", "default", "", 30_000, 1)
@@ -246,6 +253,63 @@ def test_a_repeated_claim_is_not_released_since_work_may_have_begun() -> None:
         driver.machine = machine
         assert driver.do(ReleaseClaim("claim")) == TasksOutcome((), ())
     assert driver.task(CLAIM, "claim") == claimed
+
+
+def delivered(delivery: str) -> ClaimTasksV4:
+    return ClaimTasksV4(*astuple(CLAIM), delivery)
+
+
+@pytest.mark.parametrize("restores", [False, True])
+def test_no_order_of_claims_and_releases_takes_a_task_from_the_delivery_that_stays(
+    restores: bool,
+) -> None:
+    """Both deliveries are forwarded twice, and the one whose client has gone is released twice."""
+    stays, release = delivered("stays"), ReleaseDelivery("claim", "gone")
+    for order in set(permutations([delivered("gone"), stays, release] * 2)):
+        driver, tokens = Driver(), set()
+        driver.push()
+        for command in order:
+            outcome = driver.do(command, "" if command is release else "claim")
+            if command is stays:
+                tokens.add(outcome.tasks[0].token)
+            if restores:
+                driver.machine = driver.restored()
+        task = driver.machine.get_task("1")
+        assert (task.state, task.attempt, {task.token}) == (TaskState.LEASED, 1, tokens), order
+
+
+@pytest.mark.parametrize("release", [ReleaseDelivery("claim", "d"), ReleaseClaim("claim")])
+def test_a_delivery_that_was_forwarded_twice_can_be_released(release: ReleaseClaim) -> None:
+    driver = Driver()
+    driver.push()
+    assert driver.task(delivered("d"), "claim") == driver.task(delivered("d"), "claim")
+    driver.machine = driver.restored()
+    assert driver.task(release).state is TaskState.PENDING
+
+
+@pytest.mark.parametrize("claims", [(CLAIM,), (CLAIM, delivered("d")), (delivered("d"), CLAIM)])
+def test_a_delivery_without_a_name_is_never_released_for_another(claims: tuple) -> None:
+    driver = Driver()
+    driver.push()
+    assert len({driver.task(claim, "claim") for claim in claims}) == 1
+    assert driver.do(ReleaseDelivery("claim", "d")) == TasksOutcome((), ())
+
+
+@pytest.mark.parametrize(
+    ("claims", "expected"),
+    [((CLAIM,), 1), ((delivered("d"),), 3), ((delivered("d"), delivered("other")), 1)],
+)
+def test_only_a_named_delivery_needs_snapshot_format_3(claims: tuple, expected: int) -> None:
+    driver = Driver()
+    driver.push()
+    for claim in claims:
+        driver.do(claim, "claim")
+    written = list(driver.machine.snapshot_records())
+    encoder, sealer = snapshot_format.Encoder(written), snapshot_format.Sealer()
+    chunk = sealer.seal(encoder.next_chunk())
+    info = sealer.info(described(9), encoder.kinds)
+    assert info.format == expected
+    assert list(snapshot_format.read_records(BytesIO(chunk), info, "file")) == written
 
 
 def test_an_expired_claim_or_another_request_is_not_released() -> None:

@@ -88,6 +88,7 @@ RECORDS: tuple[Record, ...] = (
     SESSION,
     *(task(number, state) for number, state in enumerate(TaskState, 1)),
     *(Request(f"r-{n}", b"\x01" * 16, 3_680_000, each) for n, each in enumerate(OUTCOMES)),
+    Request("r-d", b"\x01" * 16, 3_680_000, TasksOutcome((), ()), "d-1"),
     Event(3, 9, 2, "elected", "node-1", "it timed out", "", 500, 1_790_000_000_000),
     Memory("wg0", "key=", "192.0.2.7:51820", 700),
     PEER,

@@ -17,6 +17,7 @@ from nefia.admin.protocol import (
     Answers,
     JsonObject,
     Reply,
+    Requeue,
     Result,
     Stream,
 )
@@ -38,9 +39,8 @@ SLOW_ACTION_SECONDS = 120.0
 class Dispatcher:
     """Performs the admin requests for one node.
 
-    `invite` creates invitations, and is None without TLS. `requeue` is called with the request id
-    of a claim that may have leased tasks, if its client has gone before the answer. `tls_subjects`
-    are the actions that only a daemon with TLS and a nefia.yaml performs, each with its handlers.
+    `invite` creates invitations, and is None without TLS. `tls_subjects` are the actions that only
+    a daemon with TLS and a nefia.yaml performs, each with its handlers.
     """
 
     def __init__(
@@ -48,7 +48,7 @@ class Dispatcher:
         node: Node,
         lifetimes: session.SessionLifetimes,
         invite: cluster.Invite | None = None,
-        requeue: Callable[[str], None] = lambda claim: None,
+        requeue: Requeue = lambda claim: None,
         tls_subjects: Iterable[tuple[Iterable[Action], object]] = (),
     ) -> None:
         self._node = node
@@ -161,5 +161,6 @@ class Dispatcher:
         """
         needs_id = not request.request_id and request.action != "queue_extend"
         added = {"request_id": secrets.token_hex(REQUEST_ID_BYTES)} if needs_id else {}
+        added |= self._queue.delivery_of(request)
         timeout_seconds = SLOW_ACTION_SECONDS if request.action in SLOW_ACTIONS else None
         return await self._node.forward(to_forward(request, **added), timeout_seconds)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import secrets
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import lru_cache
@@ -26,6 +25,7 @@ from nefia.admin.actions.action import (
     paging,
 )
 from nefia.admin.actions.context import Context, read_result, to_forward
+from nefia.admin.actions.requeue import with_delivery
 from nefia.admin.parameters import (
     BOOLEAN,
     INTEGER,
@@ -44,11 +44,13 @@ from nefia.admin.parameters import (
     json_bytes,
     one_of,
     shown,
+    text_up_to,
     whole_number,
 )
-from nefia.admin.protocol import REQUEST_ID_BYTES, AdminRequest, JsonObject
+from nefia.admin.protocol import AdminRequest, JsonObject, Requeue
 from nefia.admin.views import PushedView, Views
-from nefia.base.errors import InvalidArgument, NoLeader, NotLeader, OutcomeUnknown
+from nefia.base.caller import calling_daemon
+from nefia.base.errors import InvalidArgument, NewerFormat, NoLeader, NotLeader, OutcomeUnknown
 from nefia.base.fairness import YieldBudget
 from nefia.state import limits
 from nefia.state.commands import (
@@ -58,13 +60,16 @@ from nefia.state.commands import (
     AckTask,
     CancelTask,
     ClaimOldestTasks,
+    ClaimOldestTasksV4,
     ClaimTasks,
+    ClaimTasksV4,
     Command,
     ExtendTask,
     FailTask,
     NewTask,
     PushTasks,
     ReleaseClaim,
+    ReleaseDelivery,
     RemoveTasks,
     RetryTask,
     SweepTasks,
@@ -182,6 +187,12 @@ _LEASE = Parameter(
     default=DEFAULT_LEASE_MS,
     key="lease_ms",
 )
+_DELIVERY = Parameter(
+    "delivery",
+    text_up_to(limits.MAX_DELIVERY_BYTES),
+    "For use between nodes (feature level 4): it tells a claim from its retries.",
+    default="",
+)
 _ONLY_QUEUE = Parameter("queue", TEXT, "Only the tasks in this queue.", default="")
 _ONLY_HOST = Parameter("host", TEXT, "Only the tasks for this host.", default="")
 
@@ -222,9 +233,9 @@ def _empty(_: Views, __: AdminRequest, ___: Outcome) -> dict[str, Any]:
 
 
 class QueueActions:
-    """The handlers. `requeue` gets the request id of each claim whose client has gone."""
+    """The handlers. `requeue` gets each waiting claim whose client has gone."""
 
-    def __init__(self, context: Context, requeue: Callable[[str], None]) -> None:
+    def __init__(self, context: Context, requeue: Requeue) -> None:
         self._context = context
         self._node = context.node
         self._requeue = requeue
@@ -284,6 +295,7 @@ class QueueActions:
             "The most tasks to claim.",
             default=None,
         ),
+        _DELIVERY,
         result='`{"task": {...} or null}`, or `{"tasks": [...]}` with `limit`',
         view=_claimed,
     )
@@ -294,7 +306,10 @@ class QueueActions:
     def _claim_command(self, request: AdminRequest) -> ClaimTasks:
         params = request.params
         # Within one queue both orders are the same, and the plain claim needs no new feature level.
-        kind = ClaimOldestTasks if params.order == "oldest" and not params.queue else ClaimTasks
+        oldest = params.order == "oldest" and not params.queue
+        kind: Callable[..., ClaimTasks] = ClaimOldestTasks if oldest else ClaimTasks
+        if delivery := self.delivery_of(request):
+            kind = ClaimOldestTasksV4 if oldest else ClaimTasksV4
         return kind(
             worker=params.worker,
             queue=params.queue,
@@ -303,7 +318,14 @@ class QueueActions:
             limit=params.limit or 1,
             or_no_host=params.or_no_host,
             rotation=0 if params.queue else next(self._rotations(params.host, params.or_no_host)),
+            **delivery,
         )
+
+    def delivery_of(self, request: AdminRequest) -> dict[str, str]:
+        """Return the field that names a claim's delivery, if it has one and all voters know it."""
+        name = request.delivery or getattr(request.params, "delivery", "")
+        is_known = name and self._node.replica.feature_level >= ClaimTasksV4.level
+        return {"delivery": name} if is_known else {}
 
     async def claim_and_wait(self, request: AdminRequest) -> dict[str, Any]:
         """Perform a claim that has `wait`, which may take several commands.
@@ -313,8 +335,8 @@ class QueueActions:
         ends when this node stops leading.
         """
         deadline = trio.current_time() + request.params.wait_ms / 1000
-        if not request.request_id:
-            request = replace(request, request_id=secrets.token_hex(REQUEST_ID_BYTES))
+        if not (request.request_id and (request.delivery or request.params.delivery)):
+            request = with_delivery(request)  # An embedding program asks without the admin server.
         while True:
             remaining = max(deadline - trio.current_time(), 0.0)
             try:
@@ -323,16 +345,17 @@ class QueueActions:
                 if not request.forward or (not remaining and not isinstance(error, NotLeader)):
                     raise
             wait = f"{int(remaining * 1000)}ms"
-            forwarded = to_forward(request, request_id=request.request_id, wait=wait)
-            try:
-                with self._requeued_if_cancelled(request):
+            delivery = self.delivery_of(request)
+            forwarded = to_forward(request, request_id=request.request_id, wait=wait, **delivery)
+            with self._requeued_if_cancelled(request):
+                try:
                     return await self._node.forward(
                         forwarded, remaining + CLAIM_SECONDS, waits=True
                     )
-            except (NotLeader, NoLeader, OutcomeUnknown):
-                if not remaining:
-                    raise
-            await trio.sleep(min(NEXT_LEADER_SECONDS, remaining))
+                except (NotLeader, NoLeader, OutcomeUnknown):
+                    if not remaining:
+                        raise
+                await trio.sleep(min(NEXT_LEADER_SECONDS, remaining))
 
     async def _claim_here(self, request: AdminRequest, deadline: float) -> dict[str, Any]:
         while True:
@@ -351,8 +374,37 @@ class QueueActions:
         try:
             yield
         except trio.Cancelled:
-            self._requeue(claim.request_id)
+            if claim.delivery:  # Otherwise the client is another node's, and may still be there.
+                self._requeue(claim)
             raise
+
+    @command_action(
+        Parameter("claim", NAME, "The request id of the claim."),
+        _DELIVERY,
+        result='`{"tasks"}`, the released tasks',
+        view=_released,
+    )
+    def queue_release(self, request: AdminRequest) -> Command:
+        """Undo a claim whose answer was never received. Its tasks are ready at once, and the
+        attempt does not count. A claim that has been repeated is left as it is. Do not use the
+        claim's request id again, since a late release would undo that claim too."""
+        params = request.params
+        if params.delivery:
+            return ReleaseDelivery(params.claim, params.delivery)
+        self._refuse_release_by_old_daemon()
+        return ReleaseClaim(params.claim)
+
+    def _refuse_release_by_old_daemon(self) -> None:
+        """Below feature level 4, a daemon releases by request id, which may undo a retry."""
+        if not (sender := calling_daemon()):
+            return
+        member = self._node.replica.raft.log.configuration.get(sender)
+        if member is None or member.features < ReleaseDelivery.level:
+            raise NewerFormat(
+                f"{sender} runs a version of nefia whose releases can undo a repeated claim, so "
+                "the lease stays until it expires",
+                hint=f"upgrade {sender}",
+            )
 
     @action(Access.READ, _TASK_ID, result='`{"task"}`')
     async def queue_get(self, request: AdminRequest) -> dict[str, Any]:
@@ -486,15 +538,6 @@ ACTIONS = (
             default=None,
             key="retry_after_ms",
         ),
-    ),
-    _command(
-        "queue_release",
-        ReleaseClaim,
-        "Undo a claim whose answer was never received. Its tasks are ready at once, and the "
-        "attempt does not count. A claim that has been repeated is left as it is.",
-        Parameter("claim", NAME, "The request id of the claim."),
-        result='`{"tasks"}`, the released tasks',
-        view=_released,
     ),
     _command("queue_cancel", CancelTask, "Cancel a task.", _TASK_ID),
     _command("queue_retry", RetryTask, "Requeue a dead or cancelled task.", _TASK_ID),

@@ -3,25 +3,48 @@
 The attempt is not counted. Otherwise three workers that exit while they wait could make a task
 `dead` that never ran. A worker that has read the answer to its claim may have begun the task, so in
 that case the lease must expire.
+
+A release can arrive late, and more than once. By then the worker may have repeated its claim under
+the same request id, through any node, and be at work. So each sending of a claim is a *delivery*
+with a random name, the state records which delivery got the tasks, and a release undoes only that
+one. Only the node that the client was connected to releases it: a leader that loses a follower's
+connection cannot know whether the follower goes on with the next leader.
+
+Below feature level 4 the state knows no deliveries, and nothing is released.
 """
 
 from __future__ import annotations
 
 import json
+import secrets
 
 import structlog
 import trio
+from msgspec.structs import replace
 
 from nefia.admin.parameters import json_bytes
-from nefia.admin.protocol import AnswerLine
+from nefia.admin.protocol import REQUEST_ID_BYTES, AdminRequest, AnswerLine
+from nefia.base.errors import InvalidArgument, NewerFormat
 
+DELIVERY_BYTES = 8
+"""The random bytes in the name of a delivery."""
 WORKERS = 4
 MAX_PENDING_CLAIMS = 4096
 """The most claims that wait to be released. The leases of further claims must expire."""
 TRIES = 10
 RETRY_SECONDS = 0.5
+_BELOW_LEVEL_4 = (NewerFormat.code, InvalidArgument.code)
+"""The answers of a leader with this version, and of an older one."""
 
 _log = structlog.get_logger()
+
+
+def with_delivery(claim: AdminRequest) -> AdminRequest:
+    """Name the delivery of a claim that can be released: one that has a request id or waits."""
+    if not (claim.request_id or claim.wait_ms):
+        return claim
+    request_id = claim.request_id or secrets.token_hex(REQUEST_ID_BYTES)
+    return replace(claim, request_id=request_id, delivery=secrets.token_hex(DELIVERY_BYTES))
 
 
 class ClaimRequeuer:
@@ -29,12 +52,14 @@ class ClaimRequeuer:
 
     def __init__(self, answer: AnswerLine) -> None:
         self._answer = answer
-        self._pending, self._next = trio.open_memory_channel[str](MAX_PENDING_CLAIMS)
+        self._pending, self._next = trio.open_memory_channel[bytes](MAX_PENDING_CLAIMS)
 
-    def add(self, claim: str) -> None:
-        """Release the claim with this request id, whose client has left without the answer."""
+    def add(self, claim: AdminRequest) -> None:
+        """Release the delivery of `claim`, whose client has left without the answer."""
+        which = {"claim": claim.request_id, "delivery": claim.delivery}
+        release = json_bytes({"action": "queue_release", **which, "forward": True})
         try:
-            self._pending.send_nowait(claim)
+            self._pending.send_nowait(release)
         except trio.WouldBlock:
             _log.warning("claim_not_given_back", waiting=MAX_PENDING_CLAIMS)
 
@@ -44,9 +69,9 @@ class ClaimRequeuer:
                 nursery.start_soon(self._work)
 
     async def _work(self) -> None:
-        async for claim in self._next:
-            request = {"action": "queue_release", "claim": claim, "forward": True}
+        async for release in self._next:
             for _ in range(TRIES):
-                if json.loads(await self._answer(json_bytes(request)))["ok"]:
+                answer = json.loads(await self._answer(release))
+                if answer["ok"] or answer["error"]["code"] in _BELOW_LEVEL_4:
                     break
                 await trio.sleep(RETRY_SECONDS)

@@ -46,7 +46,10 @@ _EFFORTS: dict[type[Command], Callable[[Any, int], int]] = {
     commands.PushTasks: _push,
     commands.ClaimTasks: _claim,
     commands.ClaimOldestTasks: _claim,
+    commands.ClaimTasksV4: _claim,
+    commands.ClaimOldestTasksV4: _claim,
     commands.ReleaseClaim: _claim,
+    commands.ReleaseDelivery: _claim,
     commands.RestorePart: lambda part, _: (
         1 + len(part.tasks + part.sessions) // RESTORED_RECORD_BYTES
     ),

@@ -131,6 +131,27 @@ class ClaimOldestTasks(ClaimTasks, frozen=True, tag=45):
     level = 3
 
 
+class ClaimTasksV4(ClaimTasks, frozen=True, tag=51):
+    """`ClaimTasks` that names its delivery, so that `ReleaseDelivery` can undo it."""
+
+    level = 4
+    may_differ = ClaimTasks.may_differ | {"delivery"}
+
+    delivery: str = ""
+    """A random name for one sending of the claim, on one client connection. A client that repeats
+    the claim keeps the request id, and gets a new delivery."""
+
+    def check(self) -> None:
+        super().check()
+        not_empty("delivery", self.delivery, limits.MAX_DELIVERY_BYTES)
+
+
+class ClaimOldestTasksV4(ClaimTasksV4, frozen=True, tag=52):
+    """`ClaimOldestTasks` that names its delivery."""
+
+    action = ClaimOldestTasks.action
+
+
 class ExtendTask(Command, frozen=True, tag=7):
     action = "queue_extend"
     ends_later = True
@@ -227,8 +248,10 @@ class SweepTasks(Command, frozen=True, tag=40):
 
 
 class ReleaseClaim(Command, frozen=True, tag=23):
-    """Requeues the tasks of the claim with the request id `claim`, whose answer was not
-    delivered.
+    """Requeues the tasks of the claim with the request id `claim`, unless it was repeated.
+
+    Only the claim's client may ask for this, since it alone knows that it will not repeat the
+    claim. A late release would take the tasks from a retry that was the first to lease any.
     """
 
     action = "queue_release"
@@ -240,6 +263,21 @@ class ReleaseClaim(Command, frozen=True, tag=23):
 
     def check(self) -> None:
         not_empty("claim", self.claim, limits.MAX_REQUEST_ID_BYTES)
+
+
+class ReleaseDelivery(ReleaseClaim, frozen=True, tag=53):
+    """Requeues the tasks of a claim, if no delivery but this one has been answered with them.
+
+    It is safe at any time, and any number of times, once that delivery's client has gone.
+    """
+
+    level = 4
+
+    delivery: str
+
+    def check(self) -> None:
+        super().check()
+        not_empty("delivery", self.delivery, limits.MAX_DELIVERY_BYTES)
 
 
 class RemoveTasks(Command, frozen=True, tag=24):

@@ -265,7 +265,7 @@ class Queue:
         claimed: list[Task] = []
         claimed_bytes = 0
         for taken in range(min(command.limit, MAX_CLAIM_TASKS)):
-            if self.format3 or isinstance(command, commands.ClaimOldestTasks):
+            if self.format3 or command.action == commands.ClaimOldestTasks.action:
                 number = oldest_to_claim(among)
             else:
                 number = next_to_claim(among, command.rotation + taken)

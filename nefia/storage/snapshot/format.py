@@ -25,7 +25,7 @@ from nefia.raft.entries import SnapshotMeta
 from nefia.state.codec import MAX_PLAIN_BYTES, RECORDS, Codec, Malformed
 from nefia.state.records import KINDS, Record, Request, TunnelOutcome, TunnelPeer
 
-SNAPSHOT_FORMAT = 2
+SNAPSHOT_FORMAT = 3
 """The newest format. Raise it when this layout changes or a snapshot can hold something new."""
 FORMAT_1_KINDS = frozenset(
     {
@@ -46,6 +46,8 @@ an unknown record for corruption."""
 LEVEL_3_VALUES = "level_3_values"
 """A kind without records. It marks a snapshot as format 2 if a record of a kind of format 1 has a
 value that only feature level 3 allows."""
+LEVEL_4_VALUES = "level_4_values"
+"""The same for format 3, which lets a request name its delivery."""
 
 CHUNK_BYTES = 128 * 1024
 """A chunk ends with the record that reaches this size."""
@@ -108,7 +110,8 @@ class SnapshotInfo:
     @property
     def format(self) -> int:
         """The oldest format that can hold these records."""
-        return 1 if all(each.kind in FORMAT_1_KINDS for each in self.kinds) else SNAPSHOT_FORMAT
+        kinds = {each.kind for each in self.kinds}
+        return 1 if kinds <= FORMAT_1_KINDS else 3 if LEVEL_4_VALUES in kinds else 2
 
     @property
     def order(self) -> tuple[int, int]:
@@ -288,8 +291,8 @@ class Encoder:
         self._records = iter(records)
         self._counts = dict.fromkeys(KINDS, 0)
         self._bytes = dict.fromkeys(KINDS, 0)
-        self._is_marked = False
-        """True if a record needs the mark `LEVEL_3_VALUES`."""
+        self._marks: set[str] = set()
+        """Those of `LEVEL_3_VALUES` and `LEVEL_4_VALUES` that a record needs."""
 
     def next_chunk(self) -> bytes:
         """Return the encoded records of the next chunk, or nothing at the end. It takes 0.5 ms."""
@@ -301,7 +304,9 @@ class Encoder:
             self._counts[kind] += 1
             self._bytes[kind] += len(part)
             if kind in ("tunnel_peer", "request") and _has_level_3_values(record):
-                self._is_marked = True
+                self._marks.add(LEVEL_3_VALUES)
+            if type(record) is Request and isinstance(record.delivery, str):
+                self._marks.add(LEVEL_4_VALUES)
             size_bytes += len(part)
             if size_bytes >= CHUNK_BYTES:
                 break
@@ -311,7 +316,7 @@ class Encoder:
     def kinds(self) -> tuple[KindSize, ...]:
         """The counts and sizes of the records encoded so far."""
         kinds = [KindSize(k, n, self._bytes[k]) for k, n in self._counts.items() if n]
-        return (*kinds, KindSize(LEVEL_3_VALUES, 0, 0)) if self._is_marked else tuple(kinds)
+        return (*kinds, *[KindSize(mark, 0, 0) for mark in sorted(self._marks)])
 
 
 class Sealer:
