@@ -221,7 +221,9 @@ def _is_settled(world: World) -> bool:
     leader = world.leader
     if leader is None or world.transfers or len(world.up) < len(world.names):
         return False
-    raft = world.up[leader].raft
+    raft, services = world.up[leader].raft, world.up[leader].node.services
+    if services._resigns_when_stopped:  # An operator's request was cancelled, and has yet to end.
+        return False
     members = [
         world.up[m.id]
         for m in raft.log.configuration.members
