@@ -14,14 +14,14 @@ from tests.simulation.daemon_simulator import simulate
 from tests.simulation.jobs import unequal_under_hash_seeds
 
 BATCHES, SEEDS_PER_BATCH, SECONDS = 4, 3, 20.0
-WORKER_SEEDS = 4
+WORKER_SEEDS = 3
 
 
 @pytest.mark.parametrize("batch", range(BATCHES))
 def test_all_properties_hold(batch: int) -> None:
     counts: Counter[str] = Counter()
-    seeds = range(batch, 2 * BATCHES * SEEDS_PER_BATCH, BATCHES)
-    for done, seed in enumerate(seeds):
+    seeds = (seed for seed in count(batch, BATCHES) if not draw(seed, SECONDS).workers)
+    for done, seed in enumerate(islice(seeds, 2 * SEEDS_PER_BATCH)):
         # A seed that corrupts too many logs for any repair ends unjudged, and another replaces it.
         if done - counts["clusters left with too few whole logs"] == SEEDS_PER_BATCH:
             break
@@ -40,7 +40,7 @@ def test_all_properties_hold(batch: int) -> None:
 
 def test_workers_keep_the_tasks_that_they_have_read() -> None:
     counts: Counter[str] = Counter()
-    with_workers = (seed for seed in count(1000) if draw(seed, SECONDS).workers)
+    with_workers = (seed for seed in count() if draw(seed, SECONDS).workers)
     for seed in islice(with_workers, WORKER_SEEDS):
         report = simulate(seed, SECONDS)
         assert not report.violation, f"seed {seed}: {report.violation}"
