@@ -15,9 +15,6 @@ from tests.kernel.image import code_disk, debian, system_disk
 STATUS_LINE = "guest-exit-status "
 """init.sh prints it after the job."""
 NO_STATUS = 99
-URGENT = ("sh", "-c", 'echo -10 2>&- > /proc/self/autogroup; exec nice -n -10 "$@"', "sh")
-"""Other work on the machine would otherwise make the guest's leases run out. Where the kernel
-groups processes by session (sched(7)), the group's priority counts, so qemu gets a session."""
 MACHINE = (
     "-accel tcg,thread=multi -cpu qemu64 -smp 2 -m 3072 -device virtio-rng-pci "
     "-nic none -display none -monitor none -no-reboot"
@@ -34,7 +31,7 @@ def run_in_guest(job: str, seconds: float) -> int:
         code, console = code_disk(Path(name), job), Path(name) / "console"
         with _only_guest():
             qemu = _qemu((system_disk(), code), console)
-            status = _follow([*URGENT, "timeout", "--foreground", str(seconds), *qemu])
+            status = _follow(["timeout", "--foreground", str(seconds), *qemu])
         if status is not None:
             return status
         if console.exists():
