@@ -47,6 +47,7 @@ from nefia.guard.linux.procfs import exiting
 from nefia.guard.linux.syscalls import become_subreaper, lock_memory, raise_priority, verify_timers
 from nefia.guard.logger import GuardLog
 from nefia.guard.loop import GuardLoop
+from nefia.guard.watchdog import Watchdog
 
 POLL_SECONDS = 0.01
 EXIT_SECONDS = 2.0
@@ -80,20 +81,24 @@ def main(arguments: Sequence[str]) -> int:
     try:
         lock = _prepare(state_dir, log, connection)
         verify_timers()
-        children, no_cgroup = _children(guard_mark(state_dir), lock, log)
+        mark = guard_mark(state_dir)
+        groups, no_cgroup = _cgroups(mark, lock, log)
     except (PredecessorRemains, OSError) as error:
         log.warning("guard_ends", reason=str(error))
         return EXIT_FAILED
     _make_responsive(log)
     listener = None if connection else _listen(state_dir / SOCKET_NAME)
     support = FencingSupport(no_cgroup, systemd.own_unit())
-    guard = GuardLoop(children, support, log, listener=listener, connection=connection)
+    children = Children(mark, groups)
+    watchdog = Watchdog(mark, groups.directory if groups else None, lock, log)
+    guard = GuardLoop(children, watchdog, support, log, listener=listener, connection=connection)
     guard.clean(services)
     log.info("guard_ready", pid=os.getpid())
     if listener is not None:
         notify_manager(notify, "READY=1")
     guard.run()
     note_clean_exit(state_dir)
+    watchdog.dismiss()
     os.close(lock)
     return 0
 
@@ -149,17 +154,17 @@ def _prepare(state_dir: Path, log: GuardLog, connection: socket.socket | None) -
     return lock
 
 
-def _children(mark: str, lock: int, log: GuardLog) -> tuple[Children, str]:
-    """Return the process tracker, and the reason if it has no cgroups. Raises OSError."""
+def _cgroups(mark: str, lock: int, log: GuardLog) -> tuple[cgroups.ServiceGroups | None, str]:
+    """Return the services' cgroups, or the reason why there are none. Raises OSError."""
     os.ftruncate(lock, 0)
     try:
         groups = cgroups.ServiceGroups(mark)
     except OSError as error:
         log.info("no_cgroup", reason=str(error))
-        return Children(mark), str(error)
+        return None, str(error)
     with suppress(OSError):  # With a full disk, the next guard searches /proc.
         os.write(lock, os.fsencode(groups.directory))  # See `recorded_cgroup`.
-    return Children(mark, groups), ""
+    return groups, ""
 
 
 def _wait_until(

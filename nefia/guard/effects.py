@@ -71,22 +71,24 @@ class KillAll:
 
 @frozen
 class SetKillTimer:
-    """Have the kernel kill the guard at `when`, unless it is set again. Infinity disarms it."""
+    """Have the kernel kill the guard, and the watchdog fence, at `when`. Infinity disarms both."""
 
     when: float
 
 
 @frozen
 class FenceResources:
-    """Call `Plan.fence`, which removes the parts of a service that are not processes."""
+    """Call `Plan.silence` and `Plan.fence`, which remove the parts that are not processes."""
 
     run: int
     plan: Plan
+    is_repeat: bool = False
+    """The next census comes after its pause, and not as soon as the call returns."""
 
 
 @frozen
 class RenewLease:
-    """Call `Plan.renew` with the end of the lease."""
+    """Call `Plan.renew` with the end of the lease, and then `Plan.maintain`."""
 
     run: int
     plan: Plan
@@ -149,10 +151,12 @@ class Census:
     """The runs that have something else left, such as an interface or an address."""
     has_unattributed: bool = False
     """The guard has a descendant that belongs to no known run."""
+    pending: frozenset[int] = frozenset()
+    """The runs with a call that still waits in the kernel, and may yet add something."""
 
     @property
     def is_empty(self) -> bool:
-        return not (self.running or self.present or self.has_unattributed)
+        return not (self.running or self.present or self.has_unattributed or self.pending)
 
     def has(self, run: int) -> bool:
         return run in self.running or run in self.present

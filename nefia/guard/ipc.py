@@ -194,6 +194,13 @@ class Failed(_Message, frozen=True, tag="failed"):
     detail: str
 
 
+class Gone(_Message, frozen=True, tag="gone"):
+    """A census has found nothing of a service. It is sent again after the service's clean-up."""
+
+    name: str
+    is_cleaned_up: bool
+
+
 class Ending(_Message, frozen=True, tag="ending"):
     """The tenure has ended, and all services are being stopped."""
 
@@ -220,6 +227,8 @@ class FencingSupport(Struct, frozen=True, forbid_unknown_fields=True, gc=False):
     """The reason why services have no cgroups; empty if they have."""
     unit: str = ""
     """The systemd unit whose main process the guard is; empty if there is none."""
+    no_watchdog: str = ""
+    """The reason why the guard has no watchdog although it has run a command."""
 
 
 class Statuses(_Message, frozen=True, tag="statuses"):
@@ -233,7 +242,7 @@ class Statuses(_Message, frozen=True, tag="statuses"):
 
 
 FromGuard: TypeAlias = (
-    GuardHello | Answered | Pledged | LeaseHeld | Failed | Ending | Fenced | Over | Statuses
+    GuardHello | Answered | Pledged | LeaseHeld | Failed | Gone | Ending | Fenced | Over | Statuses
 )
 
 _encoder = msgspec.json.Encoder(enc_hook=str)

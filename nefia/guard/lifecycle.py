@@ -31,7 +31,7 @@ from nefia.guard.effects import (
     Spawn,
     Terminate,
 )
-from nefia.guard.ipc import Failed
+from nefia.guard.ipc import Failed, Gone
 from nefia.guard.plan import Plan, Run, Step
 
 MAX_STOPS_WAITING = 4
@@ -82,6 +82,8 @@ class Lifecycle:
     """The time at which the current phase times out."""
     is_terminated: bool = False
     """SIGTERM has been sent."""
+    is_gone: bool = False
+    """The daemon has been told that only the clean-up remains."""
     start_seq: int | None = None
     """The request to answer when the start succeeds or fails."""
     stop_seqs: list[int] = field(factory=list)
@@ -259,6 +261,7 @@ class Lifecycles:
         assert self.all_fenced
         self.cleaning_waits = False
         for service in list(self._services.values()):
+            self._report_gone(service)
             self._clean_up(service, service.plan.after)
 
     def seen(self, census: Census) -> None:
@@ -438,17 +441,29 @@ class Lifecycles:
         match service.phase:
             case Phase.STOPPING if service.run not in census.running:
                 self._fence(service)  # A graceful stop may leave more than processes.
+            case Phase.FENCED | Phase.CLEANING if service.run in census.pending:
+                self._out.add(Kill(service.run))
             case Phase.FENCED | Phase.CLEANING if census.has(service.run):
-                self._out.add(Kill(service.run), FenceResources(service.run, service.plan))
+                repeat = FenceResources(service.run, service.plan, is_repeat=True)
+                self._out.add(Kill(service.run), repeat)
             case Phase.FENCED if not self.cleaning_waits:
+                self._report_gone(service)
                 self._clean_up(service, service.plan.after)
+            case Phase.FENCED if not census.has_unattributed:
+                self._report_gone(service)
             case Phase.CLEANING:
                 self._forget(service)
             case _:
                 pass
 
+    def _report_gone(self, service: Lifecycle) -> None:
+        if not service.is_gone:
+            service.is_gone = True
+            self._out.send(Gone(service.name, is_cleaned_up=False))
+
     def _forget(self, service: Lifecycle) -> None:
         del self._services[service.name]
+        self._out.send(Gone(service.name, is_cleaned_up=True))
         self._out.census_soon()
         for seq in service.stop_seqs:
             self._out.answer(seq)

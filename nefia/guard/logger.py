@@ -34,7 +34,7 @@ class GuardLog:
     def __init__(self, environ: Mapping[str, str]) -> None:
         self._form = choose_log_format(environ)
         self._dropped = 0
-        self._pipe = _start_writer()
+        self.fd = _start_writer()
 
     def info(self, event: str, **details: object) -> None:
         self._write("info", event, details)
@@ -56,7 +56,7 @@ class GuardLog:
         try:
             # A write of up to PIPE_BUF bytes is atomic.
             os.write(
-                self._pipe,
+                self.fd,
                 self._line(fields).encode(errors="replace")[: MAX_LINE_BYTES - 1] + b"\n",
             )
             self._dropped = 0

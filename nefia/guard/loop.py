@@ -1,24 +1,28 @@
 """The guard's event loop: it feeds events to the state machine, and performs the effects.
 
-The loop blocks only in epoll, never on the daemon, a command, the log or a disk. After an
-unexpected exception it fences all services before the guard exits.
+The loop blocks only in epoll, never on the daemon, a command, the log, a disk or a lock in
+the kernel. After an unexpected exception it fences all services before the guard exits.
 """
 
 from __future__ import annotations
 
+import math
 import os
 import select
 import signal
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, assert_never
+
+from msgspec.structs import replace
 
 from nefia.base.commitment import SECRET_BYTES
 from nefia.base.errors import NefiaError
 from nefia.config import ServiceConfig
 from nefia.config.schema.services import AddressConfig
-from nefia.guard import sandbox
+from nefia.guard import sandbox, workers
 from nefia.guard.commands import describe_exit
 from nefia.guard.connection import DaemonConnection, DaemonGone, has_ended, pidfd_of_peer
 from nefia.guard.effects import (
@@ -67,6 +71,7 @@ from nefia.guard.linux.syscalls import BootTimer, KillTimer, boottime
 from nefia.guard.logger import GuardLog
 from nefia.guard.plan import Plan
 from nefia.guard.state_machine import TenureMachine
+from nefia.guard.watchdog import Watchdog
 
 MAX_ROUNDS = 64
 """The rounds of effects that are performed before other events get their turn."""
@@ -88,6 +93,7 @@ class GuardLoop:
     def __init__(
         self,
         children: Children,
+        watchdog: Watchdog,
         support: FencingSupport,
         log: GuardLog,
         *,
@@ -96,6 +102,7 @@ class GuardLoop:
     ) -> None:
         self._log = log
         self._children = children
+        self._watchdog = watchdog
         self._support = support
         self._has_addresses = False
         self._kill_timer = KillTimer()
@@ -109,6 +116,8 @@ class GuardLoop:
         self._handlers: dict[int, Callable[[], None]] = {}
         self._timer = BootTimer()
         self._watch(self._timer.fd, self._timer.clear)
+        self._calls = workers.PendingCalls()
+        self._watch(self._calls.fd, self._calls.collect)
         self._signals = _signal_pipe()
         self._watch(self._signals, self._handle_signals)
         if listener is not None:
@@ -143,8 +152,11 @@ class GuardLoop:
 
     def _fence_all(self) -> None:
         self._children.kill_all()
-        for plan in self._machine.plans:
-            self._fence(plan)
+        plans = self._machine.plans
+        for plan in plans:
+            self._fence(FenceResources(0, plan))
+        for lock in {plan.lock for plan in plans if plan.lock}:
+            workers.wait_for(lock)
 
     # Events.
 
@@ -265,7 +277,8 @@ class GuardLoop:
                 plans = {name: plan for name, plan in machine.running.items() if only in ("", name)}
                 shown = {name: self._status(plan) for name, plan in plans.items()}
                 no_nftables = nftables.why_unusable() if self._has_addresses else ""
-                self._send(Statuses(shown, self._support, no_nftables))
+                support = replace(self._support, no_watchdog=self._watchdog.why_missing)
+                self._send(Statuses(shown, support, no_nftables))
             case _:
                 assert_never(message)
         self._perform_effects()
@@ -339,14 +352,13 @@ class GuardLoop:
                 self._children.kill_all()
             case SetKillTimer(when):
                 self._kill_timer.set(when)
-            case FenceResources(_, plan):
-                self._fence(plan)
+                self._watchdog.set(when)
+            case FenceResources():
+                self._fence(effect)
             case RenewLease(_, plan, lease_end):
                 self._renew(plan, lease_end)
             case TakeCensus(plans):
-                running, has_unattributed = self._children.census()
-                present = frozenset(run for run, plan in plans.items() if self._is_present(plan))
-                self._machine.seen(boottime(), Census(running, present, has_unattributed))
+                self._machine.seen(boottime(), self._census(plans))
             case SendProof(secret):
                 self._notifier.send(secret)
             case SendToDaemon(message):
@@ -356,7 +368,16 @@ class GuardLoop:
             case _:
                 assert_never(effect)
 
+    def _census(self, plans: Mapping[int, Plan]) -> Census:
+        running, has_unattributed = self._children.census()
+        pending = self._calls.runs
+        settled = plans.keys() - pending
+        present = frozenset(run for run in settled if self._is_present(plans[run]))
+        return Census(running, present, has_unattributed, pending)
+
     def _spawn(self, spawn: Spawn) -> None:
+        if spawn.not_after < math.inf:  # A guard that only cleans up needs none.
+            self._watchdog.start()
         try:
             child = self._children.begin(spawn)
         except OSError as error:
@@ -400,21 +421,30 @@ class GuardLoop:
             os.close(fd)
 
     def _call_action(self, call: CallAction) -> None:
-        failure = ""
-        if boottime() >= call.not_after:
-            failure = "the lease has ended"
-        else:
-            try:
-                call.step.action()
-            except (NefiaError, OSError) as error:
-                failure = str(error)
-        self._machine.done(boottime(), call.number, failed=bool(failure), detail=failure)
+        def done(failure: str) -> None:
+            self._machine.done(boottime(), call.number, failed=bool(failure), detail=failure)
 
-    def _fence(self, plan: Plan) -> None:
-        try:
-            plan.fence()
-        except Exception as error:  # The other services must be fenced whatever happens.
-            self._log.warning("fence_failed", reason=repr(error))
+        if call.step.lock is None:
+            done(_perform_step(call))
+        else:
+            self._calls.submit(call.step.lock, call.run, partial(_perform_step, call), done)
+
+    def _fence(self, fence: FenceResources) -> None:
+        def done(failure: str) -> None:
+            self._log_failed_fence(failure)
+            if not fence.is_repeat:
+                self._machine.reaped(boottime())
+
+        plan = fence.plan
+        self._log_failed_fence(_try(plan.silence))
+        if plan.lock is None:
+            self._log_failed_fence(_try(plan.fence))
+        else:
+            self._calls.submit(plan.lock, fence.run, partial(_try, plan.fence), done)
+
+    def _log_failed_fence(self, failure: str) -> None:
+        if failure:
+            self._log.warning("fence_failed", reason=failure)
 
     def _is_present(self, plan: Plan) -> bool:
         try:
@@ -432,6 +462,8 @@ class GuardLoop:
     def _renew(self, plan: Plan, lease_end: float) -> None:
         try:
             plan.renew(lease_end)
+            if plan.maintain and plan.lock:
+                workers.submit_once(plan.lock, plan.maintain)
         except OSError as error:
             self._log.warning("renewal_failed", reason=str(error))
 
@@ -445,6 +477,26 @@ class GuardLoop:
                 self._log.warning("not_said", reason=error.message)
             else:
                 self._update_daemon_events()
+
+
+def _perform_step(call: CallAction) -> str:
+    """Perform a step unless it is too late, and return its error, or ""."""
+    if boottime() >= call.not_after:
+        return "the lease has ended"
+    try:
+        call.step.action()
+    except (NefiaError, OSError) as error:
+        return str(error)
+    return ""
+
+
+def _try(fence: Callable[[], None]) -> str:
+    """Return any error, or "": the other services must be fenced whatever happens."""
+    try:
+        fence()
+    except Exception as error:
+        return repr(error)
+    return ""
 
 
 def _signal_pipe() -> int:

@@ -7,11 +7,21 @@ about the kinds of service.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from enum import Enum
 from typing import Any, TypeAlias
 
 from attrs import field, frozen
 
 from nefia.guard.ipc import Account
+
+
+class KernelLock(Enum):
+    """A lock in the kernel that other programs can hold for long; see `workers`."""
+
+    NFTABLES = "nftables"
+    """Each change of the ruleset takes it."""
+    NETWORK = "network"
+    """The RTNL lock, which most requests about links, addresses and routes take."""
 
 
 @frozen
@@ -27,13 +37,15 @@ class Run:
 
 @frozen
 class Do:
-    """A step that calls a function, for about a millisecond at most. An OSError fails it."""
+    """A step that calls a function. An OSError fails it."""
 
     what: str
     """The step's name in messages, such as "remove the link wg0"."""
     action: Callable[[], None]
     may_fail: bool = False
     """A failure is ignored."""
+    lock: KernelLock | None = None
+    """The lock that it may wait for. Without one, it must return within about a millisecond."""
 
 
 Step: TypeAlias = Run | Do
@@ -57,8 +69,10 @@ def _no_status() -> dict[str, Any]:
 
 @frozen(kw_only=True)
 class Plan:
-    """One service in one tenure. Its functions run in the guard's only thread and must not
-    block."""
+    """One service in one tenure.
+
+    Its functions run in the guard's loop and must not block, except for those that name a lock.
+    """
 
     leftovers: Iterable[Step] = ()
     """Steps that remove what an earlier guard may have left. They run before `start`, and also when
@@ -73,6 +87,8 @@ class Plan:
     """Steps of the start that wait for the daemon's `Finish`."""
     stop: tuple[Step, ...] = ()
     """Steps of a graceful stop. Then all processes get SIGTERM, and SIGKILL at the deadline."""
+    silence: Callable[[], None] = _nothing
+    """Does the part of `fence` that needs no lock, and is called just before it."""
     fence: Callable[[], None] = _nothing
     """Removes by force the parts that are not processes, such as an interface; processes are killed
     separately.
@@ -87,6 +103,10 @@ class Plan:
     renew: Callable[[float], None] = _no_lease
     """Gets the end of the lease after each step of the start and at each renewal, so that the
     kernel can enforce it."""
+    maintain: Callable[[], None] | None = None
+    """Is called after `renew`, to put back what others have removed. It must not raise."""
+    lock: KernelLock | None = None
+    """The lock that `fence` and `maintain` may wait for."""
     status: Callable[[], dict[str, Any]] = _no_status
     """Returns the details for `nefia service list`."""
     account: Account | None = None

@@ -9,7 +9,8 @@ order. `deadline` says when `tick` is due. These rules hold for any order of eve
   the lease, or earlier if the daemon says so or disconnects. A daemon that has heard of a later
   term has it fenced at once.
 * Until that fence is done a kill timer is armed, so the kernel kills a guard that is too late.
-* The tenure is over, and another may begin, only when a census finds nothing.
+* The tenure is over, and another may begin, only when a census finds nothing, not even a call that
+  still waits in the kernel.
 * Its secret is sent only then, and only once the daemon's process has ended (`fence_proof`).
 """
 
@@ -236,7 +237,7 @@ class TenureMachine:
         self._services.done(number, failed=failed, detail=detail)
 
     def reaped(self, now: float) -> None:
-        """Note that an indirect descendant, which has no number, has ended."""
+        """Note the end of something without a number: an indirect descendant, or a fence's call."""
         self._advance_time(now)
         self._out.census_soon()
 

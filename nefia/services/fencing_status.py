@@ -15,7 +15,7 @@ from nefia.guard.state_machine import FENCE_AT, FENCE_TAKES
 SYSTEMD_SECONDS = 0.1
 """The time allowed for systemd to notice the guard's death and to act on it."""
 NFTABLES_SECONDS = 0.02
-"""The delay that `guard.linux.nftables` tolerates in a renewal, plus one tick of the kernel."""
+"""The kernel's lease never outlasts the guard's, but its clock can lag by a tick or two."""
 NFTABLES_NEEDED = (
     f"which a stop budget below {MIN_STOP_BUDGET * 1000:g} ms needs; make nftables work on this "
     "node, or raise heartbeat_timeout"
@@ -64,6 +64,16 @@ def why_unsafe(detail: Mapping[str, Any], budget: float) -> str:
     return f"nftables holds no lease for it, {NFTABLES_NEEDED}"
 
 
+def failure(name: str, why_no_guard: str) -> dict[str, Any]:
+    """Return the status fields of a service that should be gone by now, but may still run."""
+    cause = why_no_guard or (
+        "the guard still finds a part of it, or waits for the kernel; look for processes in state "
+        "D, and reboot this node if they stay"
+    )
+    error = f"fencing has failed, and {name} may still run on this node: {cause}"
+    return {"error": error, "detail": {"warning": error}}
+
+
 def _mechanisms(
     kind: str, detail: Mapping[str, Any], means: FencingSupport, budget: float
 ) -> Iterator[Mechanism]:
@@ -76,6 +86,8 @@ def _mechanisms(
     yield Mechanism("guard", force, needs_guard=True)
     if kind in ("command", "hook", "systemd"):
         yield Mechanism("cgroup", force, means.no_cgroup, needs_guard=True)
+        needs_systemd = kind == "systemd" and bool(means.no_cgroup)
+        yield Mechanism("watchdog", killed + SYSTEMD_SECONDS * needs_systemd, means.no_watchdog)
     if kind in ("command", "hook"):
         yield Mechanism("kill_timer", killed)
         no_unit = "the guard does not run as a systemd unit, so detached processes would outlive it"

@@ -30,6 +30,14 @@ class ServiceState(Enum):
     STOPPING = "stopping"
 
 
+class Remains(Enum):
+    """What may be left of a service that the guard was asked to run."""
+
+    SERVICE = "service"
+    CLEAN_UP = "clean-up"
+    """The service is gone, but its `on_demote` or `PostDown` may still run."""
+
+
 @frozen
 class Tenure:
     """One period in which this node may run the services. It ends with the lease at the latest."""
@@ -166,6 +174,13 @@ class Guard(Protocol):
     on_lease: Callable[[float], None]
     """Called with each newly acknowledged lease end."""
 
+    @property
+    def remains(self) -> Mapping[str, Remains]:
+        """The services whose end no guard has confirmed, by name."""
+
+    on_gone: Callable[[], None]
+    """Called when a service has left `remains`."""
+
     async def begin(self, term: int, lease_end: float, stop_budget: float) -> str:
         """Begin a tenure, and return the guard's commitment for it (`nefia.base.commitment`).
 
@@ -192,8 +207,8 @@ class Guard(Protocol):
         """Wait until the guard is missing or is cleaning up."""
 
     @property
-    def why_unavailable(self) -> str:
-        """The reason why `available` would wait, with a hint if there is one."""
+    def why_missing(self) -> str:
+        """The reason why there is no guard, with a hint if there is one; empty if there is one."""
 
     async def lost(self) -> GuardLost:
         """Wait until the guard has gone, and return the reason."""

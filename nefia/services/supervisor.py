@@ -86,7 +86,8 @@ class Supervisor:
 
     `memories(name)` returns the values that a service stored in earlier tenures. `on_state_change`
     is called at each change of state, and `on_failure` at each failure, before the state changes.
-    While `hold` returns a reason, no service starts.
+    While `hold` returns a reason, no service starts. While `remains(name)` is true, a service that
+    was stopped or fenced is still `stopping`; call `note_gone` when that changes.
     """
 
     def __init__(
@@ -98,10 +99,14 @@ class Supervisor:
         on_failure: Callable[[Supervised], None],
         health: HealthSource,
         hold: Callable[[], str],
+        remains: Callable[[str], bool],
     ) -> None:
         self.all = [Supervised(service, since=clock.now()) for service in services]
         self._removed: list[Supervised] = []
         """The services that have left `all` and have yet to stop, in the order of their stops."""
+        self.lingering: dict[Supervised, float] = {}
+        """The services that should be gone and are not, each with the time since when."""
+        self._remains = remains
         self._term = 0
         """The term of the tenure while `run` runs, and 0 otherwise."""
         self._until_replaced = trio.CancelScope()
@@ -115,7 +120,8 @@ class Supervisor:
 
     def status(self) -> list[dict[str, Any]]:
         now, names = self._clock.now(), {each.name for each in self.all}
-        removed = {each.name: each for each in self._removed if each.name not in names}
+        leaving = (*self._removed, *self.lingering)
+        removed = {each.name: each for each in leaving if each.name not in names}
         return [
             {
                 "name": each.name,
@@ -468,7 +474,7 @@ class Supervisor:
                     nursery.start_soon(each.service.stop, reason)
 
     def fence(self) -> None:
-        """Fence the services inside this process, whatever their state, and mark all as stopped."""
+        """Fence the services inside this process, whatever their state, and give all up."""
         for each in (*self._removed, *self.all):
             if not each.is_external:
                 each.service.fence()
@@ -476,7 +482,16 @@ class Supervisor:
                 self._enter(each, ServiceState.STOPPED, each.term)
         self._removed.clear()
 
+    def note_gone(self) -> None:
+        for each in [each for each in self.lingering if not self._remains(each.name)]:
+            del self.lingering[each]
+            if each.state is ServiceState.STOPPING:
+                self._enter(each, ServiceState.STOPPED, each.term)
+
     def _enter(self, each: Supervised, state: ServiceState, term: int) -> None:
+        if state is ServiceState.STOPPED and self._remains(each.name):
+            self.lingering.setdefault(each, self._clock.now())
+            state = ServiceState.STOPPING
         if (each.state, each.term) != (state, term):
             each.state, each.term, each.since = state, term, self._clock.now()
             _log.info("service_" + state.value, service=each.name, term=term)

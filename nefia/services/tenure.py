@@ -42,6 +42,7 @@ from nefia.services import fencing_status
 from nefia.services.interface import (
     Guard,
     HealthSource,
+    Remains,
     Service,
     ServiceState,
     SetDeadline,
@@ -114,6 +115,7 @@ class TenureManager(LeaderServices):
             self._on_failure,
             self._health,
             self._hold,
+            lambda name: self._guard is not None and name in self._guard.remains,
         )
         self.supervisor.want(node.member_health.placement.stopped)
         self._reconfigured = trio.Event()
@@ -149,7 +151,10 @@ class TenureManager(LeaderServices):
         """The kind and detail of each event for the history."""
         self._has_pending_events = trio.Event()
         if guard is not None:
-            guard.on_lease = self._acknowledged
+            self._observe(guard)
+
+    def _observe(self, guard: Guard) -> None:
+        guard.on_lease, guard.on_gone = self._acknowledged, self.supervisor.note_gone
 
     # Calls from the node.
 
@@ -220,7 +225,18 @@ class TenureManager(LeaderServices):
                 )
         if self._waits_for:
             shown = [each | {"error": self._waits_for} for each in shown]
-        return shown
+        unfenced = self._unfenced(budget)
+        return [each | unfenced.get(each["name"], {}) for each in shown]
+
+    def _unfenced(self, budget: float) -> dict[str, dict[str, Any]]:
+        """Return the status fields of the services that have outlived their stop budget."""
+        if (guard := self._guard) is None:
+            return {}
+        return {
+            each.name: fencing_status.failure(each.name, guard.why_missing)
+            for each, since in self.supervisor.lingering.items()
+            if self._clock.now() >= since + budget and guard.remains[each.name] is Remains.SERVICE
+        }
 
     @property
     def is_serving(self) -> bool:
@@ -278,7 +294,8 @@ class TenureManager(LeaderServices):
     def add_guard(self, guard: Guard) -> None:
         """Take the daemon's first guard. It joins a running tenure, whose services go on."""
         assert self._guard is None
-        self._guard, guard.on_lease = guard, self._acknowledged
+        self._guard = guard
+        self._observe(guard)
         self._guard_added.set()
 
     async def lead(self, term: int) -> None:
@@ -492,6 +509,8 @@ class TenureManager(LeaderServices):
             with self._clock.deadline_scope(now + budget) as timeout:
                 timeout.shield = True
                 await self._guard.over()
+            if left := [n for n, what in self._guard.remains.items() if what is Remains.SERVICE]:
+                _log.error("fencing_failed", services=left)
 
     async def _await_guard(self) -> None:
         """Wait for a guard that has cleaned up. Meanwhile an eligible node may take over."""

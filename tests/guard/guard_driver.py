@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import select
 import signal
 import socket
 import sys
@@ -32,6 +33,7 @@ from nefia.guard.ipc import (
 from nefia.guard.kinds.factory import to_section
 from nefia.guard.linux.syscalls import boottime
 from tests import fork_server
+from tests.hosts import Host
 from tests.waiting import LIMIT_SECONDS, until
 
 PROGRAM = ("-m", "nefia.guard")
@@ -56,12 +58,18 @@ class GuardProcess:
     Without `listens`, the guard inherits the connection, as when a daemon starts it.
     """
 
-    def __init__(self, state_dir: Path, *, listens: bool = False) -> None:
+    def __init__(self, state_dir: Path, *, listens: bool = False, host: Host | None = None) -> None:
         self.state_dir = state_dir
         self.log = state_dir / "guard.log"
         self._seq = 0
         self._unread: list[FromGuard] = []
-        command = [sys.executable, *PROGRAM, "--state-dir", str(state_dir)]
+        command = [
+            *(host.prefix if host else ()),
+            sys.executable,
+            *PROGRAM,
+            "--state-dir",
+            str(state_dir),
+        ]
         self.connection, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self.connection.settimeout(LIMIT_SECONDS)
         if not listens:
@@ -108,6 +116,17 @@ class GuardProcess:
             if isinstance(message, kind):
                 return message
             self._unread.append(message)
+
+    def has_sent(self, kind: type[M], *, within: float) -> bool:
+        """Return whether a message of that kind has come or soon comes. It stays unread."""
+        deadline = boottime() + within
+        while not any(isinstance(message, kind) for message in self._unread):
+            if not select.select([self.connection], [], [], max(0.0, deadline - boottime()))[0]:
+                return False
+            data = self.connection.recv(MAX_MESSAGE_BYTES)
+            assert data, "the guard has closed its end"
+            self._unread.append(decode_from_guard(data))
+        return True
 
     def next_seq(self) -> int:
         self._seq += 1
@@ -164,9 +183,11 @@ class GuardProcess:
 
 
 @contextmanager
-def guard(state_dir: Path, *, listens: bool = False) -> Iterator[GuardProcess]:
+def guard(
+    state_dir: Path, *, listens: bool = False, host: Host | None = None
+) -> Iterator[GuardProcess]:
     """Yield a guard that is ready for a tenure. On exit it ends, with all that it has started."""
-    running = GuardProcess(state_dir, listens=listens)
+    running = GuardProcess(state_dir, listens=listens, host=host)
     try:
         if listens:
             running.connect()

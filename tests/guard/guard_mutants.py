@@ -108,8 +108,14 @@ MUTANTS = (
     Mutant(
         "what is no process is ended by force too",
         "lifecycle",
-        "Kill(service.run), FenceResources(service.run, service.plan)",
-        "Kill(service.run)",
+        "FenceResources(service.run,",
+        "(lambda run, *_, **__: Kill(run))(service.run,",
+    ),
+    Mutant(
+        "a service is gone only when its calls have returned from the kernel",
+        "lifecycle",
+        "if service.run in census.pending:",
+        "if False:",
     ),
 )
 

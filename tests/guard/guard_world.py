@@ -28,7 +28,7 @@ from nefia.guard.effects import (
     TakeCensus,
     Terminate,
 )
-from nefia.guard.ipc import Answered, Ending, FromGuard, LeaseHeld, Over, Pledged
+from nefia.guard.ipc import Answered, Ending, FromGuard, Gone, LeaseHeld, Over, Pledged
 from nefia.guard.lifecycle import ServiceSpec
 from nefia.guard.plan import Do, Plan, Run
 from nefia.guard.state_machine import TenureMachine
@@ -92,6 +92,8 @@ class World:
         self.proven = 0
         self.processes: list[Process] = []
         self.links: set[str] = set()
+        self.pending: list[CallAction] = []
+        """The calls that have begun, and wait for a lock in the kernel."""
         self.daemon = Daemon()
         self.log: list[str] = []
         self.late = False
@@ -171,14 +173,31 @@ class World:
 
     def do(self, act: CallAction) -> None:
         is_late = self.now >= act.not_after
+        if not is_late and act.step.what == "add":
+            self.begins("link", "link")
+            if self.random.random() < 0.3:
+                self.pending.append(act)
+                return
         if not is_late:
             act.step.action()
         self.machine.done(self.now, act.number, failed=is_late, detail="too late" * is_late)
 
+    def calls_return(self) -> None:
+        while self.pending:
+            act = self.pending.pop()
+            self.say("a call returns")
+            act.step.action()
+            self.machine.done(self.now, act.number, failed=False, detail="")
+
+    @property
+    def has_remains(self) -> bool:
+        return bool(self.processes or self.links or self.pending)
+
     def census(self, plans: Mapping[int, Plan]) -> Census:
         running = frozenset(process.run for process in self.processes if process.run)
         present = frozenset(run for run, plan in plans.items() if plan.is_present())
-        return Census(running, present, any(process.run == 0 for process in self.processes))
+        has_unattributed = any(process.run == 0 for process in self.processes)
+        return Census(running, present, has_unattributed, frozenset(e.run for e in self.pending))
 
     def spawn(self, spawn: Spawn) -> None:
         if self.now >= spawn.not_after:
@@ -220,7 +239,7 @@ class World:
         if name == "link":
             return Plan(
                 leftovers=(Do("remove", lambda: self.links.discard(name)),),
-                start=(Do("add", lambda: self.add_link(name)), Run(("start", name))),
+                start=(Do("add", lambda: self.links.add(name)), Run(("start", name))),
                 stop=(Run(("stop", name), may_fail=True),),
                 fence=lambda: self.remove_link(name),
                 after=(Run(("after", name)),),
@@ -230,10 +249,6 @@ class World:
         if name == "hook":
             return Plan(start=(Run(("start", name)),), after=(Run(("after", name)),))
         return Plan(main=("main", name))
-
-    def add_link(self, name: str) -> None:
-        self.begins("link", name)
-        self.links.add(name)
 
     def remove_link(self, name: str) -> None:
         if self.random.random() < 0.9:
@@ -263,7 +278,7 @@ class World:
                 *(self.stop, self.begin_old, self.escape, self.crash) * 2,
                 *(self.end_tenure, self.disconnect, self.fence, self.freeze_long, self.clean),
             ]
-        random.choice(choices)()
+        random.choice([*choices, self.calls_return])()
         self.settle()
 
     def pass_time(self) -> None:
@@ -318,7 +333,7 @@ class World:
                 self.say(f"term {term} refused: {error}")
                 return
             self.say(f"term {term} begins")
-            if has_left:
+            if has_left or self.has_lease:
                 raise Violation("a tenure begins while something is left of another")
             if term <= daemon.newest_term:
                 raise Violation(f"term {term} begins again")
@@ -394,7 +409,7 @@ class World:
         """Check a proof. The tenure of its commitment must be over for good."""
         self.say("proves that the tenure is over")
         self.proven += 1
-        if self.processes or self.links:
+        if self.has_remains:
             raise Violation("it is proven to be over while something is left")
         if commitment_of(secret) not in self.commitments:
             raise Violation("a tenure is proven to be over that has never begun here")
@@ -417,10 +432,17 @@ class World:
                     raise Violation("the secret has left the guard")
                 self.commitments[commitment] = self.program
             case Over():
-                if self.processes or self.links:
+                if self.has_remains:
                     raise Violation("it is said to be over while something is left")
+            case Gone(name):
+                self.check_gone(name)
             case Ending():
                 self.ends()
+
+    def check_gone(self, name: str) -> None:
+        runs = any(p.service == name and p.run and p.what not in CLEANING for p in self.processes)
+        if runs or (name == "link" and (self.links or self.pending)):
+            raise Violation(f"{name} is said to be gone while something is left of it")
 
     def check(self) -> None:
         daemon = self.daemon
@@ -436,6 +458,7 @@ class World:
         """Disconnect the daemon, and check that nothing is left running."""
         if self.daemon.connected:
             self.disconnect()
+        self.calls_return()
         self.settle()
         for _ in range(200):
             self.advance(0.1)

@@ -17,15 +17,17 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+import outcome
 import trio
 from attrs import evolve
 
 from nefia.config.schema.services import AddressConfig, WireguardConfig
 from nefia.config.tunnel.wg_quick import read_tunnel_file
+from nefia.guard import workers
 from nefia.guard.kinds import wireguard
 from nefia.guard.kinds.virtual_ip import service as address
 from nefia.guard.linux.syscalls import boottime
-from nefia.guard.plan import Do, Plan, Step
+from nefia.guard.plan import Do, KernelLock, Plan, Step
 from nefia.services.tunnel.device import Device
 from nefia.services.tunnel.execute import execute
 from nefia.services.tunnel.hook_script import build_hook_script
@@ -64,12 +66,29 @@ class Runner(Opened):
         return answer
 
 
+def _call(action, lock: KernelLock | None) -> None:
+    """Call it on the thread that a guard would use, and wait for it."""
+    if lock is None:
+        return action()
+    results = []
+    workers.submit(lock, lambda: results.append(outcome.capture(action)))
+    workers.wait_for(lock)
+    return results[0].unwrap()
+
+
+def _renew(plan: Plan, seconds: float) -> None:
+    plan.renew(boottime() + seconds)
+    if plan.maintain:
+        _call(plan.maintain, plan.lock)
+    workers.wait_for(KernelLock.NFTABLES)
+
+
 def _perform(steps: Iterable[Step]) -> float:
     began = time.monotonic()
     for step in steps:
         try:
             if isinstance(step, Do):
-                step.action()
+                _call(step.action, step.lock)
             else:
                 done = subprocess.run(step.argv, capture_output=True, text=True, check=False)
                 if done.returncode:
@@ -100,6 +119,7 @@ def _plan(values: dict[str, Any]) -> Plan:
 
     def fence() -> None:
         """Repeat the fence until the link is gone, as a guard does."""
+        plan.silence()
         while plan.fence() or plan.is_present():
             time.sleep(0.005)
 
@@ -110,7 +130,7 @@ def _plan(values: dict[str, Any]) -> Plan:
 def _obey(plan: Plan, words: list[str]) -> Any:
     match words:
         case ["renew", seconds]:
-            return plan.renew(boottime() + float(seconds))
+            return _renew(plan, float(seconds))
         case ["status"]:
             return plan.status()
         case ["present"]:
@@ -130,7 +150,7 @@ def main() -> None:
     lease = 0.0
     while True:
         if lease:
-            plan.renew(boottime() + lease)
+            _renew(plan, lease)
         readable, _, _ = select.select([0], [], [], RENEWAL_SECONDS)
         if readable:
             words = sys.stdin.readline().split()

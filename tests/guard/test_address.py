@@ -81,6 +81,7 @@ class Recorded:
         for _ in range(round(seconds / step)):
             self.now += step
             self.plan.renew(self.now + lease)
+            self.plan.maintain()
 
     def find_link(self, _name):
         return 1

@@ -16,7 +16,7 @@ from nefia.guard.linux import cgroups
 from nefia.guard.linux.processes import recorded_cgroup
 from nefia.services.guard_client.fallback_fencing import fence_without_guard
 from tests.guard.guard_driver import GuardProcess, guard, hook, shell
-from tests.guard.test_loop import NO_CGROUPS, detaching, without
+from tests.guard.test_loop import NO_CGROUPS, NO_WATCHDOG, detaching, without
 from tests.processes import lives, pid_in
 from tests.waiting import until
 
@@ -35,8 +35,7 @@ pytestmark = needs_cgroups
 
 @pytest.fixture(params=[True, False], ids=["with", "without"])
 def has_cgroups(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> bool:
-    if not request.param:
-        without(monkeypatch, NO_CGROUPS)
+    without(monkeypatch, NO_WATCHDOG if request.param else f"{NO_WATCHDOG}; {NO_CGROUPS}")
     return request.param
 
 
@@ -85,7 +84,7 @@ def test_the_next_guard_may_run_in_another_cgroup(
     tmp_path: Path, other_cgroup: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as first:
-        without(first, f"launch.cgroups.join(launch.Path({str(other_cgroup)!r}))")
+        without(first, f"{NO_WATCHDOG}; launch.cgroups.join(launch.Path({str(other_cgroup)!r}))")
         with guard(tmp_path) as process:
             pid = start_hidden(process)
             process.kill()
@@ -94,7 +93,8 @@ def test_the_next_guard_may_run_in_another_cgroup(
     assert not [each for each in other_cgroup.iterdir() if each.is_dir()]
 
 
-def test_the_daemon_kills_the_cgroup_of_a_dead_guard(tmp_path: Path) -> None:
+def test_the_daemon_kills_the_cgroup_of_a_dead_guard(tmp_path: Path, monkeypatch) -> None:
+    without(monkeypatch, NO_WATCHDOG)
     with guard(tmp_path) as process:
         pid = start_hidden(process)
         process.kill()

@@ -21,7 +21,7 @@ from nefia.guard.plan import Plan
 from nefia.guard.state_machine import TenureMachine
 from nefia.services.guard_client.client import open_guard
 from tests.guard.guard_driver import GuardProcess, guard, hook, shell
-from tests.guard.test_loop import without
+from tests.guard.test_loop import NO_WATCHDOG, without
 from tests.processes import lives, pid_in
 from tests.services.test_guard_client import CLOCK, TENURE, begin, guard_of, lost, over
 from tests.waiting import until
@@ -53,8 +53,8 @@ def test_when_the_timer_is_set() -> None:
 def test_a_frozen_guard_dies_and_its_services_with_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_timer: bool
 ) -> None:
-    if not has_timer:
-        without(monkeypatch, "launch.verify_timers = int; loop.KillTimer.set = lambda *_: None")
+    no_timer = "launch.verify_timers = int; loop.KillTimer.set = lambda *_: None"
+    without(monkeypatch, NO_WATCHDOG if has_timer else f"{NO_WATCHDOG}; {no_timer}")
     with guard(tmp_path) as process:
         lease_end = boottime() + 1.0
         assert process.begin(lease=1.0, budget=0.2) == ""

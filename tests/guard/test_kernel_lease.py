@@ -1,29 +1,49 @@
-"""The lease in nftables: the messages sent, and a set element that lasts while it is renewed."""
+"""The lease in nftables: its rules, who can renew it and until when, and its restoration."""
 
 from __future__ import annotations
 
-import json
 import sys
 from collections.abc import Iterator
-from typing import Any
 
 import pytest
 
-from nefia.guard.kinds.wireguard_lease import LeaseMessages
 from nefia.guard.linux.nftables import table_name
 from tests import ROOT
 from tests.hosts import Host, needs_hosts
 
 PORT = 51820
-BATCH_BYTES = 20
-"""The size of the message that begins a batch, and of the one that ends it."""
 HEAD = f"""
-import time
+import os, socket, subprocess, time
+from nefia.guard import workers
+from nefia.guard.kinds import kernel_lease
+from nefia.guard.kinds.wireguard_lease import TunnelLease
+from nefia.guard.linux import nftables as nft
 from nefia.guard.linux.syscalls import boottime as now
-from nefia.guard.kinds.wireguard_lease import KernelLease
-lease = KernelLease("wg0", {PORT}, None)
-lease.make()
+from nefia.guard.plan import KernelLock
+
+def sh(line):
+    return subprocess.run(line, shell=True, check=True, stdout=subprocess.PIPE, text=True).stdout
+
+def passes():
+    with socket.socket(type=socket.SOCK_DGRAM) as sender:
+        sender.bind(("127.0.0.1", {PORT}))
+        try:
+            return sender.sendto(b"x", ("127.0.0.1", 7)) == 1
+        except PermissionError:
+            return False
+
+def renew(seconds):
+    lease.renew(end := now() + seconds)
+    workers.wait_for(KernelLock.NFTABLES)
+    return end
+
+def before(owner, name, act):
+    original = getattr(owner, name)
+    setattr(owner, name, lambda *arguments: (act(*arguments), original(*arguments))[1])
+
+lease = TunnelLease("wg0", {PORT}, None)
 """
+MADE = "lease.renew(now() + 60); lease.make()\n"
 
 
 @pytest.fixture
@@ -32,23 +52,9 @@ def host() -> Iterator[Host]:
         yield made
 
 
-def element(host: Host) -> dict[str, Any] | None:
-    """Return the set's element, with `timeout` and `expires` in whole seconds."""
-    answer = json.loads(host.run("nft", "-j", "list", "set", "inet", "nefia_wg0", "lease"))
-    [found] = [each["set"] for each in answer["nftables"] if "set" in each]
-    elements = [each["elem"] for each in found.get("elem", [])]
-    assert len(elements) <= 1
-    assert all(each["val"] == PORT for each in elements)
-    return elements[0] if elements else None
-
-
-def tables(host: Host) -> str:
-    return host.run("nft", "list", "tables")
-
-
 def perform(host: Host, program: str) -> str:
     """Run the program with this tree's nefia: entering a host changes the directory."""
-    return host.run("env", f"PYTHONPATH={ROOT}", sys.executable, "-c", HEAD + program)
+    return host.run("env", f"PYTHONPATH={ROOT}", sys.executable, "-c", HEAD + program).strip()
 
 
 @pytest.mark.parametrize(
@@ -59,187 +65,281 @@ def test_the_table_has_a_name_that_nft_allows(interface: str, name: str) -> None
     assert table_name(interface) == name
 
 
-IN_NFTS_WORDS = """\
-table inet nefia_wg0 {
-	set lease {
-		type inet_service
-		flags timeout
-	}
-
-	chain incoming {
-		type filter hook input priority raw; policy accept;
-		udp dport 51820 udp dport != @lease drop
-	}
-
-	chain outgoing {
-		type filter hook output priority raw; policy accept;
-		udp sport 51820 udp sport != @lease drop%s
-	}
-}
+KEY = "meta mark & 0x00000000"
+RULES = f"""\
+type filter hook output priority -500; policy accept;
+meta mark != 0x01010101 accept
+oif != "lo" accept
+@nh,224,32 0x0 add @tickets {{ ip daddr timeout 20ms }} drop
+@nh,224,32 < 0x14 delete @lease {{ {KEY} }} drop
+ip daddr != @tickets drop
+add @lease {{ {KEY} timeout 640ms }}
+%(timeouts)s
+type filter hook input priority raw; policy accept;
+udp dport 51820 {KEY} != @lease drop
+type filter hook output priority raw; policy accept;
+udp sport 51820 {KEY} != @lease drop
 """
-SOURCE_RULES = """
-		udp sport 51820 %(ip)s saddr set %(source)s
-	}
-
-	chain source {
-		type nat hook postrouting priority -199; policy accept;
-		udp sport 51820 %(ip)s saddr %(source)s snat %(ip)s to %(source)s"""
+TIMEOUTS = "\n".join(
+    f"@nh,224,32 >= {ms:#x} update @lease {{ {KEY} timeout {ms}ms }} drop"
+    for ms in range(640, 0, -20)
+)
+SOURCE_RULES = """\
+udp sport 51820 %(ip)s saddr set %(source)s
+type nat hook postrouting priority -199; policy accept;
+udp sport 51820 %(ip)s saddr %(source)s snat %(ip)s to %(source)s
+"""
 
 
 @needs_hosts
 @pytest.mark.parametrize(
-    ("source", "rule"),
+    ("source", "more"),
     [
         (None, ""),
         ("192.0.2.10", SOURCE_RULES % {"ip": "ip", "source": "192.0.2.10"}),
         ("2001:db8::10", SOURCE_RULES % {"ip": "ip6", "source": "2001:db8::10"}),
     ],
+    ids=["no source", "IPv4", "IPv6"],
 )
-def test_nft_reads_back_the_intended_rules(host: Host, source: str | None, rule: str) -> None:
+def test_nft_reads_back_the_intended_rules(host: Host, source: str | None, more: str) -> None:
     """That also holds when it replaces an old table."""
-    program = f"lease = KernelLease('wg0', {PORT}, {source!r})\nlease.make()\nlease.make()"
-    perform(host, program)
-    assert host.run("nft", "list", "ruleset") == IN_NFTS_WORDS % rule
+    made = f"lease = TunnelLease('wg0', {PORT}, {source!r})\nlease.renew(0.5)\n"
+    fixed = "os.urandom = lambda count: b'\\1' * count\nkernel_lease.boottime = lambda: 0\n"
+    perform(host, fixed + made + "lease.make()\n" * 2)
+    chains = host.run("nft", "list", "ruleset").partition("chain renewal {")[2]
+    lines = [line.strip() for line in chains.splitlines() if line.startswith("\t\t")]
+    assert lines == (RULES % {"timeouts": TIMEOUTS} + more).splitlines()
 
 
 @needs_hosts
 @pytest.mark.parametrize("interface", ["a=b+c", "a-b.c", "a_b"])
 def test_nft_can_say_every_name(host: Host, interface: str) -> None:
-    perform(host, f"KernelLease({interface!r}, {PORT}, None).make()")
+    perform(host, f"TunnelLease({interface!r}, {PORT}, None).make()")
     host.run("nft", "delete", "table", "inet", table_name(interface))
 
 
-def test_a_renewal_empties_the_set_first() -> None:
-    """Before Linux 6.12, a second add alone keeps the old expiry. This kernel may not show that."""
-    messages = LeaseMessages("wg0", PORT, None)
-    assert messages.silence[BATCH_BYTES:-BATCH_BYTES] in messages.renew(1)
+@needs_hosts
+def test_a_saved_ruleset_loads_although_a_renewal_has_prolonged_the_element(host: Host) -> None:
+    program = """
+lease.silence(); renew(10); renew(60)
+sh("(echo flush ruleset; nft list ruleset) > /run/saved; nft -f /run/saved")
+print(passes())
+"""
+    assert perform(host, MADE + program) == "True"
 
 
 @needs_hosts
-def test_a_renewal_prolongs(host: Host) -> None:
-    perform(host, "lease.renew(now() + 3)\nlease.renew(now() + 1000)\nassert lease.is_held")
-    found = element(host)
-    assert found
-    assert found["timeout"] == 999
-    assert found["expires"] >= 990
+def test_renewals_make_no_commit(host: Host) -> None:
+    program = """
+first = nft.generation()
+for _ in range(100):
+    lease.silence()
+    renew(60)
+    assert passes()
+print(nft.generation() - first, lease.status())
+"""
+    assert perform(host, MADE + program) == "0 {'lease_in_kernel': True}"
 
 
 @needs_hosts
-def test_a_renewal_may_also_shorten(host: Host) -> None:
-    perform(host, "lease.renew(now() + 1000)\nlease.renew(now() + 10)")
-    found = element(host)
-    assert found
-    assert found["expires"] < 10
-
-
-@needs_hosts
-@pytest.mark.parametrize("end", ["lease.silence()", "lease.renew(now() - 1)", "lease.renew(now())"])
-def test_it_ends_at_once(host: Host, end: str) -> None:
-    perform(host, "lease.renew(now() + 1000)")
-    assert element(host)
-    perform(host, end)
-    assert element(host) is None
+@pytest.mark.parametrize("seconds", [0.05, 0.2, 0.333, 0.5, 0.645, 3, 59.9, 120])
+def test_the_timeout_is_rounded_down_by_less_than_a_step(host: Host, seconds: float) -> None:
+    """The guard's clock stands still, and the rules that set a timeout count their packets."""
+    program = f"""
+kernel_lease.boottime = lambda: 0
+update = nft.update_in_set
+nft.update_in_set = lambda *arguments: nft.expression("counter") + update(*arguments)
+lease.renew({seconds}); lease.make()
+[rule] = [line for line in sh("nft list ruleset").splitlines() if "packets 1 " in line]
+print(int(rule.split()[2], 16))
+"""
+    longest = seconds * 1000 - 20
+    assert longest - max(seconds * 1000 / 16, 10) <= int(perform(host, program)) <= longest
 
 
 @needs_hosts
 def test_it_ends_by_itself(host: Host) -> None:
-    program = "lease.renew(now() + 0.2)\ntime.sleep(0.1)\nprint(lease.is_held)\ntime.sleep(0.15)"
-    assert perform(host, program) == "True\n"
-    assert element(host) is None
-
-
-@needs_hosts
-@pytest.mark.parametrize(("stopped", "timeout"), [(1001, None), (600, 399)])
-def test_a_stop_between_the_look_at_the_clock_and_the_message_gains_nothing(
-    host: Host, stopped: int, timeout: int | None
-) -> None:
-    """The message would otherwise prolong the lease by the stop, which may exceed the budget."""
-    late = f"""
-from nefia.guard.linux import nftables
-times = iter([0])
-nftables.boottime = lambda: next(times, {stopped})
-lease.renew(1000)
-"""
-    perform(host, late)
-    assert (element(host) or {}).get("timeout") == timeout
-
-
-@needs_hosts
-def test_a_guard_that_is_always_slow_shortens_the_lease_and_keeps_it(host: Host) -> None:
-    slow = """
-import itertools
-from nefia.guard.linux import nftables
-nftables.boottime = itertools.count(0, 10).__next__
-lease.renew(1000)
-print(nftables.boottime() - 10)
-"""
-    arrival = int(perform(host, slow))
-    found = element(host)
-    assert found
-    assert 980 <= arrival + found["timeout"] <= 1000
-
-
-@needs_hosts
-def test_no_timeout_is_shorter_than_a_tick(host: Host) -> None:
-    """Older kernels round it down to none, and keep the element. This kernel may not show that."""
     program = """
-from nefia.guard.linux import nftables
-nftables.boottime, sent = lambda: 0, []
-lease._netlink.request = sent.append
-lease.renew(0.009)
-assert sent == [lease.messages.silence]
+lease.make()
+until = now() + 30
+while not passes() and now() < until:
+    end = renew(0.3)
+time.sleep(max(0, end + 0.02 - now()))
+print(now() < until, passes())
 """
-    perform(host, program)
+    assert perform(host, program) == "True False"
+
+
+@needs_hosts
+@pytest.mark.parametrize("end", ["lease.silence()", "renew(-1)", "renew(0.025)"])
+def test_it_ends_at_once(host: Host, end: str) -> None:
+    assert perform(host, f"{MADE}print(passes())\n{end}\nprint(passes())") == "True\nFalse"
+
+
+@needs_hosts
+def test_a_longer_lease_gets_longer_timeouts(host: Host) -> None:
+    assert perform(host, "lease.make(); renew(60); time.sleep(0.5); print(passes())") == "True"
+
+
+@needs_hosts
+@pytest.mark.parametrize(("stall", "passes"), [(0, True), (0.04, False)])
+def test_the_kernel_refuses_a_renewal_that_is_late(host: Host, stall: float, passes: bool) -> None:
+    """The guard stalls between reading the clock and sending. It might not live to correct that."""
+    program = f"""
+lease.silence()
+before(lease, "_send", lambda _table, _ticket, body: body and time.sleep({stall}))
+renew(60)
+print(passes())
+"""
+    assert perform(host, MADE + program) == str(passes)
+
+
+@needs_hosts
+def test_packets_that_the_kernel_has_deferred_renew_nothing(host: Host) -> None:
+    """A busy kernel queues ARP frames. The ticket would then be as late as its renewal."""
+    program = """
+lease.silence()
+send, queue = lease._send, []
+lease._send = lambda *arguments: queue.append(arguments)
+renew(60)
+for arguments in queue:
+    send(*arguments)
+print(bool(queue), passes())
+"""
+    assert perform(host, MADE + program) == "True False"
+
+
+STRANGER = """
+lease.silence()
+def attempt(mark):
+    with socket.socket(type=socket.SOCK_DGRAM) as sender:
+        for body in (0, 60000):
+            try:
+                marked = [(socket.SOL_SOCKET, socket.SO_MARK, mark)] if mark else []
+                sender.sendmsg([body.to_bytes(4)], marked, 0, (target, 9))
+            except PermissionError:
+                pass
+target, mark = "127.1.0.77", lease._marks[lease._table]
+%s
+for _ in range(5):
+    attempt(mark)
+print(passes())
+"""
+
+
+@needs_hosts
+@pytest.mark.parametrize(
+    ("who", "renews"),
+    [
+        ("", True),
+        ("mark = None", False),
+        ("os.setuid(65534)", False),
+        (f"[mark] = TunnelLease('wg0', {PORT}, None)._marks.values()", False),
+        (
+            "sh('ip link add v up type bridge; ip address add 192.0.2.1/24 dev v')\n"
+            "target = '192.0.2.2'",
+            False,
+        ),
+    ],
+    ids=["the guard", "unmarked", "a user who knows the mark", "another tenure", "not on lo"],
+)
+def test_who_can_renew(host: Host, who: str, renews: bool) -> None:
+    assert perform(host, MADE + STRANGER % who) == str(renews)
 
 
 @needs_hosts
 def test_a_lease_from_before_the_table_is_applied(host: Host) -> None:
-    program = "lease.remove()\nlease.renew(now() + 1000)\nprint(lease.is_held)\n"
-    assert perform(host, program) == "False\n"
-    assert tables(host) == ""
-    assert perform(host, program + "lease.make()\nprint(lease.is_held)") == "False\nTrue\n"
-    assert element(host)
+    program = "renew(60)\nprint(lease.status(), sh('nft list tables'), end='')\nlease.make()\n"
+    assert perform(host, program + "print(passes())") == "{'lease_in_kernel': False} True"
+
+
+SAVE = "nft list ruleset > /run/saved"
+DAMAGES = {
+    "flushed": "nft flush ruleset",
+    "emptied": "nft flush table inet nefia_wg0",
+    "a chain is emptied": "nft flush chain inet nefia_wg0 outgoing",
+    "dormant": "nft 'add table inet nefia_wg0 { flags dormant; }'",
+    "an earlier tenure's copy": "nft flush ruleset; nft -f /run/saved",
+    "an altered copy": f"{SAVE}; nft flush ruleset; sed s/{PORT}/1/ /run/saved | nft -f -",
+}
 
 
 @needs_hosts
-def test_a_flushed_ruleset_is_restored_by_the_next_renewal(host: Host) -> None:
-    """Reloading a firewall begins with such a flush."""
-    flush = "import subprocess\nsubprocess.run(['nft', 'flush', 'ruleset'], check=True)\n"
-    perform(host, f"lease.renew(now() + 5)\n{flush}lease.renew(now() + 5)\nassert lease.is_held")
-    assert element(host)
-    assert "drop" in host.run("nft", "list", "ruleset")
+@pytest.mark.parametrize("damage", DAMAGES.values(), ids=DAMAGES.keys())
+def test_the_next_renewal_restores_the_table(host: Host, damage: str) -> None:
+    program = f"""
+TunnelLease("wg0", {PORT}, None).make(); sh("{SAVE}")
+{MADE}
+renew(60); sh({damage!r}); renew(60)
+print(passes(), lease.status())
+lease.silence()
+print(passes())
+"""
+    assert perform(host, program) == "True {'lease_in_kernel': True}\nFalse"
+
+
+@needs_hosts
+def test_another_programs_commit_causes_none(host: Host) -> None:
+    """Two clusters on one machine would otherwise answer each other's commits for ever."""
+    program = """
+sh("nft add table inet theirs; nft add rule inet nefia_wg0 incoming counter")
+first = nft.generation()
+renew(60)
+print(nft.generation() - first)
+"""
+    assert perform(host, MADE + program) == "0"
+
+
+@needs_hosts
+def test_a_table_whose_commit_is_late_starts_expired(host: Host) -> None:
+    program = """
+sh("nft flush ruleset")
+kernel_lease.RESTORE_SECONDS = 0.1
+before(nft, "commit", lambda *_: (time.sleep(0.5), print(lease.status())))
+lease._renew_patiently = lambda: True  # The guard freezes once the commit has returned.
+renew(0.5)
+print(passes())
+"""
+    assert perform(host, MADE + program) == "{'lease_in_kernel': False}\nFalse"
 
 
 @needs_hosts
 def test_the_table_goes(host: Host) -> None:
     host.run("nft", "add table inet theirs")
-    perform(host, "lease.renew(now() + 5)\nlease.remove()\nlease.remove()\nlease.silence()")
-    assert tables(host) == "table inet theirs\n"
+    perform(host, MADE + "lease.remove()\nlease.remove()\nrenew(60)\nlease.silence()")
+    assert host.run("nft", "list", "tables") == "table inet theirs\n"
 
 
 @needs_hosts
-@pytest.mark.parametrize("flushes", [False, True])
-def test_a_new_table_has_its_lease_from_the_first_moment(host: Host, flushes: bool) -> None:
-    """A table without it drops packets, and a lost WireGuard handshake is retried only after 5 s.
+def test_lo_is_brought_up(host: Host) -> None:
+    assert perform(host, f"sh('ip link set lo down')\n{MADE}print(passes())") == "True"
 
-    The table of the virtual IPs is replaced whenever an address service starts or stops.
-    """
+
+def firewall(priority: int) -> str:
+    chain = f"chain c {{ type filter hook output priority {priority}; udp dport 9 drop; }}"
+    return f"sh('nft \"table inet theirs {{ {chain}; }}\"')\n"
+
+
+@needs_hosts
+def test_a_firewall_does_not_see_the_renewals(host: Host) -> None:
+    assert perform(host, f"{firewall(-450)}{MADE}print(passes())") == "True"
+
+
+@needs_hosts
+def test_a_table_that_cannot_be_renewed_does_not_silence_the_service_for_good(host: Host) -> None:
+    """The service fails, and its next start does without the table."""
     program = f"""
-import socket, subprocess
-subprocess.run("ip link set lo up".split(), check=True)
-lease.renew(now() + 1000)
-request = lease._netlink.request
-def request_and_send(content):
-    request(content)
-    with socket.socket(type=socket.SOCK_DGRAM) as sender:
-        sender.bind(("127.0.0.1", {PORT}))
-        sender.sendto(b"", ("127.0.0.1", 9))  # It raises PermissionError if a rule drops it.
-lease._netlink.request = request_and_send
-if {flushes}:
-    subprocess.run("nft flush ruleset".split(), check=True)
-    lease.renew(now() + 1000)
-else:
+{firewall(-600)}
+kernel_lease.FAIL_AFTER_SECONDS = 0
+renew(60)
+print(lease.status()["failure"])
+try:
     lease.make()
-print(lease.is_held)
+except OSError as error:
+    print(error)
+print(passes(), lease.status())
 """
-    assert perform(host, program) == "True\n"
+    failure, error, last = perform(host, MADE + program).splitlines()
+    assert failure == error
+    assert "do not filter lo before priority -500" in error
+    assert last == "True {'lease_in_kernel': False}"

@@ -54,7 +54,8 @@ os.execve("/bin/sh", ["sh", "-c", script], environment)
 
 
 NO_CGROUPS = "launch.cgroups.directory_of = lambda pid: open('/no/cgroup')"
-"""An argument for `without`."""
+NO_WATCHDOG = "launch.Watchdog.start = lambda _: None"
+"""Arguments for `without`."""
 
 
 @pytest.fixture(params=["cgroups", "proc"])
@@ -72,6 +73,13 @@ def running(tmp_path: Path) -> Iterator[GuardProcess]:
     with guard(tmp_path) as process:
         assert process.begin() == ""
         yield process
+
+
+@pytest.fixture
+def alone(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> GuardProcess:
+    """The same without a watchdog, which would make up for other mechanisms."""
+    without(monkeypatch, NO_WATCHDOG)
+    return request.getfixturevalue("running")
 
 
 def detaching(path: Path, how: str = "marked", *, name: str = "app") -> str:
@@ -229,8 +237,11 @@ def left_by_a_killed_guard(state_dir: Path) -> tuple[int, int]:
     return pids
 
 
-@pytest.mark.usefixtures("either_way")
-def test_leftovers_of_a_killed_guard_are_gone_before_the_next_one_is_ready(tmp_path: Path) -> None:
+@pytest.mark.parametrize("lacks", ["pass", NO_CGROUPS], ids=["cgroups", "proc"])
+def test_leftovers_of_a_killed_guard_are_gone_before_the_next_one_is_ready(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, lacks: str
+) -> None:
+    without(monkeypatch, f"{NO_WATCHDOG}; {lacks}")
     orphan, child = left_by_a_killed_guard(tmp_path)
     until(lambda: not lives(child), "the end of the killed guard's child")
     assert lives(orphan)
@@ -240,17 +251,17 @@ def test_leftovers_of_a_killed_guard_are_gone_before_the_next_one_is_ready(tmp_p
 
 @pytest.mark.parametrize("kind", ["command", "hook"])
 def test_a_killed_guard_takes_the_groups_of_its_commands_along(
-    running: GuardProcess, tmp_path: Path, kind: str
+    alone: GuardProcess, tmp_path: Path, kind: str
 ) -> None:
     """No search could find a worker that overwrites its environment with its title, as nginx's
     do.
     """
     script = f"env -i sh -c 'echo $$ > {tmp_path}/pid; exec sleep 100' &"
-    assert running.start(hook(script) if kind == "hook" else shell(f"{script} wait")) == ""
+    assert alone.start(hook(script) if kind == "hook" else shell(f"{script} wait")) == ""
     worker = pid_in(tmp_path / "pid")
-    assert running.start(hook("true", name="other")) == running.stop("other") == ""
+    assert alone.start(hook("true", name="other")) == alone.stop("other") == ""
     assert lives(worker)
-    running.kill()
+    alone.kill()
     until(lambda: not lives(worker), "the end of the worker")
 
 
@@ -509,7 +520,8 @@ class TestTheseTestsNotice:
     def test_that_children_die_with_a_killed_guard(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        without(monkeypatch, "processes.die_with = processes.GroupDeathSignal.arm = lambda _: None")
+        unarmed = "processes.die_with = processes.GroupDeathSignal.arm = lambda _: None"
+        without(monkeypatch, f"{NO_WATCHDOG}; {unarmed}")
         orphan, child = left_by_a_killed_guard(tmp_path)
         time.sleep(0.2)
         assert lives(child)

@@ -17,7 +17,8 @@ import pytest
 from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.wg_quick import MAX_HOOK_BYTES, read_tunnel_file
 from nefia.guard.kinds import wireguard
-from nefia.guard.kinds.wireguard_lease import KernelLease
+from nefia.guard.kinds.wireguard_lease import TunnelLease
+from nefia.guard.linux import nftables
 from nefia.guard.linux.netlink import Netlink
 from nefia.guard.plan import Do, Plan, Run, Step
 from nefia.services.tunnel.hook_script import build_hook_script
@@ -313,7 +314,7 @@ def test_the_lease_follows_a_port_that_a_hook_sets(network: Network) -> None:
     with hub(network) as run:
         run("lease", LONG_LEASE)
         run("start")
-        assert "udp sport 4711 udp sport != @lease" in network.hubs[0].run("nft", "list ruleset")
+        assert "udp sport 4711 meta mark & 0x0" in network.hubs[0].run("nft", "list ruleset")
 
 
 @needs_wireguard
@@ -460,16 +461,17 @@ def test_a_fence_silences_and_does_not_wait_for_the_deletion(
         may_return.wait(SOON_SECONDS)
         calls.append("deletion ends")
 
-    monkeypatch.setattr(KernelLease, "silence", lambda _lease: calls.append("silence"))
+    monkeypatch.setattr(TunnelLease, "silence", lambda _lease: calls.append("silence"))
     monkeypatch.setattr(Netlink, "find_link", lambda _netlink, _name: 7)
     monkeypatch.setattr(Netlink, "request_gone", delete_slowly)
     plan = plan_of(write_tunnel(tmp_path, {"ListenPort": str(PORT)}))
     for step in plan.stop:
         step.action()
+    plan.silence()
     plan.fence()
     assert began.wait(SOON_SECONDS)
     plan.fence()
-    assert calls == ["silence", "silence", "deletion begins", "silence"]
+    assert calls == ["silence", "silence", "deletion begins"]
     assert len(its_files) == 2, "its socket and the listing, so that it keeps no lock of the guard"
     may_return.set()
 
@@ -486,23 +488,20 @@ def test_without_its_file_a_link_goes_all_the_same(network: Network) -> None:
         assert network.hubs[0].run("nft", "list", "tables") == ""
 
 
-class NoNetfilter:
-    """A kernel or container without netfilter."""
-
-    def __init__(self, *_of: object) -> None:
-        raise OSError("Protocol not supported")
+def no_netfilter() -> None:
+    raise OSError("Protocol not supported")
 
 
 @pytest.mark.parametrize("source", [None, VIRTUAL_IP])
 def test_without_nftables_only_source_is_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, source: str | None
 ) -> None:
-    monkeypatch.setattr(wireguard, "KernelLease", NoNetfilter)
+    monkeypatch.setattr(nftables, "_socket", no_netfilter)
     path = write_tunnel(tmp_path, {"ListenPort": str(PORT)})
     plan = plan_of(path, source=source)
     make = plan.start[0]
     assert isinstance(make, Do)
-    with pytest.raises(OSError, match="no nftables"):
+    with pytest.raises(OSError, match="not supported"):
         make.action()
     assert make.may_fail == (source is None)
     assert plan.status() == {"lease_in_kernel": False}

@@ -18,7 +18,9 @@ from tests.kernel.guest import run_in_guest
 
 SESSION = (
     "tests/guard/test_kernel_lease.py",
+    "tests/guard/test_kernel_locks.py",
     "tests/guard/test_kill_timer.py",
+    "tests/guard/test_watchdog.py",
     "tests/guard/test_cgroups.py",
     "tests/guard/test_address.py",
     "tests/guard/test_address_fencing.py",

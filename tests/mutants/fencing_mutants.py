@@ -7,6 +7,10 @@ from tests.mutants.mistakes import Mutant
 SERVICE = "nefia/guard/kinds/virtual_ip/service.py"
 NETLINK = "nefia/guard/linux/netlink.py"
 MONITOR = "nefia/services/virtual_ip/conflict_monitor.py"
+LEASE = "nefia/guard/kinds/kernel_lease.py"
+KERNEL = "tests/guard/test_kernel_lease.py::"
+LOCKS = "tests/guard/test_kernel_locks.py::"
+WATCHDOG = "tests/guard/test_watchdog.py::"
 FENCING = "tests/guard/test_address_fencing.py::"
 
 
@@ -18,16 +22,86 @@ FENCING_MUTANTS = (
     _mutant(
         "the nftables lease of an address drops nothing",
         "nefia/guard/linux/nftables.py",
-        "number(1, _DROP)",
-        "number(1, _ACCEPT)",
+        "_verdict(_DROP)",
+        "_verdict(_ACCEPT)",
         FENCING + "test_the_lease_silences_the_addresses_and_without_it_they_answer",
     ),
     _mutant(
         "a delayed renewal prolongs the nftables lease",
-        "nefia/guard/linux/nftables.py",
-        "if boottime() <= arrival + LATE_SECONDS:",
-        "if boottime() < self._end:",
-        "tests/guard/test_kernel_lease.py",
+        LEASE,
+        "        (ticket, nft.not_in_set(_TICKETS), nft.drop()),\n",
+        "",
+        KERNEL + "test_the_kernel_refuses_a_renewal_that_is_late",
+    ),
+    _mutant(
+        "the guard does not wait for its ticket",
+        LEASE,
+        "if not _is_open(table, ticket, is_patient=is_patient):",
+        "if False:",
+        KERNEL + "test_packets_that_the_kernel_has_deferred_renew_nothing",
+    ),
+    _mutant(
+        "the ticket's life is not taken off the timeout",
+        LEASE,
+        "* 1000 - TICKET_MS",
+        "* 1000",
+        KERNEL + "test_the_timeout_is_rounded_down_by_less_than_a_step",
+    ),
+    _mutant(
+        "every lease has the same mark",
+        LEASE,
+        "os.urandom(4)",
+        'b"mark"',
+        KERNEL + "test_who_can_renew",
+    ),
+    _mutant(
+        "a lease can be renewed on any interface",
+        LEASE,
+        "(nft.load_meta(link), nft.compare(nft.UNEQUAL,",
+        "(nft.load_meta(link), nft.compare(nft.LESS,",
+        KERNEL + "test_who_can_renew",
+    ),
+    _mutant(
+        "a table that still takes renewals counts as intact",
+        LEASE,
+        "nft.generation() == self._generation and ",
+        "",
+        KERNEL + "test_the_next_renewal_restores_the_table",
+    ),
+    _mutant(
+        "the guard's loop waits for the kernel's locks",
+        "nefia/guard/loop.py",
+        "if call.step.lock is None:",
+        "if True:",
+        LOCKS + "test_commands_end_on_time_and_the_tenure_only_after_the_last_call",
+    ),
+    _mutant(
+        "a tenure is over although a call waits in the kernel",
+        "nefia/guard/loop.py",
+        "pending = self._calls.runs",
+        "pending = frozenset()",
+        LOCKS + "test_a_start_that_waits_in_the_kernel_is_undone_when_it_returns",
+    ),
+    _mutant(
+        "the watchdog has no deadline",
+        "nefia/guard/loop.py",
+        "self._watchdog.set(when)",
+        "pass",
+        WATCHDOG + "test_the_commands_of_an_unkillable_guard_end_in_time",
+    ),
+    _mutant(
+        "the daemon's sandbox keeps it from fencing",
+        "nefia/guard/linux/cgroups.py",
+        "if error.errno == errno.EROFS:",
+        "if False:",
+        WATCHDOG + "test_the_daemon_fences_for_an_unkillable_guard_and_says_what_may_remain",
+    ),
+    _mutant(
+        "a service that may still run is shown as stopped",
+        "nefia/services/supervisor.py",
+        "if state is ServiceState.STOPPED and self._remains(each.name):",
+        "if False:",
+        "tests/node/test_node_services.py::test_a_service_is_stopped_only_once_it_is_gone",
     ),
     _mutant(
         "any service may have a short stop budget",
@@ -102,8 +176,8 @@ FENCING_MUTANTS = (
     _mutant(
         "a link-local address is silenced on every interface",
         "nefia/guard/kinds/virtual_ip/lease.py",
-        "if is_link_local(ip) else",
-        "if False else",
+        "if is_link_local(ip):",
+        "if False:",
         FENCING + "test_a_link_local_address_is_silenced_only_on_its_own_interface",
     ),
     _mutant(

@@ -256,7 +256,8 @@ class StubGuard:
         self.lease_end = -math.inf
         self.has_daemon: Callable[[], bool] = lambda: True
         """A daemon that was killed sends it nothing more."""
-        self.why_unavailable = "the guard has ended"
+        self.why_missing = "the guard has ended"
+        self.remains = {}
         self.refuses_next = False
         self.is_deaf = False
         """True if renewals do not reach the guard."""

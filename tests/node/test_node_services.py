@@ -10,6 +10,7 @@ from nefia.base.errors import NefiaError, PeerUnreachable, ServiceFailed
 from nefia.node.placement.leadership_transfer import LeadershipTransfer
 from nefia.raft.timing import first_of_next_epoch
 from nefia.services import tenure as leadership_module
+from nefia.services.interface import Remains
 from nefia.state.commands import BeginRestore, EndRestore
 from tests.node.cluster import Cluster
 from tests.node.service_stubs import ServiceCluster
@@ -63,6 +64,24 @@ async def test_after_a_crash_they_wait_for_lease_and_stop_budget(services: Servi
     assert TENURE_SECONDS * 0.8 < took < TENURE_SECONDS * 1.1 + 0.2
     old = services.lives.lives[0]
     assert old.end <= crashed + 0.5 + 0.25 + 0.1, "the guard ends what the daemon cannot"
+
+
+@pytest.mark.parametrize("remains", Remains)
+async def test_a_service_is_stopped_only_once_it_is_gone(services: ServiceCluster, remains) -> None:
+    """A slow `on_demote` is no failure of fencing."""
+    node, guard = services.cluster.up["n1"].node, services.guards["n1"]
+    guard.remains["a"], guard.is_deaf = remains, True
+    await moved(services, trio.current_time())
+    await trio.sleep(TENURE_SECONDS)
+    status = node.status()
+    assert [each["state"] for each in status["services"]] == ["stopping", "stopped"]
+    said = [status.get("warning", ""), status["services"][0]["error"] or ""]
+    has_failed = ["fencing has failed, and a may still run" in each for each in said]
+    assert has_failed == [remains is Remains.SERVICE] * 2
+    guard.remains.clear()
+    guard.on_gone()
+    assert [each["state"] for each in node.status()["services"]] == ["stopped", "stopped"]
+    assert "fencing" not in node.status().get("warning", "")
 
 
 async def test_a_planned_transfer_waits_for_nothing(services: ServiceCluster) -> None:

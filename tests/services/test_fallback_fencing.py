@@ -10,6 +10,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from nefia.config.schema.services import AddressConfig
+from nefia.guard import watchdog
 from nefia.guard.ipc import LOCK_NAME
 from nefia.guard.kinds.virtual_ip import service as address
 from nefia.guard.linux.processes import guard_mark
@@ -24,7 +25,7 @@ def test_without_a_netlink_socket_all_else_is_still_tried(
 
     killed: list[object] = []
     monkeypatch.setattr(address, "Netlink", no_socket)
-    monkeypatch.setattr(fallback_fencing, "kill_leftovers", lambda mark, group: killed.append(mark))
+    monkeypatch.setattr(watchdog, "kill_leftovers", lambda mark, group: killed.append(mark))
     (tmp_path / LOCK_NAME).touch()
     virtual_ip = [
         AddressConfig(name=f"ip{host}", address=f"192.0.2.{host}/32", interface="lo")

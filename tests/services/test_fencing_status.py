@@ -20,18 +20,34 @@ SHIPPED = FencingSupport(unit="nefia-guard.service")
 @pytest.mark.parametrize(
     ("kind", "detail", "means", "budget", "states", "warns"),
     [
-        ("command", {}, SHIPPED, 0.5, "guard cgroup kill_timer guard_unit", False),
+        ("command", {}, SHIPPED, 0.5, "guard cgroup watchdog kill_timer guard_unit", False),
         (
             "hook",
             {},
             FencingSupport("why"),
             0.5,
-            "guard cgroup:missing kill_timer guard_unit:missing",
+            "guard cgroup:missing watchdog kill_timer guard_unit:missing",
             False,
         ),
         ("reactor", {}, SHIPPED, 0.5, "daemon", False),
-        ("systemd", {}, SHIPPED, 0.5, "guard cgroup fence_unit", False),
-        ("systemd", {}, SHIPPED, 0.2, "guard cgroup fence_unit:too_slow", True),
+        ("systemd", {}, SHIPPED, 0.5, "guard cgroup watchdog fence_unit", False),
+        ("systemd", {}, SHIPPED, 0.2, "guard cgroup watchdog fence_unit:too_slow", False),
+        (
+            "systemd",
+            {},
+            FencingSupport("why"),
+            0.2,
+            "guard cgroup:missing watchdog:too_slow fence_unit:too_slow",
+            True,
+        ),
+        (
+            "systemd",
+            {},
+            FencingSupport(no_watchdog="why"),
+            0.2,
+            "guard cgroup watchdog:missing fence_unit:too_slow",
+            True,
+        ),
         ("wireguard", {"lease_in_kernel": False}, SHIPPED, 0.5, "guard nftables:missing", True),
         (
             "address",

@@ -442,8 +442,8 @@ async def test_a_guard_of_another_version_is_not_used(tmp_path: Path) -> None:
             with connection:
                 connection.send(encode(GuardHello(VERSION + 1, 1, "")))
                 await why_none(guard, "speaks version")
-                assert "speaks version" in guard.why_unavailable
-                assert "systemctl restart nefia-guard" in guard.why_unavailable
+                assert "speaks version" in guard.why_missing
+                assert "systemctl restart nefia-guard" in guard.why_missing
 
 
 async def test_a_guard_of_another_version_is_replaced(

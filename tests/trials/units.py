@@ -6,8 +6,9 @@ Run it as root, with mmdebstrap, systemd-nspawn and wireguard-go. The machines r
 with the default timeouts: virtual IPs, a tunnel, three units and a command. Their cgroups are
 watched from outside, and their frames from a client: no service may show on two machines at once.
 
-`all_stopped` is the proof against split brain with every process of nefia frozen, and `flushed`
-measures the overlap when nftables is flushed too. A trial named `without_...` takes one mechanism
+`all_stopped` is the proof against split brain with every process of nefia frozen, and `stuck` with
+a guard that cannot even be killed, which needs the freezer of cgroup v1. `flushed` measures the
+overlap when nftables is flushed too. A trial named `without_...` takes one mechanism
 away, and fails unless that shows.
 """
 
@@ -15,6 +16,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import re
 import shutil
 import signal
 import statistics
@@ -36,6 +38,7 @@ from tests.end_to_end.nspawn import Machine
 from tests.end_to_end.patched import Patch, planted
 from tests.end_to_end.tunnels import new_pair, write_tunnel
 from tests.end_to_end.virtual_ip_watch import repeating
+from tests.freezer import unkillable
 from tests.hosts import Host, Switch
 from tests.manual.pages import blocks
 from tests.opened import Opened
@@ -336,6 +339,34 @@ def daemon_frozen(machine: Machine) -> Iterator[None]:
     signal_nefia(machine, signal.SIGCONT, "nefia")
 
 
+def main_process(machine: Machine, unit: str) -> int:
+    """Return its PID as this namespace sees it."""
+    inner = prop(machine, unit, "MainPID")
+    for pid in cgroups.members(system_slice(machine) / f"{unit}.service"):
+        with suppress(OSError):
+            status = Path(f"/proc/{pid}/status").read_text()
+            if re.search(rf"^NSpid:.*\s{inner}$", status, re.MULTILINE):
+                return pid
+    raise AssertionError(f"{unit} does not run")
+
+
+@contextmanager
+def guard_stuck(machine: Machine) -> Iterator[None]:
+    """Nothing confirms that the services are gone, so the old leader must not say so."""
+    with unkillable(main_process(machine, "nefia-guard")):
+        yield
+        status = call(machine, "status")
+        assert {each["state"] for each in status["services"]} == {"stopping"}, status
+        assert "fencing has failed, and web may still run" in status["warning"], status
+        assert machine.run("nefia", "cluster", "status", "--check", check=False).returncode
+
+
+@contextmanager
+def guard_and_daemon_stuck(machine: Machine) -> Iterator[None]:
+    with unkillable(*(main_process(machine, unit) for unit in ("nefia-guard", "nefia"))):
+        yield
+
+
 def killed(units: str):
     @contextmanager
     def fault(machine: Machine) -> Iterator[None]:
@@ -373,6 +404,15 @@ def all_stopped(site: Site, count: int) -> None:
     for machine in site.machines:
         journal = machine.run("journalctl", since, f"--unit={STUBBORN}").stdout
         assert "to main process" not in journal, "it was killed by the slow way, systemctl kill"
+
+
+def stuck(site: Site, count: int) -> None:
+    """The wait lets a unit with Restart= come back, if its gate is still open."""
+    report(site, guard_stuck, count, then_wait=0.5)
+
+
+def stuck_with_daemon(site: Site, count: int) -> None:
+    report(site, guard_and_daemon_stuck, count, then_wait=0.5)
 
 
 def flushed(site: Site, count: int) -> None:
@@ -532,7 +572,7 @@ def reconfigure(site: Site, _count: int) -> None:
 
 
 def without_nftables(site: Site, _count: int) -> None:
-    accept = Patch("nefia/guard/linux/nftables.py", "number(1, _DROP)", "number(1, _ACCEPT)")
+    accept = Patch("nefia/guard/linux/nftables.py", "_verdict(_DROP)", "_verdict(_ACCEPT)")
     with site.without(accept):
         assert overlaps(site, frozen) >= {V4, V6}
 
@@ -542,13 +582,28 @@ def without_kill_timer(site: Site, _count: int) -> None:
         assert overlaps(site, frozen) == set(CGROUPS)
 
 
+def without_watchdog(site: Site, _count: int) -> None:
+    """The daemon makes up for it even in its sandbox, unless it is stuck too."""
+    with site.without(NO_WATCHDOG):
+        assert not overlaps(site, guard_stuck)
+        assert overlaps(site, guard_and_daemon_stuck) == set(CGROUPS)
+
+
+def without_closing_the_gate(site: Site, _count: int) -> None:
+    """A unit that is only killed restarts, since the stuck guard keeps its lock."""
+    only_kills = Patch(SYSTEMD, "    unit.close_gate()\n    unit.fence()", "    unit.fence()")
+    no_stop = Patch("nefia/guard/watchdog.py", "        if units:", "        if False:")
+    with site.without(only_kills, no_stop):
+        assert overlaps(site, guard_and_daemon_stuck) == {"stubborn"}
+
+
 def without_fence_unit(site: Site, _count: int) -> None:
-    with site.without(Patch(SYSTEMD, "            _fence_unit(unit),\n", "")):
+    with site.without(Patch(SYSTEMD, "            _fence_unit(unit),\n", ""), NO_WATCHDOG):
         assert overlaps(site, frozen) == {"nginx", "stubborn"}
 
 
 def without_binds_to(site: Site, _count: int) -> None:
-    with site.without(Patch(SYSTEMD, 'f"BindsTo={guard}", ', "")):
+    with site.without(Patch(SYSTEMD, 'f"BindsTo={guard}", ', ""), NO_WATCHDOG):
         assert overlaps(site, frozen) == {"nginx", "stubborn"}
 
 
@@ -566,7 +621,8 @@ def without_cgroup_kill(site: Site, _count: int) -> None:
 
 def without_guard_unit(site: Site, _count: int) -> None:
     """systemd empties the cgroup of a guard that has died."""
-    with site.without(Patch("packaging/nefia-guard.service", "KillMode=mixed", "KillMode=process")):
+    spares = Patch("packaging/nefia-guard.service", "KillMode=mixed", "KillMode=process")
+    with site.without(spares, NO_WATCHDOG):
         assert overlaps(site, frozen) == {"hidden"}
 
 
@@ -577,11 +633,13 @@ def without_gate(site: Site, _count: int) -> None:
         assert len(site.holders("nginx")) == 2
 
 
+NO_WATCHDOG = Patch("nefia/guard/loop.py", "self._watchdog.start()", "pass")
 SYSTEMD = "nefia/guard/kinds/systemd.py"
 TRIALS = {
     each.__name__: each
     for each in (
         *(planned, gate, reload, all_stopped, flushed, daemon_stopped, daemon_killed, all_killed),
+        *(stuck, stuck_with_daemon, without_watchdog, without_closing_the_gate),
         *(
             revert,
             broken,

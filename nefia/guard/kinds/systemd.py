@@ -1,6 +1,6 @@
 """The plan of a systemd unit, which ties it to the lease.
 
-The unit's processes belong to systemd, so three mechanisms tie them to the guard:
+The unit's processes belong to systemd, so four mechanisms tie them to the guard:
 
 * The **start gate**. The guard holds a lock on `/run/nefia-units/UNIT` while the unit may run. A
   drop-in (`services.systemd_units`) tests that lock before every start, whoever asks for the start.
@@ -8,6 +8,8 @@ The unit's processes belong to systemd, so three mechanisms tie them to the guar
 * The **fence unit**, a transient unit that waits for the same lock and then kills the unit's
   cgroup. However the fence unit ends, systemd also stops and kills the unit. This ends the unit
   when the guard dies, and ends a start that passed the gate just before it closed.
+* A stuck guard keeps its lock. Its watchdog and its daemon then close the gate, kill the unit's
+  cgroup, and end the fence unit.
 """
 
 from __future__ import annotations
@@ -16,7 +18,7 @@ import fcntl
 import os
 import re
 import shlex
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -75,6 +77,35 @@ def removal_of(config: SystemdConfig) -> Plan:
         fence=lambda: None if unit.has_guard() else unit.fence(),
         is_present=lambda: not unit.has_guard() and unit.is_present(),
     )
+
+
+def units_of(guard: int) -> list[str]:
+    """Return the units whose gates the guard with this PID has opened, and not yet removed."""
+    found = []
+    with suppress(OSError):
+        for gate in (*GATES.glob("*.service"), *GATES.glob("*.service.closed")):
+            with suppress(FileNotFoundError):
+                if gate.read_bytes() == b"%d" % guard:
+                    found.append(gate.name.removesuffix(".closed"))
+    return found
+
+
+def kill_unit(name: str) -> None:
+    """Kill a unit in place of its guard, so that it cannot restart. Raises OSError."""
+    unit = _Unit(name)
+    unit.close_gate()
+    unit.fence()
+
+
+def end_fence_units(names: Collection[str]) -> None:
+    """Have systemd stop and kill the units too, as after a guard's death. Blocks. Raises OSError.
+
+    This ends a start that has just passed its gate, and works without cgroup v2.
+    """
+    kill = ("systemctl", "--no-ask-password", "kill", "--kill-who=main", "--signal=SIGKILL")
+    argv = (*kill, *(_Unit(name).fence_unit for name in names))
+    quiet = [(os.POSIX_SPAWN_OPEN, 2, os.devnull, os.O_WRONLY, 0)]  # They may have ended already.
+    os.waitpid(os.posix_spawnp(argv[0], argv, os.environ, file_actions=quiet, setsigmask=()), 0)
 
 
 def _removal(unit: _Unit) -> tuple[Run, Do]:
@@ -150,7 +181,8 @@ class _Unit:
         # The file is locked before it gets its name, since a test of the gate briefly locks it
         # too.
         unnamed = GATES / f"{self.name}.new"
-        self._lock = os.open(unnamed, os.O_RDONLY | os.O_CREAT, 0o600)
+        self._lock = os.open(unnamed, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+        os.write(self._lock, b"%d" % os.getpid())  # See `units_of`.
         fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         unnamed.replace(self.gate)
 

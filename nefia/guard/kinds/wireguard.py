@@ -16,7 +16,7 @@ import fcntl
 import os
 import socket
 import threading
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
@@ -24,16 +24,15 @@ from typing import Any
 
 from nefia.config.schema.services import WireguardConfig
 from nefia.guard.ipc import HubFacts
-from nefia.guard.kinds.wireguard_lease import KernelLease, remove_lease
+from nefia.guard.kinds.wireguard_lease import TunnelLease, remove_lease
 from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink, delete_link
 from nefia.guard.linux.syscalls import detach_thread_from_files, is_locked
-from nefia.guard.plan import Do, Plan, Run, Step
+from nefia.guard.plan import Do, KernelLock, Plan, Run, Step
+from nefia.guard.workers import start_thread
 
 CREATE, POST_UP, PRE_DOWN, POST_DOWN = "create", "post-up", "pre-down", "post-down"
 """The stages of the script."""
 RECORDS = Path("/run/nefia-tunnels")
-THREAD_STACK_BYTES = 256 * 1024
-"""The guard locks all of its memory, which would include a stack of the usual 8 MiB."""
 _AWAIT_DELETION = 'while ip link show dev "$0" >/dev/null 2>&1; do sleep 0.01; done'
 
 
@@ -48,24 +47,33 @@ def plan_of(config: WireguardConfig, hub: HubFacts) -> Plan:
         leftovers=_Leftovers(config),
         start=(
             # A kernel without nftables can do without the lease, but cannot pin the source.
-            Do("let nftables hold the lease", tunnel.make_lease, may_fail=config.source is None),
+            _in_nftables("let nftables hold the lease", tunnel.make_lease, config.source is None),
             Do(f"write {tunnel.record.script}", lambda: tunnel.record.write(hub.script)),
             *stage(CREATE),
             Do(f"find the link {config.interface}", tunnel.find_link),
         ),
-        finish=(*stage(POST_UP), Do("follow the port that PostUp set", tunnel.follow_port)),
+        finish=(
+            *stage(POST_UP),
+            _in_nftables("follow the port that PostUp set", tunnel.follow_port, may_fail=False),
+        ),
         # The fence deletes the link, so that removing addresses does not have to wait for it.
         stop=(*stage(PRE_DOWN, may_fail=True), Do("silence the tunnel", tunnel.silence)),
-        fence=tunnel.fence,
+        silence=tunnel.silence,
+        fence=tunnel.link.delete,
+        lock=KernelLock.NETWORK,
         after=(
             *stage(POST_DOWN, may_fail=True),
-            Do("remove the lease from nftables", tunnel.remove_lease, may_fail=True),
+            _in_nftables("remove the lease from nftables", tunnel.remove_lease),
             Do(f"remove {tunnel.record.script}", tunnel.record.remove, may_fail=True),
         ),
         is_present=tunnel.link.is_present,
         renew=tunnel.renew,
         status=tunnel.status,
     )
+
+
+def _in_nftables(what: str, action: Callable[[], None], may_fail: bool = True) -> Do:
+    return Do(what, action, may_fail, KernelLock.NFTABLES)
 
 
 def removal_of(config: WireguardConfig) -> Plan:
@@ -169,14 +177,7 @@ class _Link:
         name = self.present_name()
         if name is None or (self._deletion and self._deletion.is_alive()):
             return
-        self._deletion = threading.Thread(target=_delete, args=(name,), daemon=True)
-        usual = threading.stack_size(THREAD_STACK_BYTES)
-        try:
-            self._deletion.start()
-        except RuntimeError as error:
-            raise OSError(f"no thread to delete {name}: {error}") from None
-        finally:
-            threading.stack_size(usual)
+        self._deletion = start_thread(partial(_delete, name))
 
 
 def _delete(name: str) -> None:
@@ -234,7 +235,7 @@ class _Leftovers:
             if not link.is_present():
                 remove_lease(interface)
 
-        yield Do("remove the lease from nftables", remove_lease_if_silent, may_fail=True)
+        yield _in_nftables("remove the lease from nftables", remove_lease_if_silent)
 
 
 class _Tunnel:
@@ -243,8 +244,8 @@ class _Tunnel:
     def __init__(self, config: WireguardConfig, hub: HubFacts) -> None:
         self.link = _Link(config.interface)
         self.record = _Record(config.interface)
-        self._port = hub.listen_port
-        self._lease = _kernel_lease(config, hub)
+        port = hub.listen_port
+        self._lease = None if port is None else TunnelLease(config.interface, port, config.source)
 
     def find_link(self) -> None:
         self.link.index = self.link.find()
@@ -256,26 +257,21 @@ class _Tunnel:
         if self._lease is not None:
             self._lease.silence()
 
-    def fence(self) -> None:
-        self.silence()
-        self.link.delete()
-
     def renew(self, end: float) -> None:
         if self._lease is not None:
             self._lease.renew(end)
 
     def make_lease(self) -> None:
-        if self._port is None:
-            raise OSError("the file has no ListenPort")
         if self._lease is None:
-            raise OSError("the kernel has no nftables")
+            raise OSError("the file has no ListenPort")
         self._lease.make()
 
     def follow_port(self) -> None:
         """A hook may have run `wg set %i listen-port`, and the lease has to cover that port."""
         port = _number_in(self.record.port)
         if port and self._lease is not None and self._lease.is_wanted and port != self._lease.port:
-            self._lease.move_to(port)
+            self._lease.port = port
+            self._lease.make()
 
     def remove_lease(self) -> None:
         """Remove the lease once the link is gone. Until then, only the lease keeps it silent."""
@@ -283,15 +279,6 @@ class _Tunnel:
             self._lease.remove()
 
     def status(self) -> dict[str, Any]:
-        lease = self._lease
-        lacks = {"lacks_nat": True} if lease is not None and lease.lacks_nat else {}
-        return {"lease_in_kernel": lease is not None and lease.is_held, **lacks}
-
-
-def _kernel_lease(config: WireguardConfig, hub: HubFacts) -> KernelLease | None:
-    if hub.listen_port is None:
-        return None
-    try:
-        return KernelLease(config.interface, hub.listen_port, config.source)
-    except OSError:
-        return None
+        if self._lease is None:
+            return {"lease_in_kernel": False}
+        return self._lease.status() | ({"lacks_nat": True} if self._lease.lacks_nat else {})

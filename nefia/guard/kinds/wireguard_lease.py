@@ -1,17 +1,16 @@
 """A tunnel's lease in the kernel, and the source address of its packets.
 
 A table drops what the tunnel's UDP port sends and receives once the lease has ended. In nft's own
-words, for `wg0` and 51820:
+words, for `wg0` and 51820, and without what `kernel_lease` adds:
 
     table inet nefia_wg0 {
-        set lease { type inet_service; flags timeout; }
         chain incoming {
             type filter hook input priority raw; policy accept;
-            udp dport 51820 udp dport != @lease drop
+            udp dport 51820 meta mark & 0 != @lease drop
         }
         chain outgoing {
             type filter hook output priority raw; policy accept;
-            udp sport 51820 udp sport != @lease drop
+            udp sport 51820 meta mark & 0 != @lease drop
             udp sport 51820 ip saddr set 192.0.2.10
         }
         chain source {
@@ -30,13 +29,13 @@ from __future__ import annotations
 
 import socket
 import struct
+from collections.abc import Iterator
 from ipaddress import IPv4Address, IPv6Address, ip_address
 
+from nefia.guard.kinds.kernel_lease import HAS_EXPIRED, Lease
 from nefia.guard.linux import nftables as nft
-from nefia.guard.linux.nftables import Lease, Table, batch, number, table_name
+from nefia.guard.linux.nftables import Table, number, table_name
 
-_SET = "lease"
-_SERVICE_TYPE = 13
 _PORT = struct.Struct(">H")
 _SOURCE_PORT, _DESTINATION_PORT = 0, 2
 _FIRST_NAT_PRIORITY = -199
@@ -49,84 +48,56 @@ def remove_lease(interface: str) -> None:
     nft.delete_table(Table(table_name(interface)))
 
 
-class KernelLease(Lease):
+class TunnelLease(Lease):
     """The lease of one tunnel's port."""
 
     def __init__(self, interface: str, port: int, source: str | None) -> None:
-        super().__init__(LeaseMessages(interface, port, source))
-        self._interface, self._source = interface, source
+        self._table, self._source = Table(table_name(interface)), source
         self.port = port
+        """The port that the next `make` covers."""
         self.lacks_nat = False
         """True if the kernel has refused the rule against masquerading."""
+        super().__init__({self._table: b""})
 
     def make(self) -> None:
         try:
-            super().make()
+            self._make(nat=True)
         except OSError:
             if self._source is None:
                 raise
             # Without the module nft_nat, the source holds unless iptables-legacy masquerades.
-            self.messages = LeaseMessages(self._interface, self.port, self._source, nat=False)
-            super().make()
+            self._make(nat=False)
             self.lacks_nat = True
 
-    def move_to(self, port: int) -> None:
-        """Move the lease to another port. Raises OSError."""
-        self.port, self.messages = port, LeaseMessages(self._interface, port, self._source)
-        self.make()
+    def _make(self, *, nat: bool) -> None:
+        self.contents = {self._table: b"".join(self._messages(nat=nat))}
+        super().make()
 
-
-class LeaseMessages:
-    """The batches for one interface and port."""
-
-    def __init__(self, interface: str, port: int, source: str | None, *, nat: bool = True) -> None:
-        table = Table(table_name(interface))
-        make = [table.replace(), table.add_set(_SET, _SERVICE_TYPE, _PORT.size)]
+    def _messages(self, *, nat: bool) -> Iterator[bytes]:
+        table = self._table
         for chain, hook, at in (
             ("incoming", nft.INPUT, _DESTINATION_PORT),
             ("outgoing", nft.OUTPUT, _SOURCE_PORT),
         ):
-            has_expired = (*_is_port(at, port), _load_port(at), nft.not_in_set(_SET))
-            make.append(table.add_chain(chain, hook, nft.RAW_PRIORITY))
-            make.append(table.add_rule(chain, *has_expired, nft.drop()))
-        if source is not None:
-            address, is_ours = ip_address(source), _is_port(_SOURCE_PORT, port)
-            make.append(table.add_rule("outgoing", *is_ours, *_set_source(address)))
+            yield table.add_chain(chain, hook, nft.RAW_PRIORITY)
+            yield table.add_rule(chain, *_is_port(at, self.port), HAS_EXPIRED, nft.drop())
+        if self._source is not None:
+            address, is_ours = ip_address(self._source), _is_port(_SOURCE_PORT, self.port)
+            yield table.add_rule("outgoing", *is_ours, *_set_source(address))
             if nat:
-                make.append(table.add_chain("source", nft.POSTROUTING, _FIRST_NAT_PRIORITY, "nat"))
-                make.append(table.add_rule("source", *is_ours, *_keep_source(address)))
-        self.make = batch(*make)
-        self.remove = batch(table.delete())
-        self.silence = batch(table.flush_set(_SET))
-        self._renew = bytearray(
-            batch(table.flush_set(_SET), table.add_element(_SET, _PORT.pack(port)))
-        )
-        self._timeout_at = len(self._renew) - len(nft.BATCH_END) - nft.TIMEOUT.size
-
-    def renew(self, milliseconds: int) -> bytearray:
-        """Flush the set and add the port: before Linux 6.12, an existing element keeps its
-        timeout.
-        """
-        nft.TIMEOUT.pack_into(self._renew, self._timeout_at, milliseconds)
-        return self._renew
-
-
-def _load_port(at: int) -> bytes:
-    return nft.load_payload(nft.TRANSPORT_HEADER, at, _PORT.size)
+                yield table.add_chain("source", nft.POSTROUTING, _FIRST_NAT_PRIORITY, "nat")
+                yield table.add_rule("source", *is_ours, *_keep_source(address))
 
 
 def _is_port(at: int, port: int) -> tuple[bytes, ...]:
     is_udp = (nft.load_meta(nft.META_PROTOCOL), nft.equals(bytes([socket.IPPROTO_UDP])))
-    return (*is_udp, _load_port(at), nft.equals(_PORT.pack(port)))
+    load = nft.load_payload(nft.TRANSPORT_HEADER, at, _PORT.size)
+    return (*is_udp, load, nft.equals(_PORT.pack(port)))
 
 
 def _layout(address: IPv4Address | IPv6Address) -> tuple[int, int]:
     """Return the address family, and the offset of the source address in its header."""
     return (socket.AF_INET, 12) if address.version == 4 else (socket.AF_INET6, 8)
-
-
-def _is_family(family: int) -> tuple[bytes, ...]:
-    return (nft.load_meta(nft.META_FAMILY), nft.equals(bytes([family])))
 
 
 def _set_source(address: IPv4Address | IPv6Address) -> tuple[bytes, ...]:
@@ -136,7 +107,7 @@ def _set_source(address: IPv4Address | IPv6Address) -> tuple[bytes, ...]:
     is_v4 = family == socket.AF_INET
     header_checksum = number(6, 1) + number(7, 10) if is_v4 else number(6, 0) + number(7, 0)
     write = nft.expression("payload", number(5, nft.REGISTER), where, header_checksum, number(8, 1))
-    return (*_is_family(family), nft.load_value(address.packed), write)
+    return (nft.is_family(family), nft.load_value(address.packed), write)
 
 
 def _keep_source(address: IPv4Address | IPv6Address) -> tuple[bytes, ...]:
@@ -144,5 +115,5 @@ def _keep_source(address: IPv4Address | IPv6Address) -> tuple[bytes, ...]:
     family, offset = _layout(address)
     load = nft.load_payload(nft.NETWORK_HEADER, offset, len(address.packed))
     snat = nft.expression("nat", number(1, _SOURCE_NAT), number(2, family), number(3, nft.REGISTER))
-    is_source = (*_is_family(family), load, nft.equals(address.packed))
+    is_source = (nft.is_family(family), load, nft.equals(address.packed))
     return (*is_source, nft.load_value(address.packed), snat)

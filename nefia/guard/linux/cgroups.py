@@ -10,6 +10,7 @@ from __future__ import annotations
 import errno
 import os
 import re
+import signal
 from contextlib import suppress
 from pathlib import Path, PurePosixPath
 
@@ -49,7 +50,11 @@ def kill(group: Path) -> None:
     try:
         _write(group / "cgroup.kill", b"1")
     except OSError as error:
-        if error.errno not in _GONE:
+        if error.errno == errno.EROFS:  # The daemon's sandbox lets it read cgroups only.
+            for pid in members(group):
+                with suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGKILL)
+        elif error.errno not in _GONE:
             raise
 
 

@@ -160,7 +160,7 @@ def _link_names(attributes: bytes) -> list[str]:
 
 def link_events(data: bytes) -> Iterator[Link | None]:
     """Parse what a socket with `LINK_EVENTS` has received. None marks the end of a dump."""
-    for kind, start, end in _each_message(data, len(data)):
+    for kind, start, end in each_message(data, len(data)):
         if kind not in (_NEW_LINK, _DELETE_LINK):
             yield None
             continue
@@ -172,7 +172,7 @@ def link_events(data: bytes) -> Iterator[Link | None]:
             yield Link(index, kind == _NEW_LINK, names, mac, is_up, has_carrier)
 
 
-def _each_message(data: bytes | bytearray, size: int) -> Iterator[tuple[int, int, int]]:
+def each_message(data: bytes | bytearray, size: int) -> Iterator[tuple[int, int, int]]:
     """Yield the type of each message in `data[:size]`, and the start and end of its body."""
     start = 0
     while start < size:
@@ -194,6 +194,10 @@ def delete_link(name: str) -> bytes:
     """Build an RTM_DELLINK by name, so that it can be built before the interface exists."""
     body = _LINK.pack(socket.AF_UNSPEC, 0, 0, 0, 0)
     return message(_DELETE_LINK, ACK, body, attribute(_LINK_NAME, name.encode() + b"\0"))
+
+
+def set_link_up(link: int) -> bytes:
+    return message(_SET_LINK, ACK, _LINK.pack(socket.AF_UNSPEC, 0, link, _UP, _UP))
 
 
 def add_altname(link: int, name: str) -> bytes:
@@ -263,7 +267,7 @@ def _family(ip: bytes) -> socket.AddressFamily:
 class Netlink:
     """A socket to one of the kernel's subsystems.
 
-    The kernel answers while a request is being sent, so that nothing here waits.
+    The kernel answers while a request is being sent. Sending may wait for the subsystem's lock.
     """
 
     def __init__(self, subsystem: int) -> None:
@@ -279,21 +283,24 @@ class Netlink:
         # Plans hold these sockets, and are dropped without being closed.
         self.close()
 
-    def request(self, content: bytes | bytearray) -> None:
-        """Send messages of which the last asks for an acknowledgement.
+    def request(self, content: bytes) -> list[bytes]:
+        """Send messages, and return the bodies of the answers that carry data.
 
         Raises OSError with the first error that the kernel answers.
         """
         self._socket.send(content)
-        first_error = 0
-        for kind, start, _ in self._answers():
+        first_error, bodies = 0, []
+        for kind, start, end in self._answers():
             if kind == _ERROR:
                 (negative,) = struct.unpack_from("=i", self._answer, start)
                 first_error = first_error or -negative
+            elif kind != _DONE:
+                bodies.append(bytes(self._answer[start:end]))
         if first_error:
             raise OSError(first_error, os.strerror(first_error))
+        return bodies
 
-    def request_gone(self, content: bytes | bytearray) -> None:
+    def request_gone(self, content: bytes) -> None:
         """Send a deletion. It is no error if the object does not exist."""
         try:
             self.request(content)
@@ -345,10 +352,10 @@ class Netlink:
         return found
 
     def _answers(self) -> Iterator[tuple[int, int, int]]:
-        """Read all pending answers into the buffer, and yield them as `_each_message` does."""
+        """Read all pending answers into the buffer, and yield them as `each_message` does."""
         for _ in range(MAX_ANSWER_DATAGRAMS):
             try:
                 size = self._socket.recv_into(self._answer)
             except BlockingIOError:
                 return
-            yield from _each_message(self._answer, size)
+            yield from each_message(self._answer, size)

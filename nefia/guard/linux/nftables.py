@@ -1,7 +1,6 @@
-"""nftables in raw netlink: message builders, and a lease that the kernel enforces.
+"""nftables in raw netlink: builders for tables, rules and sets, and a few queries.
 
-A lease is a table whose rules drop a service's packets unless an element is in a set. The element
-has a timeout, the end of the lease, so the service falls silent even if every process is frozen.
+`commit` waits for every other program's commit. Queries take no lock, and never wait.
 
 Bare attribute numbers are those of linux/netfilter/nf_tables.h, each from an enum of its own: 2 in
 the message of a set is NFTA_SET_NAME. Tests have nft itself read back what is built here.
@@ -9,67 +8,62 @@ the message of a set is NFTA_SET_NAME. Tests have nft itself read back what is b
 
 from __future__ import annotations
 
-import errno
 import re
 import struct
+import threading
 from collections.abc import Iterable
-from contextlib import closing
-from functools import cache
-from typing import Protocol
 
 from nefia.guard.linux.netlink import (
-    ACK,
     APPEND,
     CREATE,
+    DUMP,
     NETLINK_NETFILTER,
     Netlink,
     attribute,
+    attributes_in,
+    each_message,
     message,
 )
-from nefia.guard.linux.syscalls import boottime
-
-NEVER = float("-inf")
-MILLISECONDS = 1000
-TICK_SECONDS = 0.01
-"""The kernel's longest tick. Before Linux 6.12, a shorter timeout may mean "never"."""
-LATE_SECONDS = 0.01
-"""A renewal is repeated if its delay has prolonged the kernel's lease by more than this."""
 
 INET, ARP = 1, 3
 """Families of tables."""
 PREROUTING, INPUT, OUTPUT, POSTROUTING = 0, 1, 3, 4
 """Hooks of the family inet."""
-ARP_OUTPUT = 1
+ARP_INPUT, ARP_OUTPUT = 0, 1
 RAW_PRIORITY = -300
-META_INCOMING_LINK, META_OUTGOING_LINK, META_FAMILY, META_PROTOCOL = 4, 5, 15, 16
+META_MARK, META_INCOMING_LINK, META_OUTGOING_LINK, META_FAMILY, META_PROTOCOL = 3, 4, 5, 15, 16
 NETWORK_HEADER, TRANSPORT_HEADER = 1, 2
+EQUAL, UNEQUAL, LESS, AT_LEAST = 0, 1, 2, 5
 REGISTER = 1
-TIMEOUT = struct.Struct(">Q")
-"""The last bytes of the message from `Table.add_element`, in milliseconds."""
+SECOND_FIELD = 9
+"""The register of a key's second field, if the first has four bytes."""
 
 _SUBSYSTEM = 10
 _BATCH_BEGIN, _BATCH_END = 16, 17
 _NEW_TABLE, _GET_TABLE, _DELETE_TABLE = 0, 1, 2
-_NEW_CHAIN, _NEW_RULE, _NEW_SET = 3, 6, 9
-_DELETE_CHAIN = 5
-_NEW_ELEMENT, _DELETE_ELEMENT = 12, 14
+_NEW_CHAIN, _DELETE_CHAIN, _NEW_RULE, _GET_RULE, _NEW_SET = 3, 5, 6, 7, 9
+_NEW_ELEMENT, _GET_ELEMENT, _DELETE_ELEMENT, _GET_GENERATION = 12, 13, 14, 16
 _ACCEPT, _DROP = 1, 0
+_ADD, _UPDATE, _DELETE = 0, 1, 2
 _VERDICT_REGISTER = 0
-_TIMEOUT_FLAG = 0x10
+_TIMEOUT_FLAG, _DYNAMIC_FLAG = 0x10, 0x20
 _INVERTED = 1
-_EQUAL = 0
 _GENERIC = struct.Struct(">BBH")
 _NESTED = 0x8000
 _ELEMENTS = 1000
 """The most elements in one message, since an attribute has at most 64 KiB."""
 
+_of_thread = threading.local()
+
 
 class Table:
-    """Builds the messages for one table. They take effect as part of a `batch`."""
+    """One table. Its messages take effect by `commit`, and its queries raise OSError."""
 
     def __init__(self, name: str, family: int = INET) -> None:
-        self._family = family
+        self.family = family
         self._table = attribute(1, _text(name))
+
+    # Messages.
 
     def replace(self) -> bytes:
         """Create the table empty, whether or not it exists."""
@@ -79,43 +73,22 @@ class Table:
     def delete(self) -> bytes:
         return self._message(_DELETE_TABLE, 0)
 
-    def exists(self, netlink: Netlink) -> bool:
-        """Ask if the table exists. Raises OSError.
-
-        Asking takes microseconds, whereas a batch that fails waits for RCU.
-        """
-        try:
-            netlink.request(self._message(_GET_TABLE, 0))
-        except FileNotFoundError:
-            return False
-        return True
-
-    def add_set(self, name: str, key_type: int, key_bytes: int, set_id: int = 1) -> bytes:
-        """Add a set whose elements time out. `set_id` must be unique within the batch."""
-        key = number(4, key_type) + number(5, key_bytes)
-        details = number(3, _TIMEOUT_FLAG) + key + number(10, set_id)
-        return self._message(_NEW_SET, CREATE, attribute(2, _text(name)), details)
-
-    def add_fixed_set(
-        self, name: str, key_type: int, key_bytes: int, keys: Iterable[bytes], set_id: int
+    def add_set(
+        self, name: str, key_type: int, key_bytes: int, *, is_dynamic: bool = False
     ) -> bytes:
-        """Add a set with these permanent elements."""
-        named = attribute(2, _text(name))
+        """Add an empty set. Packets add the elements of a dynamic one, and those time out."""
+        flags = number(3, _TIMEOUT_FLAG | _DYNAMIC_FLAG if is_dynamic else 0)
         key = number(4, key_type) + number(5, key_bytes)
-        elements = [nest(1, nest(1, attribute(1, each))) for each in keys]
-        create = self._message(_NEW_SET, CREATE, named, key, number(10, set_id))
-        return create + b"".join(
+        # The kernel insists on an id, although the rules find their sets by name.
+        return self._message(_NEW_SET, CREATE, attribute(2, _text(name)), flags, key, number(10, 1))
+
+    def fill_set(self, name: str, keys: Iterable[bytes]) -> bytes:
+        """Make these the only elements of a set."""
+        named, elements = attribute(2, _text(name)), [*map(_element, keys)]
+        return self._message(_DELETE_ELEMENT, 0, named) + b"".join(
             self._message(_NEW_ELEMENT, CREATE, named, nest(3, *elements[at : at + _ELEMENTS]))
             for at in range(0, len(elements), _ELEMENTS)
         )
-
-    def flush_set(self, name: str) -> bytes:
-        return self._message(_DELETE_ELEMENT, 0, attribute(2, _text(name)))
-
-    def add_element(self, name: str, key: bytes) -> bytes:
-        """Add an element. The message ends with its `TIMEOUT`, which the caller fills in."""
-        element = nest(1, nest(1, attribute(1, key)), attribute(4, TIMEOUT.pack(0)))
-        return self._message(_NEW_ELEMENT, CREATE, attribute(2, _text(name)), nest(3, element))
 
     def add_chain(self, name: str, hook: int, priority: int, kind: str = "filter") -> bytes:
         hooked = nest(4, number(1, hook), number(2, priority))
@@ -130,9 +103,23 @@ class Table:
         rule = attribute(2, _text(chain)) + nest(4, *expressions)
         return self._message(_NEW_RULE, CREATE | APPEND, rule)
 
+    # Queries.
+
+    def describe(self) -> bytes:
+        """Return the table's flags and unique handle, or nothing if it does not exist."""
+        tables = map(attributes_in, _query(self._message(_GET_TABLE, 0)))
+        return b"".join(table[2] + table.get(4, b"") for table in tables)
+
+    def rules(self) -> list[bytes]:
+        return _query(self._message(_GET_RULE, DUMP))
+
+    def has_element(self, name: str, key: bytes) -> bool:
+        wanted = attribute(2, _text(name)) + nest(3, _element(key))
+        return bool(_query(self._message(_GET_ELEMENT, 0, wanted)))
+
     def _message(self, kind: int, flags: int, *attributes: bytes) -> bytes:
-        header = _GENERIC.pack(self._family, 0, 0)
-        return message(_SUBSYSTEM << 8 | kind, ACK | flags, header, self._table, *attributes)
+        header = _GENERIC.pack(self.family, 0, 0)
+        return message(_SUBSYSTEM << 8 | kind, flags, header, self._table, *attributes)
 
 
 def table_name(subject: str) -> str:
@@ -140,25 +127,61 @@ def table_name(subject: str) -> str:
     return "nefia_" + re.sub(r"[^A-Za-z0-9_.-]", "_", subject)
 
 
-BATCH_BEGIN, BATCH_END = (
-    message(kind, 0, _GENERIC.pack(0, 0, _SUBSYSTEM)) for kind in (_BATCH_BEGIN, _BATCH_END)
-)
-
-
 def batch(*messages: bytes) -> bytes:
     """Combine messages into a batch, which the kernel performs atomically."""
-    return BATCH_BEGIN + b"".join(messages) + BATCH_END
+    header = _GENERIC.pack(0, 0, _SUBSYSTEM)
+    return message(_BATCH_BEGIN, 0, header) + b"".join(messages) + message(_BATCH_END, 0, header)
+
+
+def commit(*messages: bytes) -> None:
+    """Change the ruleset. Raises OSError."""
+    _socket().request(batch(*messages))
+
+
+def count_rules(messages: bytes) -> int:
+    kinds = [kind for kind, _, _ in each_message(messages, len(messages))]
+    return kinds.count(_SUBSYSTEM << 8 | _NEW_RULE)
+
+
+def generation() -> int:
+    """Return a number that changes with each commit of any program. Raises OSError."""
+    [answer] = _query(message(_SUBSYSTEM << 8 | _GET_GENERATION, 0, _GENERIC.pack(0, 0, 0)))
+    return int.from_bytes(attributes_in(answer)[1])
 
 
 def delete_table(table: Table) -> None:
     """Remove a table that may not exist. Raises OSError."""
     try:
-        netlink = Netlink(NETLINK_NETFILTER)
+        _socket()
     except OSError:
         return  # A kernel without netfilter has no tables.
-    with closing(netlink):
-        if table.exists(netlink):
-            netlink.request_gone(batch(table.delete()))
+    if table.describe():  # Asking takes microseconds, whereas a batch that fails waits for RCU.
+        _socket().request_gone(batch(table.delete()))
+
+
+def why_unusable() -> str:
+    """Return why this process cannot use nftables, or ""."""
+    try:
+        generation()
+    except OSError as error:
+        return error.strerror or str(error)
+    return ""
+
+
+def _query(request: bytes) -> list[bytes]:
+    """Return the attributes of each object that is found."""
+    try:
+        return [answer[_GENERIC.size :] for answer in _socket().request(request)]
+    except FileNotFoundError:
+        return []
+
+
+def _socket() -> Netlink:
+    """Return this thread's socket. It stays open, since closing one waits like a commit."""
+    if not hasattr(_of_thread, "socket"):
+        _of_thread.socket = Netlink(NETLINK_NETFILTER)
+    netlink: Netlink = _of_thread.socket
+    return netlink
 
 
 # Expressions, of which rules consist. They pass a value from one to the next in `REGISTER`.
@@ -180,136 +203,74 @@ def load_meta(key: int) -> bytes:
     return expression("meta", number(2, key), number(1, REGISTER))
 
 
-def load_payload(header: int, offset: int, size: int) -> bytes:
+def load_payload(header: int, offset: int, size: int, register: int = REGISTER) -> bytes:
     where = number(2, header) + number(3, offset) + number(4, size)
-    return expression("payload", number(1, REGISTER), where)
+    return expression("payload", number(1, register), where)
 
 
 def load_value(value: bytes) -> bytes:
     return expression("immediate", number(1, REGISTER), nest(2, attribute(1, value)))
 
 
+def mask(bits: bytes) -> bytes:
+    where = number(1, REGISTER) + number(2, REGISTER) + number(3, len(bits))
+    unflipped = nest(5, attribute(1, bytes(len(bits))))
+    return expression("bitwise", where, nest(4, attribute(1, bits)), unflipped)
+
+
+def compare(relation: int, value: bytes) -> bytes:
+    return expression("cmp", number(1, REGISTER), number(2, relation), nest(3, attribute(1, value)))
+
+
 def equals(value: bytes) -> bytes:
-    return expression("cmp", number(1, REGISTER), number(2, _EQUAL), nest(3, attribute(1, value)))
+    return compare(EQUAL, value)
 
 
-def in_set(name: str, set_id: int = 1, flags: int = 0) -> bytes:
-    where = attribute(1, _text(name)) + number(4, set_id)
-    return expression("lookup", where, number(2, REGISTER), number(5, flags))
+def is_family(family: int) -> bytes:
+    return load_meta(META_FAMILY) + equals(bytes([family]))
 
 
-def not_in_set(name: str, set_id: int = 1) -> bytes:
-    return in_set(name, set_id, _INVERTED)
+def in_set(name: str, flags: int = 0) -> bytes:
+    return expression("lookup", attribute(1, _text(name)), number(2, REGISTER), number(5, flags))
+
+
+def not_in_set(name: str) -> bytes:
+    return in_set(name, _INVERTED)
+
+
+def add_to_set(name: str, milliseconds: int) -> bytes:
+    """Add an element. One that exists keeps its expiry."""
+    return _change_set(name, _ADD, attribute(6, milliseconds.to_bytes(8)))
+
+
+def update_in_set(name: str, milliseconds: int) -> bytes:
+    return _change_set(name, _UPDATE, attribute(6, milliseconds.to_bytes(8)))
+
+
+def delete_from_set(name: str) -> bytes:
+    return _change_set(name, _DELETE)
+
+
+def _change_set(name: str, operation: int, timeout: bytes = b"") -> bytes:
+    change = number(3, operation) + number(4, REGISTER) + timeout
+    return expression("dynset", attribute(1, _text(name)), change)
+
+
+def accept() -> bytes:
+    return _verdict(_ACCEPT)
 
 
 def drop() -> bytes:
-    verdict = nest(2, nest(2, number(1, _DROP)))
-    return expression("immediate", number(1, _VERDICT_REGISTER), verdict)
+    return _verdict(_DROP)
+
+
+def _verdict(code: int) -> bytes:
+    return expression("immediate", number(1, _VERDICT_REGISTER), nest(2, nest(2, number(1, code))))
+
+
+def _element(key: bytes) -> bytes:
+    return nest(1, nest(1, attribute(1, key)))
 
 
 def _text(name: str) -> bytes:
     return name.encode() + b"\0"
-
-
-class Batches(Protocol):
-    """The batches that a `Lease` sends. They are built in advance, so fencing allocates nothing."""
-
-    make: bytes
-    remove: bytes
-    silence: bytes
-
-    def renew(self, milliseconds: int) -> bytes | bytearray: ...
-
-
-@cache
-def _shared_socket() -> Netlink:
-    """Return the socket of all leases. Closing one would block until deleted tables are freed."""
-    return Netlink(NETLINK_NETFILTER)
-
-
-def why_unusable() -> str:
-    """Return why this process cannot use nftables, or ""."""
-    try:
-        Table("nefia").exists(_shared_socket())
-    except OSError as error:
-        return error.strerror or str(error)
-    return ""
-
-
-class Lease:
-    """One service's lease in the kernel. Ends are seconds on CLOCK_BOOTTIME.
-
-    Raises OSError where the kernel has no netfilter. A renewal costs about 10 us.
-    """
-
-    def __init__(self, messages: Batches) -> None:
-        self._netlink = _shared_socket()
-        self.messages = messages
-        self._end = NEVER
-        self.is_wanted = False
-        """True from `make` until `remove`."""
-        self.is_held = False
-        """True if the last renewal reached the kernel."""
-
-    def make(self) -> None:
-        """Put the table in place of any other of that name, and apply the lease.
-
-        Raises OSError where the kernel has no nftables, or does not allow it.
-        """
-        milliseconds = self._milliseconds_after(boottime())
-        self._make_with(
-            self.messages.renew(milliseconds) if milliseconds else self.messages.silence
-        )
-        self.is_wanted = True
-        self._apply()
-
-    def remove(self) -> None:
-        """Take the table away, so that the service's packets are not filtered any more."""
-        self.is_wanted = self.is_held = False
-        self._netlink.request_gone(self.messages.remove)
-
-    def renew(self, end: float) -> None:
-        """Let packets pass until `end`. Before `make`, the end is only remembered."""
-        self._end = end
-        if self.is_wanted:
-            self._apply()
-
-    def silence(self) -> None:
-        """End the lease now. Idempotent."""
-        self._send(self.messages.silence)
-
-    def _make_with(self, lease: bytes | bytearray) -> None:
-        """Send the table and its lease as one batch: between two, the table would drop packets."""
-        self._netlink.request(self.messages.make[: -len(BATCH_END)] + lease[len(BATCH_BEGIN) :])
-
-    def _milliseconds_after(self, when: float) -> int:
-        remaining = self._end - when
-        return int(remaining * MILLISECONDS) if remaining > TICK_SECONDS else 0
-
-    def _apply(self) -> None:
-        """Send the lease's end to the kernel, and repeat a message that was late.
-
-        The kernel counts a timeout from its arrival. So a repeat shortens it by an allowance, which
-        begins at `LATE_SECONDS` and doubles until nothing is left of the lease.
-        """
-        allowance = 0.0
-        while milliseconds := self._milliseconds_after(arrival := boottime() + allowance):
-            self._send(self.messages.renew(milliseconds))
-            if boottime() <= arrival + LATE_SECONDS:
-                return
-            allowance = 2 * allowance or LATE_SECONDS
-        self.silence()
-
-    def _send(self, content: bytes | bytearray) -> None:
-        try:
-            try:
-                self._netlink.request(content)
-            except OSError as error:
-                if error.errno != errno.ENOENT or not self.is_wanted:
-                    raise
-                # Reloading a firewall usually begins with `flush ruleset`.
-                self._make_with(content)
-        except OSError:
-            self.is_held = False
-        else:
-            self.is_held = True

@@ -71,12 +71,17 @@ class Child:
 
 
 class Children:
-    """The guard's descendants. `mark` is from `guard_mark`; `groups` is None without cgroups."""
+    """The guard's descendants. `mark` is from `guard_mark`; `groups` is None without cgroups.
 
-    def __init__(self, mark: str, groups: ServiceGroups | None = None) -> None:
+    Another process can kill them, if it gives the guard's PID as `parent`.
+    """
+
+    def __init__(
+        self, mark: str, groups: ServiceGroups | None = None, *, parent: int | None = None
+    ) -> None:
         self._mark = mark
         self._groups = groups
-        self._pid = os.getpid()
+        self._pid = parent or os.getpid()
         self.by_pid: dict[int, Child] = {}
         self._known: dict[tuple[int, int], int] = {}
         """The run of each process in the last scan, by PID and start time."""
@@ -203,7 +208,7 @@ class Children:
 
     def _descendants(self) -> Iterator[Process]:
         """Yield the descendants outside the services' cgroups, parents before their children."""
-        children_of = procfs.children_finder()
+        children_of = procfs.children_finder(self._pid)
         seen = {self._pid}
         parents = [self._pid, self._pid]  # The second visit finds orphans adopted meanwhile.
         while parents:

@@ -10,18 +10,19 @@ import select
 import signal
 import struct
 import time
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from nefia.base.linux import checked
 
 # linux/prctl.h, linux/timerfd.h, linux/time.h, sys/mman.h, linux/sched.h, asm-generic/siginfo.h
 _PR_SET_PDEATHSIG = 1
-_PR_SET_CHILD_SUBREAPER = 36
+_PR_SET_CHILD_SUBREAPER, _PR_GET_CHILD_SUBREAPER = 36, 37
 _TFD_TIMER_ABSTIME = _TIMER_ABSTIME = 1
 _TFD_FLAGS = os.O_NONBLOCK | os.O_CLOEXEC
 _SIGEV_SIGNAL = 0
-_MCL_CURRENT, _MCL_FUTURE = 1, 2
+_MCL_CURRENT, _MCL_FUTURE, _MCL_ONFAULT = 1, 2, 4
 _SCHED_RESET_ON_FORK = 0x40000000
 
 NICENESS = -20
@@ -124,6 +125,33 @@ def become_subreaper() -> None:
     checked(_libc.prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0))
 
 
+@contextmanager
+def orphans_not_adopted() -> Iterator[None]:
+    """Undo `become_subreaper` during the block."""
+    before = ctypes.c_int()
+    checked(_libc.prctl(_PR_GET_CHILD_SUBREAPER, ctypes.byref(before), 0, 0, 0))
+    checked(_libc.prctl(_PR_SET_CHILD_SUBREAPER, 0, 0, 0, 0))
+    try:
+        yield
+    finally:
+        checked(_libc.prctl(_PR_SET_CHILD_SUBREAPER, before.value, 0, 0, 0))
+
+
+def set_process_title(title: str) -> None:
+    """Replace the name and the command line that ps shows. Raises OSError."""
+    Path("/proc/self/comm").write_bytes(title.encode())
+    fields = Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()
+    start, end = map(int, fields[45:47])  # arg_start and arg_end: proc_pid_stat(5)
+    ctypes.memmove(start, title.encode().ljust(end - start, b"\0"), end - start - 1)
+
+
+def signal_on_close(pipe_end: int, owner: int, number: signal.Signals) -> None:
+    """Have the kernel signal `owner`, as kill(2) takes it, when the pipe's other end closes."""
+    fcntl.fcntl(pipe_end, fcntl.F_SETOWN, owner)
+    fcntl.fcntl(pipe_end, fcntl.F_SETSIG, number)
+    fcntl.fcntl(pipe_end, fcntl.F_SETFL, os.O_ASYNC)
+
+
 def die_with(parent: int) -> None:
     """Have the kernel kill this child when its parent dies, however it dies."""
     checked(_libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0))
@@ -145,9 +173,7 @@ class GroupDeathSignal:
     def arm(self) -> None:
         """Call this in the child once it leads a group, and before it drops its privileges."""
         for end in self._ends:
-            fcntl.fcntl(end, fcntl.F_SETOWN, -os.getpid())
-            fcntl.fcntl(end, fcntl.F_SETSIG, signal.SIGKILL)
-            fcntl.fcntl(end, fcntl.F_SETFL, os.O_ASYNC)
+            signal_on_close(end, -os.getpid(), signal.SIGKILL)
 
     def close(self) -> None:
         """Close the pipe, which kills all processes that are still in the group."""
@@ -163,13 +189,16 @@ def is_locked(path: Path) -> bool:
     return True
 
 
-def lock_memory() -> None:
-    """Lock all memory, so that paging from a hung disk cannot block the guard. Raises OSError."""
-    checked(_libc.mlockall(_MCL_CURRENT | _MCL_FUTURE))
+def lock_memory(*, keeps_sharing: bool = False) -> None:
+    """Lock all memory, so that paging from a hung disk cannot block the guard. Raises OSError.
+
+    With `keeps_sharing`, a forked process does not copy the pages that its parent has locked.
+    """
+    checked(_libc.mlockall(_MCL_CURRENT | _MCL_FUTURE | (_MCL_ONFAULT if keeps_sharing else 0)))
 
 
 def raise_priority() -> None:
-    """Give this process, but not its children, the highest ordinary priority. Raises OSError."""
+    """Give this thread, but not its children, the highest ordinary priority. Raises OSError."""
     policy = os.SCHED_OTHER | _SCHED_RESET_ON_FORK
     os.sched_setscheduler(0, policy, os.sched_param(0))
     os.setpriority(os.PRIO_PROCESS, 0, NICENESS)

@@ -126,7 +126,8 @@ class EligibilityCheck:
             with self._clock.deadline_scope(self._clock.now() + seconds) as grace:
                 await guard.available()
             while grace.cancelled_caught:  # The reason may change while the guard is away.
-                self._report("guard", f"its guard is not available: {guard.why_unavailable}")
+                why = guard.why_missing or "the guard is still cleaning up"
+                self._report("guard", f"its guard is not available: {why}")
                 with self._clock.deadline_scope(self._clock.now() + GUARD_GRACE_SECONDS) as grace:
                     await guard.available()
             self._has_seen_guard = True

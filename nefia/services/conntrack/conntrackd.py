@@ -14,7 +14,6 @@ import subprocess
 from collections.abc import Iterable
 from contextlib import closing, suppress
 from enum import IntEnum
-from functools import cache
 from hashlib import sha256
 from ipaddress import IPv4Address, IPv6Address, ip_network
 from pathlib import Path
@@ -26,7 +25,6 @@ from nefia.base.errors import ServiceFailed
 from nefia.base.program_output import cause_of_failure
 from nefia.config.schema.services import CONNTRACK_PROGRAMS
 from nefia.guard.linux.netlink import (
-    NETLINK_NETFILTER,
     NETLINK_ROUTE,
     Interface,
     Netlink,
@@ -194,17 +192,9 @@ table inet {TABLE} {{
 """
 
 
-@cache
-def _netfilter() -> Netlink:
-    """Return a socket that stays open, because closing it would wait for any change of the
-    rules.
-    """
-    return Netlink(NETLINK_NETFILTER)
-
-
 def _has_firewall() -> bool:
     """Check for the table without running nft, since this is called often. Raises OSError."""
-    return Table(TABLE).exists(_netfilter())
+    return bool(Table(TABLE).describe())
 
 
 async def configure(link: SyncLink, ignored: Iterable[str]) -> bool:

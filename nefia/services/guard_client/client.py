@@ -32,6 +32,7 @@ from nefia.guard.ipc import (
     Failed,
     Fenced,
     FromGuard,
+    Gone,
     GuardMessageMalformed,
     LeaseHeld,
     Over,
@@ -55,6 +56,7 @@ from nefia.services.guard_client.connection import (
 from nefia.services.guard_client.external_service import ExternalService, UnitService
 from nefia.services.guard_client.fallback_fencing import fence_without_guard
 from nefia.services.guard_client.promotions import Promotions
+from nefia.services.interface import Remains
 
 UNIT_ONLY = "NEFIA_GUARD"
 """If this variable is `unit`, systemd runs the guard, and the daemon never starts one itself."""
@@ -68,6 +70,8 @@ IDLE_TIMEOUT_SECONDS = 3.0
 this node would wrongly count as eligible."""
 RECEIVE_SECONDS = 0.02
 """The time that the daemon needs to read messages that have already arrived."""
+DEATH_SECONDS = 0.2
+"""A killed guard that is still connected after this time waits inside the kernel."""
 
 _log = structlog.get_logger("nefia.guard")
 
@@ -83,6 +87,8 @@ class GuardClient:
         environment: Mapping[str, str],
     ) -> None:
         self.on_lease: Callable[[float], None] = lambda lease_end: None
+        self.on_gone: Callable[[], None] = lambda: None
+        self.remains: dict[str, Remains] = {}
         self.lease_end = -math.inf
         self.no_nftables = ""
         self._configs = services
@@ -117,7 +123,7 @@ class GuardClient:
         self._stop_budget = 0.0
         self._commitment = ""
         self._fence_peers: Sequence[tuple[str, int]] = ()
-        self._watchdog: trio.CancelScope | None = None
+        self._until_due: trio.CancelScope | None = None
         self._message_due = math.inf
         """A guard that has sent no expected message by this time is frozen."""
 
@@ -169,9 +175,9 @@ class GuardClient:
             await self._availability_changed.wait()
 
     @property
-    def why_unavailable(self) -> str:
+    def why_missing(self) -> str:
         if self._loss is None:
-            return "the guard is still cleaning up"
+            return ""
         return "; ".join(filter(None, (self._loss.message, self._loss.hint)))
 
     async def lost(self) -> GuardLost:
@@ -207,6 +213,11 @@ class GuardClient:
         if self._connection is not None:
             self._connection.send(message)
 
+    def forget(self, name: str) -> None:
+        """Note that nothing remains of a service."""
+        if self.remains.pop(name, None):
+            self.on_gone()
+
     # Finding, watching and replacing the guard.
 
     async def run(self) -> None:
@@ -220,7 +231,7 @@ class GuardClient:
                     hint = {"hint": error.hint} if error.hint else {}
                     _log.warning("guard_lost", error=error.message, **hint)
                 self._lose(error)
-                self._watchdog, self._message_due, self._is_fenced = None, math.inf, True
+                self._until_due, self._message_due, self._is_fenced = None, math.inf, True
                 pid, self._pid = self._pid, None
                 if pid is not None and not still_runs(pid):
                     await self._fence_in_its_place()
@@ -293,8 +304,8 @@ class GuardClient:
         guard removes the rest.
         """
         while True:
-            self._watchdog = self._clock.deadline_scope(self._message_due)
-            with self._watchdog:
+            self._until_due = self._clock.deadline_scope(self._message_due)
+            with self._until_due:
                 await trio.sleep_forever()
             # The guard may have sent a message while this daemon was frozen itself.
             await sleep(self._clock, RECEIVE_SECONDS)
@@ -305,13 +316,24 @@ class GuardClient:
             if self._clock.now() >= self._message_due and not connection.has_unread():
                 _log.error("guard_stands_still", pid=connection.pid, then="it is killed")
                 connection.kill_guard()
-                await self._fence_in_its_place()  # A guard that hangs on a disk dies only later.
-                return
+                await self._fence_in_its_place()
+                await sleep(self._clock, DEATH_SECONDS)  # The guard's death cancels this task.
+                return self._abandon(connection)
+
+    def _abandon(self, connection: GuardConnection) -> None:
+        """Give up a guard that does not die. It would keep every request waiting."""
+        reason = (
+            f"the guard is stuck and cannot be killed; see /proc/{connection.pid}/stack, and "
+            "reboot this node if it stays"
+        )
+        _log.error("guard_lost", error=reason)
+        self._lose(GuardLost(reason))
+        connection.close(reason)
 
     def _expect_message_by(self, when: float) -> None:
         self._message_due = when
-        if self._watchdog is not None:
-            self._clock.move_deadline(self._watchdog, when)
+        if self._until_due is not None:
+            self._clock.move_deadline(self._until_due, when)
 
     def _configure(self, connection: GuardConnection) -> None:
         seq = self._expect_over(connection.next_seq())
@@ -357,15 +379,12 @@ class GuardClient:
             case Pledged(commitment):
                 self._commitment, self._is_fenced = commitment, False
             case Over(seq):
-                self.promotions.guard_is_idle(has_demoted_orphans=seq == self._over_seq)
-                if seq == self._over_seq and self._loss is None:
-                    self.started.clear()
-                    self.services.clear()
-                    self._over.set()
-                    self._set_available(True)
+                self._handle_over(seq)
             case Failed(name, detail):
                 if service := self.services.get(name):
                     service.has_failed(detail)
+            case Gone(name, is_cleaned_up):
+                self._handle_gone(name, is_cleaned_up)
             case Ending(reason, leaving):
                 self._handle_ending(reason, leaving)
             case Fenced():
@@ -375,6 +394,22 @@ class GuardClient:
                 self._handle_statuses(message)
             case _:
                 raise AssertionError(f"unexpected message from the guard: {message}")
+
+    def _handle_over(self, seq: int) -> None:
+        self.promotions.guard_is_idle(has_demoted_orphans=seq == self._over_seq)
+        if seq == self._over_seq and self._loss is None:
+            self.started.clear()
+            self.services.clear()
+            for name in list(self.remains):
+                self.forget(name)
+            self._over.set()
+            self._set_available(True)
+
+    def _handle_gone(self, name: str, is_cleaned_up: bool) -> None:
+        if is_cleaned_up:
+            self.forget(name)
+        elif name in self.remains:
+            self.remains[name] = Remains.CLEAN_UP
 
     def _handle_ending(self, reason: str, leaving: bool) -> None:
         now, budget = self._clock.now(), self._stop_budget

@@ -30,7 +30,7 @@ from nefia.guard.kinds.factory import removal_of, to_section
 from nefia.node.settings import script_digests
 from nefia.services import systemd_units
 from nefia.services.guard_client.promotions import Promotions
-from nefia.services.interface import Tenure
+from nefia.services.interface import Remains, Tenure
 from nefia.services.tunnel.hook_script import build_hook_script
 
 T = TypeVar("T")
@@ -49,10 +49,12 @@ class GuardLink(Protocol):
     units: systemd_units.Units
     services: dict[str, ExternalService]
     started: dict[str, ServiceConfig]
+    remains: dict[str, Remains]
     promotions: Promotions
 
     async def ask(self, make: Callable[[int], ToGuard]) -> str: ...
     def send(self, message: ToGuard) -> None: ...
+    def forget(self, name: str) -> None: ...
     async def over(self) -> None: ...
     async def sleep(self, seconds: float) -> None: ...
 
@@ -100,7 +102,12 @@ class ExternalService:
         """Have the guard start the service. Return the error, or ""."""
         if isinstance(self.config, HookConfig):
             await self._guard.promotions.add(self.config, start)
-        return await self._guard.ask(lambda seq: replace(start, seq=seq))
+
+        def numbered(seq: int) -> Start:
+            self._guard.remains[self.config.name] = Remains.SERVICE
+            return replace(start, seq=seq)
+
+        return await self._guard.ask(numbered)
 
     async def finish(self) -> None:
         """Have the guard run the rest of the start. Raises ServiceFailed."""
@@ -175,6 +182,7 @@ class ExternalService:
         if not error:
             self._guard.promotions.stopped(name)
             self._guard.started.pop(name, None)
+            self._guard.forget(name)
         return error
 
     def fence(self) -> None:

@@ -14,8 +14,8 @@ import struct
 from functools import cache
 
 from nefia.guard.linux import nftables as nft
-from nefia.guard.linux.netlink import NETLINK_NETFILTER, Netlink, attribute
-from nefia.guard.linux.nftables import REGISTER, Table, batch, nest, number, table_name
+from nefia.guard.linux.netlink import NETLINK_NETFILTER, Netlink
+from nefia.guard.linux.nftables import REGISTER, Table, batch, number, table_name
 
 _CHAIN = "starting"
 _AFTER_TRACKING = -199
@@ -32,14 +32,11 @@ def begin(interface: str) -> None:
     table = Table(table_name(interface))
     name = interface.encode().ljust(_NAME_BYTES, b"\0")
     mask, zero = (_STATE.pack(each) for each in (_ESTABLISHED_OR_RELATED, 0))
-    registers = number(1, REGISTER) + number(2, REGISTER) + number(3, _STATE.size)
     rule = (
         nft.load_meta(_META_INPUT_NAME),
         nft.equals(name),
         nft.expression("ct", number(1, REGISTER), number(2, 0)),
-        nft.expression(
-            "bitwise", registers, nest(4, attribute(1, mask)), nest(5, attribute(1, zero))
-        ),
+        nft.mask(mask),
         nft.equals(zero),
         nft.drop(),
     )

@@ -45,7 +45,7 @@ from nefia.guard.linux.netlink import (
     promote_secondaries,
 )
 from nefia.guard.linux.syscalls import boottime
-from nefia.guard.plan import Do, Plan
+from nefia.guard.plan import Do, KernelLock, Plan
 
 ANNOUNCED_AFTER_SECONDS = (0.1, 0.3, 0.6, 1.0, 2.0, 5.0, 10.0)
 """The times after the start at which the first announcement is repeated: a frame may be lost, and a
@@ -56,7 +56,7 @@ IPV6_PER_REFRESH = 200
 """With more IPv6 addresses, a round of renewals is spread over more time, because the kernel walks
 through all addresses for each one."""
 ADDRESSES_PER_STEP = 100
-"""The most addresses that one step adds or removes, so that lease renewals are read in between."""
+"""The most addresses that one step adds or removes, so that other services get their turn."""
 SCAN_SECONDS = 0.25
 """How often the guard looks for missing addresses."""
 FAIL_AFTER_SECONDS = 2.0
@@ -64,6 +64,8 @@ FAIL_AFTER_SECONDS = 2.0
 
 _ON_LINK_METRICS = range(1025, 65536)
 """These are higher than the metrics that the kernel gives to a node's own IPv6 routes."""
+_in_network = partial(Do, lock=KernelLock.NETWORK)
+_in_nftables = partial(Do, lock=KernelLock.NFTABLES)
 
 
 def plan_of(config: AddressConfig, now: Callable[[], float] = boottime) -> Plan:
@@ -72,21 +74,25 @@ def plan_of(config: AddressConfig, now: Callable[[], float] = boottime) -> Plan:
     what = _named(config)
     parts = range(0, len(config.all_addresses), ADDRESSES_PER_STEP)
     return Plan(
-        leftovers=(Do(f"remove earlier copies of {what}", service.clear),),
+        leftovers=(_in_network(f"remove earlier copies of {what}", service.clear),),
         start=(
-            Do(f"find the interface for {what}", service.place),
-            Do("let nftables hold the lease", service.make_lease, may_fail=True),
-            *(Do(f"add {what}", partial(service.add, first)) for first in parts),
-            Do("add the routes", service.add_routes),
-            Do(f"announce {what}", service.announce, may_fail=True),
+            _in_network(f"find the interface for {what}", service.place),
+            _in_nftables("let nftables hold the lease", service.make_lease, may_fail=True),
+            *(_in_network(f"add {what}", partial(service.add, first)) for first in parts),
+            _in_network("add the routes", service.add_routes),
+            _in_network(f"announce {what}", service.announce, may_fail=True),
         ),
         stop=tuple(
-            Do(f"remove {what}", partial(service.remove, ADDRESSES_PER_STEP)) for _ in parts
+            _in_network(f"remove {what}", partial(service.remove, ADDRESSES_PER_STEP))
+            for _ in parts
         ),
+        silence=service.silence,
         fence=service.remove,
-        after=(Do("remove the lease from nftables", service.release),),
+        after=(_in_nftables("remove the lease from nftables", service.release),),
         is_present=service.is_present,
         renew=service.renew,
+        maintain=service.maintain,
+        lock=KernelLock.NETWORK,
         status=service.status,
     )
 
@@ -100,12 +106,18 @@ def removal_of(config: AddressConfig) -> Plan:
     added = _Resources(config)
     return Plan(
         leftovers=(
-            Do("remove what earlier guards have recorded", remove_abandoned),
-            Do(f"remove {_named(config)}", added.remove_all),
+            _in_network("remove what earlier guards have recorded", remove_abandoned),
+            _in_network(f"remove {_named(config)}", added.remove_all),
         ),
-        fence=added.remove,
+        fence=added.remove_all,
+        lock=KernelLock.NETWORK,
         is_present=added.is_present,
     )
+
+
+def remove_by_force(config: AddressConfig) -> None:
+    """Remove the addresses and routes, even if a guard still has them. Blocks. Raises OSError."""
+    _Resources(config).remove()
 
 
 def remove_abandoned() -> None:
@@ -113,7 +125,7 @@ def remove_abandoned() -> None:
     lease_keys = set()
     for config, lease_key in abandoned():
         with suppress(OSError):  # One record must not block all services; its addresses expire.
-            _Resources(config).remove()
+            remove_by_force(config)
         lease_keys.add(lease_key)
     for lease_key in lease_keys:  # Last, since other services' addresses were silenced by it too.
         remove_tables(lease_key)
@@ -135,6 +147,8 @@ class _Resources:
         zone = f"_{config.interface}" if is_link_local(self._ips[0]) else ""
         self._key = config.ip + zone
         """Names the service on this machine, where the service's own name may not be unique."""
+        self._is_left = True
+        """False once `remove_all` has found nothing left. Looking needs the kernel's lock."""
 
     def remove(self) -> None:
         table = self._table()
@@ -148,12 +162,15 @@ class _Resources:
             self._netlink.request_gone(delete_route(route))
 
     def remove_all(self) -> None:
-        if not self._has_guard():
-            self.remove()
-            remove_tables(self._key)
+        try:
+            if not self._has_guard():
+                self.remove()
+                remove_tables(self._key)
+        finally:
+            self._is_left = bool(self._present(self._table())) and not self._has_guard()
 
     def is_present(self) -> bool:
-        return bool(self._present(self._table())) and not self._has_guard()
+        return self._is_left
 
     def _has_guard(self) -> bool:
         """Return True if a living guard has them, such as a leader's on the same machine."""
@@ -199,7 +216,10 @@ class _Resources:
 
 
 class _Service(_Resources):
-    """One address service in one tenure."""
+    """One address service in one tenure.
+
+    Only the thread of `KernelLock.NETWORK` changes its addresses and routes.
+    """
 
     _seen: ClassVar[tuple[float, AddressTable] | None] = None
     """The last snapshot of the machine's addresses, with its time. All services share it."""
@@ -237,12 +257,10 @@ class _Service(_Resources):
         table.remove(self._netlink, self._copies(table))
 
     def make_lease(self) -> None:
-        with suppress(OSError):  # A kernel without netfilter; the status says so.
-            self._lease = AddressLease.shared(self._key)
+        self._lease = AddressLease.shared(self._key)
         with suppress(OSError):  # A full /run is no reason to stay down.
-            self._record.write(self._config, self._lease.key if self._lease else self._key)
-        if self._lease is not None:
-            self._lease.join(self._key, self._addresses, self._lease_end)
+            self._record.write(self._config, self._lease.key)
+        self._lease.join(self._key, self._addresses, self._lease_end)
 
     def place(self) -> None:
         table, link = self._table(), self._named_link()
@@ -282,11 +300,13 @@ class _Service(_Resources):
         self._longest_lease = max(self._longest_lease, end - self._now())
         if self._lease is not None:
             self._lease.renew(end)
+
+    def maintain(self) -> None:
         if not (self._is_up and self._has_lease()):
             return
         now = self._now()
         try:
-            self._maintain(now)
+            self._refresh(now)
         except OSError as error:
             self._failure = (self._failure[0] if self._failure else now, str(error))
         if self._announce_at and now >= self._announce_at[-1]:
@@ -296,12 +316,11 @@ class _Service(_Resources):
                 self.announce()
 
     def status(self) -> dict[str, Any]:
-        status: dict[str, Any] = {
-            "lease_in_kernel": self._lease is not None and self._lease.is_held,
-            "lifetime_s": self._lifetime,
-        }
-        if self._failure and self._now() >= self._failure[0] + FAIL_AFTER_SECONDS:
-            status["failure"] = self._failure[1]
+        status: dict[str, Any] = {"lease_in_kernel": False, "lifetime_s": self._lifetime}
+        if self._lease is not None:
+            status |= self._lease.status()
+        if (failure := self._failure) and self._now() >= failure[0] + FAIL_AFTER_SECONDS:
+            status["failure"] = failure[1]
         return status
 
     @property
@@ -313,7 +332,7 @@ class _Service(_Resources):
         """
         return min(math.ceil(self._longest_lease + self._period) + 1, int(MAX_LEASE_SECONDS))
 
-    def _maintain(self, now: float) -> None:
+    def _refresh(self, now: float) -> None:
         missing: list[Address] = []
         if self._failure or now >= self._scanned_at + SCAN_SECONDS:
             self._scanned_at = now
@@ -382,6 +401,10 @@ class _Service(_Resources):
         return self._now() < self._lease_end
 
     # Ending.
+
+    def silence(self) -> None:
+        """Send no more announcements. The kernel's lease is shared, and ends on time."""
+        self._lease_end = -math.inf
 
     def remove(self, most: int | None = None) -> None:
         """Remove the addresses, or the last `most` of them, and the routes.
