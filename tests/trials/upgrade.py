@@ -149,7 +149,10 @@ def restart_by_snapshot(cluster, load, follower, release):
     """Restart a follower as `release`, so far behind that it needs the leader's snapshot."""
     assert follower.stop() == 0
     load.goes_on()
-    index = cluster.wait_leader().call("snapshot")["index"]
+    leader = cluster.wait_leader()
+    [third] = set(cluster.daemons) - {leader, follower}
+    third.call("snapshot")  # Otherwise the follower could copy the entries from there.
+    index = leader.call("snapshot")["index"]
     start_as(release, follower)
     until(lambda: follower.status()["applied_index"] > index, f"{follower.node_id} catches up")
     assert newest_in(follower.state_dir / "cluster").name.endswith(f"-{index}")
