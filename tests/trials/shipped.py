@@ -4,7 +4,8 @@
 
 The machines form the README's hub from the last release's package, with a command and a unit
 beside it. They are upgraded to this checkout's package by the manual's playbook, and go through a
-failover, a stuck guard and a reload. No service may ever run on two of them.
+failover, a stuck guard and a reload. No service may ever run on two of them. At last, the package
+is installed on a new machine.
 
 The exit status is `NOT_RUN` if this host cannot do all of that. It is decided by trying a bare
 Debian before nefia is built, so that no failure of nefia can be taken for it.
@@ -44,6 +45,7 @@ SAMPLE_SECONDS = 0.05
 """A shorter overlap may go unseen."""
 SLEEPERS = {"command": b"sleep\x007001\x00", "unit": b"sleep\x007002\x00"}
 """The command line of each service's process. Both ignore SIGTERM, so only force ends them."""
+[CLUSTER] = [block.text for block in blocks("README.md") if block.text.startswith("cluster:")]
 SERVICES = """\
   - name: command
     kind: command
@@ -92,9 +94,8 @@ def form(hub: Hub, package: Path) -> None:
         list(pool.map(lambda machine: install(hub, machine, package), hub.machines))
     for machine in hub.machines:
         (machine.root / "etc/systemd/system/sleeper.service").write_text(UNIT)
-    [cluster] = [block.text for block in blocks("README.md") if block.text.startswith("cluster:")]
     config = first.root / "etc/nefia/nefia.yaml"
-    config.write_text(f"{cluster}services:\n{SERVICES}")
+    config.write_text(f"{CLUSTER}services:\n{SERVICES}")
     hub.type(first, f"nefia tunnel init --virtual-ip {VIRTUAL_IP}/24")
     hub.type(first, "nefia cluster init --tls")
     hub.type(first, "systemctl enable --now nefia")
@@ -176,6 +177,18 @@ def reload(hub: Hub) -> None:
     assert (serving(hub), status_of(leader)["term"]) == (leader, term)
 
 
+def install_anew(hub: Hub, package: Path) -> None:
+    """The units also start where no earlier package or command has made their directories."""
+    hub.say("== a new machine")
+    machine = hub.add("node-4")
+    install(hub, machine, package)
+    config = CLUSTER.replace("node-1", machine.name).replace("10.99.0.1", machine.address)
+    (machine.root / "etc/nefia/nefia.yaml").write_text(config)
+    hub.type(machine, "systemctl start nefia && systemctl is-active nefia-guard")
+    hub.type(machine, "nefia cluster status")
+    assert hub.type(machine, "stat --format=%a /var/lib/nefia") == "700\n"
+
+
 def run(earlier: Path, later: Path, directory: Path) -> None:
     with Hub(directory, base_image(DEBIAN)) as hub:
         form(hub, earlier)
@@ -191,6 +204,7 @@ def run(earlier: Path, later: Path, directory: Path) -> None:
                     stick_guard(hub, leader)
             with step(hub, "a reload"):
                 reload(hub)
+        install_anew(hub, later)
 
 
 def scratch() -> Path | None:
