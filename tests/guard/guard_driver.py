@@ -173,7 +173,8 @@ class GuardProcess:
         return self.ask(lambda seq: Stop(seq, name, "planned"))
 
     def wait(self) -> int:
-        return self.process.wait(LIMIT_SECONDS)
+        until(lambda: self.process.poll() is not None, "the guard exits", LIMIT_SECONDS)
+        return self.process.returncode
 
     def kill(self) -> None:
         with suppress(ProcessLookupError):

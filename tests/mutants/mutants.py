@@ -468,14 +468,10 @@ MUTANTS = (
         19,
         "released is committed before the services have stopped",
         LEADERSHIP,
-        "        await self.supervisor.stop(reason)\n"
-        "        self._replica.hold_proposals(HOLD_SECONDS)\n"
-        "        if self._guard is not None and self._begun:\n"
-        "            self._guard.end(reason)\n            await self._guard.over()\n"
-        "        await self._commit(ReleaseTenure(tenure.term))\n",
+        "        await self.supervisor.stop(reason)\n",
         "        await self._commit(ReleaseTenure(tenure.term))\n"
-        "        self._replica.resign(reason)\n        await trio.sleep_forever()\n",
-        (f"{SERVICES[0]}::test_a_stopped_daemon_switches_its_services_over",),
+        "        await self.supervisor.stop(reason)\n",
+        (f"{SERVICES[0]}::test_a_crash_during_a_planned_stop_releases_nothing",),
         simulated=False,
     ),
     *PROOF_MUTANTS,

@@ -24,11 +24,12 @@ def tested(name: str, file: str, old: str, new: str, test: str) -> Mutant:
 
 
 REPAIR_MUTANTS = (
-    simulated(
+    tested(
         "a lack of memory is taken for malformed bytes",
         "nefia/state/codec.py",
         "    except MemoryError:\n        raise\n",
         "",
+        f"{FILES}::test_a_failure_of_the_environment_is_no_verdict_on_the_data",
     ),
     simulated(
         "a node without a sound snapshot erases its log",
@@ -104,7 +105,7 @@ REPAIR_MUTANTS = (
         LOG_FILES,
         "                set_aside.keep_log(self._path, files.ASIDE_PREFIX)\n",
         "                pass\n",
-        f"{FILES}::test_entries_outlive_the_state_files",
+        f"{FILES}::test_entries_that_were_misread_are_reinstated",
     ),
     tested(
         "each attempt at a repair sets the log aside again",

@@ -32,9 +32,9 @@ STATE_MUTANTS = (
     Mutant(
         NUMBER,
         "a node goes on with half a command",
-        "nefia/node/replication/applier.py",
-        "        self.failure = failure\n        self.failed.set()\n",
-        "",
+        "nefia/state/machine.py",
+        "raise CommandFailed(index, position, changes[position].command.action) from error",
+        "failing = position",
         REBUILD,
         simulated=False,
     ),

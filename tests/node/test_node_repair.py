@@ -50,11 +50,12 @@ async def stop_all(cluster: Cluster, *corrupt: str) -> None:
 
 async def repaired(cluster: Cluster, count: int, *names: str) -> None:
     """Run those nodes, and restart them as the daemon does, until all have `count` tasks."""
-    with trio.fail_after(60):
+    with trio.move_on_after(60) as limit:
         while not (len(cluster.up) == len(names) and cluster.is_calm()):
             for name in sorted(set(names) - cluster.up.keys()):
                 await cluster.start(name)
             await trio.sleep(0.1)
+    assert not limit.cancelled_caught, "the cluster is not repaired"
     assert [len(tasks(cluster, name)) for name in names] == [count] * len(names)
     assert len(cluster.digests()) == 1
 
@@ -149,14 +150,12 @@ async def test_a_node_without_its_snapshot_votes_and_stores_but_never_leads(
     await fill(cluster, 10)
     await compact(cluster, *ALL)
     await stop_all(cluster, "n1")
-    questions = []
-    monkeypatch.setattr(SnapshotRepair, "answer", lambda *asked: questions.append(asked))
+    monkeypatch.setattr(SnapshotRepair, "answer", lambda *_: pytest.fail("n2 was asked"))
     await cluster.start("n1")
     await cluster.start("n2")
     assert await cluster.new_leader() == "n2"
     await cluster.push("n2", "committed with the copy on n1")
     await trio.sleep(5)
-    assert not questions
     assert "n2 sends no snapshot: it runs an older nefia" in await why(cluster, "n1")
     assert "n1 is repairing" in await why(cluster, "n2")
     with pytest.raises(ChangeInProgress):

@@ -128,6 +128,17 @@ async def test_a_cancelled_request_leaves_no_leader_without_services(
     assert sorted(stopped) == pytest.approx([1, 2], abs=0.2), "each had its graceful stop"
 
 
+async def test_a_crash_during_a_planned_stop_releases_nothing(services: ServiceCluster) -> None:
+    for service in services.guards["n1"].services:
+        service.stop_seconds = 5.0
+    services.cluster.begin("n1", "transfer_leader")
+    await trio.sleep(1)
+    crashed = trio.current_time()
+    services.cluster.crash("n1")
+    await moved(services, crashed)
+    assert not services.lives.overlaps()
+
+
 async def test_a_removed_leader_stops_them_first(services: ServiceCluster) -> None:
     asked = trio.current_time()
     await services.cluster.ask("n1", "remove_peer", id="n1")

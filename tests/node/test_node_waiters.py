@@ -88,8 +88,10 @@ async def test_workers_that_wait_on_a_follower_hold_no_slot_that_others_need(
         cluster.begin("n2", "queue_claim", worker="w", wait="60s", queue=f"q{number}", forward=True)
     await trio.sleep(1)
     began = trio.current_time()
-    await cluster.ask("n2", "queue_push", payload=1, queue="other", forward=True)
-    assert trio.current_time() - began < SOON_SECONDS
+    push = cluster.begin("n2", "queue_push", payload=1, queue="other", forward=True)
+    await cluster.until(lambda: push.over)
+    assert push.error is None
+    assert push.ended_at - began < SOON_SECONDS
 
 
 async def test_a_claim_that_ends_on_a_follower_gets_no_task(cluster: Cluster) -> None:

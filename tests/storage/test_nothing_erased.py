@@ -186,6 +186,7 @@ async def test_entries_that_were_misread_are_reinstated(tmp_path: Path, index: i
     flip(segment, offset)
     for _ in range(set_aside.MAX_LOGS + 1):
         assert (await start(data_dir))[1:] == (20, index - 1)
+    assert "damaged-log-1" in names(data_dir)
     flip(data_dir / "damaged-log-1" / segment.name, offset)
     assert (await start(data_dir))[1:] == (20, LAST)
 
