@@ -34,6 +34,8 @@ from nefia.storage.interface import LogStore
 FEATURE_LEVEL = 3
 """Members of a lower level do not know the request, and are not asked."""
 POLL_SECONDS = 0.01
+MAX_PAUSE_SECONDS = 0.2
+"""The longest wait for a leader before entries are copied."""
 MAX_CHECK_SECONDS = 10.0
 """The check ends after this long, even if a reachable voter has not sent all its entries."""
 MAX_REQUEST_BYTES = 64
@@ -75,7 +77,7 @@ class TailCheck:
         self._replica.post(self._raft.tail_checked)
 
     async def _copy_from(self, voter: str, reach_by: float) -> None:
-        raft = self._raft
+        raft, has_paused = self._raft, False
         while raft.repair.tail_unchecked:
             repair, log = raft.hard_state.repair, raft.log
             end = (repair.index, repair.term) if repair else (log.last_index, log.last_term)
@@ -89,6 +91,11 @@ class TailCheck:
             elif repair is not None:
                 # A log with a gap cannot be extended. Its repair restarts the node and this check.
                 await sleep(self._clock, raft.options.heartbeat_timeout)
+            elif not has_paused:
+                # If there is a leader, let it send the entries. Only it can tell whether this node
+                # had acknowledged them, and must warn of that (`node.monitors.losses`).
+                has_paused = True
+                await sleep(self._clock, min(raft.options.heartbeat_interval, MAX_PAUSE_SECONDS))
             elif await self._replica.ask(partial(raft.extend, end=end, entries=entries)):
                 first, last = entries[0].index, entries[-1].index
                 _log.info("entries_copied", peer=voter, first=first, last=last)
