@@ -1,12 +1,11 @@
 """Remembers across a restart up to which entry the log was committed (`node.monitors.losses`).
 
-Raft does not need that, so the file is only a hint: no change waits for it, and a missing, stale or
+Raft does not need that, so the file is only a hint: no change waits for its sync, and a missing or
 corrupt one at most costs a warning. It is overwritten in place, which a full disk allows.
 """
 
 from __future__ import annotations
 
-import math
 import os
 import re
 from collections.abc import Callable
@@ -21,10 +20,12 @@ from nefia.base.clock import NodeClock, sleep
 from nefia.storage import files
 from nefia.storage.interface import NO_MARK, Identity, Mark
 from nefia.storage.io_thread import IoThread
+from nefia.storage.wal.direct_writer import writes_without_waiting
+from nefia.storage.wal.format import BLOCK_BYTES
 
 FILE_NAME = "committed"
 WRITE_SECONDS = 0.02
-"""The shortest time between two writes. They reach the page cache, which a killed daemon keeps."""
+"""The shortest time between two writes in a thread."""
 SYNC_SECONDS = 5.0
 """A write is durable after this long. More frequent syncs would wear the disk."""
 
@@ -50,7 +51,11 @@ def read_mark(data_dir: Path, identity: Identity) -> Mark:
 
 
 class MarkWriter:
-    """Writes the newest mark in a thread of its own, so that it delays no write of the log."""
+    """Writes the newest mark to the page cache, which outlives a killed daemon, and syncs it later.
+
+    Where the log's appends need no thread, `set` needs none either. A change is then marked before
+    it is acknowledged. Elsewhere a write may block, and is left to a thread of its own.
+    """
 
     def __init__(self, data_dir: Path, identity: Callable[[], Identity], clock: NodeClock) -> None:
         self._path = data_dir / FILE_NAME
@@ -59,41 +64,67 @@ class MarkWriter:
         self._mark = NO_MARK
         self._changed = trio.Event()
         self._thread: IoThread | None = None
+        self._fd: int | None = None
+        self._is_direct = False
+        """True while `set` writes the file itself."""
 
     def set(self, mark: Mark) -> None:
         self._mark = mark
         self._changed.set()
+        if self._is_direct:
+            self._write()
 
     async def run(self) -> None:
-        self._thread, sync_at = IoThread("commit mark"), math.inf
+        thread = self._thread = IoThread("commit mark")
+        await self._changed.wait()  # Until then, the file keeps the mark of the last run.
+        self._is_direct = await thread.run(self._open)
+        self.set(self._mark)
         while True:
-            with self._clock.deadline_scope(sync_at):
-                await self._changed.wait()
-            self._changed, now = trio.Event(), self._clock.now()
-            is_due = now >= sync_at
-            sync_at = math.inf if is_due else min(sync_at, now + SYNC_SECONDS)
-            await self._thread.begin(self._writing(sync=is_due)).wait()
-            await sleep(self._clock, WRITE_SECONDS)
+            await self._changed.wait()
+            with self._clock.deadline_scope(self._clock.now() + SYNC_SECONDS):
+                while not self._is_direct:
+                    await self._changed.wait()
+                    self._changed = trio.Event()
+                    await thread.run(self._write)
+                    await sleep(self._clock, WRITE_SECONDS)
+                await trio.sleep_forever()
+            self._changed = trio.Event()
+            await thread.run(partial(self._sync, writes=not self._is_direct))
 
     async def close(self) -> None:
+        self._is_direct = False
         if self._thread is not None:
-            last = self._thread.begin(self._writing(sync=False))
+            closing = self._thread.begin(self._close)
             self._thread.stop()
-            await last.wait()
+            await closing.wait()
 
-    def _writing(self, *, sync: bool) -> Callable[[], None]:
-        return partial(_write, self._path, self._mark, self._identity(), sync=sync)
+    # These ignore errors. The log's next write reports a disk that has failed.
 
+    def _open(self) -> bool:
+        """Open the file and allocate its block. Return True if further writes will not wait."""
+        with suppress(OSError):
+            flags = os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
+            self._fd = os.open(self._path, flags, 0o600)
+            return self._write() and writes_without_waiting(self._path)
+        return False
 
-def _write(path: Path, mark: Mark, identity: Identity, *, sync: bool) -> None:
-    if mark == NO_MARK:
-        return  # The file may have that of the last run.
-    with suppress(OSError):  # The log's next write reports a disk that has failed.
-        flags = os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
-        fd = os.open(path, flags, 0o600)
-        try:
-            os.pwrite(fd, _encode(mark, identity), 0)
-            if sync:
-                os.fdatasync(fd)
-        finally:
-            os.close(fd)
+    def _write(self) -> bool:
+        """Write a whole block, since the kernel might have to read the rest of one."""
+        with suppress(OSError):
+            if self._fd is not None:
+                line = _encode(self._mark, self._identity())
+                return os.pwrite(self._fd, line.ljust(BLOCK_BYTES, b"\0"), 0) == BLOCK_BYTES
+        return False
+
+    def _sync(self, *, writes: bool) -> None:
+        if writes:
+            self._write()
+        with suppress(OSError):
+            if self._fd is not None:
+                os.fdatasync(self._fd)
+
+    def _close(self) -> None:
+        self._write()
+        with suppress(OSError):
+            if self._fd is not None:
+                os.close(self._fd)

@@ -5,11 +5,12 @@ import errno
 import pytest
 import trio
 
+from nefia.base.clock import TrioNodeClock
 from nefia.raft.effects import Write
 from nefia.raft.entries import Entry, HardState, Loss, SnapshotMeta
 from nefia.storage import commit_mark, files, loss_file
 from nefia.storage.file_store import open_store
-from nefia.storage.interface import NO_MARK, Mark
+from nefia.storage.interface import NO_MARK, Identity, Mark
 from nefia.storage.loss_file import LossFile
 from nefia.storage.recovery.rollback import read_kept
 from nefia.storage.wal.set_aside import MAX_LOGS
@@ -44,6 +45,29 @@ async def test_the_mark_lasts_until_a_recovery(tmp_path):
     await store.recover("lineage", Write(0))
     await store.close()
     assert (await reopened(tmp_path)).commit_mark == NO_MARK
+
+
+@pytest.mark.parametrize("is_direct", [False, True])
+async def test_each_mark_is_written_and_then_synced(tmp_path, monkeypatch, is_direct):
+    synced = []
+
+    def index():
+        return commit_mark.read_mark(tmp_path, identity).index
+
+    monkeypatch.setattr(commit_mark, "writes_without_waiting", lambda path: is_direct)
+    monkeypatch.setattr(commit_mark, "SYNC_SECONDS", 0.05)
+    monkeypatch.setattr(commit_mark.os, "fdatasync", lambda fd: synced.append(index()))
+    identity = Identity("node-1", "instance", "cluster")
+    writer = commit_mark.MarkWriter(tmp_path, lambda: identity, TrioNodeClock())
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(writer.run)
+        writer.set(Mark(1, 1))
+        await eventually(lambda: 1 in synced)
+        writer.set(Mark(2, 1))
+        assert index() == (2 if is_direct else 1)
+        await eventually(lambda: 2 in synced)
+        nursery.cancel_scope.cancel()
+    await writer.close()
 
 
 async def test_a_corrupt_mark_is_none(tmp_path):

@@ -76,11 +76,16 @@ class File(NamedTuple):
 def open_file(path: Path) -> File:
     """Open a segment for durable writes. The caller closes `fd`."""
     flags = os.O_RDWR | os.O_DSYNC | os.O_CLOEXEC
-    if _file_system(path) in _FILE_SYSTEMS:
+    if writes_without_waiting(path):
         with suppress(OSError):
             fd = os.open(path, flags | os.O_DIRECT)
             return File(fd, _unit(fd), direct=True)
     return File(os.open(path, flags), 1, direct=False)
+
+
+def writes_without_waiting(path: Path) -> bool:
+    """Return True if the event loop may submit writes to allocated blocks of this file."""
+    return _file_system(path) in _FILE_SYSTEMS
 
 
 def _unit(fd: int) -> int:
