@@ -93,11 +93,14 @@ PROOF_MUTANTS = (
         "if epoch_of(self.term) == epoch_of(term) else",
         "if True else",
     ),
-    _of_cluster(
-        "released counts across recover",
+    Mutant(
+        NUMBER,
+        "proof: released counts across recover",
         SERVICE_LEASE,
         "not self.held and epoch_of(term) == epoch_of(self.term)",
         "not self.held",
+        ("tests/state/test_service_lease.py::test_a_release_ends_with_its_epoch",),
+        simulated=False,
     ),
     _of_cluster(
         "it goes out while services still end",

@@ -150,8 +150,12 @@ def tested(tree: Path, tests: tuple[str, ...], limit: float) -> Verdict:
     failure = tree / "first-failure.json"
     command = [sys.executable, "-m", "pytest", "-q", "-x", "-p", "no:cacheprovider"]
     command += ["-p", "tests.mutants.failures", f"--first-failure={failure}", *tests]
+    # A process that a test starts in another directory must not import the unchanged checkout.
+    environment = os.environ | {"PYTHONPATH": f"{tree}{os.pathsep}{ROOT}"}
     try:
-        end = subprocess.run(command, cwd=tree, capture_output=True, text=True, timeout=limit)
+        end = subprocess.run(
+            command, cwd=tree, env=environment, capture_output=True, text=True, timeout=limit
+        )
     except subprocess.TimeoutExpired:
         return Verdict(TEST + " ".join(tests), crash=f"no end within {limit:g} s")
     if end.returncode == 0:

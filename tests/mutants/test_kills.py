@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
-from tests import ROOT
 from tests.mutants import run
 from tests.mutants.failures import crash_in
 from tests.mutants.mutants import CORE, MUTANTS
@@ -44,15 +43,20 @@ def test_any_other_exception_is_a_crash(error: BaseException, crash: str) -> Non
     assert crash_in(error) == crash
 
 
-def verdict_of(text: str, tree: Path, monkeypatch: pytest.MonkeyPatch) -> Verdict:
-    monkeypatch.setenv("PYTHONPATH", str(ROOT))
-    (tree / "test_it.py").write_text(f"import pytest, time\n{text}\n")
+def verdict_of(text: str, tree: Path) -> Verdict:
+    (tree / "test_it.py").write_text(f"import pytest, subprocess, sys, time\n{text}\n")
     return run.tested(tree, ("test_it.py",), 60)
 
 
-def test_a_failed_assertion_kills(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    verdict = verdict_of("def test_a(): assert 1 == 2", tmp_path, monkeypatch)
+def test_a_failed_assertion_kills(tmp_path: Path) -> None:
+    verdict = verdict_of("def test_a(): assert 1 == 2", tmp_path)
     assert (verdict.by, verdict.is_killed) == ("test: test_it.py::test_a", True)
+
+
+def test_a_process_in_another_directory_runs_the_mutant(tmp_path: Path) -> None:
+    (tmp_path / "planted.py").touch()
+    child = "subprocess.run([sys.executable, '-c', 'import planted'], cwd='/', check=True)"
+    assert verdict_of(f"def test_a(): {child}", tmp_path) == Verdict()
 
 
 CRASHES = {
@@ -66,8 +70,8 @@ CRASHES = {
 
 
 @pytest.mark.parametrize("crash", CRASHES)
-def test_other_failures_do_not(crash: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    verdict = verdict_of(CRASHES[crash], tmp_path, monkeypatch)
+def test_other_failures_do_not(crash: str, tmp_path: Path) -> None:
+    verdict = verdict_of(CRASHES[crash], tmp_path)
     assert crash in verdict.crash
     assert not verdict.is_killed
 
