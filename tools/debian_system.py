@@ -13,6 +13,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+COMMON_OPTIONS = ("--quiet", "--variant=minbase", "--dpkgopt=force-unsafe-io")
+"""Without the last option, dpkg syncs each file, which takes minutes on a busy disk."""
+
 
 def system(release: str, *options: str) -> Path:
     """The root directory of a minimal Debian, by these options of mmdebstrap."""
@@ -23,7 +26,7 @@ def system(release: str, *options: str) -> Path:
         with tempfile.TemporaryDirectory(dir=cache) as name:
             unfinished = Path(name) / "root"
             # It mounts /dev and /proc there, which no clean-up of ours may ever see.
-            argv = ("unshare", "--mount", "mmdebstrap", "--quiet", "--variant=minbase", *options)
+            argv = ("unshare", "--mount", "mmdebstrap", *COMMON_OPTIONS, *options)
             subprocess.run([*argv, release, unfinished], check=True)
             unfinished.rename(image)
     return image
