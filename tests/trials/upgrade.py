@@ -140,6 +140,8 @@ def rolling(old, directory):
         data.check_requests(serving(cluster), {"requests": load.answered})
         assert run(TODAY, one, "cluster", "members", "-o", "wide").count(build_id()) == 3
         check_logs(cluster)
+        if MIXABLE[old].feature_level < FEATURES:
+            rollback_is_refused(cluster, old)
         if MIXABLE[old].feature_level < 3:
             newer_data_is_refused(cluster, old, directory / "level-3.snapshot")
     return f"{len(load.answered)} changes, none lost; longest wait {load.longest_silence:.1f} s"
@@ -190,6 +192,16 @@ def commands(cluster, release, other, *, leader, follower):
     run(release, leader, "snapshot", "save", saved)
     for client in (release, other):
         run(client, leader, "snapshot", "inspect", saved)
+
+
+def rollback_is_refused(cluster, old):
+    """Once the level has risen, the release calls the data newer, and leaves them usable."""
+    follower = next(iter(set(cluster.daemons) - {serving(cluster)}))
+    assert follower.stop() == 0
+    run(old, follower, "daemon", status=EXIT_CODES["newer_format"])
+    start_as(TODAY, follower)
+    serving(cluster)
+    cluster.wait_equal()
 
 
 def newer_data_is_refused(cluster, old, saved):
