@@ -14,6 +14,7 @@ from tests.end_to_end.vpn import FAULTS, Vpn, address_service
 from tests.end_to_end.vpn_network import IPV4, VpnNetwork
 from tests.hosts import Host
 from tests.kernel.unit_hub import UnitHub, needs_guest
+from tests.trials import ruleset
 from tests.waiting import as_soon_as
 
 pytestmark = needs_guest
@@ -78,6 +79,12 @@ def test_a_new_hub_calls_idle_clients(tmp_path):
         assert "wg4" in vpn.active().host.run("ip", "link", "show", "type", "wireguard")
         for fault in FAULTS:
             vpn.fail_over(fault)
+
+
+def test_a_hub_makes_no_commit_and_outlasts_another_programs(tmp_path, capsys):
+    with Vpn(tmp_path, of=UnitHub, more=[ruleset.COMMAND]) as vpn, capsys.disabled():
+        ruleset.idle(vpn, seconds=60)
+        ruleset.load(vpn, ranges=60_000)
 
 
 @pytest.mark.usefixtures("apparmor")

@@ -1,0 +1,110 @@
+"""A hub with addresses, tunnels and a command, beside other programs that use nftables.
+
+    python -m tests.trials.ruleset [--seconds 60] [--ranges 60000] [idle] [load]
+
+idle  The leader makes no commit.
+load  While another program loads a large set, the leader keeps its lease and its services. The
+      second time, the file begins with `flush ruleset`. This blocks nftables in every network
+      namespace, so run nothing else on the machine meanwhile.
+"""
+
+from __future__ import annotations
+
+import argparse
+import random
+import sys
+import tempfile
+import time
+from ipaddress import IPv4Address
+from pathlib import Path
+
+from tests.end_to_end.tunnels import longest_gap
+from tests.end_to_end.vpn import Hub, Vpn
+from tests.waiting import at_leisure
+
+COMMAND = {"name": "app", "kind": "command", "run": ["sleep", "infinity"]}
+GENERATION = "from nefia.guard.linux.nftables import generation; print(generation())"
+LOAD_SECONDS = 600
+
+
+def commits(hub: Hub) -> int:
+    return int(hub.host.run(sys.executable, "-c", GENERATION))
+
+
+def idle(vpn: Vpn, seconds: float) -> None:
+    hub = vpn.active()
+    before = commits(hub)
+    time.sleep(seconds)
+    made = commits(hub) - before
+    print(f"{made} commits in {seconds:g} s")
+    assert made == 0
+    assert hub.runs_services()
+
+
+def blocklist(count: int) -> str:
+    """The ranges are shuffled, as in a list that is merged from several sources."""
+    firsts = [IPv4Address("100.64.0.0") + 8 * n for n in range(count)]
+    random.Random(0).shuffle(firsts)
+    elements = ",\n".join(f"{first}-{first + 4}" for first in firsts)
+    declaration = "set blocked { type ipv4_addr; flags interval; }"
+    return (
+        f"table inet theirs {{ {declaration}; }}\nadd element inet theirs blocked {{{elements}}}\n"
+    )
+
+
+def load(vpn: Vpn, ranges: int) -> None:
+    hub = vpn.active()
+    term, began = hub.status()["term"], time.time()
+    file = hub.state_dir / "blocklist.nft"
+    for head in ("", "flush ruleset\n"):
+        file.write_text(head + blocklist(ranges))
+        vpn.network.captured().clear()
+        started = time.time()
+        with hub.host.start("nft", "-f", str(file)) as loading:
+            waited = longest_commit(hub, loading)
+        assert loading.returncode == 0
+        took = time.time() - started
+        at_leisure(lambda: hub.host.run("nft", "list tables").count("nefia_") == 4, "its tables")
+        time.sleep(1)
+        gap = longest_gap([started, *(each.at for each in vpn.network.captured()), time.time()])
+        print(
+            f"{ranges} ranges{' after a flush' * bool(head)} took {took:.1f} s, a commit waited "
+            f"{waited:.1f} s, and the tunnels were silent for at most {gap:.2f} s"
+        )
+    asked, status = time.time(), hub.status()
+    assert (status["term"], status["is_leader"]) == (term, True)
+    for each in status["services"]:
+        assert (each["state"], each["failures"]) == ("running", 0), each
+        assert asked - each["since_ms"] / 1000 < began, each
+        assert each["detail"].get("lease_in_kernel", True), each
+
+
+def longest_commit(hub: Hub, loading) -> float:
+    """Return how long a small commit had to wait at most, which a renewal would have waited too."""
+    longest, deadline = 0.0, time.monotonic() + LOAD_SECONDS
+    while loading.poll() is None and (began := time.monotonic()) < deadline:
+        with hub.host.start("nft", "add table inet probe; delete table inet probe") as probe:
+            probe.wait()
+        longest = max(longest, time.monotonic() - began)
+        time.sleep(0.1)
+    return longest
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="python -m tests.trials.ruleset")
+    parser.add_argument("trials", nargs="*", default=["idle", "load"], metavar="idle|load")
+    parser.add_argument("--seconds", type=float, default=60)
+    parser.add_argument("--ranges", type=int, default=60_000)
+    options = parser.parse_args()
+    known = {
+        "idle": lambda vpn: idle(vpn, options.seconds),
+        "load": lambda vpn: load(vpn, options.ranges),
+    }
+    chosen = [known[name] for name in options.trials]
+    with tempfile.TemporaryDirectory() as name, Vpn(Path(name), more=[COMMAND]) as vpn:
+        for trial in chosen:
+            trial(vpn)
+
+
+if __name__ == "__main__":
+    main()
