@@ -150,11 +150,14 @@ kernel_lease.boottime = lambda: 0
 update = nft.update_in_set
 nft.update_in_set = lambda *arguments: nft.expression("counter") + update(*arguments)
 lease.renew({seconds}); lease.make()
-[rule] = [line for line in sh("nft list ruleset").splitlines() if "packets 1 " in line]
-print(int(rule.split()[2], 16))
+while not (used := [each for each in sh("nft list ruleset").splitlines() if "packets 1 " in each]):
+    lease._renew_patiently()
+[rule] = used
+print(int(rule.split()[2], 16), kernel_lease._ticket_ms(lease._step_ms))
 """
-    longest = seconds * 1000 - 20
-    assert longest - max(seconds * 1000 / 16, 10) <= int(perform(host, program)) <= longest
+    timeout, ticket = map(int, perform(host, program).split())
+    assert ticket == 20 or 20 < ticket <= seconds * 1000 / 16
+    assert seconds * 1000 - 2 * ticket < timeout <= seconds * 1000 - ticket
 
 
 @needs_hosts
@@ -182,16 +185,19 @@ def test_a_longer_lease_gets_longer_timeouts(host: Host) -> None:
 
 
 @needs_hosts
-@pytest.mark.parametrize(("stall", "passes"), [(0, True), (0.04, False)])
+@pytest.mark.parametrize(("stall", "passes"), [(0, True), (1.1, False)])
 def test_the_kernel_refuses_a_renewal_that_is_late(host: Host, stall: float, passes: bool) -> None:
-    """The guard stalls between reading the clock and sending. It might not live to correct that."""
+    """The guard stalls between reading the clock and sending. It might not live to correct that.
+
+    The stall is given in lives of a ticket, which is 320 ms for this lease.
+    """
     program = f"""
 lease.silence()
-before(lease, "_send", lambda _table, _ticket, body: body and time.sleep({stall}))
-renew(60)
+before(lease, "_send", lambda _table, _ticket, body: body and time.sleep({stall} * 0.32))
+renew(10)
 print(passes())
 """
-    assert perform(host, MADE + program) == str(passes)
+    assert perform(host, "lease.renew(now() + 10); lease.make()" + program) == str(passes)
 
 
 @needs_hosts
@@ -296,7 +302,7 @@ def test_a_table_whose_commit_is_late_starts_expired(host: Host) -> None:
 sh("nft flush ruleset")
 kernel_lease.RESTORE_SECONDS = 0.1
 before(nft, "commit", lambda *_: (time.sleep(0.5), print(lease.status())))
-lease._renew_patiently = lambda: True  # The guard freezes once the commit has returned.
+lease._renew_patiently = set  # The guard freezes once the commit has returned.
 renew(0.5)
 print(passes())
 """
@@ -318,6 +324,17 @@ def test_lo_is_brought_up(host: Host) -> None:
 def firewall(priority: int) -> str:
     chain = f"chain c {{ type filter hook output priority {priority}; udp dport 9 drop; }}"
     return f"sh('nft \"table inet theirs {{ {chain}; }}\"')\n"
+
+
+@needs_hosts
+def test_a_slow_guard_keeps_its_table(host: Host) -> None:
+    """Without it, a moment of overload would leave the service unfenced for the whole tenure."""
+    program = """
+before(nft.Table, "has_element", lambda *_: time.sleep(0.03))
+lease.renew(now() + 0.5); lease.make()
+print(passes(), lease.status())
+"""
+    assert perform(host, program) == "False {'lease_in_kernel': True}"
 
 
 @needs_hosts

@@ -36,14 +36,14 @@ FENCING_MUTANTS = (
     _mutant(
         "the guard does not wait for its ticket",
         LEASE,
-        "if not _is_open(table, ticket, is_patient=is_patient):",
-        "if False:",
+        "            if not table.has_element(_TICKETS, ticket):",
+        "            if False:",
         KERNEL + "test_packets_that_the_kernel_has_deferred_renew_nothing",
     ),
     _mutant(
         "the ticket's life is not taken off the timeout",
         LEASE,
-        "* 1000 - TICKET_MS",
+        "* 1000 - _ticket_ms(self._step_ms)",
         "* 1000",
         KERNEL + "test_the_timeout_is_rounded_down_by_less_than_a_step",
     ),

@@ -42,6 +42,7 @@ import struct
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import closing, suppress
+from enum import Enum
 from functools import cache
 from itertools import count
 
@@ -54,13 +55,13 @@ from nefia.guard.plan import KernelLock
 
 TICK_MS = 10
 """The kernel's longest tick. Before Linux 6.12, a shorter timeout may mean "never"."""
-TICKET_MS = 2 * TICK_MS
-"""A ticket lives for at most this long, and for at least one tick less."""
+MIN_TICKET_MS = 2 * TICK_MS
+"""A ticket lives for one step, but at least this long. The kernel may end it a tick sooner."""
 STEPS = 32
 """The number of timeouts. They are the multiples of a step that grows with the lease."""
 RENEWAL_ATTEMPTS = 5
 """How often the worker thread tries a renewal before it leaves that to the next one."""
-TICKET_PAUSES = (0.0, 0.001, 0.002, 0.004)
+TICKET_PAUSES = (0.001, 0.002, 0.004)
 """The seconds that the worker thread waits for a ticket. A busy kernel defers ARP frames."""
 RESTORE_SECONDS = 0.25
 """A lease whose table has been missing for this long counts as not held."""
@@ -85,6 +86,16 @@ HAS_EXPIRED = _KEY + nft.not_in_set(_LEASE)
 """The expressions with which a service's rule matches only while there is no lease."""
 
 _tickets = count()
+
+
+class _Outcome(Enum):
+    """What has become of a renewal."""
+
+    TAKEN = "taken"
+    LATE = "late"
+    """The guard was so slow that the ticket may have expired."""
+    LOST = "lost"
+    """The guard was prompt, but found no ticket."""
 
 
 class Lease:
@@ -119,7 +130,7 @@ class Lease:
         is_new, self._end = end != self._end, end
         if not (is_new and self.is_wanted):
             return
-        is_renewed = all([self._renew(table) for table in self._marks])  # noqa: C419 - try each
+        is_renewed = {self._renew(table) for table in self._marks} == {_Outcome.TAKEN}
         is_unchanged = nft.generation() == self._generation and self._step_ms >= self._needed_step()
         if is_renewed and is_unchanged:
             self._unrenewed_since = math.inf
@@ -137,7 +148,7 @@ class Lease:
         """Put the tables in place of any others of their names. Raises OSError."""
         self._commit()
         self.is_wanted = True
-        if not self._renew_patiently():
+        if _Outcome.LOST in self._renew_patiently():
             self.remove()  # The tables would silence the service for good.
             raise OSError(_unrenewed())
 
@@ -157,18 +168,20 @@ class Lease:
 
     def _commit(self) -> None:
         """Make the tables without a lease, since a commit can be arbitrarily late."""
-        step = self._needed_step()
+        # The loop goes on renewing, and must never assume a shorter ticket than the kernel has.
+        step = self._step_ms = self._needed_step()
+        self._made = {}
         made = {
             table: b"".join((table.replace(), *_renewal(table, mark, step), self.contents[table]))
             for table, mark in self._marks.items()
         }
         nft.commit(*made.values())
-        self._step_ms, self._missing_since = step, math.inf
+        self._missing_since = math.inf
         self._made = {table: (table.describe(), nft.count_rules(made[table])) for table in made}
 
     def _is_intact(self, table: Table) -> bool:
         """A copy from a saved ruleset has another description. The daemon may add a rule."""
-        rules, (description, rule_count) = table.rules(), self._made[table]
+        rules, (description, rule_count) = table.rules(), self._made.get(table, (None, 0))
         has_mark = any(self._marks[table] in rule for rule in rules)
         return has_mark and table.describe() == description and len(rules) >= rule_count
 
@@ -178,7 +191,8 @@ class Lease:
             if self.is_wanted:
                 self._restore()
                 since = min(self._unrenewed_since, boottime())
-                self._unrenewed_since = math.inf if self._renew_patiently() else since
+                is_renewed = self._renew_patiently() == {_Outcome.TAKEN}
+                self._unrenewed_since = math.inf if is_renewed else since
 
     def _restore(self) -> None:
         generation = nft.generation()
@@ -193,30 +207,41 @@ class Lease:
 
     # Renewals.
 
-    def _renew_patiently(self) -> bool:
-        waiting = list(self._marks)
-        for _ in range(RENEWAL_ATTEMPTS):
-            waiting = [table for table in waiting if not self._renew(table, is_patient=True)]
-        return not waiting
+    def _renew_patiently(self) -> set[_Outcome]:
+        """Return the outcomes of the tables. One counts as lost only if all its attempts were."""
 
-    def _renew(self, table: Table, *, is_patient: bool = False) -> bool:
-        """Send the lease's end to one table. Return False if the kernel may not have taken it."""
-        ticket, opened_at = _new_ticket(), boottime()
+        def outcome(table: Table) -> _Outcome:
+            seen = set()
+            for _ in range(RENEWAL_ATTEMPTS):
+                seen.add(self._renew(table, is_patient=True))
+                if _Outcome.TAKEN in seen:
+                    return _Outcome.TAKEN
+            return _Outcome.LATE if _Outcome.LATE in seen else _Outcome.LOST
+
+        return set(map(outcome, self._marks))
+
+    def _renew(self, table: Table, *, is_patient: bool = False) -> _Outcome:
+        """Send the lease's end to one table."""
+        ticket = _new_ticket()
+        open_until = boottime() + (_ticket_ms(self._step_ms) - TICK_MS) / 1000
         try:
             self._send(table, ticket, _OPEN_TICKET)
-            if not _is_open(table, ticket, is_patient=is_patient):
-                return False
+            if not table.has_element(_TICKETS, ticket):
+                if boottime() >= open_until:
+                    return _Outcome.LATE
+                if not (is_patient and _opens_soon(table, ticket)):
+                    return _Outcome.LOST
             end = self._end
-            left_ms = (end - boottime()) * 1000 - TICKET_MS
+            left_ms = (end - boottime()) * 1000 - _ticket_ms(self._step_ms)
             self._send(table, ticket, int(max(left_ms, _END_LEASE)))
         except OSError as error:
             if is_patient and error.errno in (errno.ENETDOWN, errno.ENETUNREACH):
                 with closing(Netlink(NETLINK_ROUTE)) as netlink:
                     netlink.request(set_link_up(_LOOPBACK))
-            return False
+            return _Outcome.LOST
         if self._end < end:  # The other thread has silenced it meanwhile.
             self.silence()
-        return (boottime() - opened_at) * 1000 < TICKET_MS - TICK_MS
+        return _Outcome.TAKEN if boottime() < open_until else _Outcome.LATE
 
     def _send(self, table: Table, ticket: bytes, body: int) -> None:
         marked = [(socket.SOL_SOCKET, socket.SO_MARK, self._marks[table])]
@@ -232,8 +257,8 @@ class Lease:
 
 def _unrenewed() -> str:
     return (
-        "the packets that renew its lease do not reach nftables; do not filter lo before "
-        f"priority {_BEFORE_FIREWALLS}"
+        "the packets that renew its lease do not reach nftables in time; relieve this machine if "
+        f"it is overloaded, and do not filter lo before priority {_BEFORE_FIREWALLS}"
     )
 
 
@@ -241,10 +266,13 @@ def _new_ticket() -> bytes:
     return b"\x7f\x01" + (next(_tickets) % 2**16).to_bytes(2)
 
 
-def _is_open(table: Table, ticket: bytes, *, is_patient: bool) -> bool:
-    for pause in TICKET_PAUSES if is_patient else TICKET_PAUSES[:1]:
-        if pause:
-            time.sleep(pause)
+def _ticket_ms(step_ms: int) -> int:
+    return max(step_ms, MIN_TICKET_MS)
+
+
+def _opens_soon(table: Table, ticket: bytes) -> bool:
+    for pause in TICKET_PAUSES:
+        time.sleep(pause)
         if table.has_element(_TICKETS, ticket):
             return True
     return False
@@ -269,10 +297,11 @@ def _renewal(table: Table, mark: bytes, step_ms: int) -> Iterator[bytes]:
     yield table.add_set(_LEASE, _MARK_TYPE, 4, is_dynamic=True)
     yield table.add_set(_TICKETS, _IPV4_TYPE, 4, is_dynamic=True)
     yield table.add_chain(_CHAIN, hook, _BEFORE_FIREWALLS)
+    opens_ticket = nft.add_to_set(_TICKETS, _ticket_ms(step_ms))
     for rule in (
         (nft.load_meta(nft.META_MARK), nft.compare(nft.UNEQUAL, mark), nft.accept()),
         (nft.load_meta(link), nft.compare(nft.UNEQUAL, struct.pack("=I", _LOOPBACK)), nft.accept()),
-        (_body(nft.EQUAL, _OPEN_TICKET), ticket, nft.add_to_set(_TICKETS, TICKET_MS), nft.drop()),
+        (_body(nft.EQUAL, _OPEN_TICKET), ticket, opens_ticket, nft.drop()),
         (_body(nft.LESS, step_ms), _KEY, nft.delete_from_set(_LEASE), nft.drop()),
         (ticket, nft.not_in_set(_TICKETS), nft.drop()),
         (_KEY, nft.add_to_set(_LEASE, STEPS * step_ms)),
