@@ -12,6 +12,7 @@ from tests.mutants.pause_mutants import PAUSE_MUTANTS
 from tests.mutants.placement_mutants import PLACEMENT_MUTANTS
 from tests.mutants.proof_mutants import PROOF_MUTANTS
 from tests.mutants.repair_mutants import REPAIR_MUTANTS
+from tests.mutants.restart_mutants import RESTART_MUTANTS
 from tests.mutants.state_mutants import STATE_MUTANTS
 from tests.mutants.storage_mutants import STORAGE_MUTANTS
 
@@ -481,6 +482,7 @@ MUTANTS = (
     *PACING_MUTANTS,
     *CORRUPTION_MUTANTS,
     *REPAIR_MUTANTS,
+    *RESTART_MUTANTS,
     *STORAGE_MUTANTS,
     *STATE_MUTANTS,
     *HOSTILE_MUTANTS,
