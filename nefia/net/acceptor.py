@@ -413,6 +413,8 @@ class Acceptor:
                 case _:
                     raise Malformed(f"a {frame.kind.name} frame on a lane of {inbound.peer}")
         if pings:
+            if link := self._links.get(inbound.peer):
+                link.heard(inbound.hello.instance_id, 0)
             self._pong(inbound, with_welcome=WELCOME_AGAIN in pings)
 
     def _pong(self, inbound: Inbound, *, with_welcome: bool = False) -> None:

@@ -75,7 +75,8 @@ class MeshEvents(Protocol):
     def on_member_heard(self, peer: str, term: int) -> None:
         """A member with its recorded data directory has shown `term`, on any connection.
 
-        `term` is 0 if the member has only opened a lane. Messages go to `receive` first.
+        `term` is 0 if the member has only opened a lane or sent a ping.
+        Messages go to `receive` first.
         """
 
     def on_stranger(self, peer: str, address: str) -> None:

@@ -109,6 +109,12 @@ class Mesh:
         link = self._links.get(message.recipient)
         return link is not None and link.send(message)
 
+    def ping(self) -> None:
+        """Make every peer hear this node now. A lane that its peer has closed is then redialled."""
+        for link in self._links.values():
+            for channel in link.channels:
+                channel.post(FrameKind.PING)
+
     async def send_snapshot(self, peer: str, offer: bytes, total_bytes: int, read: Read) -> None:
         """Send a snapshot to `peer`. Raises like `transfer.send_snapshot`."""
         link = self._links.get(peer)

@@ -687,6 +687,7 @@ class Node:
             self._mesh.apply_trust()
         elif isinstance(notice, Superseded):
             self.services.superseded(notice.node_id, notice.term)
+            self._mesh.ping()  # The successor takes its clients back when it hears this node.
 
 
 def _utc_ms() -> int:

@@ -66,7 +66,7 @@ PAUSE_MUTANTS = (
         ACCEPTOR,
         "if term < self._context.events.term:",
         "if False:",
-        OF_NODE,
+        OF_NET,
     ),
     _mutant(
         "the term of a request that stickiness ignores is lost",
@@ -80,6 +80,13 @@ PAUSE_MUTANTS = (
         "nefia/node/node.py",
         "        self.returning_members.heard(peer, term)\n",
         "",
+        OF_NODE,
+    ),
+    _mutant(
+        "a leader that is deposed before its next heartbeat stays silent",
+        "nefia/node/node.py",
+        "self._mesh.ping()",
+        "pass",
         OF_NODE,
     ),
     _mutant(

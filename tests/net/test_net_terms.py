@@ -30,7 +30,8 @@ async def test_a_message_of_an_earlier_term_is_answered_on_its_own_lane(pair) ->
     b.mesh.set_peers({})
     b.events.term = 5
     a.mesh.send(small("a", "b", term=4))
-    await eventually(lambda: ("b", 5) in a.events.heard, SOON_SECONDS)
+    await trio.sleep(SOON_SECONDS)
+    assert ("b", 5) in a.events.heard
 
 
 @simulated

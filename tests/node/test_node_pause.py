@@ -80,6 +80,11 @@ async def pause(services: ServiceCluster, seconds: float) -> str:
     cluster.pause("n1")
     services.guards["n1"].clock.pause()
     await trio.sleep(seconds)
+    for _, target, near, _ in net.streams:
+        if target == "n1" and (pipe := near.outgoing).ended:
+            # A closed lane's last messages never arrive.
+            pipe.data.clear()
+            pipe.arriving.clear()
     return await cluster.new_leader("n1")
 
 
@@ -153,7 +158,7 @@ async def test_the_successor_notices_the_return_but_not_for_ever(
     observers.append(lambda: noticed_at.append(trio.current_time()))
     woke_at = wake(services)
     await trio.sleep(1)
-    assert noticed_at[0] - woke_at < HEARTBEAT_SECONDS + MOMENT_SECONDS
+    assert min(noticed_at, default=math.inf) - woke_at < HEARTBEAT_SECONDS + MOMENT_SECONDS
     del services.cluster.net.connect
     await trio.sleep(20)
     assert noticed_at[-1] >= services.guards["n1"].forced_at
