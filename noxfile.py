@@ -110,6 +110,7 @@ PROOFS = {
     "damping": "trials.eligibility kills flapping",
     "addresses": "trials.virtual_ips many services frozen",
     "units": "trials.units",
+    "pause": "trials.pause",
     "ruleset": "trials.ruleset",
     "i386": "trials.i386",
     "resident": "trials.memory resident",

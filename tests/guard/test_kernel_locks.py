@@ -13,7 +13,7 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 from nefia.config.schema.services import AddressConfig, WireguardConfig
-from nefia.guard.ipc import Answered, Ask, End, Gone, HubFacts, Over, Start, Statuses
+from nefia.guard.ipc import Answered, Ask, End, Fence, Fenced, Gone, HubFacts, Over, Start, Statuses
 from nefia.guard.kinds.factory import to_section
 from nefia.guard.linux.syscalls import boottime
 from tests.guard.guard_driver import LEADER, guard, shell
@@ -121,6 +121,19 @@ def test_a_start_that_waits_in_the_kernel_is_undone_when_it_returns(scene, lock)
         assert not scene.guard.has_sent(Over, within=0)
     scene.guard.receive(Over)
     assert (scene.tables(), scene.lan.has(V4)) == (0, False)
+
+
+def test_a_fence_silences_the_addresses_without_the_network_lock_but_only_with_the_last(scene):
+    scene.start(ADDRESS)
+    scene.start(AddressConfig(name="other", address="192.0.2.20/24", interface="eth0"))
+    scene.guard.renew(60)
+    with scene.holding("network"):
+        scene.guard.send(Fence("other"))
+        until(lambda: scene.lan.answers(V4) == (True, True), "the first service answers")
+        scene.guard.send(End(scene.guard.next_seq(), "a later term", force=True))
+        scene.guard.receive(Fenced)
+        assert scene.lan.has(V4)
+        assert scene.lan.answers(V4) == (False, False)
 
 
 def test_idle_services_make_no_commit(scene):

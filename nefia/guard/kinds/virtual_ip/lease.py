@@ -86,6 +86,7 @@ class AddressLease(Lease):
     def __init__(self, key: str) -> None:
         self.key = key
         self._addresses: dict[str, Sequence[Address]] = {}
+        self._fenced: set[str] = set()
         inet, arp = self._inet, self._arp = _tables(key)
         self._empty = {inet: b"".join(_inet_table(inet)), arp: b"".join(_arp_table(arp))}
         super().__init__(self._empty)
@@ -99,9 +100,16 @@ class AddressLease(Lease):
 
     def join(self, service: str, addresses: Sequence[Address], end: float) -> None:
         """Add a service's addresses. Raises OSError; the service has to `leave` even then."""
+        self._fenced.discard(service)
         self._addresses[service] = addresses
         self._end = max(self._end, end)
         self._update()
+
+    def fence(self, service: str) -> None:
+        """End the lease once all of its services are fenced. It never blocks."""
+        self._fenced.add(service)
+        if self._fenced.issuperset(self._addresses):
+            self.silence()
 
     def leave(self, service: str) -> None:
         """Remove a service's addresses, and with the last service the tables. Raises OSError."""

@@ -403,8 +403,9 @@ class _Service(_Resources):
     # Ending.
 
     def silence(self) -> None:
-        """Send no more announcements. The kernel's lease is shared, and ends on time."""
-        self._lease_end = -math.inf
+        self._lease_end = -math.inf  # No more announcements are sent.
+        if self._lease is not None:
+            self._lease.fence(self._key)
 
     def remove(self, most: int | None = None) -> None:
         """Remove the addresses, or the last `most` of them, and the routes.
