@@ -38,10 +38,12 @@ def serving(config: ReactorConfig) -> Iterator[FakeNode]:
     thread = threading.Thread(target=trio.run, args=(main,))
     thread.start()
     assert ready.wait(10)
-    yield node
-    token, scope = stops[0]
-    token.run_sync_soon(scope.cancel)
-    thread.join()
+    try:
+        yield node
+    finally:
+        token, scope = stops[0]
+        token.run_sync_soon(scope.cancel)
+        thread.join()
 
 
 def payload(task: Task) -> object:
