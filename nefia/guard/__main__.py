@@ -136,7 +136,9 @@ def _prepare(state_dir: Path, log: GuardLog, connection: socket.socket | None) -
             return True
         return False
 
-    _wait_until(has_lock, "another guard of this directory still runs", log, connection)
+    _wait_until(
+        has_lock, "another guard of this directory, or its watchdog, still runs", log, connection
+    )
     mark, group = guard_mark(state_dir), recorded_cgroup(state_dir)
     # A cgroup counts the processes that exit too.
     awaits_exits_until = time.monotonic() + (0 if group else EXIT_SECONDS)

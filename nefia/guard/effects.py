@@ -6,7 +6,8 @@ Three fields recur:
   nothing of it is left.
 * `number` identifies one step. The loop passes it back to `TenureMachine.done`.
 * `not_after` is the time from which a step must not begin. It is compared with the clock once more,
-  as the last thing before the step.
+  as the last thing before the step. A call may have waited for its thread meanwhile, so for it a
+  finite value stands for the end of the lease as it is by then.
 """
 
 from __future__ import annotations
@@ -20,6 +21,8 @@ from attrs import define, field, frozen
 from nefia.guard.ipc import Account, Answered, FromGuard
 from nefia.guard.plan import Do, Plan
 
+TOO_LATE = "the lease has ended"
+"""The error of a step that did not begin. It fails the start even if the step may fail."""
 FIRST_CENSUS_PAUSE_SECONDS = 0.005
 MAX_CENSUS_PAUSE_SECONDS = 0.1
 """The pause after a census that still finds something doubles each time, between these limits."""

@@ -22,6 +22,7 @@ from attrs import define, field, frozen
 from nefia.config.schema.top_level import MAX_SERVICES
 from nefia.guard import FOLLOWER, LEFTOVERS_ENVIRONMENT, REASON, ROLE
 from nefia.guard.effects import (
+    TOO_LATE,
     CallAction,
     Census,
     EffectQueue,
@@ -345,7 +346,7 @@ class Lifecycles:
     def _step_done(self, service: Lifecycle, failed: bool, detail: str) -> None:
         step, service.step, service.current_step = service.current_step, None, None
         assert step is not None
-        if failed and not step.may_fail:
+        if failed and (detail == TOO_LATE or not step.may_fail):
             sentence = f"{_describe(step)}: {detail}"
             if service.phase is Phase.STARTING:
                 self._fail(service, sentence)

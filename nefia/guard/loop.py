@@ -26,6 +26,7 @@ from nefia.guard import sandbox, workers
 from nefia.guard.commands import describe_exit
 from nefia.guard.connection import DaemonConnection, DaemonGone, has_ended, pidfd_of_peer
 from nefia.guard.effects import (
+    TOO_LATE,
     CallAction,
     Census,
     Effect,
@@ -258,6 +259,8 @@ class GuardLoop:
             case Configure(seq, services, unfinished):
                 configs = [from_section(section) for section in services]
                 self._has_addresses = any(isinstance(each, AddressConfig) for each in configs)
+                if not all(isinstance(each, AddressConfig) for each in configs):
+                    self._watchdog.start()  # Its fork would otherwise prolong a failover.
                 self._clean(seq, configs, unfinished)
             case Recipients(addresses):
                 self._notifier.set_peers(addresses)
@@ -425,9 +428,19 @@ class GuardLoop:
             self._machine.done(boottime(), call.number, failed=bool(failure), detail=failure)
 
         if call.step.lock is None:
-            done(_perform_step(call))
+            done(self._perform_step(call))
         else:
-            self._calls.submit(call.step.lock, call.run, partial(_perform_step, call), done)
+            self._calls.submit(call.step.lock, call.run, partial(self._perform_step, call), done)
+
+    def _perform_step(self, call: CallAction) -> str:
+        """Perform a step unless it is too late, and return its error, or "". Any thread may."""
+        if call.not_after < math.inf and boottime() >= self._machine.lease_end:
+            return TOO_LATE
+        try:
+            call.step.action()
+        except (NefiaError, OSError) as error:
+            return str(error)
+        return ""
 
     def _fence(self, fence: FenceResources) -> None:
         def done(failure: str) -> None:
@@ -477,17 +490,6 @@ class GuardLoop:
                 self._log.warning("not_said", reason=error.message)
             else:
                 self._update_daemon_events()
-
-
-def _perform_step(call: CallAction) -> str:
-    """Perform a step unless it is too late, and return its error, or ""."""
-    if boottime() >= call.not_after:
-        return "the lease has ended"
-    try:
-        call.step.action()
-    except (NefiaError, OSError) as error:
-        return str(error)
-    return ""
 
 
 def _try(fence: Callable[[], None]) -> str:

@@ -2,11 +2,11 @@
 
 The kill timer ends a frozen guard, and the other mechanisms act on its death. But a guard that
 waits inside the kernel does not die. The watchdog therefore waits on a timer with the same
-deadline. The guard sets that timer itself, so the watchdog sleeps until it is needed, and a stuck
-watchdog delays nothing. It also acts when the guard dies.
+deadline. The guard sets that timer itself, so the watchdog sleeps until it is needed, and the guard
+never waits for it. It also acts when the guard dies.
 
 It is a fork of the guard and shares its memory, so it needs no disk either. It keeps the guard's
-lock, so the next guard starts nothing that it could kill.
+lock, so the next guard waits for it, and starts nothing that it could kill.
 """
 
 from __future__ import annotations

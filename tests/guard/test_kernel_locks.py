@@ -51,6 +51,9 @@ class Scene:
 
     def start(self, config, hub=None):
         self.guard.send(Start(self.guard.next_seq(), to_section(config), LEADER, hub))
+        self.await_answer()
+
+    def await_answer(self):
         self.renewing(lambda: self.guard.has_sent(Answered, within=0.01), "it starts")
         assert self.guard.receive(Answered).error == ""
 
@@ -121,6 +124,20 @@ def test_a_start_that_waits_in_the_kernel_is_undone_when_it_returns(scene, lock)
         assert not scene.guard.has_sent(Over, within=0)
     scene.guard.receive(Over)
     assert (scene.tables(), scene.lan.has(V4)) == (0, False)
+
+
+@pytest.mark.parametrize("lock", ["nftables", "network"])
+def test_a_start_that_queues_for_longer_than_a_lease_loses_no_step(scene, lock):
+    """Making the lease may fail, so skipping it would leave the service unfenced."""
+    scene.start(ADDRESS)
+    with scene.holding(lock):
+        scene.lan.node.run("nft", "flush", "ruleset")
+        scene.renewing(lambda: scene.waits_for(lock), "a call waits")
+        scene.guard.begin_start(AddressConfig(name="b", address="192.0.2.20/24", interface="eth0"))
+        end = boottime() + 1.2 * LEASE
+        scene.renewing(lambda: boottime() > end, "more than a lease passes")
+    scene.await_answer()
+    assert "192.0.2.20" in scene.lan.node.run("nft", "list", "ruleset")
 
 
 def test_a_fence_silences_the_addresses_without_the_network_lock_but_only_with_the_last(scene):

@@ -83,6 +83,13 @@ FENCING_MUTANTS = (
         LOCKS + "test_a_start_that_waits_in_the_kernel_is_undone_when_it_returns",
     ),
     _mutant(
+        "a queued step is judged by the lease as it was",
+        "nefia/guard/loop.py",
+        "boottime() >= self._machine.lease_end:\n            return TOO_LATE",
+        "boottime() >= call.not_after:\n            return TOO_LATE",
+        LOCKS + "test_a_start_that_queues_for_longer_than_a_lease_loses_no_step",
+    ),
+    _mutant(
         "the watchdog has no deadline",
         "nefia/guard/loop.py",
         "self._watchdog.set(when)",

@@ -633,7 +633,9 @@ def without_gate(site: Site, _count: int) -> None:
         assert len(site.holders("nginx")) == 2
 
 
-NO_WATCHDOG = Patch("nefia/guard/loop.py", "self._watchdog.start()", "pass")
+NO_WATCHDOG = Patch(
+    "nefia/guard/watchdog.py", "        self._is_wanted = True\n", "        return\n"
+)
 SYSTEMD = "nefia/guard/kinds/systemd.py"
 TRIALS = {
     each.__name__: each

@@ -56,7 +56,8 @@ def plan_of(config: WireguardConfig, hub: HubFacts) -> Plan:
             *stage(POST_UP),
             _in_nftables("follow the port that PostUp set", tunnel.follow_port, may_fail=False),
         ),
-        # The fence deletes the link, so that removing addresses does not have to wait for it.
+        # The fence deletes the link. It queues behind the removal of addresses, which would
+        # otherwise have to wait for it.
         stop=(*stage(PRE_DOWN, may_fail=True), Do("silence the tunnel", tunnel.silence)),
         silence=tunnel.silence,
         fence=tunnel.link.delete,
