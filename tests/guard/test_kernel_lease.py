@@ -156,7 +156,7 @@ while not (used := [each for each in sh("nft list ruleset").splitlines() if "pac
 print(int(rule.split()[2], 16), kernel_lease._ticket_ms(lease._step_ms))
 """
     timeout, ticket = map(int, perform(host, program).split())
-    assert ticket == 20 or 20 < ticket <= seconds * 1000 / 16
+    assert ticket == 20 or 20 < ticket <= seconds * 1000 / 12
     assert seconds * 1000 - 2 * ticket < timeout <= seconds * 1000 - ticket
 
 
@@ -180,6 +180,27 @@ def test_it_ends_at_once(host: Host, end: str) -> None:
 
 
 @needs_hosts
+@pytest.mark.parametrize("seconds", [0.35, 0.5, 0.7, 1.5, 3])
+def test_a_table_made_just_before_a_renewal_is_not_replaced(host: Host, seconds: float) -> None:
+    program = f"""
+kernel_lease.boottime = lambda: 0
+lease.renew(0.8 * {seconds}); lease.make()
+first = nft.generation()
+lease.renew({seconds}); workers.wait_for(KernelLock.NFTABLES)
+print(nft.generation() - first)
+"""
+    assert perform(host, program) == "0"
+
+
+@needs_hosts
+def test_a_lease_that_is_too_short_for_any_timeout_is_a_failure(host: Host) -> None:
+    program = (
+        "kernel_lease.FAIL_AFTER_SECONDS = 0; lease.make(); renew(0.025); print(lease.status())"
+    )
+    assert "raise leader_lease" in perform(host, program)
+
+
+@needs_hosts
 def test_a_longer_lease_gets_longer_timeouts(host: Host) -> None:
     assert perform(host, "lease.make(); renew(60); time.sleep(0.5); print(passes())") == "True"
 
@@ -194,10 +215,10 @@ def test_the_kernel_refuses_a_renewal_that_is_late(host: Host, stall: float, pas
     program = f"""
 lease.silence()
 before(lease, "_send", lambda _table, _ticket, body: body and time.sleep({stall} * 0.32))
-renew(10)
+renew(8)
 print(passes())
 """
-    assert perform(host, "lease.renew(now() + 10); lease.make()" + program) == str(passes)
+    assert perform(host, "lease.renew(now() + 8); lease.make()" + program) == str(passes)
 
 
 @needs_hosts

@@ -59,6 +59,8 @@ MIN_TICKET_MS = 2 * TICK_MS
 """A ticket lives for one step, but at least this long. The kernel may end it a tick sooner."""
 STEPS = 32
 """The number of timeouts. They are the multiples of a step that grows with the lease."""
+HEADROOM = 1.25
+"""A new table allows for this much more than is left, since a fifth passes between renewals."""
 RENEWAL_ATTEMPTS = 5
 """How often the worker thread tries a renewal before it leaves that to the next one."""
 TICKET_PAUSES = (0.001, 0.002, 0.004)
@@ -93,7 +95,7 @@ class _Outcome(Enum):
 
     TAKEN = "taken"
     LATE = "late"
-    """The guard was so slow that the ticket may have expired."""
+    """The ticket may have expired, or less than a step is left of the lease."""
     LOST = "lost"
     """The guard was prompt, but found no ticket."""
 
@@ -160,16 +162,16 @@ class Lease:
 
     # The tables.
 
-    def _needed_step(self) -> int:
+    def _needed_step(self, headroom: float = 1.0) -> int:
         step = self._step_ms
-        while STEPS * step < (self._end - boottime()) * 1000:
+        while STEPS * step < (self._end - boottime()) * 1000 * headroom:
             step *= 2
         return step
 
     def _commit(self) -> None:
         """Make the tables without a lease, since a commit can be arbitrarily late."""
         # The loop goes on renewing, and must never assume a shorter ticket than the kernel has.
-        step = self._step_ms = self._needed_step()
+        step = self._step_ms = self._needed_step(HEADROOM)
         self._made = {}
         made = {
             table: b"".join((table.replace(), *_renewal(table, mark, step), self.contents[table]))
@@ -241,7 +243,8 @@ class Lease:
             return _Outcome.LOST
         if self._end < end:  # The other thread has silenced it meanwhile.
             self.silence()
-        return _Outcome.TAKEN if boottime() < open_until else _Outcome.LATE
+        is_in_time = boottime() < open_until and left_ms >= self._step_ms
+        return _Outcome.TAKEN if is_in_time else _Outcome.LATE
 
     def _send(self, table: Table, ticket: bytes, body: int) -> None:
         marked = [(socket.SOL_SOCKET, socket.SO_MARK, self._marks[table])]
@@ -257,8 +260,9 @@ class Lease:
 
 def _unrenewed() -> str:
     return (
-        "the packets that renew its lease do not reach nftables in time; relieve this machine if "
-        f"it is overloaded, and do not filter lo before priority {_BEFORE_FIREWALLS}"
+        "the packets that renew its lease do not reach nftables in time; raise leader_lease if "
+        "it is below 100 ms or this machine is overloaded, and do not filter lo before priority "
+        f"{_BEFORE_FIREWALLS}"
     )
 
 
