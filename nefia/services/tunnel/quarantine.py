@@ -11,11 +11,10 @@ them if one has changed the listen port.
 from __future__ import annotations
 
 import struct
-from functools import cache
+from contextlib import suppress
 
 from nefia.guard.linux import nftables as nft
-from nefia.guard.linux.netlink import NETLINK_NETFILTER, Netlink
-from nefia.guard.linux.nftables import REGISTER, Table, batch, number, table_name
+from nefia.guard.linux.nftables import REGISTER, Table, number, table_name
 
 _CHAIN = "starting"
 _AFTER_TRACKING = -199
@@ -41,16 +40,10 @@ def begin(interface: str) -> None:
         nft.drop(),
     )
     chain = table.add_chain(_CHAIN, nft.PREROUTING, _AFTER_TRACKING)
-    _socket().request(batch(chain, table.add_rule(_CHAIN, *rule)))
+    nft.commit(chain, table.add_rule(_CHAIN, *rule))
 
 
 def end(interface: str) -> None:
     """Delete the rule, unless a firewall reload has done so. Raises OSError."""
-    _socket().request_gone(batch(Table(table_name(interface)).delete_chain(_CHAIN)))
-
-
-@cache
-def _socket() -> Netlink:
-    """Return a socket that stays open, because closing it would wait for the kernel to free the
-    rule."""
-    return Netlink(NETLINK_NETFILTER)
+    with suppress(FileNotFoundError):
+        nft.commit(Table(table_name(interface)).delete_chain(_CHAIN))
