@@ -178,8 +178,8 @@ class Guard(Protocol):
     def remains(self) -> Mapping[str, Remains]:
         """The services whose end no guard has confirmed, by name."""
 
-    on_gone: Callable[[], None]
-    """Called when a service has left `remains`."""
+    on_remains: Callable[[], None]
+    """Called when a service has left `remains`, or has entered it without a start."""
 
     async def begin(self, term: int, lease_end: float, stop_budget: float) -> str:
         """Begin a tenure, and return the guard's commitment for it (`nefia.base.commitment`).

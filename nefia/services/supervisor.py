@@ -87,7 +87,7 @@ class Supervisor:
     `memories(name)` returns the values that a service stored in earlier tenures. `on_state_change`
     is called at each change of state, and `on_failure` at each failure, before the state changes.
     While `hold` returns a reason, no service starts. While `remains(name)` is true, a service that
-    was stopped or fenced is still `stopping`; call `note_gone` when that changes.
+    was stopped or fenced is still `stopping`; call `note_remains` when that changes.
     """
 
     def __init__(
@@ -482,7 +482,10 @@ class Supervisor:
                 self._enter(each, ServiceState.STOPPED, each.term)
         self._removed.clear()
 
-    def note_gone(self) -> None:
+    def note_remains(self) -> None:
+        for each in self.all:
+            if each.state is ServiceState.STOPPED:
+                self._enter(each, ServiceState.STOPPED, each.term)
         for each in [each for each in self.lingering if not self._remains(each.name)]:
             del self.lingering[each]
             if each.state is ServiceState.STOPPING:

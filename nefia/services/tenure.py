@@ -154,7 +154,8 @@ class TenureManager(LeaderServices):
             self._observe(guard)
 
     def _observe(self, guard: Guard) -> None:
-        guard.on_lease, guard.on_gone = self._acknowledged, self.supervisor.note_gone
+        guard.on_lease, guard.on_remains = self._acknowledged, self.supervisor.note_remains
+        self.supervisor.note_remains()
 
     # Calls from the node.
 

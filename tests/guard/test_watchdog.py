@@ -212,3 +212,20 @@ async def test_an_idle_guard_that_is_unkillable_keeps_no_tenure_waiting(
                 await client.begin(1, boottime() + 60, BUDGET)
             await client.unavailable()
         await over(client)
+
+
+async def test_a_new_daemon_doubts_that_the_services_of_a_silent_guard_are_gone(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(guard_client, "CONFIRMATION_SECONDS", 0.1)
+    with guard(tmp_path, listens=True) as stuck:
+        stuck.connection.close()
+        stuck.process.send_signal(signal.SIGSTOP)
+        try:
+            async with open_guard([shell("true")], tmp_path, CLOCK) as client:
+                await eventually(lambda: client.remains == {"app": Remains.SERVICE}, 5 * SLOWDOWN)
+                stuck.process.send_signal(signal.SIGCONT)
+                await over(client)
+                assert client.remains == {}
+        finally:
+            stuck.process.send_signal(signal.SIGCONT)

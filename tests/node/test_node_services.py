@@ -79,9 +79,19 @@ async def test_a_service_is_stopped_only_once_it_is_gone(services: ServiceCluste
     has_failed = ["fencing has failed, and a may still run" in each for each in said]
     assert has_failed == [remains is Remains.SERVICE] * 2
     guard.remains.clear()
-    guard.on_gone()
+    guard.on_remains()
     assert [each["state"] for each in node.status()["services"]] == ["stopped", "stopped"]
     assert "fencing" not in node.status().get("warning", "")
+
+
+async def test_a_restarted_daemon_does_not_call_them_stopped(services: ServiceCluster) -> None:
+    services.cluster.crash("n2")
+    services.guards["n2"].remains["a"] = Remains.SERVICE
+    await services.cluster.start("n2")
+    await trio.sleep(TENURE_SECONDS)
+    status = services.cluster.up["n2"].node.status()
+    assert [each["state"] for each in status["services"]] == ["stopping", "stopped"]
+    assert "fencing has failed, and a may still run" in status["warning"]
 
 
 async def test_a_planned_transfer_waits_for_nothing(services: ServiceCluster) -> None:

@@ -11,7 +11,7 @@ import math
 import os
 import signal
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 import structlog
@@ -24,6 +24,7 @@ from nefia.config.schema.services import HookConfig
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.guard.identity import identity_of
 from nefia.guard.ipc import (
+    LOCK_NAME,
     Ask,
     Begin,
     Configure,
@@ -45,6 +46,7 @@ from nefia.guard.ipc import (
 )
 from nefia.guard.kinds.factory import to_section
 from nefia.guard.linux.procfs import still_runs
+from nefia.guard.linux.syscalls import is_locked
 from nefia.guard.state_machine import FENCE_AT, FENCE_TAKES
 from nefia.services import fencing_status, systemd_units
 from nefia.services.guard_client.connection import (
@@ -70,6 +72,8 @@ IDLE_TIMEOUT_SECONDS = 3.0
 this node would wrongly count as eligible."""
 RECEIVE_SECONDS = 0.02
 """The time that the daemon needs to read messages that have already arrived."""
+CONFIRMATION_SECONDS = 5.0
+"""A guard that works has confirmed by this time after the daemon's start that nothing is left."""
 DEATH_SECONDS = 0.2
 """A killed guard that is still connected after this time waits inside the kernel."""
 
@@ -87,8 +91,10 @@ class GuardClient:
         environment: Mapping[str, str],
     ) -> None:
         self.on_lease: Callable[[float], None] = lambda lease_end: None
-        self.on_gone: Callable[[], None] = lambda: None
+        self.on_remains: Callable[[], None] = lambda: None
         self.remains: dict[str, Remains] = {}
+        self._inherited = {each.name for each in services if each.kind in EXTERNAL_KINDS}
+        """The services that an earlier daemon may have run, until a guard confirms their end."""
         self.lease_end = -math.inf
         self.no_nftables = ""
         self._configs = services
@@ -215,8 +221,9 @@ class GuardClient:
 
     def forget(self, name: str) -> None:
         """Note that nothing remains of a service."""
+        self._inherited.discard(name)
         if self.remains.pop(name, None):
-            self.on_gone()
+            self.on_remains()
 
     # Finding, watching and replacing the guard.
 
@@ -237,6 +244,17 @@ class GuardClient:
                     await self._fence_in_its_place()
                 if not had_one:
                     await sleep(self._clock, RETRY_SECONDS)
+
+    async def doubt_inherited(self) -> None:
+        """Assume that an earlier daemon's services remain, if a guard exists but stays silent."""
+        await sleep(self._clock, CONFIRMATION_SECONDS)
+        if not self._inherited:
+            return
+        lock = self._state_dir / LOCK_NAME
+        with suppress(OSError):
+            if await trio.to_thread.run_sync(is_locked, lock, abandon_on_cancel=True):
+                self.remains |= dict.fromkeys(self._inherited, Remains.SERVICE)
+                self.on_remains()
 
     async def _fence_in_its_place(self) -> None:
         """Fence before the next guard exists, whose services would look the same."""
@@ -400,7 +418,7 @@ class GuardClient:
         if seq == self._over_seq and self._loss is None:
             self.started.clear()
             self.services.clear()
-            for name in list(self.remains):
+            for name in {*self.remains, *self._inherited}:
                 self.forget(name)
             self._over.set()
             self._set_available(True)
@@ -408,7 +426,9 @@ class GuardClient:
     def _handle_gone(self, name: str, is_cleaned_up: bool) -> None:
         if is_cleaned_up:
             self.forget(name)
-        elif name in self.remains:
+            return
+        self._inherited.discard(name)
+        if name in self.remains:
             self.remains[name] = Remains.CLEAN_UP
 
     def _handle_ending(self, reason: str, leaving: bool) -> None:
@@ -462,6 +482,7 @@ async def open_guard(
     client = GuardClient(services, state_dir, clock, environment or {})
     async with trio.open_nursery() as nursery:
         nursery.start_soon(client.run)
+        nursery.start_soon(client.doubt_inherited)
         nursery.start_soon(client.promotions.run)
         nursery.start_soon(client.units.run, clock)
         yield client
