@@ -386,8 +386,8 @@ Outcome: TypeAlias = (
 
 
 UNNAMED, SEVERAL = False, True
-"""The values of `Request.delivery` besides a name. Below feature level 4 there are no others. They are
-booleans because snapshots of that level store a boolean in this field."""
+"""The values of `Request.delivery` besides a name. Below feature level 4 there are no others, and
+snapshots of those levels store a boolean in this field."""
 
 
 class Request(_Value, frozen=True):
