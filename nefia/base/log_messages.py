@@ -53,6 +53,10 @@ MESSAGES = {
     "two_lineages_run": "Split brain: nodes that the recovery left out have their own leader.",
     "clocks_differ": "A peer's wall clock differs from this node's.",
     # Connections between nodes.
+    "name_not_resolved": "Could not resolve a member's host name.",
+    "name_resolved": "A member's host name resolves again, or to other addresses.",
+    "addresses_forgotten": "Could not read the last addresses of the members' host names.",
+    "addresses_not_kept": "Could not save the addresses of the members' host names; retrying.",
     "peer_connected": "Connected to a peer.",
     "peer_disconnected": "The connection to a peer ended.",
     "peer_unreachable": "Cannot connect to a peer.",
@@ -185,7 +189,7 @@ MESSAGES = {
     "presence_unknown": "Cannot tell whether a service is still present; assuming that it is.",
     "proof_not_sent": "Could not tell the peers that the services have stopped.",
     "no_proofs": "Cannot receive proofs of fencing over UDP, so failovers may take longer.",
-    "recipient_not_found": "Could not resolve the address of a peer for proofs of fencing.",
+    "recipient_not_found": "A peer's address is invalid, so it gets no proofs of fencing.",
     "stray_service": "Found a service's address or process on a node that does not run it.",
     "stray_service_stays": "Could not remove a virtual IP from a node that does not run it.",
     # Virtual IPs, tunnels and connection tracking.

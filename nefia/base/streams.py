@@ -49,7 +49,7 @@ class TcpNetwork:
         self._timeout_seconds = transport_timeout_seconds
 
     async def dial(self, address: str) -> Stream:
-        host, port = _split(address)
+        host, port = split_address(address)
         try:
             stream = await trio.open_tcp_stream(host, port)
         except OSError as error:
@@ -60,7 +60,7 @@ class TcpNetwork:
         return stream
 
     async def listen(self, bind_addr: str) -> Sequence[Listener[Stream]]:
-        host, port = _split(bind_addr)
+        host, port = split_address(bind_addr)
         try:
             listeners = await trio.open_tcp_listeners(
                 port, host=host, backlog=LISTEN_BACKLOG_CONNECTIONS
@@ -134,7 +134,8 @@ def tls_failure(error: BaseException) -> str | None:
     return None
 
 
-def _split(address: str) -> tuple[str, int]:
+def split_address(address: str) -> tuple[str, int]:
+    """Like `parse_address`, but raise the OSError that a `Network` does."""
     try:
         return parse_address(address)
     except ValueError as error:

@@ -60,9 +60,10 @@ from nefia.base.errors import Permission as PermissionRefused
 from nefia.base.footprint import freeze_objects
 from nefia.base.status_warnings import add_warnings
 from nefia.base.streams import Network, TcpNetwork
-from nefia.base.text import parse_address
+from nefia.base.text import format_address, parse_address
 from nefia.config import EXTERNAL_KINDS, ClusterConfig, Config
 from nefia.daemon import ports
+from nefia.daemon.known_addresses import KnownAddresses, read_addresses
 from nefia.daemon.known_peers import KnownPeers, known_peers
 from nefia.daemon.reload import Reloader, watch_files
 from nefia.daemon.runtime import (
@@ -76,6 +77,7 @@ from nefia.net.acceptor import plaintext
 from nefia.net.dialer import look
 from nefia.net.handshake import ClusterClaim, LocalIdentity, tls_required
 from nefia.net.interfaces import DialContext
+from nefia.net.resolver import Resolver, ResolvingNetwork
 from nefia.net.trust import Trust
 from nefia.node.cluster.bootstrap import (
     bootstrap_cluster,
@@ -162,7 +164,10 @@ async def _initialize(config: Config, force: bool, settle: Callable[[], None]) -
 async def _require_no_peer_cluster(config: Config, store: FileStore) -> None:
     """Raise if a configured or known peer already belongs to a cluster."""
     cluster = config.cluster
-    network: Network = TcpNetwork(cluster.raft.transport_timeout)
+    clock = TrioNodeClock()
+    resolver = Resolver(clock)
+    resolver.remember(read_addresses(config.state_dir))
+    network: Network = ResolvingNetwork(TcpNetwork(cluster.raft.transport_timeout), resolver, clock)
     if cluster.tls_enabled:
         from nefia.config.schema.top_level import tls_files
         from nefia.tls.credentials import load_credentials
@@ -174,7 +179,7 @@ async def _require_no_peer_cluster(config: Config, store: FileStore) -> None:
     me = LocalIdentity(
         identity.node_id, identity.instance_id, "", incarnation, cluster.advertise_addr
     )
-    setting = DialContext(clock=TrioNodeClock(), network=network, local=lambda: me, trust=Trust)
+    setting = DialContext(clock=clock, network=network, local=lambda: me, trust=Trust)
     prober = PeerProber(known_peers(config), lambda: me, partial(look, setting))
     await prober.require_no_cluster()
 
@@ -198,7 +203,9 @@ class Daemon:
         self._clock = TrioNodeClock()
         self._manager = ServiceManager(os.environ)
         self._plain_network = TcpNetwork(config.cluster.raft.transport_timeout)
-        self._network: Network = self._plain_network
+        self._resolver = Resolver(self._clock)
+        self._known_addresses = KnownAddresses(config.state_dir, self._resolver, self._addresses)
+        self._network: Network = ResolvingNetwork(self._plain_network, self._resolver, self._clock)
         self._guard: GuardClient | None = None
         self._service_factory: ServiceFactory | None = None
         self._reloader = Reloader()
@@ -251,7 +258,7 @@ class Daemon:
     def _make_inviter(self) -> Inviter:
         from nefia.daemon.invitations import Inviter
 
-        return Inviter(self._config, lambda: self.node, self._replaced_cas)
+        return Inviter(self._config, lambda: self.node, self._replaced_cas, self._resolver)
 
     def _replaced_cas(self) -> Sequence[str]:
         return self._certificates.replaced_cas() if self._certificates else ()
@@ -342,6 +349,8 @@ class Daemon:
             )
         )
         nursery.start_soon(self._requeuer.run)
+        if self._config.cluster.enabled:
+            await nursery.start(self._known_addresses.run)
         # The admin server runs already, so that clients learn why a slow start takes so long.
         if self._http is not None:  # Before the node, which must not lead if the daemon may exit.
             await nursery.start(self._http.run, self._set_unavailable)
@@ -505,7 +514,7 @@ class Daemon:
             node = await self._open_node(store)
             if self._http is not None:
                 self._http.meters.attach(node.replica)
-            node.annotate = self._annotate
+            node.annotate, node.resolver = self._annotate, self._resolver
             if self._credentials is not None:
                 node.health_events.certificate_due = self._credentials.due
             freeze_objects()
@@ -536,7 +545,9 @@ class Daemon:
                         nursery.start_soon(part.run)
                 if cluster.enabled:
                     nursery.start_soon(watch_files, lambda: self._config, node.drift_monitor)
-                    nursery.start_soon(node.fence_proofs.listen, cluster.bind_addr)
+                    host, port = parse_address(cluster.bind_addr)
+                    for ip in self._resolver.known(host):  # `_listen` has resolved it.
+                        nursery.start_soon(node.fence_proofs.listen, format_address(ip, port))
                 if not cluster.enabled and not store.identity.cluster_id:
                     await node.bootstrapper.bootstrap(force=True)
                 if first_run:
@@ -557,6 +568,13 @@ class Daemon:
             answer=self.answer_member,
             host=self._host,
         )
+
+    def _addresses(self) -> list[str]:
+        """Return the addresses that this node needs: its own, and those of the members."""
+        cluster = self._config.cluster
+        members = self._node.replica.raft.log.configuration.members if self._node else ()
+        own = (cluster.bind_addr, cluster.advertise_addr) if cluster.enabled else ()
+        return [*own, *(each.address for each in members)]
 
     def _embedded_services(self, nursery: trio.Nursery) -> list[EmbeddedService]:
         if self._serve is None:
@@ -649,7 +667,7 @@ class Daemon:
             self._credentials.annotate(status)
         if self._certificates is not None:
             self._certificates.annotate(status)
-        warnings = [self._reloader.warning]
+        warnings = [self._reloader.warning, *self._known_addresses.warnings()]
         if self._statements is not None:
             warnings.append(self._statements.warning)
         if self._receiver is not None and (versions := self._receiver.versions()):

@@ -51,6 +51,7 @@ from nefia.config.service_files import (
     read_files,
 )
 from nefia.daemon.threads import in_thread
+from nefia.net.resolver import Resolver
 from nefia.node.node import Node
 from nefia.tls.certificates import (
     NODE_LIFETIME,
@@ -184,7 +185,9 @@ class Inviter:
         config: Config,
         node: Callable[[], Node],
         replaced_cas: Callable[[], Collection[str]] = tuple,
+        resolver: Resolver | None = None,
     ) -> None:
+        self._resolver = resolver or Resolver(TrioNodeClock())
         self._replaced_cas = replaced_cas
         self._config = config
         self._node = node
@@ -329,10 +332,14 @@ class Inviter:
     async def _listen(self) -> list[trio.SocketListener]:
         """Listen on the fixed port, which a firewall can allow, or on any port if that is taken."""
         host, port = parse_address(self._config.cluster.bind_addr)
+
+        async def listen(number: int, ip: str) -> list[trio.SocketListener]:
+            return await trio.open_tcp_listeners(number, host=ip)
+
         try:
-            return await trio.open_tcp_listeners(port + PORTS_ABOVE, host=host)
+            return await self._resolver.listen(host, partial(listen, port + PORTS_ABOVE))
         except (OSError, OverflowError):
-            return await trio.open_tcp_listeners(0, host=host)
+            return await self._resolver.listen(host, partial(listen, 0))
 
     def _load_identity(self) -> ServerIdentity:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

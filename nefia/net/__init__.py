@@ -14,6 +14,7 @@ lane only listens. A node uses `mesh.Mesh` and implements `interfaces.MeshEvents
     liveness     detects that a peer's process has died (pure)
     clones       remembers second machines with a member's identity
     transfer     the transfer of a snapshot
+    resolver     the members' host names, and their last addresses
     datagrams    the UDP port beside the Raft port
     mesh         all of these together
 

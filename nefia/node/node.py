@@ -30,6 +30,7 @@ from nefia.net.handshake import (
 )
 from nefia.net.interfaces import Level, SnapshotSink
 from nefia.net.mesh import Mesh
+from nefia.net.resolver import Resolver
 from nefia.net.trust import Trust
 from nefia.node import status as report
 from nefia.node.claim_waiters import Waiters
@@ -175,6 +176,8 @@ class Node:
         """The services that run while this node leads. By default there are none."""
         self.annotate: Callable[[dict[str, Any]], None] = lambda status: None
         """Adds the daemon's own fields to a status."""
+        self.resolver = Resolver(clock)
+        """Resolves the members' names. A daemon replaces it with the one that its network uses."""
         self._settings = settings
         self._store = store
         self._raft = raft

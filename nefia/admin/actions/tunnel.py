@@ -34,6 +34,7 @@ from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NotFound, O
 from nefia.base.text import format_address, format_instant, format_second
 from nefia.config.diff import listed
 from nefia.config.tunnel.references import competing_routes
+from nefia.net.resolver import hosts_of
 from nefia.services.tenure import TenureManager
 from nefia.services.tunnel.peer_directory import (
     FilePeers,
@@ -159,8 +160,8 @@ class TunnelActions:
             raise InvalidArgument('"expires" must be more than 0', hint="omit it for no expiry")
         async with self._adding:
             tunnel, directory = await self._find_as_leader(params.service)
-            members = self._node.replica.raft.log.configuration.members
             asked = self._addition(directory, params, params.expires_ms or 0)
+            members = self._member_ips()
 
             def complete() -> AddTunnelPeer:
                 interface = tunnel.config.interface
@@ -233,8 +234,7 @@ class TunnelActions:
         self, tunnel: Tunnel, directory: PeerDirectory, peers: Sequence[Any]
     ) -> tuple[list[AddTunnelPeer], dict[str, str]]:
         """Return the commands for the new peers, and the leader's reasons for refusing others."""
-        replica = self._node.replica
-        members, level = replica.raft.log.configuration.members, replica.feature_level
+        members, level = self._member_ips(), self._node.replica.feature_level
         if level < AddTunnelPeerV3.level:
             for peer in peers:  # Below that level, a keepalive needs an endpoint.
                 peer.keepalive *= bool(peer.endpoint)
@@ -417,14 +417,23 @@ class TunnelActions:
             last = self._directory = PeerDirectory(name, file, registry, routes)
         return tunnel, last
 
+    def _member_ips(self) -> dict[str, str]:
+        """Map the members' last addresses to their ids. One without any is unreachable anyway."""
+        return {
+            ip.partition("%")[0]: member.id
+            for member in self._node.replica.raft.log.configuration.members
+            for host in hosts_of([member.address])
+            for ip in self._node.resolver.known(host)
+        }
+
     async def _in_thread(self, work: Callable[[], T]) -> T:
         with trio.move_on_after(THREAD_SECONDS):
             return await trio.to_thread.run_sync(
                 work, abandon_on_cancel=True, limiter=self._threads
             )
         raise Overloaded(
-            f"looking up the peers and the members' addresses took more than {THREAD_SECONDS:g} s",
-            hint="check the machine's load and its name servers",
+            f"looking up the peers took more than {THREAD_SECONDS:g} s",
+            hint="check the machine's load",
         )
 
     def _view(self, tunnel: Tunnel, peer: KnownPeer) -> dict[str, Any]:

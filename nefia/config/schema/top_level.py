@@ -166,7 +166,8 @@ class ClusterConfig:
         optional(DIAL_ADDRESS, absent=""),
         "",
         "The address at which the other nodes reach this one: `host:port`, `1.2.3.4:port` or "
-        "`[IPv6]:port`. A name is resolved for each new connection. Required if `enabled`.",
+        "`[IPv6]:port`. A name is resolved for each new connection; if that fails, its last "
+        "address is used. Required if `enabled`.",
     )
     data_dir: Path = field(
         metadata=described(

@@ -22,6 +22,7 @@ from nefia.base.text import parse_address
 from nefia.config import ServiceConfig
 from nefia.config.schema.services import AddressConfig, WireguardConfig, with_flows
 from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink
+from nefia.net.resolver import Resolver
 from nefia.node.history import SERVICE
 from nefia.node.node import Node
 from nefia.services.conntrack import conntrackd
@@ -157,7 +158,8 @@ class ConntrackSync:
         named = next(filter(None, (each.flows_interface for each in with_flows(self._configs))), "")
         if named and all(each.interface != named for each in own):
             named = await trio.to_thread.run_sync(_main_name, named, abandon_on_cancel=True)
-        link = self._link = _link_on(named or await _interface_of(me.address, own), own)
+        named = named or await _interface_of(me.address, own, self._node.resolver)
+        link = self._link = _link_on(named, own)
         # A stray reply to a virtual IP would otherwise count as a connection of its own, and take
         # the real one's port at the next commit.
         ignored = virtual_ips | {str(e.address.ip) for e in own if not e.address.is_link_local}
@@ -244,11 +246,11 @@ def _main_name(name: str) -> str:
     return name if index is None else socket.if_indextoname(index)
 
 
-async def _interface_of(advertised: str, own: Sequence[SyncLink]) -> str:
+async def _interface_of(advertised: str, own: Sequence[SyncLink], resolver: Resolver) -> str:
     """Return the interface that has this node's cluster address. Raises ServiceFailed."""
     with suppress(OSError, ValueError):
-        found = await trio.socket.getaddrinfo(*parse_address(advertised))
-        ips = {ip_address(each[4][0]) for each in found}
+        found = await resolver.resolve(parse_address(advertised)[0])
+        ips = {ip_address(ip.partition("%")[0]) for ip in found}
         for each in own:
             if each.address.ip in ips:
                 return each.interface

@@ -6,7 +6,6 @@ advance.
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Iterable
 
 import structlog
@@ -15,6 +14,7 @@ import trio
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.system import send_datagrams
 from nefia.base.text import parse_address
+from nefia.net.resolver import Resolver, hosts_of
 from nefia.node.node import Node
 from nefia.node.placement.fence_proofs import GREETING_SECONDS
 from nefia.raft.effects import ConfigurationChanged, Notice
@@ -38,24 +38,28 @@ async def update_fence_peers(node: Node, guard: Guard, clock: NodeClock) -> None
     while True:
         pause = trio.CancelScope()
         members = raft.log.configuration.members
-        addresses = await _resolved(each.address for each in members if each.id != raft.node_id)
+        others = [each.address for each in members if each.id != raft.node_id]
+        hosts = hosts_of(others)
+        addresses = _recipients(others, node.resolver)
         guard.set_fence_peers(addresses)
         commitment = node.replica.applier.machine.service_lease.commitment
         if raft.leader is not None and commitment:
             send_datagrams(commitment.encode(), addresses)
-        with pause:
+        with pause, node.resolver.cancel_on_change(pause, hosts):
             await sleep(clock, GREETING_SECONDS)
 
 
-async def _resolved(addresses: Iterable[str]) -> list[tuple[str, int]]:
-    """Resolve to all IP addresses, as a member may listen at only one. Skip unknown names."""
+def _recipients(addresses: Iterable[str], resolver: Resolver) -> list[tuple[str, int]]:
+    """Return all known IP addresses, as a member may listen at only one.
+
+    The lanes and the daemon look the names up, so a silent name server holds up nothing here.
+    """
     found: list[tuple[str, int]] = []
     for address in addresses:
         try:
             host, port = parse_address(address)
-            known = await trio.socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM)
-        except (OSError, ValueError) as error:  # A faulty leader can commit any address.
+        except ValueError as error:  # A faulty leader can commit any address.
             _log.info("recipient_not_found", address=address, reason=str(error))
         else:
-            found += [(str(at[0]), port) for *_, at in known]
+            found += [(ip.partition("%")[0], port) for ip in resolver.known(host)]
     return found

@@ -9,12 +9,10 @@ Call it in a thread: there may be thousands of peers, and host names to look up.
 from __future__ import annotations
 
 import json
-import socket
 import subprocess
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
-from contextlib import suppress
+from collections.abc import Iterator, Mapping
 from functools import cached_property
 from ipaddress import IPv4Network, IPv6Network, collapse_addresses, ip_network
 from operator import attrgetter
@@ -23,10 +21,8 @@ from attrs import evolve, field, frozen
 from msgspec.structs import replace
 
 from nefia.base.errors import Conflict, InvalidArgument, NotFound, ServiceFailed
-from nefia.base.text import parse_address
 from nefia.config.tunnel.peer_names import as_name
 from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer, name_for
-from nefia.raft.configuration import Member
 from nefia.services.tunnel.admission import PeerRegistry
 from nefia.services.tunnel.hook_overrides import HookOverrides
 from nefia.state.commands import AddTunnelPeer, RemoveTunnelPeer, RemoveTunnelPeerV3
@@ -335,16 +331,12 @@ class PeerDirectory:
         return seal(preshared_key, hub_key=self.hub.private_key, peer_key=public_key)
 
 
-def protected_networks(interface: str, members: Iterable[Member]) -> dict[str, str]:
+def protected_networks(interface: str, member_ips: Mapping[str, str]) -> dict[str, str]:
     """Map the networks that must not be routed into the tunnel to their owners.
 
-    Raises ServiceFailed.
+    `member_ips` maps each IP address of a member to its id. Raises ServiceFailed.
     """
-    found = {}
-    for member in members:
-        with suppress(OSError, ValueError):  # An unresolved member is unreachable anyway.
-            for *_, address in socket.getaddrinfo(*parse_address(member.address)):
-                found[str(ip_network(address[0]))] = f"the member {member.id}"
+    found = {str(ip_network(ip)): f"the member {member}" for ip, member in member_ips.items()}
     try:
         return found | dict(_own_networks(interface))
     except (OSError, ValueError, subprocess.SubprocessError) as error:

@@ -1,0 +1,104 @@
+"""Members with host names, on a host with its own /etc/hosts whose name server is down."""
+
+from __future__ import annotations
+
+import json
+import sys
+
+import pytest
+
+from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, certified
+from tests.hosts import Host, needs_hosts
+from tests.waiting import at_leisure, until
+
+pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, needs_hosts]
+
+IDLE = {"name": "idle", "kind": "command", "run": ["sleep", "infinity"]}
+SILENT_NAME_SERVER = """
+import signal, socket
+server = socket.socket(type=socket.SOCK_DGRAM)
+server.bind(("127.0.0.1", 53))
+signal.pause()
+"""
+ETC = {
+    "hosts": "",
+    "resolv.conf": "nameserver 127.0.0.1\noptions timeout:30 attempts:5\n",
+    "nsswitch.conf": "passwd: files\ngroup: files\nhosts: files dns\n",
+}
+
+
+@pytest.fixture
+def host(workdir):
+    with Host() as made:
+        for name, text in ETC.items():
+            (workdir / name).write_text(text)
+            made.run("mount", "--bind", str(workdir / name), f"/etc/{name}")
+        yield made
+
+
+def publish(workdir, **ips):
+    (workdir / "hosts").write_text("".join(f"{ips[name]} {name}.example.org\n" for name in ips))
+
+
+def member(workdir, host, name):
+    address, tls = f"{name}.example.org:9700", certified(workdir, name)
+    daemon = Daemon(workdir, name, address, raft=PATIENT, prefix=host.prefix, tls=tls)
+    values = json.loads(daemon.config.read_text()) | {"services": [IDLE]}
+    daemon.config.write_text(json.dumps(values))
+    return daemon
+
+
+def serving(cluster):
+    def runs():
+        leader = cluster.leader()
+        return leader and leader.status()["services"][0]["state"] == "running" and leader
+
+    return at_leisure(runs, "a leader runs the service")
+
+
+@pytest.mark.parametrize("hangs", [False, True])
+def test_a_cluster_needs_no_name_server(workdir, host, hangs):
+    publish(workdir, a="127.0.0.11", b="127.0.0.12", c="127.0.0.13")
+    with Cluster([member(workdir, host, name) for name in "abc"]) as cluster:
+        cluster.form()
+        if hangs:
+            host.keep(sys.executable, "-IS", "-c", SILENT_NAME_SERVER)
+            until(lambda: host.run("ss", "-Hlun", "sport = :53"), "the name server listens")
+        publish(workdir)
+
+        # Each forwarded request needs a new connection.
+        leader = serving(cluster)
+        follower = next(each for each in cluster.daemons if each is not leader)
+        follower.call("queue_push", payload=1, forward=True)
+
+        for daemon in cluster.daemons:
+            daemon.kill()
+        for daemon in cluster.daemons:
+            daemon.start()
+        cluster.wait_healthy()
+        leader = serving(cluster)
+        said = "cannot resolve c.example.org: "
+        at_leisure(lambda: said in leader.cli("cluster", "why").stdout, "why names the lookup")
+        assert "using its last address, 127.0.0.13" in leader.status()["warning"]
+
+        # The guard's proof needs both the recipients' addresses and their UDP ports.
+        proofs = {each: each.log_text.count("tenure_proven_over") for each in cluster.daemons}
+        leader.kill()
+        successor = serving(cluster)
+        assert successor.log_text.count("tenure_proven_over") > proofs[successor]
+
+
+def test_a_name_that_points_elsewhere_is_followed(workdir, host):
+    publish(workdir, a="127.0.0.11", b="127.0.0.12")
+    with Cluster([member(workdir, host, name) for name in "ab"]) as cluster:
+        cluster.form()
+        moved = cluster.daemons[1]
+        moved.stop()
+        publish(workdir, a="127.0.0.11", b="127.0.0.22")
+        moved.start()
+        cluster.wait_healthy()
+        assert host.run("ss", "-Hlntu", "src 127.0.0.22:9700").count("\n") == 2
+        assert not host.run("ss", "-Hlntu", "src 127.0.0.12")
+        kept = cluster.daemons[0].state_dir / "addresses.json"
+        expected = {"a.example.org": ["127.0.0.11"], "b.example.org": ["127.0.0.22"]}
+        until(lambda: json.loads(kept.read_text()) == expected, "the new address is saved")
