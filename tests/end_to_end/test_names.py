@@ -7,8 +7,10 @@ import sys
 
 import pytest
 
+from nefia.base.errors import NefiaError
+from nefia.tls.tunnel_keys import new_private_key, public_key_of
 from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, certified
-from tests.hosts import Host, needs_hosts
+from tests.hosts import Host, needs, needs_hosts
 from tests.waiting import at_leisure, until
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, needs_hosts]
@@ -40,10 +42,10 @@ def publish(workdir, **ips):
     (workdir / "hosts").write_text("".join(f"{ips[name]} {name}.example.org\n" for name in ips))
 
 
-def member(workdir, host, name):
+def member(workdir, host, name, services=(IDLE,)):
     address, tls = f"{name}.example.org:9700", certified(workdir, name)
     daemon = Daemon(workdir, name, address, raft=PATIENT, prefix=host.prefix, tls=tls)
-    values = json.loads(daemon.config.read_text()) | {"services": [IDLE]}
+    values = json.loads(daemon.config.read_text()) | {"services": services}
     daemon.config.write_text(json.dumps(values))
     return daemon
 
@@ -102,3 +104,22 @@ def test_a_name_that_points_elsewhere_is_followed(workdir, host):
         kept = cluster.daemons[0].state_dir / "addresses.json"
         expected = {"a.example.org": ["127.0.0.11"], "b.example.org": ["127.0.0.22"]}
         until(lambda: json.loads(kept.read_text()) == expected, "the new address is saved")
+
+
+@needs("wg", "wireguard-go")
+def test_no_tunnel_peer_gets_a_members_last_address(workdir, host):
+    publish(workdir, a="127.0.0.11", b="192.0.2.12")
+    # A route, because the leader's own addresses are protected anyway.
+    host.run("ip", "route", "add", "local", "192.0.2.12", "dev", "lo")
+    file = workdir / "wg0.conf"
+    file.touch(0o600)
+    settings = f"PrivateKey = {new_private_key()}\nAddress = 10.8.0.1/24\nListenPort = 51820"
+    file.write_text(f"[Interface]\n{settings}\n")
+    tunnel = {"name": "wg0", "kind": "wireguard", "config": str(file)}
+    hub, other = member(workdir, host, "a", [tunnel]), member(workdir, host, "b", [])
+    with Cluster([hub, other]) as cluster:
+        cluster.form()
+        publish(workdir)
+        key = public_key_of(new_private_key())
+        with pytest.raises(NefiaError, match="the member b"):
+            hub.call("tunnel_add", name="site", public_key=key, allowed_ips=["192.0.2.0/24"])
