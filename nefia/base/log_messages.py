@@ -36,6 +36,7 @@ MESSAGES = {
     "handed_over": "Leadership was handed to another node.",
     "hand_over_failed": "The switchover failed.",
     "transfer_failed": "The leadership transfer failed.",
+    "weighted_check_changed": "A weighted check has changed this node's priority.",
     "fitness_changed": "This node's eligibility to lead changed.",
     "fitness_not_told": "Could not send this node's eligibility to a peer.",
     "event_not_recorded": "Could not record an event in the history.",

@@ -335,6 +335,7 @@ class Node:
             b"\x10": _at_once(self.member_health.answer),
             b"\x11": _at_once(lambda _, request: self.failovers.answer(request)),
             b"\x13": _at_once(lambda _, request: self._resignations.answer(request)),
+            b"\x1c": _at_once(self.member_health.answer),
         }
         """The protocols between members, by the first byte of their requests, which is the tag in
         their codec. The daemon adds those of a push, and the services one for hardware addresses.

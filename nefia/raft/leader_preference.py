@@ -17,9 +17,9 @@ from collections.abc import Collection, Iterable, Mapping
 from enum import IntEnum
 from typing import TypeAlias
 
-from attrs import frozen
+from attrs import astuple, frozen
 
-DEFAULT_PRIORITY = 50
+MIN_PRIORITY, DEFAULT_PRIORITY, MAX_PRIORITY = 1, 50, 255
 
 
 class Ability(IntEnum):
@@ -40,6 +40,28 @@ class Ability(IntEnum):
         return self >= Ability.SUSPECT
 
 
+@frozen(order=True)
+class FailedChecks:
+    """The checks that a node fails, the gravest kind first. Less is better."""
+
+    fatal: int = 0
+    """Those that keep it from starting any service, such as a missing guard."""
+    obstacles: int = 0
+    """Those that keep it from starting some service, such as an interface that is down."""
+    can_run: int = 0
+    """The `can_run` checks without a weight. The node would start their services all the same."""
+    weight: int = 0
+    """The priority that it loses through the `can_run` checks with a weight."""
+
+    def __attrs_post_init__(self) -> None:
+        if min(astuple(self)) < 0:
+            raise ValueError("a number of failed checks is negative")
+
+
+NOT_COUNTED = FailedChecks(fatal=1000)
+"""Stands for an ineligible node that has not said how many checks it fails. It comes last."""
+
+
 @frozen
 class Eligibility:
     """How well one voter would lead."""
@@ -51,6 +73,14 @@ class Eligibility:
     """A clause that says why `ability` is not FIT, or "" if it is."""
     drift: str = ""
     """The settings in which it differs from the leader, or "". It would undo a change."""
+    failed: FailedChecks = FailedChecks()
+    """Orders UNFIT voters. `priority` already accounts for its `weight`."""
+
+    @property
+    def fitness(self) -> tuple[int, ...]:
+        """A sort key that is larger for a node that would run the services better."""
+        failed = astuple(self.failed if self.ability is Ability.UNFIT else FailedChecks())
+        return self.ability, *(-count for count in failed)
 
 
 EligibilityMap: TypeAlias = Mapping[str, Eligibility]
@@ -75,7 +105,8 @@ class TransferCandidate:
 def rank(node_id: str, eligibility: EligibilityMap) -> tuple[int, ...]:
     """Return a sort key that is larger for a better leader. Drift is worse than a past failure."""
     known = eligibility.get(node_id, UNKNOWN)
-    return min(known.ability, Ability.SUSPECT), not known.drift, known.ability, known.priority
+    ability, *checks = known.fitness
+    return min(ability, Ability.SUSPECT), *checks, not known.drift, ability, known.priority
 
 
 def best_first(voters: Collection[str], eligibility: EligibilityMap) -> list[str]:
@@ -103,7 +134,7 @@ def choose_successor(
 ) -> TransferCandidate | None:
     """Return the voter that the leader should transfer leadership to now, if any."""
     caught_up = [other for other in others if other.is_caught_up]
-    abler = [other for other in caught_up if other.eligibility.ability > leader.ability]
+    abler = [other for other in caught_up if other.eligibility.fitness > leader.fitness]
     preferred = [
         other
         for other in caught_up

@@ -197,8 +197,8 @@ FENCING_MUTANTS = (
     _mutant(
         "one failure of can_run makes a node ineligible",
         "nefia/services/checks/eligibility.py",
-        "< config.can_run_failures",
-        "< 0",
+        "needed = config.can_run_failures if",
+        "needed = 1 if",
         "tests/services/test_checks.py",
     ),
     _mutant(

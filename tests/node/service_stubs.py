@@ -388,6 +388,10 @@ class ServiceCluster:
         """For each node, whether its client-facing interface is down."""
         self.holds: dict[str, str] = defaultdict(str)
         """For each node, the reason why it may start no service."""
+        self.needs: Sequence[ServiceConfig] = NEEDS_LINK
+        """The services whose checks the nodes run. Set it before they start."""
+        self.failing: dict[str, set[str]] = defaultdict(set)
+        """For each node, the services whose `can_run` fails there."""
         self._priorities: dict[str, int] = {}
         self._names = names
         self._nursery = nursery
@@ -431,12 +435,18 @@ class ServiceCluster:
             services.append(inner)
         health = Health(process.name, process.clock, lambda: self.holds[process.name])
         health.links = StubLinks(process.clock, self.links_down[process.name])
+
+        async def can_run(config: ServiceConfig) -> str:
+            fails = config.name in self.failing[process.name]
+            return f"{config.name} could not run" if fails else ""
+
+        health.can_run = can_run
         node.services = TenureManager(node, process.clock, services, guard=guard, health=health)
         if node.may_lead:
             names = tuple(each.config.name for each in services)
             priority = self._priorities.get(process.name, DEFAULT_PRIORITY)
             node.member_health.update(services=names, priority=priority)
-            check = EligibilityCheck(node.member_health, process.clock, NEEDS_LINK, guard, health)
+            check = EligibilityCheck(node.member_health, process.clock, self.needs, guard, health)
             self._nursery.start_soon(self._run_check, process, check)
 
     async def _run_check(self, process: Process, check: EligibilityCheck) -> None:

@@ -11,6 +11,7 @@ import trio
 
 from nefia.base.clock import TrioNodeClock
 from nefia.config.schema.services import CommandConfig, HookConfig
+from nefia.raft.leader_preference import FailedChecks
 from nefia.services.checks.eligibility import EligibilityCheck
 from nefia.services.checks.health import Health
 from tests.processes import free_ports
@@ -111,6 +112,8 @@ async def test_ready_counts_only_at_the_start_and_has_its_time(health, tmp_path)
         ({}, "+-+--+---+", "        X "),
         ({}, "--+-", "XX  "),
         ({"can_run_failures": 1}, "+-+", " X "),
+        ({"can_run_successes": 2}, "+---+-++-", "   XXXX  "),
+        ({"can_run_successes": 3}, "-+++", "XXX "),
     ],
 )
 async def test_can_run_has_a_threshold(autojump_clock, nursery, values, results, unfit) -> None:
@@ -119,7 +122,7 @@ async def test_can_run_has_a_threshold(autojump_clock, nursery, values, results,
     async def can_run(_config):
         return "" if next(outcomes) == "+" else "no route"
 
-    own = SimpleNamespace(may_lead=True, reason="")
+    own = SimpleNamespace(may_lead=True, reason="", failed=FailedChecks())
     member_health = SimpleNamespace(own=own, update=vars(own).update)
     links = SimpleNamespace(changed=trio.Event(), is_known=True)
     health = SimpleNamespace(can_run=can_run, links=links, hold=str, obstacle=lambda _: "")

@@ -35,6 +35,7 @@ MAX_VARIABLES = 100
 SHORTEST = "10ms"
 LONGEST = "10m"
 MAX_CHECK_FAILURES = 100
+MAX_WEIGHT = 253
 SHORTEST_KEEPALIVE = "1s"
 LONGEST_KEEPALIVE = "18h"
 MAX_INTERFACE_CHARACTERS = 127
@@ -217,6 +218,17 @@ class ServiceBase:
         3,
         "After this many failed eligibility checks in a row, the node is not eligible to lead. "
         "Before the first success, one failure is enough.",
+    )
+    can_run_successes: int = setting(
+        whole_number(1, MAX_CHECK_FAILURES),
+        1,
+        "Once the eligibility checks count as failed, they must pass this many times in a row.",
+    )
+    can_run_weight: int = setting(
+        whole_number(-MAX_WEIGHT, MAX_WEIGHT),
+        0,
+        "Unless it is 0, the eligibility checks change the node's `priority` and leave it "
+        "eligible. A positive weight is added while they pass, and a negative one while they fail.",
     )
 
     @property

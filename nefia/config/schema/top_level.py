@@ -31,7 +31,7 @@ from nefia.config.schema.keys import (
 from nefia.config.schema.reactor import ReactorConfig
 from nefia.config.schema.services import AddressConfig, CommandConfig, HookConfig, WireguardConfig
 from nefia.config.schema.systemd import SystemdConfig
-from nefia.raft.leader_preference import DEFAULT_PRIORITY
+from nefia.raft.leader_preference import DEFAULT_PRIORITY, MAX_PRIORITY, MIN_PRIORITY
 from nefia.tls.keystore import TlsFiles
 
 ServiceConfig: TypeAlias = (
@@ -51,7 +51,6 @@ EXTERNAL_KINDS = frozenset(KINDS) - {"reactor"}
 """The kinds of services that the guard starts and stops."""
 
 MAX_SERVICES = 128
-MAX_PRIORITY = 100
 MAX_PEERS = 100
 SHORTEST = "10ms"
 """With shorter timeouts, an ordinary machine's scheduling delays would cause elections."""
@@ -318,7 +317,7 @@ class Config:
         "and a new cluster derives one from its first node's memory.",
     )
     priority: int = setting(
-        whole_number(1, MAX_PRIORITY),
+        whole_number(MIN_PRIORITY, MAX_PRIORITY),
         DEFAULT_PRIORITY,
         "The eligible node with the highest priority becomes the leader, and takes leadership "
         "back when it returns (preemption). Nodes of equal priority never preempt each other. A "

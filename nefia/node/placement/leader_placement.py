@@ -80,6 +80,8 @@ class LeaderPlacement:
         """Since when each other voter has been FIT and caught up without a break."""
         self._could_serve: dict[str, bool] = {}
         """For each member, whether it was eligible at the last check."""
+        self._lost_weight: dict[str, int] = {}
+        """For each member, its `FailedChecks.weight` at the last check."""
         self._write_failed = False
         """True if a write has failed since the last check."""
         self._given_up: set[str] = set()
@@ -92,7 +94,7 @@ class LeaderPlacement:
     # The loop.
 
     async def run(self) -> None:
-        self._steady_since, self._could_serve = {}, {}
+        self._steady_since, self._could_serve, self._lost_weight = {}, {}, {}
         self._given_up, self._has_yielded = set(), False
         await self._assess_predecessor()
         while True:
@@ -131,10 +133,10 @@ class LeaderPlacement:
         node_id, services = self._replica.raft.node_id, self._services()
         own = self._replica.raft.eligibility.get(node_id, UNKNOWN)
         lacks_services = own.ability is Ability.UNFIT and not self._member_health.own.reason
-        if lacks_services and self._could_serve.get(node_id, False):
-            return Eligibility(Ability.FIT, own.priority)
-        if own.ability is Ability.SUSPECT and (services.has_no_failure or services.is_held):
-            return Eligibility(Ability.FIT, own.priority)
+        has_dropped_them = lacks_services and self._could_serve.get(node_id, False)
+        works = own.ability is Ability.SUSPECT and (services.has_no_failure or services.is_held)
+        if has_dropped_them or works:
+            return Eligibility(Ability.FIT, own.priority, failed=own.failed)
         return own
 
     @property
@@ -204,13 +206,23 @@ class LeaderPlacement:
         placement = self._member_health.placement
         if voter in placement.passed_over:
             return math.inf
-        return placement.faults.get(voter, Faults()).failback_delay_ms(self._now_ms()) / 1000
+        faults, now_ms = placement.faults.get(voter, Faults()), self._now_ms()
+        delay_ms = faults.failback_delay_ms(now_ms)
+        is_better = self._own.failed.weight > self._weight_lost_by(voter)
+        if is_better and (not faults.count or now_ms >= faults.at_ms + delay_ms):
+            return 0.0  # A weighted check fails here, so this is a failover and no failback.
+        return delay_ms / 1000
+
+    def _weight_lost_by(self, node_id: str) -> int:
+        return self._replica.raft.eligibility.get(node_id, UNKNOWN).failed.weight
 
     async def _transfer_to(self, to: TransferCandidate) -> None:
         own = self._own
         reason = own.reason or "a service does not work here"
         if own.ability is to.eligibility.ability is Ability.FIT:
             reason = f"{to.node_id} has the higher priority"
+        elif own.ability is to.eligibility.ability is Ability.UNFIT:
+            reason = f"{to.node_id} fails fewer or less grave checks; here {reason}"
         _log.info("leader_makes_way", to=to.node_id, reason=reason)
         # Record the target first: if it cannot win, this node no longer leads when that shows.
         await self._write(Remember(SERVED, CALLED, to.node_id))
@@ -289,6 +301,19 @@ class LeaderPlacement:
             if could and not can and self._member_health.has_failed(node_id):
                 await self._note_fault(node_id, is_suspect=True)
             self._could_serve[node_id] = can and self._member_health.is_examined(node_id)
+            await self._record_weight(node_id)
+
+    async def _record_weight(self, node_id: str) -> None:
+        """Count a weighted check that begins to fail as a fault, which delays the failback."""
+        lost = self._weight_lost_by(node_id)
+        if not self._member_health.is_examined(node_id):
+            self._lost_weight.pop(node_id, None)
+            return
+        before, self._lost_weight[node_id] = self._lost_weight.get(node_id, lost), lost
+        if lost != before:
+            self._steady_since.pop(node_id, None)
+        if lost > before:
+            await self._note_fault(node_id, is_suspect=False)
 
     async def _record_services(self) -> None:
         """Record this node's services as those that every eligible node must have.

@@ -23,7 +23,15 @@ from nefia.base.errors import NefiaError
 from nefia.net.handshake import Welcome
 from nefia.node.replication.replica import Replica
 from nefia.raft.configuration import Configuration
-from nefia.raft.leader_preference import DEFAULT_PRIORITY, Ability, Eligibility
+from nefia.raft.leader_preference import (
+    DEFAULT_PRIORITY,
+    MAX_PRIORITY,
+    MIN_PRIORITY,
+    NOT_COUNTED,
+    Ability,
+    Eligibility,
+    FailedChecks,
+)
 from nefia.state.cluster.placement import AUTO_FAILURES, PlacementState
 from nefia.state.cluster.service_lease import ServiceLease
 from nefia.state.codec import Codec, Malformed
@@ -34,7 +42,7 @@ MAX_REASON_CHARACTERS = 300
 MAX_SERVICES, MAX_NAME_CHARACTERS = 128, 32
 MAX_REPORT_BYTES = 16 * 1024
 MAX_PROBLEMS = 8
-REPORT_LEVEL = 3
+REPORT_LEVEL, CHECKS_LEVEL = 3, 4
 
 R = TypeVar("R", bound="BasicReport")
 
@@ -69,8 +77,8 @@ class BasicReport:
 
 
 @frozen(kw_only=True)
-class HealthReport(BasicReport):
-    """The whole report, which members below `REPORT_LEVEL` cannot read and do not send."""
+class Level3Report(BasicReport):
+    """The report that members of `REPORT_LEVEL` read and send."""
 
     settings: str = field(default="", validator=max_len(MAX_REASON_CHARACTERS))
     """The digest of its configuration (`node.monitors.config_drift`)."""
@@ -78,11 +86,31 @@ class HealthReport(BasicReport):
     """The term in which it runs all services now, or 0 (`node.placement.failovers`)."""
 
 
-_CODEC: Codec[BasicReport] = Codec({3: BasicReport, 16: HealthReport}, MAX_REPORT_BYTES)
+@frozen(kw_only=True)
+class HealthReport(Level3Report):
+    """The whole report, which members below `CHECKS_LEVEL` cannot read and do not send."""
+
+    failed: FailedChecks = field(factory=FailedChecks)
+    weight: int = 0
+    """What its weighted checks add to `priority` now. It may be negative."""
+
+    @property
+    def weighted_priority(self) -> int:
+        return max(MIN_PRIORITY, min(self.priority + self.weight, MAX_PRIORITY))
+
+
+_CODEC: Codec[BasicReport] = Codec(
+    {3: BasicReport, 16: Level3Report, 28: HealthReport}, MAX_REPORT_BYTES
+)
 
 
 def _as(kind: type[R], report: BasicReport) -> R:
-    """Convert a report, by dropping fields or by adding their defaults."""
+    """Convert a report, by dropping fields or by adding their defaults.
+
+    All versions must see the same priority, or they would pass the leadership back and forth.
+    """
+    if isinstance(report, HealthReport) and kind is not HealthReport:
+        report = evolve(report, priority=report.weighted_priority)
     shared = fields_dict(kind).keys() & fields_dict(type(report)).keys()
     return kind(**{name: getattr(report, name) for name in shared})
 
@@ -225,7 +253,10 @@ class MemberHealth:
         return [peer for peer in idle if self._sent.get(peer) != self.own]
 
     async def _send(self, peer: str, report: HealthReport) -> None:
-        readable = report if peer in self.connected(REPORT_LEVEL) else _as(BasicReport, report)
+        readable: BasicReport = report
+        if peer not in self.connected(CHECKS_LEVEL):
+            is_level_3 = peer in self.connected(REPORT_LEVEL)
+            readable = _as(Level3Report if is_level_3 else BasicReport, report)
         try:
             answer = await self._ask(peer, _CODEC.encode(readable), SEND_SECONDS)
             self._store(peer, _CODEC.decode(answer))
@@ -273,9 +304,15 @@ class MemberHealth:
     def _eligibility_of(self, node_id: str) -> Eligibility:
         report = self.report_of(node_id)
         if report is None:
-            return Eligibility(Ability.UNFIT, reason="it has not reported its health yet")
+            reason = "it has not reported its health yet"
+            return Eligibility(Ability.UNFIT, reason=reason, failed=NOT_COUNTED)
         ability, reason = self._assess(node_id, report)
-        return Eligibility(ability, report.priority, reason, self.drift_of(node_id))
+        failed = report.failed
+        if report.reason and failed == FailedChecks():  # It runs an earlier version.
+            failed = NOT_COUNTED
+        failed = evolve(failed, obstacles=failed.obstacles + len(self.missing_services(report)))
+        drift = self.drift_of(node_id)
+        return Eligibility(ability, report.weighted_priority, reason, drift, failed)
 
     def _assess(self, node_id: str, report: HealthReport) -> tuple[Ability, str]:
         placement = self.placement

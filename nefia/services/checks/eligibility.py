@@ -1,8 +1,9 @@
 """Checks if this node is eligible to lead, and reports that to `node.placement.member_health`.
 
 A node is eligible if its guard is available, the interfaces of its virtual IPs are up, the files,
-programs and units of its services are usable, each `can_run` succeeds, and no hold on its services
-lasts. The other conditions, such as a drain, are in the replicated state.
+programs and units of its services are usable, each `can_run` without a weight succeeds, and no hold
+on its services lasts. The other conditions, such as a drain, are in the replicated state. The
+failed checks are also counted, so that the least affected node leads while none is eligible.
 """
 
 from __future__ import annotations
@@ -12,7 +13,9 @@ import os
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 
+import structlog
 import trio
+from attrs import define
 
 from nefia.base.clock import NodeClock, sleep, tick
 from nefia.base.text import printable
@@ -22,6 +25,7 @@ from nefia.config.service_files import files_in_keys
 from nefia.config.validation.cluster import needs_nftables
 from nefia.config.validation.service_programs import NEEDED_TO_START, missing_programs
 from nefia.node.placement.member_health import MAX_REASON_CHARACTERS, MemberHealth
+from nefia.raft.leader_preference import FailedChecks
 from nefia.services.checks.health import Health
 from nefia.services.fencing_status import NFTABLES_NEEDED
 from nefia.services.interface import Guard
@@ -39,6 +43,27 @@ MAX_HUNG_THREADS = 2
 HOLD_GRACE_SECONDS = 5.0
 """Every `config push` holds the services for a moment, which must not move the leadership."""
 HOLD_CHECK_SECONDS = 1.0
+FATAL = ("guard", "hold")
+"""The checks whose failure keeps every service from starting."""
+LINK, CAN_RUN, WEIGHTED = "link of ", "can_run of ", "weighted can_run of "
+"""The prefixes of the checks that each service has for itself."""
+
+_log = structlog.get_logger("nefia.services")
+
+
+@define
+class _Verdict:
+    """Whether a service's `can_run` counts as failed. Only a run of other results changes that."""
+
+    error: str
+    contrary: int = 0
+    """The results in a row that have contradicted the verdict."""
+
+    def add(self, error: str, config: ServiceConfig) -> None:
+        self.contrary = self.contrary + 1 if bool(error) != bool(self.error) else 0
+        needed = config.can_run_failures if error else config.can_run_successes
+        if not 0 < self.contrary < needed:
+            self.error, self.contrary = error, 0
 
 
 class EligibilityCheck:
@@ -62,10 +87,12 @@ class EligibilityCheck:
         self._health = health
         self._reasons: dict[str, str] = {}
         """The latest result of each check: the reason why this node is not eligible, or ""."""
+        self._standing: dict[str, str] = {}
+        """The failures from before a reload, which stand until every check has a new result."""
         self._pending: set[str] = set()
         """The checks that have no result yet."""
-        self._failures: dict[str, int] = {}
-        """For each service whose `can_run` has ever succeeded, its failures in a row since."""
+        self._verdicts: dict[str, _Verdict] = {}
+        """By service. The first result is the first verdict."""
         self._held_since = math.inf
         self._threads = trio.CapacityLimiter(MAX_HUNG_THREADS)
         self._reconfigured = trio.Event()
@@ -84,8 +111,8 @@ class EligibilityCheck:
             self._reconfigured = trio.Event()
             async with trio.open_nursery() as nursery:
                 checks = dict(self._checks())
-                # The previous reason stands until every check has a new result.
-                self._reasons = dict.fromkeys(checks, self._member_health.own.reason)
+                self._standing = self._failing
+                self._reasons = dict.fromkeys(checks, "")
                 self._pending = {*checks}
                 for check in checks.values():
                     nursery.start_soon(check)
@@ -109,16 +136,35 @@ class EligibilityCheck:
         for config in self._configs:
             if config.has_can_run:
                 ask = partial(self._can_run, config)
-                name = f"can_run of {config.name}"
+                name = (WEIGHTED if config.can_run_weight else CAN_RUN) + config.name
                 yield name, partial(self._repeat, name, ask, config.check_interval, sleep)
+
+    @property
+    def _failing(self) -> dict[str, str]:
+        """The reason of each check that counts as failed."""
+        return self._standing | {what: why for what, why in self._reasons.items() if why}
 
     def _report(self, what: str, reason: str) -> None:
         self._reasons[what] = reason
-        found = next(filter(None, self._reasons.values()), "")
-        self._member_health.update(reason=printable(found, MAX_REASON_CHARACTERS - len("...")))
         self._pending.discard(what)
         if not self._pending:
-            self._member_health.update(is_examined=True)
+            self._standing = {}
+        failing = self._failing
+        vital = {what: why for what, why in failing.items() if not what.startswith(WEIGHTED)}
+        reason = "; ".join(dict.fromkeys(vital.values()))
+        changes: dict[str, object] = {
+            "reason": printable(reason, MAX_REASON_CHARACTERS - len("..."))
+        }
+        fatal = sum(what in FATAL for what in vital)
+        can_run = sum(what.startswith(CAN_RUN) for what in vital)
+        lost = self._member_health.own.failed.weight
+        if not self._pending:
+            weights = {WEIGHTED + each.name: each.can_run_weight for each in self._configs}
+            lost = sum(abs(weights.get(what, 0)) for what in failing)
+            most = sum(max(each.can_run_weight, 0) for each in self._configs if each.has_can_run)
+            changes |= {"weight": most - lost, "is_examined": True}
+        failed = FailedChecks(fatal, len(vital) - fatal - can_run, can_run, lost)
+        self._member_health.update(failed=failed, **changes)
 
     async def _watch_guard(self, guard: Guard) -> None:
         while True:
@@ -139,8 +185,9 @@ class EligibilityCheck:
         while True:
             changed = links.changed
             if links.is_known:
-                down = (self._health.obstacle(config) for config in self._configs)
-                self._report("links", next(filter(None, down), ""))
+                for config in self._configs:
+                    self._reasons[LINK + config.name] = self._health.obstacle(config)
+                self._report("links", "")
             await changed.wait()
 
     async def _repeat(
@@ -160,15 +207,14 @@ class EligibilityCheck:
         return hold if now >= self._held_since + HOLD_GRACE_SECONDS else ""
 
     async def _can_run(self, config: ServiceConfig) -> str:
-        """After a success, fewer failures in a row than `can_run_failures` do not count."""
         error = await self._health.can_run(config)
-        if not error:
-            self._failures[config.name] = 0
-        elif config.name in self._failures:
-            self._failures[config.name] += 1
-            if self._failures[config.name] < config.can_run_failures:
-                return ""
-        return error
+        had_failed = config.name in self._verdicts and bool(self._verdicts[config.name].error)
+        verdict = self._verdicts.setdefault(config.name, _Verdict(error))
+        verdict.add(error, config)
+        if config.can_run_weight and had_failed != bool(verdict.error):
+            result = verdict.error or "it passes again"
+            _log.warning("weighted_check_changed", service=config.name, result=result)
+        return verdict.error
 
     async def _unreadable(self) -> str:
         """Check the files in a thread, since a disk may hang."""

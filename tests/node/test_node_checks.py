@@ -1,0 +1,137 @@
+"""The node that fails the fewest checks leads, and weighted checks change priorities."""
+
+import pytest
+import trio
+from attrs import evolve
+
+from nefia.config.schema.services import HookConfig
+from nefia.node.placement.member_health import HealthReport
+from nefia.state.codec import Codec
+from tests.node.service_stubs import NEEDS_LINK, ServiceCluster
+from tests.node.test_node_auto import leaders
+from tests.node.test_node_placement import known, run_on
+
+NODES = ("n1", "n2", "n3")
+
+
+async def form(nodes, nursery, **weights):
+    """Form a cluster whose nodes have one `can_run` for each name in `weights`."""
+    services = ServiceCluster(nodes, nursery)
+    check = {"can_run": ("true",), "check_interval": 0.25, "can_run_failures": 1}
+    hooks = [HookConfig(name=name, can_run_weight=it, **check) for name, it in weights.items()]
+    services.needs = [*NEEDS_LINK, *hooks]
+    await nodes.form(*NODES)
+    await run_on(services, "n1")
+    return services
+
+
+async def fail(services, check, *names):
+    for name in names:
+        services.failing[name].add(check)
+        await trio.sleep(1)
+
+
+def priorities(services, seen_by):
+    eligibility = services.cluster.up[seen_by].raft.eligibility
+    return [eligibility[name].priority for name in NODES]
+
+
+@pytest.mark.parametrize("weight", [0, -10])
+async def test_the_node_that_fails_fewer_checks_takes_over(nodes, nursery, weight):
+    services = await form(nodes, nursery, upstream=0, proxy=weight)
+    await fail(services, "upstream", "n3", "n2", "n1")
+    assert leaders(services) == ["n1"]
+    await fail(services, "proxy", "n2", "n1")
+    assert {life.node for life in services.lives.running()} == {"n3"}
+    services.failing["n1"].remove("proxy")
+    await trio.sleep(3)
+    assert leaders(services) == ["n1", "n3"], "an equal node does not take them back"
+    assert not services.lives.overlaps()
+
+
+async def test_a_node_names_all_checks_that_it_fails(nodes, nursery):
+    services = await form(nodes, nursery, upstream=0, proxy=0)
+    services.failing["n2"] |= {"upstream", "proxy"}
+    await trio.sleep(1)
+    members = (await nodes.ask("n1", "members"))["members"]
+    assert members[1]["unfit_because"] == "upstream could not run; proxy could not run"
+
+
+async def test_what_keeps_services_from_starting_outweighs_any_can_run(nodes, nursery):
+    services = await form(nodes, nursery, upstream=0, proxy=0)
+    services.guards["n2"].vanish()
+    services.links_down["n3"].set(True)
+    await known(services, "n2", "UNFIT")
+    await fail(services, "upstream", "n1")
+    await fail(services, "proxy", "n1")
+    assert leaders(services) == ["n1"]
+    services.guards["n1"].vanish()
+    await trio.sleep(3)
+    assert leaders(services) == ["n1", "n3"]
+
+
+@pytest.mark.parametrize(
+    ("weight", "passing", "failing"),
+    [(-20, [100, 90, 50], 80), (20, [120, 110, 70], 100), (200, [255, 255, 250], 100)],
+)
+async def test_a_weighted_check_moves_the_services_at_once(
+    nodes, nursery, weight, passing, failing
+):
+    services = await form(nodes, nursery, proxy=weight)
+    services.prefer("n1", 100)
+    services.prefer("n2", 90)
+    await trio.sleep(1)
+    assert priorities(services, "n3") == passing
+    await fail(services, "proxy", "n1")
+    assert priorities(services, "n3") == [failing, *passing[1:]]
+    assert nodes.up["n3"].raft.eligibility["n1"].ability.name == "FIT"
+    assert {life.node for life in services.lives.running()} == {"n2"}
+
+
+async def test_a_weight_that_leaves_the_highest_priority_moves_nothing(nodes, nursery):
+    services = await form(nodes, nursery, proxy=-20)
+    services.prefer("n1", 70)
+    await fail(services, "proxy", "n1")
+    await trio.sleep(2)
+    assert leaders(services) == ["n1"]
+
+
+async def test_a_weighted_check_overrides_an_operators_switchover(nodes, nursery):
+    services = await form(nodes, nursery, proxy=-20)
+    await nodes.ask("n1", "drain", id="n3")
+    await nodes.ask("n1", "transfer_leader", to="n2")
+    await run_on(services, "n2")
+    await fail(services, "proxy", "n2")
+    assert leaders(services) == ["n1", "n2", "n1"]
+
+
+async def test_a_flapping_weighted_check_moves_the_services_once(nodes, nursery, monkeypatch):
+    monkeypatch.setattr("nefia.state.cluster.placement.FIRST_FAILBACK_MS", 4000)
+    monkeypatch.setattr("nefia.state.cluster.placement.SECOND_FAILBACK_MS", 4000)
+    monkeypatch.setattr("nefia.node.placement.leader_placement.ONE_FAULT_MS", 1000)
+    services = await form(nodes, nursery, proxy=-20, minor=-1)
+    services.prefer("n1", 60)
+    await fail(services, "minor", "n2", "n3")
+    for _ in range(4):
+        await fail(services, "proxy", "n1")
+        services.failing["n1"].clear()
+        await trio.sleep(1)
+    assert leaders(services) == ["n1", "n2"]
+    await run_on(services, "n1")
+
+
+async def test_an_earlier_version_sees_the_weighted_priority_and_gets_no_counts(nodes, nursery):
+    nodes.settings = evolve(nodes.settings, features=3)
+    services = await form(nodes, nursery, proxy=-20, upstream=0, other=0)
+    await fail(services, "proxy", "n2")
+    assert priorities(services, "n3") == [50, 30, 50]
+    await fail(services, "upstream", "n3", "n2", "n1")
+    await fail(services, "other", "n1")
+    assert leaders(services) == ["n1"], "the others might fail even more"
+
+
+def test_a_negative_count_is_refused():
+    codec = Codec({1: HealthReport})
+    encoded = codec.encode(HealthReport())
+    with pytest.raises(ValueError, match="negative"):
+        codec.decode(encoded.replace(b"\x94\x00", b"\x94\xff"))
