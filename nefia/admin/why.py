@@ -321,7 +321,7 @@ def _not_eligible(status: Status) -> str:
     said = f"{status['node_id']} {verdict}: {fitness['unfit_because']}"
     if fitness["fitness"] == "suspect" and said.endswith("times in a row"):
         said += f"; once that is fixed, nefia cluster transfer-leader --to {status['node_id']} "
-        said += "or a change of its configuration clears this"
+        said += "or a change of its configuration clears this, as does a long run of the service"
     return said
 
 

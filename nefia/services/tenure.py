@@ -326,6 +326,8 @@ class TenureManager(LeaderServices):
                 return
             end = await self._tenure(term)
             _log.info("tenure_ended", term=term, reason=end.value)
+        if end is _End.REFUSED:
+            await self._node.placement.guard_refused()
         if self._stop_reason is None:
             self._replica.resign(end.value)
 

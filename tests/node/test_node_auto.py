@@ -5,10 +5,11 @@ import trio
 from attrs import evolve
 
 from nefia.admin.why import explain
+from nefia.base.errors import GuardLost
 from nefia.node.placement import leader_placement
 from nefia.raft.effects import Role
 from tests.node.service_stubs import ServiceCluster
-from tests.node.test_node_placement import run_on
+from tests.node.test_node_placement import known, run_on
 from tests.node.test_node_reload import A, B, C, D
 
 
@@ -18,6 +19,18 @@ async def services(nodes, nursery):
     await nodes.form("n1", "n2", "n3")
     await run_on(made, "n1")
     return made
+
+
+@pytest.fixture
+def short_waits(monkeypatch):
+    monkeypatch.setattr("nefia.state.cluster.placement.FIRST_RECOVERY_MS", 3000, raising=False)
+    monkeypatch.setattr("nefia.state.cluster.placement.ELSEWHERE_MS", 5000, raising=False)
+    monkeypatch.setattr("nefia.state.cluster.placement.FIRST_FAILBACK_MS", 1000)
+    monkeypatch.setattr(leader_placement, "ATTEMPTS_CHECK_SECONDS", 1)
+
+
+async def fitness(services):
+    return [each["fitness"] for each in (await services.cluster.ask("n3", "members"))["members"]]
 
 
 def stub(services, node, name):
@@ -230,9 +243,7 @@ async def test_a_node_that_comes_back_is_tried_too(services):
 
 
 @pytest.mark.parametrize("broken", [("n1", "n2"), ("n1", "n2", "n3")])
-async def test_a_failure_after_a_long_run_begins_a_new_round(services, monkeypatch, broken):
-    monkeypatch.setattr(leader_placement, "FAULT_EXPIRY_MS", 5000)
-    monkeypatch.setattr(leader_placement, "ATTEMPTS_CHECK_SECONDS", 1)
+async def test_a_failure_after_a_long_run_begins_a_new_round(services, short_waits, broken):
     break_on(services, "a", *broken)
     await trio.sleep(6)
     repair(services, "a")
@@ -240,3 +251,83 @@ async def test_a_failure_after_a_long_run_begins_a_new_round(services, monkeypat
     break_on(services, "a", "n3")
     await run_on(services, "n1")
     assert leaders(services) == ["n1", "n2", "n3", "n1"]
+
+
+async def test_no_node_stays_suspect_after_a_common_fault_is_repaired(services):
+    break_on(services, "a", "n1", "n2", "n3")
+    await trio.sleep(6)
+    repair(services, "a")
+    await run_on(services, "n3")
+    await trio.sleep(25)
+    assert await fitness(services) == ["suspect"] * 3
+    await trio.sleep(11)
+    assert await fitness(services) == ["fit"] * 3
+    assert leaders(services) == ["n1", "n2", "n3"]
+
+
+async def test_a_fault_that_returns_needs_a_longer_run_to_be_forgotten(services, short_waits):
+    for rounds, seconds in ((1, 4.5), (2, 3)):
+        break_on(services, "a", "n1", "n2", "n3")
+        await trio.sleep(6)
+        repair(services, "a")
+        await run_on(services, services.cluster.leader)
+        if rounds == 2:
+            await trio.sleep(4.5)
+            assert await fitness(services) == ["suspect"] * 3
+        await trio.sleep(seconds)
+        assert await fitness(services) == ["fit"] * 3
+
+
+async def test_a_node_that_may_still_be_broken_becomes_fit_but_does_not_preempt(
+    services, short_waits
+):
+    services.prefer("n1", 90)
+    break_on(services, "a", "n1")
+    await trio.sleep(12)
+    assert await fitness(services) == ["fit"] * 3
+    assert leaders(services) == ["n1", "n2"]
+
+
+async def test_a_suspect_leader_does_not_keep_trying_a_guard_that_refuses(services):
+    await services.cluster.ask("n1", "drain", id="n3")
+    break_on(services, "a", "n1")
+    await run_on(services, "n2")
+    repair(services, "a")
+
+    async def refuse(*_):
+        raise GuardLost("it does not answer")
+
+    services.guards["n2"].begin = refuse
+    services.guards["n2"].vanish()
+    await trio.sleep(0.1)
+    services.guards["n2"].return_()
+    await trio.sleep(3)
+    assert leaders(services) == ["n1", "n2", "n1"]
+    assert [life.node for life in services.lives.running()] == ["n1", "n1"]
+
+
+async def test_a_late_answer_does_not_hide_that_a_node_has_lost_its_guard(services):
+    """The suspect node would keep transferring to it, and get the leadership back each time."""
+    await services.cluster.ask("n1", "drain", id="n3")
+    break_on(services, "a", "n1")
+    await run_on(services, "n2")
+    repair(services, "a")
+    health = services.cluster.up["n1"].node.member_health
+    ask, may_arrive = health._ask, trio.Event()
+
+    async def ask_slowly(*args):
+        answer = await ask(*args)
+        await may_arrive.wait()
+        return answer
+
+    health._ask = ask_slowly
+    health.peer_connected("n2")
+    await trio.sleep(0.1)
+    services.guards["n2"].vanish()
+    await known(services, "n2", "UNFIT")
+    may_arrive.set()
+    await trio.sleep(0.001)
+    assert health.report_of("n2").reason
+    await trio.sleep(3)
+    assert leaders(services) == ["n1", "n2", "n1"]
+    assert [life.node for life in services.lives.running()] == ["n1", "n1"]

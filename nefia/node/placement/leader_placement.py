@@ -32,7 +32,6 @@ from nefia.raft.leader_preference import (
 from nefia.state.cluster.placement import (
     CALLED,
     DRAINED,
-    FAULT_EXPIRY_MS,
     FAULTS,
     NODE,
     PASSED_OVER,
@@ -49,7 +48,7 @@ from nefia.state.records import Refusal
 CHECK_SECONDS = 1.0
 URGENT_CHECK_SECONDS = 0.05
 """The interval while this node is ineligible and a better voter only has to catch up."""
-ATTEMPTS_CHECK_SECONDS = 60.0
+ATTEMPTS_CHECK_SECONDS = 5.0
 """The interval while a service that has moved may come to count as working."""
 RETRY_SECONDS = 1.0
 """The pause after a failed transfer."""
@@ -337,14 +336,20 @@ class LeaderPlacement:
         services, health = self._services(), self._member_health
         if services.has_no_failure:
             self._given_up, self._has_yielded = set(), False
+        faults = health.placement.faults.get(health.node_id, Faults())
         for name, attempts in health.placement.attempts.items():
-            has_worked = services.running_seconds(name) * 1000 >= FAULT_EXPIRY_MS
+            has_given_up = name in health.failed_services(health.node_id)
+            needed_ms = faults.recovery_ms(self._now_ms(), has_given_up=has_given_up)
+            has_worked = services.running_seconds(name) * 1000 >= needed_ms
             # If it works on a node that had given up, its failures say nothing about any node.
-            is_common = has_worked and name in health.failed_services(health.node_id)
+            is_common = has_worked and has_given_up
             if is_common or name not in (*health.placement.services, *health.own.services):
                 await self._write(Attempts().stored_for(name))
-            elif has_worked and not attempts.is_over:
-                await self._write(evolve(attempts, is_over=True).stored_for(name))
+            elif has_worked:
+                # Nothing shows that those nodes are repaired, so they must not preempt this one.
+                untested = sorted(attempts.nodes.keys() - {health.node_id})
+                passed_over = [Remember(PASSED_OVER, each, YES) for each in untested]
+                await self._write(*passed_over, Attempts().stored_for(name))
             elif changed := [
                 node_id
                 for node_id, digest in attempts.nodes.items()
@@ -384,11 +389,18 @@ class LeaderPlacement:
         self._has_yielded = True
         self._member_health.notify()
 
+    async def guard_refused(self) -> None:
+        """Record that this leader's guard has refused a tenure, although it seems available.
+
+        Otherwise a suspect successor would transfer the leadership straight back.
+        """
+        await self._note_fault(self._replica.raft.node_id, is_suspect=True)
+
     async def give_up(self, service: str, *, has_run: bool) -> bool:
         """Record that a service with `on_failure: auto` keeps failing on this leader.
 
-        That makes this node suspect until its configuration changes, so the services move to a node
-        that has not given up on it. Once all have, they stay.
+        That makes this node suspect until `_record_recoveries` ends that, so the services move to a
+        node that has not given up on it. Once all have, they stay.
 
         Returns True if they stay, and the later services may start without this one. That is so if
         it `has_run` on some node that gave up, where `retry` would have left them running.
@@ -397,6 +409,7 @@ class LeaderPlacement:
         attempts = health.placement.attempts.get(service, Attempts())
         more = attempts.with_node(health.node_id, health.own.settings, has_run=has_run)
         if more != attempts:
+            await self._note_fault(health.node_id, is_suspect=False)
             await self._write(more.stored_for(service))
         self._given_up.add(service)
         health.notify()

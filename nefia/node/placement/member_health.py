@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import math
 import operator
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
@@ -149,7 +150,9 @@ class MemberHealth:
         self._reports: dict[str, HealthReport] = {}
         """The latest report of each other member."""
         self._sent: dict[str, HealthReport] = {}
-        """The report that each member last received from this node, on the current connection."""
+        """The report that each member has, or is being sent, on the current connection."""
+        self._requests: Counter[str] = Counter()
+        """How many reports each member has sent unasked."""
         self._sending: set[str] = set()
         self._wake = trio.Event()
         self._seen: tuple[ServiceLease, int, Configuration] | None = None
@@ -257,11 +260,13 @@ class MemberHealth:
         if peer not in self.connected(CHECKS_LEVEL):
             is_level_3 = peer in self.connected(REPORT_LEVEL)
             readable = _as(Level3Report if is_level_3 else BasicReport, report)
+        self._sent[peer], requests = report, self._requests[peer]
         try:
-            answer = await self._ask(peer, _CODEC.encode(readable), SEND_SECONDS)
-            self._store(peer, _CODEC.decode(answer))
-            self._sent[peer] = report
+            answer = _CODEC.decode(await self._ask(peer, _CODEC.encode(readable), SEND_SECONDS))
+            if requests == self._requests[peer]:  # Otherwise a newer report may have overtaken it.
+                self._store(peer, answer)
         except (NefiaError, Malformed) as error:
+            self._sent.pop(peer, None)
             _log.debug("fitness_not_told", peer=peer, reason=str(error))
             await sleep(self._clock, RETRY_SECONDS)
         finally:
@@ -271,6 +276,9 @@ class MemberHealth:
     def answer(self, peer: str, request: bytes) -> bytes:
         """Store the report of `peer` and return this node's. Raises Malformed."""
         received = _CODEC.decode(request)
+        self._requests[peer] += 1
+        if self._sent.get(peer, self.own) != self.own:  # It now gets another than the one sent.
+            del self._sent[peer]
         self._store(peer, received)
         return _CODEC.encode(_as(type(received), self.own))
 

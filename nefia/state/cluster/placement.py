@@ -28,8 +28,8 @@ ATTEMPTS = f"{OWN_PREFIX}attempts"
 ATTEMPTS_LEVEL = 3
 """The feature level from which every member heeds `ATTEMPTS`."""
 PASSED_OVER = f"{OWN_PREFIX}passed over"
-"""The keys are the nodes from which an operator has transferred leadership. Their priority is
-ignored until the next failure."""
+"""The keys are the nodes from which an operator has transferred leadership, or that gave up on a
+service and may not be repaired yet. Their priority is ignored until the next failure."""
 SERVED = f"{OWN_PREFIX}served"
 """Holds the keys below, for `PlacementState.served`, `.services` and `.called`."""
 NODE, SERVICES, CALLED = "node", "services", "called"
@@ -47,6 +47,11 @@ FAULT_EXPIRY_MS = HOUR_MS
 """A node's faults stop counting after this long without another."""
 AUTO_FAILURES = 3
 """After this many failures in a row, `on_failure: auto` tries another node."""
+FIRST_RECOVERY_MS = 30 * SECOND_MS
+"""A service that runs this long on a node that had given up on it is repaired. The time doubles
+with each of that node's recent faults, so that a recurring failure tours the nodes ever less."""
+ELSEWHERE_MS = MAX_SUSPICION_MS
+"""The least time instead, if the service runs on a node that had not given up on it."""
 
 _Time = Annotated[int, msgspec.Meta(ge=0, le=MAX_TIME_MS)]
 
@@ -82,6 +87,11 @@ class Faults:
         again = self.counted(now_ms) - 1
         return SECOND_FAILBACK_MS << (again - 1) if again > 0 else FIRST_FAILBACK_MS
 
+    def recovery_ms(self, now_ms: int, *, has_given_up: bool) -> int:
+        """Return how long a service must run on this node before its `Attempts` are deleted."""
+        doubled = min(FIRST_RECOVERY_MS << max(self.counted(now_ms) - 1, 0), FAULT_EXPIRY_MS)
+        return doubled if has_given_up else max(doubled, ELSEWHERE_MS)
+
 
 @frozen
 class Attempts:
@@ -90,7 +100,7 @@ class Attempts:
     nodes: dict[str, str] = field(factory=dict)
     """The digest of each node's configuration at the time. With another, it is tried again."""
     is_over: bool = False
-    """The service has since run elsewhere for `FAULT_EXPIRY_MS`, so its next failure is news."""
+    """Set only by leaders of 0.2.0: the service has since run elsewhere for an hour."""
     has_run: bool = False
     """It had run on one of these nodes, so the later services were running there without it."""
 
