@@ -50,6 +50,7 @@ from nefia.node.monitors.config_drift import DriftMonitor
 from nefia.node.monitors.health_events import HealthEvents
 from nefia.node.monitors.state_digest import DigestChecker
 from nefia.node.monitors.state_limit import StateLimiter
+from nefia.node.placement.detours import Detours
 from nefia.node.placement.failovers import FailoverRecorder
 from nefia.node.placement.fence_proofs import FenceProofs
 from nefia.node.placement.leader_placement import LeaderPlacement
@@ -313,7 +314,8 @@ class Node:
         self.transfers = LeadershipTransfer(
             replica, clock, self.history, lambda: self.services, self._resignations.note
         )
-        self.placement = LeaderPlacement(self.transfers, self.member_health)
+        self._detours = Detours(self.member_health, clock, mesh.ask)
+        self.placement = LeaderPlacement(self.transfers, self.member_health, self._detours)
         self.fence_proofs = FenceProofs(replica, clock)
         self.returning_members = ReturningMembers(self._raft)
 
@@ -336,6 +338,7 @@ class Node:
             b"\x11": _at_once(lambda _, request: self.failovers.answer(request)),
             b"\x13": _at_once(lambda _, request: self._resignations.answer(request)),
             b"\x1c": _at_once(self.member_health.answer),
+            b"\x1d": self._detours.answer,
         }
         """The protocols between members, by the first byte of their requests, which is the tag in
         their codec. The daemon adds those of a push, and the services one for hardware addresses.

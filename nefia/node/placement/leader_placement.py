@@ -19,6 +19,7 @@ from nefia.base.clock import sleep
 from nefia.base.errors import NefiaError, NotMember
 from nefia.node.cluster import followers
 from nefia.node.history import MAINTENANCE, SERVICE
+from nefia.node.placement.detours import Detours
 from nefia.node.placement.leadership_transfer import LeadershipTransfer
 from nefia.node.placement.member_health import MemberHealth
 from nefia.raft.leader_preference import (
@@ -60,6 +61,9 @@ MOVE_SECONDS = 30.0
 """How long `drain` waits for the leader to step down. Services may take a while to stop."""
 SUCCESSOR_WAIT_SECONDS = 1.0
 """How long a drained leader waits for a successor before it stops its services anyway."""
+CATCH_UP_SECONDS = 5.0
+"""How long a new leader waits for a better voter to catch up, before it settles for an ineligible
+one. That one may have sent the leadership here for the sake of the better voter (`detours`)."""
 
 _log = structlog.get_logger("nefia.node")
 
@@ -67,7 +71,10 @@ _log = structlog.get_logger("nefia.node")
 class LeaderPlacement:
     """Its `run` runs in the leadership scope. The other methods also need the leader."""
 
-    def __init__(self, transfers: LeadershipTransfer, member_health: MemberHealth) -> None:
+    def __init__(
+        self, transfers: LeadershipTransfer, member_health: MemberHealth, detours: Detours
+    ) -> None:
+        self._detours = detours
         self._transfers = transfers
         self._services = transfers.services
         self._history = transfers.history
@@ -105,20 +112,65 @@ class LeaderPlacement:
                 await changed.wait()
 
     async def _make_way(self) -> None:
-        if (best := self._successor(self._candidates())) is not None:
-            await self._transfer_to(best)
-        elif self._own.ability is Ability.DRAINED:
+        candidates = self._candidates()
+        if (best := self._successor(candidates)) is not None:
+            if not self._awaits_better_than(best, candidates):
+                await self._transfer_to(best.node_id, self._reason_for(best))
+        elif not await self._take_detour(candidates) and self._own.ability is Ability.DRAINED:
             await self._stand_down()
+
+    def _awaits_better_than(
+        self, best: TransferCandidate, candidates: list[TransferCandidate]
+    ) -> bool:
+        leader = self._replica.raft.leader
+        is_new = leader is not None and self._clock.now() < leader.began_at + CATCH_UP_SECONDS
+        if not is_new or best.eligibility.ability.is_eligible:
+            return False
+        heard = self._heard()
+        others = (each.eligibility for each in candidates if each.node_id in heard)
+        return any(each.fitness > best.eligibility.fitness for each in others)
+
+    async def _take_detour(self, candidates: list[TransferCandidate]) -> bool:
+        """Transfer to a voter that reaches a better one than this node does. Return if tried."""
+        if not self._has_trouble:
+            return False
+        silent = {each.node_id for each in candidates} - self._heard()
+        caught_up = {each.node_id for each in candidates if each.is_caught_up}
+        found = await self._detours.search(caught_up, silent)
+        beyond = [
+            TransferCandidate(node_id=node_id, eligibility=it.eligibility, is_caught_up=True)
+            for node_id, it in found.items()
+        ]
+        best = self._successor(beyond)
+        if best is None or self._switchovers or best.node_id in self._heard():
+            return False
+        self._detours.note_taken()
+        via = found[best.node_id].via
+        reason = f"{best.node_id} is reachable only through {via}, and {self._reason_for(best)}"
+        await self._transfer_to(via, reason, is_detour=True)
+        return True
+
+    @property
+    def _has_trouble(self) -> bool:
+        """True if this node is ineligible, or a failed service should move."""
+        return not self._own.ability.is_eligible or bool(self._given_up or self._has_yielded)
+
+    def _heard(self) -> frozenset[str]:
+        """Return the members that answer, or in a new term may be about to."""
+        raft, now = self._replica.raft, self._clock.now()
+        if raft.leader and now < raft.leader.began_at + raft.options.leader_lease:
+            return frozenset(self._member_health.connected())
+        return followers.counting(raft, now)
 
     @property
     def _pause_seconds(self) -> float:
-        """The time until the next check. Time alone matters only while a better voter exists."""
+        """The time until the next check. Time alone matters only if a better voter may exist."""
         raft = self._replica.raft
         own = rank(raft.node_id, raft.eligibility)
         others = raft.log.configuration.voters - {raft.node_id}
         if any(rank(other, raft.eligibility) > own for other in others):
             return CHECK_SECONDS if self._own.ability.is_eligible else URGENT_CHECK_SECONDS
-        if self._write_failed or self._own.ability is Ability.SUSPECT:
+        if self._write_failed or self._own.ability is not Ability.FIT:
             return CHECK_SECONDS
         return ATTEMPTS_CHECK_SECONDS if self._member_health.placement.attempts else math.inf
 
@@ -151,13 +203,9 @@ class LeaderPlacement:
 
         A voter with configuration drift would undo a change, so it is the last resort.
         """
-        own, raft, now = self._own, self._replica.raft, self._clock.now()
-        heard = followers.counting(raft, now)
-        if raft.leader and now < raft.leader.began_at + raft.options.leader_lease:
-            heard = frozenset(self._member_health.connected())  # Some have yet to answer.
+        own, heard = self._own, self._heard()
         without_drift = [each for each in candidates if not each.eligibility.drift]
-        may_stay = own.ability.is_eligible and not (self._given_up or self._has_yielded)
-        if may_stay or any(
+        if not self._has_trouble or any(
             e.node_id in heard and e.eligibility.ability.is_eligible for e in without_drift
         ):
             candidates = without_drift
@@ -215,20 +263,23 @@ class LeaderPlacement:
     def _weight_lost_by(self, node_id: str) -> int:
         return self._replica.raft.eligibility.get(node_id, UNKNOWN).failed.weight
 
-    async def _transfer_to(self, to: TransferCandidate) -> None:
+    def _reason_for(self, to: TransferCandidate) -> str:
         own = self._own
         reason = own.reason or "a service does not work here"
         if own.ability is to.eligibility.ability is Ability.FIT:
             reason = f"{to.node_id} has the higher priority"
         elif own.ability is to.eligibility.ability is Ability.UNFIT:
             reason = f"{to.node_id} fails fewer or less grave checks; here {reason}"
-        _log.info("leader_makes_way", to=to.node_id, reason=reason)
+        return reason
+
+    async def _transfer_to(self, to: str, reason: str, *, is_detour: bool = False) -> None:
+        _log.info("leader_makes_way", to=to, reason=reason)
         # Record the target first: if it cannot win, this node no longer leads when that shows.
-        await self._write(Remember(SERVED, CALLED, to.node_id))
+        await self._write(Remember(SERVED, CALLED, to))
         try:
-            await self._transfers.transfer(to.node_id, reason)
+            await self._transfers.transfer(to, reason, is_detour=is_detour)
         except NefiaError as error:
-            _log.warning("hand_over_failed", to=to.node_id, reason=error.message)
+            _log.warning("hand_over_failed", to=to, reason=error.message)
             await self._write(Remember(SERVED, CALLED, ""))
             await sleep(self._clock, RETRY_SECONDS)
 

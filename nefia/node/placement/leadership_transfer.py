@@ -43,18 +43,18 @@ class LeadershipTransfer:
     """Keeps the reason for the successor, in case its event is not committed."""
 
     async def transfer(
-        self, to: str | None, reason: str = "", *, leaves: bool = False
+        self, to: str | None, reason: str = "", *, leaves: bool = False, is_detour: bool = False
     ) -> dict[str, Any]:
         """Stop the services, transfer the leadership (3.10) and wait for the new leader.
 
         Returns {"leader_id", "term", "phases"}. The phases are `record_ms`, `stop_ms`,
         `catch_up_ms` and `election_ms`. `leaves` means that this node is shutting down, so an
-        ineligible successor is accepted too.
+        ineligible successor is accepted too. So it is with `is_detour` (`detours`).
 
         Raises ChangeInProgress, NotMember, PeerUnreachable, CannotServe and OutcomeUnknown.
         """
         raft = self.replica.raft
-        _, enough = await self.require_successor(to, able=not leaves)
+        _, enough = await self.require_successor(to, able=not (leaves or is_detour))
         asked = self.clock.now()
         with self.clock.deadline_scope(asked + RECORD_SECONDS):
             await self.history.record(TRANSFER, to or "", f"from {raft.node_id}", reason)

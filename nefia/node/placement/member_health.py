@@ -314,6 +314,10 @@ class MemberHealth:
         if report is None:
             reason = "it has not reported its health yet"
             return Eligibility(Ability.UNFIT, reason=reason, failed=NOT_COUNTED)
+        return self.eligibility_with(node_id, report)
+
+    def eligibility_with(self, node_id: str, report: HealthReport) -> Eligibility:
+        """Return the eligibility that the member has with this report."""
         ability, reason = self._assess(node_id, report)
         failed = report.failed
         if report.reason and failed == FailedChecks():  # It runs an earlier version.

@@ -1,0 +1,105 @@
+"""A leader that cannot serve passes the leadership through a witness to a node that can."""
+
+import pytest
+import trio
+from attrs import evolve
+
+from nefia.node.placement import detours, leader_placement
+from tests.node.service_stubs import ServiceCluster
+from tests.node.test_node_auto import break_on, leaders
+from tests.node.test_node_placement import known, run_on
+
+
+async def form(nodes, nursery):
+    nodes.witnesses = {"witness"}
+    services = ServiceCluster(nodes, nursery)
+    await nodes.form("n1", "n2", "witness")
+    await run_on(services, "n1")
+    return services
+
+
+@pytest.fixture
+async def services(nodes, nursery):
+    return await form(nodes, nursery)
+
+
+def pull_cable(services):
+    services.cluster.cut("n1", "n2")
+    services.links_down["n1"].set(True)
+
+
+def serving(services):
+    return {life.node for life in services.lives.running()}
+
+
+async def test_the_other_server_takes_over_when_the_leaders_cable_is_pulled(services):
+    pull_cable(services)
+    await trio.sleep(4)
+    assert serving(services) == {"n2"}
+    await trio.sleep(5)
+    assert leaders(services) == ["n1", "witness", "n2"]
+    assert not services.lives.overlaps()
+
+
+async def test_the_witness_waits_for_the_better_server_to_catch_up(services):
+    services.cluster.cut("n1", "n2")
+    for number in range(100):
+        await services.cluster.push("n1", number)
+    services.cluster.disks["n2"].write_latency = lambda: 0.2
+    services.links_down["n1"].set(True)
+    await trio.sleep(5)
+    assert leaders(services) == ["n1", "witness", "n2"]
+
+
+async def test_a_service_that_keeps_failing_moves_through_the_witness_too(services):
+    services.cluster.cut("n1", "n2")
+    break_on(services, "a", "n1")
+    await trio.sleep(4)
+    assert serving(services) == {"n2"}
+
+
+async def test_a_server_that_recovers_behind_the_partition_is_noticed(services):
+    services.links_down["n2"].set(True)
+    await known(services, "n2", "UNFIT")
+    pull_cable(services)
+    await trio.sleep(4)
+    assert leaders(services) == ["n1"], "the other server is no better"
+    services.links_down["n2"].set(False)
+    await trio.sleep(3)
+    assert serving(services) == {"n2"}
+
+
+async def test_a_partition_alone_moves_nothing(services):
+    services.cluster.cut("n1", "n2")
+    services.prefer("n2", 90)
+    await trio.sleep(4)
+    assert leaders(services) == ["n1"]
+
+
+async def test_nothing_stops_for_a_server_that_the_witness_has_just_lost(services):
+    running = services.lives.running()
+    services.cluster.isolate("n2")
+    services.links_down["n1"].set(True)
+    await trio.sleep(6)
+    assert (leaders(services), services.lives.running()) == (["n1"], running)
+
+
+async def test_a_detour_that_fails_is_repeated_ever_less(services, monkeypatch):
+    monkeypatch.setattr(detours, "FIRST_BACK_OFF_SECONDS", 3.0)
+    monkeypatch.setattr(leader_placement, "CATCH_UP_SECONDS", 0.5)
+    services.cluster.cut("n1", "n2")
+    for number in range(100):
+        await services.cluster.push("n1", number)
+    services.cluster.disks["n2"].stall()
+    services.links_down["n1"].set(True)
+    await trio.sleep(18)
+    assert leaders(services) == ["n1", *["witness", "n1"] * 3]
+    assert serving(services) == {"n1"}
+
+
+async def test_a_witness_of_an_earlier_version_is_not_asked(nodes, nursery):
+    nodes.settings = evolve(nodes.settings, features=3)
+    services = await form(nodes, nursery)
+    pull_cable(services)
+    await trio.sleep(4)
+    assert leaders(services) == ["n1"]
