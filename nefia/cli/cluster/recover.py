@@ -123,13 +123,13 @@ def _recover(setup: Setup, plan_only: bool, request: dict[str, Any]) -> None:
 
     import trio
 
+    from nefia.daemon.known_addresses import read_addresses
     from nefia.storage.recovery import execute as act
 
     config = setup.load_cluster()
-    asked = act.RecoveryRequest(**request)
-    outcome = trio.run(
-        partial(act.recover, config, asked, plan_only=plan_only, show=_show_survivors)
-    )
+    asked, last_ips = act.RecoveryRequest(**request), read_addresses(config.state_dir)
+    recover = partial(act.recover, plan_only=plan_only, show=_show_survivors, last_ips=last_ips)
+    outcome = trio.run(recover, config, asked)
     _show_plan(outcome)
     note(LOST_MAJORITY_WARNING)
     if outcome.ticket is None:

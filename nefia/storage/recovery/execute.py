@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -14,6 +15,7 @@ from attrs import evolve, frozen
 
 from nefia.base.errors import DataDamaged, InvalidArgument, NotInitialized, RecoveryRefused
 from nefia.base.streams import TcpNetwork
+from nefia.base.text import format_address, parse_address
 from nefia.config import Config
 from nefia.raft.configuration import Member
 from nefia.raft.effects import Write
@@ -88,12 +90,13 @@ async def recover(
     *,
     plan_only: bool,
     show: Callable[[Sequence[Summary]], None] = lambda _: None,
+    last_ips: Mapping[str, Sequence[str]] | None = None,
 ) -> RecoveryOutcome:
     """Plan a recovery and, unless `plan_only`, continue the cluster from this node's log.
 
     `show` is called with the survivors before anything is decided. The step that starts the new
     lineage is atomic. Raises the errors of `export` and `make_plan`, and RecoveryRefused if a
-    member that must stay off answers.
+    member that must stay off answers. For `last_ips`, see `answering_members`.
     """
     others = [await _read_directory(path) for path in request.data_dirs]
     others += [_read_file(path) for path in request.summaries]
@@ -118,7 +121,7 @@ async def recover(
             reason=request.reason,
             utc_ms=time.time_ns() // 1_000_000,
         )
-        answering = await answering_members(plan.absent)
+        answering = await answering_members(plan.absent, last_ips)
         if plan_only:
             return RecoveryOutcome(plan, answering, None)
         if answering:
@@ -288,15 +291,20 @@ def _read_file(path: Path) -> Summary:
         raise InvalidArgument(f"{path} cannot be read: {error}") from error
 
 
-async def answering_members(members: Sequence[Member]) -> tuple[Member, ...]:
-    """Return the members whose address accepts a connection, as even a frozen process does."""
+async def answering_members(
+    members: Sequence[Member], last_ips: Mapping[str, Sequence[str]] | None = None
+) -> tuple[Member, ...]:
+    """Return the members whose address accepts a connection, as even a frozen process does.
+
+    `last_ips` has what host names last resolved to, since members go on without a name server.
+    """
     network = TcpNetwork(DIAL_SECONDS)
     found: set[str] = set()
 
-    async def dial(member: Member) -> None:
+    async def dial(member: Member, address: str) -> None:
         with trio.move_on_after(DIAL_SECONDS):
             try:
-                stream = await network.dial(member.address)
+                stream = await network.dial(address)
             except OSError:
                 return
             found.add(member.id)
@@ -304,5 +312,9 @@ async def answering_members(members: Sequence[Member]) -> tuple[Member, ...]:
 
     async with trio.open_nursery() as nursery:
         for member in members:
-            nursery.start_soon(dial, member)
+            nursery.start_soon(dial, member, member.address)
+            with suppress(ValueError):  # A faulty leader can commit any address.
+                host, port = parse_address(member.address)
+                for ip in (last_ips or {}).get(host, ()):
+                    nursery.start_soon(dial, member, format_address(ip, port))
     return tuple(member for member in members if member.id in found)

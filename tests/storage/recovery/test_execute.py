@@ -265,6 +265,26 @@ async def test_a_member_that_answers_forbids_it(tmp_path: Path) -> None:
     await act.recover(config, request, plan_only=False)
 
 
+async def test_a_member_answers_at_its_last_address_while_no_name_resolves(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    dial = act.TcpNetwork.dial
+
+    async def without_names(network, address):
+        if not address.startswith("127."):
+            raise OSError("Temporary failure in name resolution")
+        return await dial(network, address)
+
+    monkeypatch.setattr(act.TcpNetwork, "dial", without_names)
+    with listening() as address:
+        ip, _, port = address.partition(":")
+        config = await survivor(tmp_path, "a", 20, c=f"c.example:{port}")
+        request = act.RecoveryRequest(lost=("b", "c"))
+        assert not (await act.recover(config, request, plan_only=True)).answering
+        with pytest.raises(RecoveryRefused, match="c is not off"):
+            await act.recover(config, request, plan_only=False, last_ips={"c.example": [ip]})
+
+
 async def test_a_directory_without_a_cluster_in_use_or_of_another_node_is_refused(
     tmp_path: Path,
 ) -> None:
