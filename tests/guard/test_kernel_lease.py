@@ -67,7 +67,7 @@ def test_the_table_has_a_name_that_nft_allows(interface: str, name: str) -> None
 
 KEY = "meta mark & 0x00000000"
 RULES = f"""\
-type filter hook output priority -500; policy accept;
+type filter hook output priority -2000000000; policy accept;
 meta mark != 0x01010101 accept
 oif != "lo" accept
 @nh,224,32 0x0 add @tickets {{ ip daddr timeout 20ms }} drop
@@ -360,14 +360,14 @@ print(passes(), lease.status())
 
 @needs_hosts
 def test_a_firewall_does_not_see_the_renewals(host: Host) -> None:
-    assert perform(host, f"{firewall(-450)}{MADE}print(passes())") == "True"
+    assert perform(host, f"{firewall(-10_000)}{MADE}print(passes())") == "True"
 
 
 @needs_hosts
 def test_a_table_that_cannot_be_renewed_does_not_silence_the_service_for_good(host: Host) -> None:
     """The service fails, and its next start does without the table."""
     program = f"""
-{firewall(-600)}
+{firewall(-2_000_000_001)}
 kernel_lease.FAIL_AFTER_SECONDS = 0
 renew(60)
 print(lease.status()["failure"])
@@ -379,5 +379,5 @@ print(passes(), lease.status())
 """
     failure, error, last = perform(host, MADE + program).splitlines()
     assert failure == error
-    assert "do not filter lo before priority -500" in error
+    assert "do not filter lo before nefia does" in error
     assert last == "True {'lease_in_kernel': False}"

@@ -8,7 +8,7 @@ words, for a lease of 500 ms and without the rules that drop:
     set lease { type mark; flags dynamic,timeout; }
     set tickets { type ipv4_addr; flags dynamic,timeout; }
     chain renewal {
-        type filter hook output priority -500; policy accept;
+        type filter hook output priority -2000000000; policy accept;
         meta mark != 0x5e1c09a7 accept
         oif != "lo" accept
         @nh,224,32 0 add @tickets { ip daddr timeout 20ms } drop
@@ -72,7 +72,7 @@ FAIL_AFTER_SECONDS = 2.0
 
 _LEASE, _TICKETS, _CHAIN = "lease", "tickets", "renewal"
 _MARK_TYPE, _IPV4_TYPE = 19, 7
-_BEFORE_FIREWALLS = -500
+_BEFORE_FIREWALLS = -2_000_000_000
 _LOOPBACK = 1
 """The interface index of `lo`, in every network namespace."""
 _BODY_AT = 28
@@ -261,8 +261,7 @@ class Lease:
 def _unrenewed() -> str:
     return (
         "the packets that renew its lease do not reach nftables in time; raise leader_lease if "
-        "it is below 100 ms or this machine is overloaded, and do not filter lo before priority "
-        f"{_BEFORE_FIREWALLS}"
+        "it is below 100 ms or this machine is overloaded, and do not filter lo before nefia does"
     )
 
 

@@ -105,7 +105,7 @@ def end_fence_units(names: Collection[str]) -> None:
     kill = ("systemctl", "--no-ask-password", "kill", "--kill-who=main", "--signal=SIGKILL")
     argv = (*kill, *(_Unit(name).fence_unit for name in names))
     quiet = [(os.POSIX_SPAWN_OPEN, 2, os.devnull, os.O_WRONLY, 0)]  # They may have ended already.
-    os.waitpid(os.posix_spawnp(argv[0], argv, os.environ, file_actions=quiet, setsigmask=()), 0)
+    os.waitpid(os.posix_spawnp(argv[0], argv, {}, file_actions=quiet, setsigmask=()), 0)
 
 
 def _removal(unit: _Unit) -> tuple[Run, Do]:
