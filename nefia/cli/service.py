@@ -68,8 +68,9 @@ def stop(setup: Setup, /, name: str, **common: Any) -> None:
     result = setup.change("service_stop", name=name, **common)
     done = "has stopped" if result["changed"] else "was stopped already"
     if (state := result["service"]["state"]) != "stopped":
-        done = f"has been told to stop, but is still {state}"
-    line(f"{name} {done}: it runs on no node until nefia service start {name}.")
+        line(f"{name} has been told to stop, but is still {state}. See nefia service list.")
+    else:
+        line(f"{name} {done}: it runs on no node until nefia service start {name}.")
 
 
 @service.command()

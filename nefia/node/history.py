@@ -30,6 +30,7 @@ CERTIFICATE_EXPIRING = "certificate_expiring"
 LOG_CORRUPTED = "log_damaged"
 LOG_REPAIRED = "log_healed"
 ENTRIES_LOST = "entries_lost"
+FENCING_FAILED = "fencing_failed"
 
 RETRY_SECONDS = 1.0
 """The longest wait before a change that a busy leader has refused is retried."""

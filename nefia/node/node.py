@@ -324,7 +324,9 @@ class Node:
         self._clock_skew = ClockSkewMonitor()
         self._digest_checker = DigestChecker(history, self._store.snapshots, self._mesh.ask)
         self.limiter = StateLimiter(history, health, settings.state_limit, settings.memory)
-        self.health_events = HealthEvents(history, health, self.limiter, self._store)
+        self.health_events = HealthEvents(
+            history, health, self.limiter, self._store, lambda late: self.services.unfenced(late)
+        )
 
     def _wire_requests(self) -> None:
         self.responders: dict[bytes, Responder] = {

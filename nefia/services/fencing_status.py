@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from attrs import frozen
@@ -64,13 +64,13 @@ def why_unsafe(detail: Mapping[str, Any], budget: float) -> str:
     return f"nftables holds no lease for it, {NFTABLES_NEEDED}"
 
 
-def failure(name: str, why_no_guard: str) -> dict[str, Any]:
-    """Return the status fields of a service that should be gone by now, but may still run."""
-    cause = why_no_guard or (
-        "the guard still finds a part of it, or waits for the kernel; look for processes in state "
-        "D, and reboot this node if they stay"
+def failure(names: Sequence[str], why_no_guard: str) -> dict[str, Any]:
+    """Return the status fields of services that should be gone by now, but may still run."""
+    cause = why_no_guard or "the guard still finds something, or waits for the kernel"
+    error = (
+        f"fencing has failed, and {', '.join(names)} may still run on this node: {cause}; look for "
+        "processes in state D, and reboot this node if they stay"
     )
-    error = f"fencing has failed, and {name} may still run on this node: {cause}"
     return {"error": error, "detail": {"warning": error}}
 
 

@@ -226,18 +226,16 @@ class TenureManager(LeaderServices):
                 )
         if self._waits_for:
             shown = [each | {"error": self._waits_for} for each in shown]
-        unfenced = self._unfenced(budget)
-        return [each | unfenced.get(each["name"], {}) for each in shown]
+        if self._guard is None or not (names := self.unfenced()):
+            return shown
+        failure = fencing_status.failure(names, self._guard.why_missing)
+        return [each | failure if each["name"] in names else each for each in shown]
 
-    def _unfenced(self, budget: float) -> dict[str, dict[str, Any]]:
-        """Return the status fields of the services that have outlived their stop budget."""
-        if (guard := self._guard) is None:
-            return {}
-        return {
-            each.name: fencing_status.failure(each.name, guard.why_missing)
-            for each, since in self.supervisor.lingering.items()
-            if self._clock.now() >= since + budget and guard.remains[each.name] is Remains.SERVICE
-        }
+    def unfenced(self, seconds: float = 0.0) -> list[str]:
+        remains = self._guard.remains if self._guard else {}
+        due = self._clock.now() - self._replica.raft.options.stop_budget - seconds
+        late = (each.name for each, since in self.supervisor.lingering.items() if since <= due)
+        return [name for name in dict.fromkeys(late) if remains[name] is Remains.SERVICE]
 
     @property
     def is_serving(self) -> bool:

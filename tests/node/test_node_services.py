@@ -78,10 +78,14 @@ async def test_a_service_is_stopped_only_once_it_is_gone(services: ServiceCluste
     said = [status.get("warning", ""), status["services"][0]["error"] or ""]
     has_failed = ["fencing has failed, and a may still run" in each for each in said]
     assert has_failed == [remains is Remains.SERVICE] * 2
+    await trio.sleep(10)
+    elsewhere = services.cluster.up["n3"].node.status().get("warning", "")
+    assert ("n1 could not fence its services" in elsewhere) == (remains is Remains.SERVICE)
     guard.remains.clear()
     guard.on_remains()
     assert [each["state"] for each in node.status()["services"]] == ["stopped", "stopped"]
     assert "fencing" not in node.status().get("warning", "")
+    await services.cluster.until(lambda: "warning" not in services.cluster.up["n3"].node.status())
 
 
 async def test_a_restarted_daemon_does_not_call_them_stopped(services: ServiceCluster) -> None:

@@ -357,7 +357,7 @@ def guard_stuck(machine: Machine) -> Iterator[None]:
         yield
         status = call(machine, "status")
         assert {each["state"] for each in status["services"]} == {"stopping"}, status
-        assert "fencing has failed, and web may still run" in status["warning"], status
+        assert "fencing has failed, and web, ip" in status["warning"], status
         assert machine.run("nefia", "cluster", "status", "--check", check=False).returncode
 
 

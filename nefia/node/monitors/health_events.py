@@ -8,7 +8,7 @@ conditions and not at changes, so the next leader finds whatever its predecessor
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 
 from nefia.base.clock import next_tick, tick
 from nefia.base.text import format_duration
@@ -17,6 +17,7 @@ from nefia.node.history import (
     CERTIFICATE_EXPIRING,
     DISK_LOW,
     ENTRIES_LOST,
+    FENCING_FAILED,
     LOG_CORRUPTED,
     UNFIT,
     UNREACHABLE,
@@ -41,7 +42,11 @@ repair.
 """
 LACKING_SECONDS = 10.0
 """A new service reaches the members one by one. Lacking it is an event only after this long."""
-PROBLEM_KINDS = (DISK_LOW, MEMORY_LOW, CERTIFICATE_EXPIRING, LOG_CORRUPTED, ENTRIES_LOST)
+UNFENCED_SECONDS = 3.0
+"""After a guard's death, the next one has usually confirmed by then that the services are gone."""
+SHARED_KINDS = (ENTRIES_LOST, FENCING_FAILED)
+"""These problems of a member endanger the whole cluster, so every node's status warns of them."""
+PROBLEM_KINDS = (DISK_LOW, MEMORY_LOW, CERTIFICATE_EXPIRING, LOG_CORRUPTED, *SHARED_KINDS)
 """The kinds of events that a member can report about itself."""
 
 
@@ -54,6 +59,7 @@ class HealthEvents:
         member_health: MemberHealth,
         limiter: StateLimiter,
         store: LogStore,
+        unfenced: Callable[[float], Sequence[str]],
     ) -> None:
         self.certificate_due: Callable[[], str | None] = lambda: None
         """Returns a warning if this node's certificate expires soon. A daemon with TLS sets it."""
@@ -63,6 +69,7 @@ class HealthEvents:
         self._limiter = limiter
         self._member_health = member_health
         self._store = store
+        self._unfenced = unfenced
         self._unfit_since: dict[str, float] = {}
         self._repair_report_left = (
             REPAIR_REPORT_SECONDS if self._replica.raft.hard_state.repair else 0.0
@@ -90,16 +97,20 @@ class HealthEvents:
             self._repair_report_left -= CHECK_SECONDS
             yield LOG_CORRUPTED, "it was repaired from the other members"
         if self._store.losses:
-            yield ENTRIES_LOST, _lost_entries(raft.node_id)
+            lost = "knows of acknowledged entries that a node has lost"
+            yield ENTRIES_LOST, f"{raft.node_id} {lost}; see its status"
+        if self._unfenced(UNFENCED_SECONDS):
+            failed = "could not fence its services, and may still run some"
+            yield FENCING_FAILED, f"{raft.node_id} {failed}; see its status"
 
     def warnings(self) -> Iterator[str]:
-        """Yield the warnings about lost entries. Any node's status shows that a member has some."""
+        """Yield this node's warnings about lost entries, and the others' `SHARED_KINDS`."""
         raft = self._replica.raft
         yield from self._store.losses
         for node_id in sorted(raft.log.configuration.ids - {raft.node_id}):
-            report = self._member_health.report_of(node_id)
-            if report is not None and ENTRIES_LOST in report.problems:
-                yield _lost_entries(node_id)
+            if report := self._member_health.report_of(node_id):
+                found = (report.problems.get(kind, "") for kind in SHARED_KINDS)
+                yield from map(_printable, filter(None, found))
 
     # The leader.
 
@@ -149,10 +160,6 @@ class HealthEvents:
             (line.kind, line.node_id) == (kind, node_id) and line.time_ms > since_ms
             for line in self._replica.applier.machine.history_after(0)
         )
-
-
-def _lost_entries(node_id: str) -> str:
-    return f"{node_id} knows of acknowledged entries that a node has lost; see its status"
 
 
 def _printable(text: str) -> str:

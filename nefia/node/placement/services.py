@@ -64,6 +64,10 @@ class LeaderServices:
         """Return the status of each service, in the configured order."""
         return []
 
+    def unfenced(self, seconds: float = 0.0) -> list[str]:
+        """Return the services that may still run, `seconds` after the end of their stop budget."""
+        return []
+
     def view(self, name: str) -> dict[str, Any]:
         """Return the status of one service. Raises NotFound."""
         raise _none_configured()

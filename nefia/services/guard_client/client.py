@@ -11,7 +11,7 @@ import math
 import os
 import signal
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 import structlog
@@ -24,7 +24,6 @@ from nefia.config.schema.services import HookConfig
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.guard.identity import identity_of
 from nefia.guard.ipc import (
-    LOCK_NAME,
     Ask,
     Begin,
     Configure,
@@ -46,7 +45,6 @@ from nefia.guard.ipc import (
 )
 from nefia.guard.kinds.factory import to_section
 from nefia.guard.linux.procfs import still_runs
-from nefia.guard.linux.syscalls import is_locked
 from nefia.guard.state_machine import FENCE_AT, FENCE_TAKES
 from nefia.services import fencing_status, systemd_units
 from nefia.services.guard_client.connection import (
@@ -56,7 +54,7 @@ from nefia.services.guard_client.connection import (
     start_guard,
 )
 from nefia.services.guard_client.external_service import ExternalService, UnitService
-from nefia.services.guard_client.fallback_fencing import fence_without_guard
+from nefia.services.guard_client.fallback_fencing import fence_without_guard, may_be_stuck
 from nefia.services.guard_client.promotions import Promotions
 from nefia.services.interface import Remains
 
@@ -77,6 +75,7 @@ CONFIRMATION_SECONDS = 5.0
 DEATH_SECONDS = 0.2
 """A killed guard that is still connected after this time waits inside the kernel."""
 
+_STARTING = "the guard is starting"
 _log = structlog.get_logger("nefia.guard")
 
 
@@ -107,7 +106,7 @@ class GuardClient:
         self._connection: GuardConnection | None = None
         self._pid: int | None = None
         """The PID of the current guard, from its hello until it is lost."""
-        self._loss: GuardLost | None = GuardLost("the guard is starting")
+        self._loss: GuardLost | None = GuardLost(_STARTING)
         """The reason why there is no guard; None while there is one."""
         self._lost = trio.Event()
         self._lost.set()
@@ -246,15 +245,15 @@ class GuardClient:
                     await sleep(self._clock, RETRY_SECONDS)
 
     async def doubt_inherited(self) -> None:
-        """Assume that an earlier daemon's services remain, if a guard exists but stays silent."""
+        """Assume that an earlier daemon's services remain, if no guard has denied it by now."""
         await sleep(self._clock, CONFIRMATION_SECONDS)
         if not self._inherited:
             return
-        lock = self._state_dir / LOCK_NAME
-        with suppress(OSError):
-            if await trio.to_thread.run_sync(is_locked, lock, abandon_on_cancel=True):
-                self.remains |= dict.fromkeys(self._inherited, Remains.SERVICE)
-                self.on_remains()
+        if await trio.to_thread.run_sync(may_be_stuck, self._state_dir, abandon_on_cancel=True):
+            if self._loss and self._loss.message == _STARTING:
+                self._loss = GuardLost("the guard does not answer", hint="see its log")
+            self.remains |= dict.fromkeys(self._inherited, Remains.SERVICE)
+            self.on_remains()
 
     async def _fence_in_its_place(self) -> None:
         """Fence before the next guard exists, whose services would look the same."""
@@ -340,10 +339,7 @@ class GuardClient:
 
     def _abandon(self, connection: GuardConnection) -> None:
         """Give up a guard that does not die. It would keep every request waiting."""
-        reason = (
-            f"the guard is stuck and cannot be killed; see /proc/{connection.pid}/stack, and "
-            "reboot this node if it stays"
-        )
+        reason = f"the guard, PID {connection.pid}, is stuck and cannot be killed"
         _log.error("guard_lost", error=reason)
         self._lose(GuardLost(reason))
         connection.close(reason)

@@ -7,6 +7,7 @@ gives up leadership after a second.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
 import structlog
@@ -14,11 +15,22 @@ import structlog
 from nefia.config import ServiceConfig
 from nefia.config.schema.services import AddressConfig
 from nefia.config.schema.systemd import SystemdConfig
+from nefia.guard.ipc import LOCK_NAME
 from nefia.guard.kinds.virtual_ip.service import remove_by_force
+from nefia.guard.linux.cgroups import is_populated
 from nefia.guard.linux.processes import guard_mark, recorded_cgroup
+from nefia.guard.linux.syscalls import is_locked
 from nefia.guard.watchdog import fence_in_place_of_guard
 
 _log = structlog.get_logger("nefia.guard")
+
+
+def may_be_stuck(state_dir: Path) -> bool:
+    """Return True if a guard, a watchdog or a command of this directory exists. Blocks."""
+    with suppress(OSError):
+        group = recorded_cgroup(state_dir)
+        return is_locked(state_dir / LOCK_NAME) or (group is not None and is_populated(group))
+    return False
 
 
 def fence_without_guard(state_dir: Path, services: Sequence[ServiceConfig]) -> None:
