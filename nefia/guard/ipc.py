@@ -199,6 +199,8 @@ class Gone(_Message, frozen=True, tag="gone"):
 
     name: str
     is_cleaned_up: bool
+    error: str = ""
+    """Why the clean-up has failed, if it has."""
 
 
 class Ending(_Message, frozen=True, tag="ending"):

@@ -85,6 +85,7 @@ class Lifecycle:
     """SIGTERM has been sent."""
     is_gone: bool = False
     """The daemon has been told that only the clean-up remains."""
+    clean_up_error: str = ""
     start_seq: int | None = None
     """The request to answer when the start succeeds or fails."""
     stop_seqs: list[int] = field(factory=list)
@@ -351,6 +352,8 @@ class Lifecycles:
             if service.phase is Phase.STARTING:
                 self._fail(service, sentence)
                 return
+            if service.phase is Phase.CLEANING:
+                service.clean_up_error = sentence
             self._out.log(
                 "step_failed", service=service.name, phase=service.phase.value, detail=sentence
             )
@@ -413,6 +416,7 @@ class Lifecycles:
                 self._fence(service)
             case Phase.CLEANING:
                 self._out.log("clean_up_took_too_long", service=service.name)
+                service.clean_up_error = f"it took more than {service.spec.stop_timeout:g} s"
                 service.steps.clear()
                 service.step = None
                 self._kill(service)
@@ -464,7 +468,7 @@ class Lifecycles:
 
     def _forget(self, service: Lifecycle) -> None:
         del self._services[service.name]
-        self._out.send(Gone(service.name, is_cleaned_up=True))
+        self._out.send(Gone(service.name, is_cleaned_up=True, error=service.clean_up_error))
         self._out.census_soon()
         for seq in service.stop_seqs:
             self._out.answer(seq)

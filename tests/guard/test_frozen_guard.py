@@ -103,6 +103,26 @@ async def test_the_next_guard_runs_the_on_demote_of_a_killed_one(tmp_path: Path)
 
 
 @pytest.mark.parametrize(
+    ("on_demote", "said"), [("exit 3", "exit code 3"), ("exec sleep 100", "more than 0.5 s")]
+)
+async def test_an_on_demote_that_fails_after_a_crash_is_a_warning(
+    tmp_path: Path, on_demote: str, said: str
+) -> None:
+    config = HookConfig(name="dhcp", on_demote=("sh", "-c", on_demote), stop_timeout=0.5)
+    async with open_guard([config], tmp_path, CLOCK) as client:
+        await begin(client)
+        await client.service(config).start(TENURE)
+        os.kill(guard_of(tmp_path), signal.SIGKILL)
+        await lost(client)
+        await over(client)
+        assert "dhcp may still be on here" in client.promotions.warning
+        assert said in client.promotions.warning
+        await begin(client, 2)
+        await client.service(config).start(TENURE)
+        assert "may still be on" not in client.promotions.warning
+
+
+@pytest.mark.parametrize(
     ("broken", "said"),
     [
         ("syscalls._once_at = lambda when: bytes(32)", "the timer for the end of the lease"),

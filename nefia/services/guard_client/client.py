@@ -397,7 +397,8 @@ class GuardClient:
             case Failed(name, detail):
                 if service := self.services.get(name):
                     service.has_failed(detail)
-            case Gone(name, is_cleaned_up):
+            case Gone(name, is_cleaned_up, error):
+                self.promotions.clean_up_ended(name, error)
                 self._handle_gone(name, is_cleaned_up)
             case Ending(reason, leaving):
                 self._handle_ending(reason, leaving)

@@ -20,6 +20,7 @@ import structlog
 import trio
 
 from nefia.base.clock import NodeClock
+from nefia.base.text import printable
 from nefia.config import ServiceConfig
 from nefia.config.schema.services import HookConfig
 from nefia.guard.commands import find_account
@@ -34,6 +35,7 @@ WRITE_SECONDS = 0.25
 """How long a hook's start, or the daemon's exit, waits for the record to be written."""
 RETRY_SECONDS = 2.0
 """The pause after a failed write."""
+MAX_ERROR_CHARACTERS = 200
 _HANGS = f"its disk has not answered within {WRITE_SECONDS:g} s"
 
 _log = structlog.get_logger("nefia.services")
@@ -52,6 +54,8 @@ class Promotions:
         """The hooks that the file has for certain. None if it may have any content."""
         self._trouble = ""
         """Why the file lags behind; empty once it is up to date."""
+        self._undemoted: dict[str, str] = {}
+        """The error of each orphan whose `on_demote` has failed, until it is promoted again."""
         self._changed = trio.Event()
         self._written = trio.Event()
         """Set, and replaced, when a write has ended."""
@@ -74,6 +78,7 @@ class Promotions:
 
     async def add(self, config: HookConfig, start: Start) -> None:
         """Record a hook that is about to start. Return once that is durable, or takes too long."""
+        self._undemoted.pop(config.name, None)
         if not config.on_demote:
             return
         hook = _promotion_of(self._guard, config, start.account, start.environment)
@@ -90,13 +95,27 @@ class Promotions:
         """Note that nothing is left of a service that the current guard has started."""
         self._keep(self._without(name))
 
+    def clean_up_ended(self, name: str, error: str) -> None:
+        """Note an orphan's failure. At a boot, what its `on_demote` needs may not run yet."""
+        name = name.removesuffix("+")  # The guard appends it if another service has the name.
+        if error and any(each.name == name and each.guard != self._guard for each in self._hooks):
+            self._undemoted[name] = printable(error, MAX_ERROR_CHARACTERS)
+
     def guard_is_idle(self, *, has_demoted_orphans: bool) -> None:
         orphans = [each for each in self._hooks if each.guard != self._guard]
         self._keep([] if has_demoted_orphans else orphans)
 
     @property
     def warning(self) -> str:
-        """The status warning while a promoted hook is not recorded, or ""."""
+        """The status warning about hooks that are not demoted or not recorded, or ""."""
+        failures = (
+            f"{name} may still be on here, since its on_demote failed after a crash ({error}). "
+            "Switch it off by hand, and restart nefia to end this warning"
+            for name, error in self._undemoted.items()
+        )
+        return "; ".join(filter(None, (*failures, self._why_unrecorded())))
+
+    def _why_unrecorded(self) -> str:
         names = [each.name for each in self._hooks if each not in (self._stored or ())]
         if not (self._trouble and names):
             return ""
