@@ -172,9 +172,8 @@ class Resolver:
 
     def _name(self, host: str) -> _Name:
         if host not in self._names and len(self._names) >= MAX_NAMES:
-            names = (
-                self._names
-            )  # One without addresses is forgotten first, then the longest unused.
+            names = self._names
+            # One without addresses is forgotten first, then the longest unused.
             del names[min(names, key=lambda each: (bool(names[each].ips), names[each].began_at))]
         return self._names.setdefault(host, _Name())
 
