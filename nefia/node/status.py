@@ -35,6 +35,11 @@ def status(
     voters = configuration.voters
     up = len(voters & reachable)
     state = raft.state_name
+    note = "; ".join(
+        it.lowered_priority(node_id)
+        for node_id, it in sorted(raft.eligibility.items())
+        if it.lowered_by and node_id in reachable
+    )
     return {
         "node_id": raft.node_id,
         "state": state,
@@ -59,6 +64,7 @@ def status(
         "digest": digest,
         "services": [],
         "evidence": evidence(raft, peers, now),
+        **({"note": note} if note else {}),
     }
 
 

@@ -40,7 +40,7 @@ class Ability(IntEnum):
         return self >= Ability.SUSPECT
 
 
-@frozen(order=True)
+@frozen
 class FailedChecks:
     """The checks that a node fails, the gravest kind first. Less is better."""
 
@@ -74,13 +74,20 @@ class Eligibility:
     drift: str = ""
     """The settings in which it differs from the leader, or "". It would undo a change."""
     failed: FailedChecks = FailedChecks()
-    """Orders UNFIT voters. `priority` already accounts for its `weight`."""
+    """Orders UNFIT voters, except for its `weight`, for which `priority` accounts."""
+    lowered_by: str = ""
+    """The names of the services whose weighted `can_run` fails."""
 
     @property
     def fitness(self) -> tuple[int, ...]:
         """A sort key that is larger for a node that would run the services better."""
-        failed = astuple(self.failed if self.ability is Ability.UNFIT else FailedChecks())
-        return self.ability, *(-count for count in failed)
+        failed = self.failed if self.ability is Ability.UNFIT else FailedChecks()
+        return self.ability, -failed.fatal, -failed.obstacles, -failed.can_run
+
+    def lowered_priority(self, node_id: str) -> str:
+        """Return a clause that names the failing weighted checks."""
+        checks = f"can_run of {self.lowered_by}"
+        return f"{checks} fails on {node_id}, which lowers its priority to {self.priority}"
 
 
 EligibilityMap: TypeAlias = Mapping[str, Eligibility]
@@ -97,7 +104,7 @@ class TransferCandidate:
     is_caught_up: bool
     """True if it answers and lacks only the newest entries."""
     steady_seconds: float = 0.0
-    """How long it has been caught up and FIT without a break."""
+    """How long it has been caught up and as fit as the leader without a break."""
     patience_seconds: float = math.inf
     """Its priority counts only once `steady_seconds` reaches this."""
 
@@ -129,6 +136,12 @@ def is_second_choice(node_id: str, others: Collection[str], eligibility: Eligibi
     return any(rank(each, eligibility)[:-1] > rank(node_id, eligibility)[:-1] for each in others)
 
 
+def _priority_counts(leader: Eligibility, other: Eligibility) -> bool:
+    """Between equally UNFIT voters, a priority is worth a move only after a weighted failure."""
+    is_lowered = leader.ability is Ability.UNFIT and leader.failed.weight > other.failed.weight
+    return other.fitness == leader.fitness and (leader.ability is Ability.FIT or is_lowered)
+
+
 def choose_successor(
     leader: Eligibility, others: Iterable[TransferCandidate]
 ) -> TransferCandidate | None:
@@ -138,7 +151,7 @@ def choose_successor(
     preferred = [
         other
         for other in caught_up
-        if leader.ability is other.eligibility.ability is Ability.FIT
+        if _priority_counts(leader, other.eligibility)
         and other.eligibility.priority > leader.priority
         and other.steady_seconds >= other.patience_seconds
     ]

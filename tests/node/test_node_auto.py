@@ -288,6 +288,17 @@ async def test_a_node_that_may_still_be_broken_becomes_fit_but_does_not_preempt(
     assert leaders(services) == ["n1", "n2"]
 
 
+async def test_a_broken_node_does_not_preempt_one_that_has_recovered(services, short_waits):
+    services.prefer("n1", 90)
+    break_on(services, "a", "n1", "n2", "n3")
+    await trio.sleep(6)
+    stub(services, "n3", "a").broken = ""
+    await run_on(services, "n3")
+    await trio.sleep(8)
+    assert leaders(services) == ["n1", "n2", "n3"]
+    assert await fitness(services) == ["fit"] * 3
+
+
 async def test_a_suspect_leader_does_not_keep_trying_a_guard_that_refuses(services):
     await services.cluster.ask("n1", "drain", id="n3")
     break_on(services, "a", "n1")

@@ -4,9 +4,12 @@ import pytest
 import trio
 from attrs import evolve
 
+from nefia.admin.why import degradations
 from nefia.config.schema.services import HookConfig
 from nefia.node.placement.member_health import HealthReport
+from nefia.state.cluster.placement import FAULTS, Faults, text_of
 from nefia.state.codec import Codec
+from nefia.state.commands import Remember
 from tests.node.service_stubs import NEEDS_LINK, ServiceCluster
 from tests.node.test_node_auto import leaders
 from tests.node.test_node_placement import known, run_on
@@ -118,6 +121,91 @@ async def test_a_flapping_weighted_check_moves_the_services_once(nodes, nursery,
         await trio.sleep(1)
     assert leaders(services) == ["n1", "n2"]
     await run_on(services, "n1")
+
+
+async def flap(services, check, name, times):
+    for _ in range(times):
+        await fail(services, check, name)
+        services.failing[name].remove(check)
+        await trio.sleep(1)
+
+
+@pytest.fixture
+def short_faults(monkeypatch):
+    monkeypatch.setattr("nefia.node.placement.leader_placement.ONE_FAULT_MS", 500)
+
+
+@pytest.mark.parametrize("flapping", ["n1", "n2"])
+async def test_a_flapping_check_that_moved_nothing_is_no_fault(
+    nodes, nursery, short_faults, flapping
+):
+    services = await form(nodes, nursery, proxy=-100, minor=-1)
+    services.prefer("n1", 100)
+    await nodes.ask("n1", "drain", id="n3")
+    await flap(services, "minor", flapping, 3)
+    await fail(services, "proxy", "n1")
+    assert leaders(services) == ["n1", "n2"]
+    assert nodes.up["n2"].node.member_health.placement.faults["n1"].count == 1
+
+
+async def test_many_faults_delay_a_failover_only_for_a_while(nodes, nursery, monkeypatch):
+    monkeypatch.setattr(
+        "nefia.node.placement.leader_placement.MAX_SUSPICION_MS", 3000, raising=False
+    )
+    services = await form(nodes, nursery, proxy=-100)
+    await nodes.ask("n1", "drain", id="n3")
+    leader = nodes.up["n1"]
+    faults = Faults(8, leader.node.replica.cluster_ms(leader.clock.now()))
+    await leader.node.replica.change(Remember(FAULTS, "n2", text_of(faults)))
+    await fail(services, "proxy", "n1")
+    assert leaders(services) == ["n1"]
+    await trio.sleep(4)
+    assert leaders(services) == ["n1", "n2"]
+
+
+async def test_the_end_of_a_shared_outage_moves_nothing(nodes, nursery):
+    services = await form(nodes, nursery, proxy=-20)
+    await fail(services, "proxy", "n3", "n2", "n1")
+    for name in ("n2", "n3", "n1"):
+        services.failing[name].clear()
+        await trio.sleep(1)
+    assert leaders(services) == ["n1"]
+
+
+async def test_a_small_weight_does_not_outweigh_the_priority_of_an_unfit_node(nodes, nursery):
+    services = await form(nodes, nursery, upstream=0, minor=-1)
+    services.prefer("n1", 200)
+    await fail(services, "upstream", "n3", "n2", "n1")
+    await fail(services, "minor", "n1")
+    assert leaders(services) == ["n1"]
+
+
+@pytest.mark.parametrize("weight", [0, -20])
+async def test_flapping_checks_stop_moving_the_services_between_unfit_nodes(
+    nodes, nursery, short_faults, weight
+):
+    services = await form(nodes, nursery, upstream=0, proxy=weight)
+    await nodes.ask("n1", "drain", id="n3")
+    await fail(services, "upstream", "n2", "n1")
+    for name in ("n1", "n2") * 2:
+        await flap(services, "proxy", name, 1)
+    assert leaders(services) == ["n1", "n2"]
+    services.guards["n2"].vanish()
+    await trio.sleep(3)
+    assert leaders(services) == ["n1", "n2", "n1"], "a graver failure still moves them"
+
+
+async def test_the_status_and_the_history_name_a_failing_weighted_check(nodes, nursery):
+    services = await form(nodes, nursery, proxy=-20, minor=-1)
+    await fail(services, "proxy", "n1")
+    await trio.sleep(1)
+    status = await nodes.ask(nodes.leader, "status")
+    assert status["note"] == "can_run of proxy fails on n1, which lowers its priority to 30"
+    assert not degradations(status)
+    assert "can_run of proxy fails on n1" in status["last_failover"]["detail"]
+    services.failing["n1"].clear()
+    await trio.sleep(1)
+    assert "note" not in await nodes.ask(nodes.leader, "status")
 
 
 async def test_an_earlier_version_sees_the_weighted_priority_and_gets_no_counts(nodes, nursery):

@@ -58,6 +58,31 @@ async def test_a_service_that_keeps_failing_moves_through_the_witness_too(servic
     assert serving(services) == {"n2"}
 
 
+@pytest.mark.parametrize("handicap", ["lag", "suspicion", "drift"])
+async def test_the_witness_does_not_return_to_a_server_that_has_given_up(services, handicap):
+    nodes = services.cluster
+    if handicap == "suspicion":
+        services.prefer("n1", 90)
+        services.links_down["n2"].set(True)
+        await known(services, "n2", "UNFIT")
+        services.links_down["n2"].set(False)
+        await known(services, "n2", "SUSPECT")
+    nodes.cut("n1", "n2")
+    if handicap == "lag":
+        for number in range(100):
+            await nodes.push("n1", number)
+        nodes.disks["n2"].write_latency = lambda: 0.2
+    if handicap == "drift":
+        for name in ("n1", "witness"):
+            health = nodes.up[name].node.member_health
+            health.drift_of = lambda node_id: "services" if node_id == "n2" else ""
+            health.refresh()
+    break_on(services, "a", "n1")
+    await trio.sleep(8)
+    assert leaders(services) == ["n1", "witness", "n2"]
+    assert serving(services) == {"n2"}
+
+
 async def test_a_server_that_recovers_behind_the_partition_is_noticed(services):
     services.links_down["n2"].set(True)
     await known(services, "n2", "UNFIT")

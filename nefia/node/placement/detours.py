@@ -3,7 +3,7 @@
 A leader whose cable is pulled may keep its lease through a witness on another link, while the other
 server could serve. So the leader asks each voter that it still hears to fetch the health report of
 each silent one. That report also proves that the path works now, which an open connection does not.
-The leader then transfers to the voter in between, which passes the leadership on as usual.
+The leader then transfers to the voter in between, and tells it to whom to pass the leadership on.
 """
 
 from __future__ import annotations

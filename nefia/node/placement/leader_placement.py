@@ -34,6 +34,7 @@ from nefia.state.cluster.placement import (
     CALLED,
     DRAINED,
     FAULTS,
+    MAX_SUSPICION_MS,
     NODE,
     PASSED_OVER,
     SERVED,
@@ -62,8 +63,7 @@ MOVE_SECONDS = 30.0
 SUCCESSOR_WAIT_SECONDS = 1.0
 """How long a drained leader waits for a successor before it stops its services anyway."""
 CATCH_UP_SECONDS = 5.0
-"""How long a new leader waits for a better voter to catch up, before it settles for an ineligible
-one. That one may have sent the leadership here for the sake of the better voter (`detours`)."""
+"""How long the voter in the middle of a detour waits for its target to catch up (`detours`)."""
 
 _log = structlog.get_logger("nefia.node")
 
@@ -83,11 +83,14 @@ class LeaderPlacement:
         self._clock = transfers.clock
         self._operator_lock = trio.Lock()
         self._steady_since: dict[str, float] = {}
-        """Since when each other voter has been FIT and caught up without a break."""
+        """Since when each other voter has been caught up and as fit as this node, and no weighted
+        check has kept its priority from being the higher one."""
         self._could_serve: dict[str, bool] = {}
         """For each member, whether it was eligible at the last check."""
-        self._lost_weight: dict[str, int] = {}
-        """For each member, its `FailedChecks.weight` at the last check."""
+        self._lost_weight = 0
+        """This node's `FailedChecks.weight` at the last check."""
+        self._overtakers: set[str] = set()
+        """The voters whose priority has been higher ever since a weighted check failed here."""
         self._write_failed = False
         """True if a write has failed since the last check."""
         self._given_up: set[str] = set()
@@ -100,9 +103,11 @@ class LeaderPlacement:
     # The loop.
 
     async def run(self) -> None:
-        self._steady_since, self._could_serve, self._lost_weight = {}, {}, {}
+        self._steady_since, self._could_serve = {}, {}
+        self._lost_weight, self._overtakers = self._own.failed.weight, set()
         self._given_up, self._has_yielded = set(), False
-        await self._assess_predecessor()
+        if onward := await self._assess_predecessor():
+            await self._complete_detour(onward)
         while True:
             changed = self._member_health.changed
             await self._record_state()
@@ -114,21 +119,23 @@ class LeaderPlacement:
     async def _make_way(self) -> None:
         candidates = self._candidates()
         if (best := self._successor(candidates)) is not None:
-            if not self._awaits_better_than(best, candidates):
-                await self._transfer_to(best.node_id, self._reason_for(best))
+            if self._own.ability is best.eligibility.ability is Ability.UNFIT:
+                await self._note_fault(self._replica.raft.node_id, is_suspect=False)
+            await self._transfer_to(best.node_id, self._reason_for(best))
         elif not await self._take_detour(candidates) and self._own.ability is Ability.DRAINED:
             await self._stand_down()
 
-    def _awaits_better_than(
-        self, best: TransferCandidate, candidates: list[TransferCandidate]
-    ) -> bool:
-        leader = self._replica.raft.leader
-        is_new = leader is not None and self._clock.now() < leader.began_at + CATCH_UP_SECONDS
-        if not is_new or best.eligibility.ability.is_eligible:
-            return False
-        heard = self._heard()
-        others = (each.eligibility for each in candidates if each.node_id in heard)
-        return any(each.fitness > best.eligibility.fitness for each in others)
+    async def _complete_detour(self, to: str) -> None:
+        """Pass the leadership on to the voter that the previous leader chose but could not reach.
+
+        This node's own choice might be the previous leader, whose reasons it does not know.
+        """
+        deadline = self._clock.now() + CATCH_UP_SECONDS
+        while to in self._heard() and self._clock.now() < deadline and not self._switchovers:
+            if any(each.node_id == to and each.is_caught_up for each in self._candidates()):
+                await self._transfer_to(to, f"the previous leader chose {to}", is_detour=True)
+                return
+            await sleep(self._clock, URGENT_CHECK_SECONDS)
 
     async def _take_detour(self, candidates: list[TransferCandidate]) -> bool:
         """Transfer to a voter that reaches a better one than this node does. Return if tried."""
@@ -147,7 +154,7 @@ class LeaderPlacement:
         self._detours.note_taken()
         via = found[best.node_id].via
         reason = f"{best.node_id} is reachable only through {via}, and {self._reason_for(best)}"
-        await self._transfer_to(via, reason, is_detour=True)
+        await self._transfer_to(via, reason, is_detour=True, onward=best.node_id)
         return True
 
     @property
@@ -187,7 +194,7 @@ class LeaderPlacement:
         has_dropped_them = lacks_services and self._could_serve.get(node_id, False)
         works = own.ability is Ability.SUSPECT and (services.has_no_failure or services.is_held)
         if has_dropped_them or works:
-            return Eligibility(Ability.FIT, own.priority, failed=own.failed)
+            return evolve(own, ability=Ability.FIT, reason="", drift="")
         return own
 
     @property
@@ -204,6 +211,7 @@ class LeaderPlacement:
         A voter with configuration drift would undo a change, so it is the last resort.
         """
         own, heard = self._own, self._heard()
+        candidates = [each for each in candidates if not self._is_held_back(each)]
         without_drift = [each for each in candidates if not each.eligibility.drift]
         if not self._has_trouble or any(
             e.node_id in heard and e.eligibility.ability.is_eligible for e in without_drift
@@ -216,6 +224,19 @@ class LeaderPlacement:
         worth_trying = [each for each in candidates if self._is_worth_trying(each)]
         return choose_successor(Eligibility(Ability.UNFIT), worth_trying)
 
+    def _is_held_back(self, candidate: TransferCandidate) -> bool:
+        """Return whether an unfit voter keeps failing, and would start no more than this node."""
+        here, there = self._own.failed, candidate.eligibility.failed
+        are_unfit = self._own.ability is candidate.eligibility.ability is Ability.UNFIT
+        starts_the_same = (here.fatal, here.obstacles) == (there.fatal, there.obstacles)
+        return are_unfit and starts_the_same and self._keeps_failing(candidate.node_id)
+
+    def _keeps_failing(self, node_id: str) -> bool:
+        """Return whether the node has failed repeatedly, and its back-off has not ended."""
+        faults, now_ms = self._member_health.placement.faults.get(node_id, Faults()), self._now_ms()
+        back_off_ms = min(faults.failback_delay_ms(now_ms), MAX_SUSPICION_MS)
+        return faults.count > 1 and now_ms < faults.at_ms + back_off_ms
+
     def _is_worth_trying(self, candidate: TransferCandidate) -> bool:
         health, node_id = self._member_health, candidate.node_id
         if self._has_yielded and health.suspect_seconds(node_id) <= 0:
@@ -225,7 +246,7 @@ class LeaderPlacement:
         return there < here and not self._given_up.isdisjoint(here - there)
 
     def _candidates(self) -> list[TransferCandidate]:
-        now, raft = self._clock.now(), self._replica.raft
+        now, raft, own = self._clock.now(), self._replica.raft, self._own
         caught_up = frozenset(
             filter(self._member_health.is_examined, followers.caught_up(raft, now))
         )
@@ -233,7 +254,8 @@ class LeaderPlacement:
         candidates = []
         for voter in sorted(raft.log.configuration.voters - {raft.node_id}):
             eligibility = raft.eligibility.get(voter, UNKNOWN)
-            if voter in caught_up and eligibility.ability is Ability.FIT:
+            is_outweighed = eligibility.failed.weight and eligibility.priority <= own.priority
+            if voter in caught_up and eligibility.fitness >= own.fitness and not is_outweighed:
                 since = self._steady_since.setdefault(voter, now)
             else:
                 since = math.inf
@@ -244,38 +266,40 @@ class LeaderPlacement:
                     eligibility=eligibility,
                     is_caught_up=voter in caught_up,
                     steady_seconds=now - since,
-                    patience_seconds=self._patience_seconds(voter),
+                    patience_seconds=self._patience_seconds(voter, eligibility),
                 )
             )
         return candidates
 
-    def _patience_seconds(self, voter: str) -> float:
-        placement = self._member_health.placement
+    def _patience_seconds(self, voter: str, eligibility: Eligibility) -> float:
+        placement, own = self._member_health.placement, self._own
         if voter in placement.passed_over:
             return math.inf
-        faults, now_ms = placement.faults.get(voter, Faults()), self._now_ms()
-        delay_ms = faults.failback_delay_ms(now_ms)
-        is_better = self._own.failed.weight > self._weight_lost_by(voter)
-        if is_better and (not faults.count or now_ms >= faults.at_ms + delay_ms):
-            return 0.0  # A weighted check fails here, so this is a failover and no failback.
-        return delay_ms / 1000
-
-    def _weight_lost_by(self, node_id: str) -> int:
-        return self._replica.raft.eligibility.get(node_id, UNKNOWN).failed.weight
+        delay_ms = placement.faults.get(voter, Faults()).failback_delay_ms(self._now_ms())
+        if own.failed.weight <= eligibility.failed.weight:  # It would do no better: a failback.
+            return delay_ms / 1000
+        if voter in self._overtakers and not self._keeps_failing(voter):
+            return 0.0
+        return min(delay_ms, MAX_SUSPICION_MS) / 1000
 
     def _reason_for(self, to: TransferCandidate) -> str:
-        own = self._own
+        own, other = self._own, to.eligibility
         reason = own.reason or "a service does not work here"
-        if own.ability is to.eligibility.ability is Ability.FIT:
+        is_by_priority = own.fitness == other.fitness and own.ability is not Ability.SUSPECT
+        if is_by_priority and own.failed.weight > other.failed.weight:
+            reason = own.lowered_priority(self._replica.raft.node_id)
+        elif own.ability is other.ability is Ability.FIT:
             reason = f"{to.node_id} has the higher priority"
-        elif own.ability is to.eligibility.ability is Ability.UNFIT:
+        elif own.ability is other.ability is Ability.UNFIT:
             reason = f"{to.node_id} fails fewer or less grave checks; here {reason}"
         return reason
 
-    async def _transfer_to(self, to: str, reason: str, *, is_detour: bool = False) -> None:
+    async def _transfer_to(
+        self, to: str, reason: str, *, is_detour: bool = False, onward: str = ""
+    ) -> None:
         _log.info("leader_makes_way", to=to, reason=reason)
         # Record the target first: if it cannot win, this node no longer leads when that shows.
-        await self._write(Remember(SERVED, CALLED, to))
+        await self._write(Remember(SERVED, CALLED, f"{to} {onward}".strip()))
         try:
             await self._transfers.transfer(to, reason, is_detour=is_detour)
         except NefiaError as error:
@@ -315,15 +339,16 @@ class LeaderPlacement:
     def _now_ms(self) -> int:
         return self._replica.cluster_ms(self._clock.now())
 
-    async def _assess_predecessor(self) -> None:
+    async def _assess_predecessor(self) -> str:
         """Record a failure for a previous leader that never released its tenure.
 
-        A transfer target that did not become the leader has failed too.
+        A transfer target that did not become the leader has failed too. Returns the voter to which
+        this node is to pass the leadership on, or "".
         """
         machine = await self._replica.inherited_state()
         self._member_health.reload_state()
         served, node_id = self._member_health.placement.served, self._replica.raft.node_id
-        called = self._member_health.placement.called
+        called, _, onward = self._member_health.placement.called.partition(" ")
         serves = node_id if self._own.ability.is_eligible else ""
         async with trio.open_nursery() as nursery:  # A second entry would delay the services.
             if machine.service_lease.held and served:
@@ -334,6 +359,7 @@ class LeaderPlacement:
                 nursery.start_soon(self._write, Remember(SERVED, CALLED, ""))
             if served != serves:
                 nursery.start_soon(self._write, Remember(SERVED, NODE, serves))
+        return onward if called == node_id else ""
 
     async def _record_state(self) -> None:
         self._write_failed, own_id = False, self._replica.raft.node_id
@@ -351,19 +377,25 @@ class LeaderPlacement:
             if could and not can and self._member_health.has_failed(node_id):
                 await self._note_fault(node_id, is_suspect=True)
             self._could_serve[node_id] = can and self._member_health.is_examined(node_id)
-            await self._record_weight(node_id)
+        await self._record_weight()
 
-    async def _record_weight(self, node_id: str) -> None:
-        """Count a weighted check that begins to fail as a fault, which delays the failback."""
-        lost = self._weight_lost_by(node_id)
-        if not self._member_health.is_examined(node_id):
-            self._lost_weight.pop(node_id, None)
-            return
-        before, self._lost_weight[node_id] = self._lost_weight.get(node_id, lost), lost
-        if lost != before:
-            self._steady_since.pop(node_id, None)
-        if lost > before:
-            await self._note_fault(node_id, is_suspect=False)
+    async def _record_weight(self) -> None:
+        """Count a weighted check that begins to fail here as a fault, if it costs the first place.
+
+        That delays the failback, and ends the effect of an operator's switchover.
+        """
+        own, raft = self._own, self._replica.raft
+        ahead = {
+            node_id
+            for node_id, it in raft.eligibility.items()
+            if node_id in raft.log.configuration.voters
+            and it.ability >= min(own.ability, Ability.SUSPECT)
+            and it.priority > own.priority
+        }
+        has_failed, self._lost_weight = own.failed.weight > self._lost_weight, own.failed.weight
+        self._overtakers = ahead if has_failed else ahead & self._overtakers
+        if has_failed and ahead:
+            await self._note_fault(raft.node_id, is_suspect=False)
 
     async def _record_services(self) -> None:
         """Record this node's services as those that every eligible node must have.
@@ -392,9 +424,7 @@ class LeaderPlacement:
             has_given_up = name in health.failed_services(health.node_id)
             needed_ms = faults.recovery_ms(self._now_ms(), has_given_up=has_given_up)
             has_worked = services.running_seconds(name) * 1000 >= needed_ms
-            # If it works on a node that had given up, its failures say nothing about any node.
-            is_common = has_worked and has_given_up
-            if is_common or name not in (*health.placement.services, *health.own.services):
+            if name not in (*health.placement.services, *health.own.services):
                 await self._write(Attempts().stored_for(name))
             elif has_worked:
                 # Nothing shows that those nodes are repaired, so they must not preempt this one.

@@ -94,6 +94,13 @@ class HealthReport(Level3Report):
     failed: FailedChecks = field(factory=FailedChecks)
     weight: int = 0
     """What its weighted checks add to `priority` now. It may be negative."""
+    lowered_by: str = field(default="", validator=max_len(MAX_REASON_CHARACTERS))
+    """As in `Eligibility`."""
+
+    def __attrs_post_init__(self) -> None:
+        super().__attrs_post_init__()
+        if not self.lowered_by.isprintable():
+            raise ValueError("the health report is not printable")
 
     @property
     def weighted_priority(self) -> int:
@@ -323,8 +330,8 @@ class MemberHealth:
         if report.reason and failed == FailedChecks():  # It runs an earlier version.
             failed = NOT_COUNTED
         failed = evolve(failed, obstacles=failed.obstacles + len(self.missing_services(report)))
-        drift = self.drift_of(node_id)
-        return Eligibility(ability, report.weighted_priority, reason, drift, failed)
+        priority, drift = report.weighted_priority, self.drift_of(node_id)
+        return Eligibility(ability, priority, reason, drift, failed, report.lowered_by)
 
     def _assess(self, node_id: str, report: HealthReport) -> tuple[Ability, str]:
         placement = self.placement

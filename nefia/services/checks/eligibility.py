@@ -162,7 +162,9 @@ class EligibilityCheck:
             weights = {WEIGHTED + each.name: each.can_run_weight for each in self._configs}
             lost = sum(abs(weights.get(what, 0)) for what in failing)
             most = sum(max(each.can_run_weight, 0) for each in self._configs if each.has_can_run)
-            changes |= {"weight": most - lost, "is_examined": True}
+            names = ", ".join(what.removeprefix(WEIGHTED) for what in failing if what in weights)
+            lowered_by = printable(names, MAX_REASON_CHARACTERS - len("..."))
+            changes |= {"weight": most - lost, "lowered_by": lowered_by, "is_examined": True}
         failed = FailedChecks(fatal, len(vital) - fatal - can_run, can_run, lost)
         self._member_health.update(failed=failed, **changes)
 

@@ -127,7 +127,11 @@ class PlacementState:
     served: str = ""
     """The node that last ran the services; "" if unknown."""
     called: str = ""
-    """The node to which a leader is transferring, until the next leader has seen the result."""
+    """The node to which a leader is transferring, until the next leader has seen the result.
+
+    On a detour, a space and the final target follow. A leader of 0.2.0 takes that for a node which
+    is no member, and forgets it.
+    """
     services: tuple[str, ...] = ()
     """The services that the last eligible leader ran."""
 
