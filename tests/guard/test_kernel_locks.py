@@ -83,14 +83,16 @@ def scene(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("lock", ["nftables", "network"])
 def test_the_lease_and_the_services_go_on(scene, lock):
-    """Only the network lock keeps the addresses' lifetime from being refreshed."""
+    """The network lock also keeps the addresses' lifetime from being refreshed."""
     scene.start(ADDRESS)
     with scene.holding(lock):
         if lock == "nftables":
             scene.lan.node.run("nft", "flush", "chain", "arp", f"nefia_ip_{V4}", "outgoing")
         scene.renewing(lambda: scene.waits_for(lock), "a call waits")
-        end = boottime() + (4 if lock == "nftables" else 1.2) * LEASE
-        scene.renewing(lambda: boottime() > end, "more than a lease passes")
+        for each in BOTH if lock == "network" else ():
+            scene.lan.ip(f"address change {each} dev eth0 valid_lft forever preferred_lft forever")
+        end = boottime() + LEASE + 3
+        scene.renewing(lambda: boottime() > end, "a lease and a lifetime pass")
         scene.renewing(lambda: scene.lan.answers(V4) == (True, True), "the address answers")
         scene.start(shell("exec sleep 100"))
         scene.guard.send(Ask())
