@@ -63,7 +63,7 @@ from nefia.guard.ipc import (
     Stop,
     ToGuard,
 )
-from nefia.guard.kinds import wireguard
+from nefia.guard.kinds import kernel_lease, wireguard
 from nefia.guard.kinds.factory import demotion_of, from_section, plan_of, removal_of, with_env
 from nefia.guard.lifecycle import ServiceSpec
 from nefia.guard.linux import nftables
@@ -257,11 +257,7 @@ class GuardLoop:
             case Renew(lease_end):
                 machine.renew(now, lease_end)
             case Configure(seq, services, unfinished):
-                configs = [from_section(section) for section in services]
-                self._has_addresses = any(isinstance(each, AddressConfig) for each in configs)
-                if not all(isinstance(each, AddressConfig) for each in configs):
-                    self._watchdog.start()  # Its fork would otherwise prolong a failover.
-                self._clean(seq, configs, unfinished)
+                self._configure(seq, [from_section(each) for each in services], unfinished)
             case Recipients(addresses):
                 self._notifier.set_peers(addresses)
             case Begin(seq, term, lease_end, stop_budget):
@@ -285,6 +281,17 @@ class GuardLoop:
             case _:
                 assert_never(message)
         self._perform_effects()
+
+    def _configure(
+        self, seq: int, services: Sequence[ServiceConfig], unfinished: Sequence[Start]
+    ) -> None:
+        are_addresses = [isinstance(each, AddressConfig) for each in services]
+        self._has_addresses = any(are_addresses)
+        if not all(are_addresses):
+            self._watchdog.start()  # Its fork would otherwise prolong a failover.
+        if self._has_addresses:
+            kernel_lease.prepare()
+        self._clean(seq, services, unfinished)
 
     def _start(self, message: Start) -> None:
         config = from_section(message.service)

@@ -258,6 +258,20 @@ class Lease:
             sender.sendmsg([_NUMBER.pack(body)], marked, flags, to)
 
 
+def prepare() -> None:
+    """Have the worker thread do now what would otherwise prolong this guard's first failover."""
+
+    def work() -> None:
+        for step_ms in (TICK_MS, 2 * TICK_MS):  # These serve the default and the fast timeouts.
+            _timeouts(step_ms)
+        with suppress(OSError):  # The first lease reports it.
+            nft.generation()
+            _arp_socket()
+
+    with suppress(OSError):
+        workers.submit(KernelLock.NFTABLES, work)
+
+
 def _unrenewed() -> str:
     return (
         "the packets that renew its lease do not reach nftables in time; raise leader_lease if "
