@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from tests.mutants.mistakes import Mutant
+from functools import partial
+
+from tests.mutants.mistakes import split_brain
 
 SERVICE = "nefia/guard/kinds/virtual_ip/service.py"
 NETLINK = "nefia/guard/linux/netlink.py"
@@ -13,10 +15,7 @@ LOCKS = "tests/guard/test_kernel_locks.py::"
 WATCHDOG = "tests/guard/test_watchdog.py::"
 FENCING = "tests/guard/test_address_fencing.py::"
 
-
-def _mutant(name: str, file: str, old: str, new: str, test: str) -> Mutant:
-    return Mutant(19, f"fencing: {name}", file, old, new, (test,), simulated=False)
-
+_mutant = partial(split_brain, "fencing")
 
 FENCING_MUTANTS = (
     _mutant(

@@ -57,3 +57,8 @@ class Mutant:
     simulated: bool = True
     simulator: str = "core"
     """A key of `run.SIMULATORS`."""
+
+
+def split_brain(topic: str, name: str, file: str, old: str, new: str, test: str) -> Mutant:
+    """Return a mutant of fencing that only `test` can notice, and no simulator."""
+    return Mutant(19, f"{topic}: {name}", file, old, new, (test,), simulated=False)

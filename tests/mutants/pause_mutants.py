@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from tests.mutants.mistakes import Mutant
+from functools import partial
+
+from tests.mutants.mistakes import split_brain
 
 CORE = "nefia/raft/core.py"
 ACCEPTOR, LINK = "nefia/net/acceptor.py", "nefia/net/link.py"
@@ -13,10 +15,7 @@ OF_CORE, OF_NET = "tests/raft/test_raft_superseded.py", "tests/net/test_net_term
 OF_NODE, OF_CONFLICTS = "tests/node/test_node_pause.py", "tests/services/test_conflicts.py"
 OF_DAEMONS = "tests/end_to_end/test_pause.py::"
 
-
-def _mutant(name: str, file: str, old: str, new: str, test: str) -> Mutant:
-    return Mutant(19, f"pause: {name}", file, old, new, (test,), simulated=False)
-
+_mutant = partial(split_brain, "pause")
 
 PAUSE_MUTANTS = (
     _mutant(
