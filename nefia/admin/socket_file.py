@@ -8,7 +8,7 @@ import os
 import socket
 import stat
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 import trio
@@ -103,7 +103,9 @@ def _listen(path: Path, group_id: int | None) -> tuple[trio.SocketListener, os.s
         # Linux gives the file the mode of the unbound socket, so it is never open to others.
         os.fchmod(server.fileno(), 0o600)
         server.bind(os.fspath(path))
-        if group_id is not None:
+        if group_id is None:
+            _close_to_group(path.parent)
+        else:
             _open_to_group(path, group_id)
         server.listen(LISTEN_BACKLOG)
         return trio.SocketListener(trio.socket.from_stdlib_socket(server)), path.lstat()
@@ -121,3 +123,11 @@ def _open_to_group(path: Path, group_id: int) -> None:
         # The group may traverse the state directory, but not list it.
         os.chown(path.parent, -1, group_id)
         path.parent.chmod(stat.S_IMODE(directory.st_mode) & 0o700 | 0o010)
+
+
+def _close_to_group(directory: Path) -> None:
+    """Undo `_open_to_group` of an earlier start. Any other mode is the operator's choice."""
+    if stat.S_IMODE(directory.stat().st_mode) == 0o710:
+        with suppress(PermissionError):  # Another user owns it, so that user has set this mode.
+            directory.chmod(0o700)
+            os.chown(directory, -1, os.getegid())

@@ -340,6 +340,18 @@ class TestSocket:
         async with serving(tmp_path / "admin.sock", group=grp.getgrgid(os.getgid()).gr_name):
             assert mode_of(tmp_path) == 0o750
 
+    @pytest.mark.parametrize(("before", "after"), [(0o710, 0o700), (0o750, 0o750)])
+    async def test_closes_the_directory_to_a_former_group(
+        self, tmp_path: Path, before: int, after: int
+    ) -> None:
+        former = os.getegid() + (os.geteuid() == 0)
+        os.chown(tmp_path, -1, former)
+        os.chmod(tmp_path, before)
+        async with serving(tmp_path / "admin.sock"):
+            assert mode_of(tmp_path) == after
+            found = await trio.Path(tmp_path).stat()
+            assert found.st_gid == (former if before == after else os.getegid())
+
     async def test_refuses_an_unknown_group(self, tmp_path: Path) -> None:
         with pytest.raises(InvalidConfiguration, match="no group"):
             await serve_admin(tmp_path / "admin.sock", echo, group="no-such-group")
