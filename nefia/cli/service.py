@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from nefia.base.text import format_duration
+from nefia.base.text import format_duration, without_controls
 from nefia.cli.completion import service_names
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.options import argument_or_option, changing, reading_state
@@ -68,7 +68,8 @@ def stop(setup: Setup, /, name: str, **common: Any) -> None:
     result = setup.change("service_stop", name=name, **common)
     done = "has stopped" if result["changed"] else "was stopped already"
     if (state := result["service"]["state"]) != "stopped":
-        line(f"{name} has been told to stop, but is still {state}. See nefia service list.")
+        line(f"{name} has been told to stop, but is still {state}.")
+        _explain(result["service"])
     else:
         line(f"{name} {done}: it runs on no node until nefia service start {name}.")
 
@@ -82,6 +83,21 @@ def start(setup: Setup, /, name: str, **common: Any) -> None:
     result = setup.change("service_start", name=name, **common)
     state = result["service"]["state"]
     line(f"{name} {'is' if result['changed'] else 'was not stopped: it is'} {state}.")
+    if state != "running":
+        _explain(result["service"])
+
+
+def _explain(service: dict[str, Any]) -> None:
+    """Say why a service has not reached the requested state, and where to look."""
+    if service["state"] == "stopping":
+        line(
+            "Its last run has not ended: its on_demote, PostDown or unit is still at work, or a "
+            "process is stuck in the kernel. On the leader, read journalctl -u nefia-guard, and "
+            "look for state D in ps -eLo pid,stat,wchan,comm. Reboot the node if that stays."
+        )
+    if error := service.get("error"):
+        line(f"Its last error: {without_controls(error)}.")
+    line("The leader keeps trying. See nefia service list.")
 
 
 @service.command()

@@ -284,3 +284,18 @@ class TestForwarding:
 def test_tasks_are_removed(tmp_path: Path) -> None:
     result, request = ask(tmp_path, "queue_remove", {}, "queue", "remove", "1", "7")
     assert (result.exit_code, request.params.ids) == (0, ("1", "7"))
+
+
+@pytest.mark.parametrize("command", ["start", "stop"])
+@pytest.mark.parametrize("error", [None, "fencing has failed"])
+def test_a_lingering_service_is_explained(tmp_path: Path, command: str, error: str | None) -> None:
+    answer = {"changed": True, "service": {"state": "stopping", "error": error}}
+    result, _ = ask(tmp_path, f"service_{command}", answer, "service", command, "hub")
+    for words in ("last run has not ended", "journalctl -u nefia-guard", error or ""):
+        assert words in result.output
+
+
+def test_a_service_that_does_not_start_says_why(tmp_path: Path) -> None:
+    answer = {"changed": True, "service": {"state": "waiting", "error": "eth0 is down"}}
+    result, _ = ask(tmp_path, "service_start", answer, "service", "start", "hub")
+    assert "eth0 is down" in result.output
