@@ -35,6 +35,14 @@ groups:
           summary: If another voter fails, the cluster stops.
           action: Run `nefia cluster members` for who is Unreachable.
 
+      - alert: NefiaWarning
+        expr: nefia_warnings > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The status of {{ $labels.instance }} has a warning, such as that no other node could take over."
+          action: Run `nefia cluster why` on that node.
+
       - alert: NefiaPeerSilent
         expr: nefia_peer_contact_age_seconds > 10
         for: 1m

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, TypeAlias
 
-from nefia.base.status_warnings import warnings_of
+from nefia.base.status_warnings import notices_of, warnings_of
 from nefia.base.text import format_duration
 
 Status: TypeAlias = Mapping[str, Any]
@@ -45,7 +45,8 @@ def explain(status: Status, leader_services: LeaderServices = None) -> list[str]
             sentences += _leaderless(status)
         case _:
             sentences += _following(status, leader_services)
-    return sentences + [_sentence(f"Warning: {each}") for each in warnings_of(status)]
+    sentences += [_sentence(f"Warning: {each}") for each in warnings_of(status)]
+    return sentences + [_sentence(f"Notice: {each}") for each in notices_of(status)]
 
 
 def degradations(status: Status, leader_services: LeaderServices = None) -> list[str]:
@@ -165,7 +166,15 @@ def _removed(status: Status) -> Iterator[str]:
             "add-peer."
         )
     else:
-        yield "Stop its daemon, or add it again with nefia cluster add-peer on the leader."
+        yield (
+            "Stop its daemon. To add it again, empty its data directory, start the daemon, and run "
+            "nefia cluster add-peer on the leader."
+        )
+    # A node cannot tell that it has gone back in time.
+    yield (
+        "If this machine was reverted to a snapshot or restored from an image, never add it with "
+        "its old data directory: acknowledged changes could be lost."
+    )
 
 
 def _leading(status: Status) -> Iterator[str]:

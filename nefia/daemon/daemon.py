@@ -58,7 +58,7 @@ from nefia.base.errors import (
 )
 from nefia.base.errors import Permission as PermissionRefused
 from nefia.base.footprint import freeze_objects
-from nefia.base.status_warnings import add_warnings
+from nefia.base.status_warnings import add_notices, add_warnings
 from nefia.base.streams import Network, TcpNetwork
 from nefia.base.text import format_address, parse_address
 from nefia.config import EXTERNAL_KINDS, ClusterConfig, Config
@@ -667,7 +667,8 @@ class Daemon:
             self._credentials.annotate(status)
         if self._certificates is not None:
             self._certificates.annotate(status)
-        warnings = [self._reloader.warning, *self._known_addresses.warnings()]
+        add_notices(status, *self._known_addresses.notices())
+        warnings = [self._reloader.warning]
         if self._statements is not None:
             warnings.append(self._statements.warning)
         if self._receiver is not None and (versions := self._receiver.versions()):

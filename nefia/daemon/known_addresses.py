@@ -20,7 +20,7 @@ FILE_NAME = "addresses.json"
 FILE_MODE = 0o600
 MAX_FILE_BYTES = 1 << 20
 REFRESH_SECONDS = 10.0
-"""How often the names are looked up, so that status warns before a connection needs them."""
+"""How often the names are looked up, so that status tells before a connection needs them."""
 
 _log = structlog.get_logger("nefia.daemon")
 
@@ -35,8 +35,8 @@ class KnownAddresses:
         self._resolver = resolver
         self._in_use = in_use
 
-    def warnings(self) -> list[str]:
-        """Name the lookups that have stopped working.
+    def notices(self) -> list[str]:
+        """Name the lookups that have stopped working. The node works with their last answers.
 
         One that never worked may be needless, because `peers` has that member's IP address. If it
         is needed, the link to the member reports it.

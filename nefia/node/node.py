@@ -19,7 +19,7 @@ from nefia.base.build import build_id
 from nefia.base.caller import set_caller
 from nefia.base.clock import NodeClock
 from nefia.base.errors import NefiaError
-from nefia.base.status_warnings import add_warnings
+from nefia.base.status_warnings import add_notices, add_warnings
 from nefia.base.streams import Network, PeerCertificate
 from nefia.net.handshake import (
     FIRST_RELEASE_FEATURES,
@@ -448,12 +448,13 @@ class Node:
     def status(self) -> dict[str, Any]:
         """Return the object of `nefia cluster status -o json`."""
         now, applier = self._clock.now(), self.replica.applier
+        reachable = followers.counting(self._raft, now) if self.leads else self._connected()
         shown = report.status(
             self._raft,
             now=now,
             cluster_id=self.cluster_id,
             lineage=self._store.identity.lineage,
-            reachable=followers.counting(self._raft, now) if self.leads else self._connected(),
+            reachable=reachable,
             digest="" if applier.failure else applier.machine.digest(),
             peers=self._mesh.status(),
         )
@@ -466,6 +467,7 @@ class Node:
         shown["failed_index"] = applier.machine.failed_index
         shown["garbage"] = asdict(self._mesh.garbage)
         add_warnings(shown, *self._warnings(now))
+        add_notices(shown, *report.lowered_priorities(self._raft, reachable))
         if services := self.services.status():
             shown["services"] = services
             report.copy_service_remarks(services, shown)

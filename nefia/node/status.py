@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from typing import Any
 
-from nefia.base.status_warnings import add_warnings
+from nefia.base.status_warnings import add_notices, add_warnings
 from nefia.net.link import PeerStatus
 from nefia.raft.configuration import Member
 from nefia.raft.core import Raft
@@ -35,11 +35,6 @@ def status(
     voters = configuration.voters
     up = len(voters & reachable)
     state = raft.state_name
-    note = "; ".join(
-        it.lowered_priority(node_id)
-        for node_id, it in sorted(raft.eligibility.items())
-        if it.lowered_by and node_id in reachable
-    )
     return {
         "node_id": raft.node_id,
         "state": state,
@@ -64,8 +59,14 @@ def status(
         "digest": digest,
         "services": [],
         "evidence": evidence(raft, peers, now),
-        **({"note": note} if note else {}),
     }
+
+
+def lowered_priorities(raft: Raft, reachable: AbstractSet[str]) -> Iterator[str]:
+    """Yield a notice for each member on which a weighted check fails."""
+    for node_id, eligibility in sorted(raft.eligibility.items()):
+        if eligibility.lowered_by and node_id in reachable:
+            yield eligibility.lowered_priority(node_id)
 
 
 def slow_voters_warning(raft: Raft) -> Iterator[str]:
@@ -231,6 +232,6 @@ def copy_service_remarks(services: list[dict[str, Any]], status: dict[str, Any])
     """Add the notes and warnings in the services' `detail` to those of the status."""
     details = [each.get("detail", {}) for each in services]
     add_warnings(status, *(detail.get("warning") for detail in details))
-    notes = [status.get("note"), *(detail.get("note") for detail in details)]
-    if note := "; ".join(dict.fromkeys(filter(None, notes))):
-        status["note"] = note
+    if notes := [*dict.fromkeys(filter(None, (detail.get("note") for detail in details)))]:
+        status["note"] = "; ".join(notes)
+        add_notices(status, *notes)

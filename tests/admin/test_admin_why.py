@@ -34,6 +34,10 @@ IRREPARABLE = (
     "Too few other nodes exist to repair it. Restore the data directory if you have an exact "
     "copy. Otherwise run nefia cluster recover to continue with what is left."
 )
+NO_OLD_DATA = (
+    "If this machine was reverted to a snapshot or restored from an image, never add it with its "
+    "old data directory: acknowledged changes could be lost."
+)
 
 CASES: dict[str, tuple[dict[str, Any], list[str]]] = {
     "a follower that could take over": (
@@ -226,7 +230,9 @@ CASES: dict[str, tuple[dict[str, Any], list[str]]] = {
         status(BOTH, state="Removed", **NONE),
         [
             "node-1 was removed from the cluster.",
-            "Stop its daemon, or add it again with nefia cluster add-peer on the leader.",
+            "Stop its daemon. To add it again, empty its data directory, start the daemon, and run "
+            "nefia cluster add-peer on the leader.",
+            NO_OLD_DATA,
         ],
     ),
     "revoked": (
@@ -236,6 +242,7 @@ CASES: dict[str, tuple[dict[str, Any], list[str]]] = {
             "Its key is revoked. Stop its daemon. To rejoin it needs a new key: run nefia cluster"
             " invite node-1 on a member, or nefia cert issue --node node-1 --replace and then "
             "add-peer.",
+            NO_OLD_DATA,
         ],
     ),
     "drained": (

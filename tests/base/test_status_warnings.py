@@ -1,5 +1,5 @@
-from nefia.admin.why import degradations
-from nefia.base.status_warnings import add_warnings, warnings_of
+from nefia.admin.why import degradations, explain
+from nefia.base.status_warnings import add_notices, add_warnings, notices_of, warnings_of
 from tests.admin.statuses import peer, status
 
 
@@ -21,3 +21,15 @@ def test_each_warning_is_a_reason_of_its_own():
     shown = status([peer("node-2"), peer("node-3")])
     add_warnings(shown, "one", "two")
     assert degradations(shown, [])[-2:] == ["one", "two"]
+
+
+def test_a_notice_is_explained_but_is_no_degradation():
+    shown = status([peer("node-2"), peer("node-3")])
+    add_notices(shown, "one", "")
+    add_notices(shown, "one", "two")
+    assert explain(shown)[-2:] == ["Notice: one.", "Notice: two."]
+    assert degradations(shown) == []
+
+
+def test_the_note_of_an_older_node_is_a_notice():
+    assert notices_of({"note": "a; b"}) == ["a; b"]

@@ -262,3 +262,11 @@ def test_a_connection_that_breaks_off(tmp_path: Path, lines: tuple[dict[str, Any
         result = run("watch")
     assert result.exit_code == 8
     assert "broke off" in result.stderr
+
+
+@pytest.mark.parametrize("form", ["table", "wide"])
+def test_check_shows_a_notice_once_and_passes(tmp_path: Path, form: str) -> None:
+    shown = status(BOTH) | {"note": "one", "notices": ["one", "two"]}
+    result = checked(tmp_path, shown, on_leader(), "-o", form)
+    assert (result.exit_code, result.stderr) == (0, "notice: one\nnotice: two\n")
+    assert "two" not in result.stdout

@@ -81,7 +81,11 @@ def test_a_cluster_needs_no_name_server(workdir, host, hangs):
         leader = serving(cluster)
         said = "cannot resolve c.example.org: "
         at_leisure(lambda: said in leader.cli("cluster", "why").stdout, "why names the lookup")
-        assert "using its last address, 127.0.0.13" in leader.status()["warning"]
+        checked = leader.cli("cluster", "status", "--check")
+        assert (checked.returncode, "using its last address, 127.0.0.13" in checked.stderr) == (
+            0,
+            True,
+        )
 
         # The guard's proof needs both the recipients' addresses and their UDP ports.
         proofs = {each: each.log_text.count("tenure_proven_over") for each in cluster.daemons}

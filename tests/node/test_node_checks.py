@@ -200,12 +200,12 @@ async def test_the_status_and_the_history_name_a_failing_weighted_check(nodes, n
     await fail(services, "proxy", "n1")
     await trio.sleep(1)
     status = await nodes.ask(nodes.leader, "status")
-    assert status["note"] == "can_run of proxy fails on n1, which lowers its priority to 30"
+    assert "can_run of proxy fails on n1, which lowers its priority to 30" in status["notices"]
     assert not degradations(status)
     assert "can_run of proxy fails on n1" in status["last_failover"]["detail"]
     services.failing["n1"].clear()
     await trio.sleep(1)
-    assert "note" not in await nodes.ask(nodes.leader, "status")
+    assert "notices" not in await nodes.ask(nodes.leader, "status")
 
 
 async def test_an_earlier_version_sees_the_weighted_priority_and_gets_no_counts(nodes, nursery):

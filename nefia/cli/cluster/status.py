@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 import click
@@ -16,7 +16,7 @@ from nefia.base.errors import (
     DataInUse,
     DiskFailed,
 )
-from nefia.base.status_warnings import warnings_of
+from nefia.base.status_warnings import notices_of, warnings_of
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import reading, reading_state
 from nefia.cli.output import (
@@ -36,16 +36,18 @@ STATUS_LABEL_WIDTH = 12
 MEMBER_COLUMNS = ("id", "address", "state", "local")
 MEMBER_WIDTHS = (8, 17, 10)
 EVENT_COLUMNS = ("at", "kind", "node_id", "term", "asked_by")
-REMARKS = ("note", "warning", "hint")
+REMARKS = ("note", "notices", "warning", "warnings", "hint")
 """Fields that comment on a result. Table output prints them to stderr."""
-FOR_PROGRAMS = ("evidence", "warnings")
+FOR_PROGRAMS = ("evidence",)
 """Fields that only JSON and YAML show. `nefia cluster why` puts them into words."""
 
 
 @click.command(cls=NefiaCommand)
 @reading
 @click.option(
-    "--check", is_flag=True, help="Exit with 3, and print the reasons, if the cluster is degraded."
+    "--check",
+    is_flag=True,
+    help="Exit with 3, and print the reasons, if the cluster is degraded. Notices do not count.",
 )
 @pass_setup
 def status(setup: Setup, form: str, timeout: float | None, check: bool) -> int:
@@ -72,7 +74,9 @@ def status(setup: Setup, form: str, timeout: float | None, check: bool) -> int:
         flat = _flattened({key: shown.get(key) for key in keys})
         fields = {label_of(key): value for key, value in flat}
         show_fields(fields, STATUS_LABEL_WIDTH)
-        _remark(result, said=found)
+        _remark("notice", *notices_of(result))
+        _remark("warning", *(each for each in warnings_of(result) if each not in found))
+        _remark("hint", result.get("hint"))
     return EXIT_DEGRADED if found else 0
 
 
@@ -89,7 +93,8 @@ def members(setup: Setup, form: str, timeout: float | None) -> None:
     keys = MEMBER_COLUMNS if form == "table" else _with_others(MEMBER_COLUMNS, rows)
     headers = [header_of(key) for key in keys]
     show_table(headers, ([_member_cell(row, key) for key in keys] for row in rows), MEMBER_WIDTHS)
-    _remark(result)
+    _remark("note", result.get("note"))
+    _remark("warning", *warnings_of(result))
 
 
 def _services(status: dict[str, Any]) -> str | None:
@@ -127,11 +132,9 @@ def _with_others(keys: tuple[str, ...], objects: Iterable[dict[str, Any]]) -> tu
     return (*keys, *(key for key in others if key not in (*keys, *REMARKS, *FOR_PROGRAMS)))
 
 
-def _remark(result: dict[str, Any], said: Container[str] = ()) -> None:
-    for key in REMARKS:
-        for text in warnings_of(result) if key == "warning" else [result.get(key)]:
-            if text and text not in said:
-                note(f"{key}: {text}")
+def _remark(kind: str, *texts: str | None) -> None:
+    for text in filter(None, texts):
+        note(f"{kind}: {text}")
 
 
 @click.command(cls=NefiaCommand)

@@ -104,6 +104,9 @@ class Status(Answer):
     digest: str = Field(description="A hash of the replicated state at `applied_index`.")
     hint: str | None = Field(default=None, description="What to do next, if there is anything.")
     warning: str | None = None
+    notices: list[str] = Field(
+        default_factory=list, description="Worth knowing, but no faults. `why` repeats them."
+    )
 
 
 class MemberView(Extensible):

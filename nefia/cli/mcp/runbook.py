@@ -33,6 +33,7 @@ Never use force to override would_lose_quorum unless the operator has approved i
 
 1. Call {status}. `why` explains the state, and begins with any service that is down. If `healthy`
    is true and `why` names no problem, say so and stop. `healthy` alone does not cover the services.
+   A notice is no problem: pass it on, and change nothing because of it.
 2. If `leader_id` is null, nothing can change until a majority of the voters reach each other. An
    election takes about a second, so wait five and ask again. If there is still no leader, {members}
    shows who is `Unreachable`. Those daemons must be started, or the network fixed. Do not remove a
@@ -41,8 +42,8 @@ Never use force to override would_lose_quorum unless the operator has approved i
 3. If there is a leader and `healthy` is false, {members} shows which voter does not answer. The
    cluster works while `failure_tolerance` is 0 or more. At 0, the next failure stops it.
 4. Check `state`. A Learner is catching up; see `lag`. An Uninitialized node waits to be added, and
-   `hint` has the command. A Removed node must be stopped or added again, with a new key if its
-   status has `locked_out`.
+   `hint` has the command. A Removed node must be stopped, or emptied and added again, with a new
+   key if its status has `locked_out`.
 5. If a majority is permanently lost, only `nefia cluster recover` helps. That is the operator's
    decision, so say so.
 

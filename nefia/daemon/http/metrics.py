@@ -13,6 +13,7 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
 from nefia import __version__
+from nefia.base.status_warnings import notices_of, warnings_of
 from nefia.node.replication.replica import Replica
 from nefia.raft.effects import Notice, Role, RoleChanged
 
@@ -132,6 +133,8 @@ def _node(status: Mapping[str, Any] | None) -> Iterator[Metric]:
     yield _gauge("is_leader", "Whether this node leads.", status["is_leader"])
     yield _gauge("has_leader", "Whether a leader is known.", status["leader_id"] is not None)
     yield _gauge("healthy", "A leader is known and all voters answer.", status["healthy"])
+    yield _gauge("warnings", "Warnings in this node's status.", len(warnings_of(status)))
+    yield _gauge("notices", "Notices in this node's status.", len(notices_of(status)))
     fit = status["evidence"]["fitness"]["fitness"] in ("fit", "suspect")
     yield _gauge("fit", "Whether this node is eligible to lead.", fit)
     yield _gauge("failure_tolerance", "Voters that may still fail.", status["failure_tolerance"])

@@ -106,6 +106,11 @@ def test_metrics_of_a_leader() -> None:
     assert shown(text, "service_failures", service="hub") == 2
 
 
+def test_metrics_count_warnings_and_notices() -> None:
+    text = Meters().exposition(status(BOTH, warning="one", notices=["two", "three"]), (), {})
+    assert (shown(text, "warnings"), shown(text, "notices")) == (1, 2)
+
+
 def test_metrics_of_a_tunnel() -> None:
     text = Meters().exposition(status(BOTH, **LEADING) | {"services": [TUNNEL]}, (), {})
     laptop = {"peer": "laptop", "service": "wg0"}
