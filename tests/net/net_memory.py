@@ -40,6 +40,12 @@ class _Pipe:
     def stalled(self) -> bool:
         return (self.source, self.target) in self.hub.silent
 
+    @property
+    def next_arrival(self) -> float:
+        """When the oldest bytes in flight arrive. Like TCP, nothing overtakes a lost write."""
+        when, size_bytes = self.arriving[0]
+        return when if self.hub.carries(self.source, self.target, size_bytes) else math.inf
+
     def wake(self) -> None:
         self.changed.unpark_all()
 
@@ -53,7 +59,7 @@ class _Pipe:
 
     def take(self, max_bytes: int | None) -> bytes:
         """Remove and return the bytes that have arrived by now."""
-        while self.arriving and self.arriving[0][0] <= trio.current_time():
+        while self.arriving and self.next_arrival <= trio.current_time():
             self.arrived_bytes += self.arriving.popleft()[1]
         taken = bytes(self.data[: min(self.arrived_bytes, max_bytes or self.arrived_bytes)])
         del self.data[: len(taken)]
@@ -103,7 +109,7 @@ class MemoryStream(Stream):
                 if pipe.broken:
                     raise trio.BrokenResourceError("reset")
                 if pipe.arriving:
-                    due = pipe.arriving[0][0]
+                    due = pipe.next_arrival
                 elif pipe.ended:
                     return b""
             with trio.move_on_at(due):
@@ -166,6 +172,10 @@ class MemoryNetwork:
         self.jitter_seconds = jitter_seconds
         self.listeners: dict[str, MemoryListener] = {}
         self.silent: set[tuple[str, str]] = set()
+        self.mtus: dict[tuple[str, str], float] = {}
+        """The largest write that passes, by (from, to). `heal` leaves them; see `set_mtu`."""
+        self.handshake_bytes = 0
+        """A new connection needs a write of this size to pass each way, as with TLS."""
         self.streams: list[tuple[str, str, MemoryStream, MemoryStream]] = []
         self.dials: list[tuple[str, str]] = []
         self._moved = trio.lowlevel.ParkingLot()
@@ -180,8 +190,21 @@ class MemoryNetwork:
         """Partition two nodes silently."""
         self.silent |= {(one, other), (other, one)} if both else {(one, other)}
 
+    def set_mtu(self, one: str, other: str, size_bytes: float, both: bool = True) -> None:
+        """Silently lose larger writes, as an MTU black hole does. Infinity ends that."""
+        self.mtus[one, other] = size_bytes
+        if both:
+            self.mtus[other, one] = size_bytes
+        self._wake_all()
+
+    def carries(self, source: str, target: str, size_bytes: int) -> bool:
+        return size_bytes <= self.mtus.get((source, target), math.inf)
+
     def heal(self) -> None:
         self.silent.clear()
+        self._wake_all()
+
+    def _wake_all(self) -> None:
         self.streams = [s for s in self.streams if not (s[2].closed and s[3].closed)]
         for _, _, near, far in self.streams:
             for stream in (near, far):
@@ -226,7 +249,8 @@ class MemoryNetwork:
         target = address.partition(":")[0]
         self.dials.append((source, address))
         await trio.sleep(max(2 * self.latency(), MIN_DIAL_SECONDS))
-        while {(source, target), (target, source)} & self.silent:
+        ways = {(source, target), (target, source)}
+        while ways & self.silent or not all(self.carries(*w, self.handshake_bytes) for w in ways):
             await self._moved.park()
         listener = self.listeners.get(address)
         if listener is None:
