@@ -473,7 +473,10 @@ class TenureManager(LeaderServices):
         if self._guard is not None and self._begun:
             self._guard.end(reason)
             await self._guard.over()
-        await self._commit(ReleaseTenure(tenure.term))
+        # The lease may hold although nothing commits. Without `released`, a successor only waits.
+        seconds = self._replica.raft.options.heartbeat_timeout
+        with self._clock.deadline_scope(self._clock.now() + seconds):
+            await self._commit(ReleaseTenure(tenure.term))
         return _End.RELEASED
 
     async def _guard_lost(self, tenure: Tenure) -> GuardLost:
