@@ -48,6 +48,7 @@ from nefia.node.housekeeping import Housekeeping
 from nefia.node.monitors.clock_skew import ClockSkewMonitor
 from nefia.node.monitors.config_drift import DriftMonitor
 from nefia.node.monitors.health_events import HealthEvents
+from nefia.node.monitors.standbys import StandbyMonitor
 from nefia.node.monitors.state_digest import DigestChecker
 from nefia.node.monitors.state_limit import StateLimiter
 from nefia.node.placement.detours import Detours
@@ -324,6 +325,9 @@ class Node:
         self._clock_skew = ClockSkewMonitor()
         self._digest_checker = DigestChecker(history, self._store.snapshots, self._mesh.ask)
         self.limiter = StateLimiter(history, health, settings.state_limit, settings.memory)
+        self._standbys = StandbyMonitor(
+            self._raft, health, self._clock, is_clustered=bool(settings.address)
+        )
         self.health_events = HealthEvents(
             history, health, self.limiter, self._store, lambda late: self.services.unfenced(late)
         )
@@ -369,6 +373,7 @@ class Node:
             nursery.start_soon(self.member_health.run)
             nursery.start_soon(self.failovers.run)
             nursery.start_soon(self.health_events.examine)
+            nursery.start_soon(self._standbys.run)
             nursery.start_soon(self._state_rebuilder.run)
             nursery.start_soon(self.bootstrapper.discover)
             nursery.start_soon(self._address_recorder.run)
@@ -466,8 +471,9 @@ class Node:
         shown["state_size"] = self.limiter.status()
         shown["failed_index"] = applier.machine.failed_index
         shown["garbage"] = asdict(self._mesh.garbage)
-        add_warnings(shown, *self._warnings(now))
-        add_notices(shown, *report.lowered_priorities(self._raft, reachable))
+        warnings, notices = self._standbys.remarks()
+        add_warnings(shown, *warnings, *self._warnings(now))
+        add_notices(shown, *notices, *report.lowered_priorities(self._raft, reachable))
         if services := self.services.status():
             shown["services"] = services
             report.copy_service_remarks(services, shown)

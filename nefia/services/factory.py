@@ -80,6 +80,7 @@ class ServiceFactory:
         nursery.start_soon(self._health.run)
         if node.may_lead:
             self._publish_service_names()
+            self.addresses.on_scan = lambda found: node.member_health.update(attachments=found)
             nursery.start_soon(self._eligibility.run)
             nursery.start_soon(self.flows.run)
         nursery.start_soon(self._watch_for_strays)

@@ -41,13 +41,35 @@ SEND_SECONDS = 2.0
 RETRY_SECONDS = 0.5
 MAX_REASON_CHARACTERS = 300
 MAX_SERVICES, MAX_NAME_CHARACTERS = 128, 32
-MAX_REPORT_BYTES = 16 * 1024
-MAX_PROBLEMS = 8
+MAX_REPORT_BYTES = 128 * 1024
+MAX_PROBLEMS = MAX_NETWORKS = 8
 REPORT_LEVEL, CHECKS_LEVEL = 3, 4
 
 R = TypeVar("R", bound="BasicReport")
 
 _log = structlog.get_logger("nefia.node")
+
+
+@frozen(kw_only=True)
+class Attachment:
+    """Where a node would put one service's virtual IPs (`node.monitors.virtual_ip_networks`)."""
+
+    service: str
+    address: str
+    """The first virtual IP, with its prefix."""
+    networks: tuple[str, ...] = field(default=(), validator=max_len(MAX_NETWORKS))
+    """The networks of the node's own addresses on that interface."""
+    is_inside: bool = False
+    """One of those networks contains one of the virtual IPs."""
+    needs_arp: bool = False
+    """One of the virtual IPs is IPv4 and no /32, so it is not meant to be routed."""
+    problem: str = ""
+    """Why the node has no interface for them, or ""."""
+
+    def __attrs_post_init__(self) -> None:
+        texts = (self.service, self.address, self.problem, *self.networks)
+        if max(map(len, texts)) > MAX_REASON_CHARACTERS or not "".join(texts).isprintable():
+            raise ValueError("a text in the health report is too long, or not printable")
 
 
 @frozen(kw_only=True)
@@ -96,6 +118,9 @@ class HealthReport(Level3Report):
     """What its weighted checks add to `priority` now. It may be negative."""
     lowered_by: str = field(default="", validator=max_len(MAX_REASON_CHARACTERS))
     """As in `Eligibility`."""
+    unreached: tuple[str, ...] = ()
+    """The voters to which it has no connection (`node.monitors.standbys`)."""
+    attachments: tuple[Attachment, ...] = field(default=(), validator=max_len(MAX_SERVICES))
 
     def __attrs_post_init__(self) -> None:
         super().__attrs_post_init__()

@@ -30,6 +30,7 @@ from nefia.services.checks.health import Health
 from nefia.services.fencing_status import NFTABLES_NEEDED
 from nefia.services.interface import Guard
 from nefia.services.systemd_units import why_cannot_run
+from nefia.services.virtual_ip.interfaces import on_tunnels
 
 GUARD_GRACE_SECONDS = 1.0
 """A dead guard is usually replaced, and a clean-up finished, within this time."""
@@ -187,7 +188,8 @@ class EligibilityCheck:
         while True:
             changed = links.changed
             if links.is_known:
-                for config in self._configs:
+                exempt = on_tunnels(self._configs)
+                for config in (each for each in self._configs if each.name not in exempt):
                     self._reasons[LINK + config.name] = self._health.obstacle(config)
                 self._report("links", "")
             await changed.wait()

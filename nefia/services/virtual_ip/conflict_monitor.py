@@ -27,9 +27,12 @@ from nefia.guard.kinds.virtual_ip.address_table import (
 from nefia.guard.kinds.virtual_ip.announcements import ETH_ARP, ETH_IPV6, announce, probe
 from nefia.guard.kinds.virtual_ip.records import DIRECTORY, in_use
 from nefia.guard.linux.netlink import IPV4_BYTES, NETLINK_ROUTE, Address, Netlink, unpacked
+from nefia.node.placement.member_health import Attachment
 from nefia.services.checks.links import Links
+from nefia.services.virtual_ip.attachments import attachments
 from nefia.services.virtual_ip.claims import PAUSE_SECONDS, Claim, listen
 from nefia.services.virtual_ip.conflicts import WARNING_SECONDS, Conflicts, IsMember
+from nefia.services.virtual_ip.interfaces import on_tunnels
 
 SCAN_SECONDS = 1.0
 RETRY_SECONDS = 60.0
@@ -80,9 +83,12 @@ class AddressMonitor:
     """Watches the virtual IPs. Start `run` in a nursery, and call `defend` while a service runs."""
 
     def __init__(self, clock: NodeClock, links: Links) -> None:
+        self.on_scan: Callable[[tuple[Attachment, ...]], None] = lambda found: None
+        """Called after each scan, with the networks in which the virtual IPs would be."""
         self._clock = clock
         self._links = links
         self._configs: list[AddressConfig] = []
+        self._on_tunnels: set[str] = set()
         self._reconfigured = trio.Event()
         self._findings = _Findings(clock)
         self._conflicts = Conflicts(clock, self.reclaim)
@@ -98,6 +104,7 @@ class AddressMonitor:
 
     def configure(self, configs: Sequence[ServiceConfig]) -> None:
         self._configs = [each for each in configs if isinstance(each, AddressConfig)]
+        self._on_tunnels = on_tunnels(configs)
         self._reconfigured.set()
 
     @property
@@ -133,12 +140,13 @@ class AddressMonitor:
     async def _scan(self, *, is_serving: bool) -> None:
         # In a thread: the kernel answers only when nobody else is changing an interface.
         try:
-            strays, put_back, chosen = await trio.to_thread.run_sync(
+            strays, put_back, chosen, found = await trio.to_thread.run_sync(
                 self._examine, self._configs, is_serving, abandon_on_cancel=True
             )
         except OSError as error:
             self._findings.report("stray_service_stays", str(error))
             return
+        self.on_scan(tuple(each for each in found if each.service not in self._on_tunnels))
         if strays:
             first, more = strays[0], f" and {len(strays) - 1} more" if strays[1:] else ""
             self._findings.report(
@@ -161,10 +169,11 @@ class AddressMonitor:
 
     def _examine(
         self, configs: Sequence[AddressConfig], is_serving: bool
-    ) -> tuple[list[Address], list[Address], dict[str, list[int] | str]]:
+    ) -> tuple[list[Address], list[Address], dict[str, list[int] | str], tuple[Attachment, ...]]:
         """Remove the stray copies. Raises OSError.
 
-        Returns them, the addresses that the guard has had to put back, and the new `_chosen`.
+        Returns them, the addresses that the guard has had to put back, the new `_chosen`, and the
+        argument of `on_scan`.
         """
         if not is_serving and DIRECTORY.exists():
             # Imported late, since it would slow the daemon's start down.
@@ -172,9 +181,11 @@ class AddressMonitor:
 
             remove_abandoned()
         if not configs:
-            return [], [], {}
+            return [], [], {}, ()
         with closing(Netlink(NETLINK_ROUTE)) as netlink:
-            table = AddressTable(netlink.dump_addresses())
+            addresses = netlink.dump_addresses()
+            table = AddressTable(addresses)
+            found = tuple(attachments(configs, addresses, netlink.find_link))
             copies = [
                 each
                 for config in configs
@@ -205,6 +216,7 @@ class AddressMonitor:
             strays,
             put_back,
             {each.name: _links_for(table, each) for each in configs if not each.interface},
+            found,
         )
 
     # On the node that runs a service.

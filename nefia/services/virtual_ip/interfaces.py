@@ -9,6 +9,12 @@ from nefia.config import ServiceConfig
 from nefia.config.schema.services import AddressConfig, WireguardConfig
 
 
+def on_tunnels(services: Sequence[ServiceConfig]) -> set[str]:
+    """Return the address services on a tunnel's interface, which only the leader has."""
+    tunnels = {each.interface for each in services if isinstance(each, WireguardConfig)}
+    return {e.name for e in services if isinstance(e, AddressConfig) and e.interface in tunnels}
+
+
 def missing_interfaces(services: Sequence[ServiceConfig]) -> Iterator[str]:
     """Yield a clause for each virtual IP without an interface. A tunnel's comes with the tunnel."""
     addresses = [each for each in services if isinstance(each, AddressConfig)]

@@ -1,0 +1,132 @@
+"""Warns before a failover that it would not work.
+
+The leader judges whether another voter could take over. Every node judges whether the virtual IPs
+would work on all members (`virtual_ip_networks`). Starts, joins, restarts and switchovers pass
+through the same states as faults do, so a fault is only a notice until it has lasted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from nefia.base.clock import NodeClock, tick
+from nefia.node.cluster import followers
+from nefia.node.monitors.virtual_ip_networks import misplaced
+from nefia.node.placement.member_health import MemberHealth
+from nefia.raft.core import Raft
+from nefia.raft.leader_preference import UNKNOWN, Ability
+from nefia.raft.quorum import majority
+
+CHECK_SECONDS = 2.0
+LASTING_SECONDS = 10.0
+"""This is longer than a daemon takes to restart, find its guard and run its checks."""
+TAKEOVER = ("takeover", "")
+"""The subject of the fault that no other node could take over."""
+
+Subject = tuple[str, str]
+"""Identifies a fault while its wording changes. For a virtual IP it is the service and the node."""
+
+
+class StandbyMonitor:
+    """`is_clustered` is False for a node that is configured to run alone."""
+
+    def __init__(
+        self, raft: Raft, health: MemberHealth, clock: NodeClock, *, is_clustered: bool
+    ) -> None:
+        self._raft = raft
+        self._health = health
+        self._clock = clock
+        self._is_clustered = is_clustered
+        self._since: dict[Subject, float] = {}
+        """When each current fault was first seen."""
+
+    async def run(self) -> None:
+        """Time the faults, and report which voters this node does not reach, until cancelled."""
+        while True:
+            await tick(self._clock, CHECK_SECONDS)
+            self._health.update(unreached=tuple(sorted(self._others - {*self._health.connected()})))
+            now = self._clock.now()
+            self._since = {it: self._since.get(it, now) for it, _ in self._findings() if it}
+
+    def remarks(self) -> tuple[list[str], list[str]]:
+        """Return the warnings and the notices."""
+        warnings: list[str] = []
+        notices: list[str] = []
+        now = self._clock.now()
+        for subject, text in self._findings():
+            has_lasted = subject and now >= self._since.get(subject, now) + LASTING_SECONDS
+            (warnings if has_lasted else notices).append(text)
+        return warnings, notices
+
+    def _findings(self) -> Iterator[tuple[Subject | None, str]]:
+        """Yield each finding with its subject, or with None if it is no fault."""
+        if self._raft.leader is not None:
+            yield from self._takeover()
+        yield from misplaced(self._health)
+
+    @property
+    def _others(self) -> frozenset[str]:
+        return self._raft.log.configuration.voters - {self._raft.node_id}
+
+    def _takeover(self) -> Iterator[tuple[Subject | None, str]]:
+        health, others = self._health, sorted(self._others)
+        cannot_vote = {each: why for each in others if (why := self._why_no_vote(each))}
+        reasons = {each: cannot_vote.get(each) or self._why_no_leader(each) for each in others}
+        standbys = [each for each in others if self._is_meant_to_serve(each)]
+        ready = [each for each in standbys if not reasons[each]]
+        if len(others) > 1:  # One other voter is no majority by design.
+            for each in ready:
+                reasons[each] = self._why_no_majority(each, self._others - cannot_vote.keys())
+        said = "; ".join(f"{each}: {why}" for each, why in reasons.items() if why)
+        if standbys and all(reasons[each] for each in standbys):
+            next_step = "Run nefia cluster why on those nodes"
+            yield TAKEOVER, f"no other node is ready to take over ({said}). {next_step}"
+        elif not (self._is_clustered and (health.own.services or health.placement.services)):
+            return
+        elif len(others) < 2:
+            size = "two voters" if others else "one voter"
+            yield None, f"with {size} there is no failover; it needs three, one may be a witness"
+        elif not standbys:
+            yield None, f"no other node is meant to take over ({said})"
+        else:
+            for each in others:
+                if reasons[each] and each not in cannot_vote and not self._is_witness(each):
+                    yield None, f"{each} is not ready to take over: {reasons[each]}"
+
+    def _is_witness(self, node_id: str) -> bool:
+        return self._raft.eligibility.get(node_id, UNKNOWN).ability is Ability.WITNESS
+
+    def _is_meant_to_serve(self, node_id: str) -> bool:
+        return not self._is_witness(node_id) and node_id not in self._health.placement.drained
+
+    def _why_no_vote(self, node_id: str) -> str:
+        """Return why the voter would be of no use in an election, or ""."""
+        raft, now = self._raft, self._clock.now()
+        if node_id not in followers.answering(raft, now):
+            return "it does not answer"
+        if node_id not in followers.counting(raft, now):
+            return "it is repairing its corrupt log"
+        return ""
+
+    def _why_no_leader(self, node_id: str) -> str:
+        """Return why a voter that answers would not run the services reliably, or ""."""
+        assert self._raft.leader is not None
+        if node_id in self._raft.leader.repairs.repairing:
+            return "it is repairing its corrupt log"
+        reason = self._raft.eligibility.get(node_id, UNKNOWN).reason
+        return reason or ("" if self._health.is_examined(node_id) else "its checks are running")
+
+    def _why_no_majority(self, node_id: str, working: frozenset[str]) -> str:
+        """Return why the voter could not be elected without the leader, or ""."""
+        electors = {each for each in working if self._are_connected(each, node_id)}
+        needed = majority(self._raft.log.configuration.voters)
+        if len(electors) >= needed:
+            return ""
+        cut_off = ", ".join(sorted(working - electors))
+        votes = f"without {self._raft.node_id} it gets {len(electors)} of the {needed} votes needed"
+        return votes + (f", as it does not reach {cut_off}" if cut_off else "")
+
+    def _are_connected(self, one: str, other: str) -> bool:
+        """A member of an earlier version does not say whom it reaches, and is trusted."""
+        reports = ((self._health.report_of(one), other), (self._health.report_of(other), one))
+        return not any(report and peer in report.unreached for report, peer in reports)

@@ -1,0 +1,183 @@
+"""The leader warns when no other node could take over, but not in set-ups that are meant so."""
+
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+import trio
+
+from nefia.admin.why import degradations
+from nefia.config.schema.services import AddressConfig, WireguardConfig
+from nefia.node.monitors.standbys import CHECK_SECONDS, LASTING_SECONDS
+from nefia.node.placement.member_health import Attachment
+from nefia.state.cluster.placement import FAULTS, Faults, text_of
+from nefia.state.commands import Remember
+from tests.node.service_stubs import ServiceCluster
+from tests.node.test_node_placement import run_on
+
+NO_STANDBY = "no other node is ready to take over"
+LONG = LASTING_SECONDS + 2 * CHECK_SECONDS
+
+
+async def form(nodes, nursery, count=3, witnesses=()):
+    services = ServiceCluster(nodes, nursery)
+    nodes.witnesses |= {*witnesses}
+    await nodes.form(*(f"n{number + 1}" for number in range(count)))
+    await run_on(services, "n1")
+    return services
+
+
+def said(nodes, kind, name="n1"):
+    return "\n".join(nodes.up[name].node.status().get(kind, ()))
+
+
+def check(nodes):
+    return "\n".join(degradations(nodes.up["n1"].node.status()))
+
+
+async def test_a_lasting_lack_of_standbys_fails_the_check_until_one_is_back(nodes, nursery):
+    services = await form(nodes, nursery)
+    services.links_down["n2"].set(True)
+    await trio.sleep(LONG)
+    assert not check(nodes)
+    assert said(nodes, "notices") == "n2 is not ready to take over: the interface eth0 is down"
+    services.guards["n3"].vanish()
+    await trio.sleep(2)
+    assert (NO_STANDBY in said(nodes, "notices"), check(nodes)) == (True, "")
+    await trio.sleep(LONG)
+    assert f"{NO_STANDBY} (n2: the interface eth0 is down; n3: its guard is not" in check(nodes)
+    services.links_down["n2"].set(False)
+    await trio.sleep(0.1)
+    assert not check(nodes)
+
+
+async def test_it_names_suspects_missing_services_and_drains(nodes, nursery):
+    await form(nodes, nursery, count=4)
+    replica = nodes.up["n1"].node.replica
+    now_ms = replica.cluster_ms(trio.current_time())
+    faults = Faults().with_another(now_ms, is_suspect=True).with_another(now_ms, is_suspect=True)
+    await replica.change(Remember(FAULTS, "n2", text_of(faults)))
+    nodes.up["n3"].node.member_health.update(services=("a",))
+    await nodes.ask("n1", "drain", id="n4")
+    await trio.sleep(LONG)
+    assert (
+        "n2: it has failed recently; n3: its configuration lacks the services b; n4: an operator"
+        in check(nodes)
+    )
+
+
+async def test_a_standby_that_reaches_only_the_leader_is_none(nodes, nursery):
+    await form(nodes, nursery, witnesses=["n3"])
+    nodes.cut("n2", "n3")
+    await trio.sleep(nodes.settings.transport_timeout + CHECK_SECONDS + LONG)
+    assert "without n1 it gets 1 of the 2 votes needed, as it does not reach n3" in check(nodes)
+    nodes.heal()
+    await nodes.until(lambda: not check(nodes))
+
+
+async def test_a_standby_needs_the_witness(nodes, nursery):
+    await form(nodes, nursery, witnesses=["n3"])
+    nodes.crash("n3")
+    await trio.sleep(LONG)
+    assert "n2: without n1 it gets 1 of the 2 votes needed; n3: it does not answer" in check(nodes)
+
+
+@pytest.mark.parametrize(
+    ("count", "witnesses", "drained", "notice"),
+    [
+        (1, [], [], "with one voter there is no failover"),
+        (2, [], [], "with two voters there is no failover"),
+        (3, ["n2", "n3"], [], "no other node is meant to take over (n2: it is a witness"),
+        (3, ["n3"], ["n2"], "no other node is meant to take over (n2: an operator has drained"),
+        (3, [], ["n2"], "n2 is not ready to take over: an operator has drained it"),
+        (3, ["n3"], [], ""),
+    ],
+)
+async def test_intended_set_ups_pass(nodes, nursery, count, witnesses, drained, notice):
+    await form(nodes, nursery, count, witnesses)
+    for name in drained:
+        await nodes.ask("n1", "drain", id=name)
+    await trio.sleep(LONG)
+    assert not check(nodes)
+    assert said(nodes, "notices").startswith(notice)
+    assert bool(said(nodes, "notices")) == bool(notice)
+
+
+@asynccontextmanager
+async def no_warning(nodes):
+    async def watch():
+        while True:
+            assert not any(said(nodes, "warnings", name) for name in nodes.up)
+            await trio.sleep(0.05)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(watch)
+        yield
+        nursery.cancel_scope.cancel()
+
+
+async def test_ordinary_operations_raise_no_warning(nodes, nursery):
+    async with no_warning(nodes):
+        services = await form(nodes, nursery, witnesses=["n3"])
+        await nodes.ask("n1", "transfer_leader", to="n2")
+        await run_on(services, "n2")
+        for name in ("n1", "n3", "n2"):
+            await nodes.leave(name)
+            await trio.sleep(4)
+            await nodes.restart(name)
+            await trio.sleep(4)
+        await run_on(services, "n1")
+
+
+async def test_a_virtual_ip_on_a_tunnel_needs_no_interface_on_a_standby(nodes, nursery):
+    services = ServiceCluster(nodes, nursery)
+    tunnel = WireguardConfig(name="wg0", config=Path("/etc/wireguard/wg0.conf"))
+    services.needs = [tunnel, AddressConfig(name="ip", address="10.8.0.2/32", interface="wg0")]
+    services.links_down["n2"].set(True)
+    await nodes.form("n1", "n2")
+    await trio.sleep(1)
+    assert "interface" not in nodes.up["n1"].raft.eligibility["n2"].reason
+
+
+def attach(nodes, *networks, address="192.0.2.10/24"):
+    """Give each node these networks, separated by spaces, on the virtual IP's interface."""
+    for process, own in zip(nodes.up.values(), networks, strict=True):
+        it = Attachment(
+            service="vip",
+            address=address,
+            networks=tuple(own.split()),
+            is_inside="192.0.2.0/24" in own and address.startswith("192.0.2."),
+            needs_arp=address.endswith("/24"),
+        )
+        process.node.member_health.update(attachments=(it,))
+
+
+LAN, A, B, V6 = "192.0.2.0/24", "10.1.0.0/24", "10.2.0.0/24", "2001:db8::/64"
+
+
+@pytest.mark.parametrize(
+    ("address", "networks", "kind"),
+    [
+        ("192.0.2.10/24", [LAN, LAN, A], "warnings"),
+        ("192.0.2.10/32", [LAN, LAN, A], "warnings"),
+        ("192.0.2.10/24", [A, A, B], "warnings"),
+        ("203.0.113.1/32", [A, A, B], "notices"),
+        ("192.0.2.10/24", [LAN, LAN, ""], None),
+        ("192.0.2.10/24", [LAN, LAN, V6], None),
+        ("192.0.2.10/24", [f"{LAN} {A}", f"{A} {B}", B], None),
+        ("192.0.2.10/24", [A, A, A], None),
+        ("203.0.113.1/32", ["", "", ""], None),
+    ],
+)
+async def test_the_networks_of_a_virtual_ip(cluster, monkeypatch, address, networks, kind):
+    monkeypatch.setattr("nefia.node.monitors.standbys.LASTING_SECONDS", 0.0)
+    attach(cluster, *networks, address=address)
+    await trio.sleep(0.1)
+    for name in cluster.up:
+        for each in ("warnings", "notices"):
+            expected = f"is in {networks[2]} on n3, but in {networks[0]} on n1"
+            assert expected in said(cluster, each, name) or each != kind
+            assert bool(said(cluster, each, name)) == (each == kind)
+    await cluster.ask("n1", "drain", id="n3")
+    await trio.sleep(0.1)
+    assert not check(cluster)
