@@ -8,24 +8,20 @@ from __future__ import annotations
 
 import os
 import re
+import threading
+import time
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 from zlib import crc32
 
-import trio
-
-from nefia.base.clock import NodeClock, sleep
 from nefia.storage import files
 from nefia.storage.interface import NO_MARK, Identity, Mark
-from nefia.storage.io_thread import IoThread
-from nefia.storage.wal.direct_writer import writes_without_waiting
 from nefia.storage.wal.format import BLOCK_BYTES
 
 FILE_NAME = "committed"
-WRITE_SECONDS = 0.02
-"""The shortest time between two writes in a thread."""
+WRITE_SECONDS = 0.05
+"""The shortest time between two writes."""
 SYNC_SECONDS = 5.0
 """A write is durable after this long. More frequent syncs would wear the disk."""
 
@@ -53,78 +49,62 @@ def read_mark(data_dir: Path, identity: Identity) -> Mark:
 class MarkWriter:
     """Writes the newest mark to the page cache, which outlives a killed daemon, and syncs it later.
 
-    Where the log's appends need no thread, `set` needs none either. A change is then marked before
-    it is acknowledged. Elsewhere a write may block, and is left to a thread of its own.
+    Even that write waits for a frozen file system or a stalled journal, so a thread makes it. The
+    thread keeps its own time, because waking the event loop would cost far more than the write.
+    Errors are ignored: the log's next write reports a disk that has failed.
     """
 
-    def __init__(self, data_dir: Path, identity: Callable[[], Identity], clock: NodeClock) -> None:
+    def __init__(self, data_dir: Path, identity: Callable[[], Identity]) -> None:
         self._path = data_dir / FILE_NAME
         self._identity = identity
-        self._clock = clock
         self._mark = NO_MARK
-        self._changed = trio.Event()
-        self._thread: IoThread | None = None
-        self._fd: int | None = None
-        self._is_direct = False
-        """True while `set` writes the file itself."""
+        self._changed = threading.Event()
+        self._is_closed = False
+        # It is a daemon thread, so that a dead disk cannot keep the process alive.
+        self._thread = threading.Thread(target=self._work, name="commit mark", daemon=True)
+        self._thread.start()
 
     def set(self, mark: Mark) -> None:
         self._mark = mark
-        self._changed.set()
-        if self._is_direct:
-            self._write()
+        self._wake()
 
-    async def run(self) -> None:
-        thread = self._thread = IoThread("commit mark")
-        await self._changed.wait()  # Until then, the file keeps the mark of the last run.
-        self._is_direct = await thread.run(self._open)
-        self.set(self._mark)
-        while True:
-            await self._changed.wait()
-            with self._clock.deadline_scope(self._clock.now() + SYNC_SECONDS):
-                while not self._is_direct:
-                    await self._changed.wait()
-                    self._changed = trio.Event()
-                    await thread.run(self._write)
-                    await sleep(self._clock, WRITE_SECONDS)
-                await trio.sleep_forever()
-            self._changed = trio.Event()
-            await thread.run(partial(self._sync, writes=not self._is_direct))
+    def close(self) -> None:
+        """Write the last mark. It blocks, so do not call it in the event loop."""
+        self._is_closed = True
+        self._wake()
+        self._thread.join()
 
-    async def close(self) -> None:
-        self._is_direct = False
-        if self._thread is not None:
-            closing = self._thread.begin(self._close)
-            self._thread.stop()
-            await closing.wait()
+    def _wake(self) -> None:
+        if not self._changed.is_set():  # Under a stream of changes, this saves most of the cost.
+            self._changed.set()
 
-    # These ignore errors. The log's next write reports a disk that has failed.
-
-    def _open(self) -> bool:
-        """Open the file and allocate its block. Return True if further writes will not wait."""
+    def _work(self) -> None:
+        self._changed.wait()
+        if self._mark == NO_MARK:
+            return  # The file keeps the mark of the last run.
+        flags = os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
         with suppress(OSError):
-            flags = os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
-            self._fd = os.open(self._path, flags, 0o600)
-            return self._write() and writes_without_waiting(self._path)
-        return False
+            fd = os.open(self._path, flags, 0o600)
+            try:
+                while not self._is_closed:
+                    self._changed.wait()
+                    self._write_until(fd, time.monotonic() + SYNC_SECONDS)
+                self._write(fd)
+            finally:
+                os.close(fd)
 
-    def _write(self) -> bool:
+    def _write_until(self, fd: int, due: float) -> None:
+        """Write each new mark until `due`, and then sync the file."""
+        while (seconds := due - time.monotonic()) > 0 and self._changed.wait(seconds):
+            self._changed.clear()
+            if self._is_closed:
+                return
+            self._write(fd)
+            time.sleep(WRITE_SECONDS)
+        with suppress(OSError):
+            os.fdatasync(fd)
+
+    def _write(self, fd: int) -> None:
         """Write a whole block, since the kernel might have to read the rest of one."""
         with suppress(OSError):
-            if self._fd is not None:
-                line = _encode(self._mark, self._identity())
-                return os.pwrite(self._fd, line.ljust(BLOCK_BYTES, b"\0"), 0) == BLOCK_BYTES
-        return False
-
-    def _sync(self, *, writes: bool) -> None:
-        if writes:
-            self._write()
-        with suppress(OSError):
-            if self._fd is not None:
-                os.fdatasync(self._fd)
-
-    def _close(self) -> None:
-        self._write()
-        with suppress(OSError):
-            if self._fd is not None:
-                os.close(self._fd)
+            os.pwrite(fd, _encode(self._mark, self._identity()).ljust(BLOCK_BYTES, b"\0"), 0)

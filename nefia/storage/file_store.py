@@ -76,8 +76,8 @@ class FileStore:
     """A `LogStore` in a data directory. Use `open_store` to create one.
 
     One thread writes and another reads, so a write that hangs does not block reads. A cancelled
-    caller stops waiting, but its write is still carried out, in order. A plain append bypasses the
-    thread where the kernel supports that (`direct_writer`).
+    caller stops waiting, but its write is still carried out, in order. A plain append is encoded in
+    the event loop, and written by a third thread (`direct_writer`).
     """
 
     wrote: Callable[[float], None] = staticmethod(lambda seconds: None)
@@ -95,12 +95,11 @@ class FileStore:
         self._written = trio.Event()
         self._direct: DirectWriter | None = None
         self._maintenance_jobs = 0
-        """The number of maintenance jobs in the writing thread. The event loop may append beside
-        them."""
+        """The number of maintenance jobs in the writing thread. Appends go on beside them."""
         self._files: LogFiles
         self._space = DiskSpace(LOW_BYTES, LOW_BYTES)  # A placeholder until it is measured.
         self.commit_mark = NO_MARK
-        self._marks = MarkWriter(data_dir, lambda: self.identity, clock)
+        self._marks = MarkWriter(data_dir, lambda: self.identity)
         self._has_lost = trio.Event()
 
     @property
@@ -157,7 +156,6 @@ class FileStore:
             nursery.start_soon(self._record_ends)
             nursery.start_soon(self._watch_space)
             nursery.start_soon(self._watch_losses)
-            nursery.start_soon(self._marks.run)
             with suppress(OSError):  # Without it, the writing thread does all writes.
                 self._direct = DirectWriter(2 * MAX_QUICK_BYTES)
             task_status.started()
@@ -190,7 +188,7 @@ class FileStore:
         if write.loss is not None:
             self._has_lost.set()
         tell = partial(self._tell, ended, time.perf_counter())
-        # The event loop may append only if the thread has nothing but maintenance jobs.
+        # An append may bypass the writing thread only if that has nothing but maintenance jobs.
         direct = self._direct if self._writer.unfinished == self._maintenance_jobs else None
         addition = self._files.addition(write) if direct is not None else None
         if direct is None or addition is None:
@@ -265,7 +263,7 @@ class FileStore:
         with self._clock.deadline_scope(deadline) as scope:
             scope.shield = True
             async with trio.open_nursery() as nursery:  # None waits for another.
-                nursery.start_soon(self._marks.close)
+                nursery.start_soon(self._reader.run, self._marks.close)
                 nursery.start_soon(self._snapshots.close)
                 nursery.start_soon(self._writer.run, self._opened.close)
         self._writer.stop()

@@ -186,7 +186,7 @@ def read_with_retry(read: Callable[[], T], directory: Path, pauses: Sequence[flo
     raise Lost(errno.EIO, os.strerror(errno.EIO))
 
 
-def write_at(fd: int, data: bytes | mmap.mmap, offset: int) -> None:
+def write_at(fd: int, data: bytes | memoryview | mmap.mmap, offset: int) -> None:
     view = memoryview(data)
     while view:
         written = os.pwrite(fd, view, offset)

@@ -14,7 +14,6 @@ from typing import Any
 import pytest
 
 from nefia.base.errors import NefiaError
-from nefia.storage.wal.direct_writer import DirectWriter, open_file
 from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, all_tasks, new_cluster
 from tests.trials.failover_time import next_change
 from tests.waiting import until
@@ -23,10 +22,8 @@ FILE_SYSTEM_MIB = 40
 PAYLOAD = "x" * 100_000
 MAX_PUSHES = 2000
 
-SLOW = ("io_submit:error=EAGAIN", "pwrite64,fdatasync,fsync:delay_enter=30000000")
-"""All writes fall back to a thread, and take 30 s or until strace exits."""
-LOST = ("io_submit:retval=1",)
-"""A submitted write never completes, until the daemon is restarted."""
+SLOW = ("pwrite64,fdatasync,fsync:delay_enter=30000000",)
+"""All writes take 30 s, or until strace exits."""
 
 ERROR_SECONDS = 4.0
 BACK_SECONDS = 15.0
@@ -138,7 +135,7 @@ def test_a_follower_with_a_full_disk_blocks_no_commit_and_recovers(workdir: Path
 
 @needs_mount
 def test_a_leader_whose_file_system_is_frozen_resigns_and_recovers(workdir: Path) -> None:
-    """As during a virtual machine's snapshot, every writer blocks, including the event loop."""
+    """As during a virtual machine's snapshot, every writer blocks."""
     cluster: Cluster
     with new_cluster(workdir) as cluster:
         first = cluster.daemons[0]
@@ -177,7 +174,7 @@ def hung_disk(daemon: Daemon, *faults: str) -> Iterator[None]:
 def test_a_node_is_back_soon_after_seconds_of_disk_errors(cluster: Cluster) -> None:
     """It retries after 1, 2 and 4 s, regardless of earlier failures."""
     follower = next(each for each in cluster.daemons if each is not cluster.wait_leader())
-    with hung_disk(follower, "io_submit,pwrite64,fdatasync,fsync:error=EIO"):
+    with hung_disk(follower, "pwrite64,fdatasync,fsync:error=EIO"):
         end = time.monotonic() + ERROR_SECONDS
         while time.monotonic() < end:
             cluster.wait_leader().call("queue_push", payload="meanwhile")
@@ -189,18 +186,6 @@ def test_a_node_is_back_soon_after_seconds_of_disk_errors(cluster: Cluster) -> N
     assert time.monotonic() - began < BACK_SECONDS
 
 
-def needs_direct_writes(daemon: Daemon) -> None:
-    segment = next((daemon.state_dir / "cluster" / "raft.db").glob("*.log"))
-    try:
-        DirectWriter(1).close()
-    except OSError as error:
-        pytest.skip(f"writes wait in a thread here: {error}")
-    file = open_file(segment)
-    os.close(file.fd)
-    if not file.direct:
-        pytest.skip("writes wait in a thread on this file system")
-
-
 def _is_traced(daemon: Daemon) -> bool:
     """Return whether all its threads are traced, since any of them may be the one that syncs."""
     statuses = [path.read_text() for path in Path(f"/proc/{daemon.pid}/task").glob("*/status")]
@@ -208,25 +193,17 @@ def _is_traced(daemon: Daemon) -> bool:
 
 
 @needs_strace
-@pytest.mark.parametrize("faults", [SLOW, LOST], ids=["slow", "lost"])
-def test_a_leader_whose_disk_hangs_resigns_and_recovers(
-    cluster: Cluster, faults: tuple[str, ...]
-) -> None:
+def test_a_leader_whose_disk_hangs_resigns_and_recovers(cluster: Cluster) -> None:
     leader = cluster.wait_leader()
-    if faults == LOST:
-        needs_direct_writes(leader)
 
     def has_resigned() -> bool:
         with suppress(NefiaError):  # Its followers may still store and commit it.
             leader.call("queue_push", timeout=0.2, payload="hangs")
         return bool(leader.status()["state"] == "Follower")
 
-    with hung_disk(leader, *faults):
+    with hung_disk(leader, *SLOW):
         until(has_resigned, "it leads no more")
         next_change(cluster, without=leader)
         assert "a disk write has stalled" in leader.log_text
-    if faults == LOST:
-        leader.kill()
-        leader.start()
     cluster.wait_healthy()
     cluster.wait_equal()

@@ -11,7 +11,6 @@ import pytest
 from nefia.base.errors import EXIT_DEGRADED
 from nefia.storage.commit_mark import FILE_NAME as MARK
 from nefia.storage.loss_file import FILE_NAME
-from nefia.storage.wal.direct_writer import writes_without_waiting
 from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, all_tasks, new_cluster, paused
 from tests.waiting import until
 
@@ -50,9 +49,8 @@ def test_a_lost_task_is_a_warning_until_the_operator_ends_it(cluster: Cluster) -
     take_snapshot(reverted)
     behind.kill()
     first.call("queue_push", payload="acknowledged")
-    if not writes_without_waiting(data):
-        committed = f"{first.status()['commit_index']:020}"
-        until(lambda: committed in (data / MARK).read_text(), "the commit is marked")
+    committed = f"{first.status()['commit_index']:020}"
+    until(lambda: committed in (data / MARK).read_text(), "the commit is marked")
     first.kill()
     revert(reverted)
     reverted.start()

@@ -73,7 +73,7 @@ STORAGE_MUTANTS = (
     ),
     Mutant(
         18,
-        "entries are acknowledged when the kernel has been asked to write them",
+        "entries are acknowledged when the thread has been asked to write them",
         DIRECT_WRITER,
         "        self._then = then\n        return True\n",
         "        self._then = lambda _: None\n"

@@ -1,11 +1,7 @@
-"""Asynchronous direct writes, and the store that uses them.
-
-These tests need Linux with ext4 or XFS. Elsewhere they skip, and the store writes in its thread.
-"""
+"""The thread that appends to the log, and the store that uses it."""
 
 from __future__ import annotations
 
-import ctypes
 import errno
 import fcntl
 import os
@@ -24,9 +20,10 @@ from trio.testing import wait_all_tasks_blocked
 from nefia.base import errors
 from nefia.raft.effects import Write
 from nefia.raft.entries import Amnesia, HardState
+from nefia.storage import file_store, files
 from nefia.storage.file_store import FileStore, open_store
 from nefia.storage.io_thread import Then
-from nefia.storage.wal import direct_writer
+from nefia.storage.wal import direct_writer, log_files
 from nefia.storage.wal import stable_store as state_files
 from nefia.storage.wal.direct_writer import DirectWriter, File, open_file
 from nefia.storage.wal.format import BLOCK_BYTES, SECTOR_BYTES
@@ -52,12 +49,6 @@ def path(tmp_path: Path) -> Path:
 @pytest.fixture
 def file(path: Path) -> Iterator[File]:
     file = open_file(path)
-    try:
-        DirectWriter(FILE_BYTES).close()
-    except OSError as error:
-        pytest.skip(f"no direct writes here: {error}")
-    if not file.direct:
-        pytest.skip("no direct writes to this file system")
     yield file
     os.close(file.fd)
 
@@ -103,58 +94,42 @@ async def test_written_data_is_at_its_offset(writer: DirectWriter, file: File, p
 
 async def test_a_write_that_the_disk_refuses_is_an_error(writer: DirectWriter, file: File) -> None:
     with pytest.raises(OSError, match="Invalid argument"):
-        (await result_of(writer, file, b"\1" * BLOCK_BYTES, 7)).unwrap()
+        (await result_of(writer, file, b"\1" * BLOCK_BYTES, -BLOCK_BYTES)).unwrap()
     (await result_of(writer, file, b"\1" * BLOCK_BYTES, 0)).unwrap()
 
 
-async def test_a_partial_write_is_an_error(
-    writer: DirectWriter, monkeypatch: pytest.MonkeyPatch
+async def test_a_partial_write_is_continued(
+    writer: DirectWriter, file: File, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(writer, "_event", direct_writer._EVENT.pack(BLOCK_BYTES // 2))
-    writer._size_bytes = BLOCK_BYTES
-    with pytest.raises(OSError, match="2048 of 4096 bytes"):
-        writer._result()
+    pwrite, data = os.pwrite, os.urandom(3 * BLOCK_BYTES)
+    monkeypatch.setattr(os, "pwrite", lambda fd, view, at: pwrite(fd, view[:BLOCK_BYTES], at))
+    (await result_of(writer, file, data, 0)).unwrap()
+    assert content(path).startswith(data)
 
 
-async def test_a_signal_that_comes_first_ends_nothing(
-    writer: DirectWriter, file: File, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    quick, interrupted = direct_writer._quick, [True]
-
-    def call(number: int, *arguments: object) -> int:
-        if number == writer._get_events and interrupted.pop():
-            interrupted.append(False)
-            ctypes.set_errno(errno.EINTR)
-            return -1
-        return int(quick(number, *arguments))
-
-    monkeypatch.setattr(direct_writer, "_quick", call)
-    (await result_of(writer, file, b"\1" * BLOCK_BYTES, 0)).unwrap()
-    assert not interrupted
-
-
-async def test_a_write_that_the_kernel_cannot_take_now_is_not_begun(
-    writer: DirectWriter, file: File, monkeypatch: pytest.MonkeyPatch
+async def test_a_write_that_is_larger_than_the_buffer_is_not_begun(
+    writer: DirectWriter, file: File
 ) -> None:
     told: list[Result] = []
-    with monkeypatch.context() as patch:
-        patch.setattr(writer, "_submit", -1)
-        assert not writer.begin(file, bytes(BLOCK_BYTES), 0, told.append)
-    assert not writer.begin(file, bytes(2 * FILE_BYTES), 0, told.append), "larger than its buffer"
+    assert not writer.begin(file, bytes(2 * FILE_BYTES), 0, told.append)
     (await result_of(writer, file, b"\1" * BLOCK_BYTES, 0)).unwrap()
     assert not told
 
 
-async def test_file_systems_that_might_block_are_not_asked(
-    writer: DirectWriter, path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("kind", ["ext4", "xfs", "nfs4"])
+async def test_a_write_is_durable_when_it_has_ended(
+    writer: DirectWriter, path: Path, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
-    monkeypatch.setattr(direct_writer, "_file_system", lambda _: "nfs4")
+    has_direct_io = direct_writer._file_system(path) in ("ext4", "xfs")
+    monkeypatch.setattr(direct_writer, "_file_system", lambda _: kind)
     file = open_file(path)
-    assert not file.direct
-    assert not writer.begin(file, bytes(BLOCK_BYTES), 0, lambda _: None)
-    file.write(b"\1" * SECTOR_BYTES, SECTOR_BYTES)
-    assert content(path)[: 3 * SECTOR_BYTES].strip(b"\0") == b"\1" * SECTOR_BYTES
+    flags = fcntl.fcntl(file.fd, fcntl.F_GETFL)
+    (await result_of(writer, file, b"\1" * BLOCK_BYTES, BLOCK_BYTES)).unwrap()
     os.close(file.fd)
+    assert content(path).strip(b"\0") == b"\1" * BLOCK_BYTES
+    assert flags & os.O_DSYNC
+    if has_direct_io:
+        assert bool(flags & os.O_DIRECT) == (kind != "nfs4")
 
 
 def test_the_file_system_is_known(tmp_path: Path) -> None:
@@ -182,11 +157,9 @@ def test_a_failed_open_leaves_nothing_open(monkeypatch: pytest.MonkeyPatch) -> N
     def fail(*_: object) -> None:
         raise OSError(errno.EMFILE, "planted")
 
-    for call in ("os.eventfd", "mmap.mmap", "nefia.storage.wal.direct_writer._last_error"):
+    for call in ("os.eventfd", "mmap.mmap"):
         with monkeypatch.context() as patch:
             patch.setattr(call, fail)
-            if "_last_error" in call:
-                patch.setattr(direct_writer, "_waiting", lambda *_: -1)
             with pytest.raises(OSError, match="planted"):
                 DirectWriter(FILE_BYTES)
         assert os.listdir("/proc/self/fd") == before
@@ -204,17 +177,11 @@ def test_any_mount_point_may_be_there(path: Path, tmp_path: Path) -> None:
         subprocess.run(["umount", strange], check=True)
 
 
-def test_a_write_is_durable_when_it_has_ended(file: File) -> None:
-    flags = fcntl.fcntl(file.fd, fcntl.F_GETFL)
-    assert flags & os.O_DSYNC
-    assert flags & os.O_DIRECT
-
-
 # The store.
 
 
 @pytest.fixture
-async def store(tmp_path: Path, file: File, nursery: trio.Nursery) -> AsyncIterator[FileStore]:
+async def store(tmp_path: Path, nursery: trio.Nursery) -> AsyncIterator[FileStore]:
     store = await open_store(tmp_path / "cluster", "node-1")
     await nursery.start(store.run)
     yield store
@@ -267,7 +234,7 @@ def threads_write(store: FileStore, monkeypatch: pytest.MonkeyPatch) -> list[str
     return asked
 
 
-async def test_an_append_needs_no_thread(
+async def test_an_append_bypasses_the_writing_thread(
     store: FileStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asked = threads_write(store, monkeypatch)
@@ -302,11 +269,11 @@ async def test_after_a_failed_write_all_are_refused(
 ) -> None:
     assert await extend(store, 1).wait(1) == [None]
 
-    def fail(_: DirectWriter) -> None:
+    def fail(*_: object) -> None:
         raise OSError(errno.EIO, "planted")
 
     with monkeypatch.context() as patch:
-        patch.setattr(DirectWriter, "_result", fail)
+        patch.setattr(files, "write_at", fail)
         [failed] = await extend(store, 2).wait(1)
     [refused] = await extend(store, 3).wait(1)
     assert isinstance(failed, errors.DiskFailed)
@@ -316,7 +283,7 @@ async def test_after_a_failed_write_all_are_refused(
     assert (await as_a_crash_leaves_it(tmp_path / "cluster"))[0] == 1
 
 
-async def test_the_thread_writes_if_the_kernel_cannot_take_the_write(
+async def test_the_writing_thread_makes_an_append_that_is_refused(
     store: FileStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asked = threads_write(store, monkeypatch)
@@ -375,8 +342,16 @@ async def test_writes_continue_during_the_threads_housekeeping(
 
 
 async def test_no_write_waits_for_the_next_segment(
-    tmp_path: Path, file: File, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """Nor does the event loop close the full one, which can wait for the disk."""
+    closers, close = [], log_files._Open.close
+
+    def note(segment: log_files._Open) -> None:
+        closers.append(threading.current_thread().name)
+        close(segment)
+
+    monkeypatch.setattr(log_files._Open, "close", note)
     with small_segments():
         store = await open_store(tmp_path / "cluster", "node-1")
         asked = threads_write(store, monkeypatch)
@@ -387,7 +362,9 @@ async def test_no_write_waits_for_the_next_segment(
             nursery.cancel_scope.cancel()
         await store.close()
     assert asked == []
-    assert len(list((tmp_path / "cluster" / "raft.db").glob("*.log"))) > 2
+    segments = list((tmp_path / "cluster" / "raft.db").glob("*.log"))
+    assert len(segments) > 2
+    assert closers == ["log writer"] * len(segments)
     assert await as_a_crash_leaves_it(tmp_path / "cluster") == list(range(1, 201))
 
 
@@ -423,7 +400,10 @@ async def test_a_store_closes_with_a_write_under_way(tmp_path: Path) -> None:
 async def test_without_direct_writes_the_thread_does_it_all(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(direct_writer, "_CALLS", {})
+    def fail(_: int) -> None:
+        raise OSError(errno.EMFILE, "planted")
+
+    monkeypatch.setattr(file_store, "DirectWriter", fail)
     store = await open_store(tmp_path / "cluster", "node-1")
     asked = threads_write(store, monkeypatch)
     async with trio.open_nursery() as nursery:

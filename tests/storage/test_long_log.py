@@ -21,7 +21,7 @@ PAYLOAD = b"x" * 400
 @pytest.mark.usefixtures("small_files")
 def test_a_start_holds_only_a_part_of_the_log(tmp_path, monkeypatch):
     monkeypatch.setattr(
-        log_files, "open_file", lambda path: File(os.open(path, os.O_RDWR), 1, direct=False)
+        log_files, "open_file", lambda path: File(os.open(path, os.O_RDWR), 1)
     )  # Thousands of synchronous writes would be slow.
     path = tmp_path / log_files.DIRECTORY
     log_files.create(path, Identity("node-1", "instance", "cluster"))

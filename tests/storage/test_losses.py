@@ -1,11 +1,11 @@
 """The files for lost committed entries: the mark, the warnings and the copies."""
 
 import errno
+from contextlib import closing
 
 import pytest
 import trio
 
-from nefia.base.clock import TrioNodeClock
 from nefia.raft.effects import Write
 from nefia.raft.entries import Entry, HardState, Loss, SnapshotMeta
 from nefia.storage import commit_mark, files, loss_file
@@ -19,6 +19,8 @@ from tests.storage.sample_snapshots import MEMBERS
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.usefixtures("small_files")
+
+IDENTITY = Identity("node-1", "instance", "cluster")
 
 
 async def reopened(data_dir):
@@ -47,27 +49,28 @@ async def test_the_mark_lasts_until_a_recovery(tmp_path):
     assert (await reopened(tmp_path)).commit_mark == NO_MARK
 
 
-@pytest.mark.parametrize("is_direct", [False, True])
-async def test_each_mark_is_written_and_then_synced(tmp_path, monkeypatch, is_direct):
+async def test_each_mark_is_written_and_then_synced(tmp_path, monkeypatch):
     synced = []
 
     def index():
-        return commit_mark.read_mark(tmp_path, identity).index
+        return commit_mark.read_mark(tmp_path, IDENTITY).index
 
-    monkeypatch.setattr(commit_mark, "writes_without_waiting", lambda path: is_direct)
     monkeypatch.setattr(commit_mark, "SYNC_SECONDS", 0.05)
     monkeypatch.setattr(commit_mark.os, "fdatasync", lambda fd: synced.append(index()))
-    identity = Identity("node-1", "instance", "cluster")
-    writer = commit_mark.MarkWriter(tmp_path, lambda: identity, TrioNodeClock())
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(writer.run)
+    with closing(commit_mark.MarkWriter(tmp_path, lambda: IDENTITY)) as writer:
         writer.set(Mark(1, 1))
         await eventually(lambda: 1 in synced)
         writer.set(Mark(2, 1))
-        assert index() == (2 if is_direct else 1)
         await eventually(lambda: 2 in synced)
-        nursery.cancel_scope.cancel()
-    await writer.close()
+
+
+@pytest.mark.parametrize(("marks", "last"), [((), 1), ((2,), 2), ((2, 3, 4), 4)])
+def test_closing_leaves_the_last_mark(tmp_path, marks, last):
+    for run in ((1,), marks):
+        with closing(commit_mark.MarkWriter(tmp_path, lambda: IDENTITY)) as writer:
+            for index in run:
+                writer.set(Mark(index, 1))
+    assert commit_mark.read_mark(tmp_path, IDENTITY) == Mark(last, 1)
 
 
 async def test_a_corrupt_mark_is_none(tmp_path):

@@ -475,8 +475,7 @@ def broken(backend: Backend, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callab
             raise OSError(number, "planted")
 
         writers = (
-            "wal.direct_writer.File.write",
-            "wal.direct_writer.DirectWriter._result",
+            "files.write_at",
             "wal.stable_store.StableStore.write",
         )
         for call in writers:

@@ -33,7 +33,7 @@ from nefia.guard.linux.syscalls import boottime
 from tests.end_to_end import recording_service
 from tests.end_to_end.cluster import Cluster, Daemon, new_cluster
 from tests.end_to_end.patched import patched_tree
-from tests.end_to_end.test_disk import LOST, SLOW, hung_disk
+from tests.end_to_end.test_disk import SLOW, hung_disk
 from tests.hosts import Hosts
 from tests.trials.failover_mutants import MUTANTS, Mutant
 from tests.trials.failover_time import hosted_daemons
@@ -321,7 +321,7 @@ def _cut(*directions: str) -> Fault:
 
 
 def hang_disk(scene: Scene, leader: Daemon) -> float:
-    with hung_disk(leader, SLOW[-1], *LOST):
+    with hung_disk(leader, *SLOW):
         at = boottime()
         with suppress(NefiaError):  # Its followers may still store and commit it.
             leader.call("queue_push", timeout=PUSH_SECONDS, payload="hangs")

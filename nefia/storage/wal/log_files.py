@@ -133,6 +133,8 @@ class LogFiles:
         self._spare: _Open | None = None
         """The next segment, which is prepared ahead of time."""
         self._spare_refused = False
+        self._full: deque[_Open] = deque()
+        """Segments that the writing thread has yet to close, since close(2) can wait for a disk."""
         self._sector = 0
         """The sector of the open segment at which the next frame starts."""
         self._reader = LogReader(path, self.identity.instance_id)
@@ -263,6 +265,7 @@ class LogFiles:
         """Delete the files that the state does not name. Directories there are not ours, and
         stay.
         """
+        self._close_full_segments()  # An open file would keep its space.
         names = {name_of(each.number) for each in self._state.segments}
         for each in self._path.iterdir():
             if each.name not in names and each.name not in stable_store.NAMES and not each.is_dir():
@@ -273,6 +276,11 @@ class LogFiles:
             if opened is not None:
                 opened.close()
         self._open = self._spare = None
+        self._close_full_segments()
+
+    def _close_full_segments(self) -> None:
+        while self._full:
+            self._full.popleft().close()
 
     def close(self) -> None:
         """Close the files. Durability does not depend on it."""
@@ -426,7 +434,7 @@ class LogFiles:
             return True
         if self._spare is None or FIRST_SECTOR + sectors > self._spare.segment.sectors:
             return False
-        self._open.close()
+        self._full.append(self._open)
         self._open, self._spare, self._sector = self._spare, None, FIRST_SECTOR
         return True
 
@@ -546,7 +554,7 @@ class LogFiles:
             self._failure = errors.DiskFailed(str(error), full=False)
             raise
 
-    # Maintenance jobs. They run in the writing thread while the event loop may append.
+    # Maintenance jobs. They run in the writing thread while appends go on.
 
     def record_end(self) -> None:
         """Record the end of the log in the state files, so that its loss can be detected."""
@@ -573,6 +581,7 @@ class LogFiles:
 
     def _make_spare(self, needed_bytes: int) -> None:
         """Create the spare segment. It replaces an earlier one that is too small."""
+        self._close_full_segments()
         spare = self._new_segment(needed_bytes, gently=not needed_bytes)
         too_small, self._spare = self._spare, None
         if too_small is not None:
