@@ -116,6 +116,8 @@ PROOFS = {
     "resident": "trials.memory resident",
     "small": "trials.memory small",
     "soak": "trials.soak",
+    "disturbances": "trials.disturbances --minutes 60",
+    "mixed": "trials.disturbances --minutes 15 --old 1",
     "double": "trials.corruption double --count 200",
     "snapshots": "trials.corruption snapshots",
     "allocation": "trials.corruption memory",
@@ -129,6 +131,7 @@ def proofs(session: nox.Session) -> None:
     if unknown := set(session.posargs) - set(PROOFS):
         session.error(f"no such proof: {', '.join(unknown)}; there are {', '.join(PROOFS)}")
     install(session, "test")
+    session.install("uv")
     for name in session.posargs or PROOFS:
         module, *arguments = PROOFS[name].split()
         session.run("python", "-m", f"tests.{module}", *arguments)
@@ -157,6 +160,15 @@ def benchmarks(session: nox.Session) -> None:
     install(session, "bench")
     columns = "--benchmark-columns=min,median,max,rounds"
     session.run("pytest", "benchmarks/micro", columns, *session.posargs)
+
+
+@nox.session
+def disturbances(session: nox.Session) -> None:
+    """What brief faults cost, beside keepalived and the last release; about eight minutes. As root;
+    the arguments are those of benchmarks/disturbances.py."""
+    install(session, "test")
+    session.install("uv")
+    session.run("python", "-m", "benchmarks.disturbances", *session.posargs)
 
 
 @nox.session

@@ -43,12 +43,12 @@ PATTERNS = {
 
 
 def socket_on(
-    host: Host, family: int = socket.AF_INET, kind: int = socket.SOCK_STREAM
+    host: Host, family: int = socket.AF_INET, kind: int = socket.SOCK_STREAM, protocol: int = 0
 ) -> socket.socket:
     def make() -> socket.socket:
         with Path(f"/proc/{host.pid}/ns/net").open() as namespace:
             assert ctypes.CDLL(None).setns(namespace.fileno(), CLONE_NEWNET) == 0
-        return socket.socket(family, kind)
+        return socket.socket(family, kind, protocol)
 
     with ThreadPoolExecutor(1) as thread:  # Only this short-lived thread changes its namespace.
         return thread.submit(make).result()

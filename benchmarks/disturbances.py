@@ -1,0 +1,181 @@
+"""Measure what brief faults of links and disks cost, under nefia, its last release and keepalived.
+
+    python -m benchmarks.disturbances [--trials 5] [--product NAME]... [EVENT ...]
+
+It needs root, keepalived and WireGuard. Each product gets three hubs and a client in network
+namespaces of their own (`tests.disturbed`), and all run side by side. The tables go to stdout, and
+a line for each trial to stderr. Five trials of every event take about eight minutes.
+"""
+
+from __future__ import annotations
+
+import argparse
+import random
+import statistics
+import sys
+import tempfile
+import time
+import traceback
+from collections.abc import Callable, Sequence
+from contextlib import nullcontext
+from functools import partial
+from multiprocessing import Pool
+from pathlib import Path
+
+from attrs import frozen
+
+from benchmarks.measure import machine, positive, require_known, table
+from tests.disturbed.changes import Changes
+from tests.disturbed.disturbances import Cut, Disturbance, Loss, Stall, Target
+from tests.disturbed.probes import longest_pause, silent_seconds
+from tests.disturbed.site import NODES, KeepalivedSite, NefiaSite, Site, exit_on_signals
+from tests.releases import RELEASES
+
+EVENTS = {
+    "leader-300ms": Cut(Target.LEADER, 0.3),
+    "leader-350ms": Cut(Target.LEADER, 0.35),
+    "leader-600ms": Cut(Target.LEADER, 0.6),
+    "leader-900ms": Cut(Target.LEADER, 0.9),
+    "leader-2s": Cut(Target.LEADER, 2),
+    "all-1s": Cut(Target.ALL, 1),
+    "all-2s": Cut(Target.ALL, 2),
+    "slow-link": Loss(Target.ALL, 25, round_trip=0.15),
+    "follower-disks": Stall(Target.FOLLOWERS, 10),
+    "all-disks": Stall(Target.ALL, 5),
+}
+PRODUCTS: dict[str, Callable[[Path], Site]] = {
+    "nefia": NefiaSite,
+    RELEASES[-1]: partial(NefiaSite, releases=[RELEASES[-1] for _ in NODES]),
+    "keepalived": KeepalivedSite,
+}
+PHASE_SECONDS = 1.0
+"""An event begins at a random time within this, the longest interval of any product's heartbeat."""
+AFTER_SECONDS = 2.0
+"""An outage that an event causes begins within this time after its end."""
+
+
+@frozen
+class Outcome:
+    """The result of one trial. Times are in seconds."""
+
+    lasted: float
+    address_silence: float
+    tunnel_silence: float
+    failovers: int
+    has_two_owners: bool
+    has_restarted: bool
+    pause: float
+    """The longest time without a probe, by which a silence can be wrong."""
+
+
+Results = dict[str, list[Outcome]]
+"""One product's outcomes, by event."""
+
+
+def trial(product: str, site: Site, event: Disturbance) -> Outcome:
+    time.sleep(random.uniform(0, PHASE_SECONDS))
+    site.settle()
+    site.observe()
+    # A disk that nobody writes to may stall unnoticed. keepalived has nothing to write.
+    writes = isinstance(event, Stall) and isinstance(site, NefiaSite)
+    with Changes(site) if writes else nullcontext():
+        effect = event.apply(site)
+    time.sleep(max(0.0, effect.ended + AFTER_SECONDS - time.time()))
+    site.wait_ready()
+    site.settle()
+    seen = site.observe()
+    outcome = Outcome(
+        lasted=effect.seconds,
+        address_silence=silent_seconds(seen.address),
+        tunnel_silence=silent_seconds(seen.tunnel),
+        failovers=seen.failovers,
+        has_two_owners=seen.has_two_owners,
+        has_restarted=seen.command_starts > 0,
+        pause=longest_pause(seen.address),
+    )
+    print(
+        f"{time.strftime('%T', time.gmtime(effect.ended))} {product}: {event} (measured {effect}): "
+        f"virtual IP {outcome.address_silence:.2f} s, VPN {outcome.tunnel_silence:.2f} s, "
+        f"{consequences([outcome])}; longest pause of the probes {outcome.pause:.2f} s",
+        file=sys.stderr,
+    )
+    return outcome
+
+
+def measure(product: str, events: Sequence[str], trials: int, logs: Path | None) -> Results:
+    """Run the trials on one site. If it does not recover from one, return the results so far."""
+    results: Results = {event: [] for event in events}
+    with tempfile.TemporaryDirectory() as directory:
+        try:
+            with PRODUCTS[product](Path(directory)) as site:
+                for event in [*events] * trials:
+                    results[event].append(trial(product, site, EVENTS[event]))
+        except AssertionError:
+            traceback.print_exc()
+        for log in Path(directory).glob("*.log") if logs else ():
+            (logs / f"{product}-{log.name}").write_bytes(log.read_bytes())
+    return results
+
+
+def summary(seconds: Sequence[float]) -> str:
+    if not seconds:
+        return "not measured"
+    return f"{statistics.median(seconds):.2f} / {max(seconds):.2f} s" if any(seconds) else "0"
+
+
+def consequences(outcomes: Sequence[Outcome]) -> str:
+    failovers = sum(each.failovers for each in outcomes)
+    overlaps = sum(each.has_two_owners for each in outcomes)
+    restarts = sum(each.has_restarted for each in outcomes)
+    return f"{failovers} / {overlaps} / {restarts}" if outcomes else "not measured"
+
+
+def report(found: dict[str, Results], events: Sequence[str]) -> str:
+    """Format a table of the silences, and one of the other consequences."""
+    silences, others = [], []
+    for event in events:
+        columns = [results[event] for results in found.values()]
+        address = [summary([each.address_silence for each in column]) for column in columns]
+        tunnel = [summary([each.tunnel_silence for each in column]) for column in columns]
+        lasted = summary([each.lasted for column in columns for each in column])
+        silences.append([EVENTS[event], *address, *tunnel])
+        others.append([EVENTS[event], *map(consequences, columns), lasted])
+    clients = [f"{client}, {product}" for client in ("virtual IP", "VPN") for product in found]
+    counted = "failovers / trials with two owners / trials that restarted the command"
+    return "\n".join(
+        [
+            table(["silence, median / worst", *clients], silences),
+            table([counted, *found, "the event lasted"], others),
+        ]
+    )
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("events", metavar="EVENT", nargs="*", help=", ".join(EVENTS))
+    parser.add_argument("--product", action="append", choices=PRODUCTS, help="by default all")
+    parser.add_argument("--trials", type=positive, default=5)
+    parser.add_argument("--logs", type=Path, metavar="DIR", help="keep the nodes' logs there")
+    options = parser.parse_args()
+    require_known(parser, options.events, EVENTS)
+    events = [*dict.fromkeys(options.events or EVENTS)]
+    products = [*dict.fromkeys(options.product or PRODUCTS)]
+    if options.logs:
+        options.logs.mkdir(parents=True, exist_ok=True)
+    print(f"{machine()}\n", flush=True)
+    exit_on_signals()
+    with Pool(len(products)) as pool:  # Its exit sends SIGTERM to each process, and waits for it.
+        run = partial(measure, events=events, trials=options.trials, logs=options.logs)
+        found = dict(zip(products, pool.map(run, products), strict=True))
+        pool.close()
+        pool.join()
+    print(report(found, events))
+    pauses = [each.pause for results in found.values() for row in results.values() for each in row]
+    pause = max(pauses, default=0.0)
+    print(f"Trials of each event: {options.trials}. Longest pause of the probes: {pause:.2f} s.")
+    if short := [name for name in products if len(found[name][events[-1]]) < options.trials]:
+        sys.exit(f"Trials are missing for {', '.join(short)}, because of the error above.")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,40 @@
+"""A trickle of changes that goes on while earlier ones hang."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+from tests.disturbed.site import NefiaSite
+from tests.end_to_end.cluster import CALL_SECONDS, Daemon, all_tasks
+from tests.end_to_end.virtual_ip_watch import repeating
+from tests.opened import Opened
+
+CHANGE_SECONDS = 0.5
+
+
+class Changes(Opened):
+    """Pushes two tasks a second, through the node that served last."""
+
+    def __init__(self, site: NefiaSite) -> None:
+        self._site = site
+        self.sent = 0
+        self.acknowledged: list[tuple[str, int]] = []
+        """The id and payload of each task."""
+
+    def open(self, stack: ExitStack) -> None:
+        self._threads = stack.enter_context(ThreadPoolExecutor(int(CALL_SECONDS / CHANGE_SECONDS)))
+        stack.enter_context(repeating(self._begin, CHANGE_SECONDS))
+
+    def _begin(self) -> None:
+        self.sent += 1
+        self._threads.submit(self._push, self._site.daemons[self._site.owner], self.sent)
+
+    def _push(self, daemon: Daemon, payload: int) -> None:
+        if answer := daemon.ask("queue_push", CALL_SECONDS, payload=payload, forward=True):
+            self.acknowledged.append((answer["task"]["id"], payload))
+
+
+def tasks_of(daemon: Daemon) -> set[tuple[str, int]]:
+    """Return the id and payload of each task that the node has applied."""
+    return {(task["id"], task["payload"]) for task in all_tasks(daemon)}

@@ -1,0 +1,89 @@
+"""The disturbances disturb, and the probes see it. Otherwise a trial would pass for no reason."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from types import SimpleNamespace
+
+import pytest
+
+from tests.disturbed.disks import Disk, stall
+from tests.disturbed.links import Links
+from tests.disturbed.probes import (
+    Pinger,
+    Probe,
+    Probing,
+    prepare,
+    round_trips,
+    silences,
+    takeovers,
+)
+from tests.hosts import TOOLS, Host, Switch, needs, needs_hosts
+from tests.waiting import until
+
+NODE_0, NODE_1, CLIENT, SHARED = (f"10.231.8.{number}" for number in (1, 2, 3, 10))
+
+
+@pytest.fixture
+def lan():
+    with ExitStack() as stack:
+        switch = stack.enter_context(Switch())
+        hosts = [stack.enter_context(Host()) for _ in range(3)]
+        ports = []
+        for number, address in enumerate((NODE_0, NODE_1, CLIENT)):
+            ports.append(switch.plug_in(hosts[number], f"{address}/24"))
+            prepare(hosts[number], number)
+        links = stack.enter_context(Links(switch, ports[:2]))
+        yield SimpleNamespace(nodes=hosts[:2], client=hosts[2], links=links)
+
+
+def settle(pinger):
+    until(lambda: pinger.steady_node(0.2) is not None, "the probes are answered")
+
+
+@needs_hosts
+def test_a_cut_separates_only_the_nodes_and_ends_by_itself(lan):
+    between, from_client = Pinger(lan.nodes[1], NODE_0), Pinger(lan.client, NODE_0)
+    with Probing(between, from_client):
+        settle(between)
+        lan.links.cut([0], 0.5)
+        settle(between)
+        assert len(silences(between.take())) == 1
+        assert {(*each.nodes,) for each in from_client.take()} == {(0,)}
+
+
+@needs_hosts
+def test_a_slow_link_delays_both_directions(lan):
+    with Probing(pinger := Pinger(lan.nodes[1], NODE_0)):
+        settle(pinger)
+        lan.links.degrade(0.5, round_trip=0.15)
+        settle(pinger)
+        assert max(round_trips(pinger.take())) >= 0.15
+
+
+@needs_hosts
+def test_a_probe_for_every_mac_shows_two_owners(lan):
+    for host in lan.nodes:
+        host.run("ip", "address", "add", f"{SHARED}/24", "dev", "eth0")
+    lan.client.run("ip", "neighbour", "add", SHARED, "lladdr", "ff:ff:ff:ff:ff:ff", "dev", "eth0")
+    with Probing(pinger := Pinger(lan.client, SHARED)):
+        assert until(pinger.take, "an answer")[-1].nodes == {0, 1}
+        assert pinger.steady_node(1.0) is None
+
+
+@needs(*TOOLS, "fsfreeze", "mkfs.ext4")
+def test_a_write_to_a_stalled_disk_hangs_until_the_stall_ends(tmp_path):
+    with Host() as host:
+        assert stall([Disk(host, tmp_path / "disk")], 1.0) > 0.5
+
+
+def test_silences_and_takeovers_are_counted():
+    answers = [{0}, set(), set(), {0}, set(), {1}, {1, 2}, {2}]
+    probes = [Probe(at, at + 0.1 if nodes else None, nodes) for at, nodes in enumerate(answers)]
+    assert silences(probes) == [(1, 3.1), (4, 5.1)]
+    assert takeovers(0, probes) == 2
+
+
+def test_a_silence_includes_the_probes_that_waited_for_arp():
+    probes = [Probe(1), Probe(2, 5.0), Probe(3, 5.1), Probe(4), Probe(6, 6.1)]
+    assert silences(probes) == [(1, 5.0)]
