@@ -123,9 +123,9 @@ async def test_ordinary_operations_raise_no_warning(nodes, nursery):
         await run_on(services, "n2")
         for name in ("n1", "n3", "n2"):
             await nodes.leave(name)
-            await trio.sleep(4)
+            await trio.sleep(LASTING_SECONDS - 1)
             await nodes.restart(name)
-            await trio.sleep(4)
+            await nodes.until(lambda: nodes.is_calm() and not said(nodes, "notices", nodes.leader))
         await run_on(services, "n1")
 
 

@@ -9,7 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from nefia.base.clock import NodeClock, tick
+import trio
+
+from nefia.base.clock import NodeClock, next_tick
 from nefia.node.cluster import followers
 from nefia.node.monitors.virtual_ip_networks import misplaced
 from nefia.node.placement.member_health import MemberHealth
@@ -20,11 +22,10 @@ from nefia.raft.quorum import majority
 CHECK_SECONDS = 2.0
 LASTING_SECONDS = 10.0
 """This is longer than a daemon takes to restart, find its guard and run its checks."""
-TAKEOVER = ("takeover", "")
-"""The subject of the fault that no other node could take over."""
 
 Subject = tuple[str, str]
-"""Identifies a fault while its wording changes. For a virtual IP it is the service and the node."""
+"""Identifies a fault while its wording changes. For a virtual IP it is the service and the node.
+For a takeover it is "" and the silent voters, so a node that returns has time for its checks."""
 
 
 class StandbyMonitor:
@@ -42,9 +43,13 @@ class StandbyMonitor:
 
     async def run(self) -> None:
         """Time the faults, and report which voters this node does not reach, until cancelled."""
+        health = self._health
         while True:
-            await tick(self._clock, CHECK_SECONDS)
-            self._health.update(unreached=tuple(sorted(self._others - {*self._health.connected()})))
+            with self._clock.deadline_scope(next_tick(self._clock, CHECK_SECONDS)) as timer:
+                # Even a short recovery must end a fault, or two restarts would add up.
+                await (health.changed if self._since else trio.Event()).wait()
+            if timer.cancelled_caught:  # Not at once, which would add messages to a failover.
+                health.update(unreached=tuple(sorted(self._others - {*health.connected()})))
             now = self._clock.now()
             self._since = {it: self._since.get(it, now) for it, _ in self._findings() if it}
 
@@ -79,13 +84,14 @@ class StandbyMonitor:
                 reasons[each] = self._why_no_majority(each, self._others - cannot_vote.keys())
         said = "; ".join(f"{each}: {why}" for each, why in reasons.items() if why)
         if standbys and all(reasons[each] for each in standbys):
-            next_step = "Run nefia cluster why on those nodes"
-            yield TAKEOVER, f"no other node is ready to take over ({said}). {next_step}"
+            silent = self._others - followers.answering(self._raft, self._clock.now())
+            text = f"no other node is ready to take over ({said}); run nefia cluster why there"
+            yield ("", " ".join(sorted(silent))), text
         elif not (self._is_clustered and (health.own.services or health.placement.services)):
             return
         elif len(others) < 2:
             size = "two voters" if others else "one voter"
-            yield None, f"with {size} there is no failover; it needs three, one may be a witness"
+            yield None, f"with {size} there is no failover, which needs three; a witness counts"
         elif not standbys:
             yield None, f"no other node is meant to take over ({said})"
         else:
@@ -111,6 +117,8 @@ class StandbyMonitor:
     def _why_no_leader(self, node_id: str) -> str:
         """Return why a voter that answers would not run the services reliably, or ""."""
         assert self._raft.leader is not None
+        if self._is_witness(node_id):
+            return "it is a witness"
         if node_id in self._raft.leader.repairs.repairing:
             return "it is repairing its corrupt log"
         reason = self._raft.eligibility.get(node_id, UNKNOWN).reason

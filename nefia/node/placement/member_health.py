@@ -205,6 +205,7 @@ class MemberHealth:
     def peer_connected(self, peer: str) -> None:
         """Send the report again, because `peer` may have restarted."""
         self._sent.pop(peer, None)
+        self.update(unreached=tuple(each for each in self.own.unreached if each != peer))
         self._wake.set()
 
     def reload_state(self) -> None:
