@@ -15,6 +15,8 @@ from nefia.state.commands import RecordEvent
 from nefia.state.limits import MAX_DETAIL_CHARACTERS, MAX_REASON_CHARACTERS
 
 ELECTED = "elected"
+RESUMED = "resumed"
+"""The leader had lost its majority for a moment, and leads the same term again."""
 TRANSFER = "transfer"
 RESIGNED = "resigned"
 """The previous leader has given up the leadership without a switchover. The detail says why."""
@@ -46,10 +48,10 @@ class EventRecorder:
     clock: NodeClock
     utc_ms: Callable[[], int]
 
-    async def run(self) -> None:
-        """Record that this node was elected, and why."""
+    async def record_campaign(self, kind: str) -> None:
+        """Record that this node was `ELECTED` or has `RESUMED`, and why."""
         raft = self.replica.raft
-        await self.record_with_retry(ELECTED, raft.node_id, raft.campaign_reason)
+        await self.record_with_retry(kind, raft.node_id, raft.campaign_reason)
 
     async def record_with_retry(self, kind: str, node_id: str, detail: str) -> None:
         """Retry until the event is recorded or the task is cancelled. It may be recorded twice."""

@@ -43,7 +43,7 @@ from nefia.node.cluster.duplicate_cluster import DuplicateClusterResolver
 from nefia.node.cluster.member_reconciler import MemberReconciler
 from nefia.node.cluster.membership import Membership
 from nefia.node.cluster.split_brain import SplitBrainDetector
-from nefia.node.history import EventRecorder
+from nefia.node.history import ELECTED, RESUMED, EventRecorder
 from nefia.node.housekeeping import Housekeeping
 from nefia.node.monitors.clock_skew import ClockSkewMonitor
 from nefia.node.monitors.config_drift import DriftMonitor
@@ -190,6 +190,8 @@ class Node:
         self._incarnation = secrets.token_hex(8)
         self._untried: frozenset[str] = frozenset()
         """The members that have not been dialled since the start."""
+        self._recorded_term = 0
+        """The newest term whose election this node has recorded in the history."""
         self._revoked_key = ""
         """The key of this node that a member last refused as revoked."""
         self._offset_ms, self._offset_read_at = 0, -math.inf
@@ -400,8 +402,12 @@ class Node:
             _log.info("leadership_ends", term=term)
 
     async def _write_history(self, term: int, nursery: trio.Nursery) -> None:
-        await self.history.run()
-        await self._resignations.record(term)
+        if term == self._recorded_term:
+            nursery.start_soon(self.history.record_campaign, RESUMED)
+        else:
+            await self.history.record_campaign(ELECTED)
+            self._recorded_term = term
+            await self._resignations.record(term)
         nursery.start_soon(self.failovers.record, term)
         await self.health_events.report()
 

@@ -6,9 +6,9 @@ not thread-safe, does no I/O, and reads neither clock nor global randomness.
 
 This module has terms, roles and the dispatch of messages. `election.Election` requests and grants
 votes, `follower.Follower` accepts a leader's log, and `leader.Leader` does what only a leader does:
-it exists exactly while this node leads, so none of its state can outlive the term. `repair`
-recovers a corrupt log. Only the four `become_...` methods set the role, and each re-arms the timers
-that it owns.
+it exists exactly while this node leads, so none of its state can outlive the term. `lapse` lets a
+leader resume its term, and `repair` recovers a corrupt log. Only the four `become_...` methods set
+the role, and each re-arms the timers that it owns.
 """
 
 from __future__ import annotations
@@ -37,12 +37,15 @@ from nefia.raft.effects import (
 from nefia.raft.election import Election
 from nefia.raft.entries import EMPTY_BASE, Entry, HardState, Payload, SnapshotMeta
 from nefia.raft.follower import Follower
+from nefia.raft.lapse import Lapse
 from nefia.raft.leader import Leader
 from nefia.raft.leader_preference import EligibilityMap
 from nefia.raft.log import Log
 from nefia.raft.messages import (
     AppendEntries,
     AppendReply,
+    Heartbeat,
+    HeartbeatReply,
     InstallSnapshot,
     InstallSnapshotReply,
     Message,
@@ -50,6 +53,7 @@ from nefia.raft.messages import (
     PreVoteReply,
     RepairComplete,
     RequestVote,
+    Resigned,
     TimeoutNow,
     VoteReply,
 )
@@ -61,16 +65,6 @@ BOOTSTRAP_ENTRY_TERM = 1
 MAX_APPLY_BYTES = 1024 * 1024
 MAX_APPLY_ENTRIES = 1024
 """The limits on one batch of committed entries for the state machine."""
-
-TRANSITIONS: dict[Role, frozenset[Role]] = {
-    # A pre-candidate that loses its round starts another.
-    Role.FOLLOWER: frozenset({Role.FOLLOWER, Role.PRE_CANDIDATE, Role.CANDIDATE}),
-    Role.PRE_CANDIDATE: frozenset({Role.FOLLOWER, Role.PRE_CANDIDATE, Role.CANDIDATE}),
-    # A candidate whose election fails goes back to requesting pre-votes.
-    Role.CANDIDATE: frozenset({Role.FOLLOWER, Role.PRE_CANDIDATE, Role.CANDIDATE, Role.LEADER}),
-    Role.LEADER: frozenset({Role.FOLLOWER}),
-}
-"""The roles that may follow each role. FOLLOWER to CANDIDATE is TimeoutNow (3.10)."""
 
 
 class Raft:
@@ -110,6 +104,8 @@ class Raft:
         self.role = Role.FOLLOWER
         self.leader: Leader | None = None
         """The leader's state. It is set exactly while `role` is LEADER."""
+        self.lapse: Lapse | None = None
+        """Set while this node has lost the majority of its own term, and may still resume it."""
         self.leader_id: str | None = None
         """The leader of the current term, if this node knows it. It may be this node."""
         self.heard_at = -math.inf
@@ -157,7 +153,8 @@ class Raft:
             return self.now
         if self.leader:
             return self.leader.deadline
-        return self.election.due if self.election.may_campaign else math.inf
+        due = self.election.due if self.election.may_campaign else math.inf
+        return min(due, self.lapse.due) if self.lapse else due
 
     @property
     def lease_end(self) -> float:
@@ -171,9 +168,7 @@ class Raft:
 
     @property
     def disk_is_stalled(self) -> bool:
-        """True if a write has taken a heartbeat timeout. The node can then neither lead nor
-        vote.
-        """
+        """True if a write has taken a heartbeat timeout. The node then does not campaign."""
         for since in (self.durability.in_flight_since, self.storing_since):
             if since is not None and self.now - since >= self.options.heartbeat_timeout:
                 return True
@@ -217,6 +212,8 @@ class Raft:
         """Fire the timers that are due."""
         if not self._advance_clock(now):
             return
+        if self.lapse:
+            self.lapse.tick()
         if self.leader:
             self.leader.tick()
         elif now >= self.election.due and self.election.may_campaign:
@@ -283,9 +280,19 @@ class Raft:
         return self._require_leader(now).begin_transfer(target)
 
     def resign(self, now: float, reason: str) -> None:
-        """Step down, if this node leads, and tell the best follower to campaign at once."""
-        if self._advance_clock(now) and self.leader:
+        """Step down for good, if this node leads, and have another campaign at once."""
+        if not self._advance_clock(now):
+            return
+        if self.leader:
             self.leader.resign(reason)
+        self.forbid_resumption()
+
+    def forbid_resumption(self) -> None:
+        """Make the current or next lapse of this leader's lease final."""
+        if self.leader:
+            self.leader.may_resume = False
+        elif self.lapse:
+            self.lapse.give_up()
 
     def begin_epoch(self, now: float, term: int) -> None:
         """Campaign for `term`, skipping the terms before it, like a transfer to itself (3.10).
@@ -321,8 +328,7 @@ class Raft:
 
     def write_failed(self, now: float) -> None:
         """Note that the pending write failed. A leader resigns, and the node halts."""
-        if self._advance_clock(now) and self.leader:
-            self.leader.resign("the disk failed")
+        self.resign(now, "the disk failed")
         self.halted = True
 
     def fetched(self, now: float, node_id: str, entries: Sequence[Entry]) -> None:
@@ -416,8 +422,7 @@ class Raft:
         if not self._advance_clock(now):
             return
         if node_id == self.leader_id:
-            self.election.leader_lost = True
-            self.election.campaign_by_rank()
+            self.election.lose_leader()
 
     def peers_tried(self, now: float) -> None:
         """Campaign early after a restart, once every peer has been dialled.
@@ -481,6 +486,8 @@ class Raft:
         if self.leader:
             assert self.leader_id == self.node_id
             assert self.hard_state.vote == self.node_id, "a leader has voted for itself"
+        if self.lapse:
+            assert self.is_incumbent, "only the winner of a term resumes it"
 
     def _emit_committed(self) -> None:
         """Give the driver one batch of committed entries, so that it has time for other work."""
@@ -547,7 +554,7 @@ class Raft:
     # Roles.
 
     def _become(self, role: Role, reason: str, leader_id: str | None) -> None:
-        assert role in TRANSITIONS[self.role], f"{self.role} to {role}"
+        assert self.role is not Role.LEADER or role is Role.FOLLOWER, "a leader steps down first"
         old, self.role = self.role, role
         if old is Role.LEADER:
             self.led_until = self.contact_at = self.now
@@ -590,10 +597,14 @@ class Raft:
         self.election.request_votes(transfer=transfer)
 
     def become_leader(self) -> None:
-        self._become(Role.LEADER, "won the election", self.node_id)
+        lapse, self.lapse = self.lapse, None
+        assert lapse or self.role is Role.CANDIDATE
+        if lapse:
+            self.campaign_reason = lapse.summary
+        self._become(Role.LEADER, lapse.summary if lapse else "won the election", self.node_id)
         self.election.leader_heard()
         self.is_incumbent = True
-        self.leader = Leader(self)
+        self.leader = Leader(self, lapse)
         self.leader.begin()
 
     def vote_for(self, candidate: str) -> None:
@@ -617,13 +628,15 @@ class Raft:
 
     def _store(self, hard_state: HardState) -> None:
         if hard_state.term != self.term:
-            self.is_incumbent = False
+            self.is_incumbent, self.lapse = False, None
         self.hard_state, self.term = hard_state, hard_state.term
         self.durability.hard_state_changed()
 
     # Message dispatch (paper, figure 2, "Rules for Servers").
 
     def _receive(self, message: Message) -> None:
+        if self.lapse and self.lapse.is_ended_by(message):
+            return self.become_leader()
         if message.term == self.term and type(message) in (AppendEntries, AppendReply):
             return self._dispatch(message)  # Nearly all messages are these.
         match message:
@@ -652,10 +665,9 @@ class Raft:
     def _dispatch(self, message: Message) -> None:
         """Process a message of the current term."""
         match message:
-            case AppendEntries():
-                self._on_leader_message(message)
-                self._follower.on_append_entries(message)
-            case AppendReply() | InstallSnapshotReply():
+            case AppendEntries() | InstallSnapshot() | Heartbeat():
+                self._follow(message)
+            case AppendReply() | InstallSnapshotReply() | HeartbeatReply():
                 if self.leader:
                     self.leader.on_reply(message)
             case RequestVote():
@@ -664,11 +676,10 @@ class Raft:
                 self.election.on_vote_reply(message)
             case PreVoteReply():
                 self.election.on_pre_vote_reply(message)
-            case InstallSnapshot():
-                self._on_leader_message(message)
-                self._follower.on_install_snapshot(message)
             case TimeoutNow():
                 self.election.on_timeout_now(message)
+            case Resigned():
+                self.election.on_resigned(message)
             case RepairComplete():
                 self.repair.on_healed(message)
             case PreVote():
@@ -686,10 +697,28 @@ class Raft:
                 self._follower.refuse(message.sender, round_=0)
                 if validation.skips_too_many_epochs(message.term, self.term):
                     self.repair.term_rejected(message.term)
+            case Heartbeat():
+                self._follower.answer_alive(message.sender, round_=0)
             case _:
                 pass
 
-    def _on_leader_message(self, message: AppendEntries | InstallSnapshot) -> None:
+    def _follow(self, message: AppendEntries | InstallSnapshot | Heartbeat) -> None:
+        """Process a message of this term's leader, unless it is late and would stop an election."""
+        match message:
+            case _ if self.election.resigned_term == self.term:
+                pass
+            case AppendEntries():
+                self._on_leader_message(message)
+                self._follower.on_append_entries(message)
+            case InstallSnapshot():
+                self._on_leader_message(message)
+                self._follower.on_install_snapshot(message)
+            case Heartbeat() if not (self.election.leader_lost or self.election.backs_another):
+                if message.round:
+                    self._on_leader_message(message)
+                self._follower.answer_alive(message.sender, message.round)
+
+    def _on_leader_message(self, message: AppendEntries | InstallSnapshot | Heartbeat) -> None:
         leader_id = message.sender
         if self.role is not Role.FOLLOWER or self.leader_id is None:
             self.become_follower(self.term, leader_id, f"{leader_id} leads")

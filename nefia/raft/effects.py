@@ -70,7 +70,7 @@ class ReadReady:
 
 
 class Role(Enum):
-    """A node's role (paper, figure 4). `core.TRANSITIONS` lists the allowed changes.
+    """A node's role (paper, figure 4).
 
     A pre-candidate collects pre-votes (9.6), and users see it as a candidate. The states `Learner`,
     `Uninitialized` and `Removed` that users see are followers (`Raft.state_name`).

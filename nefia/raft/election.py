@@ -15,7 +15,7 @@ from attrs import define, evolve, field
 from nefia.raft.configuration import Configuration
 from nefia.raft.effects import Role
 from nefia.raft.leader_preference import best_first, is_second_choice, should_defer
-from nefia.raft.messages import PreVote, PreVoteReply, RequestVote, TimeoutNow, VoteReply
+from nefia.raft.messages import PreVote, PreVoteReply, RequestVote, Resigned, TimeoutNow, VoteReply
 from nefia.raft.quorum import VoteResult, vote_result
 from nefia.raft.timing import (
     EAGER_RETRY_SECONDS,
@@ -56,12 +56,15 @@ class Election:
         self.due = raft.now
         """When this node campaigns, unless it hears a leader first."""
         self.leader_lost = False
-        """True if the process of the last leader seems to have ended (`Raft.peer_lost`)."""
+        """True if the last leader has given up, or its process seems to have ended."""
+        self.resigned_term = -1
+        """The newest term whose leader has said that it gives up."""
         self.predecessors_end_at = -math.inf
         """When the tenures of all earlier leaders end, according to the votes so far (`timing`)."""
         self._raft = raft
         self._random = random
         self._campaign: _Campaign | None = None
+        self._backs_until = -math.inf
         self._timeout_inputs: object = None
         self._timeout_range: list[float] = []
         self._lost_rounds = 0
@@ -133,6 +136,16 @@ class Election:
         defers = should_defer(raft.node_id, self._voters, raft.eligibility)
         return raft.options.heartbeat_timeout if defers else 0.0
 
+    def lose_leader(self) -> None:
+        """Stop protecting the leader, and campaign without waiting for the timeout."""
+        self.leader_lost = True
+        self.campaign_by_rank()
+
+    def on_resigned(self, message: Resigned) -> None:
+        if message.sender == self._raft.leader_id:
+            self.resigned_term = message.term
+            self.lose_leader()
+
     def leader_heard(self) -> None:
         self.leader_lost = False
         self._lost_rounds = 0
@@ -176,6 +189,13 @@ class Election:
         return raft.leader is not None or (heard_lately and not self.leader_lost)
 
     @property
+    def backs_another(self) -> bool:
+        """True just after granting a pre-vote. A leader that returned now would spoil that
+        election, and still lose its term.
+        """
+        return self._raft.now < self._backs_until
+
+    @property
     def tally(self) -> tuple[str, dict[str, bool]] | None:
         """The kind of the current round and its votes, for the status. None if there is none."""
         campaign = self._campaign
@@ -190,6 +210,8 @@ class Election:
         raft = self._raft
         if raft.leader_id is None:
             return NO_LEADER
+        if self.resigned_term == raft.term:
+            return f"{raft.leader_id} has given up"
         if self.leader_lost:
             return f"the process of {raft.leader_id} has ended"
         return f"{NOTHING_HEARD} from {raft.leader_id} for {raft.now - raft.heard_at:.2f} s"
@@ -321,7 +343,7 @@ class Election:
         ranked one abandons its round.
         """
         raft = self._raft
-        hold = raft.now + self._random.uniform(*GRANT_HOLD_SECONDS)
+        hold = self._backs_until = raft.now + self._random.uniform(*GRANT_HOLD_SECONDS)
         asks_too = self._campaign is not None and isinstance(self._campaign.request, PreVote)
         if asks_too and best_first((raft.node_id, candidate), raft.eligibility)[0] == candidate:
             self._campaign, self.due = None, hold

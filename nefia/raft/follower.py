@@ -11,6 +11,7 @@ from nefia.raft.entries import Entry
 from nefia.raft.messages import (
     AppendEntries,
     AppendReply,
+    HeartbeatReply,
     InstallSnapshot,
     InstallSnapshotReply,
 )
@@ -49,6 +50,20 @@ class Follower:
             )
         )
 
+    def answer_alive(self, leader_id: str, round_: int) -> None:
+        """Answer a round without acknowledging entries. The term and tenure are stored first."""
+        raft = self._raft
+        if raft.hard_state.repair is None:  # This reply could not say whether it counts.
+            raft.send(
+                HeartbeatReply(
+                    sender=raft.node_id,
+                    recipient=leader_id,
+                    term=raft.term,
+                    round=round_,
+                    is_stalled=raft.disk_is_stalled,
+                )
+            )
+
     def on_append_entries(self, message: AppendEntries) -> None:
         prev_index, entries = message.prev_log_index, message.entries
         if prev_index < self._raft.log.base_index:
@@ -68,9 +83,7 @@ class Follower:
         # Commit only the entries that this message has verified, and none after them.
         self._raft.advance_commit(min(message.commit_index, match_index))
         if self._raft.disk_is_stalled:
-            # A follower that cannot store entries must not sustain the leader's majority: that
-            # leader may be unreachable for the followers that can.
-            return None
+            return self.answer_alive(message.sender, message.round)
         self._answer(
             AppendReply(
                 sender=self._raft.node_id,

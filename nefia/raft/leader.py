@@ -1,7 +1,7 @@
 """The leader: replication, commitment, the lease, reads, membership changes and transfers.
 
-One `Leader` is one term of leadership. It is created when an election is won and dropped when the
-node steps down, so match indexes, the lease, reads and transfers cannot survive the term.
+A `Leader` is created when an election is won or a term is resumed (`raft.lapse`), and dropped when
+the node steps down. So match indexes, the lease, reads and transfers cannot survive that.
 """
 
 from __future__ import annotations
@@ -24,10 +24,13 @@ from nefia.raft.effects import (
     TransferSent,
 )
 from nefia.raft.entries import Entry, Loss, Payload, SnapshotMeta, size_of
+from nefia.raft.lapse import Lapse, say_resigned
 from nefia.raft.leader_preference import rank
 from nefia.raft.messages import (
     AppendEntries,
     AppendReply,
+    Heartbeat,
+    HeartbeatReply,
     InstallSnapshot,
     InstallSnapshotReply,
     TimeoutNow,
@@ -36,6 +39,7 @@ from nefia.raft.pacing import Pacer
 from nefia.raft.progress import MEASURED_ANSWERS, Mode, Progress
 from nefia.raft.quorum import agreed_value
 from nefia.raft.repair import RepairCoordinator
+from nefia.raft.stalled_disk import StallWatch
 from nefia.raft.timing import Rounds
 
 if TYPE_CHECKING:
@@ -54,6 +58,13 @@ takes 0.8 of the lease, the leader steps down."""
 
 RESEND_HEARTBEATS = 4
 """A message that is unanswered for this many heartbeats is considered lost."""
+
+SILENT_HEARTBEATS = 1.5
+"""A follower that has been silent for this many intervals gets each heartbeat as a datagram too."""
+
+MAX_BRIEF_RETURNS = 2
+"""A leader gives up if it has resumed this often in a row, and each time lost its lease again
+within a heartbeat timeout. Its links are then too poor, and another node's may be better."""
 
 DEPARTURE_TIMEOUTS = 10
 """The leader tries for this many heartbeat timeouts to tell a node of its removal."""
@@ -94,27 +105,32 @@ class _Departure:
 class Leader:
     """The leader's volatile state (paper, figure 2) and its timers."""
 
-    def __init__(self, raft: Raft) -> None:
+    def __init__(self, raft: Raft, lapse: Lapse | None = None) -> None:
         self.raft = raft
+        self.lapse = lapse
+        """The lapse after which it has resumed its term, or None if it was elected."""
+        self.may_resume = True
+        """False if a lapse of its lease is to be final."""
         self.term_start = raft.log.last_index + 1
-        """The index of this term's first entry. Reads and membership changes wait for its
+        """The index of its first entry. Reads and membership changes wait for its
         commit.
         """
         self.began_at = raft.now
-        """When the election was won."""
-        self.predecessors_end_at = raft.election.predecessors_end_at
+        """When the election was won, or the term resumed."""
+        self.predecessors_end_at = (lapse or raft.election).predecessors_end_at
         """When the tenures of all earlier leaders end (`raft.timing`)."""
-        self.rounds = Rounds()
+        self.rounds = Rounds(lapse.latest_round if lapse else 0)
         self.progress: dict[str, Progress] = {}
         """Has an item for every other member, and for every node in `_departures`."""
         self.repairs = RepairCoordinator(self)
         self.pacer = Pacer(self)
+        self._stall_watch = StallWatch(self)
         self._departures: dict[str, _Departure] = {}
         self._reads: deque[_Read] = deque()
         """Pending reads, in the order of their rounds."""
         self._transfer: _Transfer | None = None
         """While it is set, proposals and membership changes are refused."""
-        self._heartbeat_due = raft.now
+        self._heartbeat_due = self._repeat_due = raft.now
         self._confirmed_round = 0
         """The newest round that a majority has answered. It is at most `rounds.latest`."""
         self._quorum_deadline = raft.now + raft.options.leader_lease
@@ -127,6 +143,8 @@ class Leader:
         self._track_members()
         self.append([None])
         self._begin_round()
+        if self.lapse:
+            self._repeat_round()  # TCP is probably still backing off.
 
     # Timers: the lease, check-quorum and heartbeats.
 
@@ -136,16 +154,17 @@ class Leader:
             return -math.inf  # The target may be elected at any moment.
         return self._confirmed_at + self.raft.options.leader_lease
 
-    def _write_deadline(self) -> float:
-        since = self.raft.durability.in_flight_since
-        return math.inf if since is None else since + self.raft.options.heartbeat_timeout
-
     @property
     def deadline(self) -> float:
-        due = min(
-            self._heartbeat_due, self.pacer.due, self._quorum_deadline, self._write_deadline()
-        )
+        due = min(self._heartbeat_due, self.pacer.due, self._quorum_deadline)
+        if not self._is_confirmed:
+            due = min(due, self._repeat_due)
         return min(due, self._transfer.deadline) if self._transfer else due
+
+    @property
+    def _is_confirmed(self) -> bool:
+        """True if a majority has answered the newest round."""
+        return self._confirmed_round == self.rounds.latest
 
     @property
     def transferring(self) -> bool:
@@ -160,23 +179,67 @@ class Leader:
         now = self.raft.now
         if self.raft.log.configuration.voters <= {self.raft.node_id}:
             self._confirm()  # A sole voter is its own majority.
-        if now >= self._write_deadline():
-            self.resign("a disk write has stalled")
-        elif now >= self._quorum_deadline:
-            silent = now - max(self._confirmed_at, self.began_at)
-            self._step_down(f"no majority has answered for {silent:.2f} s")
+        if now >= self._quorum_deadline:
+            self._lose_majority()
         elif self._transfer and now >= self._transfer.deadline:
             self._abort_transfer("it took too long")
 
+    def _lose_majority(self) -> None:
+        raft, contact_at = self.raft, max(self._confirmed_at, self.began_at)
+        reason = f"no majority has answered for {raft.now - contact_at:.2f} s"
+        was_brief = raft.now - self.began_at < raft.options.heartbeat_timeout
+        returns = self.lapse.brief_returns + 1 if self.lapse and was_brief else 0
+        has_held_lease = self._confirmed_at > -math.inf
+        if self.may_resume and has_held_lease and returns < MAX_BRIEF_RETURNS:
+            lapse = Lapse(raft, contact_at, self.rounds.latest, self.predecessors_end_at, returns)
+            raft.become_follower(raft.term, None, reason)
+            raft.lapse = lapse
+        else:
+            self._give_up(reason)
+
     def tick(self) -> None:
-        if self.raft.now >= self.pacer.due:
+        now = self.raft.now
+        if now >= self.pacer.due:
             self._send_batch()
-        if self.raft.now >= self._heartbeat_due:
+        if now >= self._heartbeat_due:
             self._begin_round()
+            if self._is_confirmed or now < self._repeat_due:
+                self._repeat_to_silent()
+        if now >= self._repeat_due and not self._is_confirmed:
+            self._repeat_round()
+        if self._stall_watch.should_resign():
+            self.resign("a disk write has stalled")
+
+    def _repeat_round(self) -> None:
+        self._repeat_due = self.raft.now + self.raft.options.repeat_interval
+        for voter in self._followers:
+            if self.progress[voter].acked_round < self.rounds.latest:
+                self._send_heartbeat(voter)
+
+    def _repeat_to_silent(self) -> None:
+        """Keep a single follower from timing out while TCP backs off, though no lease needs it."""
+        since = self.raft.now - SILENT_HEARTBEATS * self.raft.options.heartbeat_interval
+        for node_id, progress in self.progress.items():
+            if (progress.heard_at or progress.tracked_since) < since:
+                self._send_heartbeat(node_id)
+
+    def _send_heartbeat(self, node_id: str) -> None:
+        raft = self.raft
+        raft.send(
+            Heartbeat(
+                sender=raft.node_id,
+                recipient=node_id,
+                term=raft.term,
+                round=self.rounds.latest,
+                tenure_ms=raft.options.tenure_ms,
+            )
+        )
 
     def _begin_round(self) -> None:
         """Send a heartbeat to every follower, and resend the messages that seem lost."""
         options, now = self.raft.options, self.raft.now
+        if self._is_confirmed or now == self.began_at:
+            self._repeat_due = now + options.repeat_interval
         self.rounds.begin(now)
         self._heartbeat_due = now + options.heartbeat_interval
         if now >= self.predecessors_end_at and self.raft.hard_state.tenure_ms != options.tenure_ms:
@@ -219,15 +282,29 @@ class Leader:
             if len(seconds) == MEASURED_ANSWERS and min(seconds) > limit
         }
 
-    def _step_down(self, reason: str) -> None:
+    @property
+    def stalled_voters(self) -> frozenset[str]:
+        """The voters that answer but whose disks have stalled. This node may be one."""
+        raft = self.raft
+        since = raft.now - raft.options.heartbeat_timeout
+        stalled = {raft.node_id} if raft.disk_is_stalled else set()
+        for node_id, progress in self.progress.items():
+            if progress.is_stalled and (progress.heard_at or 0.0) >= since:
+                stalled.add(node_id)
+        return self._voters & stalled
+
+    def _give_up(self, reason: str) -> None:
+        say_resigned(self.raft)
         self.raft.become_follower(self.raft.term, None, reason)
 
     def resign(self, reason: str) -> None:
         """Step down and tell the best follower to campaign at once. This needs no disk write."""
         target = self._best_follower()
-        if target is not None:
+        if target is None:
+            self._give_up(reason)
+        else:
             self._send_timeout_now(target)
-        self._step_down(reason)
+            self.raft.become_follower(self.raft.term, None, reason)
 
     # Replication (paper 5.3).
 
@@ -330,10 +407,16 @@ class Leader:
             self._send_append(node_id, progress, entries[0].index - 1, tuple(entries))
         self._replicate(node_id, progress)
 
-    def on_reply(self, reply: AppendReply | InstallSnapshotReply) -> None:
+    def on_reply(self, reply: AppendReply | InstallSnapshotReply | HeartbeatReply) -> None:
         progress = self.progress.get(reply.sender)
         if progress is None:
             return
+        if not isinstance(reply, HeartbeatReply):
+            self._on_replicated(reply, progress)
+        elif progress.alive(reply.round, self.raft.now, is_stalled=reply.is_stalled):
+            self._confirm()
+
+    def _on_replicated(self, reply: AppendReply | InstallSnapshotReply, progress: Progress) -> None:
         self.repairs.on_reply(reply)
         is_new_round = progress.heard(reply.round, self.raft.now)
         if isinstance(reply, AppendReply) and not reply.success:
@@ -420,10 +503,9 @@ class Leader:
 
     def read(self, token: int) -> None:
         """Queue a read for the next round. A round confirms only reads that arrived before it."""
-        idle = self._confirmed_round == self.rounds.latest
         index = max(self.raft.commit_index, self.term_start)
         self._reads.append(_Read(token, index, self.rounds.latest + 1))
-        if idle:
+        if self._is_confirmed:
             self._begin_round()
 
     def _answer_reads(self) -> None:
@@ -432,7 +514,7 @@ class Leader:
         while self._reads and self._reads[0].round <= self._confirmed_round:
             read = self._reads.popleft()
             self.raft.effects.reads.append(ReadReady(read.token, read.index))
-        if self._reads and self._confirmed_round == self.rounds.latest:
+        if self._reads and self._is_confirmed:
             self._begin_round()
 
     # Membership (4.1, 4.2).
@@ -555,13 +637,13 @@ class Leader:
         if transfer.sent:
             # The target may still win at any moment, since its election ignores stickiness. No
             # lease of this term is safe any more.
-            self._step_down(f"transferred to {transfer.target}, which did not become the leader")
+            self._give_up(f"transferred to {transfer.target}, which did not become the leader")
         else:
             self._transfer = None
             self.raft.notice(TransferAborted(transfer.target, reason))
 
     def _send_timeout_now(self, target: str) -> None:
-        self.raft.is_incumbent = False
+        self.raft.is_incumbent = self.may_resume = False
         self.raft.send(TimeoutNow(sender=self.raft.node_id, recipient=target, term=self.raft.term))
 
     def _best_follower(self) -> str | None:
@@ -572,6 +654,7 @@ class Leader:
             for node_id, progress in self.progress.items()
             if node_id in self._voters
             and node_id not in self.repairs.repairing
+            and not progress.is_stalled
             and progress.heard_at is not None
             and progress.heard_at >= since
         }

@@ -109,6 +109,27 @@ class AppendReply(_Message):
 
 
 @frozen(kw_only=True)
+class Heartbeat(_Message):
+    """Repeats an unanswered round. It travels as a datagram, which waits for no TCP back-off."""
+
+    round: int
+    """As in AppendEntries. It is 0 if the sender's lease has lapsed, and the sender only asks
+    whether its term is still current (`raft.lapse`). That restarts no timer."""
+    tenure_ms: int = 0
+    """As in AppendEntries."""
+
+
+@frozen(kw_only=True)
+class HeartbeatReply(_Message):
+    """Sustains the lease like an AppendReply, but acknowledges no entry."""
+
+    round: int
+    """The `round` of the request, or 0 if the request was of an older term."""
+    is_stalled: bool = False
+    """True if the sender's disk has stalled. It then answers AppendEntries in this way too."""
+
+
+@frozen(kw_only=True)
 class InstallSnapshot(_Message):
     """Tells a follower to install a snapshot whose data has arrived and was verified (5.3).
 
@@ -155,6 +176,11 @@ class TimeoutNow(_Message):
     """Tells the target of a leadership transfer to campaign at once, without a pre-vote (3.10)."""
 
 
+@frozen(kw_only=True)
+class Resigned(_Message):
+    """Says that the sender will not lead this term again, so nobody need wait for its timeout."""
+
+
 Message: TypeAlias = (
     PreVote
     | PreVoteReply
@@ -162,9 +188,12 @@ Message: TypeAlias = (
     | VoteReply
     | AppendEntries
     | AppendReply
+    | Heartbeat
+    | HeartbeatReply
     | InstallSnapshot
     | InstallSnapshotReply
     | RepairReply
     | RepairComplete
     | TimeoutNow
+    | Resigned
 )

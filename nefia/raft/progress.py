@@ -43,6 +43,8 @@ class Progress:
     """When the term began or the follower was added, on the leader's clock."""
     heard_at: float | None = None
     """When the follower last answered, on the leader's clock. None if it has not in this term."""
+    is_stalled: bool = False
+    """True if its latest answer said that its disk has stalled."""
     answer_seconds: deque[float] = field(factory=lambda: deque(maxlen=MEASURED_ANSWERS))
     """The round-trip times of the latest heartbeats."""
     _measured: tuple[int, float] | None = None
@@ -92,12 +94,16 @@ class Progress:
 
         A probe from an earlier round that is still unanswered is considered lost.
         """
-        self.heard_at = now
+        if round_ > self._probe_round:
+            self.probe_in_flight = False
+        return self.alive(round_, now)
+
+    def alive(self, round_: int, now: float, *, is_stalled: bool = False) -> bool:
+        """Like `heard`, for an answer that says nothing about the entries in flight."""
+        self.heard_at, self.is_stalled = now, is_stalled
         if self._measured and round_ >= self._measured[0]:
             self.answer_seconds.append(now - self._measured[1])
             self._measured = None
-        if round_ > self._probe_round:
-            self.probe_in_flight = False
         is_newer = round_ > self.acked_round
         if is_newer:
             self.acked_round = round_

@@ -42,6 +42,9 @@ from attrs import field, frozen
 HEARTBEATS_PER_LEASE = 5
 """With this many, the lease survives two lost heartbeats and leaves time for the answer."""
 
+REPEATS_PER_HEARTBEAT = 4
+"""A heartbeat that no majority has answered is repeated this often until the next is due."""
+
 ELECTION_SPREAD = 0.15
 """The random part of an election timeout, as a fraction of it. It is small, as retries are
 quick.
@@ -107,13 +110,17 @@ class Options:
     def heartbeat_interval(self) -> float:
         return self.leader_lease / HEARTBEATS_PER_LEASE
 
+    @property
+    def repeat_interval(self) -> float:
+        return self.heartbeat_interval / REPEATS_PER_HEARTBEAT
+
 
 class Rounds:
     """The heartbeat rounds of one `Leader`."""
 
-    def __init__(self) -> None:
-        self.latest = 0
-        """The newest round. Rounds count from 1."""
+    def __init__(self, latest: int = 0) -> None:
+        self.latest = latest
+        """The newest round. Rounds count from 1, and go on counting when a term is resumed."""
         self._begun: deque[tuple[int, float]] = deque()
         """Each round that may still extend the lease, with its start. There are few, because
         heartbeats are regular and reads share rounds."""

@@ -22,6 +22,8 @@ from nefia.raft.entries import Entry, SnapshotMeta
 from nefia.raft.messages import (
     AppendEntries,
     AppendReply,
+    Heartbeat,
+    HeartbeatReply,
     InstallSnapshot,
     InstallSnapshotReply,
     Message,
@@ -91,7 +93,9 @@ def _why_impossible(message: Message, raft: Raft) -> str:
             return why_invalid_snapshot(message.snapshot, message.term) or _check_leader(
                 message, raft
             )
-        case AppendReply() | InstallSnapshotReply() if message.term == raft.term:
+        case Heartbeat():
+            return _check_leader(message, raft)
+        case AppendReply() | InstallSnapshotReply() | HeartbeatReply() if message.term == raft.term:
             return _check_reply(message, raft)
         case PreVote() | RequestVote() if message.last_log_term > message.term:
             return f"in term {message.term}, with an entry of term {message.last_log_term}"
@@ -127,7 +131,7 @@ def _check_append(message: AppendEntries) -> str:
     return ""
 
 
-def _check_leader(message: AppendEntries | InstallSnapshot, raft: Raft) -> str:
+def _check_leader(message: AppendEntries | InstallSnapshot | Heartbeat, raft: Raft) -> str:
     """Check the announced tenure, and election safety (paper, figure 3)."""
     if message.tenure_ms > MAX_TENURE_MS:
         return f"with a tenure of {message.tenure_ms} ms; at most {MAX_TENURE_MS} can be configured"
@@ -200,12 +204,12 @@ def why_invalid_snapshot(snapshot: SnapshotMeta, term: int) -> str:
     return ""
 
 
-def _check_reply(message: AppendReply | InstallSnapshotReply, raft: Raft) -> str:
+def _check_reply(message: AppendReply | InstallSnapshotReply | HeartbeatReply, raft: Raft) -> str:
     """Check that a reply to this leader acknowledges only what the leader has sent."""
     if raft.leader is None:
         return ""
     if message.round > raft.leader.rounds.latest:
         return f"to round {message.round}; the newest is {raft.leader.rounds.latest}"
-    if message.match_index > raft.log.last_index:
+    if not isinstance(message, HeartbeatReply) and message.match_index > raft.log.last_index:
         return f"with entry {message.match_index}; the log ends at {raft.log.last_index}"
     return ""

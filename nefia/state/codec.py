@@ -393,6 +393,9 @@ MESSAGES: Codec[Message] = Codec(
         9: messages.TimeoutNow,
         10: messages.RepairReply,
         11: messages.RepairComplete,
+        12: messages.Heartbeat,
+        13: messages.HeartbeatReply,
+        14: messages.Resigned,
     }
 )
 

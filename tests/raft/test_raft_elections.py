@@ -13,6 +13,7 @@ from nefia.raft.entries import Entry, HardState
 from nefia.raft.messages import (
     AppendEntries,
     AppendReply,
+    HeartbeatReply,
     Message,
     PreVote,
     PreVoteReply,
@@ -443,7 +444,9 @@ def test_a_leader_whose_write_hangs_transfers_leadership() -> None:
     cluster.slow_disks.add("a")
     leader.propose(cluster.now, [b"one"])
     cluster.deliver()
-    cluster.pass_time(1.1)
+    cluster.pass_time(1.9)
+    assert leader.leader, "the others have yet to show that their disks work"
+    cluster.pass_time(0.3)
     assert leader.leader is None
     assert cluster.said("a", TimeoutNow)
     cluster.pass_time(0.2)
@@ -476,9 +479,7 @@ def test_a_node_that_cannot_write_does_not_campaign() -> None:
     assert not cluster.said("b", PreVote)
 
 
-def test_a_follower_that_cannot_write_does_not_keep_a_leader_in_power() -> None:
-    """A leader that needs this follower for its majority can commit nothing, so it must step down
-    for the nodes that can. The daemon simulator found this (seed 3, 40 s)."""
+def test_a_follower_that_cannot_write_says_so_and_acknowledges_nothing() -> None:
     raft = Raft(
         node_id="a",
         options=Options(),
@@ -493,7 +494,9 @@ def test_a_follower_that_cannot_write_does_not_keep_a_leader_in_power() -> None:
     raft.step(0.9, heartbeat(2))
     assert [type(message) for message in raft.take().send] == [AppendReply]
     raft.step(1.1, heartbeat(2))
-    assert not raft.take().send
+    [reply] = raft.take().send
+    assert isinstance(reply, HeartbeatReply)
+    assert reply.is_stalled
 
 
 def heartbeat(prev: int, entries: tuple[Entry, ...] = ()) -> AppendEntries:

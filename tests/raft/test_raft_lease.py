@@ -8,7 +8,7 @@ import pytest
 
 from nefia.node.status import slow_voters_warning
 from nefia.raft.effects import Role
-from nefia.raft.messages import AppendEntries, TimeoutNow
+from nefia.raft.messages import AppendEntries, Heartbeat, TimeoutNow
 from nefia.raft.timing import Options, Rounds
 from tests.raft.raft_cluster import Cluster, members
 
@@ -93,7 +93,7 @@ def test_after_a_pause_the_leader_has_stepped_down_before_it_does_anything() -> 
     cluster.now += 0.6
     leader.tick(cluster.now)
     assert leader.role is Role.FOLLOWER
-    assert not cluster.collect("a")
+    assert {(type(each), each.round) for each in cluster.collect("a")} == {(Heartbeat, 0)}
 
 
 def test_the_lease_ends_before_leadership_is_transferred() -> None:

@@ -31,6 +31,8 @@ from nefia.raft.leader import MAX_APPEND_BYTES
 from nefia.raft.messages import (
     AppendEntries,
     AppendReply,
+    Heartbeat,
+    HeartbeatReply,
     InstallSnapshot,
     InstallSnapshotReply,
     Message,
@@ -39,6 +41,7 @@ from nefia.raft.messages import (
     RepairComplete,
     RepairReply,
     RequestVote,
+    Resigned,
     TimeoutNow,
     VoteReply,
 )
@@ -117,7 +120,11 @@ def _show_body(message: Message) -> str:
             return f"{show_snapshot(snapshot)} round={round_}"
         case RepairComplete(generation=generation):
             return f"healing={generation}"
-        case TimeoutNow():
+        case HeartbeatReply(round=round_, is_stalled=True):
+            return f"round={round_} stalled"
+        case Heartbeat(round=round_) | HeartbeatReply(round=round_):
+            return f"round={round_}"
+        case TimeoutNow() | Resigned():
             return ""
         case _:
             assert_never(message)

@@ -19,14 +19,17 @@ from nefia.raft.configuration import Configuration
 from nefia.raft.core import Raft
 from nefia.raft.effects import Effects, ReadReady, Role
 from nefia.raft.entries import Entry, HardState, Payload
+from nefia.raft.leader import Leader
 from nefia.raft.messages import (
     AppendEntries,
     AppendReply,
+    HeartbeatReply,
     InstallSnapshotReply,
     Message,
     PreVote,
     RepairReply,
     RequestVote,
+    Resigned,
     TimeoutNow,
     VoteReply,
 )
@@ -58,7 +61,10 @@ class _Seen:
 
     hard_state: HardState
     commit_index: int
+    leader: Leader | None = None
     leader_term: int = 0
+    ended_term: int = 0
+    """The newest term that it has handed over or given up."""
     configuration_index: int = 0
     transferred_term: int = 0
     matched: dict[str, tuple[Progress, int]] = field(factory=dict)
@@ -197,11 +203,15 @@ class Checkers:
 
     def _leads(self, node: SimulatedNode, raft: Raft, seen: _Seen) -> None:
         assert raft.leader
-        if seen.leader_term != raft.term:
-            seen.leader_term = raft.term
+        if seen.leader is not raft.leader:
             seen.matched = {}
             seen.sent_at, seen.answered_at, seen.voters = {}, -inf, None
-            self._elected(node, raft)
+            if seen.leader_term == raft.term:
+                self.world.count("terms resumed")
+                require(seen.ended_term < raft.term, f"{node.id} resumes a term that it has ended")
+            else:
+                self._elected(node, raft)
+            seen.leader, seen.leader_term = raft.leader, raft.term
         self._check_right_to_lead(node, raft, seen)
         self._check_lease_start(node, raft, seen)
         self._check_pacing(raft)
@@ -373,7 +383,13 @@ class Checkers:
                 self._check_candidate(node)
                 self._vote(node, message.term, node.id)
             case TimeoutNow():
-                self._seen[node.id].transferred_term = message.term
+                seen = self._seen[node.id]
+                seen.transferred_term = seen.ended_term = message.term
+            case Resigned():
+                self._seen[node.id].ended_term = message.term
+            case HeartbeatReply(round=round_) if round_:
+                is_stored = disk.hard_state.tenure_ms >= raft.options.tenure_ms
+                require(is_stored, f"{node.id} sustains a lease before it has stored the tenure")
             case VoteReply(granted=True):
                 self._vote(node, message.term, message.recipient)
             case (

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from nefia.raft.messages import (
     AppendReply,
+    HeartbeatReply,
     InstallSnapshot,
     InstallSnapshotReply,
     Message,
@@ -30,7 +31,7 @@ Pair = tuple[str, str]
 # A message, with the instances of its sender and recipient at the time of sending.
 Envelope = tuple[Message, str, str]
 
-REPLIES = (PreVoteReply, VoteReply, AppendReply, InstallSnapshotReply)
+REPLIES = (PreVoteReply, VoteReply, AppendReply, HeartbeatReply, InstallSnapshotReply)
 
 
 class Network:

@@ -22,6 +22,7 @@ def test_all_properties_hold(batch: int) -> None:
         assert not report.violation, f"{report.violation}\nreplay: {replay}"
     # A cluster in which nothing happens would pass trivially.
     assert sum(report.counts["elections won"] for report in reports) >= SEEDS_PER_BATCH
+    assert sum(report.counts["terms resumed"] for report in reports) > 0
     assert sum(report.counts["entries committed"] for report in reports) > 100
     assert sum(report.counts["inputs while entries wait for a batch"] for report in reports) > 0
     assert sum(report.counts["linearizability checks"] for report in reports) > 10

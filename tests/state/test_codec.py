@@ -76,6 +76,9 @@ MESSAGE_EXAMPLES: tuple[m.Message, ...] = (
     m.TimeoutNow(**LINE),
     m.RepairReply(**LINE, round=5, success=True, match_index=7, generation=2**52, has_amnesia=True),
     m.RepairComplete(**LINE, generation=2**52),
+    m.Heartbeat(**LINE, round=70_000, tenure_ms=1000),
+    m.HeartbeatReply(**LINE, round=70_000, is_stalled=True),
+    m.Resigned(**LINE),
 )
 
 COMMAND_EXAMPLES: tuple[c.Command, ...] = (

@@ -59,6 +59,7 @@ def caught_up(raft: Raft, now: float, enough: int | None = None) -> frozenset[st
         for node_id, progress in leader.progress.items()
         if node_id in raft.log.configuration.voters
         and leader.repairs.counts(node_id)
+        and not progress.is_stalled
         and progress.heard_at is not None
         and progress.heard_at >= since
         and progress.match_index >= enough

@@ -102,6 +102,8 @@ class FailoverRecorder:
         self._member_health = member_health
         self._services = services
         self._ask = ask
+        self._described_term = 0
+        """The newest term that `record` has dealt with. A resumed term is no second failover."""
         self._sightings: dict[int, _Sighting] = {}
         """By term. There are two, since the next leader asks when its own services already run."""
 
@@ -182,7 +184,7 @@ class FailoverRecorder:
         if health.own.may_lead and not (health.own.services or health.placement.services):
             await self._lead_without_services()
         await self._await_services(term)
-        if self._replica.feature_level < FEATURE_LEVEL:
+        if self._replica.feature_level < FEATURE_LEVEL or term == self._described_term:
             return
         states = self._services().status()
         down = [each["name"] for each in states if each["wanted"] and each["state"] != "running"]
@@ -190,6 +192,7 @@ class FailoverRecorder:
         sightings = await self._collect(term, self._sightings[term].at if is_up else None)
         node_id = self._replica.raft.node_id
         failover = describe(self._events(), sightings, node_id, term, [] if is_up else down)
+        self._described_term = term
         if failover is None:
             return
         _log.warning("failover", summary=failover.sentence(node_id))
