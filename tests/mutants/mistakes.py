@@ -35,6 +35,7 @@ MISTAKES = {
     24: "the leader is not eligible, while another node is",
     25: "sound data are erased, or a repair that is possible does not happen",
     26: "entries that are sent in batches delay a commit or a failover",
+    27: "services stop although no other node would do better, or stay although one would",
 }
 
 

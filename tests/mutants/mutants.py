@@ -6,6 +6,7 @@ from tests.mutants.corruption_mutants import CORRUPTION_MUTANTS
 from tests.mutants.fairness_mutants import FAIRNESS_MUTANTS
 from tests.mutants.fencing_mutants import FENCING_MUTANTS
 from tests.mutants.hostile_mutants import HOSTILE_MUTANTS
+from tests.mutants.lapse_mutants import LAPSE_MUTANTS
 from tests.mutants.mistakes import Mutant
 from tests.mutants.pacing_mutants import PACING_MUTANTS
 from tests.mutants.pause_mutants import PAUSE_MUTANTS
@@ -295,9 +296,8 @@ MUTANTS = (
         14,
         "a leader with a hanging disk goes on",
         LEADER,
-        "        return math.inf if since is None else since + "
-        "self.raft.options.heartbeat_timeout\n",
-        "        return math.inf\n",
+        "        if self._stall_watch.should_resign():\n",
+        "        if False:\n",
         (
             "tests/raft/test_raft_elections.py::test_a_leader_whose_write_hangs_transfers_leadership",
             "tests/node/test_node_failover.py::test_a_leader_whose_disk_hangs_transfers_leadership",
@@ -408,7 +408,7 @@ MUTANTS = (
         19,
         "a new leader waits for no earlier tenure",
         LEADER,
-        "self.predecessors_end_at = raft.election.predecessors_end_at",
+        "self.predecessors_end_at = (lapse or raft.election).predecessors_end_at",
         "self.predecessors_end_at = raft.now",
         TENURES,
     ),
@@ -478,6 +478,7 @@ MUTANTS = (
     *PROOF_MUTANTS,
     *FENCING_MUTANTS,
     *PAUSE_MUTANTS,
+    *LAPSE_MUTANTS,
     *PLACEMENT_MUTANTS,
     *PACING_MUTANTS,
     *CORRUPTION_MUTANTS,

@@ -42,8 +42,8 @@ PAUSE_MUTANTS = (
     _mutant(
         "a resignation ends the tenure by force",
         "nefia/raft/leader.py",
-        "        self.raft.is_incumbent = False\n",
-        "",
+        "self.raft.is_incumbent = self.may_resume = False",
+        "self.may_resume = False",
         OF_CORE,
     ),
     _mutant(

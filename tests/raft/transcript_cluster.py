@@ -91,10 +91,9 @@ def show_message(message: Message) -> str:
 
 def _show_body(message: Message) -> str:
     match message:
-        case PreVote(last_log_index=index, last_log_term=term):
-            return f"last={index}/{term}"
-        case RequestVote(last_log_index=index, last_log_term=term, transfer=transfer):
-            return f"last={index}/{term}" + (" transfer" if transfer else "")
+        case PreVote() | RequestVote() as m:
+            transfer = " transfer" if getattr(m, "transfer", False) else ""
+            return f"last={m.last_log_index}/{m.last_log_term}{transfer}"
         case PreVoteReply(granted=granted, removed_by=index):
             verdict = "granted" if granted else "refused"
             return f"{verdict} removed-by={index}" if index else verdict
@@ -120,10 +119,8 @@ def _show_body(message: Message) -> str:
             return f"{show_snapshot(snapshot)} round={round_}"
         case RepairComplete(generation=generation):
             return f"healing={generation}"
-        case HeartbeatReply(round=round_, is_stalled=True):
-            return f"round={round_} stalled"
         case Heartbeat(round=round_) | HeartbeatReply(round=round_):
-            return f"round={round_}"
+            return f"round={round_}" + (" stalled" if getattr(message, "is_stalled", 0) else "")
         case TimeoutNow() | Resigned():
             return ""
         case _:

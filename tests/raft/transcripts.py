@@ -162,6 +162,7 @@ def _tick(cluster: TranscriptCluster, node_id: str, seconds: str = "0") -> None:
 
 def _campaign(cluster: TranscriptCluster, node_id: str) -> None:
     """Advance the time until this node's timer expires, without ticking the others."""
+    cluster[node_id].lapse = None  # It is to campaign, and not to resume its term.
     due = cluster[node_id].deadline
     cluster.say(f"after {max(0.0, due - cluster.now):.3f} s")
     cluster.now = max(cluster.now, due)

@@ -1,0 +1,138 @@
+"""The conditions for repeated heartbeats, resumed terms and stalled disks, each taken away."""
+
+from __future__ import annotations
+
+from tests.mutants.mistakes import Mutant
+
+CORE, LEADER, LAPSE = "nefia/raft/core.py", "nefia/raft/leader.py", "nefia/raft/lapse.py"
+FOLLOWER, STALL = "nefia/raft/follower.py", "nefia/raft/stalled_disk.py"
+TESTS = ("tests/raft/test_raft_lapse.py", "tests/raft/test_raft_stalled_disks.py")
+
+
+def _mutant(mistake: int, name: str, file: str, old: str, new: str) -> Mutant:
+    return Mutant(mistake, f"lapse: {name}", file, old, new, TESTS, simulated=False)
+
+
+LAPSE_MUTANTS = (
+    _mutant(
+        19,
+        "a datagram is answered without recording the contact",
+        CORE,
+        "                if message.round:\n",
+        "                if False:\n",
+    ),
+    _mutant(
+        27,
+        "the questions of a lapsed leader restart the timers",
+        CORE,
+        "                if message.round:\n",
+        "                if True:\n",
+    ),
+    _mutant(
+        27,
+        "a late datagram cancels the election after a crash",
+        CORE,
+        "not (self.election.leader_lost or self.election.backs_another)",
+        "not self.election.backs_another",
+    ),
+    _mutant(
+        27,
+        "a late datagram spoils an election that has begun",
+        CORE,
+        "not (self.election.leader_lost or self.election.backs_another)",
+        "not self.election.leader_lost",
+    ),
+    _mutant(
+        27,
+        "a late heartbeat undoes giving up",
+        CORE,
+        "case _ if self.election.resigned_term == self.term:",
+        "case _ if False:",
+    ),
+    _mutant(
+        19,
+        "an answer does not wait for the term and tenure to be stored",
+        FOLLOWER,
+        "            raft.send(\n                HeartbeatReply(",
+        "            raft.effects.send.append(\n                HeartbeatReply(",
+    ),
+    _mutant(
+        20,
+        "a node with amnesia sustains the lease by datagram",
+        FOLLOWER,
+        "if raft.hard_state.repair is None:",
+        "if True:",
+    ),
+    _mutant(
+        19,
+        "rounds begin anew in a resumed term",
+        LEADER,
+        "Rounds(lapse.latest_round if lapse else 0)",
+        "Rounds()",
+    ),
+    _mutant(
+        19,
+        "a resumed leader forgets its predecessor's tenure",
+        LEADER,
+        "(lapse or raft.election).predecessors_end_at",
+        "raft.election.predecessors_end_at",
+    ),
+    _mutant(
+        7,
+        "a term is resumed after TimeoutNow",
+        LEADER,
+        "self.raft.is_incumbent = self.may_resume = False",
+        "self.raft.is_incumbent = False",
+    ),
+    _mutant(
+        19,
+        "a term is resumed after a planned stop",
+        CORE,
+        "            self.leader.may_resume = False\n",
+        "            pass\n",
+    ),
+    _mutant(
+        7,
+        "a term is resumed after giving up or a failed disk",
+        CORE,
+        "            self.leader.resign(reason)\n        self.forbid_resumption()\n",
+        "            self.leader.resign(reason)\n",
+    ),
+    _mutant(
+        21,
+        "a term is resumed with a changed log",
+        LAPSE,
+        "has_majority and self._is_log_untouched and",
+        "has_majority and",
+    ),
+    _mutant(27, "a minority resumes a term", LAPSE, ">= majority(voters)", ">= 2"),
+    _mutant(27, "a term is resumed in vain for ever", LEADER, " and has_held_lease and ", " and "),
+    _mutant(
+        27,
+        "a leader with poor links never gives up",
+        LEADER,
+        " and returns < MAX_BRIEF_RETURNS:",
+        ":",
+    ),
+    _mutant(
+        27,
+        "a stalled leader resigns although the others are stalled too",
+        STALL,
+        "            if leader.progress[voter].match_index == raft.log.last_index\n",
+        "",
+    ),
+    _mutant(
+        27,
+        "a stalled leader does not test the others' disks",
+        STALL,
+        "        self._leader.append([None])\n",
+        "",
+    ),
+    _mutant(
+        27,
+        "a stalled leader resigns in favour of witnesses",
+        STALL,
+        "each.ability.is_eligible or each.fitness >= own.fitness for",
+        "own for",
+    ),
+)
