@@ -69,7 +69,7 @@ class Pinger(Opened):
             self._receive()
             request = ECHO.pack(ECHO_REQUEST, self._taken + len(self._probes))
             self._probes.append(Probe(time.time()))
-            with suppress(BlockingIOError):  # The buffer is full of probes that wait for ARP.
+            with suppress(OSError):  # The probe is lost, such as to a queue that waits for ARP.
                 self._socket.sendto(request, (self._address, 0))
 
     def _receive(self) -> None:

@@ -73,7 +73,7 @@ class Trial:
     def __init__(self, site: NefiaSite, changes: Changes, *, is_harsh: bool) -> None:
         self._site, self._changes, self._is_harsh = site, changes, is_harsh
         self._began = time.monotonic()
-        self._term = self._newest_term()
+        self._term = site.daemons[site.owner].status()["term"]
         self._log_sizes = [daemon.log.stat().st_size for daemon in site.daemons]
         self._previous = "none"
         self._counts: Counter[str] = Counter()
