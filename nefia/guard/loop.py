@@ -459,7 +459,7 @@ class GuardLoop:
         self._log_failed_fence(_try(plan.silence))
         if plan.lock is None:
             self._log_failed_fence(_try(plan.fence))
-        else:
+        elif self._calls.runs or self._is_present(plan):  # A needless call prolongs a switchover.
             self._calls.submit(plan.lock, fence.run, partial(_try, plan.fence), done)
 
     def _log_failed_fence(self, failure: str) -> None:

@@ -106,7 +106,8 @@ class Plan:
     maintain: Callable[[], None] | None = None
     """Is called after `renew`, to put back what others have removed. It must not raise."""
     lock: KernelLock | None = None
-    """The lock that `fence` and `maintain` may wait for."""
+    """The lock that `fence` and `maintain` may wait for. With one, `fence` may be left out while
+    nothing `is_present`."""
     status: Callable[[], dict[str, Any]] = _no_status
     """Returns the details for `nefia service list`."""
     account: Account | None = None

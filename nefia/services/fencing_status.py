@@ -15,7 +15,7 @@ from nefia.guard.state_machine import FENCE_AT, FENCE_TAKES
 SYSTEMD_SECONDS = 0.1
 """The time allowed for systemd to notice the guard's death and to act on it."""
 NFTABLES_SECONDS = 0.02
-"""The kernel's lease never outlasts the guard's, but its clock can lag by a tick or two."""
+"""The kernel takes a renewal that is up to this late, and counts from its arrival."""
 NFTABLES_NEEDED = (
     f"which a stop budget below {MIN_STOP_BUDGET * 1000:g} ms needs; make nftables work on this "
     "node, or raise heartbeat_timeout"

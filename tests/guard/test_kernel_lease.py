@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Iterator
 
@@ -13,7 +14,7 @@ from tests.hosts import Host, needs_hosts
 
 PORT = 51820
 HEAD = f"""
-import os, socket, subprocess, time
+import os, re, socket, subprocess, time
 from nefia.guard import workers
 from nefia.guard.kinds import kernel_lease
 from nefia.guard.kinds.wireguard_lease import TunnelLease
@@ -36,6 +37,10 @@ def renew(seconds):
     lease.renew(end := now() + seconds)
     workers.wait_for(KernelLock.NFTABLES)
     return end
+
+def silence():
+    lease.silence()
+    time.sleep(0.03)
 
 def before(owner, name, act):
     original = getattr(owner, name)
@@ -65,24 +70,35 @@ def test_the_table_has_a_name_that_nft_allows(interface: str, name: str) -> None
     assert table_name(interface) == name
 
 
-KEY = "meta mark & 0x00000000"
+KEY, BODY = "meta mark & 0x00000000", "@nh,224,32"
 RULES = f"""\
 type filter hook output priority -2000000000; policy accept;
 meta mark != 0x01010101 accept
 oif != "lo" accept
-@nh,224,32 0x0 add @tickets {{ ip daddr timeout 20ms }} drop
-@nh,224,32 < 0x14 delete @lease {{ {KEY} }} drop
+{BODY} 0x0 add @tickets {{ ip daddr timeout 20ms }} drop
 ip daddr != @tickets drop
-add @lease {{ {KEY} timeout 640ms }}
+{BODY} >= 0xa add @lease {{ {KEY} timeout 1s40ms }}
 %(timeouts)s
+drop
 type filter hook input priority raw; policy accept;
 udp dport 51820 {KEY} != @lease drop
 type filter hook output priority raw; policy accept;
 udp sport 51820 {KEY} != @lease drop
 """
+
+
+def update(ms: int) -> str:
+    timeout = {1000: "1s", 1020: "1s20ms", 1040: "1s40ms"}.get(ms, f"{ms}ms")
+    return f" {BODY} >= {ms:#x} update @lease {{ {KEY} timeout {timeout} }}"
+
+
 TIMEOUTS = "\n".join(
-    f"@nh,224,32 >= {ms:#x} update @lease {{ {KEY} timeout {ms}ms }} drop"
-    for ms in range(640, 0, -20)
+    f"{BODY} < {below:#x}" + "".join(map(update, timeouts))
+    for below, timeouts in (
+        (420, (10, 100, 200, 280, 340, 360, 380, 400)),
+        *((first + 160, range(first, first + 160, 20)) for first in (420, 580, 740)),
+        (2**32 - 1, range(900, 1060, 20)),
+    )
 )
 SOURCE_RULES = """\
 udp sport 51820 %(ip)s saddr set %(source)s
@@ -107,6 +123,7 @@ def test_nft_reads_back_the_intended_rules(host: Host, source: str | None, more:
     fixed = "os.urandom = lambda count: b'\\1' * count\nkernel_lease.boottime = lambda: 0\n"
     perform(host, fixed + made + "lease.make()\n" * 2)
     chains = host.run("nft", "list", "ruleset").partition("chain renewal {")[2]
+    chains = re.sub("timeout (8|12)ms", "timeout 10ms", chains)  # The kernel lists whole ticks.
     lines = [line.strip() for line in chains.splitlines() if line.startswith("\t\t")]
     assert lines == (RULES % {"timeouts": TIMEOUTS} + more).splitlines()
 
@@ -121,7 +138,7 @@ def test_nft_can_say_every_name(host: Host, interface: str) -> None:
 @needs_hosts
 def test_a_saved_ruleset_loads_although_a_renewal_has_prolonged_the_element(host: Host) -> None:
     program = """
-lease.silence(); renew(10); renew(60)
+silence(); renew(10); renew(60)
 sh("(echo flush ruleset; nft list ruleset) > /run/saved; nft -f /run/saved")
 print(passes())
 """
@@ -141,23 +158,56 @@ print(nft.generation() - first, lease.status())
     assert perform(host, MADE + program) == "0 {'lease_in_kernel': True}"
 
 
-@needs_hosts
-@pytest.mark.parametrize("seconds", [0.05, 0.2, 0.333, 0.5, 0.645, 3, 59.9, 120])
-def test_the_timeout_is_rounded_down_by_less_than_a_step(host: Host, seconds: float) -> None:
-    """The guard's clock stands still, and the rules that set a timeout count their packets."""
-    program = f"""
+TIMEOUT_OF = """
 kernel_lease.boottime = lambda: 0
 update = nft.update_in_set
 nft.update_in_set = lambda *arguments: nft.expression("counter") + update(*arguments)
-lease.renew({seconds}); lease.make()
-while not (used := [each for each in sh("nft list ruleset").splitlines() if "packets 1 " in each]):
-    lease._renew_patiently()
-[rule] = used
-print(int(rule.split()[2], 16), kernel_lease._ticket_ms(lease._step_ms))
+
+def timeout_of(seconds):
+    def counts():
+        return re.findall(r">= (\\w+) counter packets (\\d+)", sh("nft list ruleset"))
+    before, lease._end = counts(), seconds
+    while not (used := set(counts()) - set(before)):
+        lease._renew_patiently()
+    return max(int(timeout, 0) for timeout, _ in used)
 """
-    timeout, ticket = map(int, perform(host, program).split())
-    assert ticket == 20 or 20 < ticket <= seconds * 1000 / 12
-    assert seconds * 1000 - 2 * ticket < timeout <= seconds * 1000 - ticket
+"""The guard's clock stands still, and each statement that sets a timeout counts its packets."""
+
+
+@needs_hosts
+@pytest.mark.parametrize(
+    ("lease", "early", "lefts"),
+    [
+        (800, 20, (799, 781, 700, 649, 549, 361)),
+        (500, 20, (499, 421, 349)),
+        (200, 5, (199, 151, 101)),
+        (50, 2, (49, 37, 23)),
+        (20, 5, (19, 14, 11)),
+    ],
+)
+def test_the_timeout_is_rounded_down_by_less_than_a_step(
+    host: Host, lease: int, early: int, lefts: tuple[int, ...]
+) -> None:
+    program = f"""
+lease.renew({lease / 1000}); lease.make()
+print(*(timeout_of(left / 1000) for left in {lefts}), kernel_lease._ticket_ms(lease._longest_ms))
+"""
+    *timeouts, ticket = map(int, perform(host, TIMEOUT_OF + program).split())
+    assert ticket == 20
+    for left, timeout in zip(lefts, timeouts, strict=True):
+        assert left - early <= timeout <= left
+
+
+@needs_hosts
+@pytest.mark.parametrize("seconds", [1.5, 3, 59.9, 120])
+def test_a_longer_ticket_is_taken_off_the_timeout(host: Host, seconds: float) -> None:
+    program = f"""
+lease.renew({seconds}); lease.make()
+print(timeout_of({seconds}), kernel_lease._ticket_ms(lease._longest_ms))
+"""
+    timeout, ticket = map(int, perform(host, TIMEOUT_OF + program).split())
+    assert 20 < ticket <= seconds * 1000 / 20
+    assert seconds * 1000 - 2 * ticket < timeout <= seconds * 1000 - ticket + 20
 
 
 @needs_hosts
@@ -174,9 +224,80 @@ print(now() < until, passes())
 
 
 @needs_hosts
-@pytest.mark.parametrize("end", ["lease.silence()", "renew(-1)", "renew(0.025)"])
-def test_it_ends_at_once(host: Host, end: str) -> None:
-    assert perform(host, f"{MADE}print(passes())\n{end}\nprint(passes())") == "True\nFalse"
+@pytest.mark.parametrize("end", ["lease.silence()", "renew(-1)", "renew(0.005)"])
+def test_it_ends_within_a_tick(host: Host, end: str) -> None:
+    program = f"print(passes())\n{end}\ntime.sleep(0.02)\nprint(passes())"
+    assert perform(host, MADE + program) == "True\nFalse"
+
+
+@needs_hosts
+@pytest.mark.parametrize(
+    "expires",
+    [
+        "time.sleep(max(0, end + 0.02 - now()))",
+        "before(lease, '_send', lambda _table, _ticket, body: body and time.sleep(0.32))",
+    ],
+    ids=["before", "meanwhile"],
+)
+def test_silencing_revives_no_lease_that_has_expired(host: Host, expires: str) -> None:
+    """The shortest timeout is made long enough to be seen."""
+    program = f"""
+update = nft.update_in_set
+nft.update_in_set = lambda name, ms: update(name, 60_000 if ms == 10 else ms)
+lease.renew(end := now() + 0.3); lease.make()
+{expires}
+lease.silence()
+print(passes())
+"""
+    assert perform(host, program) == "False"
+
+
+@needs_hosts
+def test_a_repeated_fence_does_not_prolong_it(host: Host) -> None:
+    program = """
+lease.silence()
+until = now() + 0.02
+while now() < until:
+    lease.silence()
+print(passes())
+"""
+    assert perform(host, MADE + program) == "False"
+
+
+@needs_hosts
+def test_a_lease_of_25_ms_lets_packets_pass(host: Host) -> None:
+    """A busy machine makes some renewals late."""
+    program = "lease.make(); print(any(renew(0.025) and passes() for _ in range(100)))"
+    assert perform(host, program) == "True"
+
+
+OLD_KERNEL = """
+import errno
+from nefia.guard.linux import netlink
+
+def request(self, content, request=netlink.Netlink.request):
+    is_get_element = content[4:8] == nft.message(10 << 8 | 13, 0)[4:8]
+    deletes = nft.number(3, 2) + nft.number(4, nft.REGISTER) in content
+    is_dynamic = nft.number(3, 0x30) in content
+    if is_get_element or deletes or is_dynamic:
+        raise OSError(errno.EOPNOTSUPP, "Operation not supported")
+    return request(self, content)
+
+netlink.Netlink.request = request
+socket.socket.sendmsg = lambda self, parts, _, *more: self.sendto(b"".join(parts), *more)
+"""
+"""Linux 4.14 finds no single element, deletes none for a packet, looks up nothing in a set with the
+flag dynamic, and ignores the mark in a control message of UDP."""
+
+
+@needs_hosts
+def test_it_works_on_an_old_kernel(host: Host) -> None:
+    program = """
+print(passes(), lease._table.has_element("tickets", bytes(4)))
+silence()
+print(passes())
+"""
+    assert perform(host, OLD_KERNEL + MADE + program) == "True False\nFalse"
 
 
 @needs_hosts
@@ -195,7 +316,7 @@ print(nft.generation() - first)
 @needs_hosts
 def test_a_lease_that_is_too_short_for_any_timeout_is_a_failure(host: Host) -> None:
     program = (
-        "kernel_lease.FAIL_AFTER_SECONDS = 0; lease.make(); renew(0.025); print(lease.status())"
+        "kernel_lease.FAIL_AFTER_SECONDS = 0; lease.make(); renew(0.009); print(lease.status())"
     )
     assert "raise leader_lease" in perform(host, program)
 
@@ -213,7 +334,7 @@ def test_the_kernel_refuses_a_renewal_that_is_late(host: Host, stall: float, pas
     The stall is given in lives of a ticket, which is 320 ms for this lease.
     """
     program = f"""
-lease.silence()
+silence()
 before(lease, "_send", lambda _table, _ticket, body: body and time.sleep({stall} * 0.32))
 renew(8)
 print(passes())
@@ -225,7 +346,7 @@ print(passes())
 def test_packets_that_the_kernel_has_deferred_renew_nothing(host: Host) -> None:
     """A busy kernel queues ARP frames. The ticket would then be as late as its renewal."""
     program = """
-lease.silence()
+silence()
 send, queue = lease._send, []
 lease._send = lambda *arguments: queue.append(arguments)
 renew(60)
@@ -237,13 +358,13 @@ print(bool(queue), passes())
 
 
 STRANGER = """
-lease.silence()
+silence()
 def attempt(mark):
     with socket.socket(type=socket.SOCK_DGRAM) as sender:
         for body in (0, 60000):
             try:
-                marked = [(socket.SOL_SOCKET, socket.SO_MARK, mark)] if mark else []
-                sender.sendmsg([body.to_bytes(4)], marked, 0, (target, 9))
+                sender.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, mark or 0)
+                sender.sendto(body.to_bytes(4), (target, 9))
             except PermissionError:
                 pass
 target, mark = "127.1.0.77", lease._marks[lease._table]
@@ -299,7 +420,7 @@ TunnelLease("wg0", {PORT}, None).make(); sh("{SAVE}")
 {MADE}
 renew(60); sh({damage!r}); renew(60)
 print(passes(), lease.status())
-lease.silence()
+silence()
 print(passes())
 """
     assert perform(host, program) == "True {'lease_in_kernel': True}\nFalse"

@@ -28,7 +28,7 @@ FENCING_MUTANTS = (
     _mutant(
         "a delayed renewal prolongs the nftables lease",
         LEASE,
-        "        (ticket, nft.not_in_set(_TICKETS), nft.drop()),\n",
+        "        ticket + nft.not_in_set(_TICKETS) + nft.drop(),\n",
         "",
         KERNEL + "test_the_kernel_refuses_a_renewal_that_is_late",
     ),
@@ -42,9 +42,16 @@ FENCING_MUTANTS = (
     _mutant(
         "the ticket's life is not taken off the timeout",
         LEASE,
-        "* 1000 - _ticket_ms(self._step_ms)",
-        "* 1000",
-        KERNEL + "test_the_timeout_is_rounded_down_by_less_than_a_step",
+        " + LATE_MS - _ticket_ms(self._longest_ms)",
+        "",
+        KERNEL + "test_a_longer_ticket_is_taken_off_the_timeout",
+    ),
+    _mutant(
+        "silencing revives a lease that has ended",
+        LEASE,
+        "self._cut_short(table, end)\n\n    def make",
+        "self._cut_short(table, math.inf)\n\n    def make",
+        KERNEL + "test_silencing_revives_no_lease_that_has_expired",
     ),
     _mutant(
         "every lease has the same mark",
@@ -56,8 +63,8 @@ FENCING_MUTANTS = (
     _mutant(
         "a lease can be renewed on any interface",
         LEASE,
-        "(nft.load_meta(link), nft.compare(nft.UNEQUAL,",
-        "(nft.load_meta(link), nft.compare(nft.LESS,",
+        "link + nft.compare(nft.UNEQUAL,",
+        "link + nft.compare(nft.LESS,",
         KERNEL + "test_who_can_renew",
     ),
     _mutant(

@@ -3,33 +3,37 @@
 The rules of a service drop its packets unless the set `lease` has an element, and that element
 expires with the lease. Packets on `lo` renew it. A commit could do that too, but it waits for every
 other program's commit, makes iptables start over, and is written to the audit log. In nft's own
-words, for a lease of 500 ms and without the rules that drop:
+words, for a lease of 500 ms and without the rules that drop. KEY is `meta mark & 0`, and BODY is
+`@nh,224,32`:
 
-    set lease { type mark; flags dynamic,timeout; }
-    set tickets { type ipv4_addr; flags dynamic,timeout; }
+    set lease { type mark; flags timeout; }
+    set tickets { type ipv4_addr; flags timeout; }
     chain renewal {
         type filter hook output priority -2000000000; policy accept;
         meta mark != 0x5e1c09a7 accept
         oif != "lo" accept
-        @nh,224,32 0 add @tickets { ip daddr timeout 20ms } drop
-        @nh,224,32 < 20 delete @lease { meta mark & 0 } drop
+        BODY 0 add @tickets { ip daddr timeout 20ms } drop
         ip daddr != @tickets drop
-        add @lease { meta mark & 0 timeout 640ms }
-        @nh,224,32 >= 640 update @lease { meta mark & 0 timeout 640ms } drop
-        @nh,224,32 >= 620 update @lease { meta mark & 0 timeout 620ms } drop
+        BODY >= 10 add @lease { KEY timeout 1040ms }
+        BODY < 420 BODY >= 10 update @lease { KEY timeout 10ms } BODY >= 100 update ...
+        BODY < 580 BODY >= 420 update @lease { KEY timeout 420ms } BODY >= 440 update ...
         ...
+        drop
     }
 
 * The mark is random for each table and tenure, and only a privileged process can set one.
 * The kernel counts a timeout from the packet's arrival, so a late packet must not count. The guard
   therefore opens a **ticket** under a new destination address, sees that it is there, and only then
-  reads the clock. A renewal counts only while its ticket lives, and asks for the time that is left
-  less a ticket's life. So the element never outlasts the lease, however long the guard stalls.
-* The packet's body is that time in milliseconds. A rule's timeout is fixed, so there is a rule for
-  each of `STEPS` timeouts, and the time is rounded down.
+  reads the clock. A renewal counts only while its ticket lives. So the element outlasts the lease
+  by at most `LATE_MS`, however long the guard stalls.
+* The packet's body is the time that is left, in milliseconds. A statement's timeout is fixed, so
+  there is one for each step, and the time is rounded down. A rule holds several, because each rule
+  prolongs the commit, and with it a failover. It ends at the first step that is too long.
 * The element is created with the longest timeout, which the same packet then corrects. The kernel
   keeps listing the first one, and would refuse a saved ruleset whose element expires after it.
 * The key is the same for all packets. nft cannot list a constant key, but can list `meta mark & 0`.
+
+Nothing here needs more than Linux 4.10. So a packet never deletes the element, which needs 5.4.
 """
 
 from __future__ import annotations
@@ -54,11 +58,17 @@ from nefia.guard.linux.syscalls import boottime
 from nefia.guard.plan import KernelLock
 
 TICK_MS = 10
-"""The kernel's longest tick. Before Linux 6.12, a shorter timeout may mean "never"."""
-MIN_TICKET_MS = 2 * TICK_MS
-"""A ticket lives for one step, but at least this long. The kernel may end it a tick sooner."""
-STEPS = 32
-"""The number of timeouts. They are the multiples of a step that grows with the lease."""
+"""The kernel's longest tick, and the shortest timeout: a shorter one may mean "never"."""
+LATE_MS = 2 * TICK_MS
+"""How late a renewal may be. A ticket lives at least this long, or in the kernel a tick less."""
+STEPS = 52
+"""A table's longest timeout is divided into this many steps."""
+FIRST_LONGEST_MS = 65
+"""The longest timeout doubles until it covers the lease. With the default timeouts it is 1040 ms,
+so that a step is 20 ms."""
+MULTIPLES = (5, 10, 14, *range(17, STEPS + 1))
+"""The multiples of a step that are timeouts. A renewal rarely has only a few steps left."""
+TIMEOUTS_PER_RULE = 8
 HEADROOM = 1.25
 """A new table allows for this much more than is left, since a fifth passes between renewals."""
 RENEWAL_ATTEMPTS = 5
@@ -77,12 +87,13 @@ _LOOPBACK = 1
 """The interface index of `lo`, in every network namespace."""
 _BODY_AT = 28
 """The headers of IPv4 and UDP together happen to be as long as that of ARP."""
-_OPEN_TICKET, _END_LEASE = 0, 1
+_OPEN_TICKET, _MAX_BODY = 0, 2**32 - 1
 _DISCARD_PORT = 9
 _ARP_REQUEST = bytes(12) + struct.pack("!HHHBBH", 0x0806, 1, 0x0800, 6, 4, 1) + bytes(16)
 """The frame up to its target address."""
 _NUMBER = struct.Struct(">I")
 _KEY = nft.load_meta(nft.META_MARK) + nft.mask(bytes(4))
+_LOAD_BODY = nft.load_payload(nft.NETWORK_HEADER, _BODY_AT, _NUMBER.size, nft.SECOND_FIELD)
 
 HAS_EXPIRED = _KEY + nft.not_in_set(_LEASE)
 """The expressions with which a service's rule matches only while there is no lease."""
@@ -95,7 +106,7 @@ class _Outcome(Enum):
 
     TAKEN = "taken"
     LATE = "late"
-    """The ticket may have expired, or less than a step is left of the lease."""
+    """The ticket may have expired, or less than a tick is left of the lease."""
     LOST = "lost"
     """The guard was prompt, but found no ticket."""
 
@@ -113,7 +124,7 @@ class Lease:
         """True from `make` until `remove`."""
         self._end = -math.inf
         self._marks = {table: os.urandom(4) for table in contents}
-        self._step_ms = TICK_MS
+        self._longest_ms = FIRST_LONGEST_MS
         self._made: dict[Table, tuple[bytes, int]] = {}
         """For each table as it was made, the kernel's description and the number of rules."""
         self._generation = 0
@@ -129,22 +140,23 @@ class Lease:
 
     def renew(self, end: float) -> None:
         """Let packets pass until `end`. Before `make`, the end is only remembered."""
+        if end < self._end:
+            self.silence()  # The new end may be too near for any timeout.
         is_new, self._end = end != self._end, end
         if not (is_new and self.is_wanted):
             return
         is_renewed = {self._renew(table) for table in self._marks} == {_Outcome.TAKEN}
-        is_unchanged = nft.generation() == self._generation and self._step_ms >= self._needed_step()
+        is_unchanged = nft.generation() == self._generation and self._longest_ms >= self._needed()
         if is_renewed and is_unchanged:
             self._unrenewed_since = math.inf
         else:
             workers.submit_once(KernelLock.NFTABLES, self._repair)
 
     def silence(self) -> None:
-        """End the lease now. If that fails, it still ends on time."""
-        self._end = -math.inf
+        """End the lease within a tick. If that fails, it still ends on time."""
+        end, self._end = self._end, -math.inf
         for table in self._marks if self.is_wanted else ():
-            with suppress(OSError):
-                self._send(table, _new_ticket(), _END_LEASE)
+            self._cut_short(table, end)
 
     def make(self) -> None:
         """Put the tables in place of any others of their names. Raises OSError."""
@@ -162,19 +174,20 @@ class Lease:
 
     # The tables.
 
-    def _needed_step(self, headroom: float = 1.0) -> int:
-        step = self._step_ms
-        while STEPS * step < (self._end - boottime()) * 1000 * headroom:
-            step *= 2
-        return step
+    def _needed(self, headroom: float = 1.0) -> int:
+        """Return the longest timeout that the lease needs."""
+        longest = self._longest_ms
+        while longest < (self._end - boottime()) * 1000 * headroom:
+            longest *= 2
+        return longest
 
     def _commit(self) -> None:
         """Make the tables without a lease, since a commit can be arbitrarily late."""
         # The loop goes on renewing, and must never assume a shorter ticket than the kernel has.
-        step = self._step_ms = self._needed_step(HEADROOM)
+        longest = self._longest_ms = self._needed(HEADROOM)
         self._made = {}
         made = {
-            table: b"".join((table.replace(), *_renewal(table, mark, step), self.contents[table]))
+            table: table.replace() + _renewal(table, mark, longest) + self.contents[table]
             for table, mark in self._marks.items()
         }
         nft.commit(*made.values())
@@ -202,7 +215,7 @@ class Lease:
             self._missing_since = min(self._missing_since, boottime())
             self._unrenewed_since = math.inf
             self._commit()
-        elif self._step_ms < self._needed_step():
+        elif self._longest_ms < self._needed():
             self._commit()
         else:
             self._generation = generation
@@ -225,7 +238,7 @@ class Lease:
     def _renew(self, table: Table, *, is_patient: bool = False) -> _Outcome:
         """Send the lease's end to one table."""
         ticket = _new_ticket()
-        open_until = boottime() + (_ticket_ms(self._step_ms) - TICK_MS) / 1000
+        open_until = boottime() + (_ticket_ms(self._longest_ms) - TICK_MS) / 1000
         try:
             self._send(table, ticket, _OPEN_TICKET)
             if not table.has_element(_TICKETS, ticket):
@@ -234,36 +247,52 @@ class Lease:
                 if not (is_patient and _opens_soon(table, ticket)):
                     return _Outcome.LOST
             end = self._end
-            left_ms = (end - boottime()) * 1000 - _ticket_ms(self._step_ms)
-            self._send(table, ticket, int(max(left_ms, _END_LEASE)))
+            left_ms = self._left_ms(end)
+            if left_ms >= TICK_MS:
+                self._send(table, ticket, int(left_ms))
         except OSError as error:
             if is_patient and error.errno in (errno.ENETDOWN, errno.ENETUNREACH):
                 with closing(Netlink(NETLINK_ROUTE)) as netlink:
                     netlink.request(set_link_up(_LOOPBACK))
             return _Outcome.LOST
         if self._end < end:  # The other thread has silenced it meanwhile.
-            self.silence()
-        is_in_time = boottime() < open_until and left_ms >= self._step_ms
+            self._cut_short(table, end)
+        is_in_time = boottime() < open_until and left_ms >= TICK_MS
         return _Outcome.TAKEN if is_in_time else _Outcome.LATE
 
+    def _cut_short(self, table: Table, end: float) -> None:
+        """Renew with the shortest timeout. Like any renewal, that must not pass the lease's end."""
+        if self._left_ms(end) < TICK_MS:
+            return
+        ticket = _new_ticket()
+        with suppress(OSError):
+            self._send(table, ticket, _OPEN_TICKET)
+            if table.has_element(_TICKETS, ticket) and self._left_ms(end) >= TICK_MS:
+                self._send(table, ticket, TICK_MS)
+
+    def _left_ms(self, end: float) -> float:
+        """Return the longest timeout that is safe even at the end of a ticket's life."""
+        return (end - boottime()) * 1000 + LATE_MS - _ticket_ms(self._longest_ms)
+
     def _send(self, table: Table, ticket: bytes, body: int) -> None:
-        marked = [(socket.SOL_SOCKET, socket.SO_MARK, self._marks[table])]
+        marked = (socket.SOL_SOCKET, socket.SO_MARK, self._marks[table])
         if table.family == nft.ARP:
-            _arp_socket().sendmsg([_ARP_REQUEST, ticket, _NUMBER.pack(body)], marked)
+            _arp_socket().sendmsg([_ARP_REQUEST, ticket, _NUMBER.pack(body)], [marked])
             return
         to = (socket.inet_ntoa(ticket), _DISCARD_PORT)
         # A socket that stayed open could occupy a tunnel's port. The rule's drop shows as EPERM.
         with socket.socket(type=socket.SOCK_DGRAM) as sender, suppress(PermissionError):
-            flags = socket.MSG_DONTROUTE | socket.MSG_DONTWAIT
-            sender.sendmsg([_NUMBER.pack(body)], marked, flags, to)
+            sender.setsockopt(*marked)  # Before Linux 5.4, UDP ignores a mark in a control message.
+            sender.sendto(_NUMBER.pack(body), socket.MSG_DONTROUTE | socket.MSG_DONTWAIT, to)
 
 
 def prepare() -> None:
     """Have the worker thread do now what would otherwise prolong this guard's first failover."""
 
     def work() -> None:
-        for step_ms in (TICK_MS, 2 * TICK_MS):  # These serve the default and the fast timeouts.
-            _timeouts(step_ms)
+        for longest_ms in (4 * FIRST_LONGEST_MS, 16 * FIRST_LONGEST_MS):  # Fast, and the default.
+            for family in (nft.INET, nft.ARP):
+                _rules(family, longest_ms)
         with suppress(OSError):  # The first lease reports it.
             nft.generation()
             _arp_socket()
@@ -275,7 +304,7 @@ def prepare() -> None:
 def _unrenewed() -> str:
     return (
         "the packets that renew its lease do not reach nftables in time; raise leader_lease if "
-        "it is below 100 ms or this machine is overloaded, and do not filter lo before nefia does"
+        "this machine is overloaded, and do not filter lo before nefia does"
     )
 
 
@@ -283,8 +312,9 @@ def _new_ticket() -> bytes:
     return b"\x7f\x01" + (next(_tickets) % 2**16).to_bytes(2)
 
 
-def _ticket_ms(step_ms: int) -> int:
-    return max(step_ms, MIN_TICKET_MS)
+def _ticket_ms(longest_ms: int) -> int:
+    """A long lease is a sign of a slow machine, and can spare a step."""
+    return max(longest_ms // STEPS, LATE_MS)
 
 
 def _opens_soon(table: Table, ticket: bytes) -> bool:
@@ -303,38 +333,49 @@ def _arp_socket() -> socket.socket:
     return sender
 
 
-def _renewal(table: Table, mark: bytes, step_ms: int) -> Iterator[bytes]:
-    """Yield the messages for the sets and the chain that the module's description shows."""
-    if table.family == nft.ARP:  # Only the kernel's own frames pass the output hook.
-        hook, link = nft.ARP_INPUT, nft.META_INCOMING_LINK
-        ticket = nft.load_payload(nft.NETWORK_HEADER, 24, 4)
-    else:
-        hook, link = nft.OUTPUT, nft.META_OUTGOING_LINK
-        ticket = nft.is_family(socket.AF_INET) + nft.load_payload(nft.NETWORK_HEADER, 16, 4)
-    yield table.add_set(_LEASE, _MARK_TYPE, 4, is_dynamic=True)
-    yield table.add_set(_TICKETS, _IPV4_TYPE, 4, is_dynamic=True)
-    yield table.add_chain(_CHAIN, hook, _BEFORE_FIREWALLS)
-    opens_ticket = nft.add_to_set(_TICKETS, _ticket_ms(step_ms))
-    for rule in (
-        (nft.load_meta(nft.META_MARK), nft.compare(nft.UNEQUAL, mark), nft.accept()),
-        (nft.load_meta(link), nft.compare(nft.UNEQUAL, struct.pack("=I", _LOOPBACK)), nft.accept()),
-        (_body(nft.EQUAL, _OPEN_TICKET), ticket, opens_ticket, nft.drop()),
-        (_body(nft.LESS, step_ms), _KEY, nft.delete_from_set(_LEASE), nft.drop()),
-        (ticket, nft.not_in_set(_TICKETS), nft.drop()),
-        (_KEY, nft.add_to_set(_LEASE, STEPS * step_ms)),
-        *_timeouts(step_ms),
-    ):
-        yield table.add_rule(_CHAIN, *rule)
+def _renewal(table: Table, mark: bytes, longest_ms: int) -> bytes:
+    """Return the messages for the sets and the chain that the module's description shows."""
+    # Only the kernel's own frames pass ARP's output hook.
+    hook = nft.ARP_INPUT if table.family == nft.ARP else nft.OUTPUT
+    is_foreign = nft.load_meta(nft.META_MARK) + nft.compare(nft.UNEQUAL, mark) + nft.accept()
+    rules = (is_foreign, *_rules(table.family, longest_ms))
+    return (
+        table.add_set(_LEASE, _MARK_TYPE, 4, expires=True)
+        + table.add_set(_TICKETS, _IPV4_TYPE, 4, expires=True)
+        + table.add_chain(_CHAIN, hook, _BEFORE_FIREWALLS)
+        + b"".join(table.add_rule(_CHAIN, rule) for rule in rules)
+    )
 
 
 @cache
-def _timeouts(step_ms: int) -> list[tuple[bytes, ...]]:
-    return [
-        (_body(nft.AT_LEAST, each), _KEY, nft.update_in_set(_LEASE, each), nft.drop())
-        for each in range(STEPS * step_ms, 0, -step_ms)
-    ]
+def _rules(family: int, longest_ms: int) -> tuple[bytes, ...]:
+    """Return the rules that are the same in each tenure."""
+    if family == nft.ARP:
+        link = nft.load_meta(nft.META_INCOMING_LINK)
+        ticket = nft.load_payload(nft.NETWORK_HEADER, 24, 4)
+    else:
+        link = nft.load_meta(nft.META_OUTGOING_LINK)
+        ticket = nft.is_family(socket.AF_INET) + nft.load_payload(nft.NETWORK_HEADER, 16, 4)
+    opens_ticket = ticket + nft.add_to_set(_TICKETS, _ticket_ms(longest_ms))
+    return (
+        link + nft.compare(nft.UNEQUAL, struct.pack("=I", _LOOPBACK)) + nft.accept(),
+        _LOAD_BODY + _body(nft.EQUAL, _OPEN_TICKET) + opens_ticket + nft.drop(),
+        ticket + nft.not_in_set(_TICKETS) + nft.drop(),
+        _KEY + _LOAD_BODY + _body(nft.AT_LEAST, TICK_MS) + nft.add_to_set(_LEASE, longest_ms),
+        *_timeout_rules(longest_ms),
+        nft.drop(),
+    )
+
+
+def _timeout_rules(longest_ms: int) -> Iterator[bytes]:
+    """Only one rule acts on a packet, so that a renewal never passes through a short timeout."""
+    timeouts = sorted({TICK_MS} | {max(longest_ms * n // STEPS, TICK_MS) for n in MULTIPLES})
+    while timeouts:
+        these, timeouts = timeouts[:TIMEOUTS_PER_RULE], timeouts[TIMEOUTS_PER_RULE:]
+        updates = (_body(nft.AT_LEAST, each) + nft.update_in_set(_LEASE, each) for each in these)
+        is_below_next = _body(nft.LESS, min(timeouts, default=_MAX_BODY))
+        yield _KEY + _LOAD_BODY + is_below_next + b"".join(updates)
 
 
 def _body(relation: int, value: int) -> bytes:
-    load = nft.load_payload(nft.NETWORK_HEADER, _BODY_AT, _NUMBER.size)
-    return load + nft.compare(relation, _NUMBER.pack(value))
+    return nft.compare(relation, _NUMBER.pack(value), nft.SECOND_FIELD)

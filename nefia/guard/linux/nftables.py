@@ -1,6 +1,6 @@
 """nftables in raw netlink: builders for tables, rules and sets, and a few queries.
 
-`commit` waits for every other program's commit. Queries take no lock, and never wait.
+`commit` waits for every other program's commit. From Linux 4.18, queries never wait.
 
 Bare attribute numbers are those of linux/netfilter/nf_tables.h, each from an enum of its own: 2 in
 the message of a set is NFTA_SET_NAME. Tests have nft itself read back what is built here.
@@ -8,6 +8,7 @@ the message of a set is NFTA_SET_NAME. Tests have nft itself read back what is b
 
 from __future__ import annotations
 
+import errno
 import re
 import struct
 import threading
@@ -36,7 +37,7 @@ NETWORK_HEADER, TRANSPORT_HEADER = 1, 2
 EQUAL, UNEQUAL, LESS, AT_LEAST = 0, 1, 2, 5
 REGISTER = 1
 SECOND_FIELD = 9
-"""The register of a key's second field, if the first has four bytes."""
+"""The register that follows four bytes in `REGISTER`, such as a key's first field."""
 
 _SUBSYSTEM = 10
 _BATCH_BEGIN, _BATCH_END = 16, 17
@@ -44,9 +45,9 @@ _NEW_TABLE, _GET_TABLE, _DELETE_TABLE = 0, 1, 2
 _NEW_CHAIN, _DELETE_CHAIN, _NEW_RULE, _GET_RULE, _NEW_SET = 3, 5, 6, 7, 9
 _NEW_ELEMENT, _GET_ELEMENT, _DELETE_ELEMENT, _GET_GENERATION = 12, 13, 14, 16
 _ACCEPT, _DROP = 1, 0
-_ADD, _UPDATE, _DELETE = 0, 1, 2
+_ADD, _UPDATE = 0, 1
 _VERDICT_REGISTER = 0
-_TIMEOUT_FLAG, _DYNAMIC_FLAG = 0x10, 0x20
+_TIMEOUT_FLAG = 0x10
 _INVERTED = 1
 _GENERIC = struct.Struct(">BBH")
 _NESTED = 0x8000
@@ -73,11 +74,12 @@ class Table:
     def delete(self) -> bytes:
         return self._message(_DELETE_TABLE, 0)
 
-    def add_set(
-        self, name: str, key_type: int, key_bytes: int, *, is_dynamic: bool = False
-    ) -> bytes:
-        """Add an empty set. Packets add the elements of a dynamic one, and those time out."""
-        flags = number(3, _TIMEOUT_FLAG | _DYNAMIC_FLAG if is_dynamic else 0)
+    def add_set(self, name: str, key_type: int, key_bytes: int, *, expires: bool = False) -> bytes:
+        """Add an empty set. If its elements expire, packets can add them too.
+
+        That needs no flag `dynamic`, with which kernels before 5.4 may refuse a lookup.
+        """
+        flags = number(3, _TIMEOUT_FLAG if expires else 0)
         key = number(4, key_type) + number(5, key_bytes)
         # The kernel insists on an id, although the rules find their sets by name.
         return self._message(_NEW_SET, CREATE, attribute(2, _text(name)), flags, key, number(10, 1))
@@ -114,8 +116,15 @@ class Table:
         return _query(self._message(_GET_RULE, DUMP))
 
     def has_element(self, name: str, key: bytes) -> bool:
-        wanted = attribute(2, _text(name)) + nest(3, _element(key))
-        return bool(_query(self._message(_GET_ELEMENT, 0, wanted)))
+        named = attribute(2, _text(name))
+        try:
+            return bool(_query(self._message(_GET_ELEMENT, 0, named, nest(3, _element(key)))))
+        except OSError as error:
+            if error.errno != errno.EOPNOTSUPP:
+                raise
+        # Before Linux 4.15, a set can only be listed as a whole.
+        listing = _query(self._message(_GET_ELEMENT, DUMP, named))
+        return any(attribute(1, key) in part for part in listing)
 
     def _message(self, kind: int, flags: int, *attributes: bytes) -> bytes:
         header = _GENERIC.pack(self.family, 0, 0)
@@ -218,8 +227,8 @@ def mask(bits: bytes) -> bytes:
     return expression("bitwise", where, nest(4, attribute(1, bits)), unflipped)
 
 
-def compare(relation: int, value: bytes) -> bytes:
-    return expression("cmp", number(1, REGISTER), number(2, relation), nest(3, attribute(1, value)))
+def compare(relation: int, value: bytes, register: int = REGISTER) -> bytes:
+    return expression("cmp", number(1, register), number(2, relation), nest(3, attribute(1, value)))
 
 
 def equals(value: bytes) -> bytes:
@@ -240,19 +249,15 @@ def not_in_set(name: str) -> bytes:
 
 def add_to_set(name: str, milliseconds: int) -> bytes:
     """Add an element. One that exists keeps its expiry."""
-    return _change_set(name, _ADD, attribute(6, milliseconds.to_bytes(8)))
+    return _change_set(name, _ADD, milliseconds)
 
 
 def update_in_set(name: str, milliseconds: int) -> bytes:
-    return _change_set(name, _UPDATE, attribute(6, milliseconds.to_bytes(8)))
+    return _change_set(name, _UPDATE, milliseconds)
 
 
-def delete_from_set(name: str) -> bytes:
-    return _change_set(name, _DELETE)
-
-
-def _change_set(name: str, operation: int, timeout: bytes = b"") -> bytes:
-    change = number(3, operation) + number(4, REGISTER) + timeout
+def _change_set(name: str, operation: int, milliseconds: int) -> bytes:
+    change = number(3, operation) + number(4, REGISTER) + attribute(6, milliseconds.to_bytes(8))
     return expression("dynset", attribute(1, _text(name)), change)
 
 

@@ -66,7 +66,9 @@ def variable(pid: int, name: str) -> str:
 
 def children_finder(root: int) -> Callable[[int], Iterable[Process]]:
     """Return a function that lists the children of a process, for one walk down from `root`."""
-    return _children_of if _LISTS_CHILDREN else _children_by_scan(root)
+    if root == os.getpid() and not has_children():  # That spares a walk through each thread.
+        return lambda _: ()
+    return _children_of if _LISTS_CHILDREN else _children_by_scan()
 
 
 def has_children() -> bool:
@@ -89,10 +91,10 @@ def _children_of(pid: int) -> Iterable[Process]:
     return _read_processes(names)
 
 
-def _children_by_scan(root: int) -> Callable[[int], Iterable[Process]]:
+def _children_by_scan() -> Callable[[int], Iterable[Process]]:
     """Index all processes by parent. A thousand processes cost about 30 ms of the stop budget."""
     below: dict[int, list[Process]] = {}
-    for process in all_processes() if root != os.getpid() or has_children() else ():
+    for process in all_processes():
         below.setdefault(process.parent, []).append(process)
     return lambda pid: below.get(pid, ())
 

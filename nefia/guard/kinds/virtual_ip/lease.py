@@ -144,16 +144,26 @@ def _inet_table(table: Table) -> Iterator[bytes]:
     for each in (_IPV4, _IPV6, _LINK_LOCAL):
         link_bytes = _LINK.size if each is _LINK_LOCAL else 0
         yield table.add_set(each.name, each.key_type, link_bytes + each.size)
+    for name, rule in _INET_RULES:
+        yield table.add_rule(name, rule)
+
+
+def _inet_rules() -> Iterator[tuple[str, bytes]]:
+    for each in (_IPV4, _IPV6, _LINK_LOCAL):
         for name, at, link in (
             ("incoming", each.source_at + each.size, nft.META_INCOMING_LINK),
             ("outgoing", each.source_at, nft.META_OUTGOING_LINK),
         ):
             key = nft.load_payload(nft.NETWORK_HEADER, at, each.size)
-            if link_bytes:
+            if each is _LINK_LOCAL:
                 address = nft.load_payload(nft.NETWORK_HEADER, at, each.size, nft.SECOND_FIELD)
                 key = nft.load_meta(link) + address
             is_ours = nft.is_family(each.family) + key + nft.in_set(each.name)
-            yield table.add_rule(name, HAS_EXPIRED, is_ours, nft.drop())
+            yield name, HAS_EXPIRED + is_ours + nft.drop()
+
+
+_INET_RULES = tuple(_inet_rules())
+"""Each rule with its chain. They are built here, so that a failover need not wait for that."""
 
 
 def _arp_table(table: Table) -> Iterator[bytes]:

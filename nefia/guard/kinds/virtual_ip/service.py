@@ -79,8 +79,7 @@ def plan_of(config: AddressConfig, now: Callable[[], float] = boottime) -> Plan:
             _in_network(f"find the interface for {what}", service.place),
             _in_nftables("let nftables hold the lease", service.make_lease, may_fail=True),
             *(_in_network(f"add {what}", partial(service.add, first)) for first in parts),
-            _in_network("add the routes", service.add_routes),
-            _in_network(f"announce {what}", service.announce, may_fail=True),
+            _in_network("add the routes", service.come_up),
         ),
         stop=tuple(
             _in_network(f"remove {what}", partial(service.remove, ADDRESSES_PER_STEP))
@@ -280,18 +279,21 @@ class _Service(_Resources):
         self._in_kernel += part
         self._add(part)
 
-    def add_routes(self) -> None:
+    def come_up(self) -> None:
+        """Add the routes and announce the addresses: each step more would prolong a failover."""
         self._is_up = self._has_routes = True
         with suppress(_SourceNotReady):  # The next renewal tries again.
             self._add_routes()
         self._announce_soon()
+        self._announce()
 
-    def announce(self) -> None:
+    def _announce(self) -> None:
         by_link: dict[int, list[bytes]] = {}
         for each in self._addresses:
             by_link.setdefault(each.link, []).append(each.ip)
         for link, ips in by_link.items():
-            announce(link, ips, self._has_lease)
+            with suppress(OSError):  # The next announcement may get through.
+                announce(link, ips, self._has_lease)
 
     # Running.
 
@@ -312,8 +314,7 @@ class _Service(_Resources):
         if self._announce_at and now >= self._announce_at[-1]:
             later = [at for at in self._announce_at if at > now]
             self._announce_at = later or [now + self._config.announce_interval]
-            with suppress(OSError):  # The next announcement may get through.
-                self.announce()
+            self._announce()
 
     def status(self) -> dict[str, Any]:
         status: dict[str, Any] = {"lease_in_kernel": False, "lifetime_s": self._lifetime}
