@@ -276,6 +276,7 @@ class GuardLoop:
                 plans = {name: plan for name, plan in machine.running.items() if only in ("", name)}
                 shown = {name: self._status(plan) for name, plan in plans.items()}
                 no_nftables = nftables.why_unusable() if self._has_addresses else ""
+                self._watchdog.check()
                 support = replace(self._support, no_watchdog=self._watchdog.why_missing)
                 self._send(Statuses(shown, support, no_nftables))
             case _:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import time
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
@@ -33,15 +33,19 @@ needs_freezer = pytest.mark.skipif(not has_freezer(), reason="needs the freezer 
 LEASE, BUDGET = 1.0 * SLOWDOWN, 1.0 * SLOWDOWN
 
 
-def watchdog_of(process: GuardProcess) -> int | None:
-    """It is the only process with this title that has the guard's lock."""
-    lock = str(process.state_dir / LOCK_NAME)
+def watchdogs_of(process: GuardProcess) -> list[int]:
+    """They are the only processes with this title that have the guard's lock."""
+    lock, found = str(process.state_dir / LOCK_NAME), []
     for entry in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):
             is_one = (entry / "cmdline").read_bytes().rstrip(b"\0") == TITLE.encode()
             if is_one and lock in map(os.readlink, (entry / "fd").iterdir()):
-                return int(entry.name)
-    return None
+                found.append(int(entry.name))
+    return found
+
+
+def watchdog_of(process: GuardProcess) -> int | None:
+    return next(iter(watchdogs_of(process)), None)
 
 
 def serve_briefly(process: GuardProcess) -> tuple[list[int], float]:
@@ -101,6 +105,56 @@ def test_a_watchdog_that_is_killed_is_replaced(tmp_path: Path) -> None:
             until(lambda: not any(map(lives, pids)), "the service ends")
 
 
+def another(process: GuardProcess, first: int) -> int:
+    def found() -> int | None:
+        process.renew(LEASE)
+        return next((pid for pid in watchdogs_of(process) if pid != first), None)
+
+    return until(found, "another watchdog")
+
+
+def test_a_stopped_watchdog_is_replaced(tmp_path: Path) -> None:
+    with guard(tmp_path) as process:
+        pids, _ = serve_briefly(process)
+        os.kill(first := until(lambda: watchdog_of(process), "the first"), signal.SIGSTOP)
+        another(process, first)
+        until(lambda: process.renew(LEASE) or not lives(first), "the first ends")
+        assert all(map(lives, pids))
+    assert f"process {first} is stopped or frozen" in process.log.read_text()
+
+
+@needs_freezer
+def test_the_successor_of_a_frozen_watchdog_fences(tmp_path: Path) -> None:
+    with guard(tmp_path) as process:
+        pids, _ = serve_briefly(process)
+        with unkillable(first := until(lambda: watchdog_of(process), "the first")):
+            another(process, first)
+            with unkillable(process.process.pid):
+                until(lambda: not any(map(lives, pids)), "the service ends")
+
+
+@needs_freezer
+def test_status_says_that_it_is_stuck_while_no_other_can_start(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The lease is not renewed, so that only the request for the status makes the guard look."""
+
+    def why_missing() -> str:
+        process.send(Ask())
+        return process.receive(Statuses).means.no_watchdog
+
+    without(monkeypatch, "import nefia.guard.watchdog as w; w.MAX_UNKILLABLE = 1")
+    with guard(tmp_path) as process, ExitStack() as frozen:
+        assert process.begin() == process.start(shell("exec sleep 100")) == ""
+        frozen.enter_context(unkillable(first := until(lambda: watchdog_of(process), "the first")))
+        until(lambda: why_missing() or len(watchdogs_of(process)) == 2, "the second")
+        [second] = set(watchdogs_of(process)) - {first}
+        with unkillable(second):
+            assert f"process {second} is stopped or frozen" in until(why_missing, "it is listed")
+        until(lambda: not why_missing(), "it has recovered")
+        assert lives(second)
+
+
 def test_it_leaves_a_renewed_tenure_and_the_clean_up_alone(tmp_path: Path) -> None:
     slow = f"sleep {BUDGET}; touch {tmp_path}/demoted"
     with guard(tmp_path) as process:
@@ -113,6 +167,7 @@ def test_it_leaves_a_renewed_tenure_and_the_clean_up_alone(tmp_path: Path) -> No
         assert (tmp_path / "demoted").exists()
     until(lambda: not is_locked(tmp_path / LOCK_NAME), "the watchdog ends with its guard")
     assert "watchdog_fenced" not in process.log.read_text()
+    assert "watchdog_replaced" not in process.log.read_text()
 
 
 @needs_cgroups

@@ -103,6 +103,13 @@ FENCING_MUTANTS = (
         WATCHDOG + "test_the_commands_of_an_unkillable_guard_end_in_time",
     ),
     _mutant(
+        "a stuck watchdog counts as working",
+        "nefia/guard/watchdog.py",
+        "elif self._current.is_stuck():",
+        "elif False:",
+        WATCHDOG + "test_the_successor_of_a_frozen_watchdog_fences",
+    ),
+    _mutant(
         "the daemon's sandbox keeps it from fencing",
         "nefia/guard/linux/cgroups.py",
         "if error.errno == errno.EROFS:",
