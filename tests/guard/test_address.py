@@ -100,7 +100,7 @@ def test_it_is_announced_often_at_first_and_then_periodically(monkeypatch) -> No
     service = Recorded(monkeypatch, announce_interval=15.0)
     service.add()
     service.run(45)
-    assert service.announced == pytest.approx([*ANNOUNCED_AFTER_SECONDS, 25, 40], abs=0.35)
+    assert service.announced == pytest.approx([0, *ANNOUNCED_AFTER_SECONDS, 25, 40], abs=0.35)
 
 
 def test_fencing_lists_no_addresses(monkeypatch) -> None:
@@ -120,7 +120,7 @@ def test_nothing_is_renewed_or_announced_without_a_lease_or_after_the_fence(monk
     service.run(3, lease=0)
     service.plan.fence()
     service.run(3)
-    assert (service.refreshed, service.announced) == ([pytest.approx(3)], [])
+    assert service.refreshed == service.announced == [pytest.approx(3)]
 
 
 @pytest.mark.parametrize(("lease", "lifetime"), [(0.15, 3), (0.5, 3), (2.9, 5), (59.5, 62)])

@@ -86,7 +86,8 @@ class AddressLease(Lease):
     def __init__(self, key: str) -> None:
         self.key = key
         self._addresses: dict[str, Sequence[Address]] = {}
-        self._fenced: set[str] = set()
+        self._fenced: dict[str, bool] = {}
+        """The services that are fenced, and whether anything was left of each."""
         inet, arp = self._inet, self._arp = _tables(key)
         self._empty = {inet: b"".join(_inet_table(inet)), arp: b"".join(_arp_table(arp))}
         super().__init__(self._empty)
@@ -100,15 +101,15 @@ class AddressLease(Lease):
 
     def join(self, service: str, addresses: Sequence[Address], end: float) -> None:
         """Add a service's addresses. Raises OSError; the service has to `leave` even then."""
-        self._fenced.discard(service)
+        self._fenced.pop(service, None)
         self._addresses[service] = addresses
         self._end = max(self._end, end)
         self._update()
 
-    def fence(self, service: str) -> None:
-        """End the lease once all of its services are fenced. It never blocks."""
-        self._fenced.add(service)
-        if self._fenced.issuperset(self._addresses):
+    def fence(self, service: str, *, is_present: bool) -> None:
+        """End the lease once all of its services are fenced, unless they are gone. Never blocks."""
+        self._fenced[service] = is_present
+        if self._fenced.keys() >= self._addresses.keys() and any(self._fenced.values()):
             self.silence()
 
     def leave(self, service: str) -> None:

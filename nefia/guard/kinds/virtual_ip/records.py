@@ -11,6 +11,7 @@ import fcntl
 import os
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import cached_property
 from pathlib import Path
 
 import msgspec
@@ -58,7 +59,7 @@ class Record:
             finally:
                 os.close(fd)
 
-    @property
+    @cached_property
     def _path(self) -> Path:
         return DIRECTORY / (_prefix() + self._key)
 

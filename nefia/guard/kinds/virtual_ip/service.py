@@ -73,13 +73,15 @@ def plan_of(config: AddressConfig, now: Callable[[], float] = boottime) -> Plan:
     service = _Service(config, now)
     what = _named(config)
     parts = range(0, len(config.all_addresses), ADDRESSES_PER_STEP)
+    # Each step wakes two threads, which prolongs a failover. So the first `add` finds the
+    # interface, unless the lease has to know it, and the last adds the routes and announces.
+    find = _in_network(f"find the interface for {what}", service.place)
     return Plan(
         leftovers=(_in_network(f"remove earlier copies of {what}", service.clear),),
         start=(
-            _in_network(f"find the interface for {what}", service.place),
+            *([find] if service.has_link_local else []),
             _in_nftables("let nftables hold the lease", service.make_lease, may_fail=True),
             *(_in_network(f"add {what}", partial(service.add, first)) for first in parts),
-            _in_network("add the routes", service.come_up),
         ),
         stop=tuple(
             _in_network(f"remove {what}", partial(service.remove, ADDRESSES_PER_STEP))
@@ -225,6 +227,7 @@ class _Service(_Resources):
 
     def __init__(self, config: AddressConfig, now: Callable[[], float]) -> None:
         super().__init__(config)
+        self.has_link_local = any(map(is_link_local, self._ips))
         self._now = now
         self._record = Record(self._key)
         self._lease: AddressLease | None = None
@@ -275,12 +278,15 @@ class _Service(_Resources):
         self._refreshed_until = self._now()
 
     def add(self, first: int) -> None:
+        if first == 0 and not self.has_link_local:
+            self.place()
         part = self._addresses[first : first + ADDRESSES_PER_STEP]
         self._in_kernel += part
         self._add(part)
+        if first + len(part) == len(self._addresses):
+            self._come_up()
 
-    def come_up(self) -> None:
-        """Add the routes and announce the addresses: each step more would prolong a failover."""
+    def _come_up(self) -> None:
         self._is_up = self._has_routes = True
         with suppress(_SourceNotReady):  # The next renewal tries again.
             self._add_routes()
@@ -406,7 +412,7 @@ class _Service(_Resources):
     def silence(self) -> None:
         self._lease_end = -math.inf  # No more announcements are sent.
         if self._lease is not None:
-            self._lease.fence(self._key)
+            self._lease.fence(self._key, is_present=self.is_present())
 
     def remove(self, most: int | None = None) -> None:
         """Remove the addresses, or the last `most` of them, and the routes.
