@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import signal
 import sys
+import time
 from abc import abstractmethod
 from collections.abc import Sequence
 from contextlib import ExitStack
@@ -106,8 +107,8 @@ class Site(Opened):
         self._owners = Pinger(observer, VIRTUAL_IP)
         stack.enter_context(Probing(self._address, self._tunnel, self._owners))
         self.settle()
-        self.observe()
-        self.settle(REPLICATION_SECONDS)
+        time.sleep(REPLICATION_SECONDS)
+        self.settle()
         self.observe()
 
     def _write_tunnels(self) -> tuple[Path, Path]:
@@ -199,7 +200,9 @@ class NefiaSite(Site):
         def is_ready() -> bool:
             leader = self.cluster.wait_healthy()
             members = (leader.ask("members") or {}).get("members", ())
-            return {each["fitness"] for each in members} == {"fit"} and leader.runs_services()
+            # A suspect node can take over, and may stay suspect for minutes.
+            eligible = [each for each in members if each["fitness"] in ("fit", "suspect")]
+            return len(eligible) == len(NODES) and leader.runs_services()
 
         at_leisure(is_ready, "the services run, and all nodes are eligible")
 
