@@ -63,7 +63,7 @@ def degradations(status: Status, leader_services: LeaderServices = None) -> list
     elif status["leader_id"] is None:
         found.append("no leader is known")
     found += [*_unreachable_voters(status), *_logs_in_repair(status)]
-    if not status["healthy"] and not found:
+    if not (status["healthy"] or found or _stalled(status)):  # A stalled disk is a warning.
         found.append("not all voters answer")
     if _disk_hangs(status):
         found.append(_hung_disk(status))
@@ -193,7 +193,8 @@ def _leading(status: Status) -> Iterator[str]:
         yield _sentence(_not_eligible(status))
         yield "It transfers leadership as soon as a better node is available."
     if _disk_hangs(status):
-        yield f"{_capitalized(_hung_disk(status))} It will transfer leadership."
+        yield _capitalized(_hung_disk(status))
+        yield "It keeps the services until other voters show that they could store changes."
     yield from map(_sentence, (*_unreachable_voters(status), *_logs_in_repair(status)))
     yield _failure_tolerance(status)
 
@@ -221,6 +222,8 @@ def _leaderless(status: Status) -> Iterator[str]:
     # The node may be alone in a network partition while a majority runs the services.
     services = "The services may be down: " if status["services"] else ""
     yield f"{services}{node} has had no leader {since}."
+    if evidence.get("may_resume"):
+        yield "It led until its lease ran out, and leads again at once if a majority answers."
     obstacles = [*_obstacles(status)]
     yield from obstacles
     yield from map(_sentence, _unreachable_voters(status))
@@ -247,6 +250,8 @@ def _failure_tolerance(status: Status) -> str:
         return f"The cluster survives the failure of {left} {'voter' if left == 1 else 'voters'}."
     if left == 0:
         return "If another voter fails, the cluster stops."
+    if _stalled(status) and len(_reached(status)) >= status["evidence"]["quorum"]:
+        return "A majority answers, so it stays the leader, and needs no disk for running services."
     return "It does not reach a majority, so it accepts no changes and will step down."
 
 
@@ -338,6 +343,12 @@ def _disk_hangs(status: Status) -> bool:
     evidence = status["evidence"]
     pending_ms = evidence["write_out_ms"]
     return pending_ms is not None and pending_ms >= evidence["heartbeat_timeout_ms"]
+
+
+def _stalled(status: Status) -> Sequence[str]:
+    """Return the members whose disks have stalled. A node of 0.2.0 takes them for silent."""
+    stalled: Sequence[str] = status["evidence"].get("stalled", ())
+    return stalled
 
 
 def _hung_disk(status: Status) -> str:
@@ -458,6 +469,7 @@ def _silent_voters(status: Status) -> list[Mapping[str, Any]]:
         heard_ms = peer["heard_ms"]
         if status["state"] == "Leader":
             answers = heard_ms is not None and heard_ms < limit_ms
+            answers |= peer["id"] in _stalled(status)
         else:
             answers = peer["connected"]
         if peer["id"] in evidence["voters"] and not answers:

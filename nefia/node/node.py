@@ -48,6 +48,7 @@ from nefia.node.housekeeping import Housekeeping
 from nefia.node.monitors.clock_skew import ClockSkewMonitor
 from nefia.node.monitors.config_drift import DriftMonitor
 from nefia.node.monitors.health_events import HealthEvents
+from nefia.node.monitors.stalled_disks import report_stalls, stalled_disks_warning
 from nefia.node.monitors.standbys import StandbyMonitor
 from nefia.node.monitors.state_digest import DigestChecker
 from nefia.node.monitors.state_limit import StateLimiter
@@ -296,6 +297,7 @@ class Node:
             met=mesh.met,
             shown_by=mesh.shown_by,
             services=lambda: self.services,
+            stalled=lambda: self.member_health.stalled,
             features=settings.features,
             dead_after_seconds=settings.dead_peer_cleanup,
         )
@@ -376,6 +378,7 @@ class Node:
             nursery.start_soon(self.failovers.run)
             nursery.start_soon(self.health_events.examine)
             nursery.start_soon(self._standbys.run)
+            nursery.start_soon(report_stalls, self._raft, self.member_health, self._clock)
             nursery.start_soon(self._state_rebuilder.run)
             nursery.start_soon(self.bootstrapper.discover)
             nursery.start_soon(self._address_recorder.run)
@@ -386,6 +389,7 @@ class Node:
         """Run the leader's tasks. This is the leadership scope, which the lease's end cancels."""
         set_caller("")  # Do not inherit the caller of the request that started this task.
         _log.info("leadership_begins", term=term)
+        self.replica.lease_monitor.leadership_begins(self._clock.now(), term)
         self.services.leadership_begins()
         try:
             async with trio.open_nursery() as nursery:
@@ -460,12 +464,14 @@ class Node:
         """Return the object of `nefia cluster status -o json`."""
         now, applier = self._clock.now(), self.replica.applier
         reachable = followers.counting(self._raft, now) if self.leads else self._connected()
+        stalled = self.member_health.stalled
         shown = report.status(
             self._raft,
             now=now,
             cluster_id=self.cluster_id,
             lineage=self._store.identity.lineage,
             reachable=reachable,
+            stalled=stalled,
             digest="" if applier.failure else applier.machine.digest(),
             peers=self._mesh.status(),
         )
@@ -478,7 +484,9 @@ class Node:
         shown["failed_index"] = applier.machine.failed_index
         shown["garbage"] = asdict(self._mesh.garbage)
         warnings, notices = self._standbys.remarks()
-        add_warnings(shown, *warnings, *self._warnings(now))
+        stalls = stalled_disks_warning(self._raft, stalled, reachable - stalled)
+        add_warnings(shown, stalls, *warnings, *self._warnings(now))
+        notices.append(self.replica.lease_monitor.notice(now))
         add_notices(shown, *notices, *report.lowered_priorities(self._raft, reachable))
         if services := self.services.status():
             shown["services"] = services
@@ -533,6 +541,7 @@ class Node:
             self._raft,
             now=now,
             reachable=followers.answering(self._raft, now) if self.leads else self._connected(),
+            stalled=self.member_health.stalled,
             estimate_ms=self._reconciler.estimate_ms,
         )
         own = {"version": nefia.__version__, "build": self._build}

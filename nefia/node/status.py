@@ -26,6 +26,7 @@ def status(
     cluster_id: str,
     lineage: str,
     reachable: AbstractSet[str],
+    stalled: AbstractSet[str],
     digest: str,
     peers: Mapping[str, PeerStatus],
 ) -> dict[str, Any]:
@@ -33,7 +34,7 @@ def status(
     configuration = raft.log.configuration
     leader = configuration.get(raft.leader_id or "")
     voters = configuration.voters
-    up = len(voters & reachable)
+    up = len((voters & reachable) - stalled)
     state = raft.state_name
     return {
         "node_id": raft.node_id,
@@ -58,7 +59,7 @@ def status(
         "last_contact_ms": None if raft.leader else _ms(now - max(raft.heard_at, raft.led_until)),
         "digest": digest,
         "services": [],
-        "evidence": evidence(raft, peers, now),
+        "evidence": evidence(raft, peers, now) | {"stalled": sorted(stalled)},
     }
 
 
@@ -77,7 +78,7 @@ def slow_voters_warning(raft: Raft) -> Iterator[str]:
         limit = _ms(0.8 * raft.options.leader_lease)
         yield (
             f"voters answer late: {took}. If a majority takes more than {limit} ms (0.8 of "
-            "leader_lease), the leader changes again and again. Raise the timeouts on all nodes"
+            "leader_lease), the lease runs out again and again. Raise the timeouts on all nodes"
         )
 
 
@@ -95,7 +96,7 @@ def evidence(raft: Raft, peers: Mapping[str, PeerStatus], now: float) -> dict[st
 
     `election` is the current round of votes or pre-votes, or None. `write_out_ms` is the age of the
     pending write. Only a leader has `lease_left_ms` and `healing_members`, which lists the members
-    under repair.
+    under repair. `may_resume` is true while this node's lease has lapsed, and may come back.
     """
     configuration = raft.log.configuration
     since = raft.durability.in_flight_since
@@ -107,6 +108,7 @@ def evidence(raft: Raft, peers: Mapping[str, PeerStatus], now: float) -> dict[st
         "fitness": eligibility_view(raft.eligibility.get(raft.node_id, UNKNOWN)),
         "heartbeat_timeout_ms": _ms(raft.options.heartbeat_timeout),
         "lease_left_ms": _ms(raft.lease_end - now) if raft.leader else None,
+        "may_resume": raft.lapse is not None,
         "write_out_ms": None if since is None else _ms(now - since),
         "healing": _healing(raft),
         "healing_members": sorted(raft.leader.repairs.repairing) if raft.leader else [],
@@ -176,6 +178,7 @@ def members(
     *,
     now: float,
     reachable: AbstractSet[str],
+    stalled: AbstractSet[str],
     estimate_ms: Callable[[str], int | None],
 ) -> list[dict[str, Any]]:
     """Return one object for each member, reachable or not, sorted by id.
@@ -183,10 +186,12 @@ def members(
     `estimate_ms` estimates when a learner will have caught up.
     """
     shown = [
-        _member(raft, member, now, member.id in reachable)
+        _member(raft, member, now, member.id in reachable | stalled)
         for member in raft.log.configuration.members
     ]
     for member in shown:
+        if member["id"] in stalled:
+            member["disk_stalled"] = True
         if not member["voter"]:
             member["estimate_ms"] = estimate_ms(member["id"])
     return shown

@@ -209,8 +209,8 @@ CASES: dict[str, tuple[dict[str, Any], list[str]]] = {
         ),
         [
             "node-1 is the leader.",
-            "The disk of node-1 hangs: a write has been pending for 1s. It will transfer "
-            "leadership.",
+            "The disk of node-1 hangs: a write has been pending for 1s.",
+            "It keeps the services until other voters show that they could store changes.",
             "The cluster survives the failure of 1 voter.",
         ],
     ),

@@ -6,6 +6,7 @@ import pytest
 import trio
 from attrs import evolve
 
+from nefia.admin.why import degradations, explain
 from nefia.node.monitors.lease_monitor import (
     ONE_PAUSE_SECONDS,
     WARN_AFTER,
@@ -43,3 +44,17 @@ def test_one_pause_counts_once_and_old_ones_not_at_all() -> None:
     calls.lease_replaced(20.0, 19.0)
     assert calls.warning(20.0)
     assert not calls.warning(WINDOW_SECONDS + 1)
+
+
+async def test_a_lease_that_came_back_is_a_notice(cluster: Cluster) -> None:
+    leader, term = cluster.up["n1"].node, cluster.up["n1"].raft.term
+    for times in ("once", "2 times", "3 times"):
+        cluster.isolate("n1")
+        await cluster.until(lambda: not leader.leads)
+        assert "leads again at once if a majority answers" in " ".join(explain(leader.status()))
+        cluster.heal()
+        await trio.sleep(2)
+        status = leader.status()
+        assert (status["term"], degradations(status)) == (term, [])
+        assert f"came back without an election, {times} within" in status["notices"][0]
+    assert not leader.replica.lease_monitor.notice(trio.current_time() + WINDOW_SECONDS)

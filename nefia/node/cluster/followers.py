@@ -43,6 +43,11 @@ def counting(raft: Raft, now: float) -> frozenset[str]:
     return frozenset(filter(leader.repairs.counts, answering(raft, now)) if leader else ())
 
 
+def storing(raft: Raft, now: float) -> frozenset[str]:
+    """Return the counting members, without the voters whose disks have stalled."""
+    return counting(raft, now) - raft.leader.stalled_voters if raft.leader else frozenset()
+
+
 def caught_up(raft: Raft, now: float, enough: int | None = None) -> frozenset[str]:
     """Return the other voters that answer and have the log up to the index `enough`.
 

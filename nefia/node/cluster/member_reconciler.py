@@ -45,6 +45,8 @@ class MemberReconciler:
     met: Callable[[str], Welcome | None]
     shown_by: Callable[[str], PeerCertificate | None]
     services: Callable[[], LeaderServices]
+    stalled: Callable[[], frozenset[str]]
+    """Returns the members whose disks have stalled. They may be silent, but are not dead."""
     features: int
     """This node's own feature level."""
     dead_after_seconds: float | None
@@ -135,6 +137,8 @@ class MemberReconciler:
         if self.dead_after_seconds is None:
             return
         for node_id in followers.silent(self._raft, now, self.dead_after_seconds):
+            if node_id in self.stalled():
+                continue
             new = self._configuration.without(node_id)
             fewer = new.voters != self._configuration.voters
             if fewer and len(new.voters) < MIN_VOTERS_AFTER_CLEANUP:

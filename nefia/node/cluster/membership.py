@@ -247,7 +247,7 @@ class Membership:
 
     def _preview(self, new: Configuration) -> dict[str, Any]:
         """Return the effect of a change: {"changed": False, "before": {...}, "after": {...}}."""
-        answering = followers.counting(self.replica.raft, self.clock.now())
+        answering = followers.storing(self.replica.raft, self.clock.now())
 
         def shown(configuration: Configuration) -> dict[str, Any]:
             voters = configuration.voters
@@ -335,7 +335,7 @@ def require_quorum_without(raft: Raft, node_id: str, now: float, *, force: bool)
         )
     if node_id not in old.voters:
         return
-    answering = followers.counting(raft, now)
+    answering = followers.storing(raft, now)
     left, needed = len(answering & new.voters), majority(new.voters)
     if left < needed:
         raise WouldLoseQuorum(
@@ -347,6 +347,6 @@ def require_quorum_without(raft: Raft, node_id: str, now: float, *, force: bool)
     if silent and left == needed and node_id in answering and not force:
         raise WouldLoseQuorum(
             f"without {node_id}, the cluster would stop at the next failure, "
-            f"since {', '.join(silent)} does not answer",
+            f"since {', '.join(silent)} does not answer, or has a stalled disk",
             hint=f"remove or repair {silent[0]} first, or add --force",
         )

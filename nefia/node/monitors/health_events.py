@@ -41,7 +41,8 @@ REPAIR_REPORT_SECONDS = 30.0
 repair.
 """
 LACKING_SECONDS = 10.0
-"""A new service reaches the members one by one. Lacking it is an event only after this long."""
+"""A new service reaches the members one by one. Lacking it is an event only after this long, and so
+is a stalled disk."""
 UNFENCED_SECONDS = 3.0
 """After a guard's death, the next one has usually confirmed by then that the services are gone."""
 SHARED_KINDS = (ENTRIES_LOST, FENCING_FAILED)
@@ -137,19 +138,20 @@ class HealthEvents:
         limit = SILENT_TIMEOUTS * raft.options.heartbeat_timeout
         if fullness := self._limiter.fullness():
             yield STATE_FULL, raft.node_id, fullness
-        silent = list(followers.silent(raft, now, limit))
+        stalled = self._member_health.stalled
+        silent = {*followers.silent(raft, now, limit)} - stalled
         for node_id in sorted(raft.log.configuration.ids):
             if node_id in silent:
                 yield UNREACHABLE, node_id, f"silent for more than {format_duration(limit)}"
             elif report := self._member_health.report_of(node_id):
                 eligibility = raft.eligibility.get(node_id, UNKNOWN)
-                if eligibility.ability is not Ability.UNFIT:
+                is_unfit = eligibility.ability is Ability.UNFIT
+                if not (is_unfit or node_id in stalled):
                     self._unfit_since.pop(node_id, None)
-                elif (
-                    report.reason
-                    or now >= self._unfit_since.setdefault(node_id, now) + LACKING_SECONDS
-                ):
-                    yield UNFIT, node_id, eligibility.reason
+                elif (is_unfit and report.reason) or now >= self._unfit_since.setdefault(
+                    node_id, now
+                ) + LACKING_SECONDS:
+                    yield UNFIT, node_id, eligibility.reason if is_unfit else "its disk has stalled"
                 for kind in PROBLEM_KINDS:
                     if kind in report.problems:
                         yield kind, node_id, report.problems[kind]

@@ -1,4 +1,7 @@
-"""Warns if the machine or the network cannot keep up with a shortened lease.
+"""Reports leases that ran out and came back, and a shortened lease that is too short.
+
+A lease that comes back in the same term causes no election, and so would go unnoticed. It is only a
+notice, because a brief cut of the network is no fault of the cluster.
 
 `status.slow_voters_warning` reports voters that are always late. A short lease is more often lost
 to an occasional pause of this process, its disk, the network or the voters. All of these show as a
@@ -19,6 +22,7 @@ ONE_PAUSE_SECONDS = 1.0
 """Late renewals within this time count as one."""
 WARN_AFTER = 3
 WINDOW_SECONDS = 600.0
+MAX_RETURNS = 1000
 
 
 class LeaseMonitor:
@@ -27,6 +31,15 @@ class LeaseMonitor:
     def __init__(self, lease_seconds: float) -> None:
         self._lease_seconds = lease_seconds
         self._times = deque([-math.inf] * WARN_AFTER, maxlen=WARN_AFTER)
+        self._term = 0
+        """The last term in which this node has had a lease."""
+        self._returns: deque[float] = deque(maxlen=MAX_RETURNS)
+        """When a lease came back in the same term."""
+
+    def leadership_begins(self, now: float, term: int) -> None:
+        if term == self._term:
+            self._returns.append(now)
+        self._term = term
 
     def lease_replaced(self, now: float, lease_end: float) -> None:
         """Note that the lease ending at `lease_end` (-infinity if none) is renewed or given up."""
@@ -42,6 +55,18 @@ class LeaseMonitor:
         return (
             f"leader_lease ({format_duration(self._lease_seconds)}) is too short for this machine "
             f"or network: it ran out, or nearly did, {WARN_AFTER} times within "
-            f"{format_duration(WINDOW_SECONDS)}, and the services stop whenever it runs out. "
-            "Raise the timeouts on all nodes"
+            f"{format_duration(WINDOW_SECONDS)}, and the services are interrupted whenever it "
+            "runs out. Raise the timeouts on all nodes"
+        )
+
+    def notice(self, now: float) -> str:
+        """Return the notice for the status, or ""."""
+        count = sum(now <= each + WINDOW_SECONDS for each in self._returns)
+        if not count:
+            return ""
+        return (
+            "this node's lease ran out and came back without an election, "
+            f"{'once' if count == 1 else f'{count} times'} within "
+            f"{format_duration(WINDOW_SECONDS)}. That restarts commands, hooks and units. If it "
+            "recurs, look for lost packets or an overloaded machine, or raise the timeouts"
         )

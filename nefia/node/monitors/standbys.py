@@ -108,6 +108,8 @@ class StandbyMonitor:
     def _why_no_vote(self, node_id: str) -> str:
         """Return why the voter would be of no use in an election, or ""."""
         raft, now = self._raft, self._clock.now()
+        if node_id in self._health.stalled:
+            return "its disk has stalled"
         if node_id not in followers.answering(raft, now):
             return "it does not answer"
         if node_id not in followers.counting(raft, now):

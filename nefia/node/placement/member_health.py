@@ -22,6 +22,7 @@ from attrs.validators import max_len
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NefiaError
 from nefia.net.handshake import Welcome
+from nefia.node.cluster import followers
 from nefia.node.replication.replica import Replica
 from nefia.raft.configuration import Configuration
 from nefia.raft.leader_preference import (
@@ -121,6 +122,8 @@ class HealthReport(Level3Report):
     unreached: tuple[str, ...] = ()
     """The voters to which it has no connection (`node.monitors.standbys`)."""
     attachments: tuple[Attachment, ...] = field(default=(), validator=max_len(MAX_SERVICES))
+    is_stalled: bool = False
+    """True while its disk has stalled (`node.monitors.stalled_disks`)."""
 
     def __attrs_post_init__(self) -> None:
         super().__attrs_post_init__()
@@ -258,6 +261,18 @@ class MemberHealth:
     @property
     def members(self) -> frozenset[str]:
         return self._replica.raft.log.configuration.ids
+
+    @property
+    def stalled(self) -> frozenset[str]:
+        """The members that are alive, but whose disks have stalled. This node may be one."""
+        raft = self._replica.raft
+        reported = {
+            peer for peer in self.connected() if (it := self.report_of(peer)) and it.is_stalled
+        }
+        if raft.leader is not None:  # An answer to a heartbeat is newer than a report.
+            reported -= followers.answering(raft, self._clock.now())
+            reported |= raft.leader.stalled_voters
+        return frozenset(reported | ({self.node_id} if raft.disk_is_stalled else set()))
 
     def connected(self, feature_level: int = 0) -> list[str]:
         """Return the other members that are connected and support that feature level."""

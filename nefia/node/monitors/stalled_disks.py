@@ -1,0 +1,40 @@
+"""Tells all members when this node's disk has stalled, and warns of the disks that have.
+
+A follower says so in its answers to heartbeats, but only to the leader, and only if it has stored
+that leader's term. The health report needs no disk at all.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Set as AbstractSet
+
+from nefia.base.clock import NodeClock, tick
+from nefia.node.placement.member_health import MemberHealth
+from nefia.raft.core import Raft
+from nefia.raft.quorum import majority
+
+CHECK_SECONDS = 1.0
+STALLED_CHECK_SECONDS = 0.1
+"""The interval during a stall, so that the others' warnings end with it."""
+
+
+async def report_stalls(raft: Raft, health: MemberHealth, clock: NodeClock) -> None:
+    """Keep `HealthReport.is_stalled` up to date, until cancelled."""
+    while True:
+        await tick(clock, STALLED_CHECK_SECONDS if health.own.is_stalled else CHECK_SECONDS)
+        if raft.disk_is_stalled != health.own.is_stalled:
+            health.update(is_stalled=raft.disk_is_stalled)
+
+
+def stalled_disks_warning(raft: Raft, stalled: AbstractSet[str], working: AbstractSet[str]) -> str:
+    """Return the warning for the status, or "". `working` are the members that store entries."""
+    if not stalled:
+        return ""
+    voters = raft.log.configuration.voters
+    cause = f"the disk has stalled on {', '.join(sorted(stalled))}"
+    has_majority = bool(voters) and len(voters & working) >= majority(voters)
+    if raft.leader_id in stalled or (voters & stalled and not has_majority):
+        cause = f"changes fail, because {cause}"
+    elif raft.leader_id:
+        cause += ", and changes go on through the others"
+    return f"{cause}; check that storage, and look for a running fsfreeze or backup"

@@ -1,0 +1,69 @@
+"""A member whose disk has stalled is named as such, and is neither unreachable nor dead."""
+
+import pytest
+import trio
+from attrs import evolve
+
+from nefia.admin.why import degradations, explain
+from nefia.base.errors import WouldLoseQuorum
+from nefia.node.monitors.standbys import CHECK_SECONDS, LASTING_SECONDS
+from tests.node.cluster import SETTINGS, Cluster
+
+
+async def stall(cluster, *names):
+    for name in names:
+        cluster.disks[name].stall()
+    cluster.begin(cluster.leader, "queue_push", payload=1)
+    await trio.sleep(2.5)
+
+
+@pytest.mark.parametrize("stalled", [("n2", "n3"), ("n1", "n2", "n3")])
+async def test_every_node_says_why_changes_fail(cluster, stalled):
+    await stall(cluster, *stalled)
+    for name in cluster.up:
+        status = await cluster.ask(name, "status")
+        assert (status["leader_id"], status["healthy"]) == ("n1", False)
+        assert status["failure_tolerance"] < 0
+        for said in (" ".join(explain(status)), " ".join(degradations(status))):
+            cause = f"changes fail, because the disk has stalled on {', '.join(stalled)}"
+            assert said.count(cause) == 1
+            assert not any(it in said for it in ("unreachable", "not answer", "step down"))
+    for name in stalled:
+        cluster.disks[name].release()
+    await trio.sleep(0.5)
+    assert not any(degradations(each.node.status()) for each in cluster.up.values())
+
+
+async def test_one_stalled_follower_leaves_no_standby_and_no_voter_to_spare(cluster):
+    await stall(cluster, "n2")
+    [said] = degradations(await cluster.ask("n1", "status"))
+    assert said.startswith("the disk has stalled on n2, and changes go on")
+    with pytest.raises(WouldLoseQuorum):
+        await cluster.ask("n1", "remove_peer", id="n3")
+    await trio.sleep(LASTING_SECONDS + CHECK_SECONDS)
+    status = await cluster.ask("n1", "status")
+    assert "ready to take over (n2: its disk has stalled; n3: without n1" in status["warning"]
+    last = (await cluster.ask("n1", "history"))["events"][-1]
+    assert (last["kind"], last["node_id"], last["detail"]) == (
+        "unfit",
+        "n2",
+        "its disk has stalled",
+    )
+
+
+@pytest.mark.parametrize("has_stored_the_term", [True, False])
+async def test_a_stalled_follower_is_not_cleaned_up(nursery, has_stored_the_term):
+    cluster = Cluster(nursery, settings=evolve(SETTINGS, dead_peer_cleanup=3.0))
+    await cluster.form("n1", "n2", "n3", "n4", "n5")
+    await stall(cluster, "n5")
+    if not has_stored_the_term:
+        await cluster.ask("n1", "transfer_leader", to="n2")
+    await trio.sleep(7)
+    member = (await cluster.ask("n1", "members"))["members"][-1]
+    assert (member["id"], member["state"], member["disk_stalled"]) == ("n5", "Follower", True)
+    [said] = degradations(await cluster.ask(cluster.leader, "status"))
+    assert said.startswith("the disk has stalled on n5")
+    events = (await cluster.ask(cluster.leader, "history"))["events"]
+    assert "unreachable" not in [each["kind"] for each in events]
+    cluster.crash("n5")
+    await cluster.until(lambda: "n5" not in cluster.members())
