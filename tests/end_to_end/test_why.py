@@ -1,10 +1,15 @@
-"""`nefia cluster why` and `status --check` on real daemons, as peers fall silent and die."""
+"""`nefia cluster why` and `status --check` on real daemons, as peers stall, fall silent and die."""
 
 from __future__ import annotations
 
+import subprocess
+from pathlib import Path
+
 import pytest
 
-from tests.end_to_end.cluster import Cluster, paused
+from nefia.base.errors import EXIT_DEGRADED
+from tests.end_to_end.cluster import PATIENT, Cluster, new_cluster, paused
+from tests.end_to_end.test_disk import needs_mount, small_disk
 from tests.waiting import until
 
 
@@ -51,3 +56,23 @@ def test_from_health_to_no_majority(cluster: Cluster) -> None:
     assert checked.returncode == 3
     assert "degraded: no leader is known" in checked.stderr
     print(told)
+
+
+@needs_mount
+def test_a_frozen_file_system_is_named_on_both_nodes(workdir: Path) -> None:
+    """The follower's whole state directory is frozen, with its admin socket."""
+    cluster = new_cluster(workdir, 2, raft=PATIENT)
+    leader, follower = cluster.daemons
+    said = "changes fail, because the disk has stalled on node-2"
+    with small_disk(follower.state_dir), cluster:
+        cluster.form().lead_with(leader)
+        subprocess.run(["fsfreeze", "--freeze", follower.state_dir], check=True)
+        try:
+            assert leader.ask("queue_push", timeout=0.2, payload="frozen") is None
+            until(lambda: said in why(cluster, 0), "the leader names the disk")
+            assert said in why(cluster, 1)
+            assert "unreachable" not in why(cluster, 0)
+            assert follower.cli("cluster", "status", "--check").returncode == EXIT_DEGRADED
+        finally:
+            subprocess.run(["fsfreeze", "--unfreeze", follower.state_dir], check=True)
+        until(lambda: leader.cli("cluster", "status", "--check").returncode == 0, "all is well")
