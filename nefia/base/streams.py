@@ -13,7 +13,7 @@ import socket
 import ssl
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Protocol
 
 import trio
@@ -96,6 +96,54 @@ def remote_name(stream: Stream) -> str:
     except OSError:
         return "unknown"
     return format_address(host, port)
+
+
+class DatagramPath(Protocol):
+    """Sends datagrams to the address and port at which a dialled stream ends."""
+
+    def send(self, data: bytes) -> None:
+        """Send without waiting. What cannot be sent is lost."""
+
+    def close(self) -> None: ...
+
+
+class _UdpPath:
+    """Has a socket of its own, which is opened when it is first needed.
+
+    Datagrams to a host that answers no ARP wait in their socket's buffer, and in a shared one they
+    would displace those to other hosts. The socket is unbound, so the kernel chooses the source
+    address as it does for a dial.
+    """
+
+    def __init__(self, connection: trio.socket.SocketType) -> None:
+        self._family = connection.family
+        self._socket: socket.socket | None = None
+        self._address: tuple[object, ...] | None = None
+        with suppress(OSError):  # The connection has ended already.
+            self._address = connection.getpeername()
+
+    def send(self, data: bytes) -> None:
+        if self._address is not None:
+            with suppress(OSError):
+                kind = socket.SOCK_DGRAM | socket.SOCK_NONBLOCK
+                self._socket = self._socket or socket.socket(self._family, kind)
+                self._socket.sendto(data, self._address)
+
+    def close(self) -> None:
+        if self._socket is not None:
+            self._socket.close()
+
+
+def datagram_path(stream: Stream) -> DatagramPath | None:
+    """Return a path beside `stream`, or None if its network has no datagrams.
+
+    A stream that is not over TCP may have this function as a method.
+    """
+    inner = getattr(stream, "transport_stream", stream)
+    if isinstance(inner, trio.SocketStream):
+        return _UdpPath(inner.socket)
+    method: Callable[[], DatagramPath] | None = getattr(inner, "datagram_path", None)
+    return method() if method else None
 
 
 @frozen

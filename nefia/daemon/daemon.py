@@ -547,7 +547,7 @@ class Daemon:
                     nursery.start_soon(watch_files, lambda: self._config, node.drift_monitor)
                     host, port = parse_address(cluster.bind_addr)
                     for ip in self._resolver.known(host):  # `_listen` has resolved it.
-                        nursery.start_soon(node.fence_proofs.listen, format_address(ip, port))
+                        nursery.start_soon(node.udp_port.listen, format_address(ip, port))
                 if not cluster.enabled and not store.identity.cluster_id:
                     await node.bootstrapper.bootstrap(force=True)
                 if first_run:

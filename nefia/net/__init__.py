@@ -4,19 +4,22 @@ Each node dials each peer and sends its Raft messages on those connections, whic
 Entries have a lane of their own, so a large batch never delays a heartbeat. The accepting side of a
 lane only listens. A node uses `mesh.Mesh` and implements `interfaces.MeshEvents`.
 
-    channel      one connection and its frames
-    handshake    the handshake's values and rules (pure)
-    trust        which certificates are accepted for which node (pure)
-    interfaces   what the mesh needs from its node, and the events that it reports
-    dialer       the dialling side of the handshake, probes and requests
-    acceptor     the accepting side, and its limits
-    link         the lanes to one peer, with reconnection
-    liveness     detects that a peer's process has died (pure)
-    clones       remembers second machines with a member's identity
-    transfer     the transfer of a snapshot
-    resolver     the members' host names, and their last addresses
-    datagrams    the UDP port beside the Raft port
-    mesh         all of these together
+    channel        one connection and its frames
+    handshake      the handshake's values and rules (pure)
+    trust          which certificates are accepted for which node (pure)
+    interfaces     what the mesh needs from its node, and the events that it reports
+    dialer         the dialling side of the handshake, probes and requests
+    acceptor       the accepting side, and its limits
+    link           the connections to one peer, and its addresses
+    lane           one of those connections, with reconnection
+    liveness       detects that a peer's process has died (pure)
+    clones         remembers second machines with a member's identity
+    transfer       the transfer of a snapshot
+    resolver       the members' host names, and their last addresses
+    datagrams      the UDP port beside the Raft port
+    datagram_keys  authenticates the members' datagrams (pure)
+    bypass         the datagrams to one peer, and when they cause a redial
+    mesh           all of these together
 
 TLS is behind `base.streams.Network`, so this package treats all streams alike.
 """

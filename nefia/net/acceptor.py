@@ -18,6 +18,7 @@ from nefia.base.clock import LogThrottle
 from nefia.base.errors import NefiaError
 from nefia.base.fairness import YieldBudget
 from nefia.base.streams import HandshakeLimiter, remote_name, tls_failure
+from nefia.net.bypass import DATAGRAM_MESSAGES
 from nefia.net.channel import (
     MAX_ASK_BYTES,
     MAX_FRAME_BYTES,
@@ -30,6 +31,7 @@ from nefia.net.channel import (
     header,
     run_until_disconnected,
 )
+from nefia.net.datagram_keys import ReceivingKey, claimed_sender
 from nefia.net.handshake import (
     ASK,
     ONLY_WELCOME,
@@ -47,11 +49,13 @@ from nefia.net.handshake import (
     welcome_for,
 )
 from nefia.net.interfaces import Level, MeshContext
-from nefia.net.link import WELCOME_AGAIN, Link
+from nefia.net.lane import WELCOME_AGAIN, Lane
+from nefia.net.link import Link
 from nefia.net.transfer import receive_snapshot
 from nefia.net.trust import Trust
 from nefia.raft.messages import (
     AppendReply,
+    HeartbeatReply,
     InstallSnapshotReply,
     Message,
     PreVoteReply,
@@ -65,7 +69,7 @@ MAX_WAITS_PER_PEER = 1024
 claims never block changes."""
 MAX_PER_PEER = {ASK: MAX_ASKS_PER_PEER, WAIT: MAX_WAITS_PER_PEER}
 FRAME_LIMITS = {ASK: MAX_ASK_BYTES, WAIT: MAX_HELLO_BYTES}
-ANSWERS = (PreVoteReply, VoteReply, AppendReply, InstallSnapshotReply)
+ANSWERS = (PreVoteReply, VoteReply, AppendReply, HeartbeatReply, InstallSnapshotReply)
 MAX_STRANGERS = 64
 """The limit on all connections from strangers. Members are limited individually."""
 MAX_UNFINISHED_BYTES = 16 << 20
@@ -94,6 +98,11 @@ class Inbound:
     ponged_at: float = -math.inf
     ping_due: trio.CancelScope | None = None
     """Its deadline moves with each pong, so that an idle lane needs no timer of its own."""
+    key: ReceivingKey | None = None
+    """The key that a control lane has brought for its peer's datagrams."""
+    inherited_key: ReceivingKey | None = None
+    """The key of the connection that this one has replaced. The peer signs with it until it knows
+    that `key` has arrived."""
 
     @property
     def peer(self) -> str:
@@ -125,6 +134,8 @@ class Acceptor:
         self._stranger_budget = YieldBudget(ROUND_BYTES)
         self._request_budget = YieldBudget(ROUND_BYTES)
         self._inbound: list[Inbound] = []
+        self._control_lanes: dict[str, Inbound] = {}
+        """Each peer's newest control lane. Its keys end with it."""
         self._purposes = {
             RAFT: self._serve_lane,
             ASK: self._answer,
@@ -169,8 +180,7 @@ class Acceptor:
         except _Refused as refused:
             self._report("warning", "peer_refused", remote, str(refused))
         except Malformed as garbage:
-            self.garbage = BadFrameCounter(self.garbage.connections + 1, str(garbage))
-            self._report("warning", "garbage", remote, str(garbage))
+            self._count_garbage(remote, garbage)
         except Disconnected as end:
             if tls_failure(end):
                 self._report("warning", "tls_refused", remote, str(end))
@@ -178,6 +188,10 @@ class Acceptor:
                 self._report("info", "connection_ended", remote, str(end))
         finally:
             await channel.close()
+
+    def _count_garbage(self, remote: str, garbage: Malformed) -> None:
+        self.garbage = BadFrameCounter(self.garbage.connections + 1, str(garbage))
+        self._report("warning", "garbage", remote, str(garbage))
 
     def _report(self, level: Level, event: str, remote: str, reason: str) -> None:
         if self._log_throttle.should_log(reason):
@@ -338,6 +352,9 @@ class Acceptor:
 
     async def _serve_lane(self, inbound: Inbound) -> None:
         """Serve a lane until it ends. A new connection for the same lane replaces the old one."""
+        if inbound.hello.lane == Lane.CONTROL:
+            self._inherit_key(inbound)
+            self._control_lanes[inbound.peer] = inbound
         for other in self.lanes_of(inbound.peer):
             if other is not inbound and other.hello.lane == inbound.hello.lane:
                 other.scope.cancel()
@@ -355,6 +372,8 @@ class Acceptor:
                 partial(self._watch, inbound),
             )
         finally:
+            if self._control_lanes.get(inbound.peer) is inbound:
+                del self._control_lanes[inbound.peer]
             if link := self._links.get(inbound.peer):
                 link.ended(inbound)
         if isinstance(end, Malformed):
@@ -371,7 +390,7 @@ class Acceptor:
             elif size_bytes > MAX_INLINE_BYTES:
                 await self._member_budget.spend(size_bytes)
             messages = [
-                _message(f, inbound.peer, me) for f in frames if f.kind is FrameKind.MESSAGE
+                _message(f.body, inbound.peer, me) for f in frames if f.kind is FrameKind.MESSAGE
             ]
             term = max([message.term for message in messages], default=None)
             if not self._answers_count(inbound):
@@ -410,6 +429,10 @@ class Acceptor:
                 case FrameKind.GOODBYE:
                     if link := self._links.get(inbound.peer):
                         link.liveness.goodbye(inbound)
+                case FrameKind.KEY if inbound.hello.lane == Lane.CONTROL and inbound.key is None:
+                    inbound.key = ReceivingKey(frame.body)
+                    if inbound.inherited_key is not None:
+                        self._context.events.on_lane_replaced(inbound.peer)
                 case _:
                     raise Malformed(f"a {frame.kind.name} frame on a lane of {inbound.peer}")
         if pings:
@@ -466,6 +489,51 @@ class Acceptor:
             elif clock.now() - inbound.ponged_at >= context.transport_timeout_seconds:
                 raise Disconnected("nothing heard within the transport timeout")
 
+    # Datagrams.
+
+    def _inherit_key(self, inbound: Inbound) -> None:
+        old = self._control_lanes.get(inbound.peer)
+        if (
+            old is None
+            or old.scope.cancel_called
+            or old.hello.incarnation != inbound.hello.incarnation
+        ):
+            return
+        if key := old.key or old.inherited_key:
+            due = self._context.clock.now() + self._context.attempt_seconds
+            inbound.inherited_key, key.expires_at = key, min(key.expires_at, due)
+
+    async def receive_datagram(self, data: bytes) -> bool:
+        """Process `data` as if it had come on its sender's control lane. See `Mesh`."""
+        peer = claimed_sender(data)
+        inbound, link = self._control_lanes.get(peer), self._links.get(peer)
+        if inbound is None or link is None or link.target.is_guest:
+            return False
+        # A process that is reported as lost must not be heard again, or it would stop the election.
+        if inbound.scope.cancel_called or not link.liveness.is_current(inbound):
+            return False
+        now = self._context.clock.now()
+        keys = filter(None, (inbound.key, inbound.inherited_key))
+        datagram = next(filter(None, (key.verify(data, now) for key in keys)), None)
+        if datagram is None:
+            return False
+        try:
+            link.bypass.received(datagram)
+            if datagram.kind == FrameKind.MESSAGE:
+                me = self._context.local().node_id
+                await self._deliver(inbound, _message(datagram.body, peer, me))
+        except Malformed as garbage:
+            self._count_garbage(peer, garbage)
+            inbound.scope.cancel()
+        return True
+
+    async def _deliver(self, inbound: Inbound, message: Message) -> None:
+        if type(message) not in DATAGRAM_MESSAGES:
+            raise Malformed(f"{type(message).__name__} in a datagram of {inbound.peer}")
+        if self._answers_count(inbound) or not isinstance(message, ANSWERS):
+            await self._context.events.receive([message])
+        self._exchange_terms(inbound, message.term)
+
 
 def plaintext(refusal: Rejection) -> bytes:
     """Encode `refusal` as a frame for a node that does not speak TLS."""
@@ -473,8 +541,8 @@ def plaintext(refusal: Rejection) -> bytes:
     return header(FrameKind.HANDSHAKE, body) + body
 
 
-def _message(frame: Frame, peer: str, me: str) -> Message:
-    message = decode_message(frame.body)
+def _message(body: bytes, peer: str, me: str) -> Message:
+    message = decode_message(body)
     if message.sender != peer:
         raise Malformed(f"a message in the name of {message.sender} from {peer}")
     if message.recipient != me:

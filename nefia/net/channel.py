@@ -17,7 +17,14 @@ from msgspec import Struct
 from trio.abc import Stream
 
 from nefia.base.clock import NodeClock
-from nefia.base.streams import PeerCertificate, certificate_of, receive, send_now
+from nefia.base.streams import (
+    DatagramPath,
+    PeerCertificate,
+    certificate_of,
+    datagram_path,
+    receive,
+    send_now,
+)
 from nefia.state.codec import Malformed
 
 MAX_FRAME_BYTES = 8 * 1024 * 1024
@@ -65,6 +72,8 @@ class FrameKind(IntEnum):
     """Says that the sender's process is about to exit on purpose."""
     DATA = 8
     """A block of a snapshot."""
+    KEY = 9
+    """The key for the dialling side's datagrams (`datagram_keys`), from feature level 4."""
 
 
 _KINDS = {int(kind): kind for kind in FrameKind}
@@ -173,6 +182,9 @@ class Channel:
     def unfinished_bytes(self) -> int:
         """The buffered bytes of an incomplete frame."""
         return self._reader.held_bytes
+
+    def datagram_path(self) -> DatagramPath | None:
+        return datagram_path(self._stream)
 
     def set_limit(self, max_frame_bytes: int) -> None:
         """Set the size limit for the frames that have not been received yet."""

@@ -50,6 +50,8 @@ class MeshEvents(Protocol):
     async def receive(self, messages: Sequence[Message]) -> None:
         """Process a non-empty batch of one peer's messages, in the order sent on one lane.
 
+        A datagram is a batch of its own, and may overtake others.
+
         Their sender is the authenticated peer and their recipient is this node. The connection is
         not read until this returns. Raising Malformed closes the connection.
         """
@@ -96,6 +98,9 @@ class MeshEvents(Protocol):
 
     def on_lane_down(self, peer: str) -> None:
         """A lane to `peer` has ended, so recent messages may be lost."""
+
+    def on_lane_replaced(self, peer: str) -> None:
+        """A lane to or from `peer` was redialled after a cut, so recent messages may be lost."""
 
     def on_peer_lost(self, peer: str) -> None:
         """The process of `peer` seems to have died (`liveness`). It is called once for each

@@ -3,44 +3,23 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from enum import IntEnum
-from functools import partial
 
 import trio
 from attrs import frozen
 
-from nefia.base.clock import sleep, tick
+from nefia.base.clock import sleep
 from nefia.base.errors import NefiaError, PeerUnreachable
-from nefia.net.channel import TERM_BYTES, Channel, Disconnected, FrameKind, run_until_disconnected
+from nefia.net.bypass import DATAGRAM_MESSAGES, Bypass
+from nefia.net.channel import Channel, Disconnected, FrameKind
 from nefia.net.clones import CloneTracker
-from nefia.net.dialer import PeerRefused, hello_to, probe, reach
-from nefia.net.handshake import (
-    RAFT,
-    Hello,
-    KeyRevoked,
-    OtherLineage,
-    Rejection,
-    VersionMismatch,
-    Welcome,
-    decode,
-    differ,
-)
+from nefia.net.dialer import PeerRefused, probe
+from nefia.net.handshake import Hello, KeyRevoked, OtherLineage, Rejection, Welcome, differ
 from nefia.net.interfaces import MeshContext, PeerTarget
+from nefia.net.lane import STABLE_SECONDS, DialledLane, Lane, lane_of
 from nefia.net.liveness import LivenessDetector
 from nefia.net.trust import Trust
-from nefia.raft.messages import AppendEntries, Message
+from nefia.raft.messages import HeartbeatReply, Message, Resigned
 from nefia.state.codec import MESSAGES, Malformed
-
-FIRST_BACKOFF_SECONDS = 0.002
-"""The first backoff is short because a killed process's connections close slightly before its port
-does. The first redial may still be accepted by the kernel; the second detects the loss."""
-GONE_DOUBLINGS = 5
-"""The backoff begins here once the peer's process is gone. Quicker dials would only slow the
-failover down, and a peer that returns dials this node, which ends the backoff."""
-MAX_BACKOFF_SECONDS = 1.0
-MAX_BACKOFF_DOUBLINGS = 9
-STABLE_SECONDS = 0.25
-"""A lane that stayed up for this long resets its backoff."""
 
 MAX_CONCURRENT_ASKS = 12
 """The limit on concurrent requests to one peer. It is below the peer's own limit, because the peer
@@ -50,27 +29,10 @@ RENEWAL_SECONDS = 0.2
 
 REFRESH_SECONDS = 15.0
 """How often a peer is asked for its welcome, so that configuration drift shows within 30 s."""
-WELCOME_AGAIN = b"welcome 1"
-"""The body of a ping that asks for the welcome, which then comes as a handshake frame."""
 WELCOME_AGAIN_LEVEL = 3
 """A peer below this feature level is probed instead, which takes a new connection."""
-SILENT_PINGS = 2.5
-"""A lane is closed after this many ping intervals without an answer."""
 MAX_LOGGED_ERRORS = 8
 """The limit on different errors that are logged during one outage of a peer."""
-
-
-class Lane(IntEnum):
-    """The purpose of a lane. With a smaller `max_pool`, the last lane carries the rest."""
-
-    CONTROL = 0
-    """Heartbeats, votes and replies. They are small and never wait behind anything large."""
-    LOG = 1
-    """Log entries."""
-
-
-def lane_of(message: Message) -> Lane:
-    return Lane.LOG if type(message) is AppendEntries and message.entries else Lane.CONTROL
 
 
 @frozen(kw_only=True)
@@ -109,7 +71,8 @@ class Link:
         self.turns = trio.Semaphore(MAX_CONCURRENT_ASKS)
         """Limits concurrent requests (`Mesh.ask`)."""
         self._context = context
-        self._lanes = [_DialledLane(self, context, n) for n in range(context.lane_count)]
+        self._lanes = [DialledLane(self, context, n) for n in range(context.lane_count)]
+        self.bypass = Bypass(context, self._lanes, lambda: not self.target.is_guest)
         self._tried = False
         self._refuses = False
         """True if the address answers but the handshake fails, as after a wipe of the peer's
@@ -134,6 +97,7 @@ class Link:
                 for lane in self._lanes:
                     nursery.start_soon(lane.run)
                 nursery.start_soon(self._refresh_welcome)
+                nursery.start_soon(self.bypass.run)
 
     async def _refresh_welcome(self) -> None:
         clock = self._context.clock
@@ -172,9 +136,22 @@ class Link:
 
     def send(self, message: Message) -> bool:
         """Queue `message` on its lane. Return False if that lane is down or full."""
+        if type(message) in DATAGRAM_MESSAGES:
+            return self._send_datagram(message)
         lane = self._lanes[min(lane_of(message), len(self._lanes) - 1)]
         channel = lane.channel
         return channel is not None and channel.post(FrameKind.MESSAGE, MESSAGES.encode(message))
+
+    def _send_datagram(self, message: Message) -> bool:
+        """Send `message` by datagram, and also on the control lane if it matters without UDP."""
+        body, control = MESSAGES.encode(message), self._lanes[Lane.CONTROL]
+        is_sent = self.bypass.send(FrameKind.MESSAGE, body)
+        matters = type(message) is Resigned or (
+            type(message) is HeartbeatReply and message.is_stalled
+        )
+        if matters and control.channel and control.knows_datagrams:
+            is_sent |= control.channel.post(FrameKind.MESSAGE, body)
+        return is_sent
 
     async def renew(self) -> None:
         """Reconnect the lanes one by one, if the peer accepts this node's current certificate."""
@@ -348,133 +325,3 @@ class Link:
         if not self._tried:
             self._tried = True
             self._context.events.on_first_attempt(self.peer)
-
-
-class _DialledLane:
-    """One connection to the peer, redialled whenever it ends. `channel` is set while it is up."""
-
-    def __init__(self, link: Link, context: MeshContext, number: int) -> None:
-        self.channel: Channel | None = None
-        self.kick = trio.Event()
-        self.renewal = trio.Event()
-        self._link = link
-        self._context = context
-        self._number = number
-        self._failures = 0
-        self._incarnation = ""
-        self._asked_at: float | None = None
-        """When this connection was asked for a welcome that has not come yet."""
-
-    def ask_for_welcome(self) -> None:
-        channel = self.channel
-        if channel and self._asked_at is None and channel.post(FrameKind.PING, WELCOME_AGAIN):
-            self._asked_at = self._context.clock.now()
-
-    async def run(self) -> None:
-        clock = self._context.clock
-        while not self._link.leaving:
-            began = clock.now()
-            self.kick = trio.Event()
-            held_seconds = await self._attempt()
-            stable = held_seconds is not None and held_seconds >= STABLE_SECONDS
-            self._failures = 0 if stable else self._failures + 1
-            await self._wait(began, may_be_kicked=held_seconds is None)
-
-    async def _wait(self, began: float, may_be_kicked: bool) -> None:
-        """Wait out the backoff. A kick shortens it to the minimum, but never to zero.
-
-        A lane that connected and was then closed ignores kicks. Otherwise two nodes that close each
-        other's lanes would kick each other for ever.
-        """
-        clock = self._context.clock
-        due = began + self._backoff_seconds()
-        if may_be_kicked:
-            with clock.deadline_scope(due):
-                await self.kick.wait()
-            due = min(due, began + FIRST_BACKOFF_SECONDS)
-        await clock.sleep_until(due)
-
-    def _backoff_seconds(self) -> float:
-        """Return the minimum time from the start of one attempt to the start of the next.
-
-        Since it counts from the start, a lane that was up for a while redials at once.
-        """
-        doubled = FIRST_BACKOFF_SECONDS * 2.0 ** min(self._failures, MAX_BACKOFF_DOUBLINGS)
-        return min(doubled, MAX_BACKOFF_SECONDS) * self._context.random.uniform(0.5, 1.0)
-
-    async def _attempt(self) -> float | None:
-        """Dial, and serve the connection. Return how long it was up, or None if the dial failed."""
-        link, context = self._link, self._context
-        hello = hello_to(context.local(), RAFT, link.peer, link.target.instance, lane=self._number)
-        began = context.clock.now()
-        deadline = began + context.attempt_seconds
-        address = link.address(self._failures)
-        try:
-            channel, welcome = await reach(context, address, hello, deadline)
-        except NefiaError as error:
-            link.attempt_failed(address, error)
-            if isinstance(error, PeerRefused) and not link.liveness.connected:
-                self._failures = max(self._failures, GONE_DOUBLINGS)
-            return None
-        up_at = context.clock.now()
-        link.reached_at = address
-        if welcome.incarnation != self._incarnation:
-            # The failures of the peer's last process must not delay noticing this one's end.
-            self._incarnation, self._failures = welcome.incarnation, 0
-        # Set both at once, since `disconnect_untrusted` may run at the next checkpoint.
-        self.channel, self.renewal = channel, trio.Event()
-        if link.leaving:
-            channel.post(FrameKind.GOODBYE)
-        try:
-            link.opened(channel, welcome.incarnation)
-            link.lane_up(welcome, self._number, up_at - began)
-            end = await run_until_disconnected(
-                channel.write_loop,
-                partial(self._read, channel, welcome),
-                partial(self._ping, channel),
-                self._until_renewal,
-            )
-        finally:
-            self.channel = self._asked_at = None
-            await channel.close()
-        link.lane_down(end)
-        link.ended(channel)
-        return context.clock.now() - up_at
-
-    async def _until_renewal(self) -> None:
-        await self.renewal.wait()
-        raise Disconnected("reconnecting, because certificates have changed or the peer has moved")
-
-    async def _read(self, channel: Channel, welcome: Welcome) -> None:
-        """Read the peer's few frames. Reading also detects the end of the connection."""
-        while True:
-            for frame in await channel.receive():
-                match frame.kind:
-                    case FrameKind.PONG if len(frame.body) == TERM_BYTES:
-                        self._link.heard(welcome.instance_id, int.from_bytes(frame.body))
-                    case FrameKind.PONG:
-                        pass
-                    case FrameKind.GOODBYE:
-                        self._link.liveness.goodbye(channel)
-                    case FrameKind.HANDSHAKE if self._asked_at is not None:
-                        seconds, self._asked_at = self._context.clock.now() - self._asked_at, None
-                        self._link.refreshed(_welcome_in(frame.body, self._link.peer), seconds)
-                    case _:
-                        raise Malformed(f"a {frame.kind.name} frame on a lane that we dialled")
-
-    async def _ping(self, channel: Channel) -> None:
-        clock, period_seconds = self._context.clock, self._context.ping_seconds
-        while True:
-            channel.post(FrameKind.PING)
-            await tick(clock, period_seconds)
-            silent_seconds = clock.now() - channel.heard_at
-            if silent_seconds > SILENT_PINGS * period_seconds:
-                raise Disconnected("it stopped answering")
-
-
-def _welcome_in(body: bytes, peer: str) -> Welcome:
-    """Decode a welcome that `peer` has repeated on a lane. Raises Malformed."""
-    with suppress(VersionMismatch):
-        if isinstance(welcome := decode(body), Welcome) and welcome.node_id == peer:
-            return welcome
-    raise Malformed(f"{peer} has sent something else in place of its welcome")

@@ -36,6 +36,10 @@ class LivenessDetector:
     def connected(self) -> bool:
         return bool(self._connections)
 
+    def is_current(self, connection: object) -> bool:
+        """Return whether `connection` is open, and to the peer's newest process."""
+        return connection in self._connections
+
     def opened(self, connection: object, incarnation: str) -> bool:
         """Note a completed handshake with the peer."""
         lost = False

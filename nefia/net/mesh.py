@@ -23,7 +23,8 @@ from nefia.net.acceptor import Acceptor, BadFrameCounter
 from nefia.net.channel import FrameKind
 from nefia.net.handshake import LocalIdentity, Welcome
 from nefia.net.interfaces import MeshContext, MeshEvents, PeerTarget
-from nefia.net.link import Lane, Link, PeerStatus
+from nefia.net.lane import Lane
+from nefia.net.link import Link, PeerStatus
 from nefia.net.transfer import Read, send_snapshot
 from nefia.net.trust import Trust
 from nefia.raft.messages import Message
@@ -108,6 +109,10 @@ class Mesh:
         """
         link = self._links.get(message.recipient)
         return link is not None and link.send(message)
+
+    async def receive_datagram(self, data: bytes) -> bool:
+        """Process a datagram from any sender. Return False unless a member has signed it."""
+        return await self._acceptor.receive_datagram(data)
 
     def ping(self) -> None:
         """Make every peer hear this node now. A lane that its peer has closed is then redialled."""

@@ -21,6 +21,7 @@ from nefia.base.clock import NodeClock
 from nefia.base.errors import NefiaError
 from nefia.base.status_warnings import add_notices, add_warnings
 from nefia.base.streams import Network, PeerCertificate
+from nefia.net.datagrams import DatagramPort
 from nefia.net.handshake import (
     FIRST_RELEASE_FEATURES,
     ClusterView,
@@ -218,6 +219,8 @@ class Node:
             random=random,
             trust=self._trust,
         )
+        self.udp_port = DatagramPort(self._clock, self._on_datagram)
+        """The daemon lets it listen beside `run`."""
         self.ask = self._mesh.ask
         """Sends a request to one of a member's `responders`."""
         self._addresses = AddressBook(
@@ -321,7 +324,7 @@ class Node:
         )
         self._detours = Detours(self.member_health, clock, mesh.ask)
         self.placement = LeaderPlacement(self.transfers, self.member_health, self._detours)
-        self.fence_proofs = FenceProofs(replica, clock)
+        self.fence_proofs = FenceProofs(replica, clock, self.udp_port)
         self.returning_members = ReturningMembers(self._raft)
 
     def _wire_monitors(self) -> None:
@@ -693,6 +696,9 @@ class Node:
         self.member_health.notify()
         self._addresses.drop_guest(peer)
 
+    def on_lane_replaced(self, peer: str) -> None:
+        self.replica.post(lambda now: self._raft.connected(now, peer))
+
     def on_key_revoked(self, index: int, term: int) -> None:
         own = self._mesh.shown_by(self._raft.node_id)
         self._revoked_key = own.key if own else ""
@@ -705,6 +711,12 @@ class Node:
         (_log.warning if level == "warning" else _log.info)(event, **details)
 
     # Events of the parts.
+
+    async def _on_datagram(self, data: bytes) -> bool:
+        if await self._mesh.receive_datagram(data):
+            return True
+        self.fence_proofs.on_datagram(data)
+        return False
 
     def _on_configuration(self, configuration: Configuration) -> None:
         self._addresses.follow(configuration)

@@ -18,9 +18,9 @@ from tests.waiting import until
 UNAWARE = """
 import math
 from nefia.cli import main
-from nefia.net import link
+from nefia.net import lane
 from nefia.raft.timing import Options
-Options.tenure_ms, Options.heartbeat_interval, link.SILENT_PINGS = 1000, 0.1, math.inf
+Options.tenure_ms, Options.heartbeat_interval, lane.SILENT_PINGS = 1000, 0.1, math.inf
 main()
 """
 

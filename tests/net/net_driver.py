@@ -11,13 +11,14 @@ from attrs import evolve
 
 from nefia.base.clock import TrioNodeClock
 from nefia.base.streams import Network
+from nefia.net.datagrams import DatagramPort
 from nefia.net.handshake import ClusterView, Hello, LocalIdentity, Welcome
 from nefia.net.interfaces import Level, PeerTarget, SnapshotSink
 from nefia.net.mesh import Mesh
 from nefia.net.trust import Trust
 from nefia.raft.entries import Entry
 from nefia.raft.messages import AppendEntries, Message, TimeoutNow
-from tests.net.net_memory import MemoryNetwork
+from tests.net.net_memory import MemoryNetwork, NodeNetwork
 from tests.waiting import eventually
 
 CLUSTER = "c1"
@@ -39,6 +40,7 @@ class Recorder:
         self.seen: list[Welcome] = []
         self.tried: list[str] = []
         self.broken: list[str] = []
+        self.replaced: list[str] = []
         self.lost: list[tuple[str, float]] = []
         self.reports: list[tuple[str, dict[str, object]]] = []
         self.strangers: list[tuple[str, str]] = []
@@ -102,6 +104,9 @@ class Recorder:
     def on_lane_down(self, peer: str) -> None:
         self.broken.append(peer)
 
+    def on_lane_replaced(self, peer: str) -> None:
+        self.replaced.append(peer)
+
     def on_peer_lost(self, peer: str) -> None:
         self.lost.append((peer, trio.current_time()))
 
@@ -151,7 +156,13 @@ class Node:
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         with self.scope:
-            await self.mesh.run(await self.network.listen(self.address), task_status=task_status)
+            listeners, take = await self.network.listen(self.address), self.mesh.receive_datagram
+            async with trio.open_nursery() as nursery:
+                if isinstance(self.network, NodeNetwork):
+                    nursery.start_soon(self.network.hub.receive_datagrams, self.address, take)
+                else:
+                    nursery.start_soon(DatagramPort(TrioNodeClock(), take).listen, self.address)
+                await self.mesh.run(listeners, task_status=task_status)
 
     @property
     def lanes_up(self) -> int:

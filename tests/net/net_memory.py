@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import errno
+import heapq
 import math
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from random import Random
 
 import trio
@@ -16,6 +17,18 @@ PIPE_BYTES = 64 * 1024
 """The bytes that one direction buffers before the writer blocks, as with a socket."""
 MIN_DIAL_SECONDS = 0.0005
 MAX_ACCEPTING = 1000
+MAX_WAITING_DATAGRAMS = 256
+FIRST_RESEND_SECONDS = 0.2
+FIRST_SYN_RESEND_SECONDS = 1.0
+
+
+def next_resend(lost_at: float, first_seconds: float) -> float:
+    """Return when TCP next resends a segment, whose waits double."""
+    when, seconds = lost_at + first_seconds, first_seconds
+    while when < trio.current_time():
+        seconds *= 2
+        when += seconds
+    return when
 
 
 @define(eq=False)
@@ -34,6 +47,9 @@ class _Pipe:
     arrived_bytes: int = 0
     ended: bool = False
     broken: bool = False
+    lost_at: float | None = None
+    """When a write first met the present or latest cut, until it has been resent."""
+    resend_at: float | None = None
     changed: trio.lowlevel.ParkingLot = field(factory=trio.lowlevel.ParkingLot)
 
     @property
@@ -46,11 +62,26 @@ class _Pipe:
         when, size_bytes = self.arriving[0]
         return when if self.hub.carries(self.source, self.target, size_bytes) else math.inf
 
+    def held_until(self) -> float:
+        """Return until when nothing arrives, because of a cut or the back-off after it."""
+        if self.stalled:
+            self.resend_at = None
+            return math.inf
+        if self.lost_at is not None:
+            self.resend_at = self.resend_at or next_resend(self.lost_at, FIRST_RESEND_SECONDS)
+            if self.resend_at > trio.current_time():
+                return self.resend_at
+            self.lost_at = self.resend_at = None
+        return -math.inf
+
     def wake(self) -> None:
         self.changed.unpark_all()
 
     def put(self, data: bytes) -> None:
-        when = trio.current_time() + self.hub.latency()
+        hub, now = self.hub, trio.current_time()
+        if hub.backs_off and self.lost_at is None and hub.is_cut(self.source, self.target):
+            self.lost_at = now
+        when = now + hub.latency() + hub.resend_seconds()
         if self.arriving:
             when = max(when, self.arriving[-1][0])
         self.data += data
@@ -76,6 +107,11 @@ class MemoryStream(Stream):
     outgoing: _Pipe
     incoming: _Pipe
     closed: bool = False
+    address: str = ""
+    """The address that was dialled, at the dialling end."""
+
+    def datagram_path(self) -> MemoryPath:
+        return MemoryPath(self.outgoing.hub, self.outgoing.source, self.address)
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         await trio.lowlevel.checkpoint()
@@ -102,8 +138,8 @@ class MemoryStream(Stream):
         while True:
             if self.closed:
                 raise trio.ClosedResourceError("closed")
-            due = math.inf
-            if not pipe.stalled:
+            if (due := pipe.held_until()) == -math.inf:
+                due = math.inf
                 if taken := pipe.take(max_bytes):
                     return taken
                 if pipe.broken:
@@ -130,6 +166,34 @@ class MemoryStream(Stream):
         for pipe in (self.outgoing, self.incoming):
             pipe.broken = True
             pipe.wake()
+
+
+@define(eq=False)
+class MemoryPath:
+    hub: MemoryNetwork
+    source: str
+    address: str
+
+    def send(self, data: bytes) -> None:
+        self.hub.send_datagram(self.source, self.address, data)
+
+    def close(self) -> None:
+        pass
+
+
+@define(eq=False)
+class _Port:
+    """A bound UDP port. `arriving` is a heap of (arrival time, number, datagram)."""
+
+    arriving: list[tuple[float, int, bytes]] = field(factory=list)
+    changed: trio.lowlevel.ParkingLot = field(factory=trio.lowlevel.ParkingLot)
+
+    async def receive(self) -> bytes:
+        await trio.lowlevel.checkpoint()
+        while (due := self.arriving[0][0] if self.arriving else math.inf) > trio.current_time():
+            with trio.move_on_at(due):
+                await self.changed.park()
+        return heapq.heappop(self.arriving)[2]
 
 
 @define(eq=False)
@@ -161,7 +225,8 @@ class MemoryNetwork:
     """`delay_seconds` is the minimum latency, and `jitter_seconds` the most that is added to it.
 
     `silent` holds the partitioned (from, to) pairs, between which data waits. `dials` lists the
-    connection attempts as (from, address).
+    connection attempts as (from, address). Datagrams have the same latency, so they may be
+    reordered, and a partition loses them.
     """
 
     def __init__(
@@ -178,6 +243,17 @@ class MemoryNetwork:
         """A new connection needs a write of this size to pass each way, as with TLS."""
         self.streams: list[tuple[str, str, MemoryStream, MemoryStream]] = []
         self.dials: list[tuple[str, str]] = []
+        self.frozen: set[tuple[str, str]] = set()
+        """The pairs of `silent` that only a paused process causes. Its kernel loses nothing."""
+        self.backs_off = False
+        """If True, what a cut has lost arrives when TCP would resend it, and not at its end."""
+        self.loss = 0.0
+        """The chance that a packet is lost. A stream then waits for TCP to resend it."""
+        self.blocks_udp = False
+        self.ports: dict[str, _Port] = {}
+        self.datagram_count = 0
+        self.on_datagram: Callable[[str, str, bytes], None] = lambda source, address, data: None
+        """Called with each datagram that is sent, even if it is then lost."""
         self._moved = trio.lowlevel.ParkingLot()
 
     def of(self, node: str) -> NodeNetwork:
@@ -185,6 +261,37 @@ class MemoryNetwork:
 
     def latency(self) -> float:
         return self.delay_seconds + self.jitter_seconds * self.random.random() ** 2
+
+    def _is_lost(self) -> bool:
+        return bool(self.loss) and self.random.random() < self.loss
+
+    def resend_seconds(self) -> float:
+        """Return by how much random loss delays a write."""
+        seconds = 0.0
+        while self._is_lost():
+            seconds = 2 * seconds + FIRST_RESEND_SECONDS + 2 * self.delay_seconds
+        return seconds
+
+    def is_cut(self, source: str, target: str) -> bool:
+        return (source, target) in self.silent and (source, target) not in self.frozen
+
+    def send_datagram(self, source: str, address: str, data: bytes) -> None:
+        self.datagram_count += 1
+        self.on_datagram(source, address, data)
+        target, port = address.partition(":")[0], self.ports.get(address)
+        if port is None or self.blocks_udp or self.is_cut(source, target) or self._is_lost():
+            return
+        if self.carries(source, target, len(data)) and len(port.arriving) < MAX_WAITING_DATAGRAMS:
+            when = trio.current_time() + self.latency()
+            heapq.heappush(port.arriving, (when, self.datagram_count, data))
+            port.changed.unpark_all()
+
+    async def receive_datagrams(
+        self, address: str, take: Callable[[bytes], Awaitable[object]]
+    ) -> None:
+        port = self.ports[address] = _Port()
+        while True:
+            await take(await port.receive())
 
     def cut(self, one: str, other: str, both: bool = True) -> None:
         """Partition two nodes silently."""
@@ -202,6 +309,7 @@ class MemoryNetwork:
 
     def heal(self) -> None:
         self.silent.clear()
+        self.frozen.clear()
         self._wake_all()
 
     def _wake_all(self) -> None:
@@ -239,6 +347,7 @@ class MemoryNetwork:
         """Close a node's sockets and listeners, as the kernel does when a process exits."""
         for listener in [li for li in self.listeners.values() if li.address.startswith(f"{node}:")]:
             listener.close()
+            self.ports.pop(listener.address, None)
         for source, target, near, far in self.streams:
             if source == node:
                 near.close()
@@ -250,13 +359,17 @@ class MemoryNetwork:
         self.dials.append((source, address))
         await trio.sleep(max(2 * self.latency(), MIN_DIAL_SECONDS))
         ways = {(source, target), (target, source)}
+        began = trio.current_time()
         while ways & self.silent or not all(self.carries(*w, self.handshake_bytes) for w in ways):
+            is_lost = self.backs_off and any(self.is_cut(*way) for way in ways)
             await self._moved.park()
+            if is_lost:
+                await trio.sleep_until(next_resend(began, FIRST_SYN_RESEND_SECONDS))
         listener = self.listeners.get(address)
         if listener is None:
             raise ConnectionRefusedError(errno.ECONNREFUSED, "connection refused")
         there, back = _Pipe(self, source, target), _Pipe(self, target, source)
-        near, far = MemoryStream(there, back), MemoryStream(back, there)
+        near, far = MemoryStream(there, back, address=address), MemoryStream(back, there)
         self.streams.append((source, target, near, far))
         listener.send.send_nowait(far)
         return near

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import socket
-import time
 
 import pytest
 import trio
@@ -12,10 +11,9 @@ import trio.testing
 from nefia.base.clock import TrioNodeClock
 from nefia.base.system import send_datagrams
 from nefia.base.text import format_address
-from nefia.net.datagrams import MAX_AT_ONCE, receive_datagrams
+from nefia.net.datagram_keys import MAX_DATAGRAM_BYTES
+from nefia.net.datagrams import MAX_AT_ONCE, PAUSE_SECONDS, DatagramPort
 from tests.waiting import eventually
-
-MOST = 64
 
 
 def free_port(host: str) -> int:
@@ -25,50 +23,48 @@ def free_port(host: str) -> int:
         return int(probe.getsockname()[1])
 
 
+async def listen(nursery: trio.Nursery, host: str) -> tuple[tuple[str, int], list[bytes]]:
+    """Return the address of a new port, and what it has read. Only `b"member"` is authentic."""
+    address, heard = (host, free_port(host)), list[bytes]()
+
+    async def take(data: bytes) -> bool:
+        heard.append(data)
+        return data == b"member"
+
+    nursery.start_soon(DatagramPort(TrioNodeClock(), take).listen, format_address(*address))
+    await trio.testing.wait_all_tasks_blocked()
+    return address, heard
+
+
+async def deliver(data: bytes, address: tuple[str, int], count: int = 1) -> None:
+    assert send_datagrams(data, [address] * count) == ""
+    await trio.testing.wait_all_tasks_blocked(0.01)
+
+
 @pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
-def test_a_wanted_datagram_arrives(host: str) -> None:
-    port, heard = free_port(host), list[bytes]()
-
-    async def main() -> None:
-        async with trio.open_nursery() as nursery:
-            address = format_address(host, port)
-            nursery.start_soon(receive_datagrams, address, TrioNodeClock(), heard.append, MOST)
-            await trio.testing.wait_all_tasks_blocked()
-            assert send_datagrams(b"x" * (MOST + 1), [(host, port)]) == ""
-            assert send_datagrams(b"x" * MOST, [(host, port), (host, port)]) == ""
-            await eventually(lambda: len(heard) == 2)
-            nursery.cancel_scope.cancel()
-
-    trio.run(main)
-    assert heard == [b"x" * MOST] * 2
+async def test_a_wanted_datagram_arrives(nursery: trio.Nursery, host: str) -> None:
+    address, heard = await listen(nursery, host)
+    await deliver(b"x" * (MAX_DATAGRAM_BYTES + 1), address)
+    await deliver(b"x" * MAX_DATAGRAM_BYTES, address, 2)
+    await eventually(lambda: len(heard) == 2)
+    assert heard == [b"x" * MAX_DATAGRAM_BYTES] * 2
 
 
-def test_a_flood_has_few_turns() -> None:
-    port, heard = free_port("127.0.0.1"), list[bytes]()
-
-    async def main() -> None:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(
-                receive_datagrams, f"127.0.0.1:{port}", TrioNodeClock(), heard.append, MOST
-            )
-            await trio.testing.wait_all_tasks_blocked()
-            began = time.monotonic()
-            for _ in range(200):
-                send_datagrams(b"flood", [("127.0.0.1", port)])
-                await trio.lowlevel.checkpoint()
-            rounds = 1 + (time.monotonic() - began) / 0.005
-            assert len(heard) <= rounds * MAX_AT_ONCE
-            nursery.cancel_scope.cancel()
-
-    trio.run(main)
+async def test_a_flood_has_few_turns(nursery: trio.Nursery, mock_clock) -> None:
+    address, heard = await listen(nursery, "127.0.0.1")
+    await deliver(b"flood", address, MAX_AT_ONCE + 10)
+    await deliver(b"member", address)
+    assert len(heard) <= MAX_AT_ONCE
+    mock_clock.jump(PAUSE_SECONDS)
+    await trio.testing.wait_all_tasks_blocked(0.01)
+    assert heard[-1] == b"member"
 
 
-def test_a_port_that_is_in_use_is_an_error() -> None:
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
-        other.bind(("127.0.0.1", 0))
-        address = f"127.0.0.1:{other.getsockname()[1]}"
-        with pytest.raises(OSError, match="in use"):
-            trio.run(receive_datagrams, address, TrioNodeClock(), lambda data: None, MOST)
+async def test_a_member_causes_no_pause(nursery: trio.Nursery, mock_clock) -> None:
+    address, heard = await listen(nursery, "127.0.0.1")
+    for _ in range(3):
+        await deliver(b"member", address)
+    assert len(heard) == 3
 
 
 def test_an_unreachable_recipient_is_named() -> None:

@@ -7,7 +7,7 @@ import trio
 from trio.testing import MockClock
 
 from nefia.net.interfaces import PeerTarget
-from nefia.net.link import STABLE_SECONDS
+from nefia.net.lane import STABLE_SECONDS
 from nefia.net.mesh import GOODBYE_SECONDS
 from tests.net.net_driver import Meshes, large
 from tests.waiting import eventually

@@ -12,7 +12,8 @@ from trio.testing import MockClock
 from nefia.net.channel import MAX_QUEUE_FRAMES
 from nefia.net.handshake import Rejection, encode
 from nefia.net.interfaces import MAX_ATTEMPT_SECONDS, PeerTarget
-from nefia.net.link import MAX_BACKOFF_SECONDS, REFRESH_SECONDS
+from nefia.net.lane import MAX_BACKOFF_SECONDS
+from nefia.net.link import REFRESH_SECONDS
 from nefia.raft.messages import AppendEntries, Message, RequestVote, TimeoutNow, VoteReply
 from tests.net.net_driver import LANES, Meshes, Node, connect, large, small
 from tests.waiting import eventually

@@ -15,7 +15,7 @@ import trio
 from nefia.base.errors import PeerUnreachable
 from nefia.base.streams import TcpNetwork, remote_name
 from nefia.net.interfaces import PeerTarget
-from nefia.net.link import STABLE_SECONDS
+from nefia.net.lane import STABLE_SECONDS
 from tests import ROOT
 from tests.net.net_driver import LANES, Node, connect, large, small
 from tests.processes import free_ports

@@ -224,12 +224,21 @@ class Cluster:
     ) -> None:
         try:
             with process.scope:
-                await process.node.run(listeners)
+                await self._run_node(process, listeners)
         except* (DataDamaged, DiskFailed, MachineFailed, NewerFormat, OtherMachine) as group:
             error = first_of(group)
             assert isinstance(error, NefiaError)
             self.failures[process.name] = error
             self.crash(process.name)
+
+    async def _run_node(self, process: Process, listeners: Sequence[Any]) -> None:
+        async def take(data: bytes) -> None:
+            await process.runs()
+            await process.node.udp_port.take(data)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.net.receive_datagrams, listeners[0].address, take)
+            await process.node.run(listeners)
 
     async def run_in(self, process: Process, run: Callable[[], Awaitable[None]]) -> None:
         """Run a part of the daemon besides the node, until it returns or the process dies."""
@@ -352,6 +361,7 @@ class Cluster:
         # This wakes all streams. Those that are still partitioned go back to sleep.
         self.net.heal()
         self.net.silent |= self._cuts | silent
+        self.net.frozen |= silent - self._cuts
 
     # Clients.
 

@@ -80,12 +80,14 @@ async def test_a_node_that_receives_no_greeting_reports_it(proofs: FenceProofs) 
     assert "UDP from n1" in proofs.warning
 
 
-async def test_a_port_that_is_taken_is_reported_and_waited_for(proofs: FenceProofs) -> None:
+async def test_a_port_that_is_taken_is_reported_and_waited_for(
+    cluster: Cluster, proofs: FenceProofs
+) -> None:
     async with trio.open_nursery() as nursery:
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
             other.bind(("127.0.0.1", 0))
             address = other.getsockname()
-            nursery.start_soon(proofs.listen, f"127.0.0.1:{address[1]}")
+            nursery.start_soon(cluster.up["n2"].node.udp_port.listen, f"127.0.0.1:{address[1]}")
             await trio.sleep(GREETING_SECONDS / 4)
             assert "in use" in proofs.warning
         await trio.sleep(GREETING_SECONDS)

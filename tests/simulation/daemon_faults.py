@@ -19,6 +19,7 @@ from tests.storage.memory_store import Disk
 BUSY_STEPS = 30
 """A fault strikes up to this many scheduler rounds after its time has come."""
 HOUR_MS = 3_600_000
+SLOW_LOSS = 0.05
 SLOW_FACTOR = 20.0
 CALM_DELAY = 0.005
 """The longest message delay between healed nodes, as a fraction of the heartbeat timeout."""
@@ -243,9 +244,10 @@ class Faults:
     def _slow_network(self) -> None:
         network, scenario = self.world.network, self.world.scenario
         network.jitter_seconds = SLOW_FACTOR * (scenario.delay + scenario.jitter)
+        network.loss = SLOW_LOSS if scenario.backs_off else 0.0
 
         def over() -> None:
-            network.jitter_seconds = scenario.jitter
+            network.jitter_seconds, network.loss = scenario.jitter, 0.0
 
         self._later(self.random.uniform(0.5, 5.0), over)
 
@@ -288,6 +290,7 @@ class Faults:
         longest = world.scenario.options.heartbeat_timeout * CALM_DELAY
         world.network.delay_seconds = min(world.network.delay_seconds, longest)
         world.network.jitter_seconds = min(world.scenario.jitter, longest)
+        world.network.loss = 0.0
         world.apply_blocks()
 
     def _end_faults_of(self, name: str) -> None:

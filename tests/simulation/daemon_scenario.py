@@ -62,6 +62,7 @@ class Scenario:
     * `lost_write_chance`: the chance that a crash loses a write in flight.
     * `block_bytes`: the block size of snapshot transfers.
     * `stall_chance`: the chance that a node freezes while its services are being stopped.
+    * `backs_off`: connections stay silent after a partition, as those of TCP do.
     """
 
     seed: int
@@ -83,6 +84,8 @@ class Scenario:
     block_bytes: int
     stall_chance: float
     wall_jumps: bool = True
+    backs_off: bool = False
+    blocks_udp: bool = False
 
 
 def draw(seed: int, seconds: float) -> Scenario:
@@ -129,4 +132,6 @@ def draw(seed: int, seconds: float) -> Scenario:
         block_bytes=random.choice([100, 500, BLOCK_BYTES]),
         stall_chance=random.choice([0.0, 0.3, 0.6]),
         workers=random.choice([0, 0, 3]),
+        backs_off=random.random() < 0.5,
+        blocks_udp=random.random() < 0.2,
     )

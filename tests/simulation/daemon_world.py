@@ -122,6 +122,7 @@ class World(Cluster):
         self.network = MemoryNetwork(
             Random(f"network {scenario.seed}"), scenario.delay, scenario.jitter
         )
+        self.network.backs_off, self.network.blocks_udp = scenario.backs_off, scenario.blocks_udp
         self.net = self.network
         self.names = [f"n{number + 1}" for number in range(scenario.size)]
         self.addresses = {name: f"{name}:9700" for name in self.names}
@@ -233,7 +234,7 @@ class World(Cluster):
         NODE.set(process.name)
         try:
             with process.scope:
-                await process.node.run(listeners)
+                await self._run_node(process, listeners)
         except* (DiskFailed, DataDamaged, MemoryError):
             self.journal.record(process.name, "ends, to read its disk anew")
             self.journal.count("nodes ended by a failed disk")

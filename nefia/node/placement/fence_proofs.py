@@ -10,62 +10,39 @@ from __future__ import annotations
 
 from collections import deque
 
-import structlog
 import trio
 
-from nefia.base.clock import NodeClock, sleep
-from nefia.base.commitment import COMMITMENT_CHARACTERS, SECRET_BYTES, commitment_of
+from nefia.base.clock import NodeClock
+from nefia.base.commitment import SECRET_BYTES, commitment_of
 from nefia.base.text import format_duration
-from nefia.net.datagrams import receive_datagrams
+from nefia.net.datagrams import DatagramPort
 from nefia.node.replication.replica import Replica
 
 GREETING_SECONDS = 10.0
 """How often a leader sends its commitment to the other members."""
 SILENCE_SECONDS = 3.5 * GREETING_SECONDS
 """After this long without a greeting, a proof would not arrive either."""
-BIND_AGAIN_SECONDS = 1.0
 MAX_EARLY = 16
 """The limit on secrets that match no known commitment. Their commitment may be logged but not
 applied yet."""
 
-_log = structlog.get_logger("nefia.node")
-
 
 class FenceProofs:
-    """Listens for greetings and secrets."""
+    """Takes the greetings and secrets that arrive at `port`."""
 
-    def __init__(self, replica: Replica, clock: NodeClock) -> None:
+    def __init__(self, replica: Replica, clock: NodeClock, port: DatagramPort) -> None:
         self._replica = replica
         self._clock = clock
         self._greeted_at = clock.now()
-        self._problem = ""
-        """Why the UDP port cannot be bound, or ""."""
+        self._port = port
         self._proven = ""
         """The newest commitment whose secret has arrived. Junk datagrams cannot displace it."""
         self._early: deque[str] = deque(maxlen=MAX_EARLY)
         """The hashes of the latest secrets that matched no commitment when they arrived."""
         self._arrived = trio.Event()
 
-    async def listen(self, bind_addr: str) -> None:
-        """Receive datagrams until cancelled. Binding the port is retried until it succeeds."""
-        while True:
-            try:
-                await receive_datagrams(
-                    bind_addr,
-                    self._clock,
-                    self.on_datagram,
-                    max(COMMITMENT_CHARACTERS, SECRET_BYTES),
-                )
-            except OSError as error:
-                problem = f"cannot bind UDP {bind_addr}: {error.strerror or error}"
-                if problem != self._problem:
-                    _log.warning("no_proofs", reason=problem)
-                self._problem = problem
-            await sleep(self._clock, BIND_AGAIN_SECONDS)
-
     def on_datagram(self, data: bytes) -> None:
         """Process a datagram from any sender."""
-        self._problem = ""
         commitment = self._replica.applier.machine.service_lease.commitment
         if commitment and data == commitment.encode():
             self._greeted_at = self._clock.now()
@@ -92,11 +69,14 @@ class FenceProofs:
             return ""
         now = self._clock.now()
         tenure_seconds = (self._replica.cluster_ms(now) - service_lease.acquired_ms) / 1000
-        if self._problem:
-            why = self._problem
+        if self._port.problem:
+            why = self._port.problem
         elif min(now - self._greeted_at, tenure_seconds) > SILENCE_SECONDS:
             why = f"UDP from {raft.leader_id} to this node's Raft port does not arrive"
         else:
             return ""
         wait = format_duration(raft.options.heartbeat_timeout)
-        return f"{why}, so after a crash of the leader services wait up to {wait} here"
+        return (
+            f"{why}, so a brief network interruption may cause a failover, and after a crash of "
+            f"the leader services wait up to {wait} here"
+        )
