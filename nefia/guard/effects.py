@@ -13,7 +13,8 @@ Three fields recur:
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from itertools import count
 from typing import TypeAlias
 
 from attrs import define, field, frozen
@@ -69,7 +70,10 @@ class Kill:
 
 @frozen
 class KillAll:
-    """Send SIGKILL to all descendants of the guard, whichever run they belong to."""
+    """Send SIGKILL to all descendants of the guard, even to those of no known run."""
+
+    spared: frozenset[int] = frozenset()
+    """The runs whose processes are left alone, because they have another deadline."""
 
 
 @frozen
@@ -91,11 +95,12 @@ class FenceResources:
 
 @frozen
 class RenewLease:
-    """Call `Plan.renew` with the end of the lease, and then `Plan.maintain`."""
+    """Call `Plan.renew`, and then `Plan.maintain`."""
 
     run: int
     plan: Plan
     lease_end: float
+    extension: float
 
 
 @frozen
@@ -164,6 +169,10 @@ class Census:
     def has(self, run: int) -> bool:
         return run in self.running or run in self.present
 
+    def without(self, runs: frozenset[int]) -> Census:
+        running, present = self.running - runs, self.present - runs
+        return Census(running, present, self.has_unattributed, self.pending - runs)
+
 
 @define(eq=False)
 class EffectQueue:
@@ -175,6 +184,8 @@ class EffectQueue:
     """A daemon is connected. Without one, messages are dropped."""
     census_at: float = math.inf
     """The time at which the next census is due."""
+    numbers: Iterator[int] = field(factory=lambda: count(1))
+    """The numbers of runs and steps."""
     _census_pause: float = FIRST_CENSUS_PAUSE_SECONDS
     _effects: list[Effect] = field(factory=list)
 

@@ -57,7 +57,7 @@ class Configure(_Message, frozen=True, tag="configure"):
 
 
 class Begin(_Message, frozen=True, tag="begin"):
-    """Begin a tenure."""
+    """Begin a tenure. After a lapse it may be of the same term, and takes the kept services."""
 
     seq: int
     term: int
@@ -74,7 +74,7 @@ class Recipients(_Message, frozen=True, tag="recipients"):
 
 
 class Renew(_Message, frozen=True, tag="renew"):
-    """Extend the lease. The guard answers with `LeaseHeld`, unless the tenure has ended."""
+    """Extend the lease. The guard answers with `LeaseHeld`, unless it is too late for that."""
 
     lease_end: float
 
@@ -86,6 +86,8 @@ class End(_Message, frozen=True, tag="end"):
     reason: str
     force: bool = False
     """Fence now, even if a graceful stop has begun, because a successor may already serve."""
+    is_lapse: bool = False
+    """Act as if the lease had run out: keep what can be kept, and let the term begin again."""
 
 
 class HubFacts(Struct, frozen=True, forbid_unknown_fields=True, gc=False):
@@ -204,22 +206,25 @@ class Gone(_Message, frozen=True, tag="gone"):
 
 
 class Ending(_Message, frozen=True, tag="ending"):
-    """The tenure has ended, and all services are being stopped."""
+    """The tenure has ended, and all services but the kept ones are being stopped."""
 
     reason: str
     leaving: bool
     """The guard is going to exit."""
+    kept: tuple[str, ...] = ()
+    """The services that go on for now. If they have to stop too, another `Ending` follows."""
 
 
 class Fenced(_Message, frozen=True, tag="fenced"):
-    """The tenure's services are gone, or have been fenced. Only the clean-up remains."""
+    """The services that `Ending` was for are gone, or fenced. Only their clean-up remains."""
 
 
 class Over(_Message, frozen=True, tag="over"):
-    """The guard runs nothing any more."""
+    """The guard runs nothing any more but the kept services, so a tenure may begin."""
 
     seq: int
     """The `seq` of the last `Configure`, `Begin` or `End` that the guard had received."""
+    kept: tuple[str, ...] = ()
 
 
 class FencingSupport(Struct, frozen=True, forbid_unknown_fields=True, gc=False):

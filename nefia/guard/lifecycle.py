@@ -15,7 +15,6 @@ import math
 from collections import deque
 from collections.abc import Iterable, Mapping
 from enum import Enum
-from itertools import count
 
 from attrs import define, field, frozen
 
@@ -126,16 +125,18 @@ class Lifecycle:
 
 
 class Lifecycles:
-    """The services that are not gone yet."""
+    """A set of services that share a lease, and that are not gone yet."""
 
     def __init__(self, out: EffectQueue) -> None:
         self.lease_end = -math.inf
         """Nothing may be started from this time on. It is -infinity outside a tenure."""
+        self.extension = 0.0
+        """The seconds by which a lease in the kernel outlasts `lease_end`."""
         self.cleaning_waits = False
         """No clean-up may begin, because all services are being ended together."""
         self._services: dict[str, Lifecycle] = {}
         self._out = out
-        self._numbers = count(1)
+        self._numbers = out.numbers
 
     def __bool__(self) -> bool:
         return bool(self._services)
@@ -143,6 +144,10 @@ class Lifecycles:
     @property
     def names(self) -> list[str]:
         return list(self._services)
+
+    @property
+    def runs(self) -> frozenset[int]:
+        return frozenset(service.run for service in self._services.values())
 
     @property
     def plans(self) -> list[Plan]:
@@ -167,6 +172,15 @@ class Lifecycles:
         """Return the plans of the services that await a census, by run."""
         services = self._services.values()
         return {service.run: service.plan for service in services if service.awaits_census}
+
+    def keepable(self) -> list[str]:
+        """Return the names of the running services that the kernel would silence in time."""
+        return [name for name, plan in self.running.items() if plan.has_kernel_lease()]
+
+    def move_to(self, other: Lifecycles, names: Iterable[str]) -> None:
+        """Hand these services over, in whichever phase they are."""
+        for name in names:
+            other._services[name] = self._services.pop(name)
 
     def forget_requests(self) -> None:
         for service in self._services.values():
@@ -370,7 +384,7 @@ class Lifecycles:
 
     def _renew(self, service: Lifecycle) -> None:
         if service.needs_lease and self.lease_end > self._out.now:
-            self._out.add(RenewLease(service.run, service.plan, self.lease_end))
+            self._out.add(RenewLease(service.run, service.plan, self.lease_end, self.extension))
 
     def _stop(self, service: Lifecycle, deadline: float, reason: str) -> None:
         """Stop gracefully until `deadline`. An aborted start skips the plan's `stop` steps."""

@@ -262,8 +262,8 @@ class GuardLoop:
                 self._notifier.set_peers(addresses)
             case Begin(seq, term, lease_end, stop_budget):
                 machine.begin(now, seq, term=term, lease_end=lease_end, stop_budget=stop_budget)
-            case End(seq, reason, force):
-                machine.end(now, seq, reason, force=force)
+            case End(seq, reason, force, is_lapse):
+                machine.end(now, seq, reason, force=force, is_lapse=is_lapse)
             case Start():
                 self._start(message)
             case Finish(seq, name):
@@ -359,15 +359,15 @@ class GuardLoop:
                 self._children.send(signal.SIGTERM, run)
             case Kill(run):
                 self._children.kill(run)
-            case KillAll():
-                self._children.kill_all()
+            case KillAll(spared):
+                self._children.kill_all(spared)
             case SetKillTimer(when):
                 self._kill_timer.set(when)
                 self._watchdog.set(when)
             case FenceResources():
                 self._fence(effect)
-            case RenewLease(_, plan, lease_end):
-                self._renew(plan, lease_end)
+            case RenewLease(_, plan, lease_end, extension):
+                self._renew(plan, lease_end, extension)
             case TakeCensus(plans):
                 self._machine.seen(boottime(), self._census(plans))
             case SendProof(secret):
@@ -480,9 +480,9 @@ class GuardLoop:
         except (NefiaError, OSError) as error:
             return {"error": str(error)}
 
-    def _renew(self, plan: Plan, lease_end: float) -> None:
+    def _renew(self, plan: Plan, lease_end: float, extension: float) -> None:
         try:
-            plan.renew(lease_end)
+            plan.renew(lease_end, extension)
             if plan.maintain and plan.lock:
                 workers.submit_once(plan.lock, plan.maintain)
         except OSError as error:

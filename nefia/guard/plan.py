@@ -59,7 +59,7 @@ def _never() -> bool:
     return False
 
 
-def _no_lease(_end: float) -> None:
+def _no_lease(_end: float, _extension: float) -> None:
     pass
 
 
@@ -100,9 +100,12 @@ class Plan:
     """Clean-up steps, always the last. If the tenure's end interrupts them, they begin again."""
     is_present: Callable[[], bool] = _never
     """Returns True while something other than a process is left."""
-    renew: Callable[[float], None] = _no_lease
-    """Gets the end of the lease after each step of the start and at each renewal, so that the
-    kernel can enforce it."""
+    renew: Callable[[float, float], None] = _no_lease
+    """Gets the end of the lease and its extension in seconds, after each step of the start and at
+    each renewal. The kernel is to silence the service when both have passed."""
+    has_kernel_lease: Callable[[], bool] = _never
+    """Returns True if the kernel holds that lease now, so that the service may use the extension.
+    It must not raise."""
     maintain: Callable[[], None] | None = None
     """Is called after `renew`, to put back what others have removed. It must not raise."""
     lock: KernelLock | None = None

@@ -4,7 +4,7 @@ The loop calls an input method with the current time, then calls `take` and perf
 order. `deadline` says when `tick` is due. These rules hold for any order of events:
 
 * A step that starts something begins only before the lease ends.
-* A daemon cannot begin the same term twice, nor an older term.
+* A daemon cannot begin an older term. It can begin the same term again only after a lapse.
 * Half of the stop budget after the tenure's end, all that is left is fenced. The tenure ends with
   the lease, or earlier if the daemon says so or disconnects. A daemon that has heard of a later
   term has it fenced at once.
@@ -12,12 +12,17 @@ order. `deadline` says when `tick` is due. These rules hold for any order of eve
 * The tenure is over, and another may begin, only when a census finds nothing, not even a call that
   still waits in the kernel.
 * Its secret is sent only then, and only once the daemon's process has ended (`fence_proof`).
+
+A tenure that ends only because its lease ran out has **lapsed**. The running services that have a
+lease in the kernel are then **kept**. They get a stage of their own, to which the same rules apply
+with a longer lease and a shorter stop budget (`extension_of`). Renewals prolong that stage, and
+start nothing. A new tenure of the same term takes its services back; any other end stops them.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 
 from attrs import define
 
@@ -34,17 +39,29 @@ FENCE_TAKES = 0.25
 frozen guard has to take effect."""
 LEFTOVERS_SECONDS = 10.0
 """The time limit for removing one service's leftovers."""
+KEPT_BUDGET = 0.2
+"""The stop budget of kept services, in seconds. It is the least that any process may have."""
+LEASE_ENDED = "the lease has ended"
+
+
+def extension_of(stop_budget: float) -> float:
+    """Return for how long after the lease a service is kept. It has the rest of the budget."""
+    return max(0.0, round(stop_budget - KEPT_BUDGET, 6))
 
 
 @define(eq=False)
-class _Tenure:
-    """The current tenure, from `begin` until nothing of it is left."""
+class _Stage:
+    """Services that end together: those of a tenure, or those kept after it.
 
+    It lasts until nothing of them is left.
+    """
+
+    services: Lifecycles
     term: int
     lease_end: float
     stop_budget: float
     fence_at: float = math.inf
-    """The time at which services are fenced. It is infinity until the tenure ends."""
+    """The time at which services are fenced. It is infinity until the stage ends."""
     is_fenced: bool = False
     """The services have been fenced, or were gone before."""
     is_cleaning: bool = False
@@ -61,16 +78,16 @@ class _Tenure:
         return math.inf if self.is_fenced else self.fence_at
 
     @property
-    def kill_timer(self) -> SetKillTimer:
+    def kill_at(self) -> float:
         """The time at which the kernel is to kill the guard.
 
         A guard that has not noticed the lease's end when the fence is due is frozen. A guard that
         has noticed it gets the time to fence.
         """
         if self.is_fenced:
-            return SetKillTimer(math.inf)
+            return math.inf
         part = FENCE_AT + FENCE_TAKES if self.has_ended else FENCE_AT
-        return SetKillTimer(self.lease_end + part * self.stop_budget)
+        return self.lease_end + part * self.stop_budget
 
 
 class TenureMachine:
@@ -83,7 +100,12 @@ class TenureMachine:
         """The guard has been told to exit."""
         self._out = EffectQueue(now)
         self._services = Lifecycles(self._out)
-        self._tenure: _Tenure | None = None
+        """The services of the tenure, or the leftovers that are being removed."""
+        self._tenure: _Stage | None = None
+        self._kept: _Stage | None = None
+        """It exists only after the tenure has ended, and may outlast it."""
+        self._has_lapsed = False
+        """The newest term has ended by a lapse and by nothing else, so it may begin again."""
         self._proof = TenureProof(new_secret)
         self._pending_removal: Mapping[str, Plan] | None = None
         """Leftovers to remove once nothing runs."""
@@ -95,8 +117,8 @@ class TenureMachine:
     @property
     def deadline(self) -> float:
         """The time at which `tick` is due, or infinity."""
-        tenure = self._tenure.due if self._tenure else math.inf
-        return min(tenure, self._services.due, self._out.census_at, self._proof.due)
+        dues = [each.due for each in self._stages] + [each.due for each in self._all_services]
+        return min(*dues, self._out.census_at, self._proof.due)
 
     @property
     def lease_end(self) -> float:
@@ -106,16 +128,16 @@ class TenureMachine:
     @property
     def running(self) -> dict[str, Plan]:
         """The plans of the services that are ready, by name."""
-        return self._services.running
+        return {name: plan for each in self._all_services for name, plan in each.running.items()}
 
     @property
     def plans(self) -> list[Plan]:
         """The plans of all services that are not gone."""
-        return self._services.plans
+        return [plan for each in self._all_services for plan in each.plans]
 
     @property
     def is_idle(self) -> bool:
-        return self._tenure is None and not self._services
+        return not (self._stages or self._services)
 
     @property
     def may_exit(self) -> bool:
@@ -125,6 +147,22 @@ class TenureMachine:
     def take(self) -> list[Effect]:
         """Return the effects since the last call."""
         return self._out.take()
+
+    @property
+    def _stages(self) -> list[_Stage]:
+        return [each for each in (self._tenure, self._kept) if each]
+
+    @property
+    def _all_services(self) -> list[Lifecycles]:
+        return [self._services, self._kept.services] if self._kept else [self._services]
+
+    @property
+    def _is_over(self) -> bool:
+        """True if nothing is left, except for kept services that go on."""
+        return not (self._tenure or self._services or (self._kept and self._kept.has_ended))
+
+    def _holder_of(self, name: str) -> Lifecycles:
+        return next((each for each in self._all_services if name in each.names), self._services)
 
     # Inputs from the daemon.
 
@@ -145,7 +183,8 @@ class TenureMachine:
         """End the tenure, since nothing renews the lease without a daemon."""
         self._advance_time(now)
         self._out.connected = False
-        self._services.forget_requests()
+        for services in self._all_services:
+            services.forget_requests()
         self._end("the daemon has gone")
 
     def daemon_ended(self, now: float) -> None:
@@ -160,34 +199,41 @@ class TenureMachine:
         self._last_seq = seq
         refusal = self._why_not_begin(term, lease_end)
         if not refusal:
-            self.newest_term = term
-            self._tenure = _Tenure(term, lease_end, stop_budget)
-            self._out.add(self._tenure.kill_timer)
-            self._services.lease_end = lease_end
+            self.newest_term, self._has_lapsed = term, False
+            self._tenure = _Stage(self._services, term, lease_end, stop_budget)
+            if kept := self._kept:
+                kept.services.move_to(self._services, kept.services.names)
+                self._kept = None
+            self._services.extension = extension_of(stop_budget)
+            self._prolong(self._tenure, lease_end)
             self._out.log("tenure_begins", term=term)
             self._out.send(Pledged(self._proof.tenure_begins()))
         self._out.answer(seq, refusal)
 
     def renew(self, now: float, lease_end: float) -> None:
         self._advance_time(now)
-        tenure = self._tenure
-        if tenure is None or tenure.has_ended or lease_end > now + MAX_LEASE_SECONDS:
+        stage = next((each for each in self._stages if not each.has_ended), None)
+        if stage is None or lease_end > now + MAX_LEASE_SECONDS:
             return
-        if lease_end > tenure.lease_end:
-            tenure.lease_end = self._services.lease_end = lease_end
-            self._out.add(tenure.kill_timer)
-            self._services.renew()
-        self._out.send(LeaseHeld(tenure.lease_end))
+        if lease_end > stage.services.lease_end:
+            self._prolong(stage, lease_end)
+        self._out.send(LeaseHeld(stage.services.lease_end))
 
-    def end(self, now: float, seq: int, reason: str, *, force: bool = False) -> None:
+    def end(
+        self, now: float, seq: int, reason: str, *, force: bool = False, is_lapse: bool = False
+    ) -> None:
         self._advance_time(now)
         self._last_seq = seq
         self._proof.discard()  # A daemon that can say this can also commit `released`.
-        self._end(reason)
-        if force and self._tenure is not None and not self._tenure.is_fenced:
-            self._fence_all(self._tenure)
-        if self.is_idle:
-            self._out.send(Over(seq))
+        if is_lapse:
+            self._lapse(reason)
+        else:
+            self._end(reason)
+        for stage in self._stages:
+            if force and not stage.is_fenced:
+                self._fence_all(stage)
+        if self._is_over:
+            self._report_over()
 
     def start(self, now: float, seq: int, spec: ServiceSpec) -> None:
         self._advance_time(now)
@@ -200,22 +246,22 @@ class TenureMachine:
     def stop(self, now: float, seq: int, name: str, reason: str) -> None:
         """Stop one service gracefully."""
         self._advance_time(now)
-        self._services.stop(seq, name, reason)
+        self._holder_of(name).stop(seq, name, reason)
 
     def fence(self, now: float, name: str) -> None:
         self._advance_time(now)
-        self._services.fence(name)
+        self._holder_of(name).fence(name)
 
     def clean(self, now: float, seq: int, plans: Mapping[str, Plan]) -> None:
         """Remove an earlier guard's leftovers of these services.
 
-        The removal waits until no tenure is left. A later call replaces one that still waits.
+        The removal waits until no service is left. A later call replaces one that still waits.
         """
         self._advance_time(now)
         self._last_seq = seq
         self._pending_removal = plans
-        if self.is_idle:
-            self._clean()
+        if self._is_over:
+            self._report_over()
 
     def shut_down(self, now: float, reason: str) -> None:
         """End all services; see `may_exit`."""
@@ -234,7 +280,8 @@ class TenureMachine:
         """Note that a step or a process has ended. `detail` says how."""
         self._advance_time(now)
         self._out.census_soon()
-        self._services.done(number, failed=failed, detail=detail)
+        for services in self._all_services:
+            services.done(number, failed=failed, detail=detail)
 
     def reaped(self, now: float) -> None:
         """Note the end of something without a number: an indirect descendant, or a fence's call."""
@@ -244,16 +291,21 @@ class TenureMachine:
     def seen(self, now: float, census: Census) -> None:
         """Take the result of `TakeCensus`."""
         self._advance_time(now)
-        was_idle = self.is_idle
-        self._services.seen(census)
-        self._close_tenure(census)
-        if self.is_idle and not was_idle:
-            self._clean()
+        was_over = self._is_over
+        for services in self._all_services:
+            services.seen(census)
+        if self._kept and not self._kept.services:
+            self._stop(self._kept, "no kept service is left")
+        for stage in self._stages:
+            self._close(stage, census.without(self._runs_outside(stage)))
+        if self._is_over and not was_over:
+            self._report_over()
 
     def tick(self, now: float) -> None:
         """Do whatever is due."""
         self._advance_time(now)
-        self._services.tick()
+        for services in self._all_services:
+            services.tick()
         if now >= self._out.census_at:
             self._request_census()
         if now >= self._proof.due:
@@ -266,9 +318,12 @@ class TenureMachine:
         self._out.now = now
         tenure = self._tenure
         if tenure and not tenure.has_ended and now >= tenure.lease_end:
-            self._end("the lease has ended")
-        if tenure and not tenure.is_fenced and now >= tenure.fence_at:
-            self._fence_all(tenure)
+            self._lapse(LEASE_ENDED)
+        if self._kept and now >= self._kept.lease_end:
+            self._stop(self._kept, LEASE_ENDED)
+        for stage in self._stages:
+            if not stage.is_fenced and now >= stage.fence_at:
+                self._fence_all(stage)
 
     # The tenure.
 
@@ -280,59 +335,110 @@ class TenureMachine:
             return "there is no daemon"
         if self._tenure is not None:
             return f"term {self._tenure.term} is not over yet"
+        if self._kept and (self._kept.has_ended or term != self._kept.term):
+            return f"the kept services of term {self._kept.term} are not gone yet"
         if self._services:
             return f"the leftovers of {', '.join(self._services.names)} are being removed"
-        if term <= self.newest_term:
+        if term < self.newest_term or (term == self.newest_term and not self._has_lapsed):
             return f"term {self.newest_term} has begun since"
         if not 0.0 < ahead <= MAX_LEASE_SECONDS:
             return f"its lease ends {ahead:.3f} s from now"
         return ""
 
-    def _end(self, reason: str) -> None:
-        """End the tenure: stop all services together, and set the time of the fence."""
-        tenure = self._tenure
+    def _prolong(self, stage: _Stage, lease_end: float) -> None:
+        extension = stage.services.extension if stage is self._kept else 0.0
+        stage.services.lease_end, stage.lease_end = lease_end, lease_end + extension
+        self._set_kill_timer()
+        stage.services.renew()
+
+    def _set_kill_timer(self) -> None:
+        self._out.add(SetKillTimer(min(each.kill_at for each in self._stages)))
+
+    def _lapse(self, reason: str) -> None:
+        """End the tenure, but keep the services that the kernel silences in time."""
+        tenure, extension = self._tenure, self._services.extension
         if tenure is None or tenure.has_ended:
             return
-        ended_at = min(self._out.now, tenure.lease_end)
-        tenure.fence_at = ended_at + FENCE_AT * tenure.stop_budget
-        self._out.add(tenure.kill_timer)
-        self._services.lease_end = -math.inf
-        self._out.log("tenure_ends", term=tenure.term, reason=reason)
-        self._out.send(Ending(reason, self.leaving))
-        self._services.stop_all(tenure.fence_at, reason)
+        self._has_lapsed = True
+        names = self._services.keepable() if extension else []
+        if names:
+            kept = Lifecycles(self._out)
+            kept.lease_end, kept.extension = tenure.lease_end, extension
+            self._services.move_to(kept, names)
+            self._kept = _Stage(kept, tenure.term, tenure.lease_end + extension, KEPT_BUDGET)
+            self._out.log("services_kept", term=tenure.term, services=names)
+        self._stop(tenure, reason, names)
+
+    def _end(self, reason: str) -> None:
+        """End the term for good."""
+        self._has_lapsed = False
+        for stage in self._stages:
+            self._stop(stage, reason)
+
+    def _stop(self, stage: _Stage, reason: str, kept: Sequence[str] = ()) -> None:
+        """End a stage: stop all its services together, and set the time of the fence."""
+        if stage.has_ended:
+            return
+        ended_at = min(self._out.now, stage.lease_end)
+        stage.fence_at = ended_at + FENCE_AT * stage.stop_budget
+        self._set_kill_timer()
+        stage.services.lease_end = -math.inf
+        event = "tenure_ends" if stage is self._tenure else "kept_services_end"
+        self._out.log(event, term=stage.term, reason=reason)
+        self._out.send(Ending(reason, self.leaving, tuple(kept)))
+        stage.services.stop_all(stage.fence_at, reason)
         self._out.census_soon()
 
-    def _fence_all(self, tenure: _Tenure) -> None:
-        tenure.is_fenced = True
-        self._out.add(KillAll())
-        left = self._services.fence_all()
-        self._out.add(tenure.kill_timer)
-        self._out.send(Fenced())
+    def _runs_outside(self, stage: _Stage) -> frozenset[int]:
+        others = (each for each in self._all_services if each is not stage.services)
+        return frozenset(run for each in others for run in each.runs)
+
+    def _kill_all(self, stage: _Stage) -> None:
+        self._out.add(KillAll(spared=self._runs_outside(stage)))
+
+    def _fence_all(self, stage: _Stage) -> None:
+        self._kill_all(stage)
+        left = stage.services.fence_all()
+        self._note_fenced(stage)
         if left:
-            self._out.log("fenced", term=tenure.term, services=left)
+            self._out.log("fenced", term=stage.term, services=left)
 
-    def _close_tenure(self, census: Census) -> None:
-        """Begin the clean-up once all services are gone, and close the tenure after it."""
-        tenure = self._tenure
-        if tenure is None or not tenure.has_ended:
+    def _note_fenced(self, stage: _Stage) -> None:
+        stage.is_fenced = True
+        self._set_kill_timer()
+        if all(each.is_fenced for each in self._stages if each.has_ended):
+            self._out.send(Fenced())
+
+    def _close(self, stage: _Stage, census: Census) -> None:
+        """Begin the clean-up once all of a stage's services are gone, and close it after that."""
+        if not stage.has_ended:
             return
-        if not tenure.is_cleaning and self._services.all_fenced and census.is_empty:
-            if not tenure.is_fenced:
-                self._out.send(Fenced())
-            tenure.is_cleaning = tenure.is_fenced = True
-            self._out.add(tenure.kill_timer)
-            self._services.clean_up_all()
+        if not stage.is_cleaning and stage.services.all_fenced and census.is_empty:
+            if not stage.is_fenced:
+                self._note_fenced(stage)
+            stage.is_cleaning = True
+            stage.services.clean_up_all()
             self._out.census_soon()
-        elif not self._services and census.is_empty:
-            self._out.log("tenure_over", term=tenure.term)
-            self._proof.tenure_over(self._out.now)
-            self._tenure = None
-        elif tenure.is_fenced and not (tenure.is_cleaning and self._services):
-            self._out.add(KillAll())  # A clean-up may have left unattributed processes.
+        elif not stage.services and census.is_empty:
+            self._forget(stage)
+        elif stage.is_fenced and not (stage.is_cleaning and stage.services):
+            self._kill_all(stage)  # A clean-up may have left unattributed processes.
 
-    def _clean(self) -> None:
-        """Begin the pending removal of leftovers. Without one, send `Over`."""
-        assert self.is_idle
+    def _forget(self, stage: _Stage) -> None:
+        if stage is self._kept:
+            self._kept = None
+        else:
+            self._tenure = None
+        if not self._stages:
+            self._out.log("tenure_over", term=stage.term)
+            self._proof.tenure_over(self._out.now)
+
+    def _report_over(self) -> None:
+        """Send `Over`, unless a pending removal of leftovers can begin."""
+        assert self._is_over
+        if self._kept:
+            self._out.send(Over(self._last_seq, tuple(self._kept.services.names)))
+            return
         plans, self._pending_removal = self._pending_removal, None
         if plans:
             self._services.clean(plans, LEFTOVERS_SECONDS)
@@ -341,8 +447,8 @@ class TenureMachine:
 
     def _request_census(self) -> None:
         """Ask for a census if anything waits for one."""
-        waiting = self._services.waiting()
-        if waiting or (self._tenure and self._tenure.has_ended):
+        waiting = {run: plan for each in self._all_services for run, plan in each.waiting().items()}
+        if waiting or any(each.has_ended for each in self._stages):
             self._out.census_later()
             self._out.add(TakeCensus(waiting))
         else:

@@ -10,8 +10,11 @@ from attrs import frozen
 from nefia.config import EXTERNAL_KINDS
 from nefia.config.validation.cluster import MIN_STOP_BUDGET, needs_nftables
 from nefia.guard.ipc import FencingSupport
-from nefia.guard.state_machine import FENCE_AT, FENCE_TAKES
+from nefia.guard.kinds.virtual_ip.service import EXPIRY_SECONDS
+from nefia.guard.state_machine import FENCE_AT, FENCE_TAKES, KEPT_BUDGET, extension_of
 
+KEPT_KINDS = ("address", "wireguard")
+"""The kinds of service that the guard keeps after a lapse, if nftables holds their lease."""
 SYSTEMD_SECONDS = 0.1
 """The time allowed for systemd to notice the guard's death and to act on it."""
 NFTABLES_SECONDS = 0.02
@@ -20,8 +23,6 @@ NFTABLES_NEEDED = (
     f"which a stop budget below {MIN_STOP_BUDGET * 1000:g} ms needs; make nftables work on this "
     "node, or raise heartbeat_timeout"
 )
-EXPIRY_SECONDS = 1.0
-"""The kernel removes an address up to this long after its lifetime has run out."""
 OK, MISSING, TOO_SLOW = "ok", "missing", "too_slow"
 
 
@@ -83,6 +84,9 @@ def _mechanisms(
     if kind not in EXTERNAL_KINDS:
         yield Mechanism("daemon", force)  # It runs in the daemon, and freezes or dies with that.
         return
+    extension = extension_of(budget) if detail.get("lease_in_kernel") else 0.0
+    if extension:
+        force = extension + FENCE_AT * KEPT_BUDGET
     yield Mechanism("guard", force, needs_guard=True)
     if kind in ("command", "hook", "systemd"):
         yield Mechanism("cgroup", force, means.no_cgroup, needs_guard=True)
@@ -96,7 +100,7 @@ def _mechanisms(
         yield Mechanism("fence_unit", killed + SYSTEMD_SECONDS)
     if "lease_in_kernel" in detail:
         missing = "" if detail["lease_in_kernel"] else "nftables holds no lease; see the log"
-        yield Mechanism("nftables", NFTABLES_SECONDS, missing)
+        yield Mechanism("nftables", extension + NFTABLES_SECONDS, missing)
     if detail.get("lifetime_s"):
         yield Mechanism("lifetime", detail["lifetime_s"] + EXPIRY_SECONDS)
 

@@ -2,7 +2,8 @@
 
 A service ends in one of two ways. A planned stop has `stop_timeout`. After a lost lease, the
 service must be gone within the stop budget (`heartbeat_timeout - leader_lease`): the first half is
-for a graceful stop, and the second for fencing.
+for a graceful stop, and the second for fencing. The guard keeps virtual IPs and tunnels for a part
+of that budget, in case the lease returns (`guard.state_machine`).
 """
 
 from __future__ import annotations
@@ -178,18 +179,32 @@ class Guard(Protocol):
     def remains(self) -> Mapping[str, Remains]:
         """The services whose end no guard has confirmed, by name."""
 
+    @property
+    def kept(self) -> frozenset[str]:
+        """The services that have outlasted the last lapse, and that the guard has not ended since.
+
+        Until the guard has answered a lapse, these are all that it might keep.
+        """
+
     on_remains: Callable[[], None]
-    """Called when a service has left `remains`, or has entered it without a start."""
+    """Called when `kept` changes, and when a service has left `remains` or has entered it without a
+    start."""
 
     async def begin(self, term: int, lease_end: float, stop_budget: float) -> str:
         """Begin a tenure, and return the guard's commitment for it (`nefia.base.commitment`).
 
-        Raises GuardLost if the guard is missing, is still cleaning up, or has already ended that
-        term.
+        It includes the kept services. Raises GuardLost if the guard is missing, is still cleaning
+        up, or has ended that term by anything but a lapse.
         """
 
     def renew(self, lease_end: float) -> None:
-        """Extend the lease without waiting. The guard acknowledges it through `on_lease`."""
+        """Extend the lease without waiting. The guard acknowledges it through `on_lease`.
+
+        After a lapse, it only extends the time of the kept services.
+        """
+
+    def lapse(self, reason: str) -> None:
+        """Like `end`, but keep the services that can be kept, and let the term begin again."""
 
     def end(self, reason: str, *, force: bool = False) -> None:
         """End the tenure without waiting. All external services have only the stop budget.
@@ -198,7 +213,7 @@ class Guard(Protocol):
         """
 
     async def over(self) -> None:
-        """Wait until there is a guard that runs nothing, so that a tenure may begin."""
+        """Wait until there is a guard that runs nothing but `kept`, so that a tenure may begin."""
 
     async def available(self) -> None:
         """Wait until there is a guard that has a tenure, or could begin one."""

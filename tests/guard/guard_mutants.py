@@ -41,30 +41,29 @@ MUTANTS = (
     Mutant(
         "the daemon's word ends the tenure",
         "state_machine",
-        "        self._end(reason)\n        if force",
-        "        if force",
+        "        else:\n            self._end(reason)\n",
+        "",
     ),
     Mutant(
         "what is left at half of the budget is ended by force",
         "state_machine",
-        "if tenure and not tenure.is_fenced and now >= tenure.fence_at:",
+        "if not stage.is_fenced and now >= stage.fence_at:",
         "if False:",
     ),
     Mutant(
         "the time for a graceful stop counts from the lease's end, not from when it is noticed",
         "state_machine",
-        "ended_at = min(self._out.now, tenure.lease_end)",
+        "ended_at = min(self._out.now, stage.lease_end)",
         "ended_at = self._out.now + 0.1",
     ),
     Mutant(
         "at the end by force, unattributed processes die too",
         "state_machine",
-        "self._out.add(KillAll())",
+        "self._out.add(KillAll(spared=self._runs_outside(stage)))",
         "pass",
     ),
-    Mutant(
-        "a term never begins again", "state_machine", "if term <= self.newest_term:", "if False:"
-    ),
+    Mutant("an older term never begins", "state_machine", "term < self.newest_term", "False"),
+    Mutant("a term begins again only after a lapse", "state_machine", "not self._has_lapsed", "0"),
     Mutant(
         "a term begins only when the one before is over",
         "state_machine",
@@ -80,8 +79,8 @@ MUTANTS = (
     Mutant(
         "only a census ends a tenure",
         "state_machine",
-        "elif not self._services and census.is_empty:",
-        "elif not self._services:",
+        "elif not stage.services and census.is_empty:",
+        "elif not stage.services:",
     ),
     Mutant("one daemon at a time", "state_machine", "if self._out.connected:", "if False:"),
     Mutant(
@@ -116,6 +115,67 @@ MUTANTS = (
         "lifecycle",
         "if service.run in census.pending:",
         "if False:",
+    ),
+    Mutant("only a lease in the kernel keeps", "lifecycle", "plan.has_kernel_lease()", "plan.stop"),
+    Mutant(
+        "the extension leaves time to stop",
+        "state_machine",
+        "stop_budget - KEPT_BUDGET",
+        "stop_budget - KEPT_BUDGET / 2",
+    ),
+    Mutant(
+        "kept services end with the extension",
+        "state_machine",
+        "if self._kept and now >= self._kept.lease_end:",
+        "if False:",
+    ),
+    Mutant(
+        "kept services have the short budget",
+        "state_machine",
+        "extension, KEPT_BUDGET)",
+        "extension, tenure.stop_budget)",
+    ),
+    Mutant(
+        "any other end stops the kept services",
+        "state_machine",
+        "for stage in self._stages:\n            self._stop(stage, reason)",
+        "for stage in filter(None, [self._tenure]):\n            self._stop(stage, reason)",
+    ),
+    Mutant(
+        "a kept process is no straggler",
+        "state_machine",
+        "KillAll(spared=self._runs_outside(stage))",
+        "KillAll()",
+    ),
+    Mutant(
+        "the proof waits for the kept services",
+        "state_machine",
+        "        if not self._stages:\n",
+        "        if not self._tenure:\n",
+    ),
+    Mutant(
+        "`Over`, and so `released`, waits for kept services that end",
+        "state_machine",
+        "(self._kept and self._kept.has_ended))",
+        "False)",
+    ),
+    Mutant(
+        "kept services do not pass to another term",
+        "state_machine",
+        " or term != self._kept.term",
+        "",
+    ),
+    Mutant(
+        "a renewal after a lapse starts nothing",
+        "state_machine",
+        "        stage.services.renew()\n",
+        "        stage.services.renew()\n        self._services.lease_end = lease_end\n",
+    ),
+    Mutant(
+        "a resumed term has a new secret",
+        "state_machine",
+        "            self._out.send(Pledged(",
+        "            kept or self._out.send(Pledged(",
     ),
 )
 

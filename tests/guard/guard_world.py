@@ -40,6 +40,8 @@ CLEANING = frozenset({"after", "leftover"})
 GRACE_SECONDS = 0.02
 """The time that a running guard may take to fence."""
 UNKILLABLE_SECONDS = 0.4
+KEPT_BUDGET = 0.2
+"""What the manual leaves of the stop budget for a kept link."""
 STOP_TIMEOUT = 1.0
 MAX_ROUNDS = 1000
 
@@ -71,6 +73,16 @@ class Daemon:
     """The lease end that the guard has acknowledged, or has been sent and may use."""
     ended_at: float = math.inf
     budget: float = 0.5
+    is_final: bool = True
+    """Something other than a lapse has ended the term."""
+    kept_lease_end: float = -math.inf
+    """Like `lease_end`, with the renewals that have come for a link that was kept."""
+    kept_until: float = -math.inf
+    """The end of that link's time, or -infinity if none was kept."""
+
+    @property
+    def extension(self) -> float:
+        return max(0.0, self.budget - KEPT_BUDGET)
 
 
 @define(eq=False)
@@ -92,6 +104,12 @@ class World:
         self.proven = 0
         self.processes: list[Process] = []
         self.links: set[str] = set()
+        self.has_nftables = True
+        """The kernel holds the link's lease."""
+        self.kernel_lease_end = -math.inf
+        self.resumed = 0
+        """How often a new tenure has taken a kept link back."""
+        self.has_new_pledge = False
         self.pending: list[CallAction] = []
         """The calls that have begun, and wait for a lock in the kernel."""
         self.daemon = Daemon()
@@ -156,12 +174,13 @@ class World:
                 self.end(lambda p: p.run == run and not p.ignores_term)
             case Kill(run):
                 self.end(lambda p: p.run == run and self.now >= p.unkillable_until)
-            case KillAll():
-                self.end(lambda p: self.now >= p.unkillable_until)
+            case KillAll(spared):
+                self.check_spared(spared)
+                self.end(lambda p: p.run not in spared and self.now >= p.unkillable_until)
             case FenceResources(_, plan):
                 plan.fence()
-            case RenewLease(_, plan, lease_end):
-                plan.renew(lease_end)
+            case RenewLease(_, plan, lease_end, extension):
+                plan.renew(lease_end, extension)
             case TakeCensus(plans):
                 self.machine.seen(self.now, self.census(plans))
             case SendProof(secret):
@@ -240,11 +259,13 @@ class World:
             return Plan(
                 leftovers=(Do("remove", lambda: self.links.discard(name)),),
                 start=(Do("add", lambda: self.links.add(name)), Run(("start", name))),
+                main=("main", name),
                 stop=(Run(("stop", name), may_fail=True),),
                 fence=lambda: self.remove_link(name),
                 after=(Run(("after", name)),),
                 is_present=lambda: name in self.links,
                 renew=self.renew_link,
+                has_kernel_lease=lambda: self.has_nftables,
             )
         if name == "hook":
             return Plan(start=(Run(("start", name)),), after=(Run(("after", name)),))
@@ -254,8 +275,10 @@ class World:
         if self.random.random() < 0.9:
             self.links.discard(name)
 
-    def renew_link(self, lease_end: float) -> None:
-        if lease_end > self.daemon.lease_end:
+    def renew_link(self, lease_end: float, extension: float) -> None:
+        daemon = self.daemon
+        self.kernel_lease_end = lease_end + extension
+        if self.kernel_lease_end > daemon.kept_lease_end + daemon.extension + 1e-6:
             raise Violation("a lease in the kernel beyond the daemon's")
 
     # The daemon.
@@ -277,12 +300,17 @@ class World:
                 *(self.begin, self.start) * 4,
                 *(self.stop, self.begin_old, self.escape, self.crash) * 2,
                 *(self.end_tenure, self.disconnect, self.fence, self.freeze_long, self.clean),
+                *(self.lapse_with_link, self.begin_again) * 3,
+                *(self.lapse, self.toggle_nftables),
             ]
         random.choice([*choices, self.calls_return])()
         self.settle()
 
     def pass_time(self) -> None:
         self.advance(self.random.choice([0.001, 0.01, 0.05, 0.2]))
+
+    def toggle_nftables(self) -> None:
+        self.has_nftables = self.random.random() < 0.7
 
     def freeze_long(self) -> None:
         self.freeze(self.random.choice([0.05, 0.3, 2.0]))
@@ -301,7 +329,7 @@ class World:
     def disconnect(self) -> None:
         self.say("disconnected")
         self.daemon.connected = False
-        self.ends()
+        self.ends_for_good()
         self.machine.disconnect(self.now)
         if self.random.random() < 0.7:
             self.program_ends()
@@ -316,6 +344,18 @@ class World:
     def ends(self) -> None:
         self.daemon.ended_at = min(self.daemon.ended_at, self.now, self.daemon.lease_end)
 
+    def ends_for_good(self) -> None:
+        self.ends()
+        self.daemon.is_final = True
+        self.daemon.kept_until = min(self.daemon.kept_until, self.now)
+
+    @property
+    def is_kept(self) -> bool:
+        return self.now < self.daemon.kept_until
+
+    def begin_again(self) -> None:
+        self.try_to_begin(self.daemon.newest_term)
+
     def begin(self) -> None:
         self.try_to_begin(max(self.daemon.done_begins, default=0) + 1)
 
@@ -326,7 +366,19 @@ class World:
         daemon = self.daemon
         lease_end = self.now + self.random.choice([-0.1, 0.0, 0.3, 0.5, 0.5, 0.5])
         budget = self.random.choice([0.2, 0.5, 1.0])
-        has_left = bool(self.links) or any(p.what not in CLEANING for p in self.processes)
+        self.machine.tick(self.now)  # The answer is judged by what the guard has said before.
+        self.settle()
+        resumes = self.is_kept and term == daemon.newest_term
+        left = {*self.links, *(p.service for p in self.processes if p.what not in CLEANING)}
+        has_left = bool(left - {"link"} if resumes else left)
+        self.has_new_pledge = False
+
+        def accepted() -> None:
+            self.resumed += resumes and bool(self.links)
+            daemon.done_begins.append(term)
+            daemon.newest_term, daemon.is_final, daemon.kept_until = term, False, -math.inf
+            daemon.lease_end, daemon.ended_at, daemon.budget = lease_end, math.inf, budget
+            daemon.kept_lease_end = lease_end
 
         def answered(error: str) -> None:
             if error:
@@ -335,32 +387,66 @@ class World:
             self.say(f"term {term} begins")
             if has_left or self.has_lease:
                 raise Violation("a tenure begins while something is left of another")
-            if term <= daemon.newest_term:
+            if term < daemon.newest_term or (term == daemon.newest_term and daemon.is_final):
                 raise Violation(f"term {term} begins again")
+            if not self.has_new_pledge:
+                raise Violation("a tenure begins without a secret of its own")
             if self.now >= lease_end and not self.late:
                 raise Violation("a tenure begins without a lease")
-            daemon.done_begins.append(term)
-            daemon.newest_term = term
-            daemon.lease_end, daemon.ended_at, daemon.budget = lease_end, math.inf, budget
+            accepted()
 
         seq = self.ask(answered)
         self.machine.begin(self.now, seq, term=term, lease_end=lease_end, stop_budget=budget)
+        # The lease counts from the answer, and the kernel's is renewed just before that.
+        for effect in sorted(self.machine.take(), key=lambda each: isinstance(each, RenewLease)):
+            self.perform(effect)
 
     def renew(self) -> None:
         """A renewal counts from when it is sent, acknowledged or not."""
-        lease_end = self.now + self.random.choice([0.1, 0.3, 0.5])
+        self.machine.tick(self.now)
+        self.settle()
+        daemon, lease_end = self.daemon, self.now + self.random.choice([0.1, 0.3, 0.5])
+        is_new = lease_end > daemon.kept_lease_end
         if self.has_lease:
-            self.daemon.lease_end = max(self.daemon.lease_end, lease_end)
+            daemon.lease_end = daemon.kept_lease_end = max(daemon.lease_end, lease_end)
+        elif self.is_kept and is_new:
+            daemon.kept_lease_end, daemon.kept_until = lease_end, lease_end + daemon.extension
+        must_renew = self.is_kept and is_new and "link" in self.machine.running
         self.machine.renew(self.now, lease_end)
+        self.settle()
+        if must_renew and self.kernel_lease_end < lease_end:
+            raise Violation("a renewal has not reached a kept link at once")
+
+    def lapse(self) -> None:
+        self.say("the daemon's lease lapses")
+        self.ends()
+        self.daemon.seq += 1
+        self.machine.end(self.now, self.daemon.seq, "lapsed", is_lapse=True)
 
     def end_tenure(self) -> None:
         self.say("the daemon ends the tenure")
-        self.ends()
+        self.ends_for_good()
         self.daemon.seq += 1
         self.machine.end(self.now, self.daemon.seq, "planned")
 
-    def start(self) -> None:
-        name = self.random.choice(NAMES)
+    def lapse_with_link(self) -> None:
+        """Make a kept link likely, which random steps would seldom do."""
+        for step in (
+            self.begin,
+            self.start,
+            lambda: self.start("link"),
+            self.calls_return,
+            lambda: self.end(lambda p: p.what == "start", failed=False),
+        ):
+            step()
+            self.settle()
+        if self.random.random() < 0.5:
+            self.lapse()
+        else:
+            self.advance(max(0.0, self.daemon.lease_end - self.now))
+
+    def start(self, name: str = "") -> None:
+        name = name or self.random.choice(NAMES)
         order = ServiceSpec(name, self.plan(name), {}, self.random.choice([0.1, 1.0]), STOP_TIMEOUT)
         self.machine.start(self.now, self.ask(lambda error: None), order)
 
@@ -423,21 +509,44 @@ class World:
                     raise Violation(f"request {seq} is answered twice, or was another daemon's")
                 self.daemon.asked.pop(seq)(error)
             case LeaseHeld(lease_end):
-                if lease_end > self.daemon.lease_end:
+                if lease_end > self.daemon.kept_lease_end:
                     raise Violation("a lease is acknowledged that nobody has given")
             case Pledged(commitment):
                 if commitment in self.commitments:
                     raise Violation("two tenures have one pledge")
                 if commitment in map(bytes.hex, self.secrets):
                     raise Violation("the secret has left the guard")
-                self.commitments[commitment] = self.program
-            case Over():
-                if self.has_remains:
-                    raise Violation("it is said to be over while something is left")
+                self.commitments[commitment], self.has_new_pledge = self.program, True
+            case Over(_, kept):
+                self.check_over(kept)
             case Gone(name):
                 self.check_gone(name)
-            case Ending():
+            case Ending(_, _, kept):
                 self.ends()
+                self.note_kept(kept)
+
+    def note_kept(self, kept: tuple[str, ...]) -> None:
+        daemon = self.daemon
+        if kept and not (kept == ("link",) and self.has_nftables):
+            raise Violation(f"{kept} is kept without a lease in the kernel")
+        if kept and not daemon.is_final:
+            daemon.kept_until = daemon.kept_lease_end + daemon.extension
+        elif kept:  # The guard has noticed the lapse only now.
+            daemon.kept_until = min(self.now, daemon.kept_lease_end + daemon.extension)
+
+    def check_spared(self, spared: frozenset[int]) -> None:
+        is_kept = self.is_kept and "link" in self.machine.running
+        runs = {p.run for p in self.processes if (p.service, p.what) == ("link", "main") and p.run}
+        if is_kept and not runs <= spared:
+            raise Violation("the process of a kept link is taken for a straggler")
+
+    def check_over(self, kept: tuple[str, ...]) -> None:
+        if kept and self.daemon.is_final:
+            raise Violation("it is said to be over while a link is still kept")
+        # Nothing tells a kept link's unattributed processes from others.
+        left = {*self.links, *(p.service for p in self.processes if p.run or not kept)}
+        if left.difference(kept) or (self.pending and not kept):
+            raise Violation("it is said to be over while something is left")
 
     def check_gone(self, name: str) -> None:
         runs = any(p.service == name and p.run and p.what not in CLEANING for p in self.processes)
@@ -449,8 +558,10 @@ class World:
         ended_at = min(daemon.ended_at, daemon.lease_end)
         if self.late or self.now < ended_at + daemon.budget / 2 + GRACE_SECONDS:
             return
+        link_may_stay = self.now < daemon.kept_until + KEPT_BUDGET / 2 + GRACE_SECONDS
         for process in self.processes:
             may_stay = process.what in CLEANING or self.now < process.unkillable_until + 0.2
+            may_stay |= process.service == "link" and link_may_stay
             if not may_stay:
                 raise Violation(f"{process.what} of {process.service} outlives its tenure")
 

@@ -111,6 +111,8 @@ def test_commands_end_on_time_and_the_tenure_only_after_the_last_call(scene, loc
         assert not lives(pid)
         assert [scene.lan.answers(ip) for ip in (V4, V6)] == [(False, False)] * 2
         assert scene.tables() == 3
+        if scene.guard.has_sent(Over, within=0):  # The command was gone before the others' time.
+            assert scene.guard.receive(Over).kept == ("ip", "tunnel")
         assert not scene.guard.has_sent(Over, within=0)
     scene.guard.receive(Over)
     assert (scene.tables(), scene.lan.has(V4)) == (0, False)

@@ -27,6 +27,7 @@ def test_nothing_is_violated() -> None:
     worlds = [simulate(seed, STEPS) for seed in range(SEEDS)]
     assert sum(len(world.daemon.done_begins) for world in worlds) > SEEDS
     assert sum(world.proven for world in worlds) > SEEDS
+    assert sum(world.resumed for world in worlds) > SEEDS / 10
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.rule)

@@ -28,8 +28,8 @@ PAUSE_MUTANTS = (
     _mutant(
         "the guard stops gracefully although it is told to use force",
         "nefia/guard/state_machine.py",
-        "if force and self._tenure",
-        "if False and self._tenure",
+        "if force and not",
+        "if False and not",
         "tests/guard/test_state_machine.py::test_a_forced_end_fences_at_once",
     ),
     _mutant(

@@ -111,8 +111,8 @@ PROOF_MUTANTS = (
     _of_guard(
         "it goes out before the clean-up",
         TENURE,
-        "            self._services.clean_up_all()\n",
-        "            self._services.clean_up_all()\n"
+        "            stage.services.clean_up_all()\n",
+        "            stage.services.clean_up_all()\n"
         "            self._proof.tenure_over(self._out.now)\n",
     ),
     _of_guard(

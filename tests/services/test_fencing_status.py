@@ -95,3 +95,12 @@ def test_the_sandbox_is_named(output: str, setting: str | None) -> None:
     hint = sandbox.hint(output, "nefia-guard.service")
     assert setting in hint if setting else not hint
     assert not sandbox.hint(output, "")
+
+
+@pytest.mark.parametrize(
+    ("is_held", "budget", "within_ms"),
+    [(True, 0.5, [400, 320]), (False, 0.5, [250, 20]), (True, 0.2, [100, 20])],
+)
+def test_a_service_that_may_be_kept_is_fenced_later(is_held, budget, within_ms) -> None:
+    shown = describe("wireguard", {"lease_in_kernel": is_held}, FencingSupport(), budget)
+    assert [each["within_ms"] for each in shown["fencing"]] == within_ms

@@ -138,6 +138,12 @@ class Lease:
             return {"lease_in_kernel": is_held, "failure": _unrenewed()}
         return {"lease_in_kernel": is_held}
 
+    def is_held(self) -> bool:
+        """Ask the kernel whether all tables have the lease now. It never blocks."""
+        with suppress(OSError):
+            return self.is_wanted and all(t.has_element(_LEASE, bytes(4)) for t in self._marks)
+        return False
+
     def renew(self, end: float) -> None:
         """Let packets pass until `end`. Before `make`, the end is only remembered."""
         if end < self._end:

@@ -69,6 +69,7 @@ def plan_of(config: WireguardConfig, hub: HubFacts) -> Plan:
         ),
         is_present=tunnel.link.is_present,
         renew=tunnel.renew,
+        has_kernel_lease=tunnel.has_kernel_lease,
         status=tunnel.status,
     )
 
@@ -258,9 +259,12 @@ class _Tunnel:
         if self._lease is not None:
             self._lease.silence()
 
-    def renew(self, end: float) -> None:
+    def renew(self, end: float, extension: float = 0.0) -> None:
         if self._lease is not None:
-            self._lease.renew(end)
+            self._lease.renew(end + extension)
+
+    def has_kernel_lease(self) -> bool:
+        return self._lease is not None and self._lease.is_held()
 
     def make_lease(self) -> None:
         if self._lease is None:

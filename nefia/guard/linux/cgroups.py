@@ -11,6 +11,7 @@ import errno
 import os
 import re
 import signal
+from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path, PurePosixPath
 
@@ -151,9 +152,11 @@ class ServiceGroups:
             with suppress(OSError):
                 kill(self._by_run[run])
 
-    def kill_all(self) -> None:
-        with suppress(OSError):
-            kill(self.directory)
+    def kill_all(self, spared: Collection[int] = ()) -> None:
+        others = [group for run, group in self._by_run.items() if run not in spared]
+        for group in others if spared else [self.directory]:
+            with suppress(OSError):
+                kill(group)
 
     def populated(self, *, keep: set[int]) -> set[int]:
         """Return the runs that have a process, and remove the cgroups of the others.

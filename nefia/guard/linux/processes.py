@@ -176,21 +176,27 @@ class Children:
         if self._groups:
             self._groups.kill(run)
 
-    def kill_all(self) -> None:
-        # Attributing processes to runs is needless here, and might take long.
-        killed = {*self.by_pid, *(-pid for pid in self.by_pid)}
+    def kill_all(self, spared: Collection[int] = ()) -> None:
+        """Kill all descendants except those of the `spared` runs."""
+        started = [pid for pid, child in self.by_pid.items() if child.spawn.run not in spared]
+        killed = {*started, *(-pid for pid in started)}
         for pid in killed:
             _signal(pid, signal.SIGKILL)
         if self._groups:
-            self._groups.kill_all()
+            self._groups.kill_all(spared)
         for _ in range(MAX_KILL_PASSES):
-            new = _with_groups(list(self._descendants())) - killed
+            new = _with_groups(self._all_but(spared)) - killed
             if not new:
                 break
             for pid in new:
                 _signal(pid, signal.SIGKILL)
             killed |= new
-        self._targets = {}
+        self._targets = None if spared else {}
+
+    def _all_but(self, spared: Collection[int]) -> list[Process]:
+        if not spared:  # Attributing processes to runs is needless then, and might take long.
+            return list(self._descendants())
+        return [process for process, run in self._attributed().items() if run not in spared]
 
     def census(self) -> tuple[frozenset[int], bool]:
         """Return the runs that have a process, and whether any process belongs to no run."""

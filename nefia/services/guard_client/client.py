@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 import os
 import signal
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -45,7 +45,7 @@ from nefia.guard.ipc import (
 )
 from nefia.guard.kinds.factory import to_section
 from nefia.guard.linux.procfs import still_runs
-from nefia.guard.state_machine import FENCE_AT, FENCE_TAKES
+from nefia.guard.state_machine import FENCE_AT, FENCE_TAKES, KEPT_BUDGET, extension_of
 from nefia.services import fencing_status, systemd_units
 from nefia.services.guard_client.connection import (
     GuardConnection,
@@ -92,6 +92,7 @@ class GuardClient:
         self.on_lease: Callable[[float], None] = lambda lease_end: None
         self.on_remains: Callable[[], None] = lambda: None
         self.remains: dict[str, Remains] = {}
+        self.kept: frozenset[str] = frozenset()
         self._inherited = {each.name for each in services if each.kind in EXTERNAL_KINDS}
         """The services that an earlier daemon may have run, until a guard confirms their end."""
         self.lease_end = -math.inf
@@ -113,7 +114,7 @@ class GuardClient:
         self._is_available = False
         self._availability_changed = trio.Event()
         self._over = trio.Event()
-        """Set while there is a guard that runs nothing."""
+        """Set while there is a guard that runs nothing but kept services."""
         self._over_seq = 0
         """The `seq` that the awaited `Over` carries. An earlier one is out of date."""
         self.services: dict[str, ExternalService] = {}
@@ -131,6 +132,8 @@ class GuardClient:
         self._until_due: trio.CancelScope | None = None
         self._message_due = math.inf
         """A guard that has sent no expected message by this time is frozen."""
+        self._kept_due = math.inf
+        """The same for the end of the kept services, while there are any."""
 
     # The `Guard` protocol.
 
@@ -144,12 +147,12 @@ class GuardClient:
                 lambda seq: Begin(self._expect_over(seq), term, lease_end, stop_budget)
             )
         except trio.Cancelled:
-            self.end("the start of the tenure was cancelled")
+            self.lapse("the start of the tenure was cancelled")
             raise
         if not error and self._is_fenced:
             error = "its lease has ended meanwhile"
         if error:
-            self.end("it was refused")
+            self.lapse("it was refused")
             raise GuardLost(f"the guard refuses term {term}: {error}")
         self._lease_held(lease_end)
         return self._commitment
@@ -158,15 +161,24 @@ class GuardClient:
         if self._connection is not None and math.isfinite(lease_end):
             self._connection.renew(Renew(lease_end))
 
+    def lapse(self, reason: str) -> None:
+        if self.lease_end > -math.inf and extension_of(self._stop_budget):
+            kinds = fencing_status.KEPT_KINDS
+            self._keep(name for name, config in self.started.items() if config.kind in kinds)
+        self._end(lambda seq: End(seq, reason, is_lapse=True))
+
     def end(self, reason: str, *, force: bool = False) -> None:
+        self._end(lambda seq: End(seq, reason, force))
+        self._keep(())
+
+    def _end(self, make: Callable[[int], End]) -> None:
         self._set_available(False)
         if self.lease_end > -math.inf:
             now = self._clock.now()
             self._expect_message_by(min(self._message_due, now + FENCE_AT * self._stop_budget))
         self.lease_end = -math.inf
         if self._connection is not None:
-            seq = self._expect_over(self._connection.next_seq())
-            self._connection.send(End(seq, reason, force))
+            self._connection.send(make(self._expect_over(self._connection.next_seq())))
 
     async def over(self) -> None:
         await self._over.wait()
@@ -221,6 +233,7 @@ class GuardClient:
     def forget(self, name: str) -> None:
         """Note that nothing remains of a service."""
         self._inherited.discard(name)
+        self._keep(self.kept - {name})
         if self.remains.pop(name, None):
             self.on_remains()
 
@@ -321,16 +334,16 @@ class GuardClient:
         guard removes the rest.
         """
         while True:
-            self._until_due = self._clock.deadline_scope(self._message_due)
+            self._until_due = self._clock.deadline_scope(self._due)
             with self._until_due:
                 await trio.sleep_forever()
             # The guard may have sent a message while this daemon was frozen itself.
             await sleep(self._clock, RECEIVE_SECONDS)
-            if self._clock.now() >= self._message_due + (1 - FENCE_AT) * self._stop_budget:
+            if self._clock.now() >= self._due + (1 - FENCE_AT) * self._stop_budget:
                 # The whole budget has passed. If both were frozen, the guard only begins to fence
                 # now.
                 await sleep(self._clock, FENCE_TAKES * self._stop_budget)
-            if self._clock.now() >= self._message_due and not connection.has_unread():
+            if self._clock.now() >= self._due and not connection.has_unread():
                 _log.error("guard_stands_still", pid=connection.pid, then="it is killed")
                 connection.kill_guard()
                 await self._fence_in_its_place()
@@ -344,10 +357,23 @@ class GuardClient:
         self._lose(GuardLost(reason))
         connection.close(reason)
 
+    @property
+    def _due(self) -> float:
+        return min(self._message_due, self._kept_due) if self.kept else self._message_due
+
     def _expect_message_by(self, when: float) -> None:
         self._message_due = when
+        self._watch_due()
+
+    def _watch_due(self) -> None:
         if self._until_due is not None:
-            self._clock.move_deadline(self._until_due, when)
+            self._clock.move_deadline(self._until_due, self._due)
+
+    def _keep(self, names: Iterable[str]) -> None:
+        before, self.kept = self.kept, frozenset(names)
+        if self.kept != before:
+            self._watch_due()
+            self.on_remains()
 
     def _configure(self, connection: GuardConnection) -> None:
         seq = self._expect_over(connection.next_seq())
@@ -373,6 +399,7 @@ class GuardClient:
         self.lease_end = -math.inf
         self._loss = error
         self._lost.set()
+        self._keep(())
         self._set_available(False)
         if self._over.is_set():
             self._over = trio.Event()
@@ -388,20 +415,19 @@ class GuardClient:
     def _handle(self, message: FromGuard) -> None:
         match message:
             case LeaseHeld(lease_end):
-                if self.lease_end > -math.inf:
-                    self._lease_held(lease_end)
+                self._handle_lease(lease_end)
             case Pledged(commitment):
                 self._commitment, self._is_fenced = commitment, False
-            case Over(seq):
-                self._handle_over(seq)
+            case Over(seq, kept):
+                self._handle_over(seq, kept)
             case Failed(name, detail):
                 if service := self.services.get(name):
                     service.has_failed(detail)
             case Gone(name, is_cleaned_up, error):
                 self.promotions.clean_up_ended(name, error)
                 self._handle_gone(name, is_cleaned_up)
-            case Ending(reason, leaving):
-                self._handle_ending(reason, leaving)
+            case Ending():
+                self._handle_ending(message)
             case Fenced():
                 self._is_fenced = True
                 self._expect_message_by(math.inf)
@@ -410,12 +436,18 @@ class GuardClient:
             case _:
                 raise AssertionError(f"unexpected message from the guard: {message}")
 
-    def _handle_over(self, seq: int) -> None:
+    def _handle_lease(self, lease_end: float) -> None:
+        if self.lease_end > -math.inf:
+            self._lease_held(lease_end)
+        else:
+            self._extend_kept(lease_end)
+
+    def _handle_over(self, seq: int, kept: Collection[str]) -> None:
         self.promotions.guard_is_idle(has_demoted_orphans=seq == self._over_seq)
         if seq == self._over_seq and self._loss is None:
-            self.started.clear()
-            self.services.clear()
-            for name in {*self.remains, *self._inherited}:
+            self.started = {name: each for name, each in self.started.items() if name in kept}
+            self.services = {name: each for name, each in self.services.items() if name in kept}
+            for name in {*self.remains, *self._inherited}.difference(kept):
                 self.forget(name)
             self._over.set()
             self._set_available(True)
@@ -425,17 +457,22 @@ class GuardClient:
             self.forget(name)
             return
         self._inherited.discard(name)
+        self._keep(self.kept - {name})
         if name in self.remains:
             self.remains[name] = Remains.CLEAN_UP
 
-    def _handle_ending(self, reason: str, leaving: bool) -> None:
+    def _handle_ending(self, ending: Ending) -> None:
         now, budget = self._clock.now(), self._stop_budget
         force_at = min(self._message_due, now + FENCE_AT * budget)
         self._expect_message_by(max(now, force_at) + FENCE_TAKES * budget)
-        self.lease_end = -math.inf  # The guard sends `Ending` once, and not again after `end`.
-        _log.info("guard_ends_services", reason=reason)
-        if leaving:
-            self._lose(GuardLost(f"the guard ends: {reason}"))
+        self.lease_end = -math.inf  # The guard does not repeat this `Ending` after `end`.
+        if self._over.is_set():  # The kept services end, so there will be another `Over`.
+            self._expect_over(self._over_seq)
+        self._keep(ending.kept)
+        kept = {"kept": [*ending.kept]} if ending.kept else {}
+        _log.info("guard_ends_services", reason=ending.reason, **kept)
+        if ending.leaving:
+            self._lose(GuardLost(f"the guard ends: {ending.reason}"))
 
     def _handle_statuses(self, statuses: Statuses) -> None:
         if self._is_fenced:
@@ -451,8 +488,13 @@ class GuardClient:
 
     def _lease_held(self, lease_end: float) -> None:
         self.lease_end = lease_end
+        self._extend_kept(lease_end)
         self._expect_message_by(lease_end + FENCE_AT * self._stop_budget)
         self.on_lease(lease_end)
+
+    def _extend_kept(self, lease_end: float) -> None:
+        self._kept_due = lease_end + extension_of(self._stop_budget) + FENCE_AT * KEPT_BUDGET
+        self._watch_due()
 
 
 def _units_of(services: Iterable[ServiceConfig]) -> set[str]:

@@ -46,7 +46,10 @@ from nefia.guard.linux.netlink import (
 )
 from nefia.guard.linux.syscalls import boottime
 from nefia.guard.plan import Do, KernelLock, Plan
+from nefia.guard.state_machine import KEPT_BUDGET
 
+EXPIRY_SECONDS = 1.0
+"""The kernel removes an address up to this long after its lifetime has run out."""
 ANNOUNCED_AFTER_SECONDS = (0.1, 0.3, 0.6, 1.0, 2.0, 5.0, 10.0)
 """The times after the start at which the first announcement is repeated: a frame may be lost, and a
 switch may not forward yet. Each goes out with the lease's next renewal."""
@@ -92,6 +95,7 @@ def plan_of(config: AddressConfig, now: Callable[[], float] = boottime) -> Plan:
         after=(_in_nftables("remove the lease from nftables", service.release),),
         is_present=service.is_present,
         renew=service.renew,
+        has_kernel_lease=service.has_kernel_lease,
         maintain=service.maintain,
         lock=KernelLock.NETWORK,
         status=service.status,
@@ -231,7 +235,7 @@ class _Service(_Resources):
         self._now = now
         self._record = Record(self._key)
         self._lease: AddressLease | None = None
-        self._lease_end = -math.inf
+        self._lease_end, self._extension = -math.inf, 0.0
         self._is_up = False
         self._has_routes = False
         self._in_kernel: list[Address] = []
@@ -262,7 +266,7 @@ class _Service(_Resources):
         self._lease = AddressLease.shared(self._key)
         with suppress(OSError):  # A full /run is no reason to stay down.
             self._record.write(self._config, self._lease.key)
-        self._lease.join(self._key, self._addresses, self._lease_end)
+        self._lease.join(self._key, self._addresses, self._lease_end + self._extension)
 
     def place(self) -> None:
         table, link = self._table(), self._named_link()
@@ -303,11 +307,14 @@ class _Service(_Resources):
 
     # Running.
 
-    def renew(self, end: float) -> None:
-        self._lease_end = end
+    def renew(self, end: float, extension: float = 0.0) -> None:
+        self._lease_end, self._extension = end, extension
         self._longest_lease = max(self._longest_lease, end - self._now())
         if self._lease is not None:
-            self._lease.renew(end)
+            self._lease.renew(end + extension)
+
+    def has_kernel_lease(self) -> bool:
+        return self._lease is not None and self._lease.is_held()
 
     def maintain(self) -> None:
         if not (self._is_up and self._has_lease()):
@@ -335,9 +342,15 @@ class _Service(_Resources):
         """The lifetime in seconds: an address outlives the lease by a second, even just before its
         renewal.
 
-        With a lifetime beyond the longest lease, `is_leased` would take it for the node's own.
+        It also outlives the extension that it may be kept for, unless its expiry would then no
+        longer fence it in time. With a lifetime beyond the longest lease, `is_leased` would take it
+        for the node's own.
         """
-        return min(math.ceil(self._longest_lease + self._period) + 1, int(MAX_LEASE_SECONDS))
+        seconds = math.ceil(self._longest_lease + self._period) + 1
+        is_in_time = seconds + EXPIRY_SECONDS <= self._extension + KEPT_BUDGET
+        if self._lease is not None and self._lease.is_wanted and not is_in_time:
+            seconds = max(seconds, math.ceil(self._longest_lease + self._extension + self._period))
+        return min(seconds, int(MAX_LEASE_SECONDS))
 
     def _refresh(self, now: float) -> None:
         missing: list[Address] = []
