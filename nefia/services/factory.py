@@ -142,7 +142,12 @@ class ServiceFactory:
         assert self._guard is not None
         service = self._guard.service(config)
         if isinstance(config, WireguardConfig):
-            store = ReplicaTunnelStore(self._node.replica, config.name, lambda: self._configs)
+            store = ReplicaTunnelStore(
+                self._node.replica,
+                config.name,
+                lambda: self._configs,
+                lambda: self._tenures.supervisor.is_started(config.name),
+            )
             return Tunnel(service, store, self._clock)
         return service
 

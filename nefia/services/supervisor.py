@@ -2,11 +2,13 @@
 
 A service that is not ready holds up the later ones, since they may need it. The list of services
 may change at any time: the services that leave it are stopped before the new ones start.
+A service that the guard keeps through a lapse stays running, and the next `run` goes on with it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Awaitable, Callable, Container, Sequence
+from functools import partial
 from typing import Any
 
 import structlog
@@ -67,6 +69,8 @@ class Supervised:
     """It has been ready at least once in this tenure."""
     is_stale: bool = False
     """The configuration was reloaded after its current start had begun."""
+    is_kept: bool = False
+    """It runs on although its tenure has lapsed, and no new one has begun."""
 
     @property
     def name(self) -> str:
@@ -87,7 +91,8 @@ class Supervisor:
     `memories(name)` returns the values that a service stored in earlier tenures. `on_state_change`
     is called at each change of state, and `on_failure` at each failure, before the state changes.
     While `hold` returns a reason, no service starts. While `remains(name)` is true, a service that
-    was stopped or fenced is still `stopping`; call `note_remains` when that changes.
+    was stopped or fenced is still `stopping`. While `keeps(name)` is true, `fence` leaves a
+    running service alone. Call `note_remains` when one of these two changes.
     """
 
     def __init__(
@@ -100,13 +105,14 @@ class Supervisor:
         health: HealthSource,
         hold: Callable[[], str],
         remains: Callable[[str], bool],
+        keeps: Callable[[str], bool],
     ) -> None:
         self.all = [Supervised(service, since=clock.now()) for service in services]
         self._removed: list[Supervised] = []
         """The services that have left `all` and have yet to stop, in the order of their stops."""
         self.lingering: dict[Supervised, float] = {}
         """The services that should be gone and are not, each with the time since when."""
-        self._remains = remains
+        self._remains, self._keeps = remains, keeps
         self._term = 0
         """The term of the tenure while `run` runs, and 0 otherwise."""
         self._until_replaced = trio.CancelScope()
@@ -157,6 +163,10 @@ class Supervisor:
         return not each.has_run and any(other.state is ServiceState.RUNNING for other in later)
 
     @property
+    def kept(self) -> list[Supervised]:
+        return [each for each in (*self._removed, *self.all) if each.is_kept]
+
+    @property
     def all_run(self) -> bool:
         return all(each.is_as_wanted for each in self.all)
 
@@ -164,6 +174,10 @@ class Supervisor:
     def has_no_failure(self) -> bool:
         """Like `all_run`, but a service that was added or restarted counts until it fails."""
         return all(e.is_as_wanted or (self._all_have_run and not e.failures) for e in self.all)
+
+    def is_started(self, name: str) -> bool:
+        states = (ServiceState.STARTING, ServiceState.RUNNING)
+        return any(each.name == name and each.state in states for each in self.all)
 
     def find(self, name: str) -> Supervised:
         """Return the service with that name. Raises NotFound."""
@@ -275,8 +289,13 @@ class Supervisor:
         """
         self._term = tenure.term
         try:
-            self._schedule(self.all)
+            self._schedule([each for each in self.all if not each.is_kept])
+            self._all_have_run = self.all_run
             async with trio.open_nursery() as nursery:
+                for each in self.kept:
+                    each.is_kept = False
+                    if each in self.all:
+                        self._give_task(nursery, each, partial(self._keep_running, each, tenure))
                 while True:
                     await self._stop_removed()
                     with trio.CancelScope() as self._until_replaced:
@@ -284,6 +303,25 @@ class Supervisor:
                         await trio.sleep_forever()
         finally:
             self._term, self._all_have_run = 0, False
+
+    async def watch_kept(self, tenure: Tenure) -> None:
+        """Look after the kept services until `run` may. One that has to restart is only stopped."""
+        async with trio.open_nursery() as nursery:
+            for each in self.kept:
+                if each in self.all:
+                    self._give_task(nursery, each, partial(self._until_stopped, each, tenure))
+
+    def _give_task(
+        self, nursery: trio.Nursery, each: Supervised, task: Callable[[], Awaitable[object]]
+    ) -> None:
+        scope = each.scope = trio.CancelScope()
+
+        async def supervise() -> None:
+            with scope:
+                async with each.task_lock:
+                    await task()
+
+        nursery.start_soon(supervise)
 
     def _schedule(self, services: Sequence[Supervised]) -> None:
         for each in services:
@@ -300,18 +338,11 @@ class Supervisor:
 
     async def _launch(self, nursery: trio.Nursery, tenure: Tenure) -> None:
         """Give each service that has no task one, when the earlier services are ready."""
-
-        async def supervise(each: Supervised, scope: trio.CancelScope) -> None:
-            with scope:
-                async with each.task_lock:
-                    await self._keep_running(each, tenure)
-
         for each in self.all:
             if self._until_replaced.cancel_called:  # The wait below may have ended just before.
                 return
             if each.scope is None:
-                each.scope = trio.CancelScope()
-                nursery.start_soon(supervise, each, each.scope)
+                self._give_task(nursery, each, partial(self._keep_running, each, tenure))
             await each.unblocks_next.wait()
 
     async def _start(self, each: Supervised, tenure: Tenure) -> None:
@@ -400,23 +431,29 @@ class Supervisor:
             raise ServiceFailed("an operator has stopped it")
 
     async def _keep_running(self, each: Supervised, tenure: Tenure) -> None:
-        await self._start(each, tenure)
+        if each.state is not ServiceState.RUNNING:
+            await self._start(each, tenure)
         each.has_run = True
         each.unblocks_next.set()
         while True:
-            if each.is_stale:
-                await self._refresh(each)
-            failure = await self._failure_or_restart(each, tenure)
-            if failure is None:
-                verb = "restarts" if each.is_wanted else "stops"
-                await self._stop(each, f"an operator {verb} it")
-            else:
-                if self._clock.now() - each.since > STABLE_SECONDS:
-                    each.failures = 0
-                self._failed(each, failure.message)
-                await self._stop(each, "it has failed")
+            if await self._until_stopped(each, tenure):
                 await self._back_off(each, tenure)
             await self._start(each, tenure)
+
+    async def _until_stopped(self, each: Supervised, tenure: Tenure) -> bool:
+        """Stop a running service when it fails or an operator asks. Return True if it failed."""
+        if each.is_stale:
+            await self._refresh(each)
+        failure = await self._failure_or_restart(each, tenure)
+        if failure is None:
+            verb = "restarts" if each.is_wanted else "stops"
+            await self._stop(each, f"an operator {verb} it")
+            return False
+        if self._clock.now() - each.since > STABLE_SECONDS:
+            each.failures = 0
+        self._failed(each, failure.message)
+        await self._stop(each, "it has failed")
+        return True
 
     async def _failure_or_restart(self, each: Supervised, tenure: Tenure) -> ServiceFailed | None:
         failures: list[ServiceFailed] = []
@@ -474,15 +511,30 @@ class Supervisor:
                     nursery.start_soon(each.service.stop, reason)
 
     def fence(self) -> None:
-        """Fence the services inside this process, whatever their state, and give all up."""
+        """Fence the services inside this process, whatever their state, and give all up.
+
+        The exception are the running services that the guard keeps.
+        """
         for each in (*self._removed, *self.all):
-            if not each.is_external:
+            each.is_kept = each.state is ServiceState.RUNNING and self._keeps(each.name)
+            if each.is_kept:
+                continue
+            # The guard cannot tell that a service still waits for its peers or for its check.
+            is_unready = each.state is ServiceState.STARTING and self._keeps(each.name)
+            if is_unready or not each.is_external:
                 each.service.fence()
             if each.state is not ServiceState.STOPPED:
                 self._enter(each, ServiceState.STOPPED, each.term)
-        self._removed.clear()
+        self._removed = [each for each in self._removed if each.is_kept]
 
     def note_remains(self) -> None:
+        for each in self.kept:
+            if not self._keeps(each.name):
+                if each.scope is not None:
+                    each.scope.cancel()
+                if each in self._removed:
+                    self._removed.remove(each)
+                self._enter(each, ServiceState.STOPPED, each.term)
         for each in self.all:
             if each.state is ServiceState.STOPPED:
                 self._enter(each, ServiceState.STOPPED, each.term)
@@ -492,6 +544,7 @@ class Supervisor:
                 self._enter(each, ServiceState.STOPPED, each.term)
 
     def _enter(self, each: Supervised, state: ServiceState, term: int) -> None:
+        each.is_kept = False
         if state is ServiceState.STOPPED and self._remains(each.name):
             self.lingering.setdefault(each, self._clock.now())
             state = ServiceState.STOPPING

@@ -10,8 +10,12 @@ A tenure begins after these steps:
 4. `acquired` for this term is committed, with the guard's commitment.
 
 A tenure ends with a planned stop, which commits `released`, or with the lease. The guard's view of
-the lease counts, since only that is certain to be enforced. A guard accepts one tenure for each
-term. So a leader that loses its tenure resigns, unless it lost the guard too and gets a new one.
+the lease counts, since only that is certain to be enforced.
+
+A tenure that ends with the lease has **lapsed**, and the guard keeps its virtual IPs and tunnels
+for a moment. If the node resumes its term in time, they go on. Everything else needs a new tenure,
+from step 3. After any other end the guard refuses that term, so the leader resigns, unless it lost
+the guard too and gets a new one.
 
 A later term that this leader did not ask for ends the tenure by force. No clock shows a
 hypervisor's pause, so the lease may seem to hold while a successor already serves.
@@ -35,6 +39,7 @@ from nefia.base.errors import GuardLost, NefiaError
 from nefia.config import EXTERNAL_KINDS, ServiceConfig
 from nefia.config.schema.services import AUTO, YIELD
 from nefia.guard.ipc import FencingSupport
+from nefia.guard.state_machine import extension_of
 from nefia.node.history import SERVICE, SERVICE_FAILED, SERVICES_RUNNING
 from nefia.node.node import Node
 from nefia.node.placement.services import LeaderServices
@@ -72,6 +77,9 @@ still runs. The daemon fences at half of the budget, which can log the reason.""
 UNWIND_SECONDS = 0.1
 """How long the services inside this process have to handle their cancellation when a tenure ends by
 force. They need some time, because fencing an embedded service kills the whole program."""
+ANSWER_WITHIN = 0.2
+"""The fraction of the lease in which a guard that works acknowledges a renewal."""
+TERM_IS_OVER = "this node will not lead its term again"
 MAX_PENDING_EVENTS = 64
 """The most service events that may wait for the history. Beyond that, the oldest are dropped."""
 
@@ -85,6 +93,7 @@ class _End(Enum):
     NO_GUARD = "there is no guard"
     REFUSED = "the guard refused the tenure"
     EXPIRED = "the guard's lease has expired"
+    LAPSED = "a renewal has come too late"
 
 
 class TenureManager(LeaderServices):
@@ -116,6 +125,7 @@ class TenureManager(LeaderServices):
             self._health,
             self._hold,
             lambda name: self._guard is not None and name in self._guard.remains,
+            self._keeps,
         )
         self.supervisor.want(node.member_health.placement.stopped)
         self._reconfigured = trio.Event()
@@ -128,12 +138,18 @@ class TenureManager(LeaderServices):
         """The current tenure's scope. Its deadline is the lease's end as the guard knows it."""
         self._begun = False
         """The guard has accepted the current tenure, and so needs its renewals."""
+        self._unanswered_since = math.inf
+        """The time of the oldest renewal that the guard has not acknowledged."""
+        self._lapsed_term = 0
+        """The term of a lapsed tenure, until the next one runs or the term is over. Otherwise 0."""
         self._inner_stop, self._inner_stop_due = trio.CancelScope(), math.inf
         """The scope in which the current tenure's services inside this process stop after a lost
         lease, and its deadline."""
         self._guard_added = trio.Event()
         self._stop_reason: str | None = None
         """Set by a planned stop. Nothing is started any more in this term."""
+        self._stop_term = 0
+        """The term of that stop."""
         self._resigns_when_stopped = False
         """True if the request for that stop was cancelled, so that nobody else will move on."""
         self._idle_stop_term = 0
@@ -150,6 +166,7 @@ class TenureManager(LeaderServices):
         self._pending_events: deque[tuple[str, str]] = deque(maxlen=MAX_PENDING_EVENTS)
         """The kind and detail of each event for the history."""
         self._has_pending_events = trio.Event()
+        self._replica.observers.append(self._end_lapse_with_term)
         if guard is not None:
             self._observe(guard)
 
@@ -165,12 +182,15 @@ class TenureManager(LeaderServices):
 
     def renewed(self, lease_end: float) -> None:
         self._lease_end = lease_end
-        if self._guard is not None and self._begun:
+        is_resumed = self._lapsed_term == self._replica.raft.term
+        if self._guard is not None and (self._begun or is_resumed):
+            self._unanswered_since = min(self._unanswered_since, self._clock.now())
             self._guard.renew(lease_end)
         else:
             self._acknowledged(lease_end)
 
     def _acknowledged(self, lease_end: float) -> None:
+        self._unanswered_since = math.inf
         if self._scope is not None:
             self._clock.move_deadline(self._scope, lease_end)
             self._move_deadline(lease_end)
@@ -184,7 +204,8 @@ class TenureManager(LeaderServices):
 
     def superseded(self, node_id: str, term: int) -> None:
         now, budget = self._clock.now(), self._replica.raft.options.stop_budget
-        if not self.is_serving or now >= self._lease_end + budget / 2:
+        keeps_any = self._guard is not None and bool(self._guard.kept)
+        if not self.is_serving or (now >= self._lease_end + budget / 2 and not keeps_any):
             return  # The lease's end has fenced them.
         if self._guard is not None:
             self._guard.end(f"{node_id} has a newer term", force=True)
@@ -203,7 +224,12 @@ class TenureManager(LeaderServices):
 
     async def stand_down(self, reason: str) -> bool:
         self._stop_reason, was_serving = reason, self.is_serving
+        self._stop_term = self._replica.raft.term
+        self._replica.raft.forbid_resumption()
         self._stop_wanted.set()
+        if self._lapsed_term and self._guard is not None and self._guard.kept:
+            self._end_lapse(reason)  # There is no tenure that would stop them.
+            await self._await_fencing(self._clock.now())
         await self._stopped.wait()
         if not (was_serving or self.supervisor.all):
             self._idle_stop_term = self._replica.raft.term
@@ -239,7 +265,7 @@ class TenureManager(LeaderServices):
 
     @property
     def is_serving(self) -> bool:
-        return not self._stopped.is_set()
+        return not self._stopped.is_set() or bool(self.supervisor.kept)
 
     @property
     def has_no_failure(self) -> bool:
@@ -299,9 +325,10 @@ class TenureManager(LeaderServices):
 
     async def lead(self, term: int) -> None:
         self._pending_events.clear()  # They would be recorded with the wrong term and time.
-        self._stop_reason, self._resigns_when_stopped = None, False
-        self._stop_wanted = trio.Event()
-        while not self.supervisor.all:
+        if term != self._stop_term:
+            self._stop_reason, self._resigns_when_stopped = None, False
+            self._stop_wanted = trio.Event()
+        while not (self.supervisor.all or self.supervisor.kept):
             await self._reconfigured.wait()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._write_history)
@@ -313,13 +340,11 @@ class TenureManager(LeaderServices):
             nursery.cancel_scope.cancel()
 
     async def _tenures(self, term: int) -> None:
-        """Run this term's tenure. If the guard is lost, run another with the next guard."""
+        """Run this term's tenure. Run another after a lapse, or with the next guard."""
         end = _End.NO_GUARD
-        while end is _End.NO_GUARD:
-            await self._await_guard()
-            while self._is_drained:  # Checked last, since the wait for a guard may be long.
-                await self._await_resume()
-                await self._await_guard()
+        while end in (_End.NO_GUARD, _End.LAPSED):
+            if not self.supervisor.kept:  # Those cannot be left alone for so long.
+                await self._await_turn()
             if self._stop_reason is not None:
                 return
             end = await self._tenure(term)
@@ -333,6 +358,8 @@ class TenureManager(LeaderServices):
 
     async def _await_previous_tenures(self) -> None:
         raft = self._replica.raft
+        if self._lapsed_term == raft.term:
+            return  # They were over before the lapsed tenure began.
         machine = await self._replica.inherited_state()
         if not machine.service_lease.is_released_for(raft.term) and raft.leader is not None:
             before = machine.service_lease.term
@@ -343,6 +370,12 @@ class TenureManager(LeaderServices):
                     machine.service_lease.commitment_for(raft.term)
                 )
                 _log.info("tenure_proven_over", term=before)
+
+    async def _await_turn(self) -> None:
+        await self._await_guard()
+        while self._is_drained:  # Checked last, since the wait for a guard may be long.
+            await self._await_resume()
+            await self._await_guard()
 
     @property
     def _is_drained(self) -> bool:
@@ -361,7 +394,7 @@ class TenureManager(LeaderServices):
         """Wait briefly while another voter is a better leader and may be about to take over."""
         try:
             with self._clock.deadline_scope(self._clock.now() + BETTER_LEADER_SECONDS):
-                while self._node.placement.has_better_leader:
+                while self._node.placement.has_better_leader and not self.supervisor.kept:
                     self._waits_for = "leadership is about to move to an eligible node"
                     await self._node.member_health.changed.wait()
         finally:
@@ -411,26 +444,61 @@ class TenureManager(LeaderServices):
         self._node.member_health.notify()  # The cluster records which node serves.
         end = _End.EXPIRED
         try:
-            if not await self._begin(tenure):
-                end = _End.REFUSED
+            if early_end := await self._acquire(tenure):
+                end = early_end
                 return end
+            self._lapsed_term = 0
             lease_end = self._guard.lease_end if self._guard and self._begun else self._lease_end
             self._scope = self._clock.deadline_scope(lease_end)
             self._move_deadline(lease_end)
+            self._unanswered_since = math.inf
             with self._scope:
                 end = await self._run(tenure)
+            if end is _End.EXPIRED and self._has_lapsed(term) and not self._guard_is_slow:
+                end = _End.LAPSED
         except GuardLost as error:
             _log.warning("guard_lost", error=error.message)
             end = _End.NO_GUARD
         finally:
             self._scope, self._begun = None, False
-            self._report_uptime()
-            if end is not _End.RELEASED:
+            is_lapse = end in (_End.EXPIRED, _End.LAPSED) and self._has_lapsed(term)
+            self._lapsed_term = term if is_lapse else 0
+            if end is _End.RELEASED:
+                self._report_uptime()
+            else:
                 await self._stop_at_once(end.value)
             self._stopped.set()
             if self._resigns_when_stopped:
                 self._replica.resign(CANCELLED)
         return end
+
+    async def _acquire(self, tenure: Tenure) -> _End | None:
+        """Do `_begin`, and return None, or else how the tenure has ended before it could run.
+
+        A clean-up or a stalled disk can make this slow, so kept services are watched meanwhile.
+        """
+        if not self.supervisor.kept:
+            return None if await self._begin(tenure) else _End.REFUSED
+        is_acquired = False
+        async with trio.open_nursery() as nursery:
+
+            async def yield_to_stop() -> None:
+                await self._stop_wanted.wait()
+                nursery.cancel_scope.cancel()
+
+            nursery.start_soon(yield_to_stop)
+            nursery.start_soon(self.supervisor.watch_kept, tenure)
+            await self._await_guard()
+            is_acquired = await self._begin(tenure)
+            nursery.cancel_scope.cancel()
+        if self._stop_reason is not None:
+            self._end_lapse(self._stop_reason)
+            await self._await_guard()
+            return await self._release(tenure)
+        if is_acquired:
+            return None
+        # The guard refuses a tenure while it stops kept services whose renewal came too late.
+        return _End.REFUSED if self.supervisor.kept else _End.LAPSED
 
     async def _begin(self, tenure: Tenure) -> bool:
         """Have the guard accept the tenure, and commit `acquired`. Return False if it refuses."""
@@ -467,6 +535,10 @@ class TenureManager(LeaderServices):
             nursery.cancel_scope.cancel()
         if lost:
             raise lost[0]
+        return await self._release(tenure)
+
+    async def _release(self, tenure: Tenure) -> _End:
+        """Stop the services gracefully, and commit that once the guard finds nothing left."""
         reason = self._stop_reason or "planned"
         await self.supervisor.stop(reason)
         self._replica.hold_proposals(HOLD_SECONDS)
@@ -496,24 +568,33 @@ class TenureManager(LeaderServices):
     async def _stop_at_once(self, reason: str) -> None:
         """Stop all services within the stop budget. The guard may have begun at the lease's end.
 
+        After a lapse the guard keeps what it can, and this does not wait for those services.
+
         The services inside this process are fenced however late this runs, and whatever happens to
         their graceful stop. After a freeze, the event loop finds all deadlines expired at once.
         """
         budget = self._replica.raft.options.stop_budget
         now = self._clock.now()
         if self._guard is not None:
-            self._guard.end(reason)
+            (self._guard.lapse if self._lapsed_term else self._guard.end)(reason)
+        self._report_uptime()
         self._stop_inner_by(min(now + budget / 2, self._gone_by))
         try:
             with self._inner_stop:
                 await self.supervisor.stop_at_once(reason)
         finally:
             self.supervisor.fence()
+        await self._await_fencing(now)
+
+    async def _await_fencing(self, ended_at: float) -> None:
+        """Wait until the guard has stopped what it does not keep, at most for the stop budget."""
         if self._guard is not None:
-            with self._clock.deadline_scope(now + budget) as timeout:
+            budget = self._replica.raft.options.stop_budget
+            with self._clock.deadline_scope(ended_at + budget) as timeout:
                 timeout.shield = True
                 await self._guard.over()
-            if left := [n for n, what in self._guard.remains.items() if what is Remains.SERVICE]:
+            remains = self._guard.remains
+            if left := [n for n in remains if remains[n] is Remains.SERVICE and not self._keeps(n)]:
                 _log.error("fencing_failed", services=left)
 
     async def _await_guard(self) -> None:
@@ -527,6 +608,38 @@ class TenureManager(LeaderServices):
 
     def _memory(self, service: str) -> dict[str, str]:
         return self._replica.applier.machine.service_lease.remembered(service)
+
+    # After a lapse.
+
+    def _may_lead(self, term: int) -> bool:
+        """Return True if this node leads `term`, or may yet resume it."""
+        raft = self._replica.raft
+        return raft.term == term and (raft.leader is not None or raft.lapse is not None)
+
+    def _has_lapsed(self, term: int) -> bool:
+        """Return True if only the lease has ended the tenure, and not, say, the node's exit."""
+        lease_end = self._guard.lease_end if self._guard else -math.inf
+        has_expired = self._replica.raft.lapse is not None or self._clock.now() >= lease_end
+        return has_expired and self._may_lead(term) and self._stop_reason is None
+
+    @property
+    def _guard_is_slow(self) -> bool:
+        """True if a renewal was in time, and the guard has let the lease expire all the same."""
+        seconds = ANSWER_WITHIN * self._replica.raft.options.leader_lease
+        return self._clock.now() >= self._unanswered_since + seconds
+
+    def _keeps(self, name: str) -> bool:
+        return self._guard is not None and name in self._guard.kept
+
+    def _end_lapse_with_term(self) -> None:
+        if self._lapsed_term and not self._may_lead(self._lapsed_term):
+            self._end_lapse(TERM_IS_OVER)
+
+    def _end_lapse(self, reason: str) -> None:
+        """Have the guard stop the kept services, and refuse their term from now on."""
+        self._lapsed_term = 0
+        if self._guard is not None:
+            self._guard.end(reason)
 
     # History.
 
@@ -544,10 +657,16 @@ class TenureManager(LeaderServices):
             self._record(SERVICE, f"{each.name} has stopped")
 
     def _report_uptime(self) -> None:
-        if self._scope is not None and self._stop_reason is None and self.supervisor.all_run:
+        wanted = [each for each in self.supervisor.all if each.is_wanted]
+        are_kept = bool(wanted) and all(self._keeps(each.name) for each in wanted)
+        go_on = (self._scope is not None or are_kept) and self._stop_reason is None
+        if go_on and self.supervisor.all_run:
             self._node.failovers.services_up()
-        else:
-            self._node.failovers.services_down(min(self._clock.now(), self._lease_end))
+            return
+        at_latest = self._lease_end  # This process may have been frozen since.
+        if all(each.service.config.kind in fencing_status.KEPT_KINDS for each in wanted):
+            at_latest += extension_of(self._replica.raft.options.stop_budget)
+        self._node.failovers.services_down(min(self._clock.now(), at_latest))
 
     def _on_failure(self, each: Supervised) -> None:
         """Record a failure. Further failed starts count as the same failure."""

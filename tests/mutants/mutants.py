@@ -6,6 +6,7 @@ from tests.mutants.corruption_mutants import CORRUPTION_MUTANTS
 from tests.mutants.fairness_mutants import FAIRNESS_MUTANTS
 from tests.mutants.fencing_mutants import FENCING_MUTANTS
 from tests.mutants.hostile_mutants import HOSTILE_MUTANTS
+from tests.mutants.kept_mutants import KEPT_MUTANTS
 from tests.mutants.lapse_mutants import LAPSE_MUTANTS
 from tests.mutants.mistakes import Mutant
 from tests.mutants.pacing_mutants import PACING_MUTANTS
@@ -478,6 +479,7 @@ MUTANTS = (
     *PROOF_MUTANTS,
     *FENCING_MUTANTS,
     *PAUSE_MUTANTS,
+    *KEPT_MUTANTS,
     *LAPSE_MUTANTS,
     *PLACEMENT_MUTANTS,
     *PACING_MUTANTS,

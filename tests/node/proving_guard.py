@@ -71,6 +71,11 @@ class ProvingGuard(StubGuard):
             self._proof.discard()
             super().end(reason, force=force)
 
+    def lapse(self, reason: str) -> None:
+        if self.has_daemon() and self._back.is_set():
+            self._proof.discard()
+            super().lapse(reason)
+
     def vanish(self) -> None:
         self._proof.discard()
         super().vanish()
@@ -82,11 +87,13 @@ class ProvingGuard(StubGuard):
     def disconnect(self) -> None:
         """Disconnect the guard from its live daemon. Another guard is available after `return_`."""
         self._nursery.start_soon(self._end, self._proof)
+        self._stop_kept(self.clock.now())
         self._back = trio.Event()
         self._lost.set()
 
     def daemon_ended(self) -> None:
         self._nursery.start_soon(self._end, self._proof)
+        self._stop_kept(self.clock.now())
         while self._proofs:
             proof = self._proofs.pop()
             proof.daemon_ended(self.clock.now())
@@ -105,5 +112,6 @@ class ProvingGuard(StubGuard):
         await sleep(self.clock, self._random.choice(ENDS_AFTER) * self._budget)
         if self._proof is proof and self.lease_end > -math.inf:
             self.end_all()
+            self._stop_kept(self.clock.now())
             self._set_lease(-math.inf)
             self.tenure_over()

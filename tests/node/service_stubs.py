@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections import defaultdict
 from collections.abc import Callable, Sequence
+from pathlib import Path
 from random import Random
 from typing import Any
 
@@ -14,7 +15,8 @@ from attrs import define, field
 from nefia.base.clock import NodeClock
 from nefia.base.errors import GuardLost, ServiceFailed
 from nefia.config import ServiceConfig
-from nefia.config.schema.services import AddressConfig, CommandConfig
+from nefia.config.schema.services import AddressConfig, CommandConfig, WireguardConfig
+from nefia.guard.state_machine import KEPT_BUDGET, extension_of
 from nefia.raft.leader_preference import DEFAULT_PRIORITY
 from nefia.services.checks.eligibility import EligibilityCheck
 from nefia.services.checks.health import Health
@@ -26,6 +28,8 @@ from tests.node.cluster import Cluster, Process
 
 ACKNOWLEDGE_SECONDS = 0.001
 INNER = "inner"
+TUNNEL = "tunnel"
+"""The service of this name is a tunnel, which a guard keeps after a lapse."""
 MAX_STOP_SECONDS = 1.0
 """This is twice the stop budget, so some services have to be fenced."""
 
@@ -83,6 +87,7 @@ class StubService:
         if self.broken:
             raise ServiceFailed(self.broken)
         self._guard.require_lease()
+        self.end()
         self._failure = trio.Event()
         self.life = Life(self._guard.node, self.config.name, tenure.term, trio.current_time())
         self._guard.lives.lives.append(self.life)
@@ -115,8 +120,12 @@ class StubService:
     def status(self) -> dict[str, Any]:
         return {}
 
+    @property
+    def runs(self) -> bool:
+        return self.life is not None and self.life.end == math.inf
+
     def end(self) -> None:
-        if self.life is not None and self.life.end == math.inf:
+        if self.runs:
             self.life.end = trio.current_time()
 
 
@@ -237,10 +246,17 @@ NEEDS_LINK = [AddressConfig(name="address", address="192.0.2.10/24", interface="
 """The services whose requirements decide whether a node of these clusters is eligible."""
 
 
+def _config_of(name: str) -> ServiceConfig:
+    if name == TUNNEL:
+        return WireguardConfig(name=name, config=Path("wg0.conf"))
+    return CommandConfig(name=name, run=("true",), stop_timeout=2.0)
+
+
 class StubGuard:
     """Ends all services half the stop budget after the lease, whatever the daemon does.
 
     That is the worst case: a real guard ends them as soon as its daemon's connection closes.
+    A kept tunnel likewise takes the half of its own budget, however it is ended.
     `clock` is the machine's, which keeps running while the daemon is paused.
     """
 
@@ -248,11 +264,13 @@ class StubGuard:
         self.node = node
         self.lives = lives
         self.clock = clock
-        self.services = [
-            StubService(CommandConfig(name=name, run=("true",), stop_timeout=2.0), self)
-            for name in names
-        ]
+        self.services = [StubService(_config_of(name), self) for name in names]
         self.on_lease: Callable[[float], None] = lambda lease_end: None
+        self.on_remains: Callable[[], None] = lambda: None
+        self.kept: frozenset[str] = frozenset()
+        self._kept_until = self._kept_gone_at = math.inf
+        """While a tunnel is kept, the end of its time; while it stops, when it will be gone."""
+        self._has_lapsed = False
         self.lease_end = -math.inf
         self.has_daemon: Callable[[], bool] = lambda: True
         """A daemon that was killed sends it nothing more."""
@@ -263,7 +281,7 @@ class StubGuard:
         """True if renewals do not reach the guard."""
         self.begun: list[int] = []
         self._budget = 0.0
-        self._begins = trio.Event()
+        self._changed = trio.Event()
         self._lost = trio.Event()
         self._back = trio.Event()
         self._back.set()
@@ -271,13 +289,64 @@ class StubGuard:
     async def run(self) -> None:
         """Run as the guard's own process, which no fault of the daemon stops."""
         while True:
-            while self.lease_end == -math.inf:
-                await self._begins.wait()
-            await self.clock.sleep_until(self.lease_end + self._budget / 2)
-            if self.clock.now() >= self.lease_end + self._budget / 2:
-                self.end_all()
-                self._set_lease(-math.inf)
-                self.tenure_over()
+            lease_due = self.lease_end + self._has_lapsed * self._budget / 2
+            due = min(self._kept_until, self._kept_gone_at)
+            with self.clock.deadline_scope(min(lease_due, due) if lease_due > -math.inf else due):
+                await self._changed.wait()
+            self._advance()
+
+    def _advance(self) -> None:
+        now, had_any = self.clock.now(), self.lease_end > -math.inf or self._has_tunnel
+        if now >= self.lease_end:
+            self._keep()
+        if now >= self._kept_until:
+            self._stop_kept(self._kept_until)
+        if now >= self._kept_gone_at:
+            self._kept_gone_at = math.inf
+            self._tunnel.end()
+            self._notify()
+        if now >= self.lease_end + self._budget / 2 > -math.inf:
+            self._end_others() if self._has_tunnel else self.end_all()
+            self._set_lease(-math.inf)
+        if had_any and self.lease_end == -math.inf and not self._has_tunnel:
+            self.tenure_over()
+
+    @property
+    def _tunnel(self) -> StubService | None:
+        return next((e for e in reversed(self.services) if e.config.name == TUNNEL), None)
+
+    @property
+    def _has_tunnel(self) -> bool:
+        """True while a tunnel is kept, or stops after that."""
+        return min(self._kept_until, self._kept_gone_at) < math.inf
+
+    def _keep(self) -> None:
+        if self.lease_end > -math.inf and not self._has_lapsed:
+            self._has_lapsed = True
+            if self._tunnel and self._tunnel.runs:
+                self._kept_until = self.lease_end + extension_of(self._budget)
+            self._report_kept([TUNNEL] if self._has_tunnel else [])
+            self._notify()
+
+    def _stop_kept(self, at: float) -> None:
+        if self._kept_until < math.inf:
+            self._kept_until, self._kept_gone_at = math.inf, at + KEPT_BUDGET / 2
+            self._notify()
+        self._report_kept(())
+
+    def _report_kept(self, names: Sequence[str]) -> None:
+        before, self.kept = self.kept, frozenset(names)
+        if before != self.kept and self.has_daemon():
+            self.on_remains()
+
+    def _end_others(self) -> None:
+        for service in self.services:
+            if service is not self._tunnel:
+                service.end()
+
+    def _notify(self) -> None:
+        self._changed.set()
+        self._changed = trio.Event()
 
     def tenure_over(self) -> None:
         """Called when the lease has ended a tenure, and not when the daemon has."""
@@ -286,11 +355,9 @@ class StubGuard:
         """Called when the daemon's process has exited."""
 
     def _set_lease(self, end: float) -> None:
-        self.lease_end = end
-        if end > -math.inf:
-            self._begins.set()
-        elif self._begins.is_set():
-            self._begins = trio.Event()
+        begins, self.lease_end = self.lease_end == -math.inf, end
+        if begins:
+            self._notify()
 
     def require_lease(self) -> None:
         if self.clock.now() >= self.lease_end:
@@ -303,6 +370,8 @@ class StubGuard:
     def vanish(self) -> None:
         """Kill the guard, and its services with it."""
         self.end_all()
+        self._kept_until = self._kept_gone_at = math.inf
+        self._report_kept(())
         self._set_lease(-math.inf)
         self._back = trio.Event()
         self._lost.set()
@@ -325,6 +394,8 @@ class StubGuard:
 
     async def over(self) -> None:
         await self._back.wait()
+        while self._kept_gone_at < math.inf:
+            await self._changed.wait()
 
     async def unavailable(self) -> None:
         await self._lost.wait()
@@ -341,7 +412,12 @@ class StubGuard:
             raise GuardLost("it has ended that term")
         if self.clock.now() >= lease_end:
             raise GuardLost("that lease is over")
-        self.end_all()
+        self._advance()
+        is_keeping = self._kept_until < math.inf
+        if self._kept_gone_at < math.inf or (is_keeping and term != self.begun[-1]):
+            raise GuardLost("a kept tunnel is not gone yet")
+        self._end_others() if is_keeping else self.end_all()
+        self._kept_until, self._has_lapsed = math.inf, False
         self.begun.append(term)
         self._budget = stop_budget
         self._set_lease(lease_end)
@@ -349,14 +425,27 @@ class StubGuard:
 
     def renew(self, lease_end: float) -> None:
         is_told = self.has_daemon() and self._back.is_set() and not self.is_deaf
+        self._advance()
+        if is_told and self._kept_until < math.inf:
+            self._kept_until = max(self._kept_until, lease_end + extension_of(self._budget))
         runs = self.lease_end > -math.inf and self.clock.now() < self.lease_end
         if is_told and runs and lease_end > self.lease_end:
             self._set_lease(lease_end)
             self.on_lease(lease_end)
 
     def end(self, reason: str, *, force: bool = False) -> None:
+        if not self.has_daemon():
+            return
+        self._advance()
+        self._stop_kept(self.clock.now())
+        self.end_all() if force or self._kept_gone_at == math.inf else self._end_others()
+        self._set_lease(-math.inf)
+
+    def lapse(self, reason: str) -> None:
         if self.has_daemon():
-            self.end_all()
+            self._keep()
+            self._advance()
+            self._end_others() if self._has_tunnel else self.end_all()
             self._set_lease(-math.inf)
 
     async def lost(self) -> GuardLost:

@@ -1,8 +1,9 @@
 """Simulates failover by proof, with leaders that crash one after another as they take office.
 
-There are no clients and no failing disks. Instead nodes crash just as a tenure begins, guards are
-lost, and an operator recovers the cluster from one node. An adversary sends all nodes every
-commitment, every revealed secret and random bytes. Two nodes must never run the services at once.
+There are no clients and no failing disks. Instead nodes crash just as a tenure begins or while a
+tunnel is kept, leases lapse and return, guards are lost, and an operator recovers the cluster from
+one node. An adversary sends all nodes every commitment, every revealed secret and random bytes. Two
+nodes must never run the services at once.
 
     python -m tests.simulation.proof_simulator SEED     # prints the seed's events
 """
@@ -10,6 +11,7 @@ commitment, every revealed secret and random bytes. Two nodes must never run the
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from random import Random
@@ -26,7 +28,7 @@ from nefia.raft.entries import Entry, HardState
 from nefia.raft.timing import first_of_next_epoch
 from tests.node.cluster import Cluster
 from tests.node.proving_guard import ProvingGuard
-from tests.node.service_stubs import Lives, ServiceCluster
+from tests.node.service_stubs import TUNNEL, Lives, ServiceCluster
 from tests.node.simulated import run_simulated
 from tests.storage.memory_store import Disk
 
@@ -36,6 +38,8 @@ IN_A_ROW = 0.6
 follow each other quickly."""
 FORMING_SECONDS = 30.0
 SERVICES = ("first",)
+BRIEF_CUT_SECONDS = (0.4, 1.0)
+"""A cut of this length ends the lease, and some end the time of a kept tunnel too."""
 LATENCY_SECONDS = (0.001, 0.004)
 """The bounds of a datagram's latency."""
 LOST = 0.2
@@ -58,6 +62,8 @@ class Outcome:
     violation: str = ""
     begun: int = 0
     proven: int = 0
+    resumed: int = 0
+    """The tenures that have begun with a kept tunnel."""
     log: list[str] = field(factory=list)
 
 
@@ -74,8 +80,9 @@ class ProofSimulation:
         self._leader = ""
         self._faults_enabled = False
         self._kept_down: set[str] = set()
+        names = SERVICES if self._in_a_row else (TUNNEL, *SERVICES)
         self.services = ServiceCluster(
-            self._cluster, nursery, SERVICES, lambda process: None, self._new_guard
+            self._cluster, nursery, names, lambda process: None, self._new_guard
         )
 
     def _new_guard(
@@ -126,6 +133,7 @@ class ProofSimulation:
     def _begins(self, node: str, commitment: str) -> None:
         self._say(f"{node} begins a tenure, commitment {commitment[:8] or 'none'}")
         self._outcome.begun += 1
+        self._outcome.resumed += any(e.runs for e in self.services.guards[node].services)
         self._leader = node
         if commitment:
             self._commitments.add(commitment)
@@ -143,7 +151,7 @@ class ProofSimulation:
             await trio.sleep(self._random.uniform(0, within))
             if self._leader in self._cluster.up:
                 kinds = (self._crash, self._crash, self._crash, self._crash_both, self._lose_guard)
-                others = (self._isolate, self._lose_guard_and_resign)
+                others = (self._isolate, self._lose_guard_and_resign, *[self._cut_briefly] * 3)
                 fault = self._random.choice((*kinds, *others))
                 (self._crash if self._in_a_row else fault)(self._leader)
 
@@ -207,6 +215,29 @@ class ProofSimulation:
         self._say(f"{name} is cut off")
         self._cluster.isolate(name)
         self._nursery.start_soon(self._heal, self._random.uniform(0.1, 2.0))
+
+    def _cut_briefly(self, name: str) -> None:
+        """Let the lease lapse. Often something else ends the term at about the same time."""
+        self._say(f"{name} is cut off briefly")
+        self._cluster.isolate(name)
+        seconds = self._random.uniform(*BRIEF_CUT_SECONDS)
+        self._nursery.start_soon(self._heal, seconds)
+
+        async def interfere(fault: Callable[[str], None]) -> None:
+            await trio.sleep(seconds + self._random.uniform(-0.05, 0.05))
+            if name in self._cluster.up:
+                fault(name)
+
+        if fault := self._random.choice((None, self._crash, self._resign, self._switch_over)):
+            self._nursery.start_soon(interfere, fault)
+
+    def _resign(self, name: str) -> None:
+        self._say(f"{name} resigns")
+        self._cluster.up[name].node.replica.resign("as if its disk had failed")
+
+    def _switch_over(self, name: str) -> None:
+        self._say(f"{name} is asked for a switchover")
+        self._cluster.begin(name, "transfer_leader")
 
     async def _heal(self, seconds: float) -> None:
         await trio.sleep(seconds)

@@ -2,12 +2,12 @@
 
 A tenure begins when the leader may start services: its no-op is committed, the tenures that its
 voters know of are over, and its lease runs. It ends one stop budget after the last lease. That
-holds for a dead or frozen process too, since its guard then stops the services.
+holds for a dead or frozen process too, since its guard then stops the services. A leader
+that resumes its term prolongs its tenure at once, because it renews what its guard has kept.
 """
 
 from __future__ import annotations
 
-from math import inf
 from typing import TYPE_CHECKING
 
 from attrs import define
@@ -45,21 +45,21 @@ class Tenures:
         """Call this after each input of a leader. Raises Overlap."""
         leader = raft.leader
         assert leader
-        if raft.commit_index < leader.term_start or raft.lease_end == -inf:
+        if node.local(now) >= raft.lease_end:
             return
         end = node.real(raft.lease_end + raft.options.stop_budget)
         mine = self._current.get(node.id)
         if mine is not None and mine.term == raft.term:
             mine.end = max(mine.end, end)
+        elif raft.commit_index < leader.term_start or node.local(now) < leader.predecessors_end_at:
             return
-        if node.local(now) < leader.predecessors_end_at or node.local(now) >= raft.lease_end:
-            return
-        mine = _Tenure(node.id, raft.term, now, end)
+        else:
+            mine = self._current[node.id] = _Tenure(node.id, raft.term, now, end)
+            self.begun += 1
         for other in self._current.values():
             if other.node_id != node.id and other.end > mine.begin:
                 raise Overlap(
                     f"{mine.node_id} may run services in term {mine.term} from {mine.begin:.4f} "
-                    f"on, {other.node_id} in term {other.term} until {other.end:.4f}"
+                    f"to {mine.end:.4f}, {other.node_id} in term {other.term} from "
+                    f"{other.begin:.4f} to {other.end:.4f}"
                 )
-        self._current[node.id] = mine
-        self.begun += 1

@@ -100,7 +100,8 @@ class Replica:
         """Runs while this node may act as the leader, given the term. Its cancel scope, the
         leadership scope, has the end of the lease as its deadline, and each renewal extends it."""
         self.changed = trio.Event()
-        """Set, and replaced, when the role, leader, configuration or applied state changes."""
+        """Set, and replaced, when the role, leader, lapse, configuration or applied state
+        changes."""
         self.observers: list[Callable[[], None]] = []
         """Called whenever `changed` is set."""
         self.noticed = trio.Event()
@@ -136,6 +137,7 @@ class Replica:
         self._leadership: trio.CancelScope | None = None
         """The leadership scope, while `lead` runs."""
         self._lease_end = -math.inf
+        self._lapse = raft.lapse
         self._configuration: Configuration | None = None
         self._failure: NefiaError | None = None
         """A disk failure that ends `run` after `EXIT_DELAY_SECONDS`."""
@@ -492,7 +494,9 @@ class Replica:
             self.applier.answer_at(ready.index, self._reads.pop(ready.token))
         for notice in effects.notices:
             self._report(notice)
-        if effects.notices or effects.committed or effects.restore is not None:
+        lapse, self._lapse = self._lapse, self.raft.lapse
+        is_changed = effects.restore is not None or lapse is not self._lapse
+        if effects.notices or effects.committed or is_changed:
             self._notify_observers()
         self._follow_configuration()
         if self._failure is not None:

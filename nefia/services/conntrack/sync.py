@@ -60,6 +60,7 @@ class ConntrackSync:
         self._link: SyncLink | None = None
         self._stats: CacheStats | None = None
         self._error = ""
+        self._served_term = 0
         self._heard_at = self._needed_at = clock.now()
 
     def take(self, configs: Sequence[ServiceConfig]) -> None:
@@ -92,7 +93,10 @@ class ConntrackSync:
 
     async def serve(self, task_status: trio.TaskStatus[None]) -> None:
         """Commit the cached flows, report the start, and resend all flows until cancelled."""
-        outcome = await self._commit_flows() if with_flows(self._configs) else ""
+        term, outcome = self._node.replica.raft.term, ""
+        if with_flows(self._configs) and term != self._served_term:  # Else it still has them.
+            outcome = await self._commit_flows()
+        self._served_term = term
         task_status.started()
         if outcome:
             await self._node.history.record(SERVICE, self._node.replica.raft.node_id, outcome)

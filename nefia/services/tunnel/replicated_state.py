@@ -28,7 +28,7 @@ class TunnelStore(EndpointStore, Protocol):
         """Wait until this node applies more log entries."""
 
     def leads_in(self, term: int) -> bool:
-        """Tell whether this node is the leader in that term."""
+        """Tell whether the leadership in which the service was started in that term goes on."""
 
     def usage(self) -> list[tuple[int, int, str]]:
         """See `Tunnels.usage`."""
@@ -42,6 +42,8 @@ class ReplicaTunnelStore:
     service: str
     configured: Callable[[], Iterable[ServiceConfig]]
     """Returns this node's services as they are configured now."""
+    is_started: Callable[[], bool] = lambda: True
+    """Returns False once a lapse has ended the service, since its term may go on."""
 
     def remembered(self) -> Mapping[str, str]:
         return self.replica.applier.machine.service_lease.remembered(self.service)
@@ -87,5 +89,6 @@ class ReplicaTunnelStore:
         await self.replica.applier.applied.wait()
 
     def leads_in(self, term: int) -> bool:
-        """Tell whether this node is the leader, and in that term."""
-        return self.replica.raft.leader is not None and self.replica.raft.term == term
+        raft = self.replica.raft
+        may_lead = raft.leader is not None or raft.lapse is not None
+        return may_lead and raft.term == term and self.is_started()

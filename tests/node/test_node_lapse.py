@@ -1,0 +1,232 @@
+"""What becomes of the services when the leader's lease lapses, and perhaps returns."""
+
+from __future__ import annotations
+
+import math
+
+import pytest
+import trio
+
+from nefia.base.errors import DiskFailed
+from nefia.state.cluster.failover import FAILOVER
+from tests.node.cluster import Cluster
+from tests.node.service_stubs import TUNNEL, Life, ServiceCluster
+
+KEPT_SECONDS = 0.3
+STOP_SECONDS = 0.1
+"""The time that a stub guard takes to remove a kept tunnel."""
+
+
+async def formed(nodes: Cluster, nursery: trio.Nursery, *names: str) -> ServiceCluster:
+    made = ServiceCluster(nodes, nursery, names)
+    await nodes.form("n1", "n2", "n3")
+    await nodes.until(lambda: len(made.lives.running()) == len(names))
+    await trio.sleep(2)
+    return made
+
+
+@pytest.fixture
+async def services(nodes: Cluster, nursery: trio.Nursery) -> ServiceCluster:
+    return await formed(nodes, nursery, "a", TUNNEL, "b")
+
+
+def lives_of(services: ServiceCluster, name: str) -> list[Life]:
+    return [life for life in services.lives.lives if life.service == name]
+
+
+def states(services: ServiceCluster) -> list[str]:
+    return [each["state"] for each in services.cluster.up["n1"].node.services.status()]
+
+
+async def lapse(services: ServiceCluster) -> float:
+    """Cut the leader off until just after its lease has ended, and return that end."""
+    leader = services.cluster.up["n1"]
+    services.cluster.isolate("n1")
+    await services.cluster.until(lambda: leader.raft.lapse is not None)
+    ended = trio.current_time()
+    await trio.sleep(0.01)
+    return ended
+
+
+async def resume(services: ServiceCluster) -> None:
+    services.cluster.heal()
+    await services.cluster.until(lambda: services.cluster.up["n1"].raft.lease_end > -math.inf)
+
+
+def stall_disks(services: ServiceCluster) -> None:
+    for disk in services.cluster.disks.values():
+        disk.stall()
+
+
+def release_disks(services: ServiceCluster) -> None:
+    for disk in services.cluster.disks.values():
+        disk.release()
+
+
+async def test_a_tunnel_outlasts_a_brief_lapse_and_the_rest_restarts_in_order(services) -> None:
+    leader = services.cluster.up["n1"]
+    term = leader.raft.term
+    await lapse(services)
+    assert states(services) == ["stopped", "running", "stopped"]
+    assert not leader.node.leads
+    await resume(services)
+    await trio.sleep(5)
+    assert [life.service for life in services.lives.lives] == ["a", TUNNEL, "b", "a", "b"]
+    assert states(services) == ["running"] * 3
+    assert services.guards["n1"].begun == [term, term]
+    assert "fencing" not in leader.node.status().get("warning", "")
+
+
+async def test_a_frozen_daemon_gets_its_tunnel_back(services) -> None:
+    services.cluster.pause("n1")
+    await trio.sleep(0.6)
+    services.cluster.resume("n1")
+    await trio.sleep(5)
+    assert [life.service for life in services.lives.lives] == ["a", TUNNEL, "b", "a", "b"]
+    assert states(services) == ["running"] * 3
+
+
+async def test_after_the_extension_all_restart_in_the_same_term(services) -> None:
+    term = services.cluster.up["n1"].raft.term
+    await lapse(services)
+    await trio.sleep(KEPT_SECONDS)
+    assert states(services) == ["stopped"] * 3
+    await resume(services)
+    await trio.sleep(0.2)
+    running = [(life.node, life.service, life.term) for life in services.lives.running()]
+    assert running == [("n1", name, term) for name in ("a", TUNNEL, "b")]
+    assert len(lives_of(services, TUNNEL)) == 2
+
+
+async def test_a_kept_tunnel_is_gone_before_the_successor_starts(services) -> None:
+    ended = await lapse(services)
+    await services.cluster.until(lambda: len(lives_of(services, TUNNEL)) == 2)
+    assert lives_of(services, TUNNEL)[0].end == pytest.approx(ended + 0.4, abs=0.02)
+    assert not services.lives.overlaps()
+
+
+async def test_with_stalled_disks_the_tunnel_goes_on_and_nothing_restarts(services) -> None:
+    await lapse(services)
+    stall_disks(services)
+    await resume(services)
+    await trio.sleep(5)
+    assert [life.service for life in services.lives.running()] == [TUNNEL], "no new `acquired`"
+    release_disks(services)
+    await services.cluster.until(lambda: len(services.lives.running()) == 3)
+    assert len(lives_of(services, TUNNEL)) == 1
+
+
+@pytest.mark.parametrize("is_acquired", [False, True])
+async def test_a_kept_tunnel_is_still_watched(services, is_acquired) -> None:
+    await lapse(services)
+    if not is_acquired:
+        stall_disks(services)
+    await resume(services)
+    await trio.sleep(1)
+    services.guards["n1"].services[1].fail()
+    await trio.sleep(0.1)
+    assert "ended by itself" in services.cluster.up["n1"].node.services.view(TUNNEL)["error"]
+    assert states(services)[1] != "running"
+    release_disks(services)
+    await services.cluster.until(lambda: len(services.lives.running()) == 3)
+
+
+async def test_a_tunnel_that_a_reload_removes_meanwhile_does_not_stay(services) -> None:
+    await lapse(services)
+    await services.reload("n1")
+    await resume(services)
+    await trio.sleep(1)
+    assert lives_of(services, TUNNEL)[0].end < math.inf
+
+
+@pytest.mark.parametrize("cause", ["resignation", "disk", "stop"])
+async def test_any_other_end_stops_a_kept_tunnel_at_once(services, cause) -> None:
+    node = services.cluster.up["n1"].node
+    await lapse(services)
+    asked = trio.current_time()
+    if cause == "resignation":
+        node.replica.resign("the test says so")
+    elif cause == "disk":
+        node.replica.fail(DiskFailed("the disk has failed"))
+    else:
+        await node.services.stand_down("the test says so")
+        assert not services.lives.running()
+    await trio.sleep(STOP_SECONDS + 0.01)
+    assert lives_of(services, TUNNEL)[0].end <= asked + STOP_SECONDS + 0.01
+
+
+async def test_a_later_term_fences_a_kept_tunnel(services) -> None:
+    leader = services.cluster.up["n1"]
+    await lapse(services)
+    await trio.sleep(KEPT_SECONDS - 0.04)
+    leader.node.replica.learn_term("n2", leader.raft.term + 1)
+    assert not services.lives.running()
+
+
+async def test_the_lease_of_another_term_does_not_keep_a_tunnel(services) -> None:
+    leader = services.cluster.up["n1"]
+    await lapse(services)
+    leader.node.replica.observers.clear()  # They would end it first.
+    await leader.node.replica.ask(lambda _: leader.raft.become_follower(99, None, "a test"))
+    for _ in range(10):
+        leader.node.services.renewed(leader.clock.now() + 0.5)
+        await trio.sleep(0.05)
+    assert not services.lives.running()
+
+
+async def test_released_waits_until_a_kept_tunnel_is_gone(services) -> None:
+    leader, guard = services.cluster.up["n1"], services.guards["n1"]
+    await lapse(services)
+    over, is_clean = guard.over, trio.Event()
+
+    async def slow_clean_up() -> None:
+        await is_clean.wait()
+        await over()
+
+    guard.over = slow_clean_up
+    await resume(services)
+    await trio.sleep(1)
+    assert [life.service for life in services.lives.running()] == [TUNNEL]
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(leader.node.services.stand_down, "the test says so")
+        await trio.sleep(0.01)
+        is_clean.set()
+        await services.cluster.until(lambda: not leader.machine.service_lease.held)
+        assert not services.lives.running()
+
+
+async def test_a_term_is_not_resumed_after_a_planned_stop(services) -> None:
+    leader = services.cluster.up["n1"]
+    await leader.node.services.stand_down("the test says so")
+    services.cluster.isolate("n1")
+    await services.cluster.until(lambda: leader.raft.leader is None)
+    assert leader.raft.lapse is None
+
+
+async def test_a_renewal_that_just_misses_the_guard_moves_nothing(services) -> None:
+    leader, guard = services.cluster.up["n1"], services.guards["n1"]
+    term, renewed, ends = leader.raft.term, leader.node.services.renewed, guard.lease_end
+    leader.node.services.renewed = lambda lease_end: None
+    await leader.clock.sleep_until(ends - 0.001)
+    guard.is_deaf = True
+    renewed(leader.raft.lease_end)
+    await trio.sleep(0.002)
+    guard.is_deaf, leader.node.services.renewed = False, renewed
+    renewed(leader.raft.lease_end)
+    await trio.sleep(3)
+    assert [life.service for life in services.lives.lives] == ["a", TUNNEL, "b", "a", "b"]
+    assert (leader.node.leads, leader.raft.term) == (True, term)
+
+
+async def test_kept_services_have_no_outage(nodes, nursery) -> None:
+    services = await formed(nodes, nursery, TUNNEL)
+    node, term = nodes.up["n1"].node, nodes.up["n1"].raft.term
+    await lapse(services)
+    assert node.member_health.own.serving_term == term
+    await resume(services)
+    await trio.sleep(3)
+    assert node.member_health.own.serving_term == term
+    assert FAILOVER not in [each.kind for each in nodes.up["n1"].machine.history_after(0)]
+    await lapse(services)
+    await trio.sleep(KEPT_SECONDS)
+    assert not node.member_health.own.serving_term
