@@ -6,10 +6,9 @@ draws tracebacks and takes longer to import than all the rest of structlog.
 
 from __future__ import annotations
 
-import os
 import sys
 from collections.abc import Iterator, Mapping, MutableMapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import Any, TextIO, cast
 
 from nefia.base.log_format import (
@@ -22,8 +21,7 @@ from nefia.base.log_format import (
 )
 from nefia.base.log_messages import message_field
 from nefia.base.text import without_controls
-
-_STDERR = 2
+from nefia.daemon.log_writer import LogWriter
 
 
 @contextmanager
@@ -80,33 +78,19 @@ def renderer_for(environ: Mapping[str, str]) -> structlog.typing.Processor:
     return structlog.processors.LogfmtRenderer(key_order=HEAD, bool_as_flag=False)
 
 
-class _LossyStderr:
-    """Drops what cannot be written, so that a full disk under the log does not end the daemon.
-
-    It bypasses `sys.stderr`, whose buffer would keep the text and fail again at the exit.
-    """
-
-    def write(self, text: str) -> None:
-        data = text.encode(errors="backslashreplace")
-        with suppress(OSError):
-            while data:
-                data = data[os.write(_STDERR, data) :]
-
-    def flush(self) -> None:
-        pass
-
-
 def configure(environ: Mapping[str, str]) -> None:
     """Log one line for each event to standard error."""
+    writer = LogWriter()
     structlog.configure(
         processors=[
             structlog.processors.add_log_level,
             structlog.processors.TimeStamper(fmt="iso", utc=True),
             add_message,
+            writer.add_lost_lines,
             printable_values,
             renderer_for(environ),
         ],
         wrapper_class=structlog.make_filtering_bound_logger("info"),
-        logger_factory=structlog.WriteLoggerFactory(file=cast(TextIO, _LossyStderr())),
+        logger_factory=structlog.WriteLoggerFactory(file=cast(TextIO, writer)),
         cache_logger_on_first_use=True,
     )

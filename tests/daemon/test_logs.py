@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from nefia.daemon.log_writer import MAX_WAITING_BYTES, LogWriter
 from nefia.daemon.logs import printable_values, renderer_for
+from tests.waiting import LIMIT_SECONDS
 
 
 def test_nothing_in_a_log_controls_a_terminal() -> None:
@@ -54,3 +58,27 @@ def test_a_full_disk_under_the_log_does_not_end_the_process() -> None:
     with open("/dev/full", "wb") as full:
         assert subprocess.run([sys.executable, "-c", program], stderr=full).returncode == 0
     assert b"event=x" in subprocess.run([sys.executable, "-c", program], capture_output=True).stderr
+
+
+def test_a_blocked_log_loses_the_newest_lines_and_counts_them() -> None:
+    lines = [f"{number:0999}\n" for number in range(2 * MAX_WAITING_BYTES // 1000)]
+    read_end, write_end = os.pipe()
+    writer = LogWriter(write_end)
+    for line in lines:
+        writer.write(line)
+    lost = writer.add_lost_lines(None, "", {})["lines_lost_before"]
+    with open(read_end) as pipe, ThreadPoolExecutor() as threads:
+        read = threads.submit(pipe.readlines)
+        writer.drain(LIMIT_SECONDS)
+        writer.write("later\n")
+        writer.drain(LIMIT_SECONDS)
+        os.close(write_end)
+        assert read.result() == [*lines[:-lost], "later\n"]
+    assert writer.add_lost_lines(None, "", {}) == {}
+
+
+def test_a_log_that_nobody_reads_holds_up_neither_the_process_nor_its_exit() -> None:
+    program = "from nefia.daemon.logs import *; configure({}); log = structlog.get_logger(); "
+    program += "[log.info('x' * 1000) for _ in range(200)]"
+    with subprocess.Popen([sys.executable, "-c", program], stderr=subprocess.PIPE) as process:
+        assert process.wait(LIMIT_SECONDS) == 0
