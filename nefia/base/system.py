@@ -77,7 +77,7 @@ def module_command(module: str) -> list[str]:
     -P is left out only when nefia itself comes from that directory, as in a checkout.
     """
     with suppress(OSError):
-        if Path(__file__).parents[2].samefile("."):
+        if Path(__file__).parents[2] == Path.cwd():  # Unlike stat(2), this asks no disk.
             return [sys.executable, "-m", module]
     return [sys.executable, "-P", "-m", module]
 

@@ -64,7 +64,7 @@ from nefia.base.text import format_address, parse_address
 from nefia.config import EXTERNAL_KINDS, ClusterConfig, Config
 from nefia.daemon import ports
 from nefia.daemon.known_addresses import KnownAddresses, read_addresses
-from nefia.daemon.known_peers import KnownPeers, known_peers
+from nefia.daemon.known_peers import KnownPeers, known_peers, read_members
 from nefia.daemon.reload import Reloader, watch_files
 from nefia.daemon.runtime import (
     ServiceManager,
@@ -73,6 +73,7 @@ from nefia.daemon.runtime import (
     tune_interpreter,
 )
 from nefia.daemon.startup import take_deferred_reload
+from nefia.daemon.threads import in_thread
 from nefia.net.acceptor import plaintext
 from nefia.net.dialer import look
 from nefia.net.handshake import ClusterClaim, LocalIdentity, tls_required
@@ -511,6 +512,7 @@ class Daemon:
         if self._http is not None:
             store.wrote = self._http.meters.write_seconds.observe
         try:
+            members = await in_thread(read_members, self._config.state_dir)
             node = await self._open_node(store)
             if self._http is not None:
                 self._http.meters.attach(node.replica)
@@ -538,7 +540,7 @@ class Daemon:
                     own=self._embedded_services(nursery),
                     hold=self._receiver.why_behind if self._receiver else lambda: "",
                 )
-                nursery.start_soon(KnownPeers(self._config.state_dir, node.replica).run)
+                nursery.start_soon(KnownPeers(self._config.state_dir, node.replica, members).run)
                 nursery.start_soon(node.run, listeners)
                 for part in (self._statements, self._receiver, self._sender):
                     if part is not None:
@@ -558,9 +560,8 @@ class Daemon:
     async def _open_node(self, store: FileStore) -> Node:
         if self._node is not None:  # Two states at once might not fit into memory.
             self._node.replica.applier.close()
-        peers = known_peers(self._config) if self._config.cluster.enabled else ()
         return await open_node(
-            settings=evolve(Settings.of(self._config), peers=peers),
+            settings=await in_thread(_read_settings, self._config),
             store=store,
             clock=self._clock,
             network=self._network,
@@ -695,6 +696,12 @@ class Daemon:
                 await node.leave()
         self._dispatcher = None
         everything.cancel()
+
+
+def _read_settings(config: Config) -> Settings:
+    """Blocks, since it reads the known peers and the services' files."""
+    peers = known_peers(config) if config.cluster.enabled else ()
+    return evolve(Settings.of(config), peers=peers)
 
 
 def _not_clustered() -> NotInitialized:

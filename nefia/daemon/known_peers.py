@@ -30,18 +30,18 @@ _log = structlog.get_logger("nefia.daemon")
 
 def known_peers(config: Config) -> tuple[PeerConfig, ...]:
     """Return the configured peers together with the remembered ones."""
-    known = _read(config.state_dir / FILE_NAME)
+    known = read_members(config.state_dir)
     peers = {node_id: PeerConfig(id=node_id, address=known[node_id]) for node_id in known}
     return tuple((peers | {peer.id: peer for peer in config.cluster.peers}).values())
 
 
 class KnownPeers:
-    """Keeps the file up to date while `run` runs."""
+    """Keeps the file up to date while `run` runs. `known` is from `read_members`."""
 
-    def __init__(self, state_dir: Path, replica: Replica) -> None:
+    def __init__(self, state_dir: Path, replica: Replica, known: dict[str, str]) -> None:
         self._path = state_dir / FILE_NAME
         self._own_id = replica.raft.node_id
-        self._known = _read(self._path)
+        self._known = known
         self._changed = trio.Event()
         replica.notice_observers.append(self._on_notice)
 
@@ -72,8 +72,9 @@ class KnownPeers:
             self._changed.set()
 
 
-def _read(path: Path) -> dict[str, str]:
+def read_members(state_dir: Path) -> dict[str, str]:
     """Return the addresses by node id. A missing or invalid file counts as empty."""
+    path = state_dir / FILE_NAME
     try:
         known = json.loads(path.read_bytes())
         return {str(node_id): str(address) for node_id, address in known.items()}

@@ -7,7 +7,6 @@ import hashlib
 import re
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from functools import cache
 from importlib.resources import files
 from typing import Any
 
@@ -34,7 +33,7 @@ Endpoint = Callable[[Request], Awaitable[Response]]
 def make_app(source: Source, meters: Meters) -> Starlette:
     return Starlette(
         routes=[
-            Route("/", page),
+            Route("/", _page()),
             Route("/livez", livez),
             Route("/readyz", _probe(source, probes.not_ready)),
             Route("/leader", _probe(source, probes.not_serving)),
@@ -93,22 +92,23 @@ def _overview(source: Source) -> Endpoint:
     return overview
 
 
-async def page(_: Request) -> Response:
-    html, policy = _page()
-    headers = {"Content-Security-Policy": policy, "X-Content-Type-Options": "nosniff"}
-    return Response(html, media_type="text/html", headers=headers)
+def _page() -> Endpoint:
+    """Serve the page, with a policy that allows only its own script and style.
 
-
-@cache
-def _page() -> tuple[str, str]:
-    """Return the page, and a policy that allows only its own script and style."""
+    It is read at the start, so that no request waits for a disk.
+    """
     html = files("nefia.daemon.http").joinpath("page.html").read_text()
     script, style = (_hash_of(html, tag) for tag in ("script", "style"))
     policy = (
         f"default-src 'none'; script-src '{script}'; style-src '{style}'; connect-src 'self'; "
         "img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
     )
-    return html, policy
+    headers = {"Content-Security-Policy": policy, "X-Content-Type-Options": "nosniff"}
+
+    async def page(_: Request) -> Response:
+        return Response(html, media_type="text/html", headers=headers)
+
+    return page
 
 
 def _hash_of(html: str, tag: str) -> str:

@@ -278,7 +278,9 @@ class GuardClient:
     async def _run_one(self) -> None:
         """Work with one guard until it is lost, and then raise GuardLost."""
         process = None
-        connection = connect_guard(self._state_dir)
+        connection = await trio.to_thread.run_sync(  # The socket's inode is on a disk.
+            connect_guard, self._state_dir, abandon_on_cancel=True
+        )
         if connection is None:
             if os.environ.get(UNIT_ONLY) == "unit":
                 raise GuardLost(

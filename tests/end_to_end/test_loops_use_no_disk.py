@@ -1,0 +1,121 @@
+"""The loops of the daemon and the guard make no system call that could wait for a disk."""
+
+import fcntl
+import json
+import re
+import select
+import signal
+import subprocess
+import sys
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from urllib.request import urlopen
+
+import pytest
+
+from tests.end_to_end.cluster import PATIENT, new_cluster, paused
+from tests.end_to_end.test_disk import needs_strace
+from tests.processes import free_ports
+from tests.waiting import until
+
+CALLS = "%file,%fstat,%fstatfs,read,pread64,write,pwrite64,fsync,fdatasync,close,connect,io_submit"
+IN_MEMORY = r"(?:proc|sys|dev|run)\b|memfd:"
+ON_DISK = re.compile(rf'io_submit|(?:\(|AT_FDCWD, |path=)(?:\d+<|")/(?!{IN_MEMORY})')
+ANSWER_SECONDS = 20
+"""Less than the 45 s after which the kernel breaks a lease."""
+
+
+def services(webhook):
+    actions = [{"action": "enqueue", "queue": "events"}, {"action": "alert", "webhook": webhook}]
+    rule = {"name": "all", "match": {"type": "nefia.*"}, "do": actions}
+    return [
+        {"name": "app", "kind": "command", "run": ["sleep", "infinity"], "check": ["true"]},
+        {"name": "switch", "kind": "hook", "on_promote": ["true"], "on_demote": ["true"]},
+        {"name": "events", "kind": "reactor", "rules": [rule]},
+    ]
+
+
+@contextmanager
+def using_no_disk(pid, trace):
+    """Trace the main thread, which is the one that runs the loop."""
+    command = ["strace", "-qq", "-y", "-s0", "-o", trace, "-e", f"trace={CALLS}", "-p", str(pid)]
+    with subprocess.Popen(command) as tracer:
+        try:
+            status = Path(f"/proc/{pid}/status")
+            until(lambda: "TracerPid:\t0\n" not in status.read_text(), "strace is attached")
+            yield
+        finally:
+            tracer.terminate()
+    calls = re.sub(r"AT_FDCWD<[^>]*>", "AT_FDCWD", trace.read_text()).splitlines()
+    calls = [each for each in calls if not each.startswith("getcwd")]  # It reads only memory.
+    assert calls
+    assert not (found := list(filter(ON_DISK.search, calls))), "\n".join(found)
+
+
+def guard_pid(daemon):
+    return int(re.findall(r"event=guard_ready .*pid=(\d+)", daemon.log_text)[-1])
+
+
+def states(daemon):
+    return {each["state"] for each in daemon.status()["services"]}
+
+
+@needs_strace
+@pytest.mark.executes  # A forked daemon would have imported everything already.
+def test_not_for_changes_queries_a_reload_or_a_lapsed_lease(workdir):
+    with new_cluster(workdir, 2, raft=PATIENT, tls=True) as cluster, ExitStack() as traced:
+        first, second = cluster.daemons
+        [port] = free_ports(1)
+        url = f"http://127.0.0.1:{port}"
+        for daemon, more in ((first, {}), (second, {"http": {"listen": f"127.0.0.1:{port}"}})):
+            values = json.loads(daemon.config.read_text()) | {"services": services(url)} | more
+            daemon.config.write_text(json.dumps(values))
+        cluster.form().lead_with(first)
+        until(lambda: "event=guard_ready" in second.log_text, "it has a guard")
+        for pid in (second.pid, guard_pid(second)):
+            traced.enter_context(using_no_disk(pid, workdir / f"{pid}.trace"))
+
+        first.call("queue_push", payload="as a follower")
+        cluster.lead_with(second)
+        until(lambda: states(second) == {"running"}, "its services run")
+        for _ in range(50):  # They fill a segment.
+            second.call("queue_push", payload="x" * 100_000)
+        for action in ("members", "settings", "history", "service_list", "snapshot"):
+            second.call(action)
+        for path in ("", "metrics", "leader"):
+            urlopen(f"{url}/{path}").close()
+        second.process.send_signal(signal.SIGHUP)
+        until(lambda: "event=configuration_reloaded" in second.log_text, "it has reloaded")
+        with paused(first):
+            until(lambda: states(second) == {"stopped"}, "its lease has lapsed")
+        leader = cluster.wait_healthy()
+        until(lambda: states(leader) == {"running"}, "the services run again")
+
+
+SPAWN = """
+import subprocess, sys, threading
+from nefia.daemon.runtime import tune_interpreter
+tune_interpreter()
+input()
+threading.Thread(target=subprocess.run, args=[sys.argv[1]], daemon=True).start()
+print(input(), flush=True)
+"""
+
+
+def test_not_while_a_thread_starts_a_program(tmp_path):
+    """A lease on the program's file holds up execve(2), as a stalled disk would."""
+    program = tmp_path / "program"
+    program.write_text("#!/bin/sh\n")
+    program.chmod(0o700)
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    with (
+        subprocess.Popen([sys.executable, "-c", SPAWN, program], **pipes) as process,
+        program.open() as file,
+    ):
+        fcntl.fcntl(file, fcntl.F_SETSIG, signal.SIGURG)  # That one is ignored.
+        fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+        print(file=process.stdin, flush=True)
+        until(lambda: fcntl.fcntl(file, fcntl.F_GETLEASE) != fcntl.F_WRLCK, "the start waits")
+        print("responsive", file=process.stdin, flush=True)
+        assert select.select([process.stdout], [], [], ANSWER_SECONDS)[0]
+        assert process.stdout.readline() == "responsive\n"
