@@ -168,7 +168,7 @@ MESSAGES = {
     "guard_lost": "The guard is not available, so external services cannot run.",
     "guard_stands_still": "The guard does not respond, and is killed.",
     "watchdog_fenced": "The watchdog has killed the commands and units in place of the guard.",
-    "watchdog_replaced": "The guard's watchdog has ended, and the guard starts another.",
+    "watchdog_replaced": "The guard's watchdog has ended or is stuck, and has been replaced.",
     "fencing_failed": "Services are not confirmed to be gone, although their stop budget is over.",
     "daemon_gone": "The guard lost its connection to the daemon.",
     "daemon_refused": "The guard refused a daemon's connection.",

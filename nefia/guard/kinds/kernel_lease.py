@@ -28,12 +28,12 @@ words, for a lease of 500 ms and without the rules that drop. KEY is `meta mark 
   by at most `LATE_MS`, however long the guard stalls.
 * The packet's body is the time that is left, in milliseconds. A statement's timeout is fixed, so
   there is one for each step, and the time is rounded down. A rule holds several, because each rule
-  prolongs the commit, and with it a failover. It ends at the first step that is too long.
+  prolongs the commit, and with it a failover. Evaluation stops at the first step that is too long.
 * The element is created with the longest timeout, which the same packet then corrects. The kernel
   keeps listing the first one, and would refuse a saved ruleset whose element expires after it.
 * The key is the same for all packets. nft cannot list a constant key, but can list `meta mark & 0`.
 
-Nothing here needs more than Linux 4.10. So a packet never deletes the element, which needs 5.4.
+All this works on Linux 4.14. A packet that deleted the element would need 5.4.
 """
 
 from __future__ import annotations
