@@ -1,6 +1,7 @@
 """A cluster whose state, configuration and logs are on one disk outlasts a stall of that disk."""
 
 import json
+import signal
 import subprocess
 import time
 from contextlib import contextmanager
@@ -25,6 +26,8 @@ def outlast(directory, stalled, seconds):
         until(lambda: leader.status()["services"][0]["state"] == "running", "the service runs")
         term, logged = leader.status()["term"], len(leader.log_text)
         with stalled():
+            for daemon in cluster.daemons:
+                daemon.process.send_signal(signal.SIGHUP)  # A reload reads files, and logs.
             end = time.monotonic() + seconds
             while time.monotonic() < end:
                 assert not leader.ask("queue_push", timeout=CHANGE_SECONDS, payload="stalled")
