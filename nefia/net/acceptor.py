@@ -426,6 +426,8 @@ class Acceptor:
                     pass
                 case FrameKind.PING:
                     pings.append(frame.body)
+                case FrameKind.NOTE:
+                    self._context.events.on_note(inbound.peer, frame.body)
                 case FrameKind.GOODBYE:
                     if link := self._links.get(inbound.peer):
                         link.liveness.goodbye(inbound)

@@ -74,6 +74,8 @@ class FrameKind(IntEnum):
     """A block of a snapshot."""
     KEY = 9
     """The key for the dialling side's datagrams (`datagram_keys`), from feature level 4."""
+    NOTE = 10
+    """A few bytes from the dialling side, which get no answer. It needs feature level 4."""
 
 
 _KINDS = {int(kind): kind for kind in FrameKind}

@@ -70,6 +70,9 @@ class MeshEvents(Protocol):
         """Return the answer to a request sent with `Mesh.ask`. Errors are encoded as answers."""
         ...
 
+    def on_note(self, peer: str, note: bytes) -> None:
+        """Take a note that was sent with `Mesh.send_note`. Raising Malformed closes the lane."""
+
     def view(self) -> ClusterView:
         """Return the view for a node that probes this one."""
         ...

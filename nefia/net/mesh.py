@@ -8,6 +8,7 @@ mesh.send(message)
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping, Sequence
 from random import Random
 
@@ -120,6 +121,16 @@ class Mesh:
             for channel in link.channels:
                 channel.post(FrameKind.PING)
 
+    def send_note(self, peer: str, note: bytes) -> None:
+        """Queue a few bytes on a lane that is up. Unlike `ask`, it needs no new connection."""
+        if (link := self._links.get(peer)) and link.channels:
+            link.channels[0].post(FrameKind.NOTE, note)
+
+    def heard_at(self, peer: str) -> float:
+        """Return when `peer` last answered on a lane that is still up, or -infinity."""
+        channels = self._links[peer].channels if peer in self._links else []
+        return max((channel.heard_at for channel in channels), default=-math.inf)
+
     async def send_snapshot(self, peer: str, offer: bytes, total_bytes: int, read: Read) -> None:
         """Send a snapshot to `peer`. Raises like `transfer.send_snapshot`."""
         link = self._links.get(peer)
@@ -136,12 +147,14 @@ class Mesh:
         address: str | None = None,
         *,
         waits: bool = False,
+        queues: bool = True,
     ) -> bytes:
         """Send one request and return its answer. `address` overrides the peer's known address.
 
         At most `MAX_CONCURRENT_ASKS` requests to one peer are in flight, not counting long polls
-        (`waits`); the others queue. Raises TooLarge, PeerUnreachable, OtherNode, OtherCluster or
-        NewerFormat if the request was not sent, and OutcomeUnknown if it may have arrived.
+        (`waits`); the others queue, unless `queues` is False. Raises TooLarge, PeerUnreachable,
+        OtherNode, OtherCluster or NewerFormat if the request was not sent, and OutcomeUnknown if it
+        may have arrived.
         """
         link = self._links.get(peer)
         if address:
@@ -150,7 +163,7 @@ class Mesh:
             target = evolve(link.target, address=link.reached_at)
         else:
             raise PeerUnreachable(f"no address of {peer} is known")
-        turns = link.turns if link else trio.Semaphore(1)
+        turns = link.turns if link and queues else trio.Semaphore(1)
         return await dialer.ask(
             self._context, peer, target, request, timeout_seconds, turns=turns, waits=waits
         )

@@ -59,9 +59,11 @@ from nefia.node.placement.fence_proofs import FenceProofs
 from nefia.node.placement.leader_placement import LeaderPlacement
 from nefia.node.placement.leadership_transfer import LeadershipTransfer
 from nefia.node.placement.member_health import HealthReport, MemberHealth
+from nefia.node.placement.reach import ReachSurvey
 from nefia.node.placement.resignations import Resignations
 from nefia.node.placement.returning_members import ReturningMembers
 from nefia.node.placement.services import LeaderServices
+from nefia.node.placement.stuck_leader import StuckLeader
 from nefia.node.replication.applier import Applier
 from nefia.node.replication.forwarding import (
     encode_request,
@@ -319,8 +321,13 @@ class Node:
             self.history, self.member_health, lambda: self.services, mesh.ask
         )
         self._resignations = Resignations(self.history, self.member_health, mesh.ask)
+        self._survey = survey = ReachSurvey(
+            self._raft, self.member_health, self._store, mesh, clock
+        )
+        replica.why_stuck = survey.why_stuck
+        self._stuck_leader = StuckLeader(replica, survey, clock)
         self.transfers = LeadershipTransfer(
-            replica, clock, self.history, lambda: self.services, self._resignations.note
+            replica, clock, self.history, lambda: self.services, self._resignations.note, survey
         )
         self._detours = Detours(self.member_health, clock, mesh.ask)
         self.placement = LeaderPlacement(self.transfers, self.member_health, self._detours)
@@ -347,6 +354,7 @@ class Node:
             b"\x04": _at_once(self._snapshot_repair.answer),
             b"\x05": lambda _, request: self._tail_check.answer(request),
             REPORT: self._address_recorder.answer,
+            b"\x0e": _at_once(lambda _, request: self._survey.answer(request)),
             b"\x10": _at_once(self.member_health.answer),
             b"\x11": _at_once(lambda _, request: self.failovers.answer(request)),
             b"\x13": _at_once(lambda _, request: self._resignations.answer(request)),
@@ -378,6 +386,7 @@ class Node:
             nursery.start_soon(self._digest_checker.run)
             nursery.start_soon(self.drift_monitor.run)
             nursery.start_soon(self.member_health.run)
+            nursery.start_soon(self._survey.run)
             nursery.start_soon(self.failovers.run)
             nursery.start_soon(self.health_events.examine)
             nursery.start_soon(self._standbys.run)
@@ -405,6 +414,7 @@ class Node:
                 nursery.start_soon(self.duplicates.serve, term)
                 nursery.start_soon(self.duplicates.run)
                 nursery.start_soon(self.placement.run)
+                nursery.start_soon(self._stuck_leader.run)
         finally:
             _log.info("leadership_ends", term=term)
 
@@ -510,6 +520,7 @@ class Node:
         room = self._store.space
         return (
             *report.slow_voters_warning(self._raft),
+            *self._survey.warnings(),
             self.replica.lease_monitor.warning(now),
             self.drift_monitor.warning,
             self.duplicates.warning,
@@ -663,6 +674,9 @@ class Node:
         if respond := self.responders.get(request[:1]):
             return await respond(peer, request)
         return await self._answer(received_from(peer, request))
+
+    def on_note(self, peer: str, note: bytes) -> None:
+        self._survey.receive(peer, note)
 
     def on_other_cluster(self, peer: str, address: str) -> None:
         self.prober.meet(peer, address)

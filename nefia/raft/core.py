@@ -279,12 +279,12 @@ class Raft:
         """
         return self._require_leader(now).begin_transfer(target)
 
-    def resign(self, now: float, reason: str) -> None:
+    def resign(self, now: float, reason: str, successor: str | None = None) -> None:
         """Step down for good, if this node leads, and have another campaign at once."""
         if not self._advance_clock(now):
             return
         if self.leader:
-            self.leader.resign(reason)
+            self.leader.resign(reason, successor)
         self.forbid_resumption()
 
     def forbid_resumption(self) -> None:

@@ -297,9 +297,9 @@ class Leader:
         say_resigned(self.raft)
         self.raft.become_follower(self.raft.term, None, reason)
 
-    def resign(self, reason: str) -> None:
+    def resign(self, reason: str, successor: str | None = None) -> None:
         """Step down and tell the best follower to campaign at once. This needs no disk write."""
-        target = self._best_follower()
+        target = successor or self._best_follower()
         if target is None:
             self._give_up(reason)
         else:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
+from tempfile import TemporaryFile
 from typing import TypeVar
 
 import outcome
@@ -217,6 +218,14 @@ class FileStore:
     async def write(self, write: Write) -> None:
         self._written.set()
         await self._do(self._writer, partial(self._files.write, write))
+
+    async def test_write(self) -> None:
+        def write() -> None:
+            with suppress(OSError), TemporaryFile(dir=self._data_dir, buffering=0) as file:
+                file.write(b"\0")
+                os.fdatasync(file)
+
+        await trio.to_thread.run_sync(write, abandon_on_cancel=True)
 
     async def read(self, first: int, last: int, limit_bytes: int) -> tuple[Entry, ...]:
         return await self._do(self._reader, partial(self._files.read, first, last, limit_bytes))

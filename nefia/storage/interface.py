@@ -143,6 +143,10 @@ class LogStore(Protocol):
         """
         ...
 
+    async def test_write(self) -> None:
+        """Return once the disk has completed or refused a write of no value. It raises nothing."""
+        ...
+
     async def read(self, first: int, last: int, limit_bytes: int) -> tuple[Entry, ...]:
         """Return entries from `first` to at most `last`, up to `limit_bytes` but at least one.
 

@@ -12,7 +12,7 @@ import subprocess
 from contextlib import suppress
 from pathlib import Path
 
-from tests.end_to_end.cluster import PATIENT, Cluster, Daemon
+from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, certified
 from tests.hosts import Host, Switch
 from tests.opened import Opened
 from tests.waiting import until
@@ -24,9 +24,11 @@ SERVICE = {"name": "ip", "kind": "address", "addresses": [f"{V4}/24", f"{V6}/64"
 class Lan(Opened):
     """The nodes are configured, but only `form` starts them."""
 
-    def __init__(self, directory: Path, services, *, count=3, raft=PATIENT, over_ipv6=False):
+    def __init__(
+        self, directory: Path, services, *, count=3, raft=PATIENT, over_ipv6=False, tls=False
+    ):
         self._directory, self._services, self._count = directory, services, count
-        self._raft, self._over_ipv6 = raft, over_ipv6
+        self._raft, self._over_ipv6, self._tls = raft, over_ipv6, tls
 
     def open(self, stack):
         self.switch, private = (stack.enter_context(Switch()) for _ in range(2))
@@ -42,7 +44,12 @@ class Lan(Opened):
             }
             at = f"[2001:db8::1{number}]" if self._over_ipv6 else f"10.231.7.{number}"
             node = Daemon(
-                self._directory, f"n{number}", f"{at}:9700", prefix=host.prefix, raft=self._raft
+                self._directory,
+                f"n{number}",
+                f"{at}:9700",
+                prefix=host.prefix,
+                raft=self._raft,
+                tls=certified(self._directory, f"n{number}") if self._tls else None,
             )
             self.hosts[node] = host
             self.configure(node, self._services)
@@ -60,6 +67,13 @@ class Lan(Opened):
         for (switch, port), forwards in zip(ports, (clients, members), strict=True):
             words = ("master", "switch") if forwards else ("nomaster",)
             switch.run("ip", "link", "set", port, *words)
+
+    def set_mtu(self, node, size):
+        """Set the MTU of the node's port for Raft. The switch silently drops larger frames."""
+        switch, port = [*self._ports[self.hosts[node]].items()][-1]
+        for each in self.nodes:  # A bridge would forward several segments as one oversized packet.
+            self.ip(each, "link set eth1 gso_max_segs 1")
+        switch.run("ip", "link", "set", port, "mtu", str(size))
 
     @staticmethod
     def configure(node, services):

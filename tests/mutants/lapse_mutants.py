@@ -95,8 +95,8 @@ LAPSE_MUTANTS = (
         7,
         "a term is resumed after giving up or a failed disk",
         CORE,
-        "            self.leader.resign(reason)\n        self.forbid_resumption()\n",
-        "            self.leader.resign(reason)\n",
+        "            self.leader.resign(reason, successor)\n        self.forbid_resumption()\n",
+        "            self.leader.resign(reason, successor)\n",
     ),
     _mutant(
         21,

@@ -17,6 +17,7 @@ from tests.mutants.repair_mutants import REPAIR_MUTANTS
 from tests.mutants.restart_mutants import RESTART_MUTANTS
 from tests.mutants.state_mutants import STATE_MUTANTS
 from tests.mutants.storage_mutants import STORAGE_MUTANTS
+from tests.mutants.stuck_mutants import STUCK_MUTANTS
 
 CORE = "nefia/raft/core.py"
 DURABILITY = "nefia/raft/durability.py"
@@ -482,6 +483,7 @@ MUTANTS = (
     *KEPT_MUTANTS,
     *LAPSE_MUTANTS,
     *PLACEMENT_MUTANTS,
+    *STUCK_MUTANTS,
     *PACING_MUTANTS,
     *CORRUPTION_MUTANTS,
     *REPAIR_MUTANTS,

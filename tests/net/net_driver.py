@@ -98,6 +98,9 @@ class Recorder:
         assert welcome.node_id == peer
         self.met.append(peer)
 
+    def on_note(self, peer: str, note: bytes) -> None:
+        pass
+
     def on_first_attempt(self, peer: str) -> None:
         self.tried.append(peer)
 

@@ -195,6 +195,22 @@ async def test_flapping_checks_stop_moving_the_services_between_unfit_nodes(
     assert leaders(services) == ["n1", "n2", "n1"], "a graver failure still moves them"
 
 
+async def test_grave_failures_that_flap_move_leadership_between_unfit_nodes_ever_less(
+    nodes, nursery, short_faults
+):
+    services = await form(nodes, nursery, upstream=0)
+    await nodes.ask("n1", "drain", id="n3")
+    await fail(services, "upstream", "n2", "n1")
+    for name in ("n1", "n2") * 5:
+        services.links_down[name].set(True)
+        await trio.sleep(1)
+        services.links_down[name].set(False)
+    assert len(leaders(services)) <= 5
+    leader = nodes.leader
+    services.links_down[leader].set(True)
+    await nodes.new_leader(leader, seconds=10)
+
+
 async def test_the_status_and_the_history_name_a_failing_weighted_check(nodes, nursery):
     services = await form(nodes, nursery, proxy=-20, minor=-1)
     await fail(services, "proxy", "n1")

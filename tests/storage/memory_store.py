@@ -335,6 +335,9 @@ class MemoryStore:
         self._check_usable()
         self._settle()
 
+    async def test_write(self) -> None:
+        await self._disk.moving()
+
     async def fill(self, entries: Sequence[Entry]) -> None:
         await self.step()
         self._disk.fill(entries)

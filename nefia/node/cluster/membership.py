@@ -27,7 +27,7 @@ from nefia.base.text import parse_address
 from nefia.net.dialer import PeerRefused
 from nefia.net.handshake import Welcome
 from nefia.node.cluster import followers, revocation
-from nefia.node.placement.services import LeaderServices, services_stopped
+from nefia.node.placement.services import LeaderServices, require_commit, services_stopped
 from nefia.node.replication.proposals import entry_replaced
 from nefia.node.replication.replica import Replica
 from nefia.raft.configuration import (
@@ -240,6 +240,8 @@ class Membership:
         if node_id != self.replica.raft.node_id:
             await self._change(without_member)
         else:
+            if self.services().is_serving:
+                await require_commit(self.replica, self.clock)
             async with services_stopped(self.replica, self.services(), "this node is removed"):
                 await self._change(without_member)
         shown = {"locked_keys": len(keys), "shared_keys": len(member.keys) - len(keys)}

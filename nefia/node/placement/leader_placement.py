@@ -22,6 +22,7 @@ from nefia.node.history import MAINTENANCE, SERVICE
 from nefia.node.placement.detours import Detours
 from nefia.node.placement.leadership_transfer import LeadershipTransfer
 from nefia.node.placement.member_health import MemberHealth
+from nefia.node.placement.services import require_commit, require_fenced
 from nefia.raft.leader_preference import (
     UNKNOWN,
     Ability,
@@ -64,6 +65,8 @@ SUCCESSOR_WAIT_SECONDS = 1.0
 """How long a drained leader waits for a successor before it stops its services anyway."""
 CATCH_UP_SECONDS = 5.0
 """How long the voter in the middle of a detour waits for its target to catch up (`detours`)."""
+MAX_STEADY_SECONDS = 30.0
+"""The longest that an unfit voter which keeps failing must stay better than an unfit leader."""
 
 _log = structlog.get_logger("nefia.node")
 
@@ -76,6 +79,7 @@ class LeaderPlacement:
     ) -> None:
         self._detours = detours
         self._transfers = transfers
+        self._survey = transfers.survey
         self._services = transfers.services
         self._history = transfers.history
         self._member_health = member_health
@@ -111,7 +115,7 @@ class LeaderPlacement:
         while True:
             changed = self._member_health.changed
             await self._record_state()
-            if not self._switchovers:
+            if not (self._switchovers or self._survey.own.is_stuck):  # See `stuck_leader`.
                 await self._make_way()
             with self._clock.deadline_scope(self._clock.now() + self._pause_seconds):
                 await changed.wait()
@@ -141,7 +145,7 @@ class LeaderPlacement:
         """Transfer to a voter that reaches a better one than this node does. Return if tried."""
         if not self._has_trouble:
             return False
-        silent = {each.node_id for each in candidates} - self._heard()
+        silent = {each.node_id for each in candidates} - self._reached()
         caught_up = {each.node_id for each in candidates if each.is_caught_up}
         found = await self._detours.search(caught_up, silent)
         beyond = [
@@ -149,7 +153,7 @@ class LeaderPlacement:
             for node_id, it in found.items()
         ]
         best = self._successor(beyond)
-        if best is None or self._switchovers or best.node_id in self._heard():
+        if best is None or self._switchovers or best.node_id in self._reached():
             return False
         self._detours.note_taken()
         via = found[best.node_id].via
@@ -168,6 +172,10 @@ class LeaderPlacement:
         if raft.leader and now < raft.leader.began_at + raft.options.leader_lease:
             return frozenset(self._member_health.connected())
         return followers.counting(raft, now)
+
+    def _reached(self) -> frozenset[str]:
+        """Return the members that are heard, except those behind a black hole."""
+        return self._heard().difference(self._survey.own.black_holes)
 
     @property
     def _pause_seconds(self) -> float:
@@ -211,7 +219,11 @@ class LeaderPlacement:
         A voter with configuration drift would undo a change, so it is the last resort.
         """
         own, heard = self._own, self._heard()
-        candidates = [each for each in candidates if not self._is_held_back(each)]
+        candidates = [
+            each
+            for each in candidates
+            if not (self._is_held_back(each) or self._survey.why_no_commit(each.node_id))
+        ]
         without_drift = [each for each in candidates if not each.eligibility.drift]
         if not self._has_trouble or any(
             e.node_id in heard and e.eligibility.ability.is_eligible for e in without_drift
@@ -225,11 +237,18 @@ class LeaderPlacement:
         return choose_successor(Eligibility(Ability.UNFIT), worth_trying)
 
     def _is_held_back(self, candidate: TransferCandidate) -> bool:
-        """Return whether an unfit voter keeps failing, and would start no more than this node."""
+        """Return whether this node and the voter are unfit, and the voter keeps failing.
+
+        One that would start more services than this node waits only until it has been steady for a
+        time that doubles with each of its faults.
+        """
         here, there = self._own.failed, candidate.eligibility.failed
         are_unfit = self._own.ability is candidate.eligibility.ability is Ability.UNFIT
         starts_the_same = (here.fatal, here.obstacles) == (there.fatal, there.obstacles)
-        return are_unfit and starts_the_same and self._keeps_failing(candidate.node_id)
+        if not (are_unfit and self._keeps_failing(candidate.node_id)):
+            return False
+        count = self._member_health.placement.faults[candidate.node_id].count
+        return starts_the_same or candidate.steady_seconds < min(2.0**count, MAX_STEADY_SECONDS)
 
     def _keeps_failing(self, node_id: str) -> bool:
         """Return whether the node has failed repeatedly, and its back-off has not ended."""
@@ -250,7 +269,8 @@ class LeaderPlacement:
         caught_up = frozenset(
             filter(self._member_health.is_examined, followers.caught_up(raft, now))
         )
-        caught_up &= frozenset(self._member_health.connected())
+        caught_up &= frozenset(self._member_health.connected()) - self._survey.lagging
+        caught_up -= {voter for voter in caught_up if self._survey.why_no_commit(voter)}
         candidates = []
         for voter in sorted(raft.log.configuration.voters - {raft.node_id}):
             eligibility = raft.eligibility.get(voter, UNKNOWN)
@@ -315,6 +335,10 @@ class LeaderPlacement:
         await sleep(self._clock, SUCCESSOR_WAIT_SECONDS)
         own = self._own
         if own.ability is Ability.DRAINED and self._successor(self._candidates()) is None:
+            try:
+                await require_commit(self._replica, self._clock)
+            except NefiaError:
+                return  # A successor may only be waiting for its disk.
             await services.stand_down("this node is drained")
             self._replica.resign("it is drained, and has stopped its services")
 
@@ -527,7 +551,8 @@ class LeaderPlacement:
     async def drain(self, node_id: str, reason: str, *, force: bool) -> dict[str, bool]:
         """Keep the services off a member until `resume`. It leads only if no other node can.
 
-        If it leads now, wait until it has stepped down. Raises NotMember and CannotServe.
+        If it leads now, wait until it has stepped down. Raises NotMember and CannotServe, and like
+        `require_fenced`.
         """
         self._replica.require_leader()
         self._require_member(node_id)
@@ -546,6 +571,8 @@ class LeaderPlacement:
         if node_id == raft.node_id and ends:
             term = raft.term
             await self._replica.until(lambda: not raft.leader or raft.term > term, MOVE_SECONDS)
+            if not self._services().is_serving:
+                require_fenced(self._replica, self._services())
         return {"changed": True}
 
     async def resume(self, node_id: str, reason: str) -> dict[str, bool]:

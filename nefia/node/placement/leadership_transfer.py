@@ -13,18 +13,20 @@ from attrs import frozen
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import (
     CannotServe,
+    NoQuorum,
     NotMember,
     OutcomeUnknown,
     PeerUnreachable,
 )
 from nefia.node.cluster import followers
 from nefia.node.history import TRANSFER, EventRecorder
+from nefia.node.placement.reach import ReachSurvey
 from nefia.node.placement.services import LeaderServices, services_stopped
 from nefia.node.replication.replica import Replica
 from nefia.raft.leader_preference import UNKNOWN, best_first, rank
 
 RECORD_SECONDS = 0.5
-"""The time allowed for recording a transfer in the history. The transfer then goes ahead anyway."""
+"""How long a transfer waits for its event in the history, which may be queued behind a flood."""
 TRANSFER_SECONDS = 10.0
 LEAVING_SECONDS = 2.0
 """Replaces `TRANSFER_SECONDS` for a node that is shutting down."""
@@ -41,6 +43,7 @@ class LeadershipTransfer:
     services: Callable[[], LeaderServices]
     note_reason: Callable[[str], None]
     """Keeps the reason for the successor, in case its event is not committed."""
+    survey: ReachSurvey
 
     async def transfer(
         self, to: str | None, reason: str = "", *, leaves: bool = False, is_detour: bool = False
@@ -51,13 +54,16 @@ class LeadershipTransfer:
         `catch_up_ms` and `election_ms`. `leaves` means that this node is shutting down, so an
         ineligible successor is accepted too. So it is with `is_detour` (`detours`).
 
-        Raises ChangeInProgress, NotMember, PeerUnreachable, CannotServe and OutcomeUnknown.
+        Raises ChangeInProgress and OutcomeUnknown, and like `require_successor` and
+        `services_stopped`.
         """
-        raft = self.replica.raft
-        _, enough = await self.require_successor(to, able=not (leaves or is_detour))
+        raft, able = self.replica.raft, not (leaves or is_detour)
+        _, enough = await self.require_successor(to, able=able)
         asked = self.clock.now()
         with self.clock.deadline_scope(asked + RECORD_SECONDS):
             await self.history.record(TRANSFER, to or "", f"from {raft.node_id}", reason)
+        if not leaves:  # A disk that has stalled while it was idle shows only with a new entry.
+            _, enough = await self.require_successor(to, able=able)
         self.replica.require_leader()
         recorded, why = self.clock.now(), reason or "leadership is transferred"
         self.note_reason(why)
@@ -74,9 +80,9 @@ class LeadershipTransfer:
     async def require_successor(self, to: str | None, *, able: bool) -> tuple[str, int]:
         """Check that a transfer can succeed, before any service is stopped for it.
 
-        Returns the target and an index that its log has reached. Raises NotMember and
-        PeerUnreachable. With `able`, raises CannotServe if the target is ineligible or has
-        configuration drift, although another node is eligible and has none.
+        Returns the target and an index that its log has reached. Raises NotMember,
+        PeerUnreachable and NoQuorum. With `able`, raises CannotServe if the target is ineligible or
+        has configuration drift, although another node is eligible and has none.
         """
         self.replica.require_leader()
         raft = self.replica.raft
@@ -84,10 +90,11 @@ class LeadershipTransfer:
             raise NotMember(
                 f"{to} is not another voter of this cluster", hint="see nefia cluster members"
             )
-        # A voter that reaches the current end of the log has a working disk.
+        # A voter that reaches the current end of the log has a working disk. If that is committed
+        # too, so has a majority, which `released` and the election need.
         enough = raft.log.last_index
         with self.clock.deadline_scope(self.clock.now() + raft.options.heartbeat_timeout):
-            while not self._has_caught_up(to, enough):
+            while not self._has_caught_up(to, enough) or raft.commit_index < enough:
                 await sleep(self.clock, POLL_SECONDS)
         target = to or self._successor(enough)
         if target is None or not self._has_caught_up(target, enough):
@@ -95,6 +102,11 @@ class LeadershipTransfer:
             raise PeerUnreachable(
                 f"{self._why_behind(to)}, so this node stays the leader",
                 hint="see nefia cluster members -o wide",
+            )
+        if raft.commit_index < enough:
+            cause = self.survey.why_stuck() or "no majority stores new entries"
+            raise NoQuorum(
+                f"{cause}, so this node stays the leader", hint="see nefia cluster status"
             )
         eligible = followers.eligible(raft, self.clock.now(), enough)
         if able and eligible and target not in eligible:
@@ -115,16 +127,19 @@ class LeadershipTransfer:
 
     def _has_caught_up(self, to: str | None, enough: int) -> bool:
         """Return whether `to` has reached `enough`. None stands for any voter of the best rank."""
-        raft = self.replica.raft
-        caught_up, eligibility = (
-            followers.caught_up(raft, self.clock.now(), enough),
-            raft.eligibility,
-        )
+        caught_up, eligibility = self._able_to_lead(enough), self.replica.raft.eligibility
         if to is None and (best := self._successor(0)):
             return any(rank(each, eligibility) == rank(best, eligibility) for each in caught_up)
         return to in caught_up
 
+    def _able_to_lead(self, enough: int) -> list[str]:
+        """Return the voters that have reached `enough`, except those that could not commit."""
+        caught_up = followers.caught_up(self.replica.raft, self.clock.now(), enough)
+        return [voter for voter in caught_up if not self.survey.why_no_commit(voter)]
+
     def _why_behind(self, to: str | None) -> str:
+        if cause := self.survey.why_stuck() or self.survey.why_no_commit(to or ""):
+            return cause
         raft = self.replica.raft
         others = raft.log.configuration.voters - {raft.node_id}
         answering = followers.counting(raft, self.clock.now()) & others
@@ -134,8 +149,9 @@ class LeadershipTransfer:
 
     def _successor(self, enough: int) -> str | None:
         """Return the preferred voter among those that have reached `enough`."""
-        caught_up = followers.caught_up(self.replica.raft, self.clock.now(), enough)
-        return next(iter(best_first(caught_up, self.replica.raft.eligibility)), None)
+        return next(
+            iter(best_first(self._able_to_lead(enough), self.replica.raft.eligibility)), None
+        )
 
     async def _run_transfer(self, to: str | None, seconds: float) -> dict[str, int]:
         """Run the Raft transfer within `seconds`. Return its phases in milliseconds."""

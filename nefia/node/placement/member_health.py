@@ -176,6 +176,8 @@ class MemberHealth:
         """The last known leader other than a witness. Drift is measured against it."""
         self.drift_of: Callable[[str], str] = lambda node_id: ""
         """Returns `Eligibility.drift`. `node.monitors.config_drift` sets it."""
+        self.handicap_of: Callable[[str], str] = lambda node_id: ""
+        """Returns why the member's links make it a bad leader. `reach` sets it."""
         self._replica = replica
         self._clock = clock
         self._ask = ask
@@ -385,6 +387,8 @@ class MemberHealth:
             return Ability.UNFIT, report.reason
         if missing:
             return Ability.UNFIT, f"its configuration lacks the services {', '.join(missing)}"
+        if handicap := self.handicap_of(node_id):
+            return Ability.SUSPECT, handicap
         if failed := self.failed_services(node_id):
             return Ability.SUSPECT, f"{failed[0]} has failed on it {AUTO_FAILURES} times in a row"
         if self.suspect_seconds(node_id) > 0:

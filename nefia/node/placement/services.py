@@ -8,8 +8,10 @@ from typing import Any
 
 import trio
 
-from nefia.base.errors import NefiaError, NotFound
+from nefia.base.clock import NodeClock
+from nefia.base.errors import NefiaError, NoQuorum, NotFound, ServiceFailed
 from nefia.node.replication.replica import Replica
+from nefia.state.commands import AdvanceTime
 
 
 class LeaderServices:
@@ -88,6 +90,18 @@ def _none_configured() -> NotFound:
     return NotFound("this node has no services", hint="list them under services: in nefia.yaml")
 
 
+async def require_commit(replica: Replica, clock: NodeClock) -> None:
+    """Commit an entry, to check that a planned stop could be completed before it begins.
+
+    Raises NoQuorum, and like `Replica.change`.
+    """
+    with clock.deadline_scope(clock.now() + replica.raft.options.heartbeat_timeout):
+        await replica.change(AdvanceTime())
+        return
+    cause = replica.why_stuck() or "no majority stores new entries"
+    raise NoQuorum(f"{cause}, so the services keep running", hint="see nefia cluster status")
+
+
 @asynccontextmanager
 async def services_stopped(
     replica: Replica, services: LeaderServices, reason: str
@@ -95,7 +109,7 @@ async def services_stopped(
     """Stop the services gracefully for the block, and resign if it fails or is cancelled.
 
     Services start only once a term, so that a guard never confuses two tenures. They therefore
-    need an election to start again.
+    need an election to start again. After the block, it raises like `require_fenced`.
     """
     were_stopped, raft = False, replica.raft
 
@@ -116,5 +130,24 @@ async def services_stopped(
                 replica.resign("the services have stopped, and the leadership transfer failed")
             error.changed = error.changed or True
             outcome = "the services have stopped, and start after an election"
+            outcome = _fencing_failure(replica, services) or outcome
             error.hint = "; ".join(filter(None, (outcome, error.hint)))
         raise
+    require_fenced(replica, services)
+
+
+def require_fenced(replica: Replica, services: LeaderServices) -> None:
+    """Raise ServiceFailed if a switchover has left services behind on this node."""
+    if failure := _fencing_failure(replica, services):
+        raise ServiceFailed(
+            f"the switchover was made, but {failure}",
+            changed=True,
+            hint=f"see nefia cluster status on {replica.raft.node_id}, and reboot it if that stays",
+        )
+
+
+def _fencing_failure(replica: Replica, services: LeaderServices) -> str:
+    raft = replica.raft
+    # `stand_down` has already waited for the stop budget, so no more grace is due.
+    names = ", ".join(services.unfenced(-raft.options.stop_budget))
+    return names and f"fencing has failed on {raft.node_id}, and {names} may still run there"

@@ -158,25 +158,25 @@ class Proposals:
         self.waiting = 0
         settle_all(waiting, [error] * len(waiting))
 
-    def expire(self, now: float) -> None:
+    def expire(self, now: float, why_stuck: Callable[[], str] = lambda: "") -> None:
         """Fail the overdue changes: definitely if still queued, else with an unknown outcome."""
         unsettled = self._unsettled
         while unsettled and (unsettled[0].settled or unsettled[0].deadline <= now):
             proposal = unsettled.popleft()
             if not proposal.settled:
-                settle_all([proposal], [self._timed_out(proposal)])
+                settle_all([proposal], [self._timed_out(proposal, why_stuck())])
         self.deadline = unsettled[0].deadline if unsettled else math.inf
 
-    def _timed_out(self, proposal: Proposal) -> NefiaError:
+    def _timed_out(self, proposal: Proposal, cause: str) -> NefiaError:
         """Dequeue an overdue proposal if it is still queued, and return its error."""
-        queue = self._queues.get(proposal.client)
+        queue, because = self._queues.get(proposal.client), f", because {cause}" if cause else ""
         if not queue or queue[0] is not proposal:
-            return outcome_unknown(_UNCONFIRMED, proposal.request_id)
+            return outcome_unknown(_UNCONFIRMED + because, proposal.request_id)
         queue.popleft()
         self.waiting -= 1
         if not queue:
             del self._queues[proposal.client]
-        return NoQuorum(_NEVER_PROPOSED)
+        return NoQuorum(_NEVER_PROPOSED + because)
 
 
 def entry_replaced() -> NotLeader:

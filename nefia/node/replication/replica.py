@@ -108,6 +108,8 @@ class Replica:
         """Set, and replaced, at each notice of the core. Unlike `changed`, it ignores writes."""
         self.notice_observers: list[Callable[[Notice], None]] = []
         """Called with each notice of the core."""
+        self.why_stuck: Callable[[], str] = lambda: ""
+        """Returns why nothing is committed, if that is known, for the errors of changes."""
         self.lease_monitor = LeaseMonitor(raft.options.leader_lease)
         self._losses = LossMonitor(raft, store, applier.machine)
         self._store = store
@@ -166,9 +168,9 @@ class Replica:
             self._inputs.append(lambda now: self.raft.learn_term(now, node_id, term))
             self._run_pass()
 
-    def resign(self, reason: str) -> None:
-        """Step down in the next pass, if this node leads."""
-        self.post(lambda now: self.raft.resign(now, reason))
+    def resign(self, reason: str, successor: str | None = None) -> None:
+        """Step down in the next pass, if this node leads. By default the best voter follows."""
+        self.post(lambda now: self.raft.resign(now, reason, successor))
 
     async def ask(self, action: Callable[[float], T]) -> T:
         """Like `post`, but wait for the action and return its result or raise its error."""
@@ -437,7 +439,7 @@ class Replica:
         self.raft.tick(now)
         if self._proposals.waiting:
             self._propose(now)
-        self._proposals.expire(now)
+        self._proposals.expire(now, self.why_stuck)
         self._perform(self.raft.take(), nursery)
         self._update_leadership(now, nursery)
         if self._proposals.waiting and self._may_propose():
