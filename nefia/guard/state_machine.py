@@ -383,8 +383,10 @@ class TenureMachine:
         stage.fence_at = ended_at + FENCE_AT * stage.stop_budget
         self._set_kill_timer()
         stage.services.lease_end = -math.inf
-        event = "tenure_ends" if stage is self._tenure else "kept_services_end"
-        self._out.log(event, term=stage.term, reason=reason)
+        if stage is self._tenure:
+            self._out.log("tenure_ends", term=stage.term, reason=reason)
+        else:
+            self._out.log("kept_services_end", term=stage.term, reason=reason)
         self._out.send(Ending(reason, self.leaving, tuple(kept)))
         stage.services.stop_all(stage.fence_at, reason)
         self._out.census_soon()

@@ -173,7 +173,7 @@ class Guard(Protocol):
     """The reason why the guard could give virtual IPs no lease in the kernel, or ""."""
 
     on_lease: Callable[[float], None]
-    """Called with each newly acknowledged lease end."""
+    """Called with each newly acknowledged lease end, even if the tenure has ended meanwhile."""
 
     @property
     def remains(self) -> Mapping[str, Remains]:

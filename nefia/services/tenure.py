@@ -27,7 +27,8 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from enum import Enum
 from typing import Any
 
@@ -79,6 +80,7 @@ UNWIND_SECONDS = 0.1
 force. They need some time, because fencing an embedded service kills the whole program."""
 ANSWER_WITHIN = 0.2
 """The fraction of the lease in which a guard that works acknowledges a renewal."""
+AFTER_LAPSE = "the lease had lapsed, so it starts again once a change commits; check the disks"
 TERM_IS_OVER = "this node will not lead its term again"
 MAX_PENDING_EVENTS = 64
 """The most service events that may wait for the history. Beyond that, the oldest are dropped."""
@@ -251,7 +253,8 @@ class TenureManager(LeaderServices):
                     each["kind"], {}, FencingSupport(), budget
                 )
         if self._waits_for:
-            shown = [each | {"error": self._waits_for} for each in shown]
+            waits = {"error": self._waits_for}
+            shown = [each if each["state"] == "running" else each | waits for each in shown]
         if self._guard is None or not (names := self.unfenced()):
             return shown
         failure = fencing_status.failure(names, self._guard.why_missing)
@@ -383,10 +386,15 @@ class TenureManager(LeaderServices):
 
     async def _await_resume(self) -> None:
         """Wait while this node is drained, since a drained leader starts nothing."""
-        self._waits_for = DRAINED
-        try:
+        with self._waiting_for(DRAINED):
             while self._is_drained:
                 await self._node.member_health.placement_changed.wait()
+
+    @contextmanager
+    def _waiting_for(self, reason: str) -> Iterator[None]:
+        self._waits_for = reason
+        try:
+            yield
         finally:
             self._waits_for = ""
 
@@ -442,7 +450,7 @@ class TenureManager(LeaderServices):
         self._stopped = trio.Event()
         self._inner_stop, self._inner_stop_due = trio.CancelScope(shield=True), math.inf
         self._node.member_health.notify()  # The cluster records which node serves.
-        end = _End.EXPIRED
+        end, overdue_since = _End.EXPIRED, None
         try:
             if early_end := await self._acquire(tenure):
                 end = early_end
@@ -454,14 +462,13 @@ class TenureManager(LeaderServices):
             self._unanswered_since = math.inf
             with self._scope:
                 end = await self._run(tenure)
-            if end is _End.EXPIRED and self._has_lapsed(term) and not self._guard_is_slow:
-                end = _End.LAPSED
+            overdue_since = self._overdue_since
         except GuardLost as error:
             _log.warning("guard_lost", error=error.message)
             end = _End.NO_GUARD
         finally:
-            self._scope, self._begun = None, False
             is_lapse = end in (_End.EXPIRED, _End.LAPSED) and self._has_lapsed(term)
+            self._scope, self._begun = None, False
             self._lapsed_term = term if is_lapse else 0
             if end is _End.RELEASED:
                 self._report_uptime()
@@ -470,7 +477,9 @@ class TenureManager(LeaderServices):
             self._stopped.set()
             if self._resigns_when_stopped:
                 self._replica.resign(CANCELLED)
-        return end
+        # If it was this process that stood still, it has read the guard's answer by now.
+        is_guard_slow = overdue_since == self._unanswered_since
+        return _End.LAPSED if self._lapsed_term and not is_guard_slow else end
 
     async def _acquire(self, tenure: Tenure) -> _End | None:
         """Do `_begin`, and return None, or else how the tenure has ended before it could run.
@@ -489,7 +498,8 @@ class TenureManager(LeaderServices):
             nursery.start_soon(yield_to_stop)
             nursery.start_soon(self.supervisor.watch_kept, tenure)
             await self._await_guard()
-            is_acquired = await self._begin(tenure)
+            with self._waiting_for(AFTER_LAPSE):
+                is_acquired = await self._begin(tenure)
             nursery.cancel_scope.cancel()
         if self._stop_reason is not None:
             self._end_lapse(self._stop_reason)
@@ -600,11 +610,8 @@ class TenureManager(LeaderServices):
     async def _await_guard(self) -> None:
         """Wait for a guard that has cleaned up. Meanwhile an eligible node may take over."""
         if self._guard is not None:
-            self._waits_for = NO_GUARD
-            try:
+            with self._waiting_for(NO_GUARD):
                 await self._guard.over()
-            finally:
-                self._waits_for = ""
 
     def _memory(self, service: str) -> dict[str, str]:
         return self._replica.applier.machine.service_lease.remembered(service)
@@ -620,13 +627,15 @@ class TenureManager(LeaderServices):
         """Return True if only the lease has ended the tenure, and not, say, the node's exit."""
         lease_end = self._guard.lease_end if self._guard else -math.inf
         has_expired = self._replica.raft.lapse is not None or self._clock.now() >= lease_end
+        has_expired |= self._scope is not None and self._scope.cancel_called
         return has_expired and self._may_lead(term) and self._stop_reason is None
 
     @property
-    def _guard_is_slow(self) -> bool:
-        """True if a renewal was in time, and the guard has let the lease expire all the same."""
+    def _overdue_since(self) -> float | None:
+        """The time of a renewal that the guard should have acknowledged by now, if there is one."""
         seconds = ANSWER_WITHIN * self._replica.raft.options.leader_lease
-        return self._clock.now() >= self._unanswered_since + seconds
+        is_overdue = self._clock.now() >= self._unanswered_since + seconds
+        return self._unanswered_since if is_overdue else None
 
     def _keeps(self, name: str) -> bool:
         return self._guard is not None and name in self._guard.kept

@@ -111,6 +111,8 @@ async def test_with_stalled_disks_the_tunnel_goes_on_and_nothing_restarts(servic
     await resume(services)
     await trio.sleep(5)
     assert [life.service for life in services.lives.running()] == [TUNNEL], "no new `acquired`"
+    errors = [each["error"] or "" for each in services.cluster.up["n1"].node.services.status()]
+    assert ["once a change commits" in each for each in errors] == [True, False, True]
     release_disks(services)
     await services.cluster.until(lambda: len(services.lives.running()) == 3)
     assert len(lives_of(services, TUNNEL)) == 1
@@ -125,7 +127,7 @@ async def test_a_kept_tunnel_is_still_watched(services, is_acquired) -> None:
     await trio.sleep(1)
     services.guards["n1"].services[1].fail()
     await trio.sleep(0.1)
-    assert "ended by itself" in services.cluster.up["n1"].node.services.view(TUNNEL)["error"]
+    assert services.cluster.up["n1"].node.services.view(TUNNEL)["failures"] == 1
     assert states(services)[1] != "running"
     release_disks(services)
     await services.cluster.until(lambda: len(services.lives.running()) == 3)
@@ -214,6 +216,22 @@ async def test_a_renewal_that_just_misses_the_guard_moves_nothing(services) -> N
     guard.is_deaf, leader.node.services.renewed = False, renewed
     renewed(leader.raft.lease_end)
     await trio.sleep(3)
+    assert [life.service for life in services.lives.lives] == ["a", TUNNEL, "b", "a", "b"]
+    assert (leader.node.leads, leader.raft.term) == (True, term)
+
+
+async def test_an_acknowledgement_that_is_read_too_late_moves_nothing(services) -> None:
+    """The daemon stands still for almost a lease, just after it has passed on a renewal."""
+    leader, guard = services.cluster.up["n1"], services.guards["n1"]
+    term, acknowledged, ends, over = leader.raft.term, guard.on_lease, guard.lease_end, guard.over
+
+    async def read_the_answer_first() -> None:
+        guard.on_lease, guard.over = acknowledged, over
+        acknowledged(leader.raft.lease_end)
+        await over()
+
+    guard.on_lease, guard.over = lambda lease_end: None, read_the_answer_first
+    await leader.clock.sleep_until(ends + 3)
     assert [life.service for life in services.lives.lives] == ["a", TUNNEL, "b", "a", "b"]
     assert (leader.node.leads, leader.raft.term) == (True, term)
 

@@ -443,6 +443,7 @@ class GuardClient:
             self._lease_held(lease_end)
         else:
             self._extend_kept(lease_end)
+            self.on_lease(lease_end)
 
     def _handle_over(self, seq: int, kept: Collection[str]) -> None:
         self.promotions.guard_is_idle(has_demoted_orphans=seq == self._over_seq)
