@@ -497,8 +497,9 @@ class Node:
         shown["failed_index"] = applier.machine.failed_index
         shown["garbage"] = asdict(self._mesh.garbage)
         warnings, notices = self._standbys.remarks()
-        stalls = stalled_disks_warning(self._raft, stalled, reachable - stalled)
-        add_warnings(shown, stalls, *warnings, *self._warnings(now))
+        add_warnings(
+            shown, stalled_disks_warning(self._raft, stalled), *warnings, *self._warnings(now)
+        )
         notices.append(self.replica.lease_monitor.notice(now))
         add_notices(shown, *notices, *report.lowered_priorities(self._raft, reachable))
         if services := self.services.status():

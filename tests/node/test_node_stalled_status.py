@@ -34,10 +34,20 @@ async def test_every_node_says_why_changes_fail(cluster, stalled):
     assert not any(degradations(each.node.status()) for each in cluster.up.values())
 
 
+async def test_a_stalled_follower_beside_a_dead_one_is_blamed_once(cluster):
+    cluster.crash("n3")
+    await stall(cluster, "n2")
+    await trio.sleep(3)
+    for name in cluster.up:
+        said = " ".join(explain(await cluster.ask(name, "status")))
+        assert said.count("changes fail, because the disk has stalled on n2") == 1
+        assert "step down" not in said
+
+
 async def test_one_stalled_follower_leaves_no_standby_and_no_voter_to_spare(cluster):
     await stall(cluster, "n2")
     [said] = degradations(await cluster.ask("n1", "status"))
-    assert said.startswith("the disk has stalled on n2, and changes go on")
+    assert said.startswith("the disk has stalled on n2;")
     with pytest.raises(WouldLoseQuorum):
         await cluster.ask("n1", "remove_peer", id="n3")
     await trio.sleep(LASTING_SECONDS + CHECK_SECONDS)

@@ -26,15 +26,15 @@ async def report_stalls(raft: Raft, health: MemberHealth, clock: NodeClock) -> N
             health.update(is_stalled=raft.disk_is_stalled)
 
 
-def stalled_disks_warning(raft: Raft, stalled: AbstractSet[str], working: AbstractSet[str]) -> str:
-    """Return the warning for the status, or "". `working` are the members that store entries."""
+def stalled_disks_warning(raft: Raft, stalled: AbstractSet[str]) -> str:
+    """Return the warning for the status, or "".
+
+    If changes fail only because other voters are cut off too, `placement.reach` says so.
+    """
     if not stalled:
         return ""
     voters = raft.log.configuration.voters
     cause = f"the disk has stalled on {', '.join(sorted(stalled))}"
-    has_majority = bool(voters) and len(voters & working) >= majority(voters)
-    if raft.leader_id in stalled or (voters & stalled and not has_majority):
+    if raft.leader_id in stalled or (voters and len(voters - stalled) < majority(voters)):
         cause = f"changes fail, because {cause}"
-    elif raft.leader_id:
-        cause += ", and changes go on through the others"
     return f"{cause}; check that storage, and look for a running fsfreeze or backup"
