@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hmac
 import json
 import ssl
 import tempfile
@@ -22,6 +23,7 @@ from nefia.daemon.invitations import Question
 from nefia.daemon.push import messages as push
 from nefia.net import handshake
 from nefia.net.channel import MAX_HELLO_BYTES, FrameKind, FrameReader, header
+from nefia.net.datagram_keys import KEY_BYTES, ReceivingKey, SendingKey, claimed_sender
 from nefia.net.handshake import ASK, PROBE, RAFT, ClusterView, Hello, Welcome
 from nefia.raft.configuration import Member
 from nefia.state import codec
@@ -307,7 +309,26 @@ def read_question(data: bytes) -> None:
         requested_key(question.request.encode())
 
 
+@cache
+def datagrams() -> tuple[bytes, ...]:
+    """Return datagrams without their tags."""
+    key = SendingKey("n1")
+    frames = [(FrameKind.PING, b""), *((FrameKind.MESSAGE, m) for m in recorded("messages.txt"))]
+    return tuple(key.sign(kind, body)[:-32] for kind, body in frames)
+
+
+def read_datagram(data: bytes) -> None:
+    """Nobody but a member gets past the tag, but a member can sign anything."""
+    key = ReceivingKey(bytes(KEY_BYTES))
+    claimed_sender(data)
+    assert key.verify(data, 0.0) is None
+    signed = data + hmac.digest(bytes(KEY_BYTES), data, "sha256")
+    key.verify(signed, 0.0)
+    assert key.verify(signed, 0.0) is None
+
+
 TARGETS = (
+    Target("datagrams", datagrams, read_datagram, 5),
     Target("frames", frames, read_frames, 20),
     Target("handshakes", handshakes, decoding(handshake.decode), 20),
     Target("messages", lambda: recorded("messages.txt"), decoding(codec.decode_message), 25),

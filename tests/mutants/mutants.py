@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from tests.mutants.corruption_mutants import CORRUPTION_MUTANTS
+from tests.mutants.datagram_mutants import DATAGRAM_MUTANTS
 from tests.mutants.fairness_mutants import FAIRNESS_MUTANTS
 from tests.mutants.fencing_mutants import FENCING_MUTANTS
 from tests.mutants.hostile_mutants import HOSTILE_MUTANTS
@@ -480,6 +481,7 @@ MUTANTS = (
     *PROOF_MUTANTS,
     *FENCING_MUTANTS,
     *PAUSE_MUTANTS,
+    *DATAGRAM_MUTANTS,
     *KEPT_MUTANTS,
     *LAPSE_MUTANTS,
     *PLACEMENT_MUTANTS,

@@ -7,6 +7,7 @@ import math
 import pytest
 import trio
 
+from nefia.net.dialer import reach
 from nefia.raft.messages import Heartbeat, HeartbeatReply
 from tests.net.net_driver import LANES, TIMEOUT_SECONDS, Meshes, Node, large, small
 
@@ -113,6 +114,23 @@ async def test_a_cut_during_the_redial_is_followed_by_another(autojump_clock, me
     assert meshes.net.dials
     meshes.net.cut("a", "b")
     await lead(*pair, 0.3)
+    meshes.net.heal()
+    await lead(*pair, PROMPT_SECONDS)
+    assert await carry_at_once(*pair)
+    assert harm(*pair) == []
+
+
+async def test_the_old_connection_may_end_before_the_new_one_is_up(
+    autojump_clock, meshes, pair, monkeypatch
+) -> None:
+    async def reach_slowly(*arguments):
+        reached = await reach(*arguments)
+        await trio.sleep(0.01)
+        return reached
+
+    monkeypatch.setattr("nefia.net.lane.reach", reach_slowly)
+    meshes.net.cut("a", "b")
+    await lead(*pair, 1.1)
     meshes.net.heal()
     await lead(*pair, PROMPT_SECONDS)
     assert await carry_at_once(*pair)
