@@ -174,6 +174,7 @@ async def test_a_crash_after_a_redial_is_noticed_at_once(autojump_clock, meshes,
     assert len(b.events.lost) == 1
 
 
+@pytest.mark.usefixtures("deterministic_scheduling")
 @pytest.mark.parametrize("delay_seconds", [0.0002, 0.075])
 async def test_random_loss_causes_no_redial(autojump_clock, meshes, pair, delay_seconds) -> None:
     meshes.net.delay_seconds, meshes.net.loss = delay_seconds, 0.05
