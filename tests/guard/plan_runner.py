@@ -25,6 +25,7 @@ from nefia.config.schema.services import AddressConfig, WireguardConfig
 from nefia.config.tunnel.wg_quick import read_tunnel_file
 from nefia.guard import workers
 from nefia.guard.kinds import wireguard
+from nefia.guard.kinds.kernel_lease import LATE_MS
 from nefia.guard.kinds.virtual_ip import service as address
 from nefia.guard.linux.syscalls import boottime
 from nefia.guard.plan import Do, KernelLock, Plan, Step
@@ -81,6 +82,8 @@ def _renew(plan: Plan, seconds: float) -> None:
     if plan.maintain:
         _call(plan.maintain, plan.lock)
     workers.wait_for(KernelLock.NFTABLES)
+    if seconds <= 0:
+        time.sleep(LATE_MS / 1000)  # The kernel ends the lease with its shortest timeout.
 
 
 def _perform(steps: Iterable[Step]) -> float:

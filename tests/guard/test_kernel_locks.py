@@ -15,6 +15,7 @@ import pytest
 from nefia.config.schema.services import AddressConfig, WireguardConfig
 from nefia.guard.ipc import Answered, Ask, End, Fence, Fenced, Gone, HubFacts, Over, Start, Statuses
 from nefia.guard.kinds.factory import to_section
+from nefia.guard.kinds.kernel_lease import LATE_MS
 from nefia.guard.linux.syscalls import boottime
 from tests.guard.guard_driver import LEADER, guard, shell
 from tests.guard.test_address_fencing import BOTH, V4, V6, Lan
@@ -153,6 +154,7 @@ def test_a_fence_silences_the_addresses_without_the_network_lock_but_only_with_t
         until(lambda: scene.lan.answers(V4) == (True, True), "the first service answers")
         scene.guard.send(End(scene.guard.next_seq(), "a later term", force=True))
         scene.guard.receive(Fenced)
+        time.sleep(LATE_MS / 1000)
         assert scene.lan.has(V4)
         assert scene.lan.answers(V4) == (False, False)
 
