@@ -10,6 +10,7 @@ from attrs import frozen
 
 from tests.hash_seeds import printed_under_hash_seeds
 from tests.simulation import core_simulator, daemon_simulator, hostile
+from tests.simulation.availability import Availability
 from tests.simulation.history import to_lines
 from tests.simulation.hostile_client import HostileSimulation
 from tests.simulation.hostile_member import LyingMember
@@ -19,6 +20,7 @@ SIMULATORS: dict[str, Callable[..., Report]] = {
     "core": core_simulator.simulate,
     "hostile": hostile.simulate_hostile,
     "daemon": daemon_simulator.simulate,
+    "availability": partial(daemon_simulator.simulate, of=Availability),
     "hostile-clients": partial(daemon_simulator.simulate, of=HostileSimulation),
     "hostile-member": partial(daemon_simulator.simulate, of=LyingMember),
 }
