@@ -14,6 +14,7 @@ from nefia.base.errors import Overloaded
 from nefia.config.schema.reactor import EnqueueConfig, ReactorConfig
 from nefia.node.history import EventRecorder
 from nefia.node.monitors import health_events
+from nefia.raft.lapse import PATIENCE_TIMEOUTS
 from nefia.services.reactor.cluster_events import MEMORY, ClusterEvents
 from nefia.services.reactor.service import Reactor
 from nefia.services.tenure import TenureManager
@@ -179,7 +180,7 @@ async def test_nothing_of_a_lost_tenure_is_reported_in_a_later_term(own: Reactin
     first = own.cluster.up["n1"]
     for name in ("n2", "n3"):
         own.cluster.crash(name)
-    await trio.sleep(2)
+    await trio.sleep(PATIENCE_TIMEOUTS + 1)
     await own.cluster.start("n2")
     await trio.sleep(5)
     if own.cluster.leader != "n1":

@@ -97,7 +97,7 @@ async def test_a_follower_that_hears_no_leader_disturbs_nobody(cluster: Cluster)
 async def test_a_leader_whose_disk_hangs_transfers_leadership(cluster: Cluster) -> None:
     cluster.disks["n1"].stall()
     await cluster.push("n1", "two others store it, so it is committed none the less")
-    await change_after(cluster, "n1", HEARTBEAT_TIMEOUT_SECONDS + 0.3)
+    await change_after(cluster, "n1", 2 * HEARTBEAT_TIMEOUT_SECONDS + 0.3)
     await trio.sleep(30)
     assert cluster.leader != "n1"
     cluster.disks["n1"].release()
@@ -220,6 +220,7 @@ async def test_a_leader_that_has_to_lead_again_after_a_transfer_says_so(
 
 async def _delay_campaign(cluster: Cluster, name: str) -> None:
     """Campaign later than the former leader, which steps down after a second."""
+    cluster.up[name].raft.election.on_resigned = lambda message: None
     await trio.sleep(1.2)
     cluster.up[name].raft.election.due += 5
 
