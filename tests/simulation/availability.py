@@ -52,6 +52,7 @@ class Availability(Simulation):
             write_seconds=random.choice([0.0005, 0.005]),
             rates=(*scenario.rates, *[1.0] * size)[:size],
             stall_chance=0.0,
+            backs_off=True,
         )
         super().__init__(calm, report, journal)
         self._numbers = count()
@@ -59,7 +60,6 @@ class Availability(Simulation):
 
     async def _phases(self, world: World) -> None:
         self.world = world
-        world.network.backs_off = True
         world.witnesses |= set(world.names[::-1][: self.random.randrange(majority(world.names))])
         await self._form(world)
         await self._settle()
@@ -154,7 +154,7 @@ class Availability(Simulation):
             "lossy link": self._lossy_links,
             "stalled disks": self._stall_disks,
         }
-        kind = self.random.choice(sorted(kinds))
+        kind = "stalled disks" if self.scenario.blocks_udp else self.random.choice(sorted(kinds))
         leader, lives = self._owner(), self._serving()
         assert leader
         self.journal.count(f"fault {kind}")
