@@ -12,6 +12,7 @@ from typing import Any
 SENTENCES = {
     "founded": "{node} created the cluster ({detail})",
     "elected": "{node} was elected leader ({detail})",
+    "resumed": "{node} resumed as leader ({detail})",
     "transfer": "switchover to {node} {detail}",
     "resigned": "{node} resigned as leader: {detail}",
     "added": "{node} was added ({detail})",
