@@ -109,10 +109,8 @@ class Raft:
         self.leader_id: str | None = None
         """The leader of the current term, if this node knows it. It may be this node."""
         self.heard_at = -math.inf
-        """When a message from a leader last arrived. Votes are refused for a heartbeat timeout
-        afterwards (4.2.3)."""
+        """When a leader was last heard. No vote is granted for a heartbeat timeout (4.2.3)."""
         self.led_until = -math.inf
-        """When this node last stopped leading."""
         self.is_incumbent = False
         """True if this node won the current term and has not asked another to campaign."""
         self.contact_at = now
