@@ -91,6 +91,12 @@ async def test_a_tenure_begins_with_the_commit_and_resends_all(gateway: Gateway)
     assert gateway.asked == [Control.COMMIT, *RESEND, *RESEND]
 
 
+async def test_a_resumed_term_does_not_commit_the_flows_again(gateway: Gateway) -> None:
+    await serve(gateway, POLL_SECONDS)
+    await serve(gateway, POLL_SECONDS)
+    assert gateway.asked == [Control.COMMIT, *RESEND, *RESEND]
+
+
 @pytest.mark.parametrize(
     "failure", ["does not run", "has not answered", "hears no other node", "is full"]
 )

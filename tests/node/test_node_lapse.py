@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import math
+from functools import partial
 
 import pytest
 import trio
 
 from nefia.base.errors import DiskFailed
+from nefia.services.tunnel.replicated_state import ReplicaTunnelStore
 from nefia.state.cluster.failover import FAILOVER
 from tests.node.cluster import Cluster
 from tests.node.service_stubs import TUNNEL, Life, ServiceCluster
@@ -96,6 +98,20 @@ async def test_after_the_extension_all_restart_in_the_same_term(services) -> Non
     running = [(life.node, life.service, life.term) for life in services.lives.running()]
     assert running == [("n1", name, term) for name in ("a", TUNNEL, "b")]
     assert len(lives_of(services, TUNNEL)) == 2
+
+
+async def test_a_tunnel_is_up_exactly_while_it_is_kept_or_started_again(services) -> None:
+    node, term = services.cluster.up["n1"].node, services.cluster.up["n1"].raft.term
+    is_started = partial(node.services.supervisor.is_started, TUNNEL)
+    store = ReplicaTunnelStore(node.replica, TUNNEL, list, is_started)
+    await lapse(services)
+    assert store.leads_in(term)
+    await trio.sleep(KEPT_SECONDS)
+    stall_disks(services)
+    await resume(services)
+    assert not store.leads_in(term)
+    release_disks(services)
+    await services.cluster.until(lambda: store.leads_in(term))
 
 
 async def test_a_kept_tunnel_is_gone_before_the_successor_starts(services) -> None:
