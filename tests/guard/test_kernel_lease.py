@@ -244,7 +244,8 @@ def test_silencing_revives_no_lease_that_has_expired(host: Host, expires: str) -
     program = f"""
 update = nft.update_in_set
 nft.update_in_set = lambda name, ms: update(name, 60_000 if ms == 10 else ms)
-lease.renew(end := now() + 0.3); lease.make()
+lease.make()
+lease._end = end = now() + 0.3  # A slow renewal would use the shortest timeout too.
 {expires}
 lease.silence()
 print(passes())
