@@ -66,6 +66,7 @@ class Outcome:
     has_restarted: bool
     pause: float
     """The longest time without a probe, by which a silence can be wrong."""
+    cpu_wait: float
 
 
 Results = dict[str, list[Outcome]]
@@ -92,11 +93,12 @@ def trial(product: str, site: Site, event: Disturbance) -> Outcome:
         has_two_owners=seen.has_two_owners,
         has_restarted=seen.command_starts > 0,
         pause=longest_pause(seen.address),
+        cpu_wait=seen.cpu_wait,
     )
     print(
         f"{time.strftime('%T', time.gmtime(effect.ended))} {product}: {event} (measured {effect}): "
         f"virtual IP {outcome.address_silence:.2f} s, VPN {outcome.tunnel_silence:.2f} s, "
-        f"{consequences([outcome])}; longest pause of the probes {outcome.pause:.2f} s",
+        f"{consequences([outcome])}; {starvation([outcome])}",
         file=sys.stderr,
     )
     return outcome
@@ -128,6 +130,13 @@ def consequences(outcomes: Sequence[Outcome]) -> str:
     overlaps = sum(each.has_two_owners for each in outcomes)
     restarts = sum(each.has_restarted for each in outcomes)
     return f"{failovers} / {overlaps} / {restarts}" if outcomes else "not measured"
+
+
+def starvation(outcomes: Sequence[Outcome]) -> str:
+    """Say how busy the machine was in the worst of these trials."""
+    pause = max((each.pause for each in outcomes), default=0.0)
+    wait = max((each.cpu_wait for each in outcomes), default=0.0)
+    return f"longest pause of the probes {pause:.2f} s, nefia waiting for a CPU {wait:.0%}"
 
 
 def report(found: dict[str, Results], events: Sequence[str]) -> str:
@@ -170,9 +179,8 @@ def main() -> None:
         pool.close()
         pool.join()
     print(report(found, events))
-    pauses = [each.pause for results in found.values() for row in results.values() for each in row]
-    pause = max(pauses, default=0.0)
-    print(f"Trials of each event: {options.trials}. Longest pause of the probes: {pause:.2f} s.")
+    outcomes = [each for results in found.values() for row in results.values() for each in row]
+    print(f"Trials of each event: {options.trials}. At worst: {starvation(outcomes)}.")
     if short := [name for name in products if len(found[name][events[-1]]) < options.trials]:
         sys.exit(f"Trials are missing for {', '.join(short)}, because of the error above.")
 

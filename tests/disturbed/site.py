@@ -73,6 +73,8 @@ class Observation:
     has_two_owners: bool
     """Two nodes answered one probe, or ran the command at once."""
     command_starts: int
+    cpu_wait: float
+    """The largest share of the time that a daemon of nefia was ready to run, but had no CPU."""
 
 
 class Site(Opened):
@@ -152,7 +154,11 @@ class Site(Opened):
         self.owner = min(owners[-1].nodes) if owners else self.owner
         overlaps = "overlap" in starts or any(len(each.nodes) > 1 for each in owners)
         probes = self._address.take(), self._tunnel.take()
-        return Observation(*probes, failovers, overlaps, len(starts))
+        return Observation(*probes, failovers, overlaps, len(starts), self._cpu_wait())
+
+    def _cpu_wait(self) -> float:
+        """Return `Observation.cpu_wait` since the last call."""
+        return 0.0
 
 
 class Node(Hub, ReleaseDaemon):
@@ -177,6 +183,8 @@ class NefiaSite(Site):
     ) -> None:
         super().__init__(directory)
         self._releases, self._with_command = releases, with_command
+        self._waits: dict[int, float] = {}
+        self._waits_read_at = time.monotonic()
 
     def _start(self, stack: ExitStack, tunnel: Path) -> None:
         services = [
@@ -206,6 +214,13 @@ class NefiaSite(Site):
 
         at_leisure(is_ready, "the services run, and all nodes are eligible")
 
+    def _cpu_wait(self) -> float:
+        before, since = self._waits, self._waits_read_at
+        self._waits = {each.pid: cpu_wait_seconds(each.pid) for each in self.cluster.running}
+        self._waits_read_at = time.monotonic()
+        waits = (seconds - before.get(pid, 0.0) for pid, seconds in self._waits.items())
+        return max(waits, default=0.0) / (self._waits_read_at - since)
+
 
 class KeepalivedSite(Site):
     """keepalived with its defaults. Its scripts start and stop the tunnel and the command."""
@@ -227,6 +242,11 @@ class KeepalivedSite(Site):
 
 def name_of(node: int) -> str:
     return f"node-{node + 1}"
+
+
+def cpu_wait_seconds(pid: int) -> float:
+    """Return how long the process's main thread has been on a run queue, without running."""
+    return int(Path(f"/proc/{pid}/schedstat").read_text().split()[1]) / 1e9
 
 
 def exit_on_signals() -> None:

@@ -32,7 +32,7 @@ from tests.waiting import at_leisure
 GAP_SECONDS = 2.0
 STEADY_SECONDS = 0.5
 LATE_SECONDS = 0.1
-"""A probe that is sent or answered this late shows that the machine was starved."""
+"""An answer that takes longer counts as late. That shows a busy machine, and fails nothing."""
 CHECK_SECONDS = 120.0
 """The acknowledged changes are checked this often, and progress is printed."""
 MAX_LOG_LINES = 40
@@ -104,7 +104,7 @@ class Trial:
         findings = [*self._judge(seen), *filter(None, [failure])]
         logs = self._new_log_lines()
         if findings:
-            self._report(title, findings, [*self._starvation(seen), *logs])
+            self._report(title, findings, [self._starvation(seen), *logs])
         self._previous = title
         return failure is None
 
@@ -145,10 +145,11 @@ class Trial:
         return (self._site.daemons[self._site.owner].ask("status") or {"term": 0})["term"]
 
     @staticmethod
-    def _starvation(seen: Observation) -> list[str]:
-        pause = longest_pause(seen.address)
-        verdict = "so the nodes may have been starved too" if pause > LATE_SECONDS else "as usual"
-        return [f"The probes paused for at most {pause * 1000:.0f} ms, {verdict}."]
+    def _starvation(seen: Observation) -> str:
+        return (
+            f"The probes paused for at most {longest_pause(seen.address) * 1000:.0f} ms, and a "
+            f"daemon waited for a CPU {seen.cpu_wait:.0%} of the time."
+        )
 
     def _new_log_lines(self) -> list[str]:
         """Return what the nodes have logged since the last call."""
