@@ -111,8 +111,9 @@ async def test_an_election_prefers_the_nodes_without_a_black_hole(nodes, nursery
 
 async def test_the_successor_is_one_that_could_commit(nodes, nursery):
     services = await form(nodes, nursery, FIVE)
-    black_hole(nodes, "n1", *FIVE[1:])
-    black_hole(nodes, "n2", *FIVE[2:])
+    black_hole(nodes, "n1", *FIVE[1:], both=False)
+    for name in FIVE[2:]:
+        nodes.cut("n2", name)
     nodes.begin("n1", "queue_push", payload=LARGE)
     await run_on(services, "n3")
     assert leaders(services) == ["n1", "n3"]
@@ -181,21 +182,14 @@ async def test_one_black_hole_is_a_warning_while_commits_go_on(services, nodes):
     await nodes.until(lambda: not any(warning(nodes, name) for name in THREE), 5)
 
 
-@pytest.mark.parametrize("seconds", [1.3, 2.6, 5])
-async def test_a_partition_is_no_black_hole(services, nodes, seconds):
-    stall(nodes, "n3")
-    await nodes.push("n1", 1)
-    await trio.sleep(2)
-    nodes.cut("n1", "n3")
-    nodes.nursery.start_soon(heal_after, nodes, seconds)
-    for _ in range(40):
+async def test_a_partition_is_no_black_hole(services, nodes):
+    stall(nodes, "n2", "n3")  # This makes all nodes send probes.
+    nodes.begin("n1", "queue_push", payload=1)
+    await trio.sleep_until(math.floor(trio.current_time()) + 3.05)  # Just after a ping.
+    nodes.cut("n2", "n3")
+    for _ in range(25):
         await trio.sleep(0.2)
         assert "MTU" not in warning(nodes, "n1")
-
-
-async def heal_after(nodes, seconds):
-    await trio.sleep(seconds)
-    nodes.heal()
 
 
 async def test_black_holes_on_all_links_move_nothing(services, nodes):
@@ -292,12 +286,17 @@ async def test_a_drain_waits_for_the_followers_disks(services, nodes):
     await run_on(services, "n2")
 
 
-async def test_a_switchover_needs_more_than_the_targets_disk(nodes, nursery):
+@pytest.mark.parametrize("cause", ["the disk has stalled on n3, n4, n5", "no majority stores"])
+async def test_a_switchover_needs_more_than_the_targets_disk(nodes, nursery, cause):
     services = await form(nodes, nursery, FIVE)
-    stall(nodes, "n3", "n4", "n5")
+    if "stalled" in cause:
+        stall(nodes, "n3", "n4", "n5")
+    else:  # The probes pass, and show nothing.
+        black_hole(nodes, "n1", "n3", "n4", "n5", mtu=20_000)
+        nodes.begin("n1", "queue_push", payload=10 * LARGE)
     transfer = nodes.begin("n1", "transfer_leader", to="n2")
     await nothing_moves(services, 5)
-    assert "the disk has stalled on n3, n4, n5" in transfer.error.message
+    assert cause in transfer.error.message
 
 
 async def test_a_planned_move_passes_over_a_follower_that_gets_no_entries(services, nodes):
@@ -335,6 +334,7 @@ async def test_a_graceful_stop_ends_although_nothing_commits(services, nodes, fa
             black_hole(nodes, one, other)
         nodes.begin("n1", "queue_push", payload=LARGE)
         await trio.sleep(0.1)
+    nodes.up["n1"].node.services._guard = None  # The end of its lease would end the wait.
     with trio.move_on_after(6):
         await nodes.leave("n1")
     assert "n1" not in nodes.up
