@@ -62,8 +62,6 @@ class Outcome:
     violation: str = ""
     begun: int = 0
     proven: int = 0
-    resumed: int = 0
-    """The tenures that have begun with a kept tunnel."""
     log: list[str] = field(factory=list)
 
 
@@ -133,7 +131,8 @@ class ProofSimulation:
     def _begins(self, node: str, commitment: str) -> None:
         self._say(f"{node} begins a tenure, commitment {commitment[:8] or 'none'}")
         self._outcome.begun += 1
-        self._outcome.resumed += any(e.runs for e in self.services.guards[node].services)
+        if any(each.runs for each in self.services.guards[node].services):
+            self._say(f"{node} has kept its tunnel")
         self._leader = node
         if commitment:
             self._commitments.add(commitment)
