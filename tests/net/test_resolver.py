@@ -175,18 +175,18 @@ def keeper(world, tmp_path, monkeypatch):
     return KnownAddresses(tmp_path, world.resolver, lambda: in_use)
 
 
-async def test_the_warning_comes_and_goes_without_a_dial(autojump_clock, world, keeper, nursery):
+async def test_the_notice_comes_and_goes_without_a_dial(autojump_clock, world, keeper, nursery):
     await nursery.start(keeper.run)
     await trio.sleep(1)
-    assert keeper.warnings() == []
+    assert keeper.notices() == []
     world.records = {}
     await trio.sleep(REFRESH_SECONDS)
-    assert keeper.warnings() == [
+    assert keeper.notices() == [
         f"{world.resolver.problem(NAME)}; check this node's name servers and /etc/hosts"
     ]
     world.records = {NAME: [OLD]}
     await trio.sleep(REFRESH_SECONDS)
-    assert keeper.warnings() == []
+    assert keeper.notices() == []
 
 
 @pytest.mark.parametrize(
