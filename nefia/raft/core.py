@@ -702,9 +702,9 @@ class Raft:
 
     def _follow(self, message: AppendEntries | InstallSnapshot | Heartbeat) -> None:
         """Process a message of this term's leader, unless it is late and would stop an election."""
+        if self.election.has_resigned(message.sender):
+            return
         match message:
-            case _ if self.election.resigned_term == self.term:
-                pass
             case AppendEntries():
                 self._on_leader_message(message)
                 self._follower.on_append_entries(message)

@@ -57,13 +57,13 @@ class Election:
         """When this node campaigns, unless it hears a leader first."""
         self.leader_lost = False
         """True if the last leader has given up, or its process seems to have ended."""
-        self.resigned_term = -1
-        """The newest term whose leader has said that it gives up."""
         self.predecessors_end_at = -math.inf
         """When the tenures of all earlier leaders end, according to the votes so far (`timing`)."""
         self._raft = raft
         self._random = random
         self._campaign: _Campaign | None = None
+        self._resigned: tuple[int, str] | None = None
+        """The term and the id of the last leader that has said that it gives up."""
         self._backs_until = -math.inf
         self._timeout_inputs: object = None
         self._timeout_range: list[float] = []
@@ -142,9 +142,14 @@ class Election:
         self.campaign_by_rank()
 
     def on_resigned(self, message: Resigned) -> None:
-        if message.sender == self._raft.leader_id:
-            self.resigned_term = message.term
+        """Campaign early. A second copy must not undo the delay after a granted pre-vote."""
+        if message.sender == self._raft.leader_id and not self.has_resigned(message.sender):
+            self._resigned = message.term, message.sender
             self.lose_leader()
+
+    def has_resigned(self, node_id: str) -> bool:
+        """Return whether `node_id` has given up the current term."""
+        return self._resigned == (self._raft.term, node_id)
 
     def leader_heard(self) -> None:
         self.leader_lost = False
@@ -210,7 +215,7 @@ class Election:
         raft = self._raft
         if raft.leader_id is None:
             return NO_LEADER
-        if self.resigned_term == raft.term:
+        if self.has_resigned(raft.leader_id):
             return f"{raft.leader_id} has given up"
         if self.leader_lost:
             return f"the process of {raft.leader_id} has ended"

@@ -52,6 +52,7 @@ class Lapse:
         self._contact_at = contact_at
         """When the last round began that a majority has answered."""
         self._log_end = raft.log.last_index, raft.log.last_term
+        self._has_asked = False
         self._answered_at: dict[str, float] = {}
 
     @property
@@ -71,18 +72,20 @@ class Lapse:
         if raft.now - self._contact_at > PATIENCE_TIMEOUTS * raft.options.heartbeat_timeout:
             self.give_up()
             return
-        self.due = raft.now + raft.options.repeat_interval
+        self.due, self._has_asked = raft.now + raft.options.repeat_interval, True
         for voter in sorted(raft.log.configuration.voters - {raft.node_id}):
             raft.send(Heartbeat(sender=raft.node_id, recipient=voter, term=raft.term, round=0))
 
     def is_ended_by(self, message: Message) -> bool:
         """Note `message`, and return whether the node may now resume.
 
-        Only answers count, since they show that a link works in both directions.
+        Only answers count, since they show that a link works in both directions. None counts
+        before the first `tick`: it may have waited for a frozen process, and the driver would miss
+        the lapse, with which the old `Leader`'s reads have ended.
         """
         raft = self._raft
         is_answer = isinstance(message, HeartbeatReply | AppendReply | PreVoteReply)
-        if not is_answer or message.term != raft.term:
+        if not (is_answer and self._has_asked) or message.term != raft.term:
             return False
         self._answered_at[message.sender] = self._answered_at[raft.node_id] = raft.now
         since, voters = raft.now - raft.options.leader_lease, raft.log.configuration.voters

@@ -130,7 +130,7 @@ class Leader:
         """Pending reads, in the order of their rounds."""
         self._transfer: _Transfer | None = None
         """While it is set, proposals and membership changes are refused."""
-        self._heartbeat_due = self._repeat_due = raft.now
+        self._heartbeat_due = self._repeat_due = self._silent_due = raft.now
         self._confirmed_round = 0
         """The newest round that a majority has answered. It is at most `rounds.latest`."""
         self._quorum_deadline = raft.now + raft.options.leader_lease
@@ -203,10 +203,10 @@ class Leader:
             self._send_batch()
         if now >= self._heartbeat_due:
             self._begin_round()
-            if self._is_confirmed or now < self._repeat_due:
-                self._repeat_to_silent()
         if now >= self._repeat_due and not self._is_confirmed:
             self._repeat_round()
+        elif now >= self._silent_due:  # Frequent reads keep the heartbeat from ever being due.
+            self._repeat_to_silent()
         if self._stall_watch.should_resign():
             self.resign("a disk write has stalled")
 
@@ -218,7 +218,8 @@ class Leader:
 
     def _repeat_to_silent(self) -> None:
         """Keep a single follower from timing out while TCP backs off, though no lease needs it."""
-        since = self.raft.now - SILENT_HEARTBEATS * self.raft.options.heartbeat_interval
+        now, interval = self.raft.now, self.raft.options.heartbeat_interval
+        self._silent_due, since = now + interval, now - SILENT_HEARTBEATS * interval
         for node_id, progress in self.progress.items():
             if (progress.heard_at or progress.tracked_since) < since:
                 self._send_heartbeat(node_id)

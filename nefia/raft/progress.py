@@ -29,7 +29,7 @@ class Mode(Enum):
 
 @define
 class Progress:
-    """The replication state of one follower, for one term."""
+    """The replication state of one follower, for one `Leader`."""
 
     next_index: int
     """The next entry to send. It is always above `match_index`."""
@@ -40,9 +40,9 @@ class Progress:
     acked_round: int = 0
     """The newest round that the follower has answered. It never decreases."""
     tracked_since: float = 0.0
-    """When the term began or the follower was added, on the leader's clock."""
+    """When the leadership began or the follower was added, on the leader's clock."""
     heard_at: float | None = None
-    """When the follower last answered, on the leader's clock. None if it has not in this term."""
+    """When the follower last answered, on the leader's clock. None if it has not yet."""
     is_stalled: bool = False
     """True if its latest answer said that its disk has stalled."""
     answer_seconds: deque[float] = field(factory=lambda: deque(maxlen=MEASURED_ANSWERS))

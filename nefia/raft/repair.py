@@ -224,7 +224,7 @@ class _Repair:
 
 
 class RepairCoordinator:
-    """The leader's side of repairs, for one term. It excludes members with amnesia from quorums."""
+    """One `Leader`'s side of repairs. It excludes members with amnesia from quorums."""
 
     def __init__(self, leader: Leader) -> None:
         self._leader = leader

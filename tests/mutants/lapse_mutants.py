@@ -46,8 +46,8 @@ LAPSE_MUTANTS = (
         27,
         "a late heartbeat undoes giving up",
         CORE,
-        "case _ if self.election.resigned_term == self.term:",
-        "case _ if False:",
+        "if self.election.has_resigned(message.sender):",
+        "if False:",
     ),
     _mutant(
         19,
@@ -105,6 +105,7 @@ LAPSE_MUTANTS = (
         "has_majority and self._is_log_untouched and",
         "has_majority and",
     ),
+    _mutant(27, "a term is resumed before the lapse is seen", LAPSE, " and self._has_asked", ""),
     _mutant(27, "a minority resumes a term", LAPSE, ">= majority(voters)", ">= 2"),
     _mutant(27, "a term is resumed in vain for ever", LEADER, " and has_held_lease and ", " and "),
     _mutant(

@@ -8,7 +8,8 @@ from functools import partial
 import pytest
 import trio
 
-from nefia.base.errors import DiskFailed
+from nefia.base.errors import DiskFailed, NefiaError, NoLeader
+from nefia.raft.messages import HeartbeatReply
 from nefia.services.tunnel.replicated_state import ReplicaTunnelStore
 from nefia.state.cluster.failover import FAILOVER
 from tests.node.cluster import Cluster
@@ -86,6 +87,32 @@ async def test_a_frozen_daemon_gets_its_tunnel_back(services) -> None:
     await trio.sleep(5)
     assert [life.service for life in services.lives.lives] == ["a", TUNNEL, "b", "a", "b"]
     assert states(services) == ["running"] * 3
+
+
+async def test_a_read_fails_at_once_although_a_waking_leader_finds_an_answer(
+    nodes, nursery
+) -> None:
+    await nodes.form("n1", "n2", "n3")
+    leader, errors = nodes.up["n1"], []
+
+    async def read() -> None:
+        try:
+            await leader.node.replica.read()
+        except NefiaError as error:
+            errors.append(type(error))
+
+    nodes.isolate("n1")
+    nursery.start_soon(read)
+    await trio.sleep(0.01)
+    nodes.pause("n1")
+    await trio.sleep(0.6)
+    nodes.heal()
+    nodes.resume("n1")
+    late = HeartbeatReply(sender="n2", recipient="n1", term=leader.raft.term, round=1)
+    leader.node.replica.receive([late])
+    await trio.sleep(1)
+    assert leader.node.leads
+    assert errors == [NoLeader]
 
 
 async def test_after_the_extension_all_restart_in_the_same_term(services) -> None:

@@ -88,6 +88,16 @@ def test_one_silent_follower_gets_a_datagram_a_round() -> None:
     assert 7 <= len(repeats) <= 10
 
 
+def test_it_gets_them_also_while_reads_begin_all_rounds() -> None:
+    cluster, leader = led_by_a()
+    cluster.cut("c", "ab")
+    for token in range(50):
+        leader.read(cluster.now, token)
+        cluster.tick("a")
+        cluster.pass_time(0.02)
+    assert 7 <= len(cluster.said("a", Heartbeat)) <= 10
+
+
 def test_a_datagram_delays_the_successor_like_any_heartbeat() -> None:
     cluster, leader = led_by_a()
     cluster.lost = (AppendEntries,)
@@ -167,10 +177,17 @@ def test_without_datagrams_the_answer_to_a_late_heartbeat_brings_it_back() -> No
 def test_an_answer_to_a_round_before_the_lapse_gives_no_lease() -> None:
     cluster, leader = lapsed()
     late = cluster.said("b", AppendReply)[-1]
-    for _ in range(2):
-        leader.step(cluster.now, late)
+    cluster.queue += [late, late]
+    cluster.deliver()
     assert leader.leader
+    assert not cluster.refused
     assert leader.lease_end == -math.inf
+
+
+def test_an_answer_that_has_waited_for_a_frozen_leader_does_not_hide_the_lapse() -> None:
+    cluster, leader = led_by_a()
+    leader.step(cluster.now + 60.0, cluster.said("b", AppendReply)[-1])
+    assert not leader.leader
 
 
 def test_a_resumed_leader_still_waits_for_its_predecessor() -> None:
@@ -329,6 +346,31 @@ def test_a_heartbeat_that_arrives_after_giving_up_stops_no_election() -> None:
         cluster[name].step(cluster.now, evolve(late, recipient=name))
     cluster.pass_time(0.05)
     assert cluster.leaders() == ["b"]
+
+
+def test_the_second_copy_of_the_news_does_not_split_the_vote() -> None:
+    """`Resigned` comes both as a datagram and on the connection."""
+    cluster, leader = led_by_a()
+    term, c = leader.term, cluster["c"]
+    resigned = Resigned(sender="a", recipient="c", term=term)
+    c.step(cluster.now, resigned)
+    place = {"last_log_index": c.log.last_index, "last_log_term": term}
+    c.step(cluster.now, PreVote(sender="b", recipient="c", term=term, round=1, **place))
+    due = c.election.due
+    c.step(cluster.now, resigned)
+    assert c.election.due == due
+
+
+def test_a_liar_that_gives_up_a_term_leaves_nobody_deaf_to_its_leader() -> None:
+    cluster, leader = led_by_a("abcde")
+    cluster.crash("e")
+    cluster.cut("b", "acd")
+    cluster.pass_time(1.2)
+    cluster["b"].step(cluster.now, Heartbeat(sender="e", recipient="b", term=leader.term, round=1))
+    cluster["b"].step(cluster.now, Resigned(sender="e", recipient="b", term=leader.term))
+    cluster.dropped.clear()
+    cluster.pass_time(3.0)
+    assert cluster["b"].leader_id == "a"
 
 
 def test_only_the_leader_can_give_up() -> None:
