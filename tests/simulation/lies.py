@@ -10,12 +10,22 @@ from attrs import evolve, fields, resolve_types
 from nefia.raft.configuration import Configuration
 from nefia.raft.core import Raft
 from nefia.raft.entries import Entry, Payload
-from nefia.raft.messages import AppendEntries, InstallSnapshot, Message
+from nefia.raft.messages import (
+    AppendEntries,
+    Heartbeat,
+    HeartbeatReply,
+    InstallSnapshot,
+    Message,
+    Resigned,
+)
 from nefia.raft.timing import EPOCH_SHIFT, MAX_EPOCHS_AHEAD
 
 UNKNOWN = b"of a version to come"
 UNKNOWN_CHANCE = 0.3
 """The chance that a lie has a command or a feature level that the nodes do not know."""
+RARE = ((Heartbeat, {"round": 1}), (HeartbeatReply, {"round": 1}), (Resigned, {}))
+"""The messages that a healthy cluster never sends, so that the liar may have no model of them."""
+RARE_CHANCE = 0.15
 
 
 class Lies:
@@ -30,6 +40,9 @@ class Lies:
         """Return `model` with other numbers, addressed to `victim`, whose core is `raft` if it
         runs."""
         random = self._random
+        if random.random() < RARE_CHANCE:
+            kind, values = random.choice(RARE)
+            model = kind(sender=self._liar, recipient=victim, term=model.term, **values)
         changes: dict[str, Any] = {"sender": self._liar, "recipient": victim}
         if raft and random.random() < 0.7:
             changes["term"] = raft.term + random.choice([0, 0, 0, 1, 1, 2])
