@@ -38,7 +38,7 @@ def outlast(directory, stalled, seconds):
         until(lambda: leader.ask("queue_push", payload="afterwards"), "changes succeed again")
         cluster.wait_equal()
         assert leader.status()["term"] == term
-        assert "event=tenure_ends" not in leader.log_text[logged:]
+        assert "tenure_ends" not in leader.log_text[logged:]
 
 
 @contextmanager
