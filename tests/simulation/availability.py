@@ -91,19 +91,19 @@ class Availability(Simulation):
             for pair in ((one, other), (other, one))
         )
 
-    def _has_majority(self, name: str, *, to_commit: bool) -> bool:
+    def _has_majority(self, name: str, size_bytes: int = 0) -> bool:
+        """A size of 0 stands for a heartbeat, which needs no disk."""
         world = self.world
-        working = world.up.keys() - world.paused - (self._stalled if to_commit else set())
-        size_bytes = LARGE_BYTES if to_commit else 0
+        working = world.up.keys() - world.paused - (self._stalled if size_bytes else set())
         reached = [other for other in working if self._links_work(name, other, size_bytes)]
         return name in working and len(reached) >= majority(world.names)
 
     def _is_eligible(self, name: str) -> bool:
         return name not in self.world.witnesses and not self.world.services.links_down[name].is_on
 
-    def _able(self) -> set[str]:
+    def _able(self, size_bytes: int = LARGE_BYTES) -> set[str]:
         servers = filter(self._is_eligible, self.world.names)
-        return {name for name in servers if self._has_majority(name, to_commit=True)}
+        return {name for name in servers if self._has_majority(name, size_bytes)}
 
     async def _push(self, name: str | None, size_bytes: int) -> bool:
         if name not in self.world.up or name in self.world.paused:
@@ -198,10 +198,11 @@ class Availability(Simulation):
             self._break(name)
         able = self._able()
         self.journal.record("-", f"able: {sorted(able)}")
-        has_lease = self._has_majority(leader, to_commit=False)
+        # Nodes that can commit small changes do better than one that cannot write at all.
+        may_resign = leader in self._stalled and self._able(size_bytes=1)
         if able and leader not in able:
             await self._must_move(leader, able)
-        elif has_lease and self._is_eligible(leader):
+        elif self._has_majority(leader) and self._is_eligible(leader) and not may_resign:
             self.journal.count("faults that moved nothing")
             await trio.sleep(STAY_SECONDS + (0 if able else MOVE_SECONDS))
             require(self._serving() == lives, f"the services leave {leader}; able: {sorted(able)}")
