@@ -53,6 +53,11 @@ class EventRecorder:
         raft = self.replica.raft
         await self.record_with_retry(kind, raft.node_id, raft.campaign_reason)
 
+    async def has_election(self, term: int) -> bool:
+        """Return whether `ELECTED` is recorded. A lapse may have delayed its commit."""
+        events = (await self.replica.inherited_state()).history_after(0)
+        return any(each.kind == ELECTED and each.term == term for each in events)
+
     async def record_with_retry(self, kind: str, node_id: str, detail: str) -> None:
         """Retry until the event is recorded or the task is cancelled. It may be recorded twice."""
         while not await self.record(kind, node_id, detail):

@@ -419,12 +419,14 @@ class Node:
             _log.info("leadership_ends", term=term)
 
     async def _write_history(self, term: int, nursery: trio.Nursery) -> None:
-        if term == self._recorded_term:
-            nursery.start_soon(self.history.record_campaign, RESUMED)
-        else:
-            await self.history.record_campaign(ELECTED)
+        is_resumed = self._raft.leader is not None and self._raft.leader.lapse is not None
+        if term != self._recorded_term:
+            if not (is_resumed and await self.history.has_election(term)):
+                await self.history.record_campaign(ELECTED)
             self._recorded_term = term
             await self._resignations.record(term)
+        if is_resumed:
+            nursery.start_soon(self.history.record_campaign, RESUMED)
         nursery.start_soon(self.failovers.record, term)
         await self.health_events.report()
 

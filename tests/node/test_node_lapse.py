@@ -9,6 +9,7 @@ import pytest
 import trio
 
 from nefia.base.errors import DiskFailed, NefiaError, NoLeader
+from nefia.node.history import ELECTED, RESUMED
 from nefia.raft.messages import HeartbeatReply
 from nefia.services.tunnel.replicated_state import ReplicaTunnelStore
 from nefia.state.cluster.failover import FAILOVER
@@ -113,6 +114,43 @@ async def test_a_read_fails_at_once_although_a_waking_leader_finds_an_answer(
     await trio.sleep(1)
     assert leader.node.leads
     assert errors == [NoLeader]
+
+
+def campaigns(nodes: Cluster, name: str) -> list[str]:
+    """Return what the history says about how the current term was won and resumed."""
+    process = nodes.up[name]
+    kinds = (
+        each.kind for each in process.machine.history_after(0) if each.term == process.raft.term
+    )
+    return [kind for kind in kinds if kind in (ELECTED, RESUMED)]
+
+
+async def test_a_lapse_just_after_an_election_records_no_second_election(nodes) -> None:
+    await nodes.form("n1", "n2", "n3")
+    replica = nodes.up["n2"].node.replica
+    lead = replica.lead
+
+    async def lead_in_isolation(term: int) -> None:
+        replica.lead = lead
+        nodes.isolate("n2")
+        await lead(term)
+
+    replica.lead = lead_in_isolation
+    nodes.up["n1"].node.replica.resign("the test says so", "n2")
+    await nodes.until(lambda: replica.raft.lapse is not None)
+    nodes.heal()
+    await trio.sleep(3)
+    assert campaigns(nodes, "n2") == [ELECTED, RESUMED]
+
+
+async def test_a_sole_voter_that_was_frozen_has_never_lost_its_majority(nodes) -> None:
+    await nodes.form("n1")
+    await trio.sleep(1)
+    nodes.pause("n1")
+    await trio.sleep(2)
+    nodes.resume("n1")
+    await trio.sleep(2)
+    assert campaigns(nodes, "n1") == [ELECTED]
 
 
 async def test_after_the_extension_all_restart_in_the_same_term(services) -> None:

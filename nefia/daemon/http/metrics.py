@@ -80,7 +80,7 @@ class Meters:
         match notice:
             case RoleChanged(new=Role.CANDIDATE):
                 self._elections_begun.inc()
-            case RoleChanged(new=Role.LEADER):
+            case RoleChanged(old=Role.CANDIDATE, new=Role.LEADER):
                 self._elections_won.inc()
 
     async def watch_loop(self) -> None:

@@ -151,6 +151,7 @@ def test_elections_are_counted() -> None:
         meters.on_notice(RoleChanged(old, new, 2, None, ""))
     meters.on_notice(RoleChanged(Role.CANDIDATE, Role.LEADER, 2, "node-1", ""))
     meters.on_notice(LeaderChanged(2, "node-1"))
+    meters.on_notice(RoleChanged(Role.FOLLOWER, Role.LEADER, 2, "node-1", "it resumes its term"))
     text = meters.exposition(None, [], {})
     assert shown(text, "elections_begun_total") == 2
     assert shown(text, "elections_won_total") == 1
