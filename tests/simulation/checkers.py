@@ -339,8 +339,8 @@ class Checkers:
     @staticmethod
     def _check_changes_wait_for_commit(raft: Raft, entries: Sequence[Entry]) -> None:
         """A leader changes the membership only after it has committed an entry of its own term (the
-        2015 correction to dissertation 4.1)."""
-        if raft.leader and raft.commit_index < raft.leader.term_start:
+        2015 correction to dissertation 4.1). That may have been before a lapse."""
+        if raft.leader and raft.log.term_at(raft.commit_index) != raft.term:
             early = [e for e in entries if e.term == raft.term and type(e.payload) is Configuration]
             require(not early, "members are changed before an entry of the own term is committed")
 

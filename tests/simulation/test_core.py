@@ -18,8 +18,8 @@ def test_all_properties_hold(batch: int) -> None:
     for seed in range(first, first + SEEDS_PER_BATCH):
         report = simulate(seed, SECONDS)
         reports.append(report)
-        replay = f"python -m tests.simulation.run --seed {seed} --seconds {SECONDS:g} --transcript"
-        assert not report.violation, f"{report.violation}\nreplay: {replay}"
+        replay = f"--kind core --seed {seed} --seconds {SECONDS:g} --transcript"
+        assert not report.violation, f"{report.violation}\nreplay: tests.simulation.run {replay}"
     # A cluster in which nothing happens would pass trivially.
     assert sum(report.counts["elections won"] for report in reports) >= SEEDS_PER_BATCH
     assert sum(report.counts["terms resumed"] for report in reports) > 0
