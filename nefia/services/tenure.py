@@ -179,8 +179,12 @@ class TenureManager(LeaderServices):
     # Calls from the node.
 
     def leadership_begins(self) -> None:
-        if self.supervisor.all:
-            self._replica.hold_proposals(HOLD_SECONDS)
+        if not self.supervisor.all:
+            return
+        self._replica.hold_proposals(HOLD_SECONDS)
+        if self._replica.raft.term == self._stop_term:
+            # A sole voter leads on after a freeze, which has cancelled whoever asked for the stop.
+            self.resign_when_stopped()
 
     def renewed(self, lease_end: float) -> None:
         self._lease_end = lease_end
@@ -189,10 +193,15 @@ class TenureManager(LeaderServices):
             self._unanswered_since = min(self._unanswered_since, self._clock.now())
             self._guard.renew(lease_end)
         else:
-            self._acknowledged(lease_end)
+            self._prolong(lease_end)
 
     def _acknowledged(self, lease_end: float) -> None:
+        assert self._guard is not None
         self._unanswered_since = math.inf
+        if self._guard.lease_end > -math.inf:  # Otherwise only kept services have that lease.
+            self._prolong(lease_end)
+
+    def _prolong(self, lease_end: float) -> None:
         if self._scope is not None:
             self._clock.move_deadline(self._scope, lease_end)
             self._move_deadline(lease_end)
@@ -392,11 +401,11 @@ class TenureManager(LeaderServices):
 
     @contextmanager
     def _waiting_for(self, reason: str) -> Iterator[None]:
-        self._waits_for = reason
+        before, self._waits_for = self._waits_for, reason
         try:
             yield
         finally:
-            self._waits_for = ""
+            self._waits_for = before
 
     async def _await_better_leader(self) -> None:
         """Wait briefly while another voter is a better leader and may be about to take over."""
@@ -452,7 +461,9 @@ class TenureManager(LeaderServices):
         self._node.member_health.notify()  # The cluster records which node serves.
         end, overdue_since = _End.EXPIRED, None
         try:
-            if early_end := await self._acquire(tenure):
+            with self._waiting_for(AFTER_LAPSE if self._lapsed_term else ""):
+                early_end = await self._acquire(tenure)
+            if early_end:
                 end = early_end
                 return end
             self._lapsed_term = 0
@@ -498,8 +509,7 @@ class TenureManager(LeaderServices):
             nursery.start_soon(yield_to_stop)
             nursery.start_soon(self.supervisor.watch_kept, tenure)
             await self._await_guard()
-            with self._waiting_for(AFTER_LAPSE):
-                is_acquired = await self._begin(tenure)
+            is_acquired = await self._begin(tenure)
             nursery.cancel_scope.cancel()
         if self._stop_reason is not None:
             self._end_lapse(self._stop_reason)

@@ -428,6 +428,7 @@ class StubGuard:
         self._advance()
         if is_told and self._kept_until < math.inf:
             self._kept_until = max(self._kept_until, lease_end + extension_of(self._budget))
+            self.on_lease(lease_end)
         runs = self.lease_end > -math.inf and self.clock.now() < self.lease_end
         if is_told and runs and lease_end > self.lease_end:
             self._set_lease(lease_end)

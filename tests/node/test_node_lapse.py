@@ -317,6 +317,36 @@ async def test_an_acknowledgement_that_is_read_too_late_moves_nothing(services) 
     assert (leader.node.leads, leader.raft.term) == (True, term)
 
 
+async def test_the_renewals_of_a_kept_tunnel_do_not_prolong_the_tenure(services) -> None:
+    """The daemon reads of the guard's lapse, and of a renewal, before it sees its own deadline."""
+    services.guards["n1"].lapse("a renewal has come too late")
+    await trio.sleep(3)
+    assert [life.service for life in services.lives.running()] == [TUNNEL, "a", "b"]
+
+
+async def test_a_planned_stop_that_a_freeze_breaks_off_ends_the_term(nodes, nursery) -> None:
+    """A sole voter leads on after a freeze, but the task that would have resigned is cancelled."""
+    services = ServiceCluster(nodes, nursery, ("a",))
+    await nodes.form("n1")
+    await nodes.until(services.lives.running)
+    await nodes.up["n1"].node.services.stand_down("the test says so")
+    nodes.pause("n1")
+    await trio.sleep(2)
+    nodes.resume("n1")
+    await trio.sleep(5)
+    assert services.lives.running()
+
+
+async def test_status_says_why_nothing_restarts_with_stalled_disks(nodes, nursery) -> None:
+    services = await formed(nodes, nursery, "a")
+    await lapse(services)
+    stall_disks(services)
+    await resume(services)
+    await trio.sleep(2)
+    assert "once a change commits" in (nodes.up["n1"].node.services.view("a")["error"] or "")
+    release_disks(services)
+
+
 async def test_kept_services_have_no_outage(nodes, nursery) -> None:
     services = await formed(nodes, nursery, TUNNEL)
     node, term = nodes.up["n1"].node, nodes.up["n1"].raft.term

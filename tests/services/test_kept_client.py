@@ -81,6 +81,15 @@ async def test_the_end_of_the_extension_is_reported_and_the_term_may_begin_again
         assert guard._pid == pid
 
 
+async def test_the_guard_is_unavailable_while_it_cleans_up_after_the_extension(lapsed) -> None:
+    """A slow PostDown keeps all services down, so another node would do better."""
+    async with lapsed(lease=1.0) as (guard, _):
+        with trio.fail_after(10 * BUDGET):
+            await guard.unavailable()
+            assert not guard.kept
+            await guard.available()
+
+
 async def test_a_guard_that_freezes_while_it_keeps_a_service_is_killed(lapsed) -> None:
     async with lapsed(lease=1.0) as (guard, pid):
         os.kill(pid, signal.SIGSTOP)

@@ -175,7 +175,7 @@ class DuplicateClusterResolver:
         if begins:
             _log.error("gives_way", hint=self.warning)
         if stopped:
-            # Services start only once a term. In the next term they wait in `serve`.
+            # A planned stop lasts for the term. In the next one, the services wait in `serve`.
             self._replica.resign("this cluster yields to a duplicate")
 
     def _verdict(self, other: ClusteredPeer) -> str:

@@ -21,7 +21,8 @@ class LeaderServices:
         """Run the services for as long as this node leads `term`.
 
         It is cancelled at the end of the lease. It then returns once the services have stopped, and
-        at the latest when the stop budget is over.
+        at the latest when the stop budget is over. Virtual IPs and tunnels may be kept beyond that,
+        and if the node resumes `term`, it is called again.
         """
 
     def leadership_begins(self) -> None:
@@ -108,8 +109,8 @@ async def services_stopped(
 ) -> AsyncIterator[None]:
     """Stop the services gracefully for the block, and resign if it fails or is cancelled.
 
-    Services start only once a term, so that a guard never confuses two tenures. They therefore
-    need an election to start again. After the block, it raises like `require_fenced`.
+    After `released` a successor does not wait, so the services need an election to start again.
+    After the block, it raises like `require_fenced`.
     """
     were_stopped, raft = False, replica.raft
 

@@ -471,6 +471,7 @@ class GuardClient:
         self.lease_end = -math.inf  # The guard does not repeat this `Ending` after `end`.
         if self._over.is_set():  # The kept services end, so there will be another `Over`.
             self._expect_over(self._over_seq)
+            self._set_available(False)
         self._keep(ending.kept)
         kept = {"kept": [*ending.kept]} if ending.kept else {}
         _log.info("guard_ends_services", reason=ending.reason, **kept)
