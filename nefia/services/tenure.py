@@ -5,7 +5,7 @@ A tenure begins after these steps:
 1. An entry of the leader's own term is applied, so that it knows what earlier leaders committed.
 2. The tenures of all earlier leaders are over. That is so at once if the last one has committed
    `released`, or its guard has proven it (`node.placement.fence_proofs`). Otherwise the leader
-   waits for as long as the votes said (`raft.timing`).
+   waits for as long as the votes said (`raft.timing`, `services.turn`).
 3. The guard, if there is one, has accepted the tenure.
 4. `acquired` for this term is committed, with the guard's commitment.
 
@@ -20,15 +20,13 @@ the guard too and gets a new one.
 A later term that this leader did not ask for ends the tenure by force. No clock shows a
 hypervisor's pause, so the lease may seem to hold while a successor already serves.
 
-docs/guarantees.md explains why this is safe.
+docs/fencing.md explains why this is safe.
 """
 
 from __future__ import annotations
 
 import math
-from collections import deque
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Sequence
 from enum import Enum
 from typing import Any
 
@@ -38,10 +36,8 @@ import trio
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import GuardLost, NefiaError
 from nefia.config import EXTERNAL_KINDS, ServiceConfig
-from nefia.config.schema.services import AUTO, YIELD
 from nefia.guard.ipc import FencingSupport
 from nefia.guard.state_machine import extension_of
-from nefia.node.history import SERVICE, SERVICE_FAILED, SERVICES_RUNNING
 from nefia.node.node import Node
 from nefia.node.placement.services import LeaderServices
 from nefia.services import fencing_status
@@ -55,8 +51,9 @@ from nefia.services.interface import (
     Tenure,
     TenureTask,
 )
+from nefia.services.reports import Reports
 from nefia.services.supervisor import Supervised, Supervisor
-from nefia.state.cluster.placement import ATTEMPTS_LEVEL, AUTO_FAILURES
+from nefia.services.turn import NO_GUARD, Turn
 from nefia.state.commands import AcquireTenure, Command, PledgeTenure, ReleaseTenure
 from nefia.state.records import Refusal
 
@@ -67,10 +64,6 @@ RETRY_SECONDS = 0.2
 HOLD_SECONDS = 0.02
 """How long other changes may wait for `acquired` or `released`. Each write that went ahead of those
 would prolong a failover."""
-NO_GUARD = "the guard is missing or still cleaning up; see nefia cluster why"
-BETTER_LEADER_SECONDS = 1.0
-"""A leader that is about to transfer leadership to a better voter starts nothing for this long."""
-DRAINED = "this node is drained; run nefia cluster resume to use it again"
 CANCELLED = "the services have stopped for a request that was cancelled"
 GONE_AT = 0.75
 """The fraction of the stop budget after which the kernel kills a process whose embedded service
@@ -82,8 +75,6 @@ ANSWER_WITHIN = 0.2
 """The fraction of the lease in which a guard that works acknowledges a renewal."""
 AFTER_LAPSE = "the lease had lapsed, so it starts again once a change commits; check the disks"
 TERM_IS_OVER = "this node will not lead its term again"
-MAX_PENDING_EVENTS = 64
-"""The most service events that may wait for the history. Beyond that, the oldest are dropped."""
 
 _log = structlog.get_logger("nefia.services")
 
@@ -118,12 +109,14 @@ class TenureManager(LeaderServices):
         self._replica = node.replica
         self._clock = clock
         self._health = health or HealthSource()
-        self.supervisor = Supervisor(
+        self._turn = Turn(node, clock, lambda: self._guard)
+        self._reports = Reports(node, lambda: self.supervisor)
+        self.supervisor: Supervisor = Supervisor(
             services,
             clock,
             self._memory,
             self._on_state_change,
-            self._on_failure,
+            self._reports.failed,
             self._health,
             self._hold,
             lambda name: self._guard is not None and name in self._guard.remains,
@@ -156,18 +149,10 @@ class TenureManager(LeaderServices):
         """True if the request for that stop was cancelled, so that nobody else will move on."""
         self._idle_stop_term = 0
         """The last term in which a planned stop found no services, and so nobody resigned."""
-        self._waits_for = ""
-        """The reason why this leader has not begun its tenure, for the status."""
         self._stop_wanted = trio.Event()
-        self._to_move: dict[str, Supervised] = {}
-        """The services whose failures call for another node, by name."""
-        self._move_wanted = trio.Event()
         self._stopped = trio.Event()
         """Set while there is no tenure."""
         self._stopped.set()
-        self._pending_events: deque[tuple[str, str]] = deque(maxlen=MAX_PENDING_EVENTS)
-        """The kind and detail of each event for the history."""
-        self._has_pending_events = trio.Event()
         self._replica.observers.append(self._end_lapse_with_term)
         if guard is not None:
             self._observe(guard)
@@ -261,8 +246,8 @@ class TenureManager(LeaderServices):
                 each["detail"] = each["detail"] | fencing_status.describe(
                     each["kind"], {}, FencingSupport(), budget
                 )
-        if self._waits_for:
-            waits = {"error": self._waits_for}
+        if self._turn.waits_for:
+            waits = {"error": self._turn.waits_for}
             shown = [each if each["state"] == "running" else each | waits for each in shown]
         if self._guard is None or not (names := self.unfenced()):
             return shown
@@ -336,18 +321,18 @@ class TenureManager(LeaderServices):
         self._guard_added.set()
 
     async def lead(self, term: int) -> None:
-        self._pending_events.clear()  # They would be recorded with the wrong term and time.
         if term != self._stop_term:
             self._stop_reason, self._resigns_when_stopped = None, False
             self._stop_wanted = trio.Event()
         while not (self.supervisor.all or self.supervisor.kept):
             await self._reconfigured.wait()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._write_history)
+            nursery.start_soon(self._reports.run)
             nursery.start_soon(self._follow_stopped_services)
-            nursery.start_soon(self._move_on_failure)
-            await self._await_previous_tenures()
-            await self._await_better_leader()
+            if term != self._lapsed_term:  # Otherwise they were over before the lapsed tenure.
+                await self._turn.await_previous_tenures()
+            if not self.supervisor.kept:
+                await self._turn.await_better_leader()
             await self._tenures(term)
             nursery.cancel_scope.cancel()
 
@@ -356,7 +341,7 @@ class TenureManager(LeaderServices):
         end = _End.NO_GUARD
         while end in (_End.NO_GUARD, _End.LAPSED):
             if not self.supervisor.kept:  # Those cannot be left alone for so long.
-                await self._await_turn()
+                await self._turn.await_readiness()
             if self._stop_reason is not None:
                 return
             end = await self._tenure(term)
@@ -366,57 +351,6 @@ class TenureManager(LeaderServices):
         if self._stop_reason is None:
             self._replica.resign(end.value)
 
-    # Before a tenure.
-
-    async def _await_previous_tenures(self) -> None:
-        raft = self._replica.raft
-        if self._lapsed_term == raft.term:
-            return  # They were over before the lapsed tenure began.
-        machine = await self._replica.inherited_state()
-        if not machine.service_lease.is_released_for(raft.term) and raft.leader is not None:
-            before = machine.service_lease.term
-            wait_seconds = max(0.0, raft.leader.predecessors_end_at - self._clock.now())
-            _log.info("services_wait", for_term=before, seconds=round(wait_seconds, 3))
-            with self._clock.deadline_scope(raft.leader.predecessors_end_at):
-                await self._node.fence_proofs.wait_for_proof(
-                    machine.service_lease.commitment_for(raft.term)
-                )
-                _log.info("tenure_proven_over", term=before)
-
-    async def _await_turn(self) -> None:
-        await self._await_guard()
-        while self._is_drained:  # Checked last, since the wait for a guard may be long.
-            await self._await_resume()
-            await self._await_guard()
-
-    @property
-    def _is_drained(self) -> bool:
-        return self._replica.raft.node_id in self._node.member_health.placement.drained
-
-    async def _await_resume(self) -> None:
-        """Wait while this node is drained, since a drained leader starts nothing."""
-        with self._waiting_for(DRAINED):
-            while self._is_drained:
-                await self._node.member_health.placement_changed.wait()
-
-    @contextmanager
-    def _waiting_for(self, reason: str) -> Iterator[None]:
-        before, self._waits_for = self._waits_for, reason
-        try:
-            yield
-        finally:
-            self._waits_for = before
-
-    async def _await_better_leader(self) -> None:
-        """Wait briefly while another voter is a better leader and may be about to take over."""
-        try:
-            with self._clock.deadline_scope(self._clock.now() + BETTER_LEADER_SECONDS):
-                while self._node.placement.has_better_leader and not self.supervisor.kept:
-                    self._waits_for = "leadership is about to move to an eligible node"
-                    await self._node.member_health.changed.wait()
-        finally:
-            self._waits_for = ""
-
     async def _follow_stopped_services(self) -> None:
         """Tell the supervisor which services operators have stopped, until cancelled."""
         member_health = self._node.member_health
@@ -424,18 +358,6 @@ class TenureManager(LeaderServices):
             changed = member_health.placement_changed
             self.supervisor.want(member_health.placement.stopped)
             await changed.wait()
-
-    async def _move_on_failure(self) -> None:
-        placement, self._to_move = self._node.placement, {}
-        while True:
-            self._move_wanted = trio.Event()
-            await self._move_wanted.wait()
-            while self._to_move:
-                name, each = self._to_move.popitem()
-                if each.service.config.on_failure == YIELD:
-                    await placement.service_failed()
-                elif await placement.give_up(name, has_run=each.has_run):
-                    each.unblocks_next.set()
 
     async def _commit(self, command: Command) -> None:
         """Retry until the command is committed. Losing the leadership cancels this."""
@@ -461,7 +383,7 @@ class TenureManager(LeaderServices):
         self._node.member_health.notify()  # The cluster records which node serves.
         end, overdue_since = _End.EXPIRED, None
         try:
-            with self._waiting_for(AFTER_LAPSE if self._lapsed_term else ""):
+            with self._turn.waiting_for(AFTER_LAPSE if self._lapsed_term else ""):
                 early_end = await self._acquire(tenure)
             if early_end:
                 end = early_end
@@ -508,12 +430,12 @@ class TenureManager(LeaderServices):
 
             nursery.start_soon(yield_to_stop)
             nursery.start_soon(self.supervisor.watch_kept, tenure)
-            await self._await_guard()
+            await self._turn.await_guard()
             is_acquired = await self._begin(tenure)
             nursery.cancel_scope.cancel()
         if self._stop_reason is not None:
             self._end_lapse(self._stop_reason)
-            await self._await_guard()
+            await self._turn.await_guard()
             return await self._release(tenure)
         if is_acquired:
             return None
@@ -617,12 +539,6 @@ class TenureManager(LeaderServices):
             if left := [n for n in remains if remains[n] is Remains.SERVICE and not self._keeps(n)]:
                 _log.error("fencing_failed", services=left)
 
-    async def _await_guard(self) -> None:
-        """Wait for a guard that has cleaned up. Meanwhile an eligible node may take over."""
-        if self._guard is not None:
-            with self._waiting_for(NO_GUARD):
-                await self._guard.over()
-
     def _memory(self, service: str) -> dict[str, str]:
         return self._replica.applier.machine.service_lease.remembered(service)
 
@@ -660,20 +576,11 @@ class TenureManager(LeaderServices):
         if self._guard is not None:
             self._guard.end(reason)
 
-    # History.
+    # Reports.
 
     def _on_state_change(self, each: Supervised) -> None:
-        event: dict[str, Any] = {"event": "service", "name": each.name, "state": each.state.value}
-        event |= {"term": each.term, "error": each.error or None}
-        self._node.watchers.publish("service", event)
+        self._reports.state_changed(each)
         self._report_uptime()
-        if each.state is ServiceState.RUNNING:
-            self._record(SERVICE, f"{each.name} runs")
-            if self.supervisor.all_run:
-                names = [other.name for other in self.supervisor.all if other.is_wanted]
-                self._record(SERVICES_RUNNING, ", ".join(names))
-        elif each.state is ServiceState.STOPPED:
-            self._record(SERVICE, f"{each.name} has stopped")
 
     def _report_uptime(self) -> None:
         wanted = [each for each in self.supervisor.all if each.is_wanted]
@@ -686,42 +593,3 @@ class TenureManager(LeaderServices):
         if all(each.service.config.kind in fencing_status.KEPT_KINDS for each in wanted):
             at_latest += extension_of(self._replica.raft.options.stop_budget)
         self._node.failovers.services_down(min(self._clock.now(), at_latest))
-
-    def _on_failure(self, each: Supervised) -> None:
-        """Record a failure. Further failed starts count as the same failure."""
-        is_new = each.state is ServiceState.RUNNING or each.failures == 1
-        self._record(SERVICE_FAILED if is_new else SERVICE, f"{each.name} failed: {each.error}")
-        on_failure = each.service.config.on_failure
-        if on_failure == AUTO and self._replica.feature_level < ATTEMPTS_LEVEL:
-            return  # A leader of an earlier version would transfer the services back.
-        if on_failure == AUTO and self.supervisor.would_block_others(each):
-            return
-        if on_failure == YIELD or (on_failure == AUTO and each.failures >= AUTO_FAILURES):
-            self._to_move[each.name] = each
-            self._move_wanted.set()
-
-    def _record(self, kind: str, detail: str) -> None:
-        self._pending_events.append((kind, detail))
-        self._has_pending_events.set()
-
-    async def _write_history(self) -> None:
-        """Propose the pending events in order, until cancelled.
-
-        No event waits for the commit of another: a failure must be in the log before the switchover
-        that it causes.
-        """
-        slots = trio.Semaphore(MAX_PENDING_EVENTS)
-
-        async def write(task_status: trio.TaskStatus[None]) -> None:
-            kind, detail = self._pending_events.popleft()
-            task_status.started()
-            await self._node.history.record_with_retry(kind, self._replica.raft.node_id, detail)
-            slots.release()
-
-        async with trio.open_nursery() as nursery:
-            while True:
-                await slots.acquire()
-                if not self._pending_events:
-                    self._has_pending_events = trio.Event()
-                    await self._has_pending_events.wait()
-                await nursery.start(write)

@@ -39,7 +39,8 @@ KEPT_MUTANTS = (
     _mutant(
         "released does not wait for the kept services",
         TENURE,
-        "            await self._await_guard()\n            return await self._release(tenure)\n",
+        "            await self._turn.await_guard()\n"
+        "            return await self._release(tenure)\n",
         "            return await self._release(tenure)\n",
         OF_NODE + "test_released_waits_until_a_kept_tunnel_is_gone",
     ),

@@ -40,7 +40,7 @@ PLACEMENT_MUTANTS = (
     Mutant(
         NUMBER,
         "a drained leader starts services",
-        "nefia/services/tenure.py",
+        "nefia/services/turn.py",
         "        return self._replica.raft.node_id in self._node.member_health.placement.drained\n",
         "        return False\n",
         PLACEMENT,
@@ -139,7 +139,7 @@ PLACEMENT_MUTANTS = (
     Mutant(
         NUMBER,
         "services: a failing service stays on its node",
-        "nefia/services/tenure.py",
+        "nefia/services/reports.py",
         "each.failures >= AUTO_FAILURES",
         "False",
         (f"{NODE}auto.py",),

@@ -61,18 +61,18 @@ PROOF_MUTANTS = (
     _of_cluster(
         "acquired comes before the wait",
         LEADERSHIP,
-        "            await self._await_previous_tenures()\n",
+        "                await self._turn.await_previous_tenures()\n",
         """\
-            over, run = trio.Event(), type(self)._run
-            async def wait():
-                await self._await_previous_tenures()
-                over.set()
-            async def run_later(tenure):
-                await over.wait()
-                return await run(self, tenure)
-            nursery.start_soon(wait)
-            self._run = run_later
-            await trio.sleep(0.02)
+                over, run = trio.Event(), type(self)._run
+                async def wait():
+                    await self._turn.await_previous_tenures()
+                    over.set()
+                async def run_later(tenure):
+                    await over.wait()
+                    return await run(self, tenure)
+                nursery.start_soon(wait)
+                self._run = run_later
+                await trio.sleep(0.02)
 """,
     ),
     _of_cluster(
@@ -83,7 +83,7 @@ PROOF_MUTANTS = (
     ),
     _of_cluster(
         "the commitment is read before the own no-op is applied",
-        LEADERSHIP,
+        "nefia/services/turn.py",
         "machine = await self._replica.inherited_state()",
         "machine = self._replica.applier.machine",
     ),

@@ -7,7 +7,8 @@ from functools import partial
 import pytest
 import trio
 
-from nefia.services.tenure import BETTER_LEADER_SECONDS, HOLD_SECONDS
+from nefia.services.tenure import HOLD_SECONDS
+from nefia.services.turn import BETTER_LEADER_SECONDS
 from nefia.state.commands import PledgeTenure, RecordEvent, ReleaseTenure
 from tests.node.cluster import Cluster, Process
 from tests.node.service_stubs import ServiceCluster

@@ -9,8 +9,8 @@ from attrs import evolve
 from nefia.base.errors import NefiaError, PeerUnreachable, ServiceFailed
 from nefia.node.placement.leadership_transfer import LeadershipTransfer
 from nefia.raft.timing import first_of_next_epoch
-from nefia.services import tenure as leadership_module
 from nefia.services.interface import Remains
+from nefia.services.turn import NO_GUARD, Turn
 from nefia.state.commands import BeginRestore, EndRestore
 from tests.node.cluster import Cluster
 from tests.node.service_stubs import ServiceCluster
@@ -188,10 +188,10 @@ async def test_without_the_wait_two_nodes_run_them_at_once(
 ) -> None:
     """This removes the mechanism, to show that the crash fast path alone is not safe."""
 
-    async def no_wait(self: leadership_module.TenureManager) -> None:
+    async def no_wait(self: Turn) -> None:
         pass
 
-    monkeypatch.setattr(leadership_module.TenureManager, "_await_previous_tenures", no_wait)
+    monkeypatch.setattr(Turn, "await_previous_tenures", no_wait)
     services = ServiceCluster(nodes, nursery)
     await nodes.form("n1", "n2", "n3")
     await nodes.until(lambda: len(services.lives.running()) == 2)
@@ -233,7 +233,7 @@ async def test_without_its_guard_a_leader_waits_for_the_next(services: ServiceCl
     await trio.sleep(0.8)
     assert services.lives.running() == []
     node = services.cluster.up["n1"].node
-    assert {each["error"] for each in node.services.status()} == {leadership_module.NO_GUARD}
+    assert {each["error"] for each in node.services.status()} == {NO_GUARD}
     guard.return_()
     await services.cluster.until(lambda: len(services.lives.running()) == 2)
     assert {life.node for life in services.lives.running()} == {"n1"}

@@ -28,14 +28,14 @@ once.
 
 MUTANTS = {
     "no wait for predecessors": Mutant(
-        "nefia/services/tenure.py",
+        "nefia/services/turn.py",
         "self._clock.deadline_scope(raft.leader.predecessors_end_at)",
-        "self._clock.deadline_scope(-math.inf)",
+        "self._clock.deadline_scope(0.0)",
         "kill_stubborn",
         LONG_BUDGET,
     ),
     "released is taken for granted": Mutant(
-        "nefia/services/tenure.py",
+        "nefia/services/turn.py",
         "if not machine.service_lease.is_released_for(raft.term) and raft.leader is not None:",
         "if False:",
         "kill_stubborn",

@@ -1,0 +1,107 @@
+"""Tells the cluster what becomes of this node's services.
+
+Changes of state go to watchers and the history. Failures also go to the placement, which may move
+the services to another node.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Any
+
+import trio
+
+from nefia.config.schema.services import AUTO, YIELD
+from nefia.node.history import SERVICE, SERVICE_FAILED, SERVICES_RUNNING
+from nefia.node.node import Node
+from nefia.services.interface import ServiceState
+from nefia.services.supervisor import Supervised, Supervisor
+from nefia.state.cluster.placement import ATTEMPTS_LEVEL, AUTO_FAILURES
+
+MAX_PENDING_EVENTS = 64
+"""The most service events that may wait for the history. Beyond that, the oldest are dropped."""
+
+
+class Reports:
+    """Takes the supervisor's callbacks. Start `run` in the leadership scope."""
+
+    def __init__(self, node: Node, supervisor: Callable[[], Supervisor]) -> None:
+        self._node = node
+        self._supervisor = supervisor
+        self._to_move: dict[str, Supervised] = {}
+        """The services whose failures call for another node, by name."""
+        self._move_wanted = trio.Event()
+        self._pending_events: deque[tuple[str, str]] = deque(maxlen=MAX_PENDING_EVENTS)
+        """The kind and detail of each event for the history."""
+        self._has_pending_events = trio.Event()
+
+    async def run(self) -> None:
+        """Write the history, and move failed services, until cancelled."""
+        self._pending_events.clear()  # They would be recorded with the wrong term and time.
+        self._to_move.clear()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._move_on_failure)
+            await self._write_history(nursery)
+
+    def state_changed(self, each: Supervised) -> None:
+        event: dict[str, Any] = {"event": "service", "name": each.name, "state": each.state.value}
+        event |= {"term": each.term, "error": each.error or None}
+        self._node.watchers.publish("service", event)
+        if each.state is ServiceState.RUNNING:
+            self._record(SERVICE, f"{each.name} runs")
+            if (supervisor := self._supervisor()).all_run:
+                names = [other.name for other in supervisor.all if other.is_wanted]
+                self._record(SERVICES_RUNNING, ", ".join(names))
+        elif each.state is ServiceState.STOPPED:
+            self._record(SERVICE, f"{each.name} has stopped")
+
+    def failed(self, each: Supervised) -> None:
+        """Record a failure. Further failed starts count as the same failure."""
+        is_new = each.state is ServiceState.RUNNING or each.failures == 1
+        self._record(SERVICE_FAILED if is_new else SERVICE, f"{each.name} failed: {each.error}")
+        on_failure = each.service.config.on_failure
+        if on_failure == AUTO and self._node.replica.feature_level < ATTEMPTS_LEVEL:
+            return  # A leader of an earlier version would transfer the services back.
+        if on_failure == AUTO and self._supervisor().would_block_others(each):
+            return
+        if on_failure == YIELD or (on_failure == AUTO and each.failures >= AUTO_FAILURES):
+            self._to_move[each.name] = each
+            self._move_wanted.set()
+
+    async def _move_on_failure(self) -> None:
+        placement = self._node.placement
+        while True:
+            while self._to_move:
+                name, each = self._to_move.popitem()
+                if each.service.config.on_failure == YIELD:
+                    await placement.service_failed()
+                elif await placement.give_up(name, has_run=each.has_run):
+                    each.unblocks_next.set()
+            self._move_wanted = trio.Event()
+            await self._move_wanted.wait()
+
+    def _record(self, kind: str, detail: str) -> None:
+        self._pending_events.append((kind, detail))
+        self._has_pending_events.set()
+
+    async def _write_history(self, nursery: trio.Nursery) -> None:
+        """Propose the pending events in order, until cancelled.
+
+        No event waits for the commit of another: a failure must be in the log before the switchover
+        that it causes.
+        """
+        slots, node_id = trio.Semaphore(MAX_PENDING_EVENTS), self._node.replica.raft.node_id
+
+        async def write(task_status: trio.TaskStatus[None]) -> None:
+            kind, detail = self._pending_events.popleft()
+            task_status.started()
+            await self._node.history.record_with_retry(kind, node_id, detail)
+            slots.release()
+
+        while True:
+            await slots.acquire()
+            if not self._pending_events:
+                self._has_pending_events = trio.Event()
+                await self._has_pending_events.wait()
+            await nursery.start(write)

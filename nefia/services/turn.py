@@ -1,0 +1,79 @@
+"""What a leader waits for before a tenure may begin (`services.tenure`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+
+import structlog
+
+from nefia.base.clock import NodeClock
+from nefia.node.node import Node
+from nefia.services.interface import Guard
+
+BETTER_LEADER_SECONDS = 1.0
+"""A leader that is about to transfer leadership to a better voter starts nothing for this long."""
+BETTER_LEADER = "leadership is about to move to an eligible node"
+NO_GUARD = "the guard is missing or still cleaning up; see nefia cluster why"
+DRAINED = "this node is drained; run nefia cluster resume to use it again"
+
+_log = structlog.get_logger("nefia.services")
+
+
+class Turn:
+    """The waits of one node. `guard` returns its guard, which a reload may add."""
+
+    def __init__(self, node: Node, clock: NodeClock, guard: Callable[[], Guard | None]) -> None:
+        self.waits_for = ""
+        """The reason why this leader has not begun its tenure, for the status."""
+        self._node = node
+        self._replica = node.replica
+        self._clock = clock
+        self._guard = guard
+
+    @contextmanager
+    def waiting_for(self, reason: str) -> Iterator[None]:
+        before, self.waits_for = self.waits_for, reason
+        try:
+            yield
+        finally:
+            self.waits_for = before
+
+    async def await_previous_tenures(self) -> None:
+        """Wait until the tenures of all earlier leaders are over."""
+        raft = self._replica.raft
+        machine = await self._replica.inherited_state()
+        if not machine.service_lease.is_released_for(raft.term) and raft.leader is not None:
+            before = machine.service_lease.term
+            wait_seconds = max(0.0, raft.leader.predecessors_end_at - self._clock.now())
+            _log.info("services_wait", for_term=before, seconds=round(wait_seconds, 3))
+            with self._clock.deadline_scope(raft.leader.predecessors_end_at):
+                await self._node.fence_proofs.wait_for_proof(
+                    machine.service_lease.commitment_for(raft.term)
+                )
+                _log.info("tenure_proven_over", term=before)
+
+    async def await_better_leader(self) -> None:
+        """Wait briefly while another voter is a better leader and may be about to take over."""
+        due = self._clock.now() + BETTER_LEADER_SECONDS
+        with self.waiting_for(BETTER_LEADER), self._clock.deadline_scope(due):
+            while self._node.placement.has_better_leader:
+                await self._node.member_health.changed.wait()
+
+    async def await_guard(self) -> None:
+        """Wait for a guard that has cleaned up. Meanwhile an eligible node may take over."""
+        if (guard := self._guard()) is not None:
+            with self.waiting_for(NO_GUARD):
+                await guard.over()
+
+    async def await_readiness(self) -> None:
+        """Wait until the guard has cleaned up and this node is not drained."""
+        await self.await_guard()
+        while self._is_drained:  # Checked last, since the wait for a guard may be long.
+            with self.waiting_for(DRAINED):
+                await self._node.member_health.placement_changed.wait()
+            await self.await_guard()
+
+    @property
+    def _is_drained(self) -> bool:
+        return self._replica.raft.node_id in self._node.member_health.placement.drained
