@@ -103,7 +103,7 @@ class FailoverRecorder:
         self._services = services
         self._ask = ask
         self._described_term = 0
-        """The newest term that `record` has dealt with. A resumed term is no second failover."""
+        """The newest term that `record` has dealt with, so that it can tell a resumed one."""
         self._sightings: dict[int, _Sighting] = {}
         """By term. There are two, since the next leader asks when its own services already run."""
 
@@ -183,9 +183,11 @@ class FailoverRecorder:
         health = self._member_health
         if health.own.may_lead and not (health.own.services or health.placement.services):
             await self._lead_without_services()
+        if term == self._described_term:
+            return await self._record_outage(term)
         await self._await_services(term)
-        if self._replica.feature_level < FEATURE_LEVEL or term == self._described_term:
-            return
+        if self._replica.feature_level < FEATURE_LEVEL:
+            return None
         states = self._services().status()
         down = [each["name"] for each in states if each["wanted"] and each["state"] != "running"]
         is_up = term in self._sightings
@@ -193,12 +195,26 @@ class FailoverRecorder:
         node_id = self._replica.raft.node_id
         failover = describe(self._events(), sightings, node_id, term, [] if is_up else down)
         self._described_term = term
-        if failover is None:
+        return await self._write(failover) if failover else None
+
+    async def _record_outage(self, term: int) -> None:
+        """In a resumed term, record the lapse if it kept the services down as a failover would."""
+        health, raft, last = self._member_health, self._replica.raft, self._sightings.get(term)
+        if last is None or last.is_open:
             return
+        while health.own.serving_term != term:
+            await health.changed.wait()
+        seconds = self._sightings[term].at - last.at
+        if seconds >= raft.options.heartbeat_timeout:
+            cause, downtime_ms = _CAUSES[NO_LEADER], round(seconds * 1000)
+            await self._write(Failover(old=raft.node_id, cause=cause, downtime_ms=downtime_ms))
+
+    async def _write(self, failover: Failover) -> None:
+        node_id, before = self._replica.raft.node_id, _newest(self._events(), FAILOVER)
         _log.warning("failover", summary=failover.sentence(node_id))
         while not await self._history.record(FAILOVER, node_id, failover.encode()):
             await sleep(self._clock, RETRY_SECONDS)
-            if (last := _newest(self._events(), FAILOVER)) and last.term == term:
+            if _newest(self._events(), FAILOVER) != before:
                 return  # It was committed after all.
 
     async def _lead_without_services(self) -> None:
