@@ -86,6 +86,8 @@ class LeaderPlacement:
         self._replica = transfers.replica
         self._clock = transfers.clock
         self._operator_lock = trio.Lock()
+        self._term = 0
+        """The term in which `run` was last called. A lapse makes it run twice in one."""
         self._steady_since: dict[str, float] = {}
         """Since when each other voter has been caught up and as fit as this node, and no weighted
         check has kept its priority from being the higher one."""
@@ -107,10 +109,12 @@ class LeaderPlacement:
     # The loop.
 
     async def run(self) -> None:
-        self._steady_since, self._could_serve = {}, {}
-        self._lost_weight, self._overtakers = self._own.failed.weight, set()
-        self._given_up, self._has_yielded = set(), False
-        if onward := await self._assess_predecessor():
+        is_resumed, self._term = self._term == self._replica.raft.term, self._replica.raft.term
+        self._steady_since = {}
+        if not is_resumed:
+            self._could_serve, self._given_up, self._has_yielded = {}, set(), False
+            self._lost_weight, self._overtakers = self._own.failed.weight, set()
+        if onward := await self._assess_predecessor(is_resumed=is_resumed):
             await self._complete_detour(onward)
         while True:
             changed = self._member_health.changed
@@ -363,11 +367,12 @@ class LeaderPlacement:
     def _now_ms(self) -> int:
         return self._replica.cluster_ms(self._clock.now())
 
-    async def _assess_predecessor(self) -> str:
+    async def _assess_predecessor(self, *, is_resumed: bool) -> str:
         """Record a failure for a previous leader that never released its tenure.
 
-        A transfer target that did not become the leader has failed too. Returns the voter to which
-        this node is to pass the leadership on, or "".
+        A transfer target that did not become the leader has failed too. In a resumed term nobody
+        has: the tenure is this node's own, and no target was told to campaign. Returns the voter to
+        which this node is to pass the leadership on, or "".
         """
         machine = await self._replica.inherited_state()
         self._member_health.reload_state()
@@ -375,9 +380,9 @@ class LeaderPlacement:
         called, _, onward = self._member_health.placement.called.partition(" ")
         serves = node_id if self._own.ability.is_eligible else ""
         async with trio.open_nursery() as nursery:  # A second entry would delay the services.
-            if machine.service_lease.held and served:
+            if machine.service_lease.held and served and not is_resumed:
                 nursery.start_soon(partial(self._note_fault, served, is_suspect=False))
-            elif called not in ("", node_id):
+            elif called not in ("", node_id) and not is_resumed:
                 nursery.start_soon(partial(self._note_fault, called, is_suspect=True))
             if called:
                 nursery.start_soon(self._write, Remember(SERVED, CALLED, ""))
