@@ -7,6 +7,14 @@ import pytest
 
 from nefia.base.errors import OutcomeUnknown
 from nefia.net.handshake import ClusterView, Welcome, decode, encode
+from nefia.node.placement.member_health import (
+    MAX_NAME_CHARACTERS,
+    MAX_NETWORKS,
+    MAX_REASON_CHARACTERS,
+    MAX_REPORT_BYTES,
+    MAX_SERVICES,
+    Attachment,
+)
 from nefia.node.replication.decoding import PayloadDecoder
 from nefia.node.replication.forwarding import part_of, result_of
 from nefia.state.cluster.placement import FAULTS, Faults, PlacementState
@@ -68,6 +76,22 @@ def test_absurd_fault_records_are_ignored(name: str, number: int) -> None:
 
 
 async def test_a_long_readiness_is_not_decoded(cluster: Cluster) -> None:
-    said = b"\x03" + msgspec.msgpack.encode(["", 1, True, [""] * 100_000])
+    said = b"\x03" + msgspec.msgpack.encode(["", 1, True, [""] * MAX_REPORT_BYTES])
     with pytest.raises(Malformed, match=r"more than \d+ bytes"):
         await cluster.up["n1"].node.answer("n2", said)
+
+
+async def test_the_report_of_the_largest_configuration_is_not_too_long(cluster: Cluster) -> None:
+    network, text = ":".join(["ffff"] * 8) + "/127", "\N{SNOWMAN}" * MAX_REASON_CHARACTERS
+    names = tuple(str(number).zfill(MAX_NAME_CHARACTERS) for number in range(MAX_SERVICES))
+    sender, receiver = (cluster.up[name].node.member_health for name in ("n2", "n3"))
+    sender.update(
+        reason=text,
+        lowered_by=text,
+        services=names,
+        attachments=tuple(
+            Attachment(service=name, address=network, networks=(network,) * MAX_NETWORKS)
+            for name in names
+        ),
+    )
+    await cluster.until(lambda: receiver.report_of("n2") == sender.own, 1)
