@@ -183,7 +183,7 @@ class FailoverRecorder:
         health = self._member_health
         if health.own.may_lead and not (health.own.services or health.placement.services):
             await self._lead_without_services()
-        if term == self._described_term:
+        if await self._is_described(term):
             return await self._record_outage(term)
         await self._await_services(term)
         if self._replica.feature_level < FEATURE_LEVEL:
@@ -194,8 +194,16 @@ class FailoverRecorder:
         sightings = await self._collect(term, self._sightings[term].at if is_up else None)
         node_id = self._replica.raft.node_id
         failover = describe(self._events(), sightings, node_id, term, [] if is_up else down)
+        if failover is not None:
+            await self._write(failover)
         self._described_term = term
-        return await self._write(failover) if failover else None
+        return None
+
+    async def _is_described(self, term: int) -> bool:
+        """A lapse may have cancelled the record, which may have been committed all the same."""
+        await self._replica.inherited_state()
+        last = _newest(self._events(), FAILOVER)
+        return term in (self._described_term, last and last.term)
 
     async def _record_outage(self, term: int) -> None:
         """In a resumed term, record the lapse if it kept the services down as a failover would."""
