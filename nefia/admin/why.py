@@ -191,7 +191,10 @@ def _leading(status: Status) -> Iterator[str]:
         )
     elif _fitness(status)["unfit_because"]:
         yield _sentence(_not_eligible(status))
-        yield "It transfers leadership as soon as a better node is available."
+        if _fitness(status)["unfit_because"].endswith("has failed recently"):
+            yield "It stays the leader as long as its services work."
+        else:
+            yield "It transfers leadership once a node that would do better is ready."
     if _disk_hangs(status):
         yield _capitalized(_hung_disk(status))
         yield "It keeps the services until other voters show that they could store changes."

@@ -502,7 +502,7 @@ class Node:
         add_warnings(
             shown, stalled_disks_warning(self._raft, stalled), *warnings, *self._warnings(now)
         )
-        notices.append(self.replica.lease_monitor.notice(now))
+        notices += [*self.placement.hold_off_notices(), self.replica.lease_monitor.notice(now)]
         add_notices(shown, *notices, *report.lowered_priorities(self._raft, reachable))
         if services := self.services.status():
             shown["services"] = services

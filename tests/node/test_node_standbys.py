@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from nefia.admin.why import degradations
+from nefia.admin.why import degradations, explain
 from nefia.config.schema.services import AddressConfig, WireguardConfig
 from nefia.node.monitors.standbys import CHECK_SECONDS, LASTING_SECONDS
 from nefia.node.placement.member_health import Attachment
@@ -51,7 +51,9 @@ async def test_a_lasting_lack_of_standbys_fails_the_check_until_one_is_back(node
     assert not check(nodes)
 
 
-async def test_it_names_suspects_missing_services_and_drains(nodes, nursery):
+async def test_a_suspect_is_a_standby_unlike_a_node_that_lacks_services_or_is_drained(
+    nodes, nursery
+):
     await form(nodes, nursery, count=4)
     replica = nodes.up["n1"].node.replica
     now_ms = replica.cluster_ms(trio.current_time())
@@ -60,10 +62,13 @@ async def test_it_names_suspects_missing_services_and_drains(nodes, nursery):
     nodes.up["n3"].node.member_health.update(services=("a",))
     await nodes.ask("n1", "drain", id="n4")
     await trio.sleep(LONG)
-    assert (
-        "n2: it has failed recently; n3: its configuration lacks the services b; n4: an operator"
-        in check(nodes)
-    )
+    assert not check(nodes)
+    passes = "n2 has failed recently, so other nodes are preferred; that ends by itself in about 1"
+    assert passes in said(nodes, "notices")
+    assert passes in " ".join(explain(nodes.up["n2"].node.status()))
+    nodes.up["n2"].node.member_health.update(services=("a",))
+    await trio.sleep(LONG)
+    assert "n3: its configuration lacks the services b; n4: an operator" in check(nodes)
 
 
 async def test_a_standby_that_reaches_only_the_leader_is_none(nodes, nursery):

@@ -122,8 +122,10 @@ async def test_can_run_has_a_threshold(autojump_clock, nursery, values, results,
     async def can_run(_config):
         return "" if next(outcomes) == "+" else "no route"
 
-    own = SimpleNamespace(may_lead=True, reason="", failed=FailedChecks())
-    member_health = SimpleNamespace(own=own, update=vars(own).update)
+    own = SimpleNamespace(may_lead=True, reason="", failed=FailedChecks(), turns=0)
+    member_health = SimpleNamespace(
+        own=own, update=vars(own).update, turns_of_others=dict, changed=trio.Event()
+    )
     links = SimpleNamespace(changed=trio.Event(), is_known=True)
     health = SimpleNamespace(can_run=can_run, links=links, hold=str, obstacle=lambda _: "")
     config = HookConfig(name="app", can_run=("ping",), check_interval=1.0, **values)

@@ -7,14 +7,16 @@ through the same states as faults do, so a fault is only a notice until it has l
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 
 import trio
 
 from nefia.base.clock import NodeClock, next_tick
+from nefia.base.text import format_duration
 from nefia.node.cluster import followers
 from nefia.node.monitors.virtual_ip_networks import misplaced
-from nefia.node.placement.member_health import MemberHealth
+from nefia.node.placement.member_health import FAILED_RECENTLY, MemberHealth
 from nefia.raft.core import Raft
 from nefia.raft.leader_preference import UNKNOWN, Ability
 from nefia.raft.quorum import majority
@@ -68,6 +70,18 @@ class StandbyMonitor:
         if self._raft.leader is not None:
             yield from self._takeover()
         yield from misplaced(self._health)
+        yield from ((None, text) for text in self._suspicions())
+
+    def _suspicions(self) -> Iterator[str]:
+        """Yield when this node stops being suspect, and on the leader when the others do."""
+        raft = self._raft
+        for each in sorted({raft.node_id, *(self._others if raft.leader else ())}):
+            if raft.eligibility.get(each, UNKNOWN).reason == FAILED_RECENTLY:
+                left = format_duration(max(1, math.ceil(self._health.suspect_seconds(each))))
+                yield (
+                    f"{each} has failed recently, so other nodes are preferred; that ends by "
+                    f"itself in about {left}"
+                )
 
     @property
     def _others(self) -> frozenset[str]:
@@ -124,6 +138,8 @@ class StandbyMonitor:
         if node_id in self._raft.leader.repairs.repairing:
             return "it is repairing its corrupt log"
         reason = self._raft.eligibility.get(node_id, UNKNOWN).reason
+        if reason == FAILED_RECENTLY:  # It would take over, and there is nothing to fix.
+            reason = ""
         return reason or ("" if self._health.is_examined(node_id) else "its checks are running")
 
     def _why_no_majority(self, node_id: str, working: frozenset[str]) -> str:

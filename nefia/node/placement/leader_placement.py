@@ -7,6 +7,7 @@ stopped service, in the replicated state (`state.cluster.placement`).
 from __future__ import annotations
 
 import math
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -17,6 +18,7 @@ from attrs import evolve
 
 from nefia.base.clock import sleep
 from nefia.base.errors import NefiaError, NotMember
+from nefia.base.text import format_duration
 from nefia.node.cluster import followers
 from nefia.node.history import MAINTENANCE, SERVICE
 from nefia.node.placement.detours import Detours
@@ -67,6 +69,8 @@ CATCH_UP_SECONDS = 5.0
 """How long the voter in the middle of a detour waits for its target to catch up (`detours`)."""
 MAX_STEADY_SECONDS = 30.0
 """The longest that an unfit voter which keeps failing must stay better than an unfit leader."""
+RECHECK_SECONDS = 5.0
+"""The longest that a transfer waits for this node and its successor to run `can_run` again."""
 
 _log = structlog.get_logger("nefia.node")
 
@@ -93,8 +97,12 @@ class LeaderPlacement:
         check has kept its priority from being the higher one."""
         self._could_serve: dict[str, bool] = {}
         """For each member, whether it was eligible at the last check."""
+        self._unblamed: set[str] = set()
+        """The members that have become unfit, until it is known if all nodes share that."""
+        self._recheck_since: float | None = None
+        """Since when a transfer has been waiting for `can_run` to run again."""
         self._lost_weight = 0
-        """This node's `FailedChecks.weight` at the last check."""
+        """This node's `FailedChecks.weight` when it was last judged."""
         self._overtakers: set[str] = set()
         """The voters whose priority has been higher ever since a weighted check failed here."""
         self._write_failed = False
@@ -110,8 +118,9 @@ class LeaderPlacement:
 
     async def run(self) -> None:
         is_resumed, self._term = self._term == self._replica.raft.term, self._replica.raft.term
-        self._steady_since = {}
+        self._steady_since, self._recheck_since = {}, None
         if not is_resumed:
+            self._unblamed = set()
             self._could_serve, self._given_up, self._has_yielded = {}, set(), False
             self._lost_weight, self._overtakers = self._own.failed.weight, set()
         if onward := await self._assess_predecessor(is_resumed=is_resumed):
@@ -126,12 +135,48 @@ class LeaderPlacement:
 
     async def _make_way(self) -> None:
         candidates = self._candidates()
-        if (best := self._successor(candidates)) is not None:
+        best = self._successor(candidates)
+        if self._awaits_recheck(best):
+            return
+        if best is not None:
+            await self._record_failures()  # The results may have come since `_record_state`.
             if self._own.ability is best.eligibility.ability is Ability.UNFIT:
                 await self._note_fault(self._replica.raft.node_id, is_suspect=False)
             await self._transfer_to(best.node_id, self._reason_for(best))
         elif not await self._take_detour(candidates) and self._own.ability is Ability.DRAINED:
             await self._stand_down()
+
+    def _awaits_recheck(self, best: TransferCandidate | None) -> bool:
+        """Return whether the successor's advantage may be only that one of the two checked last."""
+        health, now = self._member_health, self._clock.now()
+        if (
+            best is None
+            or not self._differs_in_can_run(best)
+            or health.are_comparable(best.node_id, health.node_id)
+        ):
+            self._recheck_since = None
+            return False
+        if self._recheck_since is None:
+            self._recheck_since = now
+        return now < self._recheck_since + RECHECK_SECONDS
+
+    def _differs_in_can_run(self, candidate: TransferCandidate) -> bool:
+        """Return whether only the results of `can_run` make a voter in reach better."""
+        own, other = self._own, candidate.eligibility
+        here, there = own.failed, other.failed
+        if own.ability < Ability.UNFIT or candidate.node_id not in self._reached():
+            return False
+        if own.fitness == other.fitness:
+            return here.weight > there.weight
+        starts_the_same = (here.fatal, here.obstacles) == (there.fatal, there.obstacles)
+        return starts_the_same and here.can_run > there.can_run
+
+    def _is_no_better(self, candidate: TransferCandidate) -> bool:
+        """Return whether the voter is about to fail the same checks, or this node to pass them."""
+        health, by_weight = self._member_health, self._own.fitness == candidate.eligibility.fitness
+        return self._differs_in_can_run(candidate) and not health.fails_less(
+            candidate.node_id, health.node_id, by_weight=by_weight
+        )
 
     async def _complete_detour(self, to: str) -> None:
         """Pass the leadership on to the voter that the previous leader chose but could not reach.
@@ -226,7 +271,8 @@ class LeaderPlacement:
         candidates = [
             each
             for each in candidates
-            if not (self._is_held_back(each) or self._survey.why_no_commit(each.node_id))
+            if not (self._hold_off_seconds(each) > 0 or self._is_no_better(each))
+            and not self._survey.why_no_commit(each.node_id)
         ]
         without_drift = [each for each in candidates if not each.eligibility.drift]
         if not self._has_trouble or any(
@@ -240,25 +286,38 @@ class LeaderPlacement:
         worth_trying = [each for each in candidates if self._is_worth_trying(each)]
         return choose_successor(Eligibility(Ability.UNFIT), worth_trying)
 
-    def _is_held_back(self, candidate: TransferCandidate) -> bool:
-        """Return whether this node and the voter are unfit, and the voter keeps failing.
+    def _hold_off_seconds(self, candidate: TransferCandidate) -> float:
+        """Return how long an unfit voter that keeps failing must wait to succeed an unfit leader.
 
-        One that would start more services than this node waits only until it has been steady for a
-        time that doubles with each of its faults.
+        One that fails fewer checks waits only until it has been steady for a time that doubles with
+        each of its faults. One that is better only by weight waits until its back-off ends.
         """
-        here, there = self._own.failed, candidate.eligibility.failed
-        are_unfit = self._own.ability is candidate.eligibility.ability is Ability.UNFIT
-        starts_the_same = (here.fatal, here.obstacles) == (there.fatal, there.obstacles)
-        if not (are_unfit and self._keeps_failing(candidate.node_id)):
-            return False
+        own, other = self._own, candidate.eligibility
+        if not own.ability is other.ability is Ability.UNFIT:
+            return 0.0
+        back_off = self._back_off_seconds(candidate.node_id)
+        if back_off <= 0 or other.fitness <= own.fitness:
+            return back_off
         count = self._member_health.placement.faults[candidate.node_id].count
-        return starts_the_same or candidate.steady_seconds < min(2.0**count, MAX_STEADY_SECONDS)
+        return min(back_off, min(2.0**count, MAX_STEADY_SECONDS) - max(candidate.steady_seconds, 0))
 
-    def _keeps_failing(self, node_id: str) -> bool:
-        """Return whether the node has failed repeatedly, and its back-off has not ended."""
+    def hold_off_notices(self) -> Iterator[str]:
+        """Yield a notice for each better voter from which this leader keeps the services."""
+        if self._replica.raft.leader is None or self._own.ability is not Ability.UNFIT:
+            return
+        for each in self._candidates():
+            seconds = self._hold_off_seconds(each)
+            if seconds > 0 and choose_successor(self._own, [evolve(each, patience_seconds=0)]):
+                yield (
+                    f"{each.node_id} fails fewer checks, but has failed repeatedly: it takes over "
+                    f"in about {format_duration(math.ceil(seconds))} if that stays so"
+                )
+
+    def _back_off_seconds(self, node_id: str) -> float:
+        """Return what is left of the back-off of a node that has failed repeatedly, or 0."""
         faults, now_ms = self._member_health.placement.faults.get(node_id, Faults()), self._now_ms()
         back_off_ms = min(faults.failback_delay_ms(now_ms), MAX_SUSPICION_MS)
-        return faults.count > 1 and now_ms < faults.at_ms + back_off_ms
+        return max(faults.at_ms + back_off_ms - now_ms, 0) / 1000 if faults.count > 1 else 0.0
 
     def _is_worth_trying(self, candidate: TransferCandidate) -> bool:
         health, node_id = self._member_health, candidate.node_id
@@ -302,7 +361,7 @@ class LeaderPlacement:
         delay_ms = placement.faults.get(voter, Faults()).failback_delay_ms(self._now_ms())
         if own.failed.weight <= eligibility.failed.weight:  # It would do no better: a failback.
             return delay_ms / 1000
-        if voter in self._overtakers and not self._keeps_failing(voter):
+        if voter in self._overtakers and not self._back_off_seconds(voter):
             return 0.0
         return min(delay_ms, MAX_SUSPICION_MS) / 1000
 
@@ -403,10 +462,36 @@ class LeaderPlacement:
         for node_id, eligibility in self._replica.raft.eligibility.items():
             ability = (self._own if node_id == own_id else eligibility).ability
             could, can = self._could_serve.get(node_id, False), ability.is_eligible
-            if could and not can and self._member_health.has_failed(node_id):
-                await self._note_fault(node_id, is_suspect=True)
+            if could and not can:
+                self._unblamed.add(node_id)
             self._could_serve[node_id] = can and self._member_health.is_examined(node_id)
+        await self._record_failures()
+
+    async def _record_failures(self) -> None:
+        """Record a fault for each member that has become unfit, unless all nodes share that."""
+        health = self._member_health
+        self._unblamed = set(filter(health.has_failed, self._unblamed & health.members))
+        for node_id in sorted(self._unblamed):
+            failed = self._replica.raft.eligibility.get(node_id, UNKNOWN).failed
+            is_shared = not (failed.fatal or failed.obstacles) and self._is_shared(node_id)
+            if is_shared is not None:
+                self._unblamed.discard(node_id)
+            if is_shared is False:
+                await self._note_fault(node_id, is_suspect=True)
         await self._record_weight()
+
+    def _is_shared(self, node_id: str, *, by_weight: bool = False) -> bool | None:
+        """Return whether `can_run` goes no better on any other server; None if that is open."""
+        health = self._member_health
+        others = [
+            other
+            for other in {health.node_id, *health.connected()} - {node_id}
+            if (it := health.report_of(other)) and it.may_lead and (it.latest or not it.reason)
+        ]
+        known = [other for other in others if health.are_comparable(other, node_id)]
+        if any(health.fails_less(other, node_id, by_weight=by_weight) for other in known):
+            return False
+        return True if known == others else None
 
     async def _record_weight(self) -> None:
         """Count a weighted check that begins to fail here as a fault, if it costs the first place.
@@ -421,7 +506,10 @@ class LeaderPlacement:
             and it.ability >= min(own.ability, Ability.SUSPECT)
             and it.priority > own.priority
         }
-        has_failed, self._lost_weight = own.failed.weight > self._lost_weight, own.failed.weight
+        is_shared = self._is_shared(raft.node_id, by_weight=True)
+        has_failed = own.failed.weight > self._lost_weight and is_shared is False
+        if is_shared is not None or own.failed.weight < self._lost_weight:
+            self._lost_weight = own.failed.weight
         self._overtakers = ahead if has_failed else ahead & self._overtakers
         if has_failed and ahead:
             await self._note_fault(raft.node_id, is_suspect=False)

@@ -46,6 +46,7 @@ MAX_REPORT_BYTES = 128 * 1024
 """This leaves room for `MAX_SERVICES` virtual IPs, each with `MAX_NETWORKS` IPv6 networks."""
 MAX_PROBLEMS = MAX_NETWORKS = 8
 REPORT_LEVEL, CHECKS_LEVEL = 3, 4
+FAILED_RECENTLY = "it has failed recently"
 
 R = TypeVar("R", bound="BasicReport")
 
@@ -125,6 +126,12 @@ class HealthReport(Level3Report):
     attachments: tuple[Attachment, ...] = field(default=(), validator=max_len(MAX_SERVICES))
     is_stalled: bool = False
     """True while its disk has stalled (`node.monitors.stalled_disks`)."""
+    latest: FailedChecks | None = None
+    """The `can_run` checks whose last run failed, whatever their thresholds. None without any."""
+    turns: int = 0
+    """How often a `can_run` has had another result than in its previous run."""
+    rechecked: dict[str, int] = field(factory=dict)
+    """The `turns` of each other member after which it has run all its own `can_run` checks."""
 
     def __attrs_post_init__(self) -> None:
         super().__attrs_post_init__()
@@ -246,6 +253,34 @@ class MemberHealth:
         """Return whether the member itself reports a failure."""
         report = self.report_of(node_id)
         return report is not None and bool(report.reason)
+
+    def turns_of_others(self) -> dict[str, int]:
+        """Return the `turns` of each other member that has had any."""
+        members = self.members
+        return {
+            peer: it.turns for peer, it in self._reports.items() if it.turns and peer in members
+        }
+
+    def are_comparable(self, one: str, other: str) -> bool:
+        """Return whether each has run its `can_run` checks since the other's results changed.
+
+        Until then, a difference may only mean that one has not yet noticed what affects both. A
+        member of an earlier version does not check again, and is taken at its word.
+        """
+        here, there = self.report_of(one), self.report_of(other)
+        if not (here and there and here.latest and there.latest):
+            return True
+        seen = here.rechecked.get(other, 0), there.rechecked.get(one, 0)
+        return seen == (there.turns, here.turns)
+
+    def fails_less(self, one: str, other: str, *, by_weight: bool = False) -> bool:
+        """Return whether the last runs of `can_run` went better on `one` than on `other`."""
+        here, there = self.report_of(one), self.report_of(other)
+        if not (here and there and here.latest and there.latest):
+            return True
+        if by_weight:
+            return here.latest.weight < there.latest.weight
+        return here.latest.can_run < there.latest.can_run
 
     def all_have(self, services: tuple[str, ...]) -> bool:
         """Return whether all voters have reported, and all but witnesses have these services."""
@@ -393,7 +428,7 @@ class MemberHealth:
         if failed := self.failed_services(node_id):
             return Ability.SUSPECT, f"{failed[0]} has failed on it {AUTO_FAILURES} times in a row"
         if self.suspect_seconds(node_id) > 0:
-            return Ability.SUSPECT, "it has failed recently"
+            return Ability.SUSPECT, FAILED_RECENTLY
         return Ability.FIT, ""
 
     def suspect_seconds(self, node_id: str) -> float:

@@ -4,6 +4,9 @@ A node is eligible if its guard is available, the interfaces of its virtual IPs 
 programs and units of its services are usable, each `can_run` without a weight succeeds, and no hold
 on its services lasts. The other conditions, such as a drain, are in the replicated state. The
 failed checks are also counted, so that the least affected node leads while none is eligible.
+
+Nodes check at different moments. So when a `can_run` has a new result on another member, this node
+runs its own at once, which shows the leader whether the change affects both.
 """
 
 from __future__ import annotations
@@ -44,6 +47,8 @@ MAX_HUNG_THREADS = 2
 HOLD_GRACE_SECONDS = 5.0
 """Every `config push` holds the services for a moment, which must not move the leadership."""
 HOLD_CHECK_SECONDS = 1.0
+MAX_RERUNS = 4
+"""How often in one `check_interval` other members can make a `can_run` run out of turn."""
 FATAL = ("guard", "hold")
 """The checks whose failure keeps every service from starting."""
 LINK, CAN_RUN, WEIGHTED = "link of ", "can_run of ", "weighted can_run of "
@@ -94,6 +99,10 @@ class EligibilityCheck:
         """The checks that have no result yet."""
         self._verdicts: dict[str, _Verdict] = {}
         """By service. The first result is the first verdict."""
+        self._last_failed: set[str] = set()
+        """The services whose `can_run` failed in its last run, even one out of turn."""
+        self._rechecked: dict[str, dict[str, int]] = {}
+        """By service, the other members' `turns` when that run began."""
         self._held_since = math.inf
         self._threads = trio.CapacityLimiter(MAX_HUNG_THREADS)
         self._reconfigured = trio.Event()
@@ -115,6 +124,9 @@ class EligibilityCheck:
                 self._standing = self._failing
                 self._reasons = dict.fromkeys(checks, "")
                 self._pending = {*checks}
+                self._rechecked = {each.name: {} for each in self._configs if each.has_can_run}
+                if not self._rechecked:
+                    self._member_health.update(latest=None)
                 for check in checks.values():
                     nursery.start_soon(check)
                 await self._reconfigured.wait()
@@ -136,9 +148,8 @@ class EligibilityCheck:
             yield "units", partial(self._repeat, "units", ask_systemd, FILES_SECONDS)
         for config in self._configs:
             if config.has_can_run:
-                ask = partial(self._can_run, config)
                 name = (WEIGHTED if config.can_run_weight else CAN_RUN) + config.name
-                yield name, partial(self._repeat, name, ask, config.check_interval, sleep)
+                yield name, partial(self._repeat_can_run, name, config)
 
     @property
     def _failing(self) -> dict[str, str]:
@@ -194,24 +205,51 @@ class EligibilityCheck:
                 self._report("links", "")
             await changed.wait()
 
-    async def _repeat(
-        self,
-        what: str,
-        check: Callable[[], Awaitable[str]],
-        seconds: float,
-        wait: Callable[[NodeClock, float], Awaitable[None]] = tick,
-    ) -> None:
+    async def _repeat(self, what: str, check: Callable[[], Awaitable[str]], seconds: float) -> None:
         while True:
             self._report(what, await check())
-            await wait(self._clock, seconds)
+            await tick(self._clock, seconds)
 
     async def _lasting_hold(self) -> str:
         hold, now = self._health.hold(), self._clock.now()
         self._held_since = min(self._held_since, now) if hold else math.inf
         return hold if now >= self._held_since + HOLD_GRACE_SECONDS else ""
 
+    async def _repeat_can_run(self, what: str, config: ServiceConfig) -> None:
+        """Runs out of turn do not count toward the thresholds, which would otherwise shrink."""
+        members = self._member_health
+        while True:
+            self._report(what, self._judge(config, await self._can_run(config)))
+            due = self._clock.now() + config.check_interval
+            for _ in range(MAX_RERUNS):
+                with self._clock.deadline_scope(due) as interval:
+                    while members.turns_of_others() == self._rechecked[config.name]:
+                        await members.changed.wait()
+                if interval.cancelled_caught or self._clock.now() >= due:
+                    break
+                await self._can_run(config)
+            await sleep(self._clock, max(0.0, due - self._clock.now()))
+
     async def _can_run(self, config: ServiceConfig) -> str:
+        """Run the check once, report that as the latest result, and return its error."""
+        members, seen = self._member_health, self._member_health.turns_of_others()
         error = await self._health.can_run(config)
+        has_turned = bool(error) != (config.name in self._last_failed)
+        if has_turned:
+            self._last_failed ^= {config.name}
+        self._rechecked[config.name] = seen
+        is_complete = all(each == seen for each in self._rechecked.values())
+        failing = self._last_failed & self._rechecked.keys()
+        weights = [abs(each.can_run_weight) for each in self._configs if each.name in failing]
+        members.update(
+            latest=FailedChecks(can_run=weights.count(0), weight=sum(weights)),
+            turns=members.own.turns + has_turned,
+            rechecked=seen if is_complete else members.own.rechecked,
+        )
+        return error
+
+    def _judge(self, config: ServiceConfig, error: str) -> str:
+        """Add a result to the service's verdict, and return that."""
         had_failed = config.name in self._verdicts and bool(self._verdicts[config.name].error)
         verdict = self._verdicts.setdefault(config.name, _Verdict(error))
         verdict.add(error, config)
