@@ -418,3 +418,31 @@ def test_mistakes_of_an_alert(workspace: Workspace, fields: dict[str, object], s
 def test_a_webhook_with_an_invalid_port(workspace: Workspace) -> None:
     rule = {"name": "a", "do": [{"action": "alert", "webhook": "http://a:80800/"}]}
     assert "65535" in workspace.mistake({"name": "r", "kind": "reactor", "rules": [rule]})
+
+
+def load_command(directory: Path, keys: str) -> Config:
+    path = directory / "nefia.yaml"
+    path.write_text(f"services: [{{name: a, kind: command, run: [sleep, '9'], {keys}}}]")
+    return config.load(path, state_dir="/state", environ={}, is_root=False)
+
+
+@pytest.mark.parametrize(
+    ("keys", "message"),
+    [
+        ("can_run_weight: -20", "can_run_weight: has no effect without an eligibility check"),
+        ("can_run_successes: 2", "can_run_successes: has no effect without an eligibility check"),
+        ("can_run_tcp: 5, can_run_weight: 1", "can_run_tcp: "),
+        ("rise: 2", 'did you mean "can_run_successes"?'),
+        ("fall: 2", 'did you mean "can_run_failures"?'),
+        ("weight: 2", 'did you mean "can_run_weight"?'),
+    ],
+)
+def test_mistakes_in_eligibility_checks(tmp_path: Path, keys: str, message: str) -> None:
+    with pytest.raises(InvalidConfiguration, match=escape(message)) as refused:
+        load_command(tmp_path, keys)
+    assert len(refused.value.details["mistakes"]) == 1
+
+
+def test_a_number_may_have_a_plus_sign(tmp_path: Path) -> None:
+    (service,) = load_command(tmp_path, "can_run: [test, +1], can_run_weight: +20").services
+    assert (service.can_run, service.can_run_weight) == (("test", "+1"), 20)

@@ -44,6 +44,11 @@ left out."""
 
 MAX_DEPTH = 32
 """The deepest nesting that is parsed. nefia.yaml needs far less."""
+_KEEPALIVED_KEYS = {
+    "rise": "can_run_successes",
+    "fall": "can_run_failures",
+    "weight": "can_run_weight",
+}
 _TAG_PREFIX = "tag:yaml.org,2002:"
 _SPACE = "[ \t\u00a0\u2007\u202f]"
 # Before Python 3.11.5, a possessive quantifier on a group matches too much. Debian 12 has 3.11.2.
@@ -355,7 +360,7 @@ def _scalar(node: Node, kind: Kind) -> Scalar:
             return text
         case "bool" if text.lower() in ("true", "false"):
             return text.lower() == "true"
-        case "int" if text.removeprefix("-").isdecimal() and len(text) <= MAX_SHOWN_CHARACTERS:
+        case "int" if re.fullmatch(r"[-+]?\d+", text) and len(text) <= MAX_SHOWN_CHARACTERS:
             return int(text)
     return Unusual(f"{tag} {text}" if tag.startswith("!") else text)
 
@@ -386,6 +391,8 @@ def _suggest_key(name: str, settings: dict[str, Setting]) -> str:
     if name in settings_of(Config):
         return f'did you mean "{name}" at the top level?'
     if "start_timeout" in settings:  # The section is a service.
+        if name in _KEEPALIVED_KEYS:
+            return f'did you mean "{_KEEPALIVED_KEYS[name]}"?'
         kinds = [kind for kind, of in KINDS.items() if name in settings_of(of)]
         if kinds:
             return f"only services of kind {' or '.join(kinds)} have it"

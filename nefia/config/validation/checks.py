@@ -24,6 +24,7 @@ from nefia.config.validation.reactor import check_reactor_files, check_rules, ch
 from nefia.config.validation.services import (
     check_accounts,
     check_commands,
+    check_eligibility,
     check_environments,
     check_names,
     check_no_accounts,
@@ -88,6 +89,7 @@ CHECKS: tuple[Callable[[Config], Iterator[Finding]], ...] = (
     check_routes,
     check_conntrack,
     check_commands,
+    check_eligibility,
     check_environments,
     check_units,
     check_single_reactor,

@@ -26,6 +26,18 @@ def check_commands(config: Config) -> Iterator[Finding]:
             yield Finding((key,), "is empty; write the program and its arguments")
 
 
+def check_eligibility(config: Config) -> Iterator[Finding]:
+    """`can_run_failures` is left out, since releases have accepted it without a check."""
+    checks = ("can_run", "can_run_tcp", "can_run_http")
+    for number, service in enumerate(config.services):
+        for name, default in (("can_run_successes", 1), ("can_run_weight", 0)):
+            if getattr(service, name) != default and not service.has_can_run:
+                yield Finding(
+                    tuple(f"services[{number}].{key}" for key in (name, *checks)),
+                    f"has no effect without an eligibility check; add {' or '.join(checks)}",
+                )
+
+
 def check_environments(config: Config) -> Iterator[Finding]:
     for number, service in enumerate(config.services):
         for name, _ in service.env:
