@@ -26,6 +26,9 @@ KEEPALIVE_PROBES = 3
 LISTEN_BACKLOG_CONNECTIONS = 128
 MAX_PENDING_HANDSHAKES = 64
 
+ASK_FOR_TLS = "; does it speak TLS?"
+"""Ends the error of a dial whose TLS handshake got no answer. It is dropped where that is known."""
+
 
 class Network(Protocol):
     async def dial(self, address: str) -> Stream:

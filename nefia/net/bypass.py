@@ -67,6 +67,8 @@ class Bypass:
     def __init__(
         self, context: MeshContext, lanes: Sequence[WatchedLane], is_member: Callable[[], bool]
     ) -> None:
+        self.answered_at = -math.inf
+        """When the peer last sent a datagram other than a ping. Most of those are answers."""
         self._context = context
         self._clock = context.clock
         self._lanes = lanes
@@ -113,6 +115,8 @@ class Bypass:
         if datagram.skipped >= CUT_DATAGRAMS:
             self._cuts = (self._cuts + 1) % 256
             self._cut_has_ended()
+        if datagram.kind != FrameKind.PING:
+            self.answered_at = self._clock.now()
         match datagram.kind:
             case FrameKind.MESSAGE:
                 self._ping_lanes()

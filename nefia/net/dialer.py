@@ -48,6 +48,10 @@ class PeerRefused(PeerUnreachable):
     """The host refused the connection: nothing listens at that address."""
 
 
+class PeerBusy(PeerUnreachable):
+    """The request has waited in vain for its turn, so no connection was tried."""
+
+
 def hello_to(
     me: LocalIdentity, purpose: str, expected_id: str, expected_instance: str = "", lane: int = 0
 ) -> Hello:
@@ -223,7 +227,7 @@ async def ask(
     with context.clock.deadline_scope(deadline) as queueing:
         await turns.acquire()
     if queueing.cancelled_caught:
-        raise PeerUnreachable(f"{peer} is busy with other requests of this node")
+        raise PeerBusy(f"{peer} is busy with other requests of this node")
     try:
         channel, _ = await reach(context, target.address, hello, deadline)
         if not waits:

@@ -18,7 +18,7 @@ from trio.abc import Listener, Stream
 
 from nefia.base.clock import NodeClock
 from nefia.base.errors import PeerUnreachable
-from nefia.base.streams import Network, PeerCertificate, certificate_of
+from nefia.base.streams import ASK_FOR_TLS, Network, PeerCertificate, certificate_of
 from nefia.net import dialer
 from nefia.net.acceptor import Acceptor, BadFrameCounter
 from nefia.net.channel import FrameKind
@@ -31,6 +31,8 @@ from nefia.net.trust import Trust
 from nefia.raft.messages import Message
 
 GOODBYE_SECONDS = 0.5
+MIN_BLOCKED_SECONDS = 0.5
+"""A handshake may have met an MTU black hole if a lane answers after it has hung for this long."""
 
 
 class Mesh:
@@ -48,6 +50,8 @@ class Mesh:
         random: Random,
         trust: Callable[[], Trust] = Trust,
     ) -> None:
+        self.on_connect_failed: Callable[[], None] = lambda: None
+        """Called when a request gets no connection to a peer whose lanes are up."""
         self._context = MeshContext(
             clock=clock,
             network=network,
@@ -131,6 +135,11 @@ class Mesh:
         channels = self._links[peer].channels if peer in self._links else []
         return max((channel.heard_at for channel in channels), default=-math.inf)
 
+    @property
+    def datagram_answered_at(self) -> float:
+        """When any peer last answered by datagram, or -infinity."""
+        return max((link.bypass.answered_at for link in self._links.values()), default=-math.inf)
+
     async def send_snapshot(self, peer: str, offer: bytes, total_bytes: int, read: Read) -> None:
         """Send a snapshot to `peer`. Raises like `transfer.send_snapshot`."""
         link = self._links.get(peer)
@@ -164,9 +173,20 @@ class Mesh:
         else:
             raise PeerUnreachable(f"no address of {peer} is known")
         turns = link.turns if link and queues else trio.Semaphore(1)
-        return await dialer.ask(
-            self._context, peer, target, request, timeout_seconds, turns=turns, waits=waits
-        )
+        began = self._context.clock.now()
+        try:
+            return await dialer.ask(
+                self._context, peer, target, request, timeout_seconds, turns=turns, waits=waits
+            )
+        except PeerUnreachable as error:
+            is_explained = isinstance(error, dialer.PeerBusy | dialer.PeerRefused)
+            if is_explained or address or not (link and link.channels):
+                raise
+            self.on_connect_failed()
+            message = error.message.removesuffix(ASK_FOR_TLS)
+            if self.heard_at(peer) > began + MIN_BLOCKED_SECONDS:
+                message += ", although the existing connections work; suspect the MTU"
+            raise PeerUnreachable(message) from error
 
     async def probe(self, address: str, expected_id: str | None, timeout_seconds: float) -> Welcome:
         """Return the welcome of the node at `address`, including its view of the cluster.

@@ -320,9 +320,11 @@ class Node:
         self.failovers = FailoverRecorder(
             self.history, self.member_health, lambda: self.services, mesh.ask
         )
-        self._resignations = Resignations(self.history, self.member_health, mesh.ask)
         self._survey = survey = ReachSurvey(
             self._raft, self.member_health, self._store, mesh, clock
+        )
+        self._resignations = Resignations(
+            self.history, self.member_health, mesh.ask, survey.why_no_commit
         )
         replica.why_stuck = survey.why_stuck
         self._stuck_leader = StuckLeader(replica, survey, clock)
@@ -502,7 +504,10 @@ class Node:
         add_warnings(
             shown, stalled_disks_warning(self._raft, stalled), *warnings, *self._warnings(now)
         )
-        notices += [*self.placement.hold_off_notices(), self.replica.lease_monitor.notice(now)]
+        notices += [
+            *self.placement.hold_off_notices(),
+            self.replica.lease_monitor.notice(now, self._mesh.datagram_answered_at),
+        ]
         add_notices(shown, *notices, *report.lowered_priorities(self._raft, reachable))
         if services := self.services.status():
             shown["services"] = services

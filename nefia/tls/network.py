@@ -16,7 +16,7 @@ from attrs import frozen
 from trio.abc import Listener, Stream
 
 from nefia.base.errors import TLSFailed
-from nefia.base.streams import Network, PeerCertificate, tls_failure
+from nefia.base.streams import ASK_FOR_TLS, Network, PeerCertificate, tls_failure
 from nefia.tls.connection import verify_certificate
 from nefia.tls.credentials import Credentials, trust_store
 from nefia.tls.openssl import SSL, crypto
@@ -52,7 +52,7 @@ class TlsNetwork:
             if why := tls_failure(error):
                 raise TLSFailed(f"{address}: {why}") from error
             raise OSError(
-                errno.ECONNRESET, "it ended the connection before TLS began; does it speak TLS?"
+                errno.ECONNRESET, f"it ended the connection before TLS began{ASK_FOR_TLS}"
             ) from error
         except BaseException:
             await trio.aclose_forcefully(stream)

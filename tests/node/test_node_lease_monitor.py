@@ -7,6 +7,7 @@ import trio
 from attrs import evolve
 
 from nefia.admin.why import degradations, explain
+from nefia.base.errors import NoLeader
 from nefia.node.monitors.lease_monitor import (
     ONE_PAUSE_SECONDS,
     WARN_AFTER,
@@ -57,4 +58,22 @@ async def test_a_lease_that_came_back_is_a_notice(cluster: Cluster) -> None:
         status = leader.status()
         assert (status["term"], degradations(status)) == (term, [])
         assert f"came back without an election, {times} within" in status["notices"][0]
-    assert not leader.replica.lease_monitor.notice(trio.current_time() + WINDOW_SECONDS)
+    assert not leader.replica.lease_monitor.notice(trio.current_time() + WINDOW_SECONDS, 0.0)
+
+
+@pytest.mark.parametrize("blocks_udp", [False, True])
+async def test_the_notice_mentions_udp_unless_it_works(cluster: Cluster, blocks_udp: bool) -> None:
+    leader = cluster.up["n1"].node
+    cluster.net.blocks_udp = blocks_udp
+    cluster.isolate("n1")
+    await cluster.until(lambda: not leader.leads)
+    cluster.heal()
+    await trio.sleep(2)
+    assert ("Raft port for UDP" in leader.status()["notices"][0]) == blocks_udp
+
+
+async def test_a_change_during_a_lapse_is_told_of_the_lost_majority(cluster: Cluster) -> None:
+    cluster.isolate("n1")
+    await cluster.until(lambda: not cluster.up["n1"].node.leads)
+    with pytest.raises(NoLeader, match="lost its majority a moment ago"):
+        await cluster.up["n1"].node.forward({"action": "members"})

@@ -1,5 +1,6 @@
 """A leader that cannot commit gives way when others could, and only then."""
 
+import errno
 import math
 from itertools import combinations
 
@@ -8,11 +9,20 @@ import trio
 from attrs import evolve
 
 from nefia.admin.why import degradations
-from nefia.base.errors import NefiaError, OutcomeUnknown, PeerUnreachable, ServiceFailed
+from nefia.base.errors import (
+    NefiaError,
+    NoLeader,
+    NoQuorum,
+    OutcomeUnknown,
+    PeerUnreachable,
+    ServiceFailed,
+)
+from nefia.base.streams import ASK_FOR_TLS
 from nefia.services.interface import Remains
 from nefia.state.cluster import placement
 from tests.node.service_stubs import ServiceCluster
 from tests.node.test_node_auto import break_on, leaders
+from tests.node.test_node_failover_record import history_of
 from tests.node.test_node_placement import known, run_on
 
 THREE, FIVE = ("n1", "n2", "n3"), ("n1", "n2", "n3", "n4", "n5")
@@ -80,6 +90,38 @@ async def test_the_leader_gives_way_behind_a_black_hole(services, nodes, kind):
     assert len(nodes.net.dials) == dials, "the surveys have ended"
     assert leaders(services) == ["n1", "n2"]
     assert not services.lives.overlaps()
+
+
+async def lose_a_request(nodes, name):
+    """Forward a request whose handshake meets a black hole."""
+    nodes.net.handshake_bytes = 2 * MTU
+    with pytest.raises(NoLeader, match="existing connections work; suspect the MTU"):
+        await nodes.up[name].node.forward({"action": "queue_push", "payload": 1}, 2)
+
+
+@pytest.mark.parametrize("is_busy", [False, True])
+async def test_the_leader_gives_way_if_only_handshakes_meet_the_black_hole(
+    services, nodes, is_busy
+):
+    black_hole(nodes, "n1", "n2", "n3")
+    await lose_a_request(nodes, "n3")
+    for _ in range(60):
+        if is_busy:
+            nodes.begin("n1", "queue_push", payload=1)
+        await trio.sleep(0.2)
+    assert serving(services) in ({"n2"}, {"n3"})
+    assert all("n1 and n2, and between n1 and n3" in warning(nodes, name) for name in THREE)
+    assert len(leaders(services)) == 2
+    assert not services.lives.overlaps()
+
+
+async def test_the_successor_records_a_reason_that_it_cannot_ask_for(services, nodes):
+    nodes.net.handshake_bytes = 2 * MTU
+    black_hole(nodes, "n1", "n2", "n3")
+    nodes.begin("n1", "queue_push", payload=LARGE)
+    await trio.sleep(10)
+    reason = "it could not commit, because large messages from n1 to n2, n3 are lost"
+    assert f"n1 resigned as leader: {reason}" in await history_of(services)
 
 
 async def test_leadership_returns_only_after_the_black_hole(services, nodes, monkeypatch):
@@ -182,6 +224,32 @@ async def test_one_black_hole_is_a_warning_while_commits_go_on(services, nodes):
     await nodes.until(lambda: not any(warning(nodes, name) for name in THREE), 5)
 
 
+async def test_lost_handshakes_on_one_link_are_only_a_warning(services, nodes):
+    black_hole(nodes, "n1", "n3")
+    await lose_a_request(nodes, "n3")
+    await nothing_moves(services, 9)
+    assert all("lost between n1 and n3, although" in warning(nodes, name) for name in THREE)
+    black_hole(nodes, "n1", "n3", mtu=math.inf)
+    await nothing_moves(services, 7)
+    dials = len(nodes.net.dials)
+    await trio.sleep(3)
+    assert len(nodes.net.dials) == dials, "the surveys have ended"
+    assert not any(warning(nodes, name) for name in THREE)
+
+
+async def test_a_connected_member_is_not_suspected_of_lacking_tls(services, nodes, monkeypatch):
+    async def reset(*_):
+        raise OSError(errno.ECONNRESET, f"it ended the connection{ASK_FOR_TLS}")
+
+    monkeypatch.setattr(nodes.net, "connect", reset)
+    with pytest.raises(NoLeader, match=r"it ended the connection$"):
+        await nodes.up["n2"].node.forward({"action": "members"})
+    dials = []
+    monkeypatch.setattr(nodes.net, "connect", lambda *way: dials.append(way) or reset())
+    await nothing_moves(services, 5)
+    assert len(dials) <= 3 * 6, "probes that fail at once are still sent only every 2 s"
+
+
 async def test_a_partition_is_no_black_hole(services, nodes):
     stall(nodes, "n2", "n3")  # This makes all nodes send probes.
     nodes.begin("n1", "queue_push", payload=1)
@@ -269,6 +337,21 @@ async def test_a_planned_move_waits_for_the_followers_disks(services, nodes, mon
     nodes.disks["n2"].release()
     if cause not in ("operator", "removal"):
         await run_on(services, "n2")
+
+
+@pytest.mark.parametrize(
+    ("stalled", "to", "error"),
+    [
+        (("n2", "n3"), None, NoQuorum),
+        (("n2", "n3"), "n2", NoQuorum),
+        (("n2",), "n2", PeerUnreachable),
+    ],
+)
+async def test_a_refused_switchover_names_the_stalled_disks(services, nodes, stalled, to, error):
+    stall(nodes, *stalled)
+    for _ in range(2):  # The first request finds the disks idle.
+        with pytest.raises(error, match=f"the disk has stalled on {', '.join(stalled)}, so this"):
+            await nodes.ask("n1", "transfer_leader", **({"to": to} if to else {}))
 
 
 async def test_a_drain_waits_for_the_followers_disks(services, nodes):

@@ -59,14 +59,24 @@ class LeaseMonitor:
             "runs out. Raise the timeouts on all nodes"
         )
 
-    def notice(self, now: float) -> str:
-        """Return the notice for the status, or ""."""
+    def notice(self, now: float, datagram_answered_at: float) -> str:
+        """Return the notice for the status, or "".
+
+        A leader without a lease asks by datagram, so a recent answer shows that UDP works.
+        """
         count = sum(now <= each + WINDOW_SECONDS for each in self._returns)
         if not count:
             return ""
+        advice = (
+            "If it recurs, look for lost packets or an overloaded machine, or raise the timeouts"
+        )
+        if datagram_answered_at < self._returns[-1] - ONE_PAUSE_SECONDS:
+            advice = (
+                "No member answered by UDP: open the Raft port for UDP on all nodes, so that the "
+                "lease survives a brief network interruption"
+            )
         return (
             "this node's lease ran out and came back without an election, "
             f"{'once' if count == 1 else f'{count} times'} within "
-            f"{format_duration(WINDOW_SECONDS)}. That restarts commands, hooks and units. If it "
-            "recurs, look for lost packets or an overloaded machine, or raise the timeouts"
+            f"{format_duration(WINDOW_SECONDS)}. That restarts commands, hooks and units. {advice}"
         )

@@ -24,6 +24,7 @@ from nefia.node.placement.reach import ReachSurvey
 from nefia.node.placement.services import LeaderServices, services_stopped
 from nefia.node.replication.replica import Replica
 from nefia.raft.leader_preference import UNKNOWN, best_first, rank
+from nefia.raft.quorum import majority
 
 RECORD_SECONDS = 0.5
 """How long a transfer waits for its event in the history, which may be queued behind a flood."""
@@ -97,6 +98,8 @@ class LeadershipTransfer:
             while not self._has_caught_up(to, enough) or raft.commit_index < enough:
                 await sleep(self.clock, POLL_SECONDS)
         target = to or self._successor(enough)
+        if raft.commit_index < enough:
+            self._require_working_disks()
         if target is None or not self._has_caught_up(target, enough):
             self.replica.require_leader()
             raise PeerUnreachable(
@@ -125,6 +128,21 @@ class LeadershipTransfer:
             )
         return target, enough
 
+    @property
+    def _stalled(self) -> frozenset[str]:
+        leader = self.replica.raft.leader
+        return leader.stalled_voters if leader else frozenset()
+
+    def _require_working_disks(self) -> None:
+        """Raise NoQuorum if the disks of too many voters have stalled."""
+        voters, stalled = self.replica.raft.log.configuration.voters, self._stalled
+        if len(voters - stalled) < majority(voters):
+            raise NoQuorum(
+                f"the disk has stalled on {', '.join(sorted(stalled))}, so this node stays the "
+                "leader",
+                hint="see nefia cluster status",
+            )
+
     def _has_caught_up(self, to: str | None, enough: int) -> bool:
         """Return whether `to` has reached `enough`. None stands for any voter of the best rank."""
         caught_up, eligibility = self._able_to_lead(enough), self.replica.raft.eligibility
@@ -140,6 +158,8 @@ class LeadershipTransfer:
     def _why_behind(self, to: str | None) -> str:
         if cause := self.survey.why_stuck() or self.survey.why_no_commit(to or ""):
             return cause
+        if (successor := to or self._successor(0)) in self._stalled:
+            return f"the disk has stalled on {successor}"
         raft = self.replica.raft
         others = raft.log.configuration.voters - {raft.node_id}
         answering = followers.counting(raft, self.clock.now()) & others

@@ -8,7 +8,8 @@ The node then tells all members the result, in a small note on a lane. A request
 since the TLS handshake of its new connection may be lost too.
 
 A healthy cluster makes no surveys. A leader begins them when a follower stores nothing
-(`stuck_leader`). All members then repeat them for as long as any reports a fault, whoever leads.
+(`stuck_leader`), and any member when a request gets no connection to a peer whose lanes are up.
+All members then repeat them for as long as any reports a fault, whoever leads.
 """
 
 from __future__ import annotations
@@ -37,7 +38,8 @@ PADDING_BYTES = 10_000
 PROBE_TIMEOUTS, MIN_PROBE_SECONDS = 1.5, 1.5
 """A probe may take this many heartbeat timeouts, and always longer than the interval of pings."""
 URGENT_PAUSE_SECONDS, PAUSE_SECONDS = 0.5, 2.0
-"""The pause between two surveys while the leader is stuck, and otherwise."""
+"""The pause between two surveys while the leader is stuck or a loss awaits confirmation, and
+otherwise."""
 VALID_SURVEYS = 2.5
 """A result is ignored once this many later ones are missing."""
 TEST_WRITE_TIMEOUTS = 0.5
@@ -74,7 +76,8 @@ class Reach:
     """The result of one node's survey."""
 
     is_stuck: bool = False
-    """True if the node leads, and its newest entries have been uncommitted for a while."""
+    """True if the node leads, and its newest entries have been uncommitted for a while, or it
+    `is_handicapped`."""
     has_lasted: bool = False
     """True if that has been so for `LASTING_TIMEOUTS`."""
     can_commit: bool = True
@@ -88,6 +91,11 @@ class Reach:
     leader's. Otherwise it is empty."""
     presumed: tuple[str, ...] = ()
     """The voters that it has counted although they are too old to describe their disk and log."""
+
+    @property
+    def is_handicapped(self) -> bool:
+        """Only a black hole makes one node worse than the others. Stalled disks hinder all."""
+        return bool(self.black_holes) and not self.can_commit
 
     @property
     def has_fault(self) -> bool:
@@ -126,12 +134,16 @@ class ReachSurvey:
         self._heard: dict[str, Heard] = {}
         self._unanswered: frozenset[str] = frozenset()
         """The members that answered only small messages during the last survey."""
+        self._has_failed_connect = False
+        """True if a request has got no connection since the last survey."""
+        self._is_idle = True
         self._stuck_since = math.inf
         self._wake = trio.Event()
         self._write_wanted = trio.Event()
         self._writing_since = math.inf
         """When the pending test write began."""
         health.handicap_of = self._handicap_of
+        mesh.on_connect_failed = self._on_connect_failed
 
     # Inputs.
 
@@ -144,6 +156,12 @@ class ReachSurvey:
         if lagging != self.lagging:
             self.lagging = lagging
             self._health.notify()
+            self._wake.set()
+
+    def _on_connect_failed(self) -> None:
+        """A TLS handshake is large, and may be all that meets a black hole."""
+        self._has_failed_connect = True
+        if self._is_idle:  # A flood of failures must not shorten the pause.
             self._wake.set()
 
     def receive(self, peer: str, note: bytes) -> None:
@@ -194,9 +212,8 @@ class ReachSurvey:
         return self.why_no_commit(leader_id) if reach.is_stuck else ""
 
     def _handicap_of(self, node_id: str) -> str:
-        """Only a black hole makes one node worse than the others. Stalled disks hinder all."""
-        has_black_hole = self._results.get(node_id, Reach()).black_holes
-        return self.why_no_commit(node_id) if has_black_hole else ""
+        is_handicapped = self._results.get(node_id, Reach()).is_handicapped
+        return self.why_no_commit(node_id) if is_handicapped else ""
 
     def warnings(self) -> Iterator[str]:
         """Yield the warnings. That of a stalled majority is left to `monitors.stalled_disks`."""
@@ -227,22 +244,25 @@ class ReachSurvey:
             nursery.start_soon(self._test_disk)
             while True:
                 self._wake = trio.Event()
-                if self._is_needed:
+                self._is_idle = not self._is_needed
+                if not self._is_idle:
                     await self._survey()
                     pause_seconds = URGENT_PAUSE_SECONDS if self._is_urgent else PAUSE_SECONDS
                 else:
-                    self._unanswered, pause_seconds = frozenset(), math.inf
+                    pause_seconds = math.inf
                     self._health.refresh()  # A result may have expired.
                 with self._clock.deadline_scope(self._clock.now() + pause_seconds):
                     await self._wake.wait()
 
     @property
     def _is_needed(self) -> bool:
-        return bool(self.lagging) or any(each.has_fault for each in self._results.values())
+        has_symptom = bool(self.lagging or self._unanswered or self._has_failed_connect)
+        return has_symptom or any(each.has_fault for each in self._results.values())
 
     @property
     def _is_urgent(self) -> bool:
-        return any(each.is_stuck for each in self._results.values())
+        is_unsure = bool(self._unanswered) and not self.own.black_holes
+        return is_unsure or any(each.is_stuck for each in self._results.values())
 
     @property
     def _probe_seconds(self) -> float:
@@ -271,14 +291,17 @@ class ReachSurvey:
         # One lost probe may be bad luck, so it needs the one before, or lost entries, to agree.
         black_holes = unanswered & (self._unanswered | self.lagging)
         self._unanswered, self.began_at = frozenset(unanswered), began_at
+        self._has_failed_connect = False
         self._publish(self._result_of(states, black_holes))
 
     def _result_of(self, states: Mapping[str, VoterState], black_holes: set[str]) -> Reach:
-        raft, own = self._raft, states[self._raft.node_id]
+        raft = self._raft
+        # Small entries may still commit, and the others' answers are newer than this node's state.
+        log_end = max(states[raft.node_id].log_end, (raft.log.last_term, raft.log.last_index))
         voters = raft.log.configuration.voters
         states = {node_id: it for node_id, it in sorted(states.items()) if node_id in voters}
         working = {node_id: it for node_id, it in states.items() if it.counts and not it.is_stalled}
-        electors = [node_id for node_id, it in working.items() if it.log_end <= own.log_end]
+        electors = [node_id for node_id, it in working.items() if it.log_end <= log_end]
         needed = majority(voters) if voters else 1
         would_win = raft.node_id in working and len(electors) >= needed
         servers = working.keys() - {raft.leader_id} if would_win else ()

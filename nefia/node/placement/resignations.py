@@ -1,7 +1,8 @@
 """Records why a leader has resigned.
 
 A leader records a switchover itself. But one that resigns cannot wait for a commit, and its disk
-may be the very reason. So its successor asks it afterwards, and writes the event.
+may be the very reason. So its successor asks it afterwards, and writes the event. The question
+does not pass an MTU black hole, but then the survey (`reach`) has told the reason already.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from nefia.state.limits import MAX_REASON_CHARACTERS
 FEATURE_LEVEL = 3
 ASK_SECONDS = 0.5
 MAX_MESSAGE_BYTES = 1024
+CANNOT_COMMIT = "it could not commit, because {}"
 UNKNOWN = "the reason is only in its log, since it has restarted or does not answer"
 
 
@@ -44,7 +46,9 @@ class Resignations:
         history: EventRecorder,
         member_health: MemberHealth,
         ask: Callable[[str, bytes, float], Awaitable[bytes]],
+        why_no_commit: Callable[[str], str],
     ) -> None:
+        self._why_no_commit = why_no_commit
         self._history = history
         self._replica = history.replica
         self._member_health = member_health
@@ -79,9 +83,11 @@ class Resignations:
         earlier = [e for e in self._replica.applier.machine.history_after(0) if e.term < term]
         if [each.kind for each in earlier if each.kind in (ELECTED, TRANSFER)][-1:] == [TRANSFER]:
             return
-        reason, clock = "", self._history.clock
+        finding, reason, clock = self._why_no_commit(old), "", self._history.clock
         if old in self._member_health.connected(FEATURE_LEVEL):
             with clock.deadline_scope(clock.now() + ASK_SECONDS), suppress(NefiaError, Malformed):
                 answer = await self._ask(old, _CODEC.encode(Resignation()), ASK_SECONDS)
                 reason = printable(_CODEC.decode(answer).reason, MAX_REASON_CHARACTERS)
+        if finding and not reason:
+            reason = printable(CANNOT_COMMIT.format(finding), MAX_REASON_CHARACTERS)
         await self._history.record_with_retry(RESIGNED, old, reason or UNKNOWN)

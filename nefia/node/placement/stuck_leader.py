@@ -4,6 +4,9 @@ Its lease may well hold, because that needs only small messages and no disk. So 
 its own replication, and has all members survey their reach when that stands still (`reach`). It
 resigns in favour of a voter that has shown, for a heartbeat timeout, that a majority would elect it
 and store its entries. A switchover is not possible, since no successor can get the whole log.
+
+A leader also counts as stuck once a survey has shown that its large messages reach no majority. Its
+log may never stand still then, because the requests that others forward do not even arrive.
 """
 
 from __future__ import annotations
@@ -15,6 +18,7 @@ import structlog
 from nefia.base.clock import NodeClock, tick
 from nefia.node.cluster import followers
 from nefia.node.placement.reach import Reach, ReachSurvey
+from nefia.node.placement.resignations import CANNOT_COMMIT
 from nefia.node.replication.replica import Replica
 from nefia.raft.leader import Leader
 from nefia.raft.leader_preference import UNKNOWN, Ability, Eligibility, best_first
@@ -57,9 +61,10 @@ class StuckLeader:
         try:
             while leader := raft.leader:
                 still = standstills.lasting(self._unfinished(leader), self._clock.now())
-                self._survey.set_symptoms(still - {raft.node_id}, is_stuck=raft.node_id in still)
+                is_stuck = raft.node_id in still or self._survey.own.is_handicapped
+                self._survey.set_symptoms(still - {raft.node_id}, is_stuck=is_stuck)
                 if successor := self._successor(leader):
-                    reason = f"it could not commit, because {self._survey.why_stuck()}"
+                    reason = CANNOT_COMMIT.format(self._survey.why_stuck())
                     _log.warning("leader_cannot_commit", to=successor, reason=reason)
                     self._replica.resign(reason, successor)
                 await tick(self._clock, period)

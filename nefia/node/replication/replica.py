@@ -354,6 +354,12 @@ class Replica:
     def not_leader(self) -> NotLeader | NoLeader:
         """Return the error for a request that needs the leader. It names the leader if known."""
         leader_id = self.raft.leader_id
+        if leader_id is None and self.raft.lapse:
+            return NoLeader(
+                "no leader is known, because this node has lost its majority a moment ago",
+                hint="it leads again as soon as a majority answers, unless that has elected "
+                "another: try again, or see nefia cluster why",
+            )
         if leader_id is None or leader_id == self.raft.node_id:
             return NoLeader(
                 "no leader is known at the moment",
