@@ -92,6 +92,8 @@ def show_error(error: NefiaError) -> None:
     request_id = error.details.get("request_id")
     if error.changed == "unknown" and request_id:
         step = f"to repeat it safely, add --request-id {request_id}"
+        if error.code == "timeout":
+            step += ". See nefia cluster status for the cause"
     else:
         step = next_step(error)
     changed = _CHANGED.get(error.changed, _CHANGED["unknown"])

@@ -185,6 +185,7 @@ class TestErrors:
         assert result.exit_code == 7
         assert "The change may or may not have been made." in result.stderr
         assert f"add --request-id {request.request_id}." in result.stderr
+        assert "See nefia cluster status for the cause." in result.stderr
         (tmp_path / "admin.sock").unlink()
         _, again = ask(
             tmp_path, "queue_cancel", {"task": TASK}, "queue", "cancel", "7",

@@ -39,7 +39,7 @@ STUCK_MUTANTS = (
         "a_leader_that_is_only_slow_stays",
     ),
     _mutant("an idle disk is trusted", "reach", "await self._store.test_write()", "pass", STAYS),
-    _mutant("longer logs elect too", "reach", " if it.log_end <= own.log_end]", "]", STAYS),
+    _mutant("longer logs elect too", "reach", " if it.log_end <= log_end]", "]", STAYS),
     _mutant(
         "a partition is taken for a black hole",
         "reach",

@@ -98,8 +98,7 @@ class LeadershipTransfer:
             while not self._has_caught_up(to, enough) or raft.commit_index < enough:
                 await sleep(self.clock, POLL_SECONDS)
         target = to or self._successor(enough)
-        if raft.commit_index < enough:
-            self._require_working_disks()
+        self._require_working_disks(enough)
         if target is None or not self._has_caught_up(target, enough):
             self.replica.require_leader()
             raise PeerUnreachable(
@@ -133,10 +132,11 @@ class LeadershipTransfer:
         leader = self.replica.raft.leader
         return leader.stalled_voters if leader else frozenset()
 
-    def _require_working_disks(self) -> None:
-        """Raise NoQuorum if the disks of too many voters have stalled."""
-        voters, stalled = self.replica.raft.log.configuration.voters, self._stalled
-        if len(voters - stalled) < majority(voters):
+    def _require_working_disks(self, enough: int) -> None:
+        """Raise NoQuorum if stalled disks keep the index `enough` from being committed."""
+        raft, stalled = self.replica.raft, self._stalled
+        voters = raft.log.configuration.voters
+        if enough > raft.commit_index and len(voters - stalled) < majority(voters):
             raise NoQuorum(
                 f"the disk has stalled on {', '.join(sorted(stalled))}, so this node stays the "
                 "leader",
