@@ -51,7 +51,7 @@ class Mesh:
         trust: Callable[[], Trust] = Trust,
     ) -> None:
         self.on_connect_failed: Callable[[], None] = lambda: None
-        """Called when a request gets no connection to a peer whose lanes are up."""
+        """Called when a request gets no connection to a peer that answers on its lanes."""
         self._context = MeshContext(
             clock=clock,
             network=network,
@@ -182,7 +182,8 @@ class Mesh:
             is_explained = isinstance(error, dialer.PeerBusy | dialer.PeerRefused)
             if is_explained or address or not (link and link.channels):
                 raise
-            self.on_connect_failed()
+            if self.heard_at(peer) > began:  # Lanes stay up for a while in a partition too.
+                self.on_connect_failed()
             message = error.message.removesuffix(ASK_FOR_TLS)
             if self.heard_at(peer) > began + MIN_BLOCKED_SECONDS:
                 message += ", although the existing connections work; suspect the MTU"

@@ -192,7 +192,7 @@ async def test_nothing_stops_for_a_successor_that_lags(services: ServiceCluster)
     cluster, before = services.cluster, [*services.lives.lives]
     cluster.disks["n2"].stall()
     await cluster.push("n1", 100)
-    with pytest.raises(PeerUnreachable, match="n2 has not caught up"):
+    with pytest.raises(PeerUnreachable, match="the disk has stalled on n2"):
         await cluster.ask("n1", "transfer_leader", to="n2")
     assert services.lives.running() == before
 

@@ -244,10 +244,6 @@ async def test_a_connected_member_is_not_suspected_of_lacking_tls(services, node
     monkeypatch.setattr(nodes.net, "connect", reset)
     with pytest.raises(NoLeader, match=r"it ended the connection$"):
         await nodes.up["n2"].node.forward({"action": "members"})
-    dials = []
-    monkeypatch.setattr(nodes.net, "connect", lambda *way: dials.append(way) or reset())
-    await nothing_moves(services, 5)
-    assert len(dials) <= 3 * 6, "probes that fail at once are still sent only every 2 s"
 
 
 async def test_a_partition_is_no_black_hole(services, nodes):

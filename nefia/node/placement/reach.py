@@ -8,7 +8,7 @@ The node then tells all members the result, in a small note on a lane. A request
 since the TLS handshake of its new connection may be lost too.
 
 A healthy cluster makes no surveys. A leader begins them when a follower stores nothing
-(`stuck_leader`), and any member when a request gets no connection to a peer whose lanes are up.
+(`stuck_leader`), and any member when a request gets no connection to a peer whose lanes work.
 All members then repeat them for as long as any reports a fault, whoever leads.
 """
 
