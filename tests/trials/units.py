@@ -357,7 +357,9 @@ def guard_stuck(machine: Machine) -> Iterator[None]:
         yield
         status = call(machine, "status")
         assert {each["state"] for each in status["services"]} == {"stopping"}, status
-        assert "fencing has failed, and web, ip" in status["warning"], status
+        named = re.search("fencing has failed, and (.*?) may still run", status["warning"])
+        assert named, status
+        assert {*named[1].split(", ")} == {each["name"] for each in status["services"]}, status
         assert machine.run("nefia", "cluster", "status", "--check", check=False).returncode
 
 
