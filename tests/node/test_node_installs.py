@@ -173,17 +173,15 @@ async def test_a_transfer_to_a_frozen_follower_times_out_and_is_retried(
     assert len(cluster.digests()) == 1
 
 
-async def test_a_node_that_can_store_no_snapshot_keeps_no_leader_in_power(
-    nursery: trio.Nursery,
-) -> None:
-    """A leader that needs this node can commit nothing, so it must step down. The daemon simulator
-    found this."""
+async def test_a_node_that_can_store_no_snapshot_counts_as_stalled(nursery: trio.Nursery) -> None:
+    """Nobody could commit, so the leader stays, and knows why."""
     cluster = with_snapshots(nursery, BY_HAND)
     await halfway(cluster)
     cluster.disks["n3"].stall()
     await trio.sleep(1)
     cluster.crash("n2")
-    await cluster.until(lambda: cluster.leader is None)
+    await trio.sleep(10)
+    assert cluster.up["n1"].raft.leader.stalled_voters == {"n3"}
 
 
 @pytest.mark.parametrize("seconds", [0.0, 0.02, 0.2])

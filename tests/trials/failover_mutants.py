@@ -43,8 +43,8 @@ MUTANTS = {
     ),
     "the guard does not act at the end of the lease": Mutant(
         "nefia/guard/state_machine.py",
-        "tenure.lease_end = self._services.lease_end = lease_end",
-        "tenure.lease_end = self._services.lease_end = lease_end + 60",
+        "stage.lease_end = lease_end, lease_end + extension",
+        "stage.lease_end = lease_end + 60, lease_end + 60",
         "freeze",
     ),
     "the guard uses no force": Mutant(
