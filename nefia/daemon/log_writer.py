@@ -17,8 +17,8 @@ from typing import Any
 
 MAX_WAITING_BYTES = 1024 * 1024
 HANDOVER_SECONDS = 0.005
-"""A caller gives an idle thread this long, so that a daemon that is killed next has logged what it
-did. Once the thread is behind, nobody waits until it has caught up."""
+"""Who logs an error gives an idle thread this long, because the process may be killed next. Waiting
+for every line would prolong a failover."""
 EXIT_SECONDS = 1.0
 """How long the process's exit waits for the remaining lines."""
 _STDERR = 2
@@ -35,13 +35,16 @@ class LogWriter:
         self._waiting_bytes = 0
         self._lost = 0
         """The number of lines that were dropped since the last accepted one."""
+        self._is_error = False
+        """True if the line that comes next is an error."""
         self._thread: threading.Thread | None = None
         atexit.register(self.drain, EXIT_SECONDS)
 
-    def add_lost_lines(
-        self, _logger: object, _method: str, event: MutableMapping[str, Any]
+    def note_event(
+        self, _logger: object, method: str, event: MutableMapping[str, Any]
     ) -> MutableMapping[str, Any]:
-        """Tell in an event how many lines before it were dropped, as the guard does."""
+        """Note the event's level, and add how many lines were dropped before it."""
+        self._is_error = method in ("error", "critical")
         return {**event, "lines_lost_before": self._lost} if self._lost else event
 
     def write(self, text: str) -> None:
@@ -56,7 +59,7 @@ class LogWriter:
             self._start_thread()
             if len(self._lines) == 1:
                 self._changed.notify_all()
-                self.drain(HANDOVER_SECONDS)
+                self.drain(HANDOVER_SECONDS if self._is_error else 0)
 
     def flush(self) -> None:
         pass

@@ -86,7 +86,7 @@ def configure(environ: Mapping[str, str]) -> None:
             structlog.processors.add_log_level,
             structlog.processors.TimeStamper(fmt="iso", utc=True),
             add_message,
-            writer.add_lost_lines,
+            writer.note_event,
             printable_values,
             renderer_for(environ),
         ],

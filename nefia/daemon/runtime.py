@@ -6,7 +6,6 @@ import ctypes
 import gc
 import os
 import stat
-import subprocess
 import sys
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
@@ -119,9 +118,6 @@ def _watchdog_seconds(environ: Mapping[str, str]) -> float | None:
 def tune_interpreter() -> None:
     """Tune the collector and malloc. Call it once, after the imports, whose objects it freezes."""
     sys.setswitchinterval(SWITCH_INTERVAL_SECONDS)
-    if sys.version_info < (3, 11, 6):
-        # These hold the GIL during vfork(2), which waits until the program is read from its disk.
-        subprocess._USE_VFORK = False  # type: ignore[misc]  # The module's reference documents it.
     forget_generated_source()
     freeze_objects()
     gc.set_threshold(YOUNG_OBJECTS, MIDDLE_COLLECTIONS, NO_FULL_COLLECTIONS)

@@ -66,7 +66,7 @@ def test_a_blocked_log_loses_the_newest_lines_and_counts_them() -> None:
     writer = LogWriter(write_end)
     for line in lines:
         writer.write(line)
-    lost = writer.add_lost_lines(None, "", {})["lines_lost_before"]
+    lost = writer.note_event(None, "", {})["lines_lost_before"]
     with open(read_end) as pipe, ThreadPoolExecutor() as threads:
         read = threads.submit(pipe.readlines)
         writer.drain(LIMIT_SECONDS)
@@ -74,7 +74,7 @@ def test_a_blocked_log_loses_the_newest_lines_and_counts_them() -> None:
         writer.drain(LIMIT_SECONDS)
         os.close(write_end)
         assert read.result() == [*lines[:-lost], "later\n"]
-    assert writer.add_lost_lines(None, "", {}) == {}
+    assert writer.note_event(None, "", {}) == {}
 
 
 def test_a_log_that_nobody_reads_holds_up_neither_the_process_nor_its_exit() -> None:

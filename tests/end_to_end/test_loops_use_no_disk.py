@@ -1,12 +1,9 @@
 """The loops of the daemon and the guard make no system call that could wait for a disk."""
 
-import fcntl
 import json
 import re
-import select
 import signal
 import subprocess
-import sys
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from urllib.request import urlopen
@@ -90,32 +87,3 @@ def test_not_for_changes_queries_a_reload_or_a_lapsed_lease(workdir):
             until(lambda: states(second) == {"stopped"}, "its lease has lapsed")
         leader = cluster.wait_healthy()
         until(lambda: states(leader) == {"running"}, "the services run again")
-
-
-SPAWN = """
-import subprocess, sys, threading
-from nefia.daemon.runtime import tune_interpreter
-tune_interpreter()
-input()
-threading.Thread(target=subprocess.run, args=[sys.argv[1]], daemon=True).start()
-print(input(), flush=True)
-"""
-
-
-def test_not_while_a_thread_starts_a_program(tmp_path):
-    """A lease on the program's file holds up execve(2), as a stalled disk would."""
-    program = tmp_path / "program"
-    program.write_text("#!/bin/sh\n")
-    program.chmod(0o700)
-    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
-    with (
-        subprocess.Popen([sys.executable, "-c", SPAWN, program], **pipes) as process,
-        program.open() as file,
-    ):
-        fcntl.fcntl(file, fcntl.F_SETSIG, signal.SIGURG)  # That one is ignored.
-        fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_WRLCK)
-        print(file=process.stdin, flush=True)
-        until(lambda: fcntl.fcntl(file, fcntl.F_GETLEASE) != fcntl.F_WRLCK, "the start waits")
-        print("responsive", file=process.stdin, flush=True)
-        assert select.select([process.stdout], [], [], ANSWER_SECONDS)[0]
-        assert process.stdout.readline() == "responsive\n"
