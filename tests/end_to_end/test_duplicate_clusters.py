@@ -106,7 +106,8 @@ def test_of_two_clusters_with_separate_cas_one_gives_way(machines: list[Machine]
     assert gives_way(lost), "it stays so"
     assert serves(kept)
     assert lost.cli("cluster", "init", "--force").returncode == 0
-    until(lambda: serves(kept) and serves(lost), "an operator wanted both")
+    until(lambda: serves(lost), "an operator has decided")
+    assert not gives_way(lost)
 
 
 def test_no_cluster_is_bootstrapped_beside_one_with_another_ca(machines: list[Machine]) -> None:
