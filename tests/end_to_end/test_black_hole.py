@@ -30,3 +30,14 @@ def test_the_leader_gives_way_behind_a_black_hole(workdir, mtu_with_tls):
         lan.set_mtu(old, 1500)
         until(lambda: not any(map(suspects_the_mtu, lan.nodes)), "the warnings end")
         lan.cluster.wait_equal()
+
+
+def test_a_black_hole_that_only_forwarded_changes_meet_is_found(workdir):
+    with Lan(workdir, [SERVICE | {"interface": "eth0"}], raft={}, tls=True) as lan:
+        old = lan.form()
+        follower = next(node for node in lan.nodes if node is not old)
+        lan.set_mtu(old, 576)
+        until(lambda: follower.cli("queue", "push", "1").returncode == 0, "changes work again")
+        until(lambda: suspects_the_mtu(follower), "it warns")
+        until(lambda: any(lan.has(n, V4) for n in lan.nodes if n is not old), "the address moves")
+        assert not lan.has(old, V4)
