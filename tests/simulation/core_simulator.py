@@ -167,6 +167,8 @@ class Simulator:
             self.run_until(self.now + POLL_SECONDS)
             if self.workload.probe():
                 return (self.now - begun) / timeout
+            if self.now > begun + RECOVERY_TIMEOUTS * timeout / 2:
+                self._unseat_stuck_leaders(quorum)
         if self._is_outgrown(quorum):
             self.count("healed majorities outgrown by a promotion")
             return 0.0
@@ -175,6 +177,16 @@ class Simulator:
             f"{sorted(quorum)} reach each other, but nothing was committed in "
             f"{RECOVERY_TIMEOUTS} election timeouts: {states}"
         )
+
+    def _unseat_stuck_leaders(self, quorum: set[str]) -> None:
+        """Stand in for `node.placement.stuck_leader`, which the core does not include.
+
+        Stalled followers can sustain the lease of a leader outside the healed majority.
+        """
+        for node in self.leaders():
+            if node.id not in quorum and node.raft.leader.stalled_voters - {node.id}:
+                self.count("stuck leaders unseated")
+                node.input(lambda raft, now: raft.resign(now, "it cannot commit"))
 
     def _is_outgrown(self, quorum: set[str]) -> bool:
         """Return whether the healed nodes have ceased to be a majority.
