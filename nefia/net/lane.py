@@ -114,7 +114,7 @@ class DialledLane:
         self._link.bypass.set_alarm()
 
     def redial(self) -> None:
-        """Dial anew at once. A connection that is up stays until its replacement is up too."""
+        """Redial at once. A connection that is up stays until its replacement is up too."""
         self.redialled_at = self._context.clock.now()
         self._dialling.cancel()  # Its SYN may be lost, which the kernel repeats after a second.
         self._replacement_wanted.set()

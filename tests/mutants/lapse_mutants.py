@@ -65,7 +65,7 @@ LAPSE_MUTANTS = (
     ),
     _mutant(
         19,
-        "rounds begin anew in a resumed term",
+        "rounds start over in a resumed term",
         LEADER,
         "Rounds(lapse.latest_round if lapse else 0)",
         "Rounds()",
