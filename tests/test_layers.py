@@ -22,6 +22,7 @@ MODULES = {
 LAYERS = {
     "nefia": 0,  # the version
     "nefia.base": 1,
+    "nefia.api": 2,
     "nefia.raft": 2,
     "nefia.state": 3,
     "nefia.config": 4,

@@ -13,9 +13,9 @@ from collections.abc import Mapping
 from typing import Any
 
 
-def add_warnings(status: dict[str, Any], *warnings: str | None) -> None:
+def add_warnings(status: dict[str, Any], *warnings: object) -> None:
     """Add those that are neither empty nor there already."""
-    if found := [*dict.fromkeys(filter(None, (*warnings_of(status), *warnings)))]:
+    if found := [*dict.fromkeys(map(str, filter(None, (*warnings_of(status), *warnings))))]:
         status["warning"], status["warnings"] = "; ".join(found), found
 
 
@@ -23,9 +23,9 @@ def warnings_of(status: Mapping[str, Any]) -> list[str]:
     return [*filter(None, status.get("warnings") or [status.get("warning")])]
 
 
-def add_notices(status: dict[str, Any], *notices: str | None) -> None:
+def add_notices(status: dict[str, Any], *notices: object) -> None:
     """Add those that are neither empty nor there already."""
-    if found := [*dict.fromkeys(filter(None, (*status.get("notices", ()), *notices)))]:
+    if found := [*dict.fromkeys(map(str, filter(None, (*status.get("notices", ()), *notices))))]:
         status["notices"] = found
 
 

@@ -1,0 +1,28 @@
+"""Warnings, notices and causes. Each has a stable code, its data, and a sentence made from that.
+
+`remark.py` has the base classes. Every other module declares the remarks of one layer.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from importlib import import_module
+from pkgutil import iter_modules
+
+from nefia.api.remarks.remark import Cause, Coded, Notice, Remark, StatusWarning
+
+__all__ = ["Cause", "Coded", "Notice", "Remark", "StatusWarning", "declared"]
+
+
+def declared(base: type[Remark] = Remark) -> dict[str, type[Remark]]:
+    """Return the remarks that derive from `base`, by code."""
+    for module in iter_modules(__path__):
+        import_module(f"{__name__}.{module.name}")
+    return {kind.code(): kind for kind in sorted(_coded(base), key=lambda kind: kind.code())}
+
+
+def _coded(base: type[Remark]) -> Iterator[type[Remark]]:
+    for kind in base.__subclasses__():
+        if kind.code():
+            yield kind
+        yield from _coded(kind)
