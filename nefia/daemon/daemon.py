@@ -61,6 +61,7 @@ from nefia.base.footprint import freeze_objects
 from nefia.base.status_warnings import add_notices, add_warnings
 from nefia.base.streams import Network, TcpNetwork
 from nefia.base.text import format_address, parse_address
+from nefia.base.threads import in_thread
 from nefia.config import EXTERNAL_KINDS, ClusterConfig, Config
 from nefia.daemon import ports
 from nefia.daemon.known_addresses import KnownAddresses, read_addresses
@@ -73,7 +74,6 @@ from nefia.daemon.runtime import (
     tune_interpreter,
 )
 from nefia.daemon.startup import take_deferred_reload
-from nefia.daemon.threads import in_thread
 from nefia.net.acceptor import plaintext
 from nefia.net.dialer import look
 from nefia.net.handshake import ClusterClaim, LocalIdentity, tls_required
@@ -95,12 +95,12 @@ from nefia.services.systemd_units import remove_gates
 from nefia.storage.file_store import FileStore, open_store
 
 if TYPE_CHECKING:
-    from nefia.daemon.certificates import CertificateManager
     from nefia.daemon.http.server import HttpListener
-    from nefia.daemon.invitations import Inviter
-    from nefia.daemon.push.receiver import Receiver
-    from nefia.daemon.push.sender import Sender
-    from nefia.daemon.statements import Statements
+    from nefia.provisioning.certificates import CertificateManager
+    from nefia.provisioning.invitations import Inviter
+    from nefia.provisioning.push.receiver import Receiver
+    from nefia.provisioning.push.sender import Sender
+    from nefia.provisioning.statements import Statements
     from nefia.services.guard_client.client import GuardClient
     from nefia.state.application import Host
     from nefia.tls.reloader import CredentialsReloader
@@ -257,7 +257,7 @@ class Daemon:
         )
 
     def _make_inviter(self) -> Inviter:
-        from nefia.daemon.invitations import Inviter
+        from nefia.provisioning.invitations import Inviter
 
         return Inviter(self._config, lambda: self.node, self._replaced_cas, self._resolver)
 
@@ -267,13 +267,13 @@ class Daemon:
     def _make_statements(self) -> Statements | None:
         if self._credentials is None or self._config.path is None:
             return None
-        from nefia.daemon.statements import Statements
+        from nefia.provisioning.statements import Statements
 
         return Statements(self._config.path.absolute().parent, lambda: self.node)
 
     def _set_up_pushes(self, statements: Statements) -> None:
-        from nefia.daemon.push.receiver import Receiver
-        from nefia.daemon.push.sender import Sender
+        from nefia.provisioning.push.receiver import Receiver
+        from nefia.provisioning.push.sender import Sender
 
         parts = lambda: self._config, lambda: self.node, statements
         self._receiver = Receiver(*parts, self._reload_services)
@@ -282,7 +282,7 @@ class Daemon:
     def _make_certificates(self) -> CertificateManager | None:
         if self._credentials is None or self._statements is None:
             return None
-        from nefia.daemon.certificates import CertificateManager
+        from nefia.provisioning.certificates import CertificateManager
 
         renews = self._config.cluster.tls_auto_renew
         invited = self._inviter.pending if self._inviter else list

@@ -11,7 +11,7 @@ import trio
 
 from nefia.base.errors import Permission
 from nefia.base.text import ip_of
-from nefia.daemon.threads import in_thread
+from nefia.base.threads import in_thread
 from nefia.net.resolver import Resolver, hosts_of
 from nefia.tls.keystore import write_file
 

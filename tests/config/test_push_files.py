@@ -19,8 +19,8 @@ from nefia.config.push.changes import describe
 from nefia.config.push.plan import PushPlan, current
 from nefia.config.push.store import PushStore, Version
 from nefia.config.service_files import MAX_SCRIPT_BYTES, File, files_of
-from nefia.daemon.invitations import _packed
 from nefia.daemon.startup import finish_push
+from nefia.provisioning.invitations import _packed
 from nefia.tls.keystore import CA_KEY, KEY, MODES
 
 KEYS = [f"{letter * 42}A=" for letter in "abcd"]

@@ -15,7 +15,7 @@ import trio
 from nefia.base.errors import OutcomeUnknown, Permission
 from nefia.cli.cluster.join import _operator_files
 from nefia.config import load
-from nefia.daemon.push.requirements import new_obstacles
+from nefia.provisioning.push.requirements import new_obstacles
 from nefia.tls.invitation import Token, seal_key
 from nefia.tls.keystore import OPERATOR_KEY, OPERATOR_PIN, STATEMENTS
 from nefia.tls.openssl import ed25519

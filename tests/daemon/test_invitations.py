@@ -30,9 +30,9 @@ from nefia.base.errors import (
 from nefia.base.text import parse_address
 from nefia.cli.cluster.join_client import Line, ask
 from nefia.config import load
-from nefia.daemon import invitations
-from nefia.daemon.invitations import Inviter
 from nefia.node.node import Node
+from nefia.provisioning import invitations
+from nefia.provisioning.invitations import Inviter
 from nefia.raft.configuration import Configuration, Member, RevokedName
 from nefia.tls import own_ca
 from nefia.tls.certificates import NODE_LIFETIME, describe, parse_certificates

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from attrs import frozen
 
-from nefia.daemon.invitations import FILE_NAME
+from nefia.provisioning.invitations import FILE_NAME
 from nefia.tls.invitation import SECRET_BYTES, Token
 from tests.end_to_end.cluster import Cluster
 from tests.end_to_end.test_joining import Machine, votes

@@ -19,12 +19,12 @@ from nefia.admin import MAX_LINE_BYTES
 from nefia.admin.parser import parse_request
 from nefia.admin.protocol import AdminRequest, BadLine, LineBuffer, encode_error
 from nefia.base.errors import InvalidArgument, TooLarge
-from nefia.daemon.invitations import Question
-from nefia.daemon.push import messages as push
 from nefia.net import handshake
 from nefia.net.channel import MAX_HELLO_BYTES, FrameKind, FrameReader, header
 from nefia.net.datagram_keys import KEY_BYTES, ReceivingKey, SendingKey, claimed_sender
 from nefia.net.handshake import ASK, PROBE, RAFT, ClusterView, Hello, Welcome
+from nefia.provisioning.invitations import Question
+from nefia.provisioning.push import messages as push
 from nefia.raft.configuration import Member
 from nefia.state import codec
 from nefia.state.codec import Malformed

@@ -15,10 +15,10 @@ from nefia.base.errors import NefiaError
 from nefia.cli import rotate_ca
 from nefia.cli.framework import Setup
 from nefia.config import load
-from nefia.daemon import certificates, statements
 from nefia.daemon import daemon as daemon_module
 from nefia.net import link
 from nefia.node.replication.forwarding import result_of
+from nefia.provisioning import certificates, statements
 from nefia.tls import operator_key
 from nefia.tls.certificates import CA_LIFETIME, make_ca, make_node
 from nefia.tls.credentials import load_credentials

@@ -46,9 +46,9 @@ def main() -> None:
     from nefia import cli
     from nefia.config.push import store
     from nefia.daemon.daemon import Daemon
-    from nefia.daemon.push.receiver import Receiver
-    from nefia.daemon.push.sender import Sender
-    from nefia.daemon.statements import Statements
+    from nefia.provisioning.push.receiver import Receiver
+    from nefia.provisioning.push.sender import Sender
+    from nefia.provisioning.statements import Statements
 
     surround(Receiver, "_check", after="check")
     surround(Sender, "_store_and_commit", before="confirmed")

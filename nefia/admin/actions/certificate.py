@@ -12,7 +12,7 @@ MAX_CERTIFICATE_CHARACTERS = 16 * 1024
 
 
 class Certificates(Protocol):
-    """The part of the daemon that performs these actions (`daemon.certificates`)."""
+    """The part of the daemon that performs these actions (`provisioning.certificates`)."""
 
     async def report(self) -> dict[str, Any]: ...
 

@@ -1,4 +1,4 @@
-"""The files of `nefia config push`. `nefia.daemon.push` has the protocol between the members.
+"""The files of `nefia config push`. `nefia.provisioning.push` has the protocol between the members.
 
 * `bundle` packs a node's services and their files.
 * `plan` works out what a bundle would write on this node, and validates the result.

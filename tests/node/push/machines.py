@@ -16,10 +16,10 @@ from nefia.base.errors import NefiaError, OutcomeUnknown
 from nefia.base.streams import PeerCertificate
 from nefia.config import Config, load
 from nefia.config.push.bundle import KIND, check_audience, digest_of, pack
-from nefia.daemon.push.receiver import Receiver
-from nefia.daemon.push.sender import Sender
 from nefia.daemon.startup import finish_push
-from nefia.daemon.statements import Statements
+from nefia.provisioning.push.receiver import Receiver
+from nefia.provisioning.push.sender import Sender
+from nefia.provisioning.statements import Statements
 from nefia.services.embedded import EmbeddedService
 from nefia.services.factory import ServiceFactory
 from nefia.tls import operator_key

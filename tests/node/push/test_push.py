@@ -18,8 +18,8 @@ from nefia.base.errors import (
     Permission,
 )
 from nefia.config.push.bundle import KIND
-from nefia.daemon.push import bundles, messages, receiver, sender
-from nefia.daemon.push.messages import Answer, Check, Fetch, Store
+from nefia.provisioning.push import bundles, messages, receiver, sender
+from nefia.provisioning.push.messages import Answer, Check, Fetch, Store
 from nefia.state.commands import PutStatement
 from nefia.tls import operator_key
 from nefia.tls.keystore import OPERATOR_PIN, write_files
@@ -170,7 +170,7 @@ async def test_a_missing_unit_refuses_the_push(three, monkeypatch):
     async def why_cannot_run(units):
         return f"{units[0]} is not installed"
 
-    monkeypatch.setattr("nefia.daemon.push.requirements.why_cannot_run", why_cannot_run)
+    monkeypatch.setattr("nefia.provisioning.push.requirements.why_cannot_run", why_cannot_run)
     with (three.directory("n1") / "nefia.yaml").open("a") as file:
         file.write("  - {name: web, kind: systemd, unit: web.service}\n")
     with pytest.raises(InvalidConfiguration, match=r"n2: web\.service is not installed"):

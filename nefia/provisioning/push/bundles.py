@@ -9,12 +9,12 @@ from pathlib import Path
 import trio
 
 from nefia.base.errors import NefiaError, NotFound, Permission
+from nefia.base.threads import in_thread
 from nefia.config.push.bundle import MAX_BUNDLE_BYTES, digest_of
 from nefia.config.push.store import PushStore, Version
-from nefia.daemon.push import messages
-from nefia.daemon.push.messages import CHUNK_BYTES, Answer, Fetch
-from nefia.daemon.threads import in_thread
 from nefia.node.node import Node
+from nefia.provisioning.push import messages
+from nefia.provisioning.push.messages import CHUNK_BYTES, Answer, Fetch
 
 FETCH_SECONDS = 10.0
 """The time limit for one chunk of a bundle."""

@@ -28,11 +28,11 @@ from nefia.base.errors import (
 )
 from nefia.config import Config, load
 from nefia.config.push.bundle import KIND, digest_of, pack
-from nefia.daemon.push import messages
-from nefia.daemon.push.messages import Answer, Await, Check, Request, Store
-from nefia.daemon.push.receiver import AWAIT_SECONDS, Receiver, version_of
-from nefia.daemon.statements import Statements
 from nefia.node.node import Node
+from nefia.provisioning.push import messages
+from nefia.provisioning.push.messages import Answer, Await, Check, Request, Store
+from nefia.provisioning.push.receiver import AWAIT_SECONDS, Receiver, version_of
+from nefia.provisioning.statements import Statements
 from nefia.state.cluster.statements import decode_statement, encode_statement
 from nefia.state.commands import PutStatement
 from nefia.state.records import Statement

@@ -22,12 +22,12 @@ from nefia.config.push.changes import describe
 from nefia.config.push.plan import PushPlan, current
 from nefia.config.push.store import Version
 from nefia.config.service_files import current_text
-from nefia.daemon.push import messages
-from nefia.daemon.push.bundles import Bundles
-from nefia.daemon.push.messages import Answer, Await, Check, Fetch, Request, Store
-from nefia.daemon.push.requirements import new_obstacles, why_new_units_cannot_run
-from nefia.daemon.statements import Statements
 from nefia.node.node import Node
+from nefia.provisioning.push import messages
+from nefia.provisioning.push.bundles import Bundles
+from nefia.provisioning.push.messages import Answer, Await, Check, Fetch, Request, Store
+from nefia.provisioning.push.requirements import new_obstacles, why_new_units_cannot_run
+from nefia.provisioning.statements import Statements
 from nefia.state.records import Statement
 from nefia.tls.operator_key import require_signed
 

@@ -23,11 +23,11 @@ from nefia.base.clock import TrioNodeClock, tick
 from nefia.base.errors import NefiaError, NewerFormat, NoLeader, NotMember, TLSFailed
 from nefia.base.status_warnings import add_warnings
 from nefia.base.text import format_second, printable
-from nefia.daemon.statements import Statements
-from nefia.daemon.threads import in_thread
+from nefia.base.threads import in_thread
 from nefia.net.trust import Trust
 from nefia.node.node import Node
 from nefia.node.replication.forwarding import part_of
+from nefia.provisioning.statements import Statements
 from nefia.raft.configuration import Configuration, Member
 from nefia.state.commands import PutStatement
 from nefia.tls import ca_rotation, own_ca

@@ -7,7 +7,7 @@ command never signs or writes anything that the daemon has supplied. Then (`send
 1. **Check.** Each reachable member fetches the bundle, validates it, and says what would change.
 2. **Store.** After the operator's confirmation, each fetches it again and makes it durable.
 3. **Commit.** Once a majority of the voters that are not witnesses has it, the statement goes into
-   the log (`nefia.daemon.statements`). From here on the push does not depend on its sender.
+   the log (`nefia.provisioning.statements`). From here on the push does not depend on its sender.
 4. **Install.** Each member sees the statement, fetches the bundle from any other if it lacks it,
    writes the files and reloads (`receiver`). Until then it starts no service.
 

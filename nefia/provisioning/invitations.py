@@ -39,6 +39,7 @@ from nefia.base.errors import (
 )
 from nefia.base.streams import HandshakeLimiter, remote_name
 from nefia.base.text import format_address, format_second, parse_address, parse_node_id, printable
+from nefia.base.threads import in_thread
 from nefia.config import Config, load
 from nefia.config.parsing.writer import shared_part
 from nefia.config.schema.top_level import tls_files
@@ -50,7 +51,6 @@ from nefia.config.service_files import (
     files_of,
     read_files,
 )
-from nefia.daemon.threads import in_thread
 from nefia.net.resolver import Resolver
 from nefia.node.node import Node
 from nefia.tls.certificates import (

@@ -18,7 +18,7 @@ import structlog
 import trio
 
 from nefia.base.errors import Conflict, NefiaError, NotLeader
-from nefia.daemon.threads import in_thread
+from nefia.base.threads import in_thread
 from nefia.node.node import Node
 from nefia.state.cluster.statements import decode_statement, encode_statement
 from nefia.state.commands import PutStatement

@@ -1,0 +1,7 @@
+"""The protocols by which members with mTLS get their certificates and their services' files.
+
+* `statements` decides which of the operator's signed orders in the log a node accepts.
+* `push` gives all members one node's services and their files.
+* `certificates` renews certificates, and takes a node's steps of a CA rotation.
+* `invitations` admits new machines.
+"""
