@@ -1,15 +1,11 @@
-"""Sets up the daemon's log: key=value lines, shorter ones for the journal, or JSON.
-
-This module must be imported before structlog. It keeps structlog from importing rich, which only
-draws tracebacks and takes longer to import than all the rest of structlog.
-"""
+"""Sets up the daemon's log: key=value lines, shorter ones for the journal, or JSON."""
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Iterator, Mapping, MutableMapping
-from contextlib import contextmanager
+from collections.abc import Mapping, MutableMapping
 from typing import Any, TextIO, cast
+
+import structlog
 
 from nefia.base.log_format import (
     HEAD,
@@ -22,23 +18,6 @@ from nefia.base.log_format import (
 from nefia.base.log_messages import message_field
 from nefia.base.text import without_controls
 from nefia.daemon.log_writer import LogWriter
-
-
-@contextmanager
-def _without(module: str) -> Iterator[None]:
-    """Make `module` fail to import within the block, so that optional users do without it."""
-    if module in sys.modules:
-        yield
-        return
-    sys.modules[module] = None  # type: ignore[assignment]  # as importlib's reference says
-    try:
-        yield
-    finally:
-        del sys.modules[module]
-
-
-with _without("rich"):
-    import structlog
 
 
 def add_message(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from nefia.config import Config
-from nefia.daemon import logs
+from nefia.daemon import daemon, logs
 from nefia.daemon.runtime import make_state_dir, require_assertions
 
 
@@ -14,6 +14,4 @@ def start(config: Config) -> int:
     require_assertions()
     make_state_dir(config)
     logs.configure(os.environ)
-    from nefia.daemon.daemon import run  # It imports structlog, which `logs` must import first.
-
-    return run(config)
+    return daemon.run(config)

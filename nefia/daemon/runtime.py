@@ -14,7 +14,7 @@ from itertools import count
 import trio
 
 from nefia.base.errors import InvalidConfiguration, Permission
-from nefia.base.footprint import forget_generated_source, free_memory, freeze_objects
+from nefia.base.footprint import free_memory, freeze_objects
 from nefia.base.system import notify_manager
 from nefia.config import Config
 
@@ -118,7 +118,6 @@ def _watchdog_seconds(environ: Mapping[str, str]) -> float | None:
 def tune_interpreter() -> None:
     """Tune the collector and malloc. Call it once, after the imports, whose objects it freezes."""
     sys.setswitchinterval(SWITCH_INTERVAL_SECONDS)
-    forget_generated_source()
     freeze_objects()
     gc.set_threshold(YOUNG_OBJECTS, MIDDLE_COLLECTIONS, NO_FULL_COLLECTIONS)
     with suppress(AttributeError):  # The C library is not glibc.

@@ -8,9 +8,10 @@ with none, and has no callback to change that. With pyOpenSSL, `verify_certifica
 from __future__ import annotations
 
 import ssl
+import weakref
 from collections.abc import Callable
 from datetime import UTC, datetime
-from typing import ParamSpec, TypeVar
+from typing import ParamSpec, TypeVar, cast
 
 from attrs import define
 
@@ -145,7 +146,9 @@ class TlsObject:
             self._connection.set_accept_state()
         else:
             self._connection.set_connect_state()
-        return self
+        # trio's stream refers to itself, so only the cycle collector frees it, and the daemon runs
+        # that seldom. With a weak reference, OpenSSL's buffers go as soon as our own stream does.
+        return cast(TlsObject, weakref.proxy(self))
 
     def do_handshake(self) -> None:
         try:

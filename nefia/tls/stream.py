@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Callable
-from contextlib import suppress
 from typing import cast
 
 import trio
@@ -130,10 +129,4 @@ class TlsStream(Stream):
 
     async def aclose(self) -> None:
         self._may_send_now = False
-        try:
-            await self._stream.aclose()
-        finally:
-            # trio's stream refers to itself through its handshake. That cycle would keep OpenSSL's
-            # buffers until the next full collection, which the daemon runs seldom.
-            with suppress(AttributeError):
-                del self._stream._handshook._afn
+        await self._stream.aclose()

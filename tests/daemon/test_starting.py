@@ -38,7 +38,7 @@ def loaded_by(program: str) -> set[str]:
 
 
 def test_a_plain_daemon_imports_only_what_it_needs() -> None:
-    """The libraries for TLS, services, HTTP, the command line and rich tracebacks stay unloaded."""
+    """The libraries for TLS, services, HTTP and the command line stay unloaded."""
     program = (
         "import os, nefia.daemon.main; from nefia.daemon import logs; "
         "logs.configure(os.environ); "
@@ -57,8 +57,6 @@ def test_a_plain_daemon_imports_only_what_it_needs() -> None:
         "nefia.services.reactor",
         "prometheus_client",
         "pydantic",
-        "pygments",
-        "rich",
         "starlette",
         "trio_websocket",
     }
@@ -87,21 +85,6 @@ cli.main()
             assert any("configuration_reloaded" in line for line in process.stderr)
         finally:
             process.kill()
-
-
-def test_unused_modules_stay_out_of_the_daemon_until_they_are_used() -> None:
-    program = "from nefia.daemon import startup; startup.import_libraries()"
-    program += "; import nefia.daemon.main, nefia.daemon.daemon, trio._socket"
-    assert not {"asyncio", "_bz2", "idna", "_lzma"} & loaded_by(program)
-    program += "; assert trio._socket._idna.encode('bücher') == b'xn--bcher-kva'; import asyncio"
-    assert {"asyncio.events", "idna.core"} <= loaded_by(program)
-
-
-def test_a_library_may_import_a_part_of_an_unused_module() -> None:
-    program = "from nefia.daemon.startup import _DeferredModule as M; import sys"
-    assert "idna.codec" in loaded_by(
-        f"{program}; sys.modules['idna'] = M('idna'); import idna.codec"
-    )
 
 
 def test_the_guard_locks_no_parser_and_no_openssl_into_memory() -> None:

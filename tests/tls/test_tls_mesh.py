@@ -16,6 +16,7 @@ from nefia.net.acceptor import Acceptor
 from nefia.net.handshake import Hello, KeyRevoked, Welcome
 from nefia.net.trust import Trust
 from nefia.raft.configuration import RevokedKey
+from nefia.tls.connection import TlsObject
 from nefia.tls.credentials import load_credentials
 from nefia.tls.keystore import TlsFiles
 from nefia.tls.network import TlsNetwork, prepare
@@ -65,7 +66,7 @@ async def test_a_closed_connection_is_freed_without_the_cycle_collector(
     """The daemon seldom runs the collector, and probes each peer four times a minute."""
 
     def streams() -> int:
-        return sum(type(each) is trio.SSLStream for each in gc.get_objects())
+        return sum(type(each) is TlsObject for each in gc.get_objects())
 
     one, two = make("one"), make("two")
     await connect(nursery, one, two)

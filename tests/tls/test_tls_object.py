@@ -113,9 +113,12 @@ class Wire:
 
 
 def ours(context: SSL.Context) -> Callable[..., End]:
-    return lambda *bios, server_side: TlsObject(context).wrap_bio(
-        *bios, server_side=server_side, server_hostname=None
-    )
+    def wrap(*bios, server_side):
+        tls = TlsObject(context)
+        tls.wrap_bio(*bios, server_side=server_side, server_hostname=None)
+        return tls
+
+    return wrap
 
 
 @pytest.fixture
