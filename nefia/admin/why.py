@@ -161,9 +161,9 @@ def _removed(status: Status) -> Iterator[str]:
     yield f"{node} was removed from the cluster."
     if status.get("locked_out"):
         yield (
-            f"Its key is revoked. Stop its daemon. To rejoin it needs a new key: run nefia cluster "
-            f"invite {node} on a member, or nefia cert issue --node {node} --replace and then "
-            "add-peer."
+            "Its key is revoked. Stop its daemon. To rejoin it needs a new key from the node that "
+            f"has the CA key: run nefia cert issue --node {node} --replace and then add-peer, or "
+            f"move its nefia.yaml and *.pem files away and run nefia cluster invite {node}."
         )
     else:
         yield (
@@ -268,8 +268,8 @@ def _restore_quorum(status: Status) -> str:
         )
     return (
         "Start the daemons that are down, or fix the network between the nodes. The cluster then "
-        "recovers by itself. If the nodes have new addresses, list them in cluster.peers on each "
-        "node, and restart it. If a majority is permanently lost, see nefia cluster recover."
+        "recovers by itself. If the nodes have new addresses, correct advertise_addr and peers on "
+        "each node, and restart it. If a majority is permanently lost, see nefia cluster recover."
     )
 
 
@@ -393,8 +393,9 @@ def _corrupt_log(status: Status) -> Iterator[str]:
         yield "The list of members is lost too. The leader will send it without your help."
     elif is_irreparable:
         yield (
-            "Too few other nodes exist to repair it. Restore the data directory if you have an "
-            "exact copy. Otherwise run nefia cluster recover to continue with what is left."
+            "Too few other nodes exist to repair it. Delete nothing, stop the daemons, and run "
+            "nefia cluster recover to continue with what is left; --plan shows what is lost. If "
+            "nothing is left, run nefia restore with a backup."
         )
     elif silent and status["leader_id"] is None:
         yield f"The repair may have to wait until {_listed(silent)} can be reached."

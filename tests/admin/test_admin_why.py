@@ -31,8 +31,9 @@ HAS_AMNESIA = (
     " has stored that entry."
 )
 IRREPARABLE = (
-    "Too few other nodes exist to repair it. Restore the data directory if you have an exact "
-    "copy. Otherwise run nefia cluster recover to continue with what is left."
+    "Too few other nodes exist to repair it. Delete nothing, stop the daemons, and run nefia "
+    "cluster recover to continue with what is left; --plan shows what is lost. If nothing is left, "
+    "run nefia restore with a backup."
 )
 NO_OLD_DATA = (
     "If this machine was reverted to a snapshot or restored from an image, never add it with its "
@@ -103,9 +104,9 @@ CASES: dict[str, tuple[dict[str, Any], list[str]]] = {
             "node-2 (10.99.0.2:9700) has been unreachable for 2m5s: nothing listens there.",
             "node-3 (10.99.0.3:9700) has been unreachable for 2m5s: its daemon was stopped.",
             "Start the daemons that are down, or fix the network between the nodes. The cluster "
-            "then recovers by itself. If the nodes have new addresses, list them in cluster.peers "
-            "on each node, and restart it. If a majority is permanently lost, see nefia cluster "
-            "recover.",
+            "then recovers by itself. If the nodes have new addresses, correct advertise_addr and "
+            "peers on each node, and restart it. If a majority is permanently lost, see nefia "
+            "cluster recover.",
         ],
     ),
     "a majority that has gone on without it": (
@@ -239,9 +240,9 @@ CASES: dict[str, tuple[dict[str, Any], list[str]]] = {
         status(BOTH, state="Removed", **NONE) | {"locked_out": True},
         [
             "node-1 was removed from the cluster.",
-            "Its key is revoked. Stop its daemon. To rejoin it needs a new key: run nefia cluster"
-            " invite node-1 on a member, or nefia cert issue --node node-1 --replace and then "
-            "add-peer.",
+            "Its key is revoked. Stop its daemon. To rejoin it needs a new key from the node that "
+            "has the CA key: run nefia cert issue --node node-1 --replace and then add-peer, or "
+            "move its nefia.yaml and *.pem files away and run nefia cluster invite node-1.",
             NO_OLD_DATA,
         ],
     ),
