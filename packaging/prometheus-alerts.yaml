@@ -4,7 +4,10 @@ groups:
   - name: nefia
     rules:
       - alert: NefiaNoLeader
-        expr: max by (job) (nefia_has_leader) == 0
+        # Nodes that wait for their first cluster have no services yet.
+        expr: >
+          max by (job) (nefia_has_leader) == 0
+          unless min by (job) (min_over_time(nefia_state{state="Uninitialized"}[1d])) == 1
         for: 15s
         labels: {severity: critical}
         annotations:
@@ -27,8 +30,17 @@ groups:
           summary: "{{ $labels.instance }} does not answer."
           action: See its log; is its daemon running?
 
+      - alert: NefiaNotAMember
+        expr: nefia_state{state=~"Uninitialized|Removed"} == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is in no cluster: its state is {{ $labels.state }}."
+          action: Run `nefia cluster why` on that node.
+
       - alert: NefiaNoFailureTolerance
-        expr: (nefia_failure_tolerance < 1) and (nefia_is_leader == 1)
+        # One or two voters that all answer have no tolerance by design, which is only a notice.
+        expr: nefia_failure_tolerance < 1 and nefia_is_leader == 1 and nefia_healthy == 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -105,7 +117,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The 99th percentile of log writes on {{ $labels.instance }} is {{ $value | humanizeDuration }}.
-          action: Every change waits for the disks of a majority. Move raft.db to a faster one.
+          action: Every change waits for the disks of a majority. Look at the load on this disk, or use a faster one.
 
       - alert: NefiaLoopStalls
         expr: histogram_quantile(0.99, rate(nefia_event_loop_delay_seconds_bucket[5m])) > 0.1
@@ -123,19 +135,24 @@ groups:
           action: "`nefia cluster history` has the reasons."
 
       - alert: NefiaCertificateExpires
-        expr: nefia_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        # A certificate with a short life is due only once the node warns of it.
+        expr: >
+          nefia_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+          unless nefia_warnings == 0
         labels: {severity: warning}
         annotations:
           summary: The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.
-          action: Run `nefia cert issue --replace` for that node.
+          action: Run `nefia cluster why` on that node, and renew the certificate.
 
       - alert: NefiaServiceDown
-        expr: (nefia_service_running == 0) and on (instance) (nefia_is_leader == 1)
+        expr: >
+          (nefia_service_running == 0 unless nefia_service_wanted == 0)
+          and on (job, instance) nefia_is_leader == 1
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: Service {{ $labels.service }} is down on the leader {{ $labels.instance }}.
-          action: Run `nefia cluster status -o json` there for its last error.
+          action: Run `nefia cluster why` there for its last error.
 
       - alert: NefiaDeadTasks
         expr: delta(nefia_queue_tasks{state="dead"}[15m]) > 0 and on (instance) nefia_is_leader == 1

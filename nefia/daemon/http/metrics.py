@@ -157,7 +157,7 @@ def _node(status: Mapping[str, Any] | None) -> Iterator[Metric]:
     yield from _timing(status)
     yield from _failover(status.get("last_failover"))
     yield from _peers(status["evidence"]["peers"])
-    yield from _services(status["services"])
+    yield from _services(status["services"], status.get("services_left_out", ()))
     yield from _tunnels(status["services"])
 
 
@@ -223,9 +223,12 @@ def _peers(peers: Iterable[Mapping[str, Any]]) -> Iterator[Metric]:
     yield heard
 
 
-def _services(services: Iterable[Mapping[str, Any]]) -> Iterator[Metric]:
+def _services(services: Iterable[Mapping[str, Any]], left_out: Iterable[str]) -> Iterator[Metric]:
     running = GaugeMetricFamily(
         "nefia_service_running", "Whether this node runs the service.", labels=["service"]
+    )
+    wanted = GaugeMetricFamily(
+        "nefia_service_wanted", "0 if an operator has stopped the service.", labels=["service"]
     )
     failures = GaugeMetricFamily(
         "nefia_service_failures", "Consecutive failures of the service.", labels=["service"]
@@ -233,7 +236,12 @@ def _services(services: Iterable[Mapping[str, Any]]) -> Iterator[Metric]:
     for service in services:
         running.add_metric([service["name"]], service["state"] == "running")
         failures.add_metric([service["name"]], service["failures"])
+        wanted.add_metric([service["name"]], service.get("wanted", True))
+    for name in {*left_out} - {service["name"] for service in services}:
+        running.add_metric([name], False)
+        wanted.add_metric([name], True)
     yield running
+    yield wanted
     yield failures
 
 
