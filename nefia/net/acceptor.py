@@ -19,6 +19,7 @@ from nefia.base.errors import NefiaError
 from nefia.base.fairness import YieldBudget
 from nefia.base.streams import HandshakeLimiter, remote_name, tls_failure
 from nefia.net.bypass import DATAGRAM_MESSAGES
+from nefia.net.calls import Calls
 from nefia.net.channel import (
     MAX_ASK_BYTES,
     MAX_FRAME_BYTES,
@@ -124,11 +125,12 @@ class _Refused(Exception):
 class Acceptor:
     """Serves incoming connections. `links` is the mesh's own mapping, which the mesh updates."""
 
-    def __init__(self, context: MeshContext, links: Mapping[str, Link]) -> None:
+    def __init__(self, context: MeshContext, links: Mapping[str, Link], calls: Calls) -> None:
         self.leaving = False
         self.garbage = BadFrameCounter()
         self._context = context
         self._links = links
+        self._calls = calls
         self._handshakes = HandshakeLimiter()
         self._member_budget = YieldBudget(MEMBER_ROUND_BYTES, sleeps=False)
         self._stranger_budget = YieldBudget(ROUND_BYTES)
@@ -313,7 +315,8 @@ class Acceptor:
 
     async def _answer(self, inbound: Inbound) -> None:
         request = await self._request(inbound)
-        answer = await self._context.events.answer(inbound.peer, request)
+        answerer = self._calls if self._calls.serves(request) else self._context.events
+        answer = await answerer.answer(inbound.peer, request)
         await inbound.channel.send(FrameKind.ANSWER, answer)
 
     async def _answer_while_connected(self, inbound: Inbound) -> None:

@@ -257,6 +257,13 @@ class Link:
     def channels(self) -> list[Channel]:
         return [lane.channel for lane in self._lanes if lane.channel is not None]
 
+    @property
+    def may_lead(self) -> bool:
+        """False for a witness, by its own word or its certificate, and if no lane is up."""
+        shown = self.channels[0].certificate if self.channels else None
+        says_so = bool(self.channels and self.welcome and self.welcome.may_lead)
+        return says_so and not (shown and shown.is_witness)
+
     def kick(self) -> None:
         """Cut the backoff short, because a dial is likely to succeed or be informative now."""
         for lane in self._lanes:

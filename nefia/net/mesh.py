@@ -21,6 +21,7 @@ from nefia.base.errors import PeerUnreachable
 from nefia.base.streams import ASK_FOR_TLS, Network, PeerCertificate, certificate_of
 from nefia.net import dialer
 from nefia.net.acceptor import Acceptor, BadFrameCounter
+from nefia.net.calls import Calls
 from nefia.net.channel import FrameKind
 from nefia.net.handshake import LocalIdentity, Welcome
 from nefia.net.interfaces import MeshContext, MeshEvents, PeerTarget
@@ -63,7 +64,8 @@ class Mesh:
             transport_timeout_seconds=transport_timeout_seconds,
         )
         self._links: dict[str, Link] = {}
-        self._acceptor = Acceptor(self._context, self._links)
+        self.calls = Calls(self._links, self.ask)
+        self._acceptor = Acceptor(self._context, self._links, self.calls)
         self._nursery: trio.Nursery | None = None
 
     async def run(
