@@ -254,13 +254,13 @@ def printable(text: str, most: int = MAX_SHOWN_CHARACTERS) -> str:
     return visible if len(visible) <= most else visible[:most] + "..."
 
 
-_CONTROLS = re.compile(r"[^\n\t\x20-\x7e\xa0-\u2027\u2030-\u2065\u2070-\U0010ffff]")
+CONTROLS = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u206f]")
 """Matches control characters other than line feed and tab, and text direction marks."""
 
 
 def without_controls(text: str) -> str:
-    """Replace control characters, so that remote text in a log cannot control a terminal."""
-    return text if text.isprintable() else _CONTROLS.sub("\N{REPLACEMENT CHARACTER}", text)
+    """Replace control characters, so that remote text cannot control a terminal."""
+    return text if text.isprintable() else CONTROLS.sub("\N{REPLACEMENT CHARACTER}", text)
 
 
 def quoted(text: str) -> str:

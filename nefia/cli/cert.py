@@ -14,8 +14,8 @@ import click
 from nefia.base.errors import Conflict, InvalidArgument, NotFound, TLSFailed
 from nefia.base.text import format_second, parse_node_id
 from nefia.cli.framework import Group, Setup, pass_setup
-from nefia.cli.options import duration, output_option
-from nefia.cli.output import STRUCTURED, line, note, show_fields
+from nefia.cli.options import duration
+from nefia.cli.output import line, note, show_data, show_fields
 from nefia.tls.keystore import (
     CA,
     CA_KEY,
@@ -228,12 +228,10 @@ def operator_key(setup: Setup, pin: str | None, replace: bool) -> None:
 
 @cert.command()
 @click.argument("files", nargs=-1, required=True, type=click.Path())
-@output_option
-def inspect(files: tuple[str, ...], form: str) -> None:
+def inspect(files: tuple[str, ...]) -> None:
     """Show certificates, and whether a node can use them."""
     shown = [each for file in files for each in _inspected(Path(file))]
-    if form in STRUCTURED:
-        STRUCTURED[form]({"certificates": shown})
+    if show_data({"certificates": shown}):
         return
     for number, fields in enumerate(shown):
         if number:

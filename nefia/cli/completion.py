@@ -13,6 +13,7 @@ import click
 from click.shell_completion import CompletionItem
 
 from nefia.base.errors import NefiaError
+from nefia.base.text import without_controls
 from nefia.cli.framework import Setup
 
 TIMEOUT_SECONDS = 0.5
@@ -32,9 +33,9 @@ def _from_daemon(
         try:
             found = names(setup.ask(action, timeout=TIMEOUT_SECONDS, **params))
             return [
-                CompletionItem(name, help=about)
+                CompletionItem(name, help=without_controls(about))
                 for name, about in found
-                if name.startswith(incomplete)
+                if name.startswith(incomplete) and name.isprintable()
             ]
         except NefiaError:
             return []

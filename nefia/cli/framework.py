@@ -167,11 +167,27 @@ def _global_options() -> list[click.Parameter]:
     ]
 
 
+def remember_form(context: click.Context, parameter: click.Parameter, value: str) -> str:
+    context.meta[output.FORM] = value
+    return value
+
+
 class NefiaCommand(click.Command):
-    """A command that also accepts the global options."""
+    """A command that also accepts the global options, and `-o` unless it declares that itself."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
+        taken = {name for each in self.params for name in each.opts}
+        if "-o" not in taken:
+            form = click.Option(
+                ["-o", "form"] if "--output" in taken else ["-o", "--output", "form"],
+                type=click.Choice(output.FORMATS),
+                default="table",
+                help="The output format.",
+                callback=remember_form,
+                expose_value=False,
+            )
+            self.params.append(form)
         self.params += _global_options()
 
 

@@ -17,7 +17,7 @@ from nefia.base.encodings import TYPOGRAPHIC_QUOTES, NotText, decode_text, invis
 from nefia.base.errors import InvalidArgument, TooLarge
 from nefia.base.text import parse_duration
 from nefia.cli import output
-from nefia.cli.framework import Json, Setup
+from nefia.cli.framework import Json, Setup, remember_form
 
 F = TypeVar("F", bound=Callable[..., Any])
 MAX_SHOWN_DIGITS = 40
@@ -114,7 +114,19 @@ output_option = click.option(
     type=click.Choice(output.FORMATS),
     default="table",
     help="The output format.",
+    callback=remember_form,
 )
+
+streaming = click.option(
+    "-o",
+    "--output",
+    type=click.Choice(["table", "json"]),
+    default="table",
+    help="Print each event as a line of text or of JSON.",
+    callback=remember_form,
+    expose_value=False,
+)
+"""`-o` for a command that runs until it is stopped."""
 
 # A follower forwards every write by itself, except membership changes, which need this flag. The
 # other commands accept it so that scripts that pass it keep working.
@@ -148,11 +160,6 @@ def changing(function: F) -> F:
         "applied only once.",
     )
     return forward_option(request_id(timeout_option(function)))
-
-
-def changing_state(function: F) -> F:
-    """Add the options of `changing`, and `form`."""
-    return output_option(changing(function))
 
 
 def argument_or_option(

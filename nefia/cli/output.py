@@ -1,4 +1,8 @@
-"""Prints results to stdout as tables, fields, JSON or YAML, and everything else to stderr."""
+"""Prints results to stdout as tables, fields, JSON or YAML, and everything else to stderr.
+
+All output of the commands passes `_write`. It replaces control characters, since most text has
+parts that a service, a peer or a user chose.
+"""
 
 from __future__ import annotations
 
@@ -9,11 +13,17 @@ import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from types import TracebackType
-from typing import Any, TextIO
+from typing import TextIO
+
+import click
 
 from nefia.base.errors import Changed, NefiaError
+from nefia.base.text import without_controls
+from nefia.cli.formats import to_json, to_yaml
 
 FORMATS = ("table", "wide", "json", "yaml")
+FORM = "nefia.form"
+"""The key under which click's context holds the value of `-o`."""
 MAX_CELL_WIDTH = 60
 """Tables truncate longer values. `-o json` shows them in full."""
 FRAMES = "|/-\\"
@@ -22,12 +32,14 @@ FRAMES_PER_POLL = 5
 SPINNER_JOIN_SECONDS = 5.0
 """How long a finished `Spinner` waits for a progress query that is still running."""
 
+_RED, _GREEN, _YELLOW = "\x1b[31m", "\x1b[32m", "\x1b[33m"
+_RESET, _CLEAR_LINE = "\x1b[0m", "\r\x1b[K"
 _COLOURS = {
-    "Leader": "32",
-    "Candidate": "33",
-    "Unreachable": "31",
-    "Removed": "31",
-    "dead": "31",
+    "Leader": _GREEN,
+    "Candidate": _YELLOW,
+    "Unreachable": _RED,
+    "Removed": _RED,
+    "dead": _RED,
 }
 _CHANGED: dict[Changed, str] = {
     False: "Nothing was changed.",
@@ -88,7 +100,9 @@ def show_error(error: NefiaError) -> None:
     """Print the error's code and message, whether anything changed, and the next step."""
     mistakes = error.details.get("mistakes")
     what = "\n  " + error.message.replace("\n", "\n  ") if mistakes else _sentence(error.message)
-    note(f"{_coloured('error:', '31', sys.stderr)} {error.code}: {what}")
+    _flush()
+    _write(sys.stderr, "error:", _RED)
+    note(f" {error.code}: {what}")
     request_id = error.details.get("request_id")
     if error.changed == "unknown" and request_id:
         step = f"to repeat it safely, add --request-id {request_id}"
@@ -102,35 +116,78 @@ def show_error(error: NefiaError) -> None:
 
 def note(text: str) -> None:
     """Print to stderr, after any pending output, in case both streams go to one pipe."""
-    with suppress(OSError):  # The note may be about a broken stdout.
+    _flush()
+    _write(sys.stderr, text + "\n")
+
+
+def line(text: str, *, flush: bool = False) -> None:
+    """Print text for a person: to stdout, or to stderr if stdout is reserved for data."""
+    _write(_text_stream(), text + "\n")
+    if flush:
         sys.stdout.flush()
-    _write(text + "\n", sys.stderr)
 
 
-def line(text: str) -> None:
-    _write(text + "\n", sys.stdout)
+def form() -> str:
+    """Return the output format of the running command."""
+    context = click.get_current_context(silent=True)
+    return str(context.meta.get(FORM, "table")) if context else "table"
 
 
-def show_json(value: object) -> None:
-    line(to_json(value, indent=2))
+def is_data() -> bool:
+    return form() in ("json", "yaml")
 
 
-def show_yaml(value: object) -> None:
-    from ruamel.yaml import YAML
+def show_data(result: object) -> bool:
+    """Print `result` if JSON or YAML was asked for, and return whether it was."""
+    if is_data():
+        value = _builtins(result)
+        is_json = form() == "json"
+        write_data(to_json(value, _encoding(), 2) if is_json else to_yaml(value, _encoding()))
+    return is_data()
 
-    yaml = YAML()
-    yaml.default_flow_style = False
-    yaml.dump(value, sys.stdout)
+
+def show(result: object, *summary: str) -> None:
+    """Print `result` as JSON or YAML, or else the lines of `summary`."""
+    if not show_data(result):
+        for text in summary:
+            line(text)
 
 
-STRUCTURED: dict[str, Callable[[object], None]] = {"json": show_json, "yaml": show_yaml}
+def show_event(event: object, text: str) -> None:
+    """Print one event of a stream at once: as a line of JSON, or else as `text`."""
+    write_data(json_line(event) if is_data() else text)
+    sys.stdout.flush()
+
+
+def json_line(value: object) -> str:
+    return to_json(_builtins(value), _encoding())
+
+
+def write_data(text: str, end: str = "\n") -> None:
+    _write(sys.stdout, text + end)
+
+
+def _builtins(value: object) -> object:
+    import msgspec
+
+    return msgspec.to_builtins(value)
+
+
+STRUCTURED: dict[str, Callable[[object], object]] = {"json": show_data, "yaml": show_data}
+
+
+def show_qr_code(text: str) -> None:
+    """Raises ValueError if `text` is too long. The code is drawn with escape sequences."""
+    import segno
+
+    segno.make_qr(text, error="L").terminal(_text_stream(), compact=_encoding() == "utf-8")
 
 
 def show_fields(fields: Mapping[str, object], narrowest: int = 0) -> None:
     """Print one `Label:  value` a line, with the values aligned."""
     width = max([narrowest, *(len(label) + 3 for label in fields)])
     for label, value in fields.items():
-        line(f"{label + ':':<{width}}{_painted(label, cell(value), 0)}".rstrip())
+        _show_row(("", label), (label + ":", cell(value)), (width - 1, 0))
 
 
 def show_table(
@@ -144,37 +201,24 @@ def show_table(
     for column, least in enumerate(narrowest):
         widths[column] = max(widths[column], least)
     for row in (list(headers), *cells):
-        padded = zip(headers, row, widths, strict=True)
-        line(" ".join(_painted(*column) for column in padded).rstrip())
+        _show_row(headers, row, widths)
 
 
-def _painted(header: str, text: str, width: int) -> str:
-    colour = _COLOURS.get(text) if header.lower() == "state" else None
-    return _coloured(f"{text:<{width}}", colour, sys.stdout)
+def _show_row(headers: Sequence[str], row: Sequence[str], widths: Sequence[int]) -> None:
+    stream, gap = _text_stream(), 0
+    for header, text, width in zip(headers, row, widths, strict=True):
+        if text:  # No line ends with spaces.
+            _write(stream, " " * gap)
+            _write(stream, text, _COLOURS.get(text, "") if header.lower() == "state" else "")
+            gap = 0
+        gap += max(width - len(text), 0) + 1
+    _write(stream, "\n")
 
 
 def show_objects(rows: Iterable[Mapping[str, object]], keys: Sequence[str]) -> None:
     """Print objects as a table. Empty values appear as `-`, and long ones are truncated."""
     headers = [header_of(key) for key in keys]
     show_table(headers, ([shortened(row.get(key)) for key in keys] for row in rows))
-
-
-def to_json(value: object, indent: int | None = None) -> str:
-    """Return JSON text, with non-ASCII characters escaped only if stdout cannot encode them."""
-    text = json.dumps(value, indent=indent, ensure_ascii=False)
-    try:
-        text.encode(sys.stdout.encoding or "ascii")
-    except UnicodeEncodeError:
-        return json.dumps(value, indent=indent)
-    return text
-
-
-def show_changed(result: Mapping[str, Any], form: str, summary: str) -> None:
-    """Print the result of a write: in full for JSON and YAML, and otherwise as `summary`."""
-    if form in STRUCTURED:
-        STRUCTURED[form](result)
-    else:
-        line(summary)
 
 
 def cell(value: object) -> str:
@@ -189,7 +233,7 @@ def cell(value: object) -> str:
         case str():
             return value if value.isprintable() else json.dumps(value)
         case dict() | list():
-            return json.dumps(value, ensure_ascii=False)
+            return json_line(value)
     return str(value)
 
 
@@ -222,15 +266,24 @@ def _sentence(text: str, *, capital: bool = False) -> str:
     return text if not text or text[-1] in ".?!" else text + "."
 
 
-def _coloured(text: str, colour: str | None, stream: TextIO) -> str:
-    if colour is None or os.environ.get("NO_COLOR") or not stream.isatty():
-        return text
-    return f"\x1b[{colour}m{text}\x1b[0m"
+def _text_stream() -> TextIO:
+    return sys.stderr if is_data() else sys.stdout
 
 
-def _write(text: str, stream: TextIO) -> None:
+def _encoding() -> str:
+    return (sys.stdout.encoding or "ascii").lower()
+
+
+def _flush() -> None:
+    with suppress(OSError):  # What follows may be about a broken stdout.
+        sys.stdout.flush()
+
+
+def _write(stream: TextIO, text: str, colour: str = "") -> None:
     encoding = stream.encoding or "ascii"
-    stream.write(text.encode(encoding, "backslashreplace").decode(encoding))
+    text = without_controls(text).encode(encoding, "backslashreplace").decode(encoding)
+    is_coloured = colour and stream.isatty() and not os.environ.get("NO_COLOR")
+    stream.write(colour + text + _RESET if is_coloured else text)
 
 
 class Spinner:
@@ -269,8 +322,9 @@ class Spinner:
                     detail = f": {self._look()}"
                 except NefiaError:
                     detail = ""
-            sys.stderr.write(f"\r\x1b[K{FRAMES[frame % len(FRAMES)]} {self._what}{detail}")
+            sys.stderr.write(_CLEAR_LINE)
+            _write(sys.stderr, f"{FRAMES[frame % len(FRAMES)]} {self._what}{detail}")
             sys.stderr.flush()
             frame += 1
-        sys.stderr.write("\r\x1b[K")
+        sys.stderr.write(_CLEAR_LINE)
         sys.stderr.flush()

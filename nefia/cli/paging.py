@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import json
 import sys
 from collections.abc import Iterator, Sequence
 from typing import Any
 
 from nefia.cli.framework import Setup
-from nefia.cli.output import STRUCTURED, line, note, show_objects, to_json
+from nefia.cli.output import json_line, note, show_data, show_objects, write_data
 
 PAGE_RECORDS = 500
 """The page size when all records are wanted."""
@@ -32,23 +31,22 @@ def show_list(
     """
     if form != "json":
         result = setup.read(action, limit=limit, cursor=cursor, **params)
-        if form in STRUCTURED:
-            STRUCTURED[form](result)
+        if show_data(result):
             return
         narrow, wide = columns
         show_objects(result[name], wide if form == "wide" else narrow)
         if result["cursor"]:
             note(f"There are more: add --cursor {result['cursor']}")
         return
-    line(f'{{"{name}": [')
-    separator = ""
+    opening, separator = f'{{"{name}": [\n', ""
     for page in pages(setup, action, name, limit, cursor, params):
+        write_data(opening, end="")  # An error before the first page leaves stdout empty.
         for record in page[name]:
-            sys.stdout.write(separator + to_json(record))
+            write_data(separator + json_line(record), end="")
             separator = ",\n"
         sys.stdout.flush()
-        cursor = page["cursor"]
-    line(f'\n], "cursor": {json.dumps(cursor)}}}')
+        opening, cursor = "", page["cursor"]
+    write_data(f'{opening}\n], "cursor": {json_line(cursor)}}}')
 
 
 def pages(

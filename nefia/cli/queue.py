@@ -20,17 +20,17 @@ from nefia.cli.framework import Group, Json, Setup, new_request_id, pass_setup
 from nefia.cli.options import (
     F,
     argument_or_option,
-    changing_state,
+    changing,
     json_value,
     parse_json,
     reading_state,
 )
 from nefia.cli.output import (
-    STRUCTURED,
     label_of,
     line,
     note,
-    show_changed,
+    show,
+    show_data,
     show_fields,
     show_objects,
 )
@@ -70,10 +70,10 @@ def queue() -> None:
     """Push, claim and manage tasks in the replicated queue."""
 
 
-def _show_state(result: dict[str, Any], form: str) -> None:
+def _show_state(result: dict[str, Any]) -> None:
     task = result["task"]
     when = f", not before {task['run_at']}" if task["state"] == "pending" else ""
-    show_changed(result, form, f"Task {task['id']} is {task['state']}{when}.")
+    show(result, f"Task {task['id']} is {task['state']}{when}.")
 
 
 def _show_fields(task: dict[str, Any]) -> None:
@@ -99,9 +99,9 @@ def _show_fields(task: dict[str, Any]) -> None:
 )
 @click.option("--key", help="A deduplication key: a second push with it changes nothing.")
 @click.option("--max-attempts", type=int, help="The task is dead after this many attempts.")
-@changing_state
+@changing
 @pass_setup
-def push(setup: Setup, /, form: str, batch: Json | None, **params: Any) -> None:
+def push(setup: Setup, /, batch: Json | None, **params: Any) -> None:
     """Add a task and print its id.
 
     PAYLOAD is JSON, or - to read it from stdin.
@@ -110,12 +110,12 @@ def push(setup: Setup, /, form: str, batch: Json | None, **params: Any) -> None:
         raise click.UsageError("Give either a PAYLOAD or a --batch of tasks.")
     result = setup.change("queue_push", tasks=batch, **params)
     if batch is not None:
-        show_changed(result, form, "\n".join(task["id"] for task in result["tasks"]))
+        show(result, "\n".join(task["id"] for task in result["tasks"]))
         return
     task = result["task"]
     if not result["changed"]:
         note(f"Task {task['id']} has this key already; nothing was changed.")
-    show_changed(result, form, task["id"])
+    show(result, task["id"])
 
 
 @queue.command()
@@ -139,12 +139,11 @@ def push(setup: Setup, /, form: str, batch: Json | None, **params: Any) -> None:
 @click.option("--lease", metavar="DURATION", help="How long the lease lasts. By default, 30s.")
 @click.option("--wait", metavar="DURATION", help="How long to wait for a task to become ready.")
 @click.option("--limit", type=int, help="Claim up to this many tasks at once.")
-@changing_state
+@changing
 @pass_setup
 def claim(
     setup: Setup,
     /,
-    form: str,
     worker: str | None,
     wait: str | None,
     timeout: float | None,
@@ -158,8 +157,7 @@ def claim(
         timeout = DEFAULT_TIMEOUT_SECONDS + _seconds("--wait", wait)
     worker = worker or f"{socket.gethostname()}:{os.getppid()}"
     result = setup.change("queue_claim", worker=worker, wait=wait, timeout=timeout, **params)
-    if form in STRUCTURED:
-        STRUCTURED[form](result)
+    if show_data(result):
         return
     tasks = result["tasks"] if "tasks" in result else [result["task"]] if result["task"] else []
     if not tasks:
@@ -185,13 +183,13 @@ def _token(function: Any) -> Any:
 @click.argument("id", shell_complete=task_ids("leased"))
 @_token
 @click.option("--lease", metavar="DURATION", help="How long the lease lasts from now.")
-@changing_state
+@changing
 @pass_setup
-def extend(setup: Setup, /, form: str, **params: Any) -> None:
+def extend(setup: Setup, /, **params: Any) -> None:
     """Extend the lease on a task."""
     result = setup.change("queue_extend", **params)
     task = result["task"]
-    show_changed(result, form, f"Task {task['id']} is leased until {task['lease_expires_at']}.")
+    show(result, f"Task {task['id']} is leased until {task['lease_expires_at']}.")
 
 
 @queue.command()
@@ -210,9 +208,9 @@ def extend(setup: Setup, /, form: str, **params: Any) -> None:
     help="Read the result from a file, or - for stdin. Output that is not JSON, or is too "
     "large, is stored as a string and truncated if needed.",
 )
-@changing_state
+@changing
 @pass_setup
-def ack(setup: Setup, /, form: str, result_from: BinaryIO | None, **params: Any) -> None:
+def ack(setup: Setup, /, result_from: BinaryIO | None, **params: Any) -> None:
     """Mark a task as done."""
     if result_from is not None:
         if params.pop("result") is not None:
@@ -221,11 +219,11 @@ def ack(setup: Setup, /, form: str, result_from: BinaryIO | None, **params: Any)
         # Let the daemon decide whether it accepts this as JSON. A refusal changes nothing.
         with suppress(InvalidArgument, TooLarge):
             result = parse_json("result", output or "null")
-            _show_state(setup.change("queue_ack", result=result, **params), form)
+            _show_state(setup.change("queue_ack", result=result, **params))
             return
         is_cut = len(output) > MAX_QUOTED_CHARACTERS
         params["result"] = output[:MAX_QUOTED_CHARACTERS] + (" [cut]" if is_cut else "")
-    _show_state(setup.change("queue_ack", **params), form)
+    _show_state(setup.change("queue_ack", **params))
 
 
 @queue.command()
@@ -237,14 +235,14 @@ def ack(setup: Setup, /, form: str, result_from: BinaryIO | None, **params: Any)
     metavar="DURATION",
     help="The delay before the next attempt. By default, 10s at first, then minutes.",
 )
-@changing_state
+@changing
 @pass_setup
-def fail(setup: Setup, /, form: str, **params: Any) -> None:
+def fail(setup: Setup, /, **params: Any) -> None:
     """Mark an attempt as failed.
 
     The task is retried later, or is dead if this was its last attempt.
     """
-    _show_state(setup.change("queue_fail", **params), form)
+    _show_state(setup.change("queue_fail", **params))
 
 
 def _one_or_all(*states: str) -> Callable[[F], F]:
@@ -267,11 +265,11 @@ def _one_or_all(*states: str) -> Callable[[F], F]:
     return decorate
 
 
-def _change_one_or_all(setup: Setup, action: str, done: str, form: str, **params: Any) -> None:
+def _change_one_or_all(setup: Setup, action: str, done: str, **params: Any) -> None:
     """Apply `action` to the selected tasks. `done` is its participle, such as "cancelled"."""
     which = {name: params.pop(name) for name in ("state", "queue", "host", "dry_run")}
     if params["id"] is not None and not any(which.values()):
-        _show_state(setup.change(action, **params), form)
+        _show_state(setup.change(action, **params))
         return
     if params["id"] is not None or which["state"] is None:
         raise click.UsageError("Give either the ID of one task, or --state for all in that state.")
@@ -282,7 +280,7 @@ def _change_one_or_all(setup: Setup, action: str, done: str, form: str, **params
     if affected < matched and not which["dry_run"]:
         summary += f", and {matched - affected} not, since other tasks have their keys now"
     counts = {"matched": matched, "affected": affected}
-    show_changed(counts, form, f"{which['state'].capitalize()} tasks: {summary}.")
+    show(counts, f"{which['state'].capitalize()} tasks: {summary}.")
 
 
 def _change_in_batches(
@@ -311,7 +309,7 @@ def _change_in_batches(
 
 @queue.command()
 @_one_or_all("pending", "leased")
-@changing_state
+@changing
 @pass_setup
 def cancel(setup: Setup, /, **params: Any) -> None:
     """Cancel a task, or all tasks in a state."""
@@ -320,23 +318,21 @@ def cancel(setup: Setup, /, **params: Any) -> None:
 
 @queue.command()
 @_one_or_all("dead", "cancelled")
-@changing_state
+@changing
 @pass_setup
 def retry(setup: Setup, /, **params: Any) -> None:
     """Requeue a dead or cancelled task, or all of them."""
     _change_one_or_all(setup, "queue_retry", "retried", **params)
 
 
-@queue.command()
+@queue.command("show")
 @click.argument("id", shell_complete=task_ids())
 @reading_state
 @pass_setup
-def show(setup: Setup, /, form: str, **params: Any) -> None:
+def show_one(setup: Setup, /, form: str, **params: Any) -> None:
     """Show one task."""
     result = setup.read("queue_get", **params)
-    if form in STRUCTURED:
-        STRUCTURED[form](result)
-    else:
+    if not show_data(result):
         _show_fields(result["task"])
 
 
@@ -375,8 +371,7 @@ def stats(setup: Setup, /, form: str, **params: Any) -> None:
         result = setup.read("queue_stats", cursor=result["cursor"], **params)
         queues |= result["queues"]
     result["queues"] = queues
-    if form in STRUCTURED:
-        STRUCTURED[form](result)
+    if show_data(result):
         return
     rows = [
         {"queue": name} | counts | {f"{what}/min": rate for what, rate in per_minute.items()}
@@ -388,12 +383,12 @@ def stats(setup: Setup, /, form: str, **params: Any) -> None:
 
 @queue.command()
 @click.argument("ids", metavar="ID...", nargs=-1, required=True, shell_complete=task_ids())
-@changing_state
+@changing
 @pass_setup
-def remove(setup: Setup, /, form: str, ids: tuple[str, ...], **params: Any) -> None:
+def remove(setup: Setup, /, ids: tuple[str, ...], **params: Any) -> None:
     """Delete tasks permanently.
 
     If one of them is leased, none is deleted.
     """
     result = setup.change("queue_remove", ids=list(ids), **params)
-    show_changed(result, form, "The tasks are removed.")
+    show(result, "The tasks are removed.")

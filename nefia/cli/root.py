@@ -8,7 +8,8 @@ import click
 
 from nefia import __version__
 from nefia.cli.framework import Root, Setup, pass_setup
-from nefia.cli.output import line
+from nefia.cli.options import streaming
+from nefia.cli.output import is_data, show
 
 MAX_DEV_NODES = 9
 
@@ -45,12 +46,14 @@ def root() -> None:
 
 
 @root.command()
+@streaming
 @pass_setup
 def daemon(setup: Setup) -> int:
-    """Run this node's daemon in the foreground."""
+    """Run this node's daemon in the foreground. It logs to stderr."""
     from nefia.config import require_config
     from nefia.daemon.startup import finish_push, import_libraries
 
+    _choose_log_format()
     import_libraries()
     finish_push(require_config(setup.config, os.environ))
     config = setup.load()
@@ -60,6 +63,7 @@ def daemon(setup: Setup) -> int:
 
 
 @root.command(cls=click.Command, hidden=True)
+@streaming
 @pass_setup
 def guard(setup: Setup) -> None:
     """Run the guard, which enforces the lease. nefia-guard.service calls this.
@@ -68,7 +72,14 @@ def guard(setup: Setup) -> None:
     """
     from nefia.cli.guard import become_guard
 
+    _choose_log_format()
     become_guard(setup)
+
+
+def _choose_log_format() -> None:
+    """Make `-o json` mean NEFIA_LOG=json, which a guard inherits."""
+    if is_data():
+        os.environ["NEFIA_LOG"] = "json"
 
 
 @root.command()
@@ -86,6 +97,7 @@ def guard(setup: Setup) -> None:
     help="Keep the cluster in this directory. By default it is temporary.",
 )
 @click.option("--tls", is_flag=True, help="Use mTLS between the nodes of a new cluster.")
+@streaming
 def dev(nodes: int, directory: str | None, tls: bool) -> int:
     """Run a demo cluster on this machine and watch a failover.
 
@@ -102,7 +114,8 @@ def version() -> None:
     """Print the version and the build id."""
     from nefia.base.build import build_id
 
-    line(f"nefia {__version__} (build {build_id()})")
+    build = build_id()
+    show({"version": __version__, "build": build}, f"nefia {__version__} (build {build})")
 
 
 @root.command()
@@ -121,4 +134,5 @@ def completion(context: click.Context, shell: str) -> None:
     # click's script for fish would cut a description at its first comma.
     source = source.replace('string split ","', 'string split --max 1 ","')
     # click's script for zsh detects autoloading only at the first Tab, so the second would fail.
-    line(source.replace("$zsh_eval_context[-1] == loadautofunc", "$funcstack[1] == _nefia"))
+    source = source.replace("$zsh_eval_context[-1] == loadautofunc", "$funcstack[1] == _nefia")
+    show({"shell": shell, "script": source}, source)

@@ -10,7 +10,7 @@ from nefia.base.text import format_duration, without_controls
 from nefia.cli.completion import service_names
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.options import argument_or_option, changing, reading_state
-from nefia.cli.output import STRUCTURED, line, show_table
+from nefia.cli.output import line, show_data, show_table
 
 _NAME = argument_or_option("name", "The service's name.", complete=service_names)
 
@@ -29,8 +29,7 @@ def list_(setup: Setup, form: str, timeout: float | None, consistency: str | Non
     -o wide adds the mechanisms that fence each service.
     """
     result = setup.read("service_list", timeout=timeout, consistency=consistency)
-    if form in STRUCTURED:
-        STRUCTURED[form](result)
+    if show_data(result):
         return
     headers = ["NAME", "KIND", "STATE", "NODE", "SINCE", "TERM", "FAILURES", "ERROR"]
     rows = [_row(each, result["node_id"]) for each in result["services"]]

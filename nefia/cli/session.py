@@ -7,8 +7,8 @@ from typing import Any
 import click
 
 from nefia.cli.framework import Group, Setup, pass_setup
-from nefia.cli.options import changing_state, reading_state
-from nefia.cli.output import STRUCTURED, label_of, show_changed, show_fields
+from nefia.cli.options import changing, reading_state
+from nefia.cli.output import label_of, show, show_data, show_fields
 from nefia.cli.paging import show_list
 
 LIST_COLUMNS = ("id", "host", "user", "cwd", "last_used_at", "expires_at")
@@ -50,24 +50,22 @@ labels_option = click.option(
 @click.option("--user", help="The user who is logged in.")
 @click.option("--shell", help="The session's shell.")
 @labels_option
-@changing_state
+@changing
 @pass_setup
-def open_session(setup: Setup, /, form: str, **params: Any) -> None:
+def open_session(setup: Setup, /, **params: Any) -> None:
     """Open a session and print its id."""
     result = setup.change("session_open", **params)
-    show_changed(result, form, result["session"]["id"])
+    show(result, result["session"]["id"])
 
 
-@session.command()
+@session.command("show")
 @click.argument("id")
 @reading_state
 @pass_setup
-def show(setup: Setup, /, form: str, **params: Any) -> None:
+def show_one(setup: Setup, /, form: str, **params: Any) -> None:
     """Show one session."""
     result = setup.read("session_get", **params)
-    if form in STRUCTURED:
-        STRUCTURED[form](result)
-    else:
+    if not show_data(result):
         show_fields({label_of(key): value for key, value in result["session"].items()})
 
 
@@ -89,33 +87,33 @@ def list_sessions(setup: Setup, /, form: str, **params: Any) -> None:
 @click.argument("id")
 @click.option("--cwd", help="The session's working directory.")
 @labels_option
-@changing_state
+@changing
 @pass_setup
-def update(setup: Setup, /, form: str, **params: Any) -> None:
+def update(setup: Setup, /, **params: Any) -> None:
     """Change a session's working directory or labels.
 
     The given labels replace all previous ones.
     """
     result = setup.change("session_update", **params)
-    show_changed(result, form, f"{result['session']['id']} is updated.")
+    show(result, f"{result['session']['id']} is updated.")
 
 
 @session.command()
 @click.argument("id")
-@changing_state
+@changing
 @pass_setup
-def touch(setup: Setup, /, form: str, **params: Any) -> None:
+def touch(setup: Setup, /, **params: Any) -> None:
     """Reset a session's idle timeout."""
     result = setup.change("session_touch", **params)
     until = result["session"]["expires_at"]
-    show_changed(result, form, f"{result['session']['id']} is kept until {until}.")
+    show(result, f"{result['session']['id']} is kept until {until}.")
 
 
 @session.command()
 @click.argument("id")
-@changing_state
+@changing
 @pass_setup
-def close(setup: Setup, /, form: str, **params: Any) -> None:
+def close(setup: Setup, /, **params: Any) -> None:
     """Close a session."""
     result = setup.change("session_close", **params)
-    show_changed(result, form, f"{result['session']['id']} is closed.")
+    show(result, f"{result['session']['id']} is closed.")

@@ -22,8 +22,8 @@ from nefia.base.errors import (
 )
 from nefia.base.text import format_duration
 from nefia.cli.framework import Group, NefiaCommand, Setup, pass_setup
-from nefia.cli.options import forward_option, output_option, timeout_option
-from nefia.cli.output import STRUCTURED, label_of, line, note, show_fields, show_table
+from nefia.cli.options import forward_option, timeout_option
+from nefia.cli.output import label_of, line, note, show_data, show_fields, show_table
 from nefia.cli.paging import pages
 
 if TYPE_CHECKING:
@@ -53,10 +53,9 @@ def snapshot() -> None:
 
 @snapshot.command()
 @_FILE
-@output_option
 @timeout_option
 @pass_setup
-def save(setup: Setup, file: Path, form: str, timeout: float | None) -> None:
+def save(setup: Setup, file: Path, timeout: float | None) -> None:
     """Back up the replicated state to FILE, and verify it.
 
     The backup has the state that this node has applied. If no daemon is running, it is the newest
@@ -66,8 +65,7 @@ def save(setup: Setup, file: Path, form: str, timeout: float | None) -> None:
 
     source, saved_ms = current_snapshot(setup, setup.load().data_dir, timeout)
     summary = write(source, file, saved_ms)
-    if form in STRUCTURED:
-        STRUCTURED[form](described(summary))
+    if show_data(described(summary)):
         return
     info = summary.info
     records = sum(each.count for each in info.kinds)
@@ -128,14 +126,12 @@ def _leaders_last_index(setup: Setup, timeout: float | None) -> int:
 
 @snapshot.command()
 @_FILE
-@output_option
-def inspect(file: Path, form: str) -> None:
+def inspect(file: Path) -> None:
     """Verify the backup in FILE, and show what it holds."""
     from nefia.storage.snapshot.backup import summarize
 
     shown = described(summarize(file))
-    if form in STRUCTURED:
-        STRUCTURED[form](shown)
+    if show_data(shown):
         return
     kinds = shown.pop("kinds")
     show_fields({label_of(key): _text(value) for key, value in shown.items()})
@@ -316,13 +312,10 @@ def described(summary: Summary) -> dict[str, Any]:
 
 
 @click.command(cls=NefiaCommand, name="snapshot")
-@output_option
 @timeout_option
 @pass_setup
-def take(setup: Setup, form: str, timeout: float | None) -> None:
+def take(setup: Setup, timeout: float | None) -> None:
     """Take a snapshot on this node, and compact its log."""
     taken = setup.ask("snapshot", timeout=timeout or SNAPSHOT_TIMEOUT_SECONDS)
-    if form in STRUCTURED:
-        STRUCTURED[form](taken)
-    else:
+    if not show_data(taken):
         line(f"Snapshot {taken['term']}-{taken['index']} is taken: {taken['bytes']} bytes.")

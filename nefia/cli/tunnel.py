@@ -35,8 +35,8 @@ from nefia.base.errors import (
 from nefia.base.text import MAX_PEER_NAME_CHARACTERS
 from nefia.cli.completion import peer_names, service_names
 from nefia.cli.framework import REQUEST_ID_BYTES, Group, Setup, pass_setup
-from nefia.cli.options import F, changing_state, reading_state, timeout_option
-from nefia.cli.output import STRUCTURED, line, note, show_changed, show_objects
+from nefia.cli.options import F, changing, reading_state, timeout_option
+from nefia.cli.output import line, note, show, show_data, show_objects, show_qr_code
 from nefia.cli.tunnel_init import init
 
 if TYPE_CHECKING:
@@ -313,31 +313,27 @@ def _client_config(
 
 
 def _show_code(text: str) -> None:
-    import segno
-
     try:
-        code = segno.make_qr(text, error="L")
+        show_qr_code(text)
     except ValueError:
         note("The configuration is too long for a QR code.")
         line(text)
-    else:
-        code.terminal(compact=(sys.stdout.encoding or "").lower() == "utf-8")
 
 
 @tunnel.command()
 @click.argument("name", shell_complete=peer_names)
 @_SERVICE
 @click.option("--force", is_flag=True, help="Revoke even a key that the leader does not know.")
-@changing_state
+@changing
 @pass_setup
-def remove(setup: Setup, /, form: str, **params: Any) -> None:
+def remove(setup: Setup, /, **params: Any) -> None:
     """Remove a peer and revoke its key permanently, even if the tunnel's file lists it.
 
     NAME is the peer's name or public key.
     """
     result = setup.change("tunnel_remove", **params)
     done = "is removed" if result["changed"] else "was removed already"
-    show_changed(result, form, f"{result['peer']['name']} {done}. Its key is revoked permanently.")
+    show(result, f"{result['peer']['name']} {done}. Its key is revoked permanently.")
     if not result["in_effect"]:
         note(NOT_IN_EFFECT)
 
@@ -345,29 +341,29 @@ def remove(setup: Setup, /, form: str, **params: Any) -> None:
 @tunnel.command()
 @click.argument("name", shell_complete=peer_names)
 @_SERVICE
-@changing_state
+@changing
 @pass_setup
-def disable(setup: Setup, /, form: str, **params: Any) -> None:
+def disable(setup: Setup, /, **params: Any) -> None:
     """Block a peer until it is enabled. It keeps its key and its addresses."""
-    _show_switched(setup.change("tunnel_disable", **params), form, "disabled")
+    _show_switched(setup.change("tunnel_disable", **params), "disabled")
 
 
 @tunnel.command()
 @click.argument("name", shell_complete=peer_names)
 @_SERVICE
-@changing_state
+@changing
 @pass_setup
-def enable(setup: Setup, /, form: str, **params: Any) -> None:
+def enable(setup: Setup, /, **params: Any) -> None:
     """Admit a disabled peer again."""
     result = setup.change("tunnel_enable", **params)
-    _show_switched(result, form, "enabled")
+    _show_switched(result, "enabled")
     if result["peer"]["state"] == "expired":
         note("The peer has expired. To renew it, add it again with its name and --public-key.")
 
 
-def _show_switched(result: dict[str, Any], form: str, state: str) -> None:
+def _show_switched(result: dict[str, Any], state: str) -> None:
     done = f"is {state}" if result["changed"] else f"was {state} already"
-    show_changed(result, form, f"{result['peer']['name']} {done}.")
+    show(result, f"{result['peer']['name']} {done}.")
     if not result["in_effect"]:
         note(NOT_IN_EFFECT)
 
@@ -380,8 +376,7 @@ def _show_switched(result: dict[str, Any], form: str, state: str) -> None:
 def list_peers(setup: Setup, /, form: str, **params: Any) -> None:
     """Show the peers, where and when each was last seen, and its traffic through this hub."""
     result = _all_peers(setup, **params)
-    if form in STRUCTURED:
-        STRUCTURED[form](result)
+    if show_data(result):
         return
     show_objects(map(_row, result["peers"]), WIDE_COLUMNS if form == "wide" else COLUMNS)
     if not result["hub"]["up"]:

@@ -1,0 +1,76 @@
+"""Writes JSON and YAML that keep every value exactly, and that cannot control a terminal."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+
+from nefia.base.text import CONTROLS
+
+MAX_IMPLICIT_KEY_CHARACTERS = 1000
+"""YAML requires `? ` before a key of more than 1024 characters."""
+
+_PLAIN = re.compile(
+    r"(?!(?:y|n|yes|no|on|off|true|false|null|e[-0-9]+)\Z)[a-z/][\w./@-]*", re.ASCII | re.IGNORECASE
+)
+"""Text that YAML 1.1 and 1.2 both read as text. Numbers, times and dates never begin like this,
+except that some readers take a bare exponent for a number."""
+
+
+def to_json(value: object, encoding: str, indent: int | None = None) -> str:
+    """Return JSON text. Characters are escaped only if they are controls, or `encoding` fails."""
+    text = json.dumps(value, indent=indent, ensure_ascii=False)
+    if not _can_encode(text, encoding):
+        return json.dumps(value, indent=indent)
+    return CONTROLS.sub(lambda control: f"\\u{ord(control[0]):04x}", text)
+
+
+def to_yaml(value: object, encoding: str) -> str:
+    """Return a JSON value as YAML in block style.
+
+    A YAML library writes for one version, whose plain `NO` or `12:30` the other reads as a boolean
+    or a number. Ansible reads 1.1, and most other tools 1.2.
+    """
+    return "\n".join(_lines(value, encoding))
+
+
+def _lines(value: object, encoding: str) -> Iterator[str]:
+    if isinstance(value, dict) and value:
+        for key, each in value.items():
+            name = _scalar(key, encoding)
+            if len(name) > MAX_IMPLICIT_KEY_CHARACTERS:
+                yield f"? {name}"
+                name = ""
+            if isinstance(each, dict | list | tuple) and each:
+                yield f"{name}:"
+                indent = "  " if isinstance(each, dict) else ""
+                yield from (indent + line for line in _lines(each, encoding))
+            else:
+                yield f"{name}: {_scalar(each, encoding)}"
+    elif isinstance(value, list | tuple) and value:
+        for each in value:
+            for number, line in enumerate(_lines(each, encoding)):
+                yield ("  " if number else "- ") + line
+    else:
+        yield _scalar(value, encoding)
+
+
+def _scalar(value: object, encoding: str) -> str:
+    if not isinstance(value, str):
+        return re.sub(r"^(-?[0-9]+)e", r"\1.0e", json.dumps(value))  # A 1.1 float needs its dot.
+    if _PLAIN.fullmatch(value):
+        return value
+    text = value.replace("\\", "\\\\").replace('"', '\\"')
+    if not (text.isprintable() and _can_encode(text, encoding)):
+        # Python's escapes are YAML's too. JSON's surrogate pairs are not.
+        text = value.encode("unicode_escape").decode().replace('"', '\\"')
+    return f'"{text}"'
+
+
+def _can_encode(text: str, encoding: str) -> bool:
+    try:
+        text.encode(encoding)
+    except UnicodeEncodeError:
+        return False
+    return True
