@@ -51,10 +51,9 @@ def root() -> None:
 def daemon(setup: Setup) -> int:
     """Run this node's daemon in the foreground. It logs to stderr."""
     from nefia.config import require_config
-    from nefia.daemon.startup import finish_push, import_libraries
+    from nefia.daemon.startup import finish_push
 
     _choose_log_format()
-    import_libraries()
     finish_push(require_config(setup.config, os.environ))
     config = setup.load()
     from nefia.daemon.main import start
