@@ -23,7 +23,7 @@ from pathlib import Path
 import msgspec
 
 from nefia.base.errors import EXIT_FAILED, EXIT_USAGE
-from nefia.base.footprint import forget_generated_source, freeze_objects
+from nefia.base.footprint import freeze_objects
 from nefia.base.system import notify_manager
 from nefia.config import ServiceConfig
 from nefia.guard.identity import note_clean_exit
@@ -214,7 +214,6 @@ def _listen(path: Path) -> socket.socket:
 def _make_responsive(log: GuardLog) -> None:
     """Lock the memory and raise the priority. Without privileges the guard runs, but may be
     late."""
-    forget_generated_source()
     freeze_objects()
     for what, act in (("memory_not_locked", lock_memory), ("not_urgent", raise_priority)):
         try:

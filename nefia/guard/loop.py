@@ -21,7 +21,6 @@ from msgspec.structs import replace
 from nefia.base.commitment import SECRET_BYTES
 from nefia.base.errors import NefiaError
 from nefia.config import ServiceConfig
-from nefia.config.schema.services import AddressConfig
 from nefia.guard import sandbox, workers
 from nefia.guard.commands import describe_exit
 from nefia.guard.connection import DaemonConnection, DaemonGone, has_ended, pidfd_of_peer
@@ -63,8 +62,15 @@ from nefia.guard.ipc import (
     Stop,
     ToGuard,
 )
-from nefia.guard.kinds import kernel_lease, wireguard
-from nefia.guard.kinds.factory import demotion_of, from_section, plan_of, removal_of, with_env
+from nefia.guard.kinds import kernel_lease
+from nefia.guard.kinds.factory import (
+    demotion_of,
+    from_section,
+    kind_of,
+    plan_of,
+    removal_of,
+    with_abandoned,
+)
 from nefia.guard.lifecycle import ServiceSpec
 from nefia.guard.linux import nftables
 from nefia.guard.linux.processes import CLOSED, Child, Children
@@ -105,7 +111,7 @@ class GuardLoop:
         self._children = children
         self._watchdog = watchdog
         self._support = support
-        self._has_addresses = False
+        self._needs_nftables = False
         self._kill_timer = KillTimer()
         self._machine = TenureMachine(boottime(), lambda: os.urandom(SECRET_BYTES))
         self._notifier = FenceNotifier(log)
@@ -275,7 +281,7 @@ class GuardLoop:
             case Ask(only):
                 plans = {name: plan for name, plan in machine.running.items() if only in ("", name)}
                 shown = {name: self._status(plan) for name, plan in plans.items()}
-                no_nftables = nftables.why_unusable() if self._has_addresses else ""
+                no_nftables = nftables.why_unusable() if self._needs_nftables else ""
                 self._watchdog.check()
                 support = replace(self._support, no_watchdog=self._watchdog.why_missing)
                 self._send(Statuses(shown, support, no_nftables))
@@ -286,33 +292,23 @@ class GuardLoop:
     def _configure(
         self, seq: int, services: Sequence[ServiceConfig], unfinished: Sequence[Start]
     ) -> None:
-        are_addresses = [isinstance(each, AddressConfig) for each in services]
-        self._has_addresses = any(are_addresses)
-        if not all(are_addresses):
+        in_kernel = [kind_of(each).is_in_kernel for each in services]
+        self._needs_nftables = any(in_kernel)
+        if not all(in_kernel):
             self._watchdog.start()  # Its fork would otherwise prolong a failover.
-        if self._has_addresses:
+        if self._needs_nftables:
             kernel_lease.prepare()
         self._clean(seq, services, unfinished)
 
     def _start(self, message: Start) -> None:
         config = from_section(message.service)
         try:
-            plan = plan_of(
-                config,
-                message.hub,
-                message.account,
-                environment=message.environment,
-                triggers=message.triggers,
-            )
+            plan = plan_of(config, message)
         except OSError as error:
             self._send(Answered(message.seq, str(error)))
             return
         spec = ServiceSpec(
-            config.name,
-            with_env(plan, config),
-            message.environment,
-            config.start_timeout,
-            config.stop_timeout,
+            config.name, plan, message.environment, config.start_timeout, config.stop_timeout
         )
         self._machine.start(boottime(), message.seq, spec)
 
@@ -320,9 +316,9 @@ class GuardLoop:
         self, seq: int, services: Sequence[ServiceConfig], unfinished: Sequence[Start] = ()
     ) -> None:
         plans: dict[str, Plan] = {}
-        for config in (*services, *wireguard.abandoned(services)):
+        for config in with_abandoned(services):
             try:
-                plans[config.name] = with_env(removal_of(config), config)
+                plans[config.name] = removal_of(config)
             except OSError as error:
                 # The service cannot start either, and reports the reason then.
                 self._log.warning("no_plan", service=config.name, reason=str(error))

@@ -1,12 +1,15 @@
-"""Makes the plan for a service of nefia.yaml, and converts its configuration for `ipc`."""
+"""Declares what the guard does for each kind of service, and converts configurations for `ipc`.
+
+No other part of the guard tells the kinds apart.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Callable, Sequence
+from typing import Any, assert_never
 
 import msgspec
-from attrs import evolve, fields
+from attrs import evolve, fields, frozen
 
 from nefia.config import ServiceConfig
 from nefia.config.schema.reactor import ReactorConfig
@@ -14,10 +17,76 @@ from nefia.config.schema.services import AddressConfig, CommandConfig, HookConfi
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.config.schema.top_level import KINDS
 from nefia.guard import REASON
-from nefia.guard.ipc import Account, GuardMessageMalformed, HubFacts, Section, Start
+from nefia.guard.ipc import GuardMessageMalformed, HubFacts, Section, Start
 from nefia.guard.kinds import systemd, wireguard
 from nefia.guard.kinds.virtual_ip import service as virtual_ip
 from nefia.guard.plan import Plan, Run
+
+
+@frozen(kw_only=True)
+class GuardKind:
+    """What the guard does for one service. None of it may read a file, or wait for a disk."""
+
+    plan: Callable[[Start], Plan]
+    """Makes the plan that runs the service. Raises OSError."""
+    removal: Callable[[], Plan] = Plan
+    """Makes a plan that only removes what an earlier guard has left. Raises OSError."""
+    commands_get_env: bool = True
+    """False if the plan hands `env` to the service itself."""
+    is_in_kernel: bool = False
+    """True if it has no process, so that it needs nftables instead of the watchdog."""
+
+
+def kind_of(config: ServiceConfig) -> GuardKind:
+    """Return the declaration of a service's kind."""
+    match config:
+        case CommandConfig():
+            return GuardKind(plan=lambda start: Plan(main=config.run, account=start.account))
+        case HookConfig():
+            hook = Plan(start=_runs(config.on_promote), after=_runs(config.on_demote))
+            return GuardKind(plan=lambda start: evolve(hook, account=start.account))
+        case WireguardConfig():
+            return GuardKind(
+                plan=lambda start: wireguard.plan_of(config, start.hub or HubFacts()),
+                removal=lambda: wireguard.removal_of(config),
+            )
+        case AddressConfig():
+            return GuardKind(
+                plan=lambda start: virtual_ip.plan_of(config),
+                removal=lambda: virtual_ip.removal_of(config),
+                is_in_kernel=True,
+            )
+        case SystemdConfig():
+            return GuardKind(
+                plan=lambda start: systemd.plan_of(
+                    config, start.environment | dict(config.env), start.triggers
+                ),
+                removal=lambda: systemd.removal_of(config),
+                commands_get_env=False,
+            )
+        case ReactorConfig():
+            raise AssertionError("the Reactor runs in the daemon, not in the guard")
+        case _:
+            assert_never(config)
+
+
+def plan_of(config: ServiceConfig, start: Start) -> Plan:
+    """Return the plan that runs a service. Raises OSError."""
+    return _with_env(kind_of(config).plan(start), config)
+
+
+def removal_of(config: ServiceConfig) -> Plan:
+    """Return the plan that removes a service's leftovers. Raises OSError."""
+    return _with_env(kind_of(config).removal(), config)
+
+
+def _with_env(plan: Plan, config: ServiceConfig) -> Plan:
+    return evolve(plan, environment=dict(config.env)) if kind_of(config).commands_get_env else plan
+
+
+def with_abandoned(services: Sequence[ServiceConfig]) -> list[ServiceConfig]:
+    """Add the services that a dead guard has left, and that are no longer configured."""
+    return [*services, *wireguard.abandoned(services)]
 
 
 def to_section(config: ServiceConfig) -> Section:
@@ -43,50 +112,6 @@ def from_section(section: Section) -> ServiceConfig:
 def _decoded(kind: type, value: Any) -> Any:
     """Decode a path, the only type in a service's configuration that JSON lacks."""
     return kind(value)
-
-
-def plan_of(
-    config: ServiceConfig,
-    hub: HubFacts | None = None,
-    account: Account | None = None,
-    *,
-    environment: Mapping[str, str] | None = None,
-    triggers: Sequence[str] = (),
-) -> Plan:
-    """Return the plan of a service. For the arguments, see `Start`.
-
-    It reads no file, since the guard never waits for a disk. Raises OSError.
-    """
-    match config:
-        case CommandConfig():
-            return Plan(main=config.run, account=account)
-        case HookConfig():
-            start, after = _runs(config.on_promote), _runs(config.on_demote)
-            return Plan(start=start, after=after, account=account)
-        case WireguardConfig():
-            return wireguard.plan_of(config, hub or HubFacts())
-        case AddressConfig():
-            return virtual_ip.plan_of(config)
-        case SystemdConfig():
-            return systemd.plan_of(config, {**(environment or {}), **dict(config.env)}, triggers)
-        case ReactorConfig():
-            raise AssertionError("the Reactor runs in the daemon, not in the guard")
-
-
-def removal_of(config: ServiceConfig) -> Plan:
-    """Return a plan that only removes leftovers, and so needs nothing but the configuration."""
-    if isinstance(config, AddressConfig):
-        return virtual_ip.removal_of(config)
-    if isinstance(config, WireguardConfig):
-        return wireguard.removal_of(config)
-    if isinstance(config, SystemdConfig):
-        return systemd.removal_of(config)
-    return plan_of(config)
-
-
-def with_env(plan: Plan, config: ServiceConfig) -> Plan:
-    """Add the service's `env` to the plan. A unit gets it directly, and its systemctl does not."""
-    return plan if isinstance(config, SystemdConfig) else evolve(plan, environment=dict(config.env))
 
 
 def demotion_of(start: Start) -> tuple[str, Plan]:
