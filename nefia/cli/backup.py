@@ -16,7 +16,7 @@ from nefia.base.errors import Conflict, DiskFailed, InvalidArgument, TooLarge
 from nefia.base.text import format_size
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import timeout_option
-from nefia.cli.output import line, note
+from nefia.cli.output import line, note, show_data
 from nefia.cli.snapshot import current_snapshot
 from nefia.tls.keystore import CA_KEY, OPERATOR_KEY, OPERATOR_PIN
 
@@ -93,7 +93,8 @@ def backup(
     line(f"{file} has the state of {summary.date}, and these files:")
     for path in files:
         line(f"  {path}")
-    show_digest(sealed)
+    digest = show_digest(sealed)
+    show_data({"file": file, "date": summary.date, "files": [*files], "sha256": digest})
     if manifest.tls_files and all(path.name != CA_KEY for path in files):
         note("This node has no CA key. To keep the CA, run nefia backup on a node that has it.")
 

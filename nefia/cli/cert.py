@@ -15,7 +15,7 @@ from nefia.base.errors import Conflict, InvalidArgument, NotFound, TLSFailed
 from nefia.base.text import format_second, parse_node_id
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.options import duration
-from nefia.cli.output import line, note, show_data, show_fields
+from nefia.cli.output import line, note, show, show_data, show_fields
 from nefia.tls.keystore import (
     CA,
     CA_KEY,
@@ -24,6 +24,7 @@ from nefia.tls.keystore import (
     OPERATOR_KEY,
     OPERATOR_PIN,
     read_file,
+    tls_paths,
     why_not_pem,
     write_files,
 )
@@ -66,7 +67,8 @@ def ca(directory: str, name: str, days: int) -> None:
     folder = Path(directory)
     # Never overwrite a CA: no node would trust its replacement.
     write_files(folder, {CA_KEY: pair.key, CA: pair.certificate})
-    line(f"Wrote {folder / CA} and {folder / CA_KEY}.")
+    written = {"ca_file": folder / CA, "ca_key_file": folder / CA_KEY}
+    show(written, f"Wrote {folder / CA} and {folder / CA_KEY}.")
     note(
         f"Every node needs {CA}. Anyone with {CA_KEY} can add nodes, so guard it. Certificates "
         "renew themselves only if a member has it.\nNext: nefia cert issue --node ID"
@@ -135,7 +137,7 @@ def issue(
         ) from None
     files = {KEY: pair.key, CERT: pair.certificate, CA: signer.certificate}
     write_files(target, files, replace=replace)
-    line(f"Wrote {target / CERT}, {target / KEY} and {target / CA}.")
+    show(tls_paths(target), f"Wrote {target / CERT}, {target / KEY} and {target / CA}.")
     note(
         f"Copy the three files to {node_id}, for example into /etc/nefia, as its tls_cert_file, "
         "tls_key_file and tls_ca_file. A running daemon reloads them automatically."
@@ -207,7 +209,9 @@ def operator_key(setup: Setup, pin: str | None, replace: bool) -> None:
         if is_stale and not replace:
             raise Conflict(f"{directory / OPERATOR_KEY} is another key", hint="add --replace")
         write_files(directory, {OPERATOR_PIN: keys.pin_of(given)}, replace=True)
-        line(f"This node trusts the operator key {keys.format_public_key(given)}.")
+        public_key = keys.format_public_key(given)
+        result = {"public_key": public_key, "changed": replace or not has_pin}
+        show(result, f"This node trusts the operator key {public_key}.")
         if is_stale:
             (directory / OPERATOR_KEY).unlink()
             line(f"Removed {directory / OPERATOR_KEY}, which was the previous key.")
@@ -219,7 +223,8 @@ def operator_key(setup: Setup, pin: str | None, replace: bool) -> None:
         own = keys.require_key(directory).public_key()
         write_files(directory, {OPERATOR_PIN: keys.pin_of(own)})
     public_key = keys.format_public_key(keys.require_pin(directory))
-    line(f"nefia cert operator-key --pin {public_key}{' --replace' if replace else ''}")
+    result = {"public_key": public_key, "changed": replace or not has_pin}
+    show(result, f"nefia cert operator-key --pin {public_key}{' --replace' if replace else ''}")
     note(
         "Run that line as root on every other member. It holds no secret. To let a member sign "
         f"too, copy {OPERATOR_KEY} beside its nefia.yaml, with the mode 0600."

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 import time
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -18,9 +19,8 @@ from nefia.base.errors import (
     ServiceFailed,
     TLSFailed,
 )
-from nefia.base.text import without_controls
 from nefia.cli.framework import Group, Setup, pass_setup
-from nefia.cli.output import line, note
+from nefia.cli.output import line, note, show
 
 if TYPE_CHECKING:
     from nefia.config import Config
@@ -48,9 +48,9 @@ def check(setup: Setup, file: str | None) -> None:
     if file is not None:
         setup.config = file
     config = setup.load()
-    line(f"{config.path} is correct.")
-    note_lacking(config)
-    for sentence in (*advice(config), *unusual_addresses(config)):
+    notes = [*_lacking(config), *advice(config), *unusual_addresses(config)]
+    show({"file": config.path, "notes": notes}, f"{config.path} is correct.")
+    for sentence in notes:
         note(sentence)
 
 
@@ -110,7 +110,7 @@ def push(setup: Setup, yes: bool, dry_run: bool) -> None:
         f"Version {pushed['version']} is in force on {', '.join(pushed['installed']) or 'no node'}."
     )
     for name, reason in pushed["behind"].items():
-        note(without_controls(f"{name} starts no service until it has caught up: {reason}"))
+        note(f"{name} starts no service until it has caught up: {reason}")
     _watch_services(setup)
 
 
@@ -169,13 +169,13 @@ def _show_changes(config: Config, checked: dict[str, Any]) -> None:
             continue
         nodes.setdefault(tuple(changes), []).append(name)
     for changes, names in nodes.items():
-        line(without_controls(f"{', '.join(names)}:{'' if changes else ' no file changes'}"))
+        line(f"{', '.join(names)}:{'' if changes else ' no file changes'}")
         for change in changes:
-            line(without_controls(f"  {change}"))
+            line(f"  {change}")
     if outside := [str(path) for path in files_of(config) if not is_inside(config, path)]:
         note(f"Not copied, being outside the configuration directories: {', '.join(outside)}.")
     if absent := ", ".join(checked["unreachable"]):
-        note(without_controls(f"Not checked, being unreachable: {absent}."))
+        note(f"Not checked, being unreachable: {absent}.")
 
 
 def _confirm() -> None:
@@ -189,21 +189,26 @@ def _confirm() -> None:
 
 
 def note_lacking(config: Config) -> None:
-    """Note missing programs, files and interfaces. They may appear later, so they are no errors."""
+    for sentence in _lacking(config):
+        note(sentence)
+
+
+def _lacking(config: Config) -> Iterator[str]:
+    """Name missing programs, files and interfaces. They may appear later, so they are no errors."""
     from nefia.config.validation.programs import lacking, missing_hook_files
     from nefia.services.virtual_ip.interfaces import missing_interfaces
 
     if not config.cluster.may_lead:
         return
     if missing := lacking(config):
-        note(
+        yield (
             f"The services need programs that this machine does not have: {', '.join(missing)}. "
             "Install them before this node becomes the leader."
         )
     if missing := missing_hook_files(config):
-        note(
+        yield (
             f"A tunnel's hooks read files that this machine does not have: {', '.join(missing)}. "
             "Copy them from another node before this node becomes the leader."
         )
     if absent := "; ".join(missing_interfaces(config.services)):
-        note(f"This machine lacks interfaces for the services now: {absent}. See ip address.")
+        yield (f"This machine lacks interfaces for the services now: {absent}. See ip address.")

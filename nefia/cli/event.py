@@ -23,7 +23,7 @@ from nefia.base.errors import (
 from nefia.base.text import format_address, parse_address
 from nefia.cli.framework import Group, Json, Setup, pass_setup
 from nefia.cli.options import json_value, timeout_option
-from nefia.cli.output import line, note
+from nefia.cli.output import note, show
 from nefia.config.schema.reactor import SEVERITIES, ReactorConfig, websocket_url
 from nefia.tls.keystore import pem_in_memory
 
@@ -104,7 +104,7 @@ def send(
     except (NefiaError, KeyboardInterrupt):
         note(f"To send the same event again, add --id {event_id}.")
         raise
-    line(event_id)
+    show({"id": event_id}, event_id)
 
 
 def _send(

@@ -128,6 +128,10 @@ streaming = click.option(
 )
 """`-o` for a command that runs until it is stopped."""
 
+if_needed_option = click.option(
+    "--if-needed", is_flag=True, help="If this is done already, succeed and change nothing."
+)
+
 # A follower forwards every write by itself, except membership changes, which need this flag. The
 # other commands accept it so that scripts that pass it keep working.
 forward_option = click.option(

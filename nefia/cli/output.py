@@ -170,7 +170,7 @@ def write_data(text: str, end: str = "\n") -> None:
 def _builtins(value: object) -> object:
     import msgspec
 
-    return msgspec.to_builtins(value)
+    return msgspec.to_builtins(value, enc_hook=os.fspath)
 
 
 STRUCTURED: dict[str, Callable[[object], object]] = {"json": show_data, "yaml": show_data}

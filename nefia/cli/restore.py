@@ -36,8 +36,8 @@ from nefia.cli.backup import (
 )
 from nefia.cli.config import note_lacking
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
-from nefia.cli.output import line, note
-from nefia.cli.snapshot import confirm, dated, is_terminal, named
+from nefia.cli.output import line, note, show
+from nefia.cli.snapshot import confirm, dated, described, is_terminal, named
 from nefia.tls.keystore import write_file
 
 if TYPE_CHECKING:
@@ -92,13 +92,20 @@ def restore(
     from nefia.storage.backup.keys import with_new_keys
     from nefia.storage.snapshot.backup import summarize
 
-    backup = _open(file, digest, identity, passphrase_file)
+    backup, digest = _open(file, digest, identity, passphrase_file)
     manifest, summary = backup.manifest, summarize(backup.snapshot)
     _show(file, manifest, summary)
     files = with_new_keys(backup, summary, line) | _with_config(backup, addr)
     line(f"Files: {', '.join(map(str, files))}")
+    result = {
+        "changed": not dry_run,
+        "node_id": manifest.node_id,
+        "sha256": digest,
+        "files": [*files],
+        "snapshot": described(summary),
+    }
     if dry_run:
-        line("The backup is valid. Nothing was changed.")
+        show(result, "The backup is valid. Nothing was changed.")
         return
     _require_bare(setup, manifest, files, addr)
     _require_off(summary)
@@ -110,14 +117,16 @@ def restore(
             )
         confirm("Are all old nodes off, and will they stay off?")
     config, cluster_id = _install(setup, backup, summary, files)
-    line(f"Restored {config.node_id} as the first node of the new cluster {cluster_id}.")
+    done = f"Restored {config.node_id} as the first node of the new cluster {cluster_id}."
+    show(result | {"cluster_id": cluster_id}, done)
     note_lacking(config)
     note("Next: systemctl enable --now nefia (or nefia daemon), then add the other nodes.")
 
 
 def _open(
     file: Path, digest: str | None, identity: Path | None, passphrase_file: Path | None
-) -> Backup:
+) -> tuple[Backup, str]:
+    """Return the decrypted backup, and the file's SHA-256."""
     from nefia.storage.backup import archive, encryption
 
     if digest is not None and not re.fullmatch(r"[0-9a-fA-F]{64}", digest.strip()):
@@ -151,7 +160,7 @@ def _open(
                 "warning: anybody with the public key can make such a backup, and it decides what "
                 "runs as root. To prove that it is yours, add --sha256."
             )
-    return archive.unpack(packed, str(file))
+    return archive.unpack(packed, str(file)), found
 
 
 def _show(file: Path, manifest: Manifest, summary: Summary) -> None:

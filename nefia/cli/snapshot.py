@@ -23,7 +23,7 @@ from nefia.base.errors import (
 from nefia.base.text import format_duration
 from nefia.cli.framework import Group, NefiaCommand, Setup, pass_setup
 from nefia.cli.options import forward_option, timeout_option
-from nefia.cli.output import label_of, line, note, show_data, show_fields, show_table
+from nefia.cli.output import label_of, line, note, show, show_data, show_fields, show_table
 from nefia.cli.paging import pages
 
 if TYPE_CHECKING:
@@ -65,11 +65,10 @@ def save(setup: Setup, file: Path, timeout: float | None) -> None:
 
     source, saved_ms = current_snapshot(setup, setup.load().data_dir, timeout)
     summary = write(source, file, saved_ms)
-    if show_data(described(summary)):
-        return
     info = summary.info
     records = sum(each.count for each in info.kinds)
-    line(f"Snapshot {info.id} is in {file}: {records} records, {file.stat().st_size} bytes.")
+    done = f"Snapshot {info.id} is in {file}: {records} records, {file.stat().st_size} bytes."
+    show(described(summary), done)
 
 
 def current_snapshot(setup: Setup, data_dir: Path, timeout: float | None) -> tuple[Path, int]:
@@ -176,9 +175,10 @@ def restore(
     tell(f"{file} has the state of {dated(summary)}. All later changes would be lost.")
     for sentence in _dropped_peers(setup, summary, status, timeout):
         tell(sentence)
+    result = {"changed": not dry_run, "snapshot": described(summary)}
     if dry_run:
         replaced = "all sessions, tasks and tunnel peers"
-        line(f"{file} is valid. {what} would replace {replaced}; nothing was changed.")
+        show(result, f"{file} is valid. {what} would replace {replaced}; nothing was changed.")
         return
     if not yes and is_terminal():
         confirm("Replace all sessions, tasks and tunnel peers?")
@@ -189,7 +189,7 @@ def restore(
             request_id = f"restore-{restore_id}-{number}"
             _send(setup, encode_step(step), request_id, timeout)
     _await_epoch(setup, status["term"], timeout)
-    line(f"Restored {what}.")
+    show(result, f"Restored {what}.")
 
 
 def _dropped_peers(
@@ -317,5 +317,4 @@ def described(summary: Summary) -> dict[str, Any]:
 def take(setup: Setup, timeout: float | None) -> None:
     """Take a snapshot on this node, and compact its log."""
     taken = setup.ask("snapshot", timeout=timeout or SNAPSHOT_TIMEOUT_SECONDS)
-    if not show_data(taken):
-        line(f"Snapshot {taken['term']}-{taken['index']} is taken: {taken['bytes']} bytes.")
+    show(taken, f"Snapshot {taken['term']}-{taken['index']} is taken: {taken['bytes']} bytes.")

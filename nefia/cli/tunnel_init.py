@@ -18,7 +18,7 @@ import click
 
 from nefia.base.errors import Conflict, InvalidArgument, InvalidConfiguration
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
-from nefia.cli.output import line, note
+from nefia.cli.output import note, show
 
 if TYPE_CHECKING:
     from nefia.config import ServiceConfig
@@ -126,9 +126,12 @@ def init(
     addresses = _free_addresses(addresses, hubs, reach["virtual_ip"])
     new = _services(name, file, services, **reach)
     _write(setup, path, new, file, tunnel_text(new_private_key(), addresses, port, nat=nat))
-    names = " and ".join(each["name"] for each in new)
-    line(f"Wrote {file} ({', '.join(map(str, addresses))}, UDP port {port}).")
-    line(f"Added {names} to {path}.")
+    names, own = [each["name"] for each in new], [*map(str, addresses)]
+    show(
+        {"file": file, "addresses": own, "port": port, "config": path, "services": names},
+        f"Wrote {file} ({', '.join(own)}, UDP port {port}).",
+        f"Added {' and '.join(names)} to {path}.",
+    )
     note(
         f"Next: open UDP port {port}, start or reload nefia, and run nefia tunnel add NAME. Nodes "
         "that join later get both files. For existing members, run nefia config push."

@@ -14,7 +14,7 @@ import click
 from nefia.base.errors import AlreadyInitialized, Conflict, InvalidConfiguration, NoDaemon
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import timeout_option
-from nefia.cli.output import line, note
+from nefia.cli.output import line, note, show
 from nefia.tls.keystore import (
     CA,
     CA_KEY,
@@ -63,8 +63,9 @@ def init(setup: Setup, if_needed: bool, force: bool, tls: bool, timeout: float |
         if not if_needed:
             raise
         note(f"{error.message}; nothing was changed.")
+        show({"cluster_id": error.details.get("cluster_id"), "changed": False})
     else:
-        line(f"Cluster ID: {cluster_id}")
+        show({"cluster_id": cluster_id, "changed": True}, f"Cluster ID: {cluster_id}")
 
 
 def initialize_with_tls(setup: Setup, *, force: bool) -> str:

@@ -19,14 +19,16 @@ from nefia.base.errors import (
     InvalidArgument,
     InvalidConfiguration,
     NefiaError,
+    NoDaemon,
     Permission,
 )
 from nefia.base.text import format_address, parse_address
 from nefia.cli.cluster.join_client import Answer, ask
 from nefia.cli.config import note_lacking
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
-from nefia.cli.options import argument_or_option, timeout_option
-from nefia.cli.output import line, note
+from nefia.cli.options import argument_or_option, if_needed_option, timeout_option
+from nefia.cli.output import line, note, show, show_data
+from nefia.cli.turns import turn_in
 from nefia.tls.keystore import (
     CA,
     CERT,
@@ -42,6 +44,7 @@ from nefia.tls.keystore import (
 )
 
 if TYPE_CHECKING:
+    from nefia.config import Config
     from nefia.config.service_files import File
     from nefia.tls.invitation import Token
     from nefia.tls.openssl import ec
@@ -51,6 +54,8 @@ PENDING_KEY = f".{KEY}.joining"
 MAX_TOKEN_INPUT_BYTES = 4096
 WILDCARDS = ("0.0.0.0", "::")
 HEADING = "# Written by nefia cluster join; raft: and services: are those of the cluster.\n"
+INVITED_BY = "# Invited by the CA {}.\n"
+"""With this line, `--if-needed` still recognizes its token after the CA was replaced."""
 
 
 @click.command(cls=NefiaCommand)
@@ -77,7 +82,8 @@ def invite(setup: Setup, node_id: str, witness: bool, timeout: float | None) -> 
         "invite", id=node_id, witness=witness or None, sealed_key=sealed, timeout=timeout
     )
     token = evolve(Token.parse(invited["token"]), passphrase=passphrase)
-    line(f"nefia cluster join {invited['address']} --token {token}")
+    command = f"nefia cluster join {invited['address']} --token {token}"
+    show(invited | {"token": str(token)}, command)
     note(
         f"Run it on the machine that will be {node_id}, before {invited['expires_at']}, then "
         "start nefia there. Anyone with this line can join in its place, so send it securely."
@@ -116,8 +122,9 @@ def _sealed_operator_key(setup: Setup) -> tuple[str | None, bytes]:
     help="The address at which other nodes reach this one. By default, the one from which it "
     "connects.",
 )
+@if_needed_option
 @pass_setup
-def join(setup: Setup, address: str, token: str | None, addr: str | None) -> None:
+def join(setup: Setup, address: str, token: str | None, addr: str | None, if_needed: bool) -> None:
     """Join an mTLS cluster that has invited this machine.
 
     Writes this node's key, its certificate, nefia.yaml, the files that the services need, and the
@@ -134,15 +141,53 @@ def join(setup: Setup, address: str, token: str | None, addr: str | None) -> Non
             raise InvalidArgument(str(error)) from None
     config = place_of_config(setup.config, os.environ, is_root=os.geteuid() == 0).absolute()
     own = [config, *(config.with_name(name) for name in (CERT, KEY, CA))]
-    _require_free([str(path) for path in own if _is_taken(path)])
-    _require_safe(own)
-    key = _own_key(config.with_name(PENDING_KEY))
-    answer, own_address = ask(address, given, key, addr)
-    _write_files(answer, given, config, own_address, setup.state_dir)
+    if not os.path.lexists(config.parent):
+        _require_safe(own)
+        with suppress(OSError):  # The first write reports it.
+            config.parent.mkdir(mode=0o700, parents=True)
+    with turn_in(config.parent):
+        if if_needed and _is_taken(config):
+            _show_joined(setup, setup.load_from(config), given, addr)
+            return
+        _require_free([str(path) for path in own if _is_taken(path)])
+        _require_safe(own)
+        key = _own_key(config.with_name(PENDING_KEY))
+        answer, own_address = ask(address, given, key, addr)
+        _write_files(answer, given, config, own_address, setup.state_dir)
     line(f"This machine is {answer['node_id']} of the cluster {answer['cluster_id']}.")
     _check(setup, config)
+    joined = {"changed": True, "node_id": answer["node_id"], "address": own_address}
+    show_data(joined | {"cluster_id": answer["cluster_id"]})
     note(
         "Next: systemctl enable --now nefia, or nefia daemon. The node is then added automatically."
+    )
+
+
+def _show_joined(setup: Setup, config: Config, token: Token, addr: str | None) -> None:
+    """Report an earlier join, without using the token. Raises Conflict if it is not this one."""
+    from nefia.config.schema.top_level import tls_files
+    from nefia.tls.certificates import describe
+    from nefia.tls.credentials import load_credentials
+
+    def differs(what: str) -> Conflict:
+        hint = "to join anew, remove the node, and move its nefia.yaml, *.pem files and data away"
+        return Conflict(f"this machine is set up already, but {what}", hint=hint)
+
+    cluster, fingerprint = config.cluster, token.ca_fingerprint.hex()
+    if not (cluster.enabled and cluster.tls_enabled):
+        raise differs(f"{config.path} is not for a cluster with mTLS")
+    trusted = {describe(ca).fingerprint for ca in load_credentials(tls_files(cluster)).cas}
+    text = _read(Path(str(config.path))) or b""
+    if fingerprint not in trusted and INVITED_BY.format(fingerprint).encode() not in text:
+        raise differs(f"the token is from another CA than {cluster.tls_ca_file}")
+    if addr and parse_address(addr) != parse_address(cluster.advertise_addr):
+        raise differs(f"its address is {cluster.advertise_addr}, not {addr}")
+    with suppress(NoDaemon):
+        if setup.ask("status", timeout=None)["state"] == "Removed":
+            raise differs(f"{config.node_id} was removed from the cluster")
+    show(
+        {"changed": False, "node_id": config.node_id, "address": cluster.advertise_addr},
+        f"This machine has joined already, as {config.node_id}; nothing was changed.",
     )
 
 
@@ -160,7 +205,7 @@ def _read_token() -> str:
     An argument would be visible to every user of the machine, who could join in its place.
     """
     if sys.stdin.isatty():
-        return str(click.prompt("Token", hide_input=True))
+        return str(click.prompt("Token", hide_input=True, err=True))
     from nefia.tls.invitation import Token
 
     # A mail client may have wrapped the token. Stop once it is whole, since a pipe may stay open.
@@ -247,8 +292,9 @@ def _write_files(
         **tls_paths(directory),
     }
     state = Path(state_dir).absolute() if state_dir else None
+    heading = HEADING + INVITED_BY.format(token.ca_fingerprint.hex())
     text = with_cluster(answer["shared"], values, state)
-    write_file(config, (HEADING + text).encode(), answer["shared_mode"])
+    write_file(config, (heading + text).encode(), answer["shared_mode"])
     line(f"Wrote {config}, and {CERT}, {KEY} and {CA} beside it.")
 
 

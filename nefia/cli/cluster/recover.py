@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -9,7 +11,7 @@ import click
 
 from nefia.base.errors import Permission
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
-from nefia.cli.output import line, note, show_table
+from nefia.cli.output import line, note, show, show_data, show_table
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -98,13 +100,13 @@ def _export(setup: Setup, target: str) -> None:
 
     text = to_json(trio.run(act.export, setup.load_cluster()))
     if target == STDOUT:
-        line(text.rstrip())
+        show(json.loads(text), text.rstrip())
         return
     try:
         Path(target).write_text(text)
     except OSError as error:
         raise Permission(f"cannot write {target}: {error.strerror}") from error
-    line(f"{target} holds the summary of this node.")
+    show({"file": target}, f"{target} holds the summary of this node.")
 
 
 def _follow(setup: Setup, text: str) -> None:
@@ -115,12 +117,11 @@ def _follow(setup: Setup, text: str) -> None:
 
     ticket = Ticket.parse(text)
     summary = trio.run(act.follow, setup.load_cluster(), ticket)
-    line(f"{summary.node_id} follows the recovery {ticket.lineage}. Start its daemon.")
+    result = {"changed": True, "node_id": summary.node_id, "recovery": ticket.lineage}
+    show(result, f"{summary.node_id} follows the recovery {ticket.lineage}. Start its daemon.")
 
 
 def _recover(setup: Setup, plan_only: bool, request: dict[str, Any]) -> None:
-    from functools import partial
-
     import trio
 
     from nefia.daemon.known_addresses import read_addresses
@@ -131,6 +132,7 @@ def _recover(setup: Setup, plan_only: bool, request: dict[str, Any]) -> None:
     recover = partial(act.recover, plan_only=plan_only, show=_show_survivors, last_ips=last_ips)
     outcome = trio.run(recover, config, asked)
     _show_plan(outcome)
+    show_data(_described(outcome))
     note(LOST_MAJORITY_WARNING)
     if outcome.ticket is None:
         line("Nothing was changed. Without --plan, this is what will be done.")
@@ -140,6 +142,19 @@ def _recover(setup: Setup, plan_only: bool, request: dict[str, Any]) -> None:
     for survivor in outcome.plan.survivors[1:]:
         line(f"On {survivor.node_id}, while it is stopped, run:")
         line(f"  nefia cluster recover --follow {outcome.ticket}")
+
+
+def _described(outcome: RecoveryOutcome) -> dict[str, object]:
+    plan, ticket = outcome.plan, outcome.ticket
+    return {
+        "changed": ticket is not None,
+        "recovery": ticket and ticket.lineage,
+        "follow": ticket and str(ticket),
+        "survivors": [each.node_id for each in plan.survivors],
+        "voters": sorted(plan.configuration.voters),
+        "left_out": plan.lost + plan.dropped,
+        "answering": [each.id for each in outcome.answering],
+    }
 
 
 def _show_survivors(survivors: Sequence[Summary]) -> None:
