@@ -1,35 +1,46 @@
 """Compare write throughput with the last release and other systems, interleaved round by round.
 
-    python -m benchmarks.compare [--rounds 5] [--only nefia,release] [--commit COMMIT]...
+    python -m benchmarks.compare [--only nefia,etcd-follower:64] [--commit COMMIT]...
 
-`nefia` is this checkout. `release` and each `--commit` are installed from git history. The last
-columns divide each system's figures by those of the first system in the same round, which cancels
-most of a machine's drift.
+nefia gets what its own clients send, with `forward` and a request id, and its nodes use mTLS.
+`nefia` is this checkout. `release` and each `--commit` are installed from git history.
+
+In each round, each system gets a new cluster, which is warmed up and then makes its runs, the one
+with the most writes in flight first. Every node of nefia takes a snapshot halfway through each run.
+Left alone it would take none, since the state only grows.
+
+The second table divides rates of the same round, which cancels most of a machine's drift.
 """
 
 from __future__ import annotations
 
 import argparse
+import math
+import statistics
+import sys
 import tempfile
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AbstractContextManager
 from functools import partial
 from pathlib import Path
+from typing import TypeAlias
 
-from attrs import evolve, frozen
+from attrs import frozen
 
 from benchmarks.measure import (
-    HEADERS,
+    CHANGES,
     Cluster,
     Figures,
     machine,
     measure,
     median,
     positive,
+    require_known,
     sync_seconds,
+    table,
 )
-from benchmarks.measure import table as markdown
 from benchmarks.nefia_cluster import NefiaCluster
 from benchmarks.peers.etcd import EtcdCluster
 from benchmarks.peers.hashicorp import HashicorpCluster
@@ -38,93 +49,169 @@ from nefia.cli.bench.load import LoadPlan
 from tests.releases import RELEASES
 
 PAYLOAD_BYTES = 256
-WARM_UP = LoadPlan(in_flight=8, count=1_000, seconds=3.0)
-PLANS = (
-    LoadPlan(in_flight=1, count=2_000),
-    LoadPlan(in_flight=64, count=40_000),
-    LoadPlan(in_flight=256, count=40_000),
-)
-TUNED_TICK_SECONDS = 0.001
-TUNED_APPEND_SECONDS = 0.002
+WARM_UP = LoadPlan(in_flight=8, count=1_000, seconds=1.0)
+IN_FLIGHT = (1, 64)
+"""The runs of a system that is named without a number."""
+DEFAULT = "nefia,nefia-follower,release,etcd,etcd-follower,hashicorp"
+
+Results: TypeAlias = Mapping[int, Mapping[str, Sequence[Figures]]]
+"""The figures of each round, by the number of writes in flight and the system's name."""
 
 
 @frozen
-class Peer:
-    """A system to measure."""
+class System:
+    """A system to measure, and the node to which the writes go."""
 
+    title: str
     start: Callable[[Path], AbstractContextManager[Cluster]]
     """Starts a cluster in the given directory."""
     missing: Callable[[], str] = str
     """Returns the command that installs the system, or "" if it is installed."""
 
 
-PEERS = {
-    "nefia": Peer(NefiaCluster),
-    f"release {RELEASES[-1]}": Peer(partial(NefiaCluster, release=RELEASES[-1])),
-    "TLS: nefia": Peer(partial(NefiaCluster, tls=True)),
-    "etcd": Peer(EtcdCluster, EtcdCluster.missing),
-    "hashicorp/raft": Peer(HashicorpCluster, HashicorpCluster.missing),
-    "PySyncObj (no sync)": Peer(PySyncObjCluster, PySyncObjCluster.missing),
-    "PySyncObj, short ticks (no sync)": Peer(
-        partial(
-            PySyncObjCluster,
-            tick_seconds=TUNED_TICK_SECONDS,
-            append_seconds=TUNED_APPEND_SECONDS,
-        ),
+def nefia_at(commit: str) -> System:
+    return System(f"nefia {commit}", partial(NefiaCluster, tls=True, release=commit))
+
+
+SYSTEMS = {
+    "nefia": System("nefia", partial(NefiaCluster, tls=True)),
+    "nefia-follower": System(
+        "nefia, through a follower", partial(NefiaCluster, tls=True, via_follower=True)
+    ),
+    "nefia-plain": System("nefia, without TLS", NefiaCluster),
+    "release": nefia_at(RELEASES[-1]),
+    "etcd": System("etcd", partial(EtcdCluster, tls=True), EtcdCluster.missing),
+    "etcd-follower": System(
+        "etcd, through a follower",
+        partial(EtcdCluster, tls=True, via_follower=True),
+        EtcdCluster.missing,
+    ),
+    "hashicorp": System("hashicorp/raft, without TLS", HashicorpCluster, HashicorpCluster.missing),
+    "pysyncobj": System("PySyncObj, without sync", PySyncObjCluster, PySyncObjCluster.missing),
+    "pysyncobj-tuned": System(
+        "PySyncObj, with short ticks, without sync",
+        partial(PySyncObjCluster, tick_seconds=0.001, append_seconds=0.002),
         PySyncObjCluster.missing,
     ),
 }
 
 
-def one_round(peer: Peer, directory: Path, seconds: float) -> list[Figures]:
-    """Start a cluster, warm it up, and measure it under each plan."""
-    with tempfile.TemporaryDirectory(dir=directory) as place, peer.start(Path(place)) as cluster:
+def run(cluster: Cluster, plan: LoadPlan, *, snapshot: bool) -> Figures:
+    """Measure one run. With `snapshot`, nefia's nodes take one halfway through it."""
+    if not (snapshot and isinstance(cluster, NefiaCluster)):
+        return measure(cluster, plan, PAYLOAD_BYTES)
+    begun: list[Future[None]] = []
+    with ThreadPoolExecutor() as pool:
+        figures = measure(
+            cluster, plan, PAYLOAD_BYTES, lambda: begun.append(pool.submit(cluster.take_snapshots))
+        )
+    begun[-1].result()  # It raises if the snapshots have failed.
+    return figures
+
+
+def one_round(
+    system: System, in_flight: set[int], options: argparse.Namespace
+) -> Iterator[tuple[int, Figures]]:
+    """Start a cluster, warm it up, and yield the figures for each number of writes in flight."""
+    with (
+        tempfile.TemporaryDirectory(dir=options.directory) as place,
+        system.start(Path(place)) as cluster,
+    ):
         measure(cluster, WARM_UP, PAYLOAD_BYTES)
-        return [measure(cluster, evolve(plan, seconds=seconds), PAYLOAD_BYTES) for plan in PLANS]
+        # A run leaves a larger state behind, which matters least to the slowest run.
+        for each in sorted(in_flight, reverse=True):
+            plan = LoadPlan(each, options.writes, options.seconds)
+            yield each, run(cluster, plan, snapshot=not options.no_snapshot)
+
+
+def figures_table(results: Results, systems: Mapping[str, System]) -> str:
+    rows = []
+    for in_flight, found in sorted(results.items()):
+        for place, (name, rounds) in enumerate(found.items()):
+            middle = median(rounds)
+            rates = [each.changes_per_second for each in rounds]
+            rows.append(
+                [
+                    "" if place else in_flight,
+                    systems[name].title,
+                    round(middle.changes_per_second),
+                    f"{min(rates):,.0f} to {max(rates):,.0f}",
+                    f"{middle.p50_ms:.3g} / {middle.p99_ms:.3g}",
+                    round(middle.cpu_seconds / CHANGES * 1e6),
+                ]
+            )
+    return table(
+        ["in flight", "", "writes/s", "all rounds", "p50 / p99 ms", "CPU µs a write"], rows
+    )
+
+
+def ratios_table(results: Results, systems: Mapping[str, System]) -> str:
+    """Compare nefia's follower with its leader, and each of them with its like elsewhere."""
+    rows = []
+    for in_flight, found in sorted(results.items()):
+        pairs = [("nefia-follower", "nefia"), ("nefia-follower", "etcd-follower")]
+        pairs += [("nefia", name) for name in found if name != "nefia" and "follower" not in name]
+        for one, other in pairs:
+            if one in found and other in found:
+                ratios = [
+                    mine.changes_per_second / theirs.changes_per_second
+                    for mine, theirs in zip(found[one], found[other], strict=True)
+                ]
+                middle = f"{statistics.median(ratios):.2f}"
+                spread = f"{min(ratios):.2f} to {max(ratios):.2f}"
+                rows.append([in_flight, systems[one].title, systems[other].title, middle, spread])
+    return table(["in flight", "writes/s of", "divided by those of", "median", "all rounds"], rows)
+
+
+def selection(text: str) -> dict[str, set[int]]:
+    """Parse `--only` into the numbers of writes in flight for each system."""
+    chosen = defaultdict[str, set[int]](set)
+    for word in text.split(","):
+        name, _, number = word.partition(":")
+        chosen[name].update([positive(number)] if number else IN_FLIGHT)
+    return chosen
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("--rounds", type=positive, default=5)
-    parser.add_argument("--only", help=f"some of: {', '.join(PEERS)}; the first letters will do")
+    parser.add_argument("--writes", type=positive, default=20_000, help="of one run")
+    parser.add_argument("--seconds", type=positive, default=math.inf, help="of one run, at most")
+    parser.add_argument(
+        "--only",
+        type=selection,
+        default=DEFAULT,
+        metavar="SYSTEM[:IN_FLIGHT],...",
+        help=f"some of {', '.join(SYSTEMS)}, or a commit of --commit; by default {DEFAULT}",
+    )
     parser.add_argument("--commit", action="append", default=[], help="measure this one too")
-    parser.add_argument("--seconds", type=float, default=10.0, help="of one measurement, at most")
+    parser.add_argument("--no-snapshot", action="store_true", help="ask nefia for no snapshots")
     parser.add_argument("--directory", type=Path, default=Path(tempfile.gettempdir()))
     options = parser.parse_args()
-    wanted = tuple((options.only or "").split(","))
-    if unknown := [word for word in wanted if not any(n.startswith(word) for n in PEERS)]:
-        parser.error(f"{unknown[0]!r} begins none of: {', '.join(PEERS)}")
-    peers = {name: peer for name, peer in PEERS.items() if name.startswith(wanted)}
-    peers |= {commit: Peer(partial(NefiaCluster, release=commit)) for commit in options.commit}
-    for name, peer in list(peers.items()):
-        if missing := peer.missing():
+    systems = SYSTEMS | {commit: nefia_at(commit) for commit in options.commit}
+    require_known(parser, options.only, systems)
+    chosen: dict[str, set[int]] = dict(options.only)
+    for commit in options.commit:
+        chosen.setdefault(commit, set(IN_FLIGHT))
+    for name in list(chosen):
+        if missing := systems[name].missing():
             print(f"Without {name}: {missing}\n")
-            del peers[name]
+            del chosen[name]
     sync = sync_seconds(options.directory)
     print(f"{machine()}; append and sync of 4 KiB: {sync * 1e6:.0f} us\n", flush=True)
-    found: defaultdict[tuple[str, int], list[Figures]] = defaultdict(list)
+    results = defaultdict[int, defaultdict[str, list[Figures]]](lambda: defaultdict(list))
     for number in range(options.rounds):
         # The order alternates, since a system inherits its predecessor's unwritten pages.
-        for name, peer in list(peers.items())[:: -1 if number % 2 else 1]:
-            figures = one_round(peer, options.directory, options.seconds)
-            for plan, each in zip(PLANS, figures, strict=True):
-                found[name, plan.in_flight].append(each)
-    for plan in PLANS:
-        print(f"{plan.in_flight} in flight, median of {options.rounds} rounds:\n")
-        print(report({name: found[name, plan.in_flight] for name in peers}), flush=True)
-
-
-def report(found: dict[str, list[Figures]]) -> str:
-    """Format a table with one row for each system."""
-    rows, first = [], next(iter(found.values()))
-    for name, rounds in found.items():
-        middle = median(rounds)
-        rates = [each.changes_per_second for each in rounds]
-        spread = f"{min(rates):,.0f} to {max(rates):,.0f}"
-        ratios = median([each.divided_by(base) for each, base in zip(rounds, first, strict=True)])
-        compared = ratios.changes_per_second, ratios.p50_ms, ratios.cpu_seconds
-        rows.append([name, *middle.row(), spread, *compared])
-    return markdown(["", *HEADERS, "changes/s, all rounds", "x changes/s", "x p50", "x CPU"], rows)
+        for name in list(chosen)[:: -1 if number % 2 else 1]:
+            for in_flight, figures in one_round(systems[name], chosen[name], options):
+                results[in_flight][name].append(figures)
+                rate = f"{figures.changes_per_second:,.0f} writes/s"
+                print(f"round {number + 1}, {name}:{in_flight}: {rate}", file=sys.stderr)
+    cut = "" if options.seconds == math.inf else f" or {options.seconds} s"
+    print(f"Medians of {options.rounds} rounds, in runs of {options.writes:,} writes{cut}:\n")
+    print(figures_table(results, systems), ratios_table(results, systems), sep="\n")
 
 
 if __name__ == "__main__":

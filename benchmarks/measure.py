@@ -3,20 +3,19 @@
 from __future__ import annotations
 
 import argparse
-import operator
 import os
 import platform
 import socket
 import statistics
 import sys
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Protocol
 
 from attrs import astuple, frozen
 
-from nefia.base.errors import NefiaError
+from nefia.base.errors import NefiaError, NotLeader
 from nefia.cli.bench.load import Exchange, Load, LoadPlan, percentile
 from nefia.cli.processes import cpu_seconds
 
@@ -38,12 +37,17 @@ class Cluster(Protocol):
         ...
 
     @property
+    def leader(self) -> object:
+        """A value that identifies its leader."""
+        ...
+
+    @property
     def changes(self) -> int:
         """The number of changes that its leader has applied."""
         ...
 
     def connect(self, payload_bytes: int) -> tuple[socket.socket, Exchange]:
-        """Connect to its leader, and return the socket with the protocol to speak on it."""
+        """Connect to the node to measure, and return the socket with the protocol to speak."""
         ...
 
 
@@ -64,14 +68,13 @@ class Figures:
         """Return the figures in the order of `HEADERS`."""
         return astuple(self)
 
-    def divided_by(self, base: Figures) -> Figures:
-        return Figures(*map(operator.truediv, self.row(), base.row()))
-
 
 HEADERS = ("changes/s", "p50 ms", "p99 ms", "max ms", "CPU s", "client CPU s")
 
 
-def measure(cluster: Cluster, plan: LoadPlan, payload_bytes: int) -> Figures:
+def measure(
+    cluster: Cluster, plan: LoadPlan, payload_bytes: int, halfway: Callable[[], object] = str
+) -> Figures:
     """Run the plan, and repeat it with a note on stderr if a request fails.
 
     On a busy machine a leader can lose its lease, which spoils the measurement. Raises NefiaError
@@ -79,26 +82,37 @@ def measure(cluster: Cluster, plan: LoadPlan, payload_bytes: int) -> Figures:
     """
     for _ in range(ATTEMPTS - 1):
         try:
-            return measure_once(cluster, plan, payload_bytes)
+            return measure_once(cluster, plan, payload_bytes, halfway)
         except NefiaError as error:
             print(f"A measurement failed and is repeated: {error.code}: {error}", file=sys.stderr)
-    return measure_once(cluster, plan, payload_bytes)
+    return measure_once(cluster, plan, payload_bytes, halfway)
 
 
-def measure_once(cluster: Cluster, plan: LoadPlan, payload_bytes: int) -> Figures:
-    """Run the plan once. Raises NefiaError if a request fails.
+def measure_once(
+    cluster: Cluster, plan: LoadPlan, payload_bytes: int, halfway: Callable[[], object] = str
+) -> Figures:
+    """Run the plan once. Raises NefiaError if a request fails or the leader changes.
 
-    It also checks that the leader has applied every acknowledged change.
+    `halfway` is called once half of the plan is done, and must not block. Afterwards the leader
+    must have applied every acknowledged change.
     """
-    changes = cluster.changes
+    due = [halfway]
+
+    def progress(share: float) -> None:
+        if share >= 0.5 and due:
+            due.pop()()
+
+    leader, changes = cluster.leader, cluster.changes
     connection, exchange = cluster.connect(payload_bytes)
     with connection:
         before = cpu_of(cluster.pids)
-        load = Load(connection, exchange, plan)
+        load = Load(connection, exchange, plan, progress)
         load.run()
         cpu = cpu_of(cluster.pids) - before
     if load.error:
         raise load.error
+    if cluster.leader != leader:  # Forwarding hides that from the client.
+        raise NotLeader("the leader has changed")
     applied = cluster.changes - changes
     assert applied >= len(load.latencies), (applied, len(load.latencies))
     ordered = sorted(load.latencies)

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import json
 import math
+import secrets
 import socket
 import statistics
 import time
 from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -31,7 +34,8 @@ FILL_IN_FLIGHT = 4
 class NefiaCluster(Opened):
     """A formed cluster of this checkout, or of the commit `release`.
 
-    `raft` overrides the defaults of `cluster.raft` in nefia.yaml.
+    `raft` overrides the defaults of `cluster.raft` in nefia.yaml. With `via_follower`, the load
+    goes to a follower.
     """
 
     def __init__(
@@ -42,7 +46,9 @@ class NefiaCluster(Opened):
         *,
         tls: bool = False,
         release: str | None = None,
+        via_follower: bool = False,
     ) -> None:
+        self._via_follower = via_follower
         self._cluster = new_cluster(directory, nodes, raft=raft, tls=tls, of=ReleaseDaemon)
         for daemon in self._cluster.daemons:
             daemon.release = release
@@ -68,6 +74,11 @@ class NefiaCluster(Opened):
         """The number of tasks in the benchmark's queue."""
         queues = self.leader.call("queue_stats", queue=QUEUE)["queues"]
         return sum(queues[QUEUE][state.value] for state in TaskState)
+
+    def take_snapshots(self) -> None:
+        """Have all nodes take a snapshot at the same time, and wait for them."""
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(lambda daemon: daemon.call("snapshot"), self._cluster.daemons))
 
     def status_seconds(self, calls: int) -> float:
         """Return the median time that the leader takes to answer `status`."""
@@ -109,9 +120,16 @@ class NefiaCluster(Opened):
         raise AssertionError(f"{missing()} requests are missing still")
 
     def connect(self, payload_bytes: int) -> tuple[socket.socket, Exchange]:
-        """Each write pushes one task that is ready at once."""
-        start = b'{"action":"queue_push","seq":%%d,"queue":"%b",' % QUEUE.encode()
-        line = start + b'"payload":"%b"}\n' % (b"x" * payload_bytes)
+        """Each write pushes one task that is ready at once, as `nefia.Client.push` would."""
+        request = {
+            "action": "queue_push",
+            "seq": 0,
+            "payload": "x" * payload_bytes,
+            "queue": QUEUE,
+            "request_id": f"{secrets.token_hex(8)}%016x",
+            "forward": True,
+        }
+        line = json.dumps(request).replace('"seq": 0', '"seq": %d').encode() + b"\n"
         connection = socket.socket(socket.AF_UNIX)
-        connection.connect(str(self.leader.socket))
-        return connection, Calls(line.__mod__)
+        connection.connect(str((self.follower if self._via_follower else self.leader).socket))
+        return connection, Calls(lambda number: line % (number, number))

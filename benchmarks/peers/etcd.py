@@ -11,6 +11,7 @@ import json
 import shutil
 import socket
 import struct
+import subprocess
 import urllib.request
 from collections import deque
 from pathlib import Path
@@ -151,18 +152,41 @@ class Puts:
             self._refuse(f"etcd broke off: {body!r}")
 
 
+def peer_tls_options(directory: Path) -> list[str]:
+    """Return the options for mTLS between the nodes, which share one self-signed certificate."""
+    certificate, key = directory / "cert.pem", directory / "key.pem"
+    request = ["openssl", "req", "-x509", "-noenc", "-subj", "/CN=etcd"]
+    request += ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"]
+    request += ["-addext", f"subjectAltName=IP:{HOST}"]
+    subprocess.run([*request, "-out", certificate, "-keyout", key], check=True, capture_output=True)
+    return [
+        f"--peer-cert-file={certificate}",
+        f"--peer-key-file={key}",
+        f"--peer-trusted-ca-file={certificate}",
+        "--peer-client-cert-auth",
+    ]
+
+
 class EtcdCluster(Servers):
-    """Debian's etcd with its default timing, every node in a directory of its own."""
+    """Debian's etcd with its default timing, every node in a directory of its own.
+
+    `tls` covers the nodes' connections only, because nefia's clients use none either. With
+    `via_follower`, the load goes to a follower.
+    """
 
     @staticmethod
     def missing() -> str:
         """Return the command that installs etcd, or "" if it is installed."""
         return "" if shutil.which(PROGRAM) else "apt-get install etcd-server"
 
-    def __init__(self, directory: Path, nodes: int = 3) -> None:
+    def __init__(
+        self, directory: Path, nodes: int = 3, *, tls: bool = False, via_follower: bool = False
+    ) -> None:
+        self._via_follower = via_follower
+        scheme, tls_options = ("https", peer_tls_options(directory)) if tls else ("http", [])
         ports = free_ports(2 * nodes)
         self._clients = [f"{HOST}:{port}" for port in ports[:nodes]]
-        peers = [f"http://{HOST}:{port}" for port in ports[nodes:]]
+        peers = [f"{scheme}://{HOST}:{port}" for port in ports[nodes:]]
         everyone = ",".join(f"n{number}={url}" for number, url in enumerate(peers))
         super().__init__(
             directory,
@@ -180,6 +204,7 @@ class EtcdCluster(Servers):
                     f"--election-timeout={ELECTION_MS}",
                     "--logger=zap",
                     "--log-level=warn",
+                    *tls_options,
                 ]
                 for number, client in enumerate(self._clients)
             ],
@@ -191,11 +216,12 @@ class EtcdCluster(Servers):
         return int(self._status(self.leader)["header"]["revision"])
 
     def connect(self, payload_bytes: int) -> tuple[socket.socket, Exchange]:
-        leader: str = self.leader
-        host, _, port = leader.rpartition(":")
+        leader = self.leader
+        node = next(each for each in self._clients if (each != leader) == self._via_follower)
+        host, _, port = node.rpartition(":")
         connection = socket.create_connection((host, int(port)))
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        return connection, Puts(leader, payload_bytes)
+        return connection, Puts(node, payload_bytes)
 
     def find_leader(self) -> str | None:
         """Return the client address of the leader, once all nodes agree on it."""
