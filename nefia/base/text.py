@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 import re
+from collections.abc import Sequence
 from datetime import datetime, timedelta
 from functools import lru_cache
 from itertools import accumulate
@@ -171,6 +172,7 @@ def _second(seconds: int) -> str:
 # Names.
 
 MAX_SHOWN_CHARACTERS = 80
+MAX_LISTED_KEYS = 5
 MAX_HOST_NAME_CHARACTERS = 253
 
 _NODE_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
@@ -180,6 +182,12 @@ _HOST_AND_PORT = re.compile(r"(?P<host>\[[^\]]*\]|[^\[\]:]*):(?P<port>[0-9]{1,5}
 
 class InvalidValue(ValueError):
     """An error whose message says what is wrong with a value, then what to write instead."""
+
+
+def listed(keys: Sequence[str]) -> str:
+    """Join the keys for a message, and abbreviate a long list."""
+    more = len(keys) - MAX_LISTED_KEYS
+    return ", ".join(keys[:MAX_LISTED_KEYS]) + (f" and {more} more" if more > 0 else "")
 
 
 def parse_node_id(text: str) -> str:
