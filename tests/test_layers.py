@@ -33,6 +33,7 @@ LAYERS = {
     "nefia.node": 6,
     "nefia.services": 7,
     "nefia.admin": 8,
+    "nefia.provisioning": 8,
     "nefia.daemon": 9,
     "nefia.errors": 10,  # public module paths, which nefia itself does not import
     "nefia.logs": 10,

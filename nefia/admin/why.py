@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, TypeAlias
 
+from msgspec import to_builtins
+
 from nefia.base.status_warnings import notices_of, warnings_of
 from nefia.base.text import format_duration
 
@@ -31,6 +33,7 @@ def explain(status: Status, leader_services: LeaderServices = None) -> list[str]
 
     The list is empty for a daemon of the first release, whose status has no `evidence`.
     """
+    status = to_builtins(status)
     if "evidence" not in status:
         return []
     sentences = [_capitalized(each) for each in services_down(status, leader_services)]
@@ -54,6 +57,7 @@ def degradations(status: Status, leader_services: LeaderServices = None) -> list
 
     A follower leaves out services that are merely moving, so that a switchover raises no alarm.
     """
+    status = to_builtins(status)
     if "evidence" not in status:  # a daemon of the first release
         return [] if status["healthy"] else ["no leader is known, or not all voters answer"]
     found = []

@@ -19,7 +19,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import structlog
 import trio
@@ -45,6 +45,7 @@ from nefia.admin.protocol import (
     encode_error,
 )
 from nefia.admin.server import serve_admin
+from nefia.api.status import Status
 from nefia.base.clock import BootClock, TrioNodeClock
 from nefia.base.errors import (
     DataDamaged,
@@ -58,7 +59,6 @@ from nefia.base.errors import (
 )
 from nefia.base.errors import Permission as PermissionRefused
 from nefia.base.footprint import freeze_objects
-from nefia.base.status_warnings import add_notices, add_warnings
 from nefia.base.streams import Network, TcpNetwork
 from nefia.base.text import format_address, parse_address
 from nefia.base.threads import in_thread
@@ -88,6 +88,7 @@ from nefia.node.cluster.bootstrap import (
 from nefia.node.cluster.discovery import PeerProber
 from nefia.node.node import Node, open_node
 from nefia.node.settings import Settings
+from nefia.node.status import add_notices
 from nefia.services.embedded import PROGRAM_STOP_SECONDS, EmbeddedService, Serve
 from nefia.services.factory import ServiceFactory
 from nefia.services.guard_client import promotion_file
@@ -662,27 +663,27 @@ class Daemon:
         _log.info("configuration_reloaded", services=len(self._config.services))
         return True
 
-    def _annotate(self, status: dict[str, Any]) -> None:
+    def _annotate(self, status: Status) -> None:
         """Add the state of certificates, connection tracking, virtual IPs, hooks and reloads."""
         if self._credentials is not None:
             self._credentials.annotate(status)
         if self._certificates is not None:
             self._certificates.annotate(status)
         add_notices(status, *self._known_addresses.notices())
-        warnings = [self._reloader.warning]
+        status.add(self._reloader.warning)
         if self._statements is not None:
-            warnings.append(self._statements.warning)
+            status.add(self._statements.warning)
         if self._receiver is not None and (versions := self._receiver.versions()):
-            status["config_version"] = versions
-            warnings.append(self._receiver.warning)
+            status.config_version = versions
+            status.add(self._receiver.warning)
         if self._service_factory is not None and (flows := self._service_factory.flows.status()):
-            status["flows"] = flows
-            warnings.append(self._service_factory.flows.warning)
+            status.flows = flows
+            status.add(self._service_factory.flows.warning)
         if self._service_factory is not None:
-            warnings.append(self._service_factory.addresses.warning)
+            status.add(self._service_factory.addresses.warning)
         if self._guard is not None:
-            warnings.append(self._guard.promotions.warning)
-        add_warnings(status, *warnings)
+            status.add(self._guard.promotions.warning)
+        status.ignore(self._config.ignore_warnings)
 
     async def stop(self, everything: trio.CancelScope, reason: str) -> None:
         """Stop the services, transfer leadership, say goodbye, and then cancel `everything`."""

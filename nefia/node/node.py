@@ -10,16 +10,17 @@ from functools import partial
 from random import Random
 from typing import Any, TypeAlias
 
+import msgspec
 import structlog
 import trio
-from attrs import asdict
 
 import nefia
+from nefia.api.remarks import Remark
+from nefia.api.status import Disk, Garbage, Status
 from nefia.base.build import build_id
 from nefia.base.caller import set_caller
 from nefia.base.clock import NodeClock
 from nefia.base.errors import NefiaError
-from nefia.base.status_warnings import add_notices, add_warnings
 from nefia.base.streams import Network, PeerCertificate
 from nefia.net.datagrams import DatagramPort
 from nefia.net.handshake import (
@@ -180,7 +181,7 @@ class Node:
     ) -> None:
         self.services = LeaderServices()
         """The services that run while this node leads. By default there are none."""
-        self.annotate: Callable[[dict[str, Any]], None] = lambda status: None
+        self.annotate: Callable[[Status], None] = lambda status: None
         """Adds the daemon's own fields to a status."""
         self.resolver = Resolver(clock)
         """Resolves the members' names. A daemon replaces it with the one that its network uses."""
@@ -477,7 +478,7 @@ class Node:
             self._offset_ms = _utc_ms() - self.replica.cluster_ms(self._clock.now())
         return self._offset_ms
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> Status:
         """Return the object of `nefia cluster status -o json`."""
         now, applier = self._clock.now(), self.replica.applier
         reachable = followers.counting(self._raft, now) if self.leads else self._connected()
@@ -492,38 +493,30 @@ class Node:
             digest="" if applier.failure else applier.machine.digest(),
             peers=self._mesh.status(),
         )
-        if self.is_locked_out:
-            shown["locked_out"] = True
-        if self.bootstrapper.is_waiting:
-            shown["hint"] = self.bootstrapper.hint
-        shown["disk"] = asdict(self._store.space)
-        shown["state_size"] = self.limiter.status()
-        shown["failed_index"] = applier.machine.failed_index
-        shown["garbage"] = asdict(self._mesh.garbage)
+        shown.locked_out = self.is_locked_out
+        shown.hint = self.bootstrapper.hint if self.bootstrapper.is_waiting else ""
+        room, garbage = self._store.space, self._mesh.garbage
+        shown.disk = Disk(room.free_bytes, room.size_bytes)
+        shown.state_size = self.limiter.status()
+        shown.failed_index = applier.machine.failed_index
+        shown.garbage = Garbage(garbage.connections, garbage.last)
         warnings, notices = self._standbys.remarks()
-        add_warnings(
-            shown, stalled_disks_warning(self._raft, stalled), *warnings, *self._warnings(now)
-        )
+        shown.add(stalled_disks_warning(self._raft, stalled), *warnings, *self._warnings(now))
         notices += [
             *self.placement.hold_off_notices(),
             self.replica.lease_monitor.notice(now, self._mesh.datagram_answered_at),
         ]
-        add_notices(shown, *notices, *report.lowered_priorities(self._raft, reachable))
-        if services := self.services.status():
-            shown["services"] = services
-            report.copy_service_remarks(services, shown)
-        if (
-            left_out := {*self.member_health.missing_services(self.member_health.own)}
-            - self.member_health.placement.stopped
-        ):
-            shown["services_left_out"] = sorted(left_out)
-        if failover := self.failovers.last():
-            shown["last_failover"] = failover
+        report.add_notices(shown, *notices, *report.lowered_priorities(self._raft, reachable))
+        shown.services = self.services.status()
+        report.copy_service_remarks(shown)
+        missing = self.member_health.missing_services(self.member_health.own)
+        shown.services_left_out = sorted({*missing} - self.member_health.placement.stopped)
+        shown.last_failover = self.failovers.last()
         self._snapshot_repair.annotate(shown)
         self.annotate(shown)
         return shown
 
-    def _warnings(self, now: float) -> tuple[str | None, ...]:
+    def _warnings(self, now: float) -> tuple[Remark | str | None, ...]:
         """Return the warnings of all parts. Most are empty."""
         room = self._store.space
         return (
@@ -745,8 +738,8 @@ class Node:
         self._untried &= configuration.ids
 
     def _on_eligibility(self, node_id: str, eligibility: Eligibility) -> None:
-        event = {"event": "fitness", "id": node_id, **report.eligibility_view(eligibility)}
-        self.watchers.publish("membership", event)
+        fitness = msgspec.structs.asdict(report.fitness_of(eligibility))
+        self.watchers.publish("membership", {"event": "fitness", "id": node_id, **fitness})
 
     def _on_notice(self, notice: Notice) -> None:
         if isinstance(notice, ConfigurationChanged) and notice.committed:

@@ -10,7 +10,10 @@ from collections.abc import Callable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from typing import Any
 
-from nefia.base.status_warnings import add_notices, add_warnings
+from msgspec.structs import asdict
+
+from nefia.api.remarks import Coded, Remark
+from nefia.api.status import Election, Evidence, Fitness, Healing, PeerLink, Status
 from nefia.net.link import PeerStatus
 from nefia.raft.configuration import Member
 from nefia.raft.core import Raft
@@ -29,38 +32,38 @@ def status(
     stalled: AbstractSet[str],
     digest: str,
     peers: Mapping[str, PeerStatus],
-) -> dict[str, Any]:
+) -> Status:
     """Return the core of the status. `reachable` includes this node."""
     configuration = raft.log.configuration
     leader = configuration.get(raft.leader_id or "")
     voters = configuration.voters
     up = len((voters & reachable) - stalled)
     state = raft.state_name
-    return {
-        "node_id": raft.node_id,
-        "state": state,
-        "is_leader": state == "Leader",
-        "leader_id": raft.leader_id,
-        "leader_addr": leader.address if leader else None,
-        "term": raft.term,
-        "commit_index": raft.commit_index,
-        "applied_index": raft.applied_index,
-        "last_index": raft.log.last_index,
-        "feature_level": configuration.features,
-        "cluster_id": cluster_id or None,
-        "lineage": lineage or None,
-        "failure_tolerance": up - majority(voters) if voters else 0,
-        "healthy": (
+    return Status(
+        node_id=raft.node_id,
+        state=state,
+        is_leader=state == "Leader",
+        leader_id=raft.leader_id,
+        leader_addr=leader.address if leader else None,
+        term=raft.term,
+        commit_index=raft.commit_index,
+        applied_index=raft.applied_index,
+        last_index=raft.log.last_index,
+        feature_level=configuration.features,
+        cluster_id=cluster_id or None,
+        lineage=lineage or None,
+        failure_tolerance=up - majority(voters) if voters else 0,
+        healthy=(
             leader is not None
             and state != "Removed"
             and up == len(voters)
             and raft.hard_state.repair is None
         ),
-        "last_contact_ms": None if raft.leader else _ms(now - max(raft.heard_at, raft.led_until)),
-        "digest": digest,
-        "services": [],
-        "evidence": evidence(raft, peers, now) | {"stalled": sorted(stalled)},
-    }
+        last_contact_ms=None if raft.leader else _ms(now - max(raft.heard_at, raft.led_until)),
+        digest=digest,
+        services=[],
+        evidence=_evidence(raft, peers, stalled, now),
+    )
 
 
 def lowered_priorities(raft: Raft, reachable: AbstractSet[str]) -> Iterator[str]:
@@ -91,81 +94,71 @@ def low_disk_warning(room: DiskSpace) -> str:
     )
 
 
-def evidence(raft: Raft, peers: Mapping[str, PeerStatus], now: float) -> dict[str, Any]:
-    """Return the `evidence` object of a status.
-
-    `election` is the current round of votes or pre-votes, or None. `write_out_ms` is the age of the
-    pending write. Only a leader has `lease_left_ms` and `healing_members`, which lists the members
-    under repair. `may_resume` is true while this node's lease has lapsed, and may come back.
-    """
+def _evidence(
+    raft: Raft, peers: Mapping[str, PeerStatus], stalled: AbstractSet[str], now: float
+) -> Evidence:
     configuration = raft.log.configuration
     since = raft.durability.in_flight_since
-    return {
-        "voters": sorted(configuration.voters),
-        "learners": sorted(configuration.ids - configuration.voters),
-        "quorum": majority(configuration.voters) if configuration.voters else 0,
-        "may_lead": raft.options.may_lead,
-        "fitness": eligibility_view(raft.eligibility.get(raft.node_id, UNKNOWN)),
-        "heartbeat_timeout_ms": _ms(raft.options.heartbeat_timeout),
-        "lease_left_ms": _ms(raft.lease_end - now) if raft.leader else None,
-        "may_resume": raft.lapse is not None,
-        "write_out_ms": None if since is None else _ms(now - since),
-        "healing": _healing(raft),
-        "healing_members": sorted(raft.leader.repairs.repairing) if raft.leader else [],
-        "election": _election(raft),
-        "peers": [_peer(raft, peer, now) for peer in peers.values()],
-    }
+    return Evidence(
+        voters=sorted(configuration.voters),
+        learners=sorted(configuration.ids - configuration.voters),
+        quorum=majority(configuration.voters) if configuration.voters else 0,
+        may_lead=raft.options.may_lead,
+        fitness=fitness_of(raft.eligibility.get(raft.node_id, UNKNOWN)),
+        heartbeat_timeout_ms=round(raft.options.heartbeat_timeout * 1000),
+        lease_left_ms=_ms(raft.lease_end - now) if raft.leader else None,
+        may_resume=raft.lapse is not None,
+        write_out_ms=None if since is None else _ms(now - since),
+        healing=_healing(raft),
+        healing_members=tuple(sorted(raft.leader.repairs.repairing)) if raft.leader else (),
+        election=_election(raft),
+        peers=[_peer(raft, peer, now) for peer in peers.values()],
+        stalled=tuple(sorted(stalled)),
+    )
 
 
-def eligibility_view(eligibility: Eligibility) -> dict[str, Any]:
-    """Return the fields that say how well a member would lead, and why not better."""
-    return {
-        "fitness": eligibility.ability.name.lower(),
-        "priority": eligibility.priority,
-        "unfit_because": eligibility.reason or None,
-        "config_drift": eligibility.drift or None,
-    }
+def fitness_of(eligibility: Eligibility) -> Fitness:
+    return Fitness(
+        fitness=eligibility.ability.name.lower(),
+        priority=eligibility.priority,
+        unfit_because=eligibility.reason or None,
+        config_drift=eligibility.drift or None,
+    )
 
 
-def _healing(raft: Raft) -> dict[str, Any] | None:
-    """Return the range of entries lost to corruption. "last" is None after amnesia."""
+def _healing(raft: Raft) -> Healing | None:
     repair = raft.hard_state.repair
     if repair is None:
         return None
-    return {
-        "first": raft.log.last_index + 1,
-        "last": None if repair.has_amnesia else repair.index,
-    }
+    return Healing(raft.log.last_index + 1, None if repair.has_amnesia else repair.index)
 
 
-def _election(raft: Raft) -> dict[str, Any] | None:
+def _election(raft: Raft) -> Election | None:
     tally = raft.election.tally
     if tally is None:
         return None
     kind, votes = tally
-    silent = raft.log.configuration.voters - votes.keys()
-    return {
-        "kind": kind,
-        "granted": sorted(voter for voter, granted in votes.items() if granted),
-        "refused": sorted(voter for voter, granted in votes.items() if not granted),
-        "silent": sorted(silent),
-    }
+    return Election(
+        kind=kind,
+        granted=sorted(voter for voter, granted in votes.items() if granted),
+        refused=sorted(voter for voter, granted in votes.items() if not granted),
+        silent=sorted(raft.log.configuration.voters - votes.keys()),
+    )
 
 
-def _peer(raft: Raft, peer: PeerStatus, now: float) -> dict[str, Any]:
-    """Describe a link. `since_ms` is the age of its state, `heard_ms` that of the last reply."""
+def _peer(raft: Raft, peer: PeerStatus, now: float) -> PeerLink:
     progress = raft.leader.progress.get(peer.peer) if raft.leader else None
     heard_at = progress.heard_at if progress else None
-    return {
-        "id": peer.peer,
-        "address": peer.address,
-        "connected": peer.lanes_up > 0,
-        "since_ms": _ms(now - peer.since),
-        "heard_ms": None if heard_at is None else _ms(now - heard_at),
-        "error": peer.error,
-        "said_goodbye": peer.said_goodbye,
-        "parted": peer.parted,
-    }
+    return PeerLink(
+        id=peer.peer,
+        address=peer.address,
+        connected=peer.lanes_up > 0,
+        since_ms=round((now - peer.since) * 1000),
+        heard_ms=None if heard_at is None else _ms(now - heard_at),
+        error=peer.error,
+        said_goodbye=peer.said_goodbye,
+        parted=peer.parted,
+    )
 
 
 def _ms(seconds: float) -> int | None:
@@ -210,7 +203,7 @@ def _member(raft: Raft, member: Member, now: float, reachable: bool) -> dict[str
         "match_index": raft.log.last_index if local else None,
         "lag": 0 if local and raft.leader else None,
         "feature_level": member.features,
-        **eligibility_view(raft.eligibility.get(member.id, UNKNOWN)),
+        **asdict(fitness_of(raft.eligibility.get(member.id, UNKNOWN))),
     }
     if member.keys:
         shown["key"] = member.keys[-1]
@@ -233,10 +226,14 @@ def _state(raft: Raft, member: Member, reachable: bool) -> str:
     return "Follower" if member.voter else "Learner"
 
 
-def copy_service_remarks(services: list[dict[str, Any]], status: dict[str, Any]) -> None:
+def copy_service_remarks(status: Status) -> None:
     """Add the notes and warnings in the services' `detail` to those of the status."""
-    details = [each.get("detail", {}) for each in services]
-    add_warnings(status, *(detail.get("warning") for detail in details))
-    if notes := [*dict.fromkeys(filter(None, (detail.get("note") for detail in details)))]:
-        status["note"] = "; ".join(notes)
-        add_notices(status, *notes)
+    details = [each.detail or {} for each in status.services]
+    status.add(*(detail.get("warning") for detail in details))
+    notes = [*dict.fromkeys(filter(None, (detail.get("note") for detail in details)))]
+    status.note = "; ".join(notes)
+    add_notices(status, *notes)
+
+
+def add_notices(status: Status, *notices: Remark | str | None) -> None:
+    status.add(*(Coded("", "notice", n) if n and isinstance(n, str) else n for n in notices))

@@ -19,9 +19,9 @@ import msgspec
 import structlog
 import trio
 
+from nefia.api.status import Status
 from nefia.base.clock import TrioNodeClock, tick
 from nefia.base.errors import NefiaError, NewerFormat, NoLeader, NotMember, TLSFailed
-from nefia.base.status_warnings import add_warnings
 from nefia.base.text import format_second, printable
 from nefia.base.threads import in_thread
 from nefia.net.trust import Trust
@@ -145,13 +145,12 @@ class CertificateManager:
             self._issuer = own_ca.own_issuer(loaded.certificate, loaded.cas)
             self._problem, self._searched = "", None
 
-    def annotate(self, status: dict[str, Any]) -> None:
+    def annotate(self, status: Status) -> None:
         """Add where the CA key is, and any warnings, to the `status` response."""
-        if self._holder:
-            status["ca_key_on"] = self._holder
+        status.ca_key_on = self._holder or ""
         with suppress(NefiaError):
-            add_warnings(status, self._rotation_warning(), self._left_out_warning())
-        add_warnings(status, self._problem, self._key_warning())
+            status.add(self._rotation_warning(), self._left_out_warning())
+        status.add(self._problem, self._key_warning())
 
     # Asking the members.
 

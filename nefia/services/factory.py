@@ -176,7 +176,7 @@ class ServiceFactory:
         while True:
             await sleep(self._clock, STRAYS_SECONDS)
             status = self._node.services.status()
-            if self._node.leads or any(each["state"] != "stopped" for each in status):
+            if self._node.leads or any(each.state != "stopped" for each in status):
                 continue
             try:
                 found = set(strays(self._configs))

@@ -65,14 +65,13 @@ def why_unsafe(detail: Mapping[str, Any], budget: float) -> str:
     return f"nftables holds no lease for it, {NFTABLES_NEEDED}"
 
 
-def failure(names: Sequence[str], why_no_guard: str) -> dict[str, Any]:
-    """Return the status fields of services that should be gone by now, but may still run."""
+def failure(names: Sequence[str], why_no_guard: str) -> str:
+    """Return the error of services that should be gone by now, but may still run."""
     cause = why_no_guard or "the guard still finds something, or waits for the kernel"
-    error = (
+    return (
         f"fencing has failed, and {', '.join(names)} may still run on this node: {cause}; look for "
         "processes in state D, and reboot this node if they stay"
     )
-    return {"error": error, "detail": {"warning": error}}
 
 
 def _mechanisms(

@@ -9,12 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Container, Sequence
 from functools import partial
-from typing import Any
 
 import structlog
 import trio
 from attrs import define, evolve, field
 
+from nefia.api.services import ServiceStatus
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NotFound, ServiceFailed
 from nefia.config import EXTERNAL_KINDS, ServiceConfig
@@ -124,22 +124,22 @@ class Supervisor:
         self._memories = memories
         self._on_state_change = on_state_change
 
-    def status(self) -> list[dict[str, Any]]:
+    def status(self) -> list[ServiceStatus]:
         now, names = self._clock.now(), {each.name for each in self.all}
         leaving = (*self._removed, *self.lingering)
         removed = {each.name: each for each in leaving if each.name not in names}
         return [
-            {
-                "name": each.name,
-                "kind": each.service.config.kind,
-                "state": each.state.value,
-                "wanted": each.is_wanted,
-                "since_ms": round((now - each.since) * 1000),
-                "term": each.term or None,
-                "error": each.error or self._why_not_launched(each) or None,
-                "failures": each.failures,
-                **({"detail": each.service.status()} if each.state is ServiceState.RUNNING else {}),
-            }
+            ServiceStatus(
+                name=each.name,
+                kind=each.service.config.kind,
+                state=each.state.value,
+                wanted=each.is_wanted,
+                since_ms=round((now - each.since) * 1000),
+                term=each.term or None,
+                error=each.error or self._why_not_launched(each) or None,
+                failures=each.failures,
+                detail=each.service.status() if each.state is ServiceState.RUNNING else None,
+            )
             for each in (*self.all, *removed.values())
         ]
 

@@ -28,11 +28,11 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Sequence
 from enum import Enum
-from typing import Any
 
 import structlog
 import trio
 
+from nefia.api.services import ServiceStatus
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import GuardLost, NefiaError
 from nefia.config import EXTERNAL_KINDS, ServiceConfig
@@ -237,22 +237,20 @@ class TenureManager(LeaderServices):
         if self._resigns_when_stopped and not self.is_serving:
             self._replica.resign(CANCELLED)
 
-    def status(self) -> list[dict[str, Any]]:
-        shown = self.supervisor.status()
+    def status(self) -> list[ServiceStatus]:
+        shown, unfenced = self.supervisor.status(), self.unfenced()
         budget = self._replica.raft.options.stop_budget
         for each in shown:
             # The guard's client does this for the other kinds.
-            if "detail" in each and each["kind"] not in EXTERNAL_KINDS:
-                each["detail"] = each["detail"] | fencing_status.describe(
-                    each["kind"], {}, FencingSupport(), budget
-                )
-        if self._turn.waits_for:
-            waits = {"error": self._turn.waits_for}
-            shown = [each if each["state"] == "running" else each | waits for each in shown]
-        if self._guard is None or not (names := self.unfenced()):
-            return shown
-        failure = fencing_status.failure(names, self._guard.why_missing)
-        return [each | failure if each["name"] in names else each for each in shown]
+            if each.detail is not None and each.kind not in EXTERNAL_KINDS:
+                fencing = fencing_status.describe(each.kind, {}, FencingSupport(), budget)
+                each.detail = each.detail | fencing
+            if self._turn.waits_for and each.state != "running":
+                each.error = self._turn.waits_for
+            if self._guard is not None and each.name in unfenced:
+                each.error = fencing_status.failure(unfenced, self._guard.why_missing)
+                each.detail = {"warning": each.error}
+        return shown
 
     def unfenced(self, seconds: float = 0.0) -> list[str]:
         remains = self._guard.remains if self._guard else {}
@@ -281,9 +279,9 @@ class TenureManager(LeaderServices):
         running = (each for each in self.supervisor.all if each.state is ServiceState.RUNNING)
         return next((self._clock.now() - each.since for each in running if each.name == name), 0.0)
 
-    def view(self, name: str) -> dict[str, Any]:
+    def view(self, name: str) -> ServiceStatus:
         self.supervisor.find(name)
-        return next(each for each in self.status() if each["name"] == name)
+        return next(each for each in self.status() if each.name == name)
 
     async def settle(self, name: str) -> None:
         each = self.supervisor.find(name)

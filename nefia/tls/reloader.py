@@ -10,13 +10,12 @@ from __future__ import annotations
 import os
 from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime
-from typing import Any
 
 import structlog
 import trio
 
+from nefia.api.status import Status
 from nefia.base.errors import TLSFailed
-from nefia.base.status_warnings import add_warnings
 from nefia.base.streams import Network
 from nefia.base.text import format_second
 from nefia.tls.credentials import load_credentials
@@ -152,12 +151,12 @@ class CredentialsReloader:
             now=datetime.now(UTC).timestamp(),
         )
 
-    def annotate(self, status: dict[str, Any]) -> None:
+    def annotate(self, status: Status) -> None:
         """Add the certificate's expiry time and any warnings to the `status` response."""
-        status["certificate_expires_at"] = self._expires_at()
-        add_warnings(status, self.due())
+        status.certificate_expires_at = self._expires_at()
+        status.add(self.due())
         if self._refused:
-            add_warnings(status, f"{self._refused}; the previous certificates are still in use")
+            status.add(f"{self._refused}; the previous certificates are still in use")
 
     def due(self) -> str | None:
         """Return a warning if a certificate in use is not valid now or expires soon."""

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from nefia.api.status import ConfigVersions
 from nefia.base.errors import OutcomeUnknown, Permission
 from nefia.cli.cluster.join import _operator_files
 from nefia.config import load
@@ -75,8 +76,8 @@ async def test_a_push_and_the_nodes_that_join_afterwards(monkeypatch):
 
         pushed = await push("--yes")
         assert "Version 1 is in force on node-1, node-2, node-3." in pushed.stdout
-        await soon(lambda: [each["state"] for each in first.node.services.status()] == ["running"])
-        assert without_key.node.status()["config_version"] == {"cluster": 1, "node": 1}
+        await soon(lambda: [each.state for each in first.node.services.status()] == ["running"])
+        assert without_key.node.status().config_version == ConfigVersions(cluster=1, node=1)
 
         ours, trust = first.contents(), (OPERATOR_PIN, STATEMENTS)
         server = await joined(first, cluster.directory / "server")

@@ -149,7 +149,7 @@ async def test_a_known_clone_does_not_replace_a_member_that_is_down(cluster: Clu
     await trio.sleep(2)
     cluster.crash("n2")
     await trio.sleep(10)
-    assert clone.status()["leader_id"] is None
+    assert clone.status().leader_id is None
 
 
 async def test_the_recorded_address_wins_over_a_clone_that_came_first(cluster: Cluster) -> None:
@@ -160,7 +160,7 @@ async def test_the_recorded_address_wins_over_a_clone_that_came_first(cluster: C
     await trio.sleep(5)
     await cluster.push("n1", "for the original")
     await cluster.until(cluster.is_calm, 1)
-    assert clone.status()["leader_id"] is None
+    assert clone.status().leader_id is None
     assert recorded(cluster)["n2"] == "n2:9700"
 
 
@@ -174,4 +174,4 @@ async def test_a_quick_reboot_is_not_taken_for_a_clone(cluster: Cluster) -> None
     await cluster.restart("n2")
     await cluster.until(lambda: cluster.net.between("n2", "n1"), 0.1)
     await cluster.until(cluster.is_calm, 5)
-    assert not any(each.node.status().get("warning") for each in cluster.up.values())
+    assert not any(each.node.status().warning for each in cluster.up.values())

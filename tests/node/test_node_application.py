@@ -201,8 +201,8 @@ async def moved(programs: Programs, cluster: Cluster, from_node: str) -> float:
 async def test_it_runs_on_the_leader_with_its_term(programs: Programs, nodes: Cluster) -> None:
     [life] = programs.lives.running()
     assert (life.node, life.term) == ("n1", nodes.up["n1"].raft.term)
-    [shown] = nodes.up["n1"].node.status()["services"]
-    assert (shown["name"], shown["kind"], shown["state"]) == ("program", "program", "running")
+    [shown] = nodes.up["n1"].node.status().services
+    assert (shown.name, shown.kind, shown.state) == ("program", "program", "running")
 
 
 async def test_it_moves_when_its_node_dies(programs: Programs, nodes: Cluster) -> None:
@@ -256,9 +256,9 @@ async def test_it_is_restarted_when_it_fails(programs: Programs, nodes: Cluster)
     first, second = programs.lives.lives[1:]
     assert (first.node, first.term) == (second.node, second.term)
     assert second.begin - first.end > 0.4, "the back-off"
-    [shown] = nodes.up[second.node].node.status()["services"]
-    assert (shown["failures"], shown["state"]) == (1, "running")
-    assert "not this time" in shown["error"]
+    [shown] = nodes.up[second.node].node.status().services
+    assert (shown.failures, shown.state) == (1, "running")
+    assert "not this time" in shown.error
 
 
 # Random faults.

@@ -36,7 +36,7 @@ async def test_no_second_cluster_is_bootstrapped_where_a_peer_has_one(cluster: C
     assert refused.value.exit_code == 5
     assert "on its leader, n1 at n1:9700," in refused.value.hint
     assert "nefia cluster add-peer --id n4 --addr n4:9700" in refused.value.hint
-    assert cluster.up["n4"].node.status()["state"] == "Uninitialized"
+    assert cluster.up["n4"].node.status().state == "Uninitialized"
     forced = await cluster.ask("n4", "init", force=True)
     assert forced["cluster_id"] != cluster.up["n1"].node.cluster_id
     with pytest.raises(AlreadyInitialized):
@@ -46,12 +46,12 @@ async def test_no_second_cluster_is_bootstrapped_where_a_peer_has_one(cluster: C
 async def test_init_is_proposed_only_where_no_peer_can_have_a_cluster(nodes: Cluster) -> None:
     one = await nodes.start("n1", peers=("n1", "n2"))
     await trio.sleep(ROUND_SECONDS)
-    hint = one.node.status()["hint"]
+    hint = one.node.status().hint
     assert "init" not in hint
     assert "it is not known yet whether n2 has one" in hint
     await nodes.start("n2", peers=("n1", "n2"))
     await trio.sleep(ROUND_SECONDS)
-    assert "run nefia cluster init here" in one.node.status()["hint"]
+    assert "run nefia cluster init here" in one.node.status().hint
     assert (await nodes.ask("n1", "init"))["cluster_id"]
 
 
@@ -61,13 +61,13 @@ async def test_a_wiped_member_is_told_the_remedy(cluster: Cluster) -> None:
     cluster.disks["n3"] = Disk()
     wiped = await cluster.start("n3", peers=("n1", "n2"))
     await trio.sleep(ROUND_SECONDS)
-    hint = wiped.node.status()["hint"]
+    hint = wiped.node.status().hint
     assert "nefia cluster remove-peer --id n3, then nefia cluster add-peer --id n3" in hint
     assert "init" not in hint
     with pytest.raises(OtherCluster, match="belongs to the cluster"):
         await cluster.ask("n3", "init")
-    [seen] = [p for p in cluster.up["n1"].node.status()["evidence"]["peers"] if p["id"] == "n3"]
-    assert "with nefia cluster remove-peer and add-peer" in seen["error"]
+    [seen] = [p for p in cluster.up["n1"].node.status().evidence.peers if p.id == "n3"]
+    assert "with nefia cluster remove-peer and add-peer" in seen.error
     await cluster.ask("n1", "remove_peer", id="n3")
     await cluster.ask("n1", "add_peer", id="n3", addr="n3:9700")
     assert cluster.members() == {"n1": True, "n2": True, "n3": True}
@@ -81,11 +81,11 @@ async def test_of_two_members_a_wiped_one_is_told_that_it_cannot_be_removed(
     cluster.disks["n3"] = Disk()
     wiped = await cluster.start("n3", peers=("n1", "n2"))
     await trio.sleep(ROUND_SECONDS)
-    hint = wiped.node.status()["hint"]
+    hint = wiped.node.status().hint
     assert "run nefia cluster recover --lost n3 on n1, start both, then run nefia cluster" in hint
     assert "remove-peer" not in hint
-    [seen] = [p for p in cluster.up["n1"].node.status()["evidence"]["peers"] if p["id"] == "n3"]
-    assert "see nefia cluster recover" in seen["error"]
+    [seen] = [p for p in cluster.up["n1"].node.status().evidence.peers if p.id == "n3"]
+    assert "see nefia cluster recover" in seen.error
 
 
 async def test_services_begin_once_the_peers_were_asked_and_not_in_a_stop(
@@ -131,7 +131,7 @@ async def test_a_wiped_member_without_peers_learns_of_its_cluster_from_the_other
     cluster.disks["n3"] = Disk()
     wiped = await cluster.start("n3")
     await trio.sleep(ROUND_SECONDS)
-    assert "nefia cluster remove-peer --id n3" in wiped.node.status()["hint"]
+    assert "nefia cluster remove-peer --id n3" in wiped.node.status().hint
     with pytest.raises(OtherCluster, match="belongs to the cluster"):
         await cluster.ask("n3", "init")
 
@@ -150,11 +150,11 @@ async def test_of_two_clusters_bootstrapped_apart_one_stops_its_services(
         await nodes.push("n1", payload)
     nodes.heal()
     await nodes.until(lambda: {life.node for life in services.lives.running()} == {"n1"}, 30)
-    await nodes.until(lambda: "warning" in nodes.up["n2"].node.status())
-    warning = nodes.up["n2"].node.status()["warning"]
+    await nodes.until(lambda: nodes.up["n2"].node.status().warning)
+    warning = nodes.up["n2"].node.status().warning
     assert "yields to it: its services do not run. To join the other, stop" in warning
     assert "on its leader, n1 at n1:9700, run nefia cluster add-peer --id n2" in warning
-    assert "warning" not in nodes.up["n1"].node.status()
+    assert not nodes.up["n1"].node.status().warning
 
     await trio.sleep(ROUND_SECONDS)  # Let n1 learn that the other cluster has given way.
     nodes.isolate("n1")
@@ -169,4 +169,4 @@ async def test_of_two_clusters_bootstrapped_apart_one_stops_its_services(
     nodes.heal()
     await trio.sleep(3 * ROUND_SECONDS)
     assert len(services.lives.running()) == 4, "an operator wanted both"
-    assert "warning" not in nodes.up["n2"].node.status()
+    assert not nodes.up["n2"].node.status().warning

@@ -23,7 +23,7 @@ def _often(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def doubts(process: Process) -> bool:
-    return "differs from" in process.node.status().get("warning", "")
+    return "differs from" in process.node.status().warning
 
 
 def corrupt_state(cluster: Cluster, name: str) -> None:
@@ -68,9 +68,7 @@ async def test_no_node_discards_its_state_without_a_majority(nodes: Cluster) -> 
     await nodes.form("n1", "n2")
     corrupt_state(nodes, "n2")
     await nodes.until(
-        lambda: all(
-            "differs from" in each.node.status().get("warning", "") for each in nodes.up.values()
-        ),
+        lambda: all("differs from" in each.node.status().warning for each in nodes.up.values()),
         3 * OFTEN_SECONDS,
     )
     assert not nodes.failures

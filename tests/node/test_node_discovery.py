@@ -30,27 +30,27 @@ MAX_SECONDS_UNTIL_TOLD = REFRESH_SECONDS + config_drift.CHECK_SECONDS + 1
 async def test_a_waiting_node_says_how_to_be_added(nodes: Cluster) -> None:
     waiting = await nodes.start("n1")
     shown = waiting.node.status()
-    assert shown["state"] == "Uninitialized"
-    assert "nefia cluster add-peer --id n1 --addr n1:9700" in shown["hint"]
-    assert "after nefia cluster join this node is added by itself" in shown["hint"]
-    assert "nefia cluster init" in shown["hint"]
+    assert shown.state == "Uninitialized"
+    assert "nefia cluster add-peer --id n1 --addr n1:9700" in shown.hint
+    assert "after nefia cluster join this node is added by itself" in shown.hint
+    assert "nefia cluster init" in shown.hint
 
 
 async def test_a_waiting_node_finds_the_cluster_of_its_peers(cluster: Cluster) -> None:
     waiting = await cluster.start("n4", peers=("gone", "n2"))
     await trio.sleep(6)
     status = waiting.node.status()
-    cluster_id = cluster.up["n1"].node.status()["cluster_id"]
+    cluster_id = cluster.up["n1"].node.status().cluster_id
     for word in (cluster_id, "by itself", "n1 at n1:9700", "add-peer --id n4 --addr n4:9700"):
-        assert word in status["hint"]
-    assert status["state"] == "Uninitialized"
+        assert word in status.hint
+    assert status.state == "Uninitialized"
     assert cluster.members() == {"n1": True, "n2": True, "n3": True}, "nothing else comes of it"
     await cluster.ask("n1", "transfer_leader", to="n3")
     await trio.sleep(6)
-    assert "n3 at n3:9700" in waiting.node.status()["hint"]
+    assert "n3 at n3:9700" in waiting.node.status().hint
     await cluster.ask("n3", "add_peer", id="n4", addr="n4:9700")
     await cluster.until(cluster.is_calm)
-    assert "hint" not in waiting.node.status()
+    assert not waiting.node.status().hint
 
 
 async def test_a_node_among_its_own_peers_says_nothing_of_it(nodes: Cluster) -> None:
@@ -58,7 +58,7 @@ async def test_a_node_among_its_own_peers_says_nothing_of_it(nodes: Cluster) -> 
         waiting = await nodes.start("n1", peers=("n1",))
         await trio.sleep(6)
     assert [each for each in logged if each["log_level"] == "warning"] == []
-    assert waiting.node.status()["hint"].endswith("run nefia cluster init here")
+    assert waiting.node.status().hint.endswith("run nefia cluster init here")
 
 
 async def test_a_node_that_appears_during_a_probe_round_is_probed_in_the_next() -> None:
@@ -135,19 +135,19 @@ async def test_settings_are_compared_by_key(cluster: Cluster) -> None:
         await trio.sleep(MAX_SECONDS_UNTIL_TOLD)
     assert (
         nodes["n1"]
-        .status()["warning"]
-        .startswith("configuration of n3 differs from leader n1: services[0].run.")
+        .status()
+        .warning.startswith("configuration of n3 differs from leader n1: services[0].run.")
     )
-    assert "warning" not in nodes["n2"].status()
+    assert not nodes["n2"].status().warning
     assert (
         nodes["n3"]
-        .status()["warning"]
-        .startswith("configuration differs from leader n1: services[0].run.")
+        .status()
+        .warning.startswith("configuration differs from leader n1: services[0].run.")
     )
     told = [each["keys"] for each in logs if each["event"] == "settings_differ"]
     assert told == [["services[0].run"]]
     nodes["n3"].drift_monitor.update(service)
-    assert "warning" not in nodes["n3"].status()
+    assert not nodes["n3"].status().warning
 
 
 @pytest.mark.parametrize("name", ["wg0.conf", "up.sh", "promoted.sh"])
@@ -167,6 +167,6 @@ async def test_a_file_that_differs_is_named(cluster: Cluster, tmp_path: Path, na
     await trio.sleep(30 - FILES_SECONDS)
     assert (
         cluster.up["n2"]
-        .node.status()["warning"]
-        .startswith(f"configuration differs from leader n1: {tmp_path / name}.")
+        .node.status()
+        .warning.startswith(f"configuration differs from leader n1: {tmp_path / name}.")
     )

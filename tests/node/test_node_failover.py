@@ -283,4 +283,4 @@ async def test_a_deposed_leader_counts_the_time_without_one_from_its_own_end(
     await trio.sleep(5)
     cluster.isolate("n2")
     await trio.sleep(2)
-    assert 1000 < cluster.up["n2"].node.status()["last_contact_ms"] < 2000
+    assert 1000 < cluster.up["n2"].node.status().last_contact_ms < 2000

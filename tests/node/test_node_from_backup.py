@@ -80,8 +80,8 @@ async def test_it_does_not_yield_to_the_cluster_that_it_replaced(
         await cluster.start(name)
     await trio.sleep(20)
     assert [life for life in services.lives.running() if life.node == "n1"] == running
-    assert "belongs to the cluster that nefia restore has replaced" in new.node.status()["warning"]
+    assert "belongs to the cluster that nefia restore has replaced" in new.node.status().warning
     for name in returning:
         cluster.crash(name)
     await trio.sleep(10)
-    assert "warning" not in new.node.status()
+    assert not new.node.status().warning

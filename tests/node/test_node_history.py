@@ -236,7 +236,7 @@ async def test_an_older_node_takes_no_newer_snapshot(nodes: Cluster) -> None:
 
 def refused_by(nodes: Cluster, name: str) -> str:
     """Return the reason for which that node last closed a connection."""
-    last: str = nodes.up[name].node.status()["garbage"]["last"]
+    last: str = nodes.up[name].node.status().garbage.last
     return last
 
 

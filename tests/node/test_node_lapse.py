@@ -39,7 +39,7 @@ def lives_of(services: ServiceCluster, name: str) -> list[Life]:
 
 
 def states(services: ServiceCluster) -> list[str]:
-    return [each["state"] for each in services.cluster.up["n1"].node.services.status()]
+    return [each.state for each in services.cluster.up["n1"].node.services.status()]
 
 
 async def lapse(services: ServiceCluster) -> float:
@@ -78,7 +78,7 @@ async def test_a_tunnel_outlasts_a_brief_lapse_and_the_rest_restarts_in_order(se
     assert [life.service for life in services.lives.lives] == ["a", TUNNEL, "b", "a", "b"]
     assert states(services) == ["running"] * 3
     assert services.guards["n1"].begun == [term, term]
-    assert "fencing" not in leader.node.status().get("warning", "")
+    assert "fencing" not in leader.node.status().warning
 
 
 async def test_a_frozen_daemon_gets_its_tunnel_back(services) -> None:
@@ -192,7 +192,7 @@ async def test_with_stalled_disks_the_tunnel_goes_on_and_nothing_restarts(servic
     await resume(services)
     await trio.sleep(5)
     assert [life.service for life in services.lives.running()] == [TUNNEL], "no new `acquired`"
-    errors = [each["error"] or "" for each in services.cluster.up["n1"].node.services.status()]
+    errors = [each.error or "" for each in services.cluster.up["n1"].node.services.status()]
     assert ["once a change commits" in each for each in errors] == [True, False, True]
     release_disks(services)
     await services.cluster.until(lambda: len(services.lives.running()) == 3)

@@ -28,13 +28,13 @@ async def test_a_leader_that_pauses_for_most_of_its_lease_says_so(
     await cluster.form("n1", "n2", "n3")
     leader = cluster.up["n1"].node
     for _ in range(WARN_AFTER):
-        assert "warning" not in leader.status()
+        assert not leader.status().warning
         cluster.pause("n1")
         await trio.sleep(pause_seconds)
         cluster.resume("n1")
         await trio.sleep(ONE_PAUSE_SECONDS)
     assert leader.leads
-    assert ("leader_lease (150ms) is too short" in leader.status().get("warning", "")) == warns
+    assert ("leader_lease (150ms) is too short" in leader.status().warning) == warns
 
 
 def test_one_pause_counts_once_and_old_ones_not_at_all() -> None:
@@ -56,8 +56,8 @@ async def test_a_lease_that_came_back_is_a_notice(cluster: Cluster) -> None:
         cluster.heal()
         await trio.sleep(2)
         status = leader.status()
-        assert (status["term"], degradations(status)) == (term, [])
-        assert f"came back without an election, {times} within" in status["notices"][0]
+        assert (status.term, degradations(status)) == (term, [])
+        assert f"came back without an election, {times} within" in status.notices[0]
     assert not leader.replica.lease_monitor.notice(trio.current_time() + WINDOW_SECONDS, 0.0)
 
 
@@ -69,7 +69,7 @@ async def test_the_notice_mentions_udp_unless_it_works(cluster: Cluster, blocks_
     await cluster.until(lambda: not leader.leads)
     cluster.heal()
     await trio.sleep(2)
-    assert ("Raft port for UDP" in leader.status()["notices"][0]) == blocks_udp
+    assert ("Raft port for UDP" in leader.status().notices[0]) == blocks_udp
 
 
 async def test_a_change_during_a_lapse_is_told_of_the_lost_majority(cluster: Cluster) -> None:

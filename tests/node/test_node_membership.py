@@ -28,7 +28,7 @@ from tests.node.cluster import Cluster
 
 async def test_init_while_the_node_runs_and_only_once(nodes: Cluster) -> None:
     await nodes.start("n1")
-    assert nodes.up["n1"].node.status()["state"] == "Uninitialized"
+    assert nodes.up["n1"].node.status().state == "Uninitialized"
     with pytest.raises(NotInitialized):
         await nodes.push("n1", 1)
     cluster_id = (await nodes.ask("n1", "init"))["cluster_id"]
@@ -47,10 +47,10 @@ async def test_a_new_cluster_is_there_after_a_crash_at_any_moment_of_init(nodes:
         nodes.nursery.start_soon(_ignoring_the_end, nodes, name)
         await trio.sleep(step / 2000)
         process = await nodes.restart(name)
-        if process.node.status()["state"] == "Uninitialized":
+        if process.node.status().state == "Uninitialized":
             await nodes.ask(name, "init")
         assert await nodes.new_leader() == name
-        assert process.node.status()["cluster_id"]
+        assert process.node.status().cluster_id
         nodes.crash(name)
 
 
@@ -83,7 +83,7 @@ async def test_members_are_added_and_become_voters(nodes: Cluster) -> None:
             "member": {"id": name, "address": f"{name}:9700", "voter": True},
         }
     await nodes.until(nodes.is_calm)
-    ids = {process.node.status()["cluster_id"] for process in nodes.up.values()}
+    ids = {process.node.status().cluster_id for process in nodes.up.values()}
     assert len(ids) == 1
     assert nodes.members() == {"n1": True, "n2": True, "n3": True}
     for name in nodes.up:
@@ -241,7 +241,7 @@ async def test_removing_a_learner_cancels_its_promotion(cluster: Cluster) -> Non
 
 async def test_a_follower_that_runs_learns_of_its_removal(cluster: Cluster) -> None:
     assert await cluster.ask("n1", "remove_peer", id="n3") == {"changed": True}
-    await cluster.until(lambda: cluster.up["n3"].node.status()["state"] == "Removed", 2)
+    await cluster.until(lambda: cluster.up["n3"].node.status().state == "Removed", 2)
     term = cluster.up["n1"].raft.term
     await trio.sleep(10)
     assert (cluster.leader, cluster.up["n1"].raft.term) == ("n1", term)
@@ -253,11 +253,11 @@ async def test_a_follower_that_was_down_learns_of_its_removal(cluster: Cluster) 
     await trio.sleep(60)
     term = cluster.up["n1"].raft.term
     removed = await cluster.restart("n3")
-    await cluster.until(lambda: removed.node.status()["state"] == "Removed", 5)
+    await cluster.until(lambda: removed.node.status().state == "Removed", 5)
     await cluster.push("n1", 1)
     await trio.sleep(10)
     assert (cluster.leader, cluster.up["n1"].raft.term) == ("n1", term)
-    assert removed.node.status()["state"] == "Removed"
+    assert removed.node.status().state == "Removed"
 
 
 async def test_removing_the_leader_transfers_leadership(cluster: Cluster) -> None:
@@ -265,7 +265,7 @@ async def test_removing_the_leader_transfers_leadership(cluster: Cluster) -> Non
     leader = await cluster.new_leader("n1", seconds=0.2)
     assert cluster.members() == {"n2": True, "n3": True}
     await cluster.push(leader, 1)
-    await cluster.until(lambda: cluster.up["n1"].node.status()["state"] == "Removed", 2)
+    await cluster.until(lambda: cluster.up["n1"].node.status().state == "Removed", 2)
 
 
 async def test_a_stranger_cannot_be_removed(cluster: Cluster) -> None:
@@ -354,8 +354,8 @@ async def test_a_wiped_node_is_refused_until_it_is_added_again(cluster: Cluster)
     del cluster.disks["n3"]
     wiped = await cluster.start("n3")
     await trio.sleep(5)
-    assert wiped.node.status()["state"] == "Uninitialized"
-    assert cluster.up["n1"].node.status()["healthy"] is False
+    assert wiped.node.status().state == "Uninitialized"
+    assert cluster.up["n1"].node.status().healthy is False
     cluster.crash("n3")
     await cluster.start("n3", address="n3:9800")
     with pytest.raises(OtherCluster):

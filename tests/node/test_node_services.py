@@ -40,10 +40,10 @@ async def test_the_leader_runs_them_in_order(services: ServiceCluster) -> None:
         ("n1", "a"),
         ("n1", "b"),
     ]
-    shown = services.cluster.up["n1"].node.status()["services"]
-    assert [(each["name"], each["state"]) for each in shown] == [("a", "running"), ("b", "running")]
-    shown = services.cluster.up["n2"].node.status()["services"]
-    assert [each["state"] for each in shown] == ["stopped", "stopped"]
+    shown = services.cluster.up["n1"].node.status().services
+    assert [(each.name, each.state) for each in shown] == [("a", "running"), ("b", "running")]
+    shown = services.cluster.up["n2"].node.status().services
+    assert [each.state for each in shown] == ["stopped", "stopped"]
 
 
 async def test_they_get_the_term_and_the_reason(services: ServiceCluster) -> None:
@@ -74,18 +74,18 @@ async def test_a_service_is_stopped_only_once_it_is_gone(services: ServiceCluste
     await moved(services, trio.current_time())
     await trio.sleep(TENURE_SECONDS)
     status = node.status()
-    assert [each["state"] for each in status["services"]] == ["stopping", "stopped"]
-    said = [status.get("warning", ""), status["services"][0]["error"] or ""]
+    assert [each.state for each in status.services] == ["stopping", "stopped"]
+    said = [status.warning, status.services[0].error or ""]
     has_failed = ["fencing has failed, and a may still run" in each for each in said]
     assert has_failed == [remains is Remains.SERVICE] * 2
     await trio.sleep(10)
-    elsewhere = services.cluster.up["n3"].node.status().get("warning", "")
+    elsewhere = services.cluster.up["n3"].node.status().warning
     assert ("n1 could not fence its services" in elsewhere) == (remains is Remains.SERVICE)
     guard.remains.clear()
     guard.on_remains()
-    assert [each["state"] for each in node.status()["services"]] == ["stopped", "stopped"]
-    assert "fencing" not in node.status().get("warning", "")
-    await services.cluster.until(lambda: "warning" not in services.cluster.up["n3"].node.status())
+    assert [each.state for each in node.status().services] == ["stopped", "stopped"]
+    assert "fencing" not in node.status().warning
+    await services.cluster.until(lambda: not services.cluster.up["n3"].node.status().warning)
 
 
 async def test_a_restarted_daemon_does_not_call_them_stopped(services: ServiceCluster) -> None:
@@ -94,8 +94,8 @@ async def test_a_restarted_daemon_does_not_call_them_stopped(services: ServiceCl
     await services.cluster.start("n2")
     await trio.sleep(TENURE_SECONDS)
     status = services.cluster.up["n2"].node.status()
-    assert [each["state"] for each in status["services"]] == ["stopping", "stopped"]
-    assert "fencing has failed, and a may still run" in status["warning"]
+    assert [each.state for each in status.services] == ["stopping", "stopped"]
+    assert "fencing has failed, and a may still run" in status.warning
 
 
 async def test_a_planned_transfer_waits_for_nothing(services: ServiceCluster) -> None:
@@ -206,9 +206,9 @@ async def test_a_service_that_fails_is_restarted(services: ServiceCluster) -> No
     stub.fail()
     await services.cluster.until(lambda: len(services.lives.running()) == 2)
     assert [life.service for life in services.lives.lives] == ["a", "b", "a"]
-    shown = services.cluster.up["n1"].node.status()["services"][0]
-    assert shown["error"] == "a has ended by itself"
-    assert shown["failures"] == 1
+    shown = services.cluster.up["n1"].node.status().services[0]
+    assert shown.error == "a has ended by itself"
+    assert shown.failures == 1
     events = (await services.cluster.ask("n1", "history"))["events"]
     details = [event["detail"] for event in events if event["kind"] == "service_failed"]
     assert "a failed: a has ended by itself" in details
@@ -233,11 +233,11 @@ async def test_without_its_guard_a_leader_waits_for_the_next(services: ServiceCl
     await trio.sleep(0.8)
     assert services.lives.running() == []
     node = services.cluster.up["n1"].node
-    assert {each["error"] for each in node.services.status()} == {NO_GUARD}
+    assert {each.error for each in node.services.status()} == {NO_GUARD}
     guard.return_()
     await services.cluster.until(lambda: len(services.lives.running()) == 2)
     assert {life.node for life in services.lives.running()} == {"n1"}
-    assert {each["error"] for each in node.services.status()} == {None}
+    assert {each.error for each in node.services.status()} == {None}
 
 
 async def test_without_any_guard_it_transfers_leadership(services: ServiceCluster) -> None:
@@ -383,7 +383,7 @@ async def test_a_restart_shortens_the_wait_for_the_next_attempt(
     stub.broken = "it cannot"
     await nodes.ask("n1", "init")
     await nodes.until(lambda: len(stub.tenures) == 6)
-    await nodes.until(lambda: nodes.up["n1"].node.services.status()[0]["state"] == "waiting")
+    await nodes.until(lambda: nodes.up["n1"].node.services.status()[0].state == "waiting")
     stub.broken, repaired = "", trio.current_time()
     nodes.up["n1"].node.services.restart("a")
     await nodes.until(lambda: len(services.lives.running()) == 1)
@@ -393,7 +393,7 @@ async def test_a_restart_shortens_the_wait_for_the_next_attempt(
 async def test_a_service_that_does_not_run_here_is_not_restarted(services: ServiceCluster) -> None:
     node = services.cluster.up["n1"].node
     services.guards["n1"].vanish()
-    await services.cluster.until(lambda: node.services.status()[0]["state"] == "stopped")
+    await services.cluster.until(lambda: node.services.status()[0].state == "stopped")
     with pytest.raises(ServiceFailed, match="a does not run here: it is stopped"):
         node.services.restart("a")
 

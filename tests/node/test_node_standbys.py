@@ -28,7 +28,7 @@ async def form(nodes, nursery, count=3, witnesses=()):
 
 
 def said(nodes, kind, name="n1"):
-    return "\n".join(nodes.up[name].node.status().get(kind, ()))
+    return "\n".join(getattr(nodes.up[name].node.status(), kind))
 
 
 def check(nodes):

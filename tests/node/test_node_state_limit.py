@@ -37,7 +37,7 @@ async def limits(nodes):
 
 
 def warning(nodes, name):
-    return nodes.up[name].node.status().get("warning", "")
+    return nodes.up[name].node.status().warning
 
 
 def reload(nodes, name, limit_mib):

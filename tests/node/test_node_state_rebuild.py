@@ -35,7 +35,7 @@ async def all_hold(cluster: Cluster, tasks: int) -> None:
     for process in cluster.up.values():
         stats = process.machine.queue_stats()["default"]
         assert (stats.pending, stats.leased) == (tasks, 0)
-        assert process.node.status()["failed_index"] is not None
+        assert process.node.status().failed_index is not None
 
 
 async def test_all_nodes_keep_their_state_and_continue(cluster: Cluster) -> None:

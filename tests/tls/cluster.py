@@ -115,7 +115,7 @@ class Member:
 
     @property
     def warning(self):
-        return self.node.status().get("warning", "")
+        return self.node.status().warning
 
     @property
     def credentials(self):

@@ -121,7 +121,7 @@ async def test_a_lost_ca_is_replaced_from_a_follower_without_an_election(capsys)
         leader, follower, pinning = cluster.members
         keys = [member.key for member in cluster.members]
         before = [member.contents() for member in cluster.members]
-        term = leader.node.status()["term"]
+        term = leader.node.status().term
 
         await follower.rotate_ca([], dry_run=True)
         shown = capsys.readouterr().out
@@ -145,9 +145,9 @@ async def test_a_lost_ca_is_replaced_from_a_follower_without_an_election(capsys)
             assert member.contents()[CA] == follower.contents()[CA]
             assert (CA_KEY in member.contents()) == (member is follower)
         await cluster.require_connected()
-        await soon(lambda: all(m.node.status().get("ca_key_on") for m in cluster.members))
+        await soon(lambda: all(m.node.status().ca_key_on for m in cluster.members))
         assert not any(member.warning for member in cluster.members)
-        assert (leader.node.leads, leader.node.status()["term"]) == (True, term)
+        assert (leader.node.leads, leader.node.status().term) == (True, term)
         assert (await follower.ask("invite", id="node-4"))["token"]
 
 
@@ -178,7 +178,7 @@ async def test_the_rotation_finishes_when_the_leader_is_killed_at_a_step(step, m
         said = "not known to be on" if step is Step.DISTRUST else "rotation waits for"
         await soon(lambda: f"{said} {leader.id}" in follower.warning)
         if step is Step.SWITCH:  # A member that has switched need not wait to use the new CA.
-            await soon(lambda: follower.node.status().get("ca_key_on") == follower.id)
+            await soon(lambda: follower.node.status().ca_key_on == follower.id)
             assert (await follower.ask("invite", id="node-4"))["token"]
         await cluster.require_connected()
         await leader.start()

@@ -37,16 +37,16 @@ async def test_all_renew_through_a_follower_once_it_has_the_ca_key():
         leader, _, holder = cluster.members
         keys = [member.contents()[KEY] for member in cluster.members]
         await soon(lambda: all("has the CA key" in member.warning for member in cluster.members))
-        term = leader.node.status()["term"]
+        term = leader.node.status().term
         write_files(holder.directory, {CA_KEY: cluster.ca.key})
         await soon(lambda: all(is_fresh(each) and not each.warning for each in cluster.members))
         for member, key in zip(cluster.members, keys, strict=True):
             assert member.contents()[KEY] == key
             assert own_ca.lifetime_of(member.credentials.path[0]) == LIFETIME
             assert (CA_KEY in member.contents()) == (member is holder)
-            assert member.node.status()["ca_key_on"] == holder.id
+            assert member.node.status().ca_key_on == holder.id
         await cluster.require_connected()
-        assert (leader.node.leads, leader.node.status()["term"]) == (True, term)
+        assert (leader.node.leads, leader.node.status().term) == (True, term)
 
         await holder.kill()
         await soon(lambda: "no reachable member has the CA key" in leader.warning)

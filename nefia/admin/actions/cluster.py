@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, TypeAlias
 
 import trio
+from msgspec import to_builtins
 from msgspec.structs import replace
 
 from nefia.admin.actions.action import (
@@ -87,7 +88,7 @@ class ClusterActions:
     async def status(self, request: AdminRequest) -> dict[str, Any]:
         """Return this node's view of itself and its cluster."""
         await turn(self._statuses)
-        return self._node.status()
+        return dict(to_builtins(self._node.status()))
 
     @action(
         Access.NODE,
@@ -126,7 +127,7 @@ class ClusterActions:
         status = self._node.status()
         names = ("node_id", "state", "term", "leader_id", "leader_addr", "applied_index")
         with self._node.watchers.watch(request.params.events) as watcher:
-            yield [{"event": "watching"} | {name: status[name] for name in names}]
+            yield [{"event": "watching"} | {name: getattr(status, name) for name in names}]
             while True:
                 events = await watcher.take()
                 await turn(self._context.reads)

@@ -23,6 +23,7 @@ SHARED_KEYS = (
     "session_gc_interval_minutes",
     "task_retention",
     "state_limit",
+    "ignore_warnings",
     "services",
 )
 """The top-level keys that should be equal on all nodes. So should `cluster.raft`."""

@@ -6,11 +6,14 @@ are all derived from them.
 
 from __future__ import annotations
 
+from difflib import get_close_matches
 from pathlib import Path
 from typing import TypeAlias
 
 from attrs import field, frozen
 
+from nefia.api.remarks import StatusWarning, declared
+from nefia.base.text import InvalidValue
 from nefia.config.schema.keys import (
     BIND_ADDRESS,
     BOOLEAN,
@@ -19,12 +22,16 @@ from nefia.config.schema.keys import (
     PATH,
     TEXT,
     Items,
+    Kind,
+    Scalar,
     Section,
+    Texts,
     Variants,
     described,
     duration,
     optional,
     setting,
+    shown,
     size,
     whole_number,
 )
@@ -258,6 +265,16 @@ class HttpConfig:
     )
 
 
+def _warning_code(raw: Scalar) -> str:
+    codes = declared(StatusWarning)
+    if raw not in codes:
+        close = get_close_matches(str(raw), codes, n=1)
+        advice = f"did you mean {close[0]}?" if close else "nefia cluster status shows the codes"
+        raise InvalidValue(f"{shown(raw)} is not the code of a warning; {advice}")
+    return str(raw)
+
+
+MAX_IGNORED_WARNINGS = 100
 SINGLE_NODE_ID, SINGLE_DIRECTORY = "local", "single"
 """The node id and the data directory of a node that runs without a cluster."""
 
@@ -322,6 +339,15 @@ class Config:
         "The eligible node with the highest priority becomes the leader, and takes leadership "
         "back when it returns (preemption). Nodes of equal priority never preempt each other. A "
         "reload applies a change.",
+    )
+    ignore_warnings: tuple[str, ...] = field(
+        default=(),
+        metadata=described(
+            Texts(Kind("warning code", _warning_code), MAX_IGNORED_WARNINGS),
+            "",
+            "The codes of [warnings](monitoring.md) that status shows as notices, so that they do "
+            "not fail `status --check`. A reload applies a change.",
+        ),
     )
     services: tuple[ServiceConfig, ...] = field(
         default=(),

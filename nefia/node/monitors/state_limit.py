@@ -11,11 +11,11 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from typing import Any
 
 import structlog
 from attrs import asdict
 
+from nefia.api.status import StateSize
 from nefia.base.clock import next_tick
 from nefia.base.errors import NefiaError
 from nefia.base.text import format_size
@@ -180,10 +180,9 @@ class StateLimiter:
         applier = self._replica.applier
         return None if applier.failure else applier.machine.budget.usage()
 
-    def status(self) -> dict[str, Any] | None:
-        """Return the `state_size` object of a status."""
+    def status(self) -> StateSize | None:
         usage = self._usage()
-        return None if usage is None else asdict(usage) | {"memory_bytes": self._memory_bytes}
+        return StateSize(**asdict(usage), memory_bytes=self._memory_bytes) if usage else None
 
     def fullness(self) -> str:
         """Return a warning if the state is nearly full, and "" otherwise."""

@@ -189,7 +189,7 @@ class FailoverRecorder:
         if self._replica.feature_level < FEATURE_LEVEL:
             return None
         states = self._services().status()
-        down = [each["name"] for each in states if each["wanted"] and each["state"] != "running"]
+        down = [each.name for each in states if each.wanted and each.state != "running"]
         is_up = term in self._sightings
         sightings = await self._collect(term, self._sightings[term].at if is_up else None)
         node_id = self._replica.raft.node_id

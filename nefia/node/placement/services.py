@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Any
 
 import trio
 
+from nefia.api.services import ServiceStatus
 from nefia.base.clock import NodeClock
 from nefia.base.errors import NefiaError, NoQuorum, NotFound, ServiceFailed
 from nefia.node.replication.replica import Replica
@@ -63,7 +63,7 @@ class LeaderServices:
         """Return for how long the service has been running here without a break, or 0."""
         return 0.0
 
-    def status(self) -> list[dict[str, Any]]:
+    def status(self) -> list[ServiceStatus]:
         """Return the status of each service, in the configured order."""
         return []
 
@@ -71,7 +71,7 @@ class LeaderServices:
         """Return the services that may still run, `seconds` after the end of their stop budget."""
         return []
 
-    def view(self, name: str) -> dict[str, Any]:
+    def view(self, name: str) -> ServiceStatus:
         """Return the status of one service. Raises NotFound."""
         raise _none_configured()
 

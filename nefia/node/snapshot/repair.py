@@ -21,6 +21,7 @@ import structlog
 import trio
 from attrs import asdict, frozen
 
+from nefia.api.status import Healing, Repair, SnapshotOffer, Status
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import DataDamaged, NefiaError
 from nefia.net.mesh import Mesh
@@ -223,22 +224,22 @@ class SnapshotRepair:
 
     # Status.
 
-    def annotate(self, status: dict[str, Any]) -> None:
+    def annotate(self, status: Status) -> None:
         """Add `evidence.repair` while this node or another waits for a repair."""
         since = self._clock.now() - WAITING_SECONDS
         heard_at = self._raft.heard_at if self._raft.leader is None else math.inf
         waiting = [peer for peer, at in self._asked_at.items() if at > max(since, heard_at)]
         wanted, lacks_snapshot = self._wanted, self._raft.repair.lacks_snapshot
         if lacks_snapshot:
-            status.update(healthy=False, applied_index=0)
-            missing = {"first": 1, "last": self._raft.log.base_index}
-            status["evidence"]["healing"] = status["evidence"]["healing"] or missing
+            status.healthy, status.applied_index = False, 0
+            missing = Healing(first=1, last=self._raft.log.base_index)
+            status.evidence.healing = status.evidence.healing or missing
         if wanted is None and not waiting:
             return
         answers = sorted(self._answers.items()) if wanted else []
-        status["evidence"]["repair"] = {
-            "lacks_snapshot": lacks_snapshot,
-            "wanted_index": wanted.index if wanted else None,
-            "members": [{"id": peer, **_fields(answer)} for peer, answer in answers],
-            "waiting": sorted(waiting),
-        }
+        status.evidence.repair = Repair(
+            lacks_snapshot=lacks_snapshot,
+            wanted_index=wanted.index if wanted else None,
+            members=[SnapshotOffer(id=peer, **_fields(answer)) for peer, answer in answers],
+            waiting=sorted(waiting),
+        )

@@ -9,6 +9,7 @@ from typing import assert_never
 import structlog
 import trio
 
+from nefia.api.status import ConfigVersions
 from nefia.base.errors import (
     Conflict,
     InvalidConfiguration,
@@ -91,12 +92,12 @@ class Receiver:
     def warning(self) -> str:
         return f"this node starts no service, since {self.why_behind()}" if self._problem else ""
 
-    def versions(self) -> dict[str, int]:
-        """Return the status field `config_version`: empty before a push, and on a witness."""
+    def versions(self) -> ConfigVersions | None:
+        """Return the status field `config_version`: None before a push, and on a witness."""
         with suppress(NefiaError):
             if (wanted := self._wanted().number) and self._node().may_lead:
-                return {"cluster": wanted, "node": self.in_force.number}
-        return {}
+                return ConfigVersions(cluster=wanted, node=self.in_force.number)
+        return None
 
     async def run(self) -> None:
         """Answer requests and catch up, until cancelled. It must run in the nursery of the node."""
