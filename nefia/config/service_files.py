@@ -13,13 +13,13 @@ from pathlib import Path
 from attrs import frozen
 
 from nefia.base.errors import InvalidConfiguration, Permission
+from nefia.config.kinds import kind_of
 from nefia.config.parsing.reader import yaml_text
 from nefia.config.report import Report
 from nefia.config.schema.keys import values_of
-from nefia.config.schema.services import WireguardConfig
-from nefia.config.schema.top_level import Config, ServiceConfig
-from nefia.config.tunnel.references import files_read_by_hooks
-from nefia.config.validation.programs import hooks_of, programs_run_by
+from nefia.config.schema.services import ServiceConfig
+from nefia.config.schema.top_level import Config
+from nefia.config.validation.programs import programs_run_by
 from nefia.tls.keystore import CA_KEY, KEY, MODES, OPERATOR_KEY, write_file
 
 WIREGUARD_DIRECTORY = Path("/etc/wireguard")
@@ -147,8 +147,7 @@ def _words_of(service: ServiceConfig) -> Iterator[str]:
         for word in value if isinstance(value, tuple) else ():
             if isinstance(word, str):
                 yield word.partition("=")[2] if word.startswith("-") else word
-    if isinstance(service, WireguardConfig):
-        yield from sorted(files_read_by_hooks(hooks_of(service.config), service.interface))
+    yield from kind_of(service).files_read()
 
 
 def is_inside(config: Config, path: Path) -> bool:

@@ -20,7 +20,7 @@ from attrs import define, field, frozen
 
 from nefia.base.errors import NefiaError, ServiceFailed
 from nefia.config import ServiceConfig
-from nefia.config.schema.services import RETRY
+from nefia.config.schema.service_base import RETRY
 from nefia.guard.linux.syscalls import KillTimer
 from nefia.services.interface import Tenure
 

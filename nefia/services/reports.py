@@ -12,7 +12,7 @@ from typing import Any
 
 import trio
 
-from nefia.config.schema.services import AUTO, YIELD
+from nefia.config.schema.service_base import AUTO, YIELD
 from nefia.node.history import SERVICE, SERVICE_FAILED, SERVICES_RUNNING
 from nefia.node.node import Node
 from nefia.services.interface import ServiceState

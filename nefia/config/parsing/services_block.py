@@ -18,9 +18,7 @@ from ruamel.yaml.error import YAMLError
 from ruamel.yaml.nodes import CollectionNode, MappingNode
 
 from nefia.config.parsing.writer import dump, load_document
-
-OWN_KEYS = ("interface", "flows_interface")
-"""The keys of a service that may differ between nodes."""
+from nefia.config.schema.services import KINDS
 
 _LINE = re.compile(r".*\n|.+")
 _ITEM = re.compile(r"( *)-(\s|$)")
@@ -66,12 +64,13 @@ def with_services_of(text: str, block: str) -> str:
 def _with_own_keys(service: dict[str, Any], own: dict[str, Any]) -> dict[str, Any]:
     if own.get("kind") != service["kind"]:
         return service
-    kept = {key: own[key] for key in OWN_KEYS if key in own}
+    per_node = KINDS[service["kind"]].per_node if service["kind"] in KINDS else ()
+    kept = {key: own[key] for key in per_node if key in own}
     if not service.get("flows"):
         kept.pop("flows_interface", None)
     elif not own.get("flows") and "flows_interface" in service:
         kept["flows_interface"] = service["flows_interface"]
-    return {key: value for key, value in service.items() if key not in OWN_KEYS} | kept
+    return {key: value for key, value in service.items() if key not in per_node} | kept
 
 
 def _merged(old: str, new: str, wanted: list[dict[str, Any]]) -> str:

@@ -37,7 +37,7 @@ from nefia.config.schema.keys import (
     variant,
     whole_number,
 )
-from nefia.config.schema.services import ServiceBase, kind_of
+from nefia.config.schema.service_base import ServiceBase, kind_of
 
 MAX_RULES = 100
 MAX_ACTIONS = 10
@@ -395,6 +395,8 @@ _CONNECTIONS = whole_number(1, MAX_CONNECTIONS)
 @frozen(kw_only=True)
 class ReactorConfig(ServiceBase):
     """Runs rules on events from managed hosts and from the cluster itself."""
+
+    is_external = False
 
     kind: str = kind_of("reactor")
     listen: str = setting(

@@ -1,12 +1,13 @@
-"""The keys that all services share, and the kinds wireguard, address, command and hook."""
+"""The kinds of service, with the keys of wireguard, address, command and hook."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable
 from pathlib import Path
+from typing import TypeAlias, get_args
 
-from attrs import field, frozen
+from attrs import field, fields, frozen
 
 from nefia.base.text import InvalidValue
 from nefia.config.schema.keys import (
@@ -16,26 +17,22 @@ from nefia.config.schema.keys import (
     TEXT,
     Items,
     Kind,
-    Pairs,
     Scalar,
     Texts,
     described,
     duration,
-    name_of,
-    one_of,
     optional,
     setting,
     shown,
-    variant,
     whole_number,
 )
+from nefia.config.schema.reactor import ReactorConfig
+from nefia.config.schema.service_base import ARGUMENTS, kind_of
+from nefia.config.schema.service_base import AUTO as AUTO
+from nefia.config.schema.service_base import RETRY as RETRY
+from nefia.config.schema.service_base import ServiceBase as ServiceBase
+from nefia.config.schema.systemd import SystemdConfig
 
-MAX_ARGUMENTS = 100
-MAX_VARIABLES = 100
-SHORTEST = "10ms"
-LONGEST = "10m"
-MAX_CHECK_FAILURES = 100
-MAX_WEIGHT = 253
 SHORTEST_KEEPALIVE = "1s"
 LONGEST_KEEPALIVE = "18h"
 MAX_INTERFACE_CHARACTERS = 127
@@ -46,10 +43,6 @@ MAX_ROUTE_NUMBER = 2**32 - 1
 """The largest metric, and the largest number of a routing table."""
 MAIN_TABLE = 254
 DEFAULT_ROUTE = "default"
-SET_BY_NEFIA = frozenset(
-    f"NEFIA_{name}" for name in ("NODE_ID", "CLUSTER_ID", "ROLE", "TERM", "REASON", "SERVICE_RUN")
-)
-"""The variables that `env` cannot set."""
 CONNTRACK_PROGRAMS = {"conntrackd": "conntrackd", "nft": "nftables"}
 """The programs that `flows` needs, and their packages."""
 
@@ -112,138 +105,10 @@ def _route_ip(raw: Scalar) -> str:
     return ip
 
 
-def _url(raw: Scalar) -> str:
-    from urllib.parse import urlsplit
-
-    try:
-        if isinstance(raw, str) and re.fullmatch(r"https?://[!-~]+", raw):
-            parts = urlsplit(raw)
-            # The encoding rejects names that no resolver accepts, such as one with an empty label.
-            if (parts.hostname or "").encode("idna") and parts.port != 0 and parts.username is None:
-                return raw
-    except ValueError:
-        pass
-    raise InvalidValue(
-        f"{shown(raw)} is not an HTTP URL; write one in ASCII, without spaces and without a user, "
-        'such as "http://192.0.2.10/health"'
-    )
-
-
 _INTERFACE_NAME = Kind("interface", _interface)
 _IP = optional(Kind("IP address", _ip), absent=None)
 _ROUTE_IP = optional(Kind("IP address", _route_ip), absent=None)
 _IP_WITH_PREFIX = Kind("IP address", _ip_with_prefix)
-_TCP = optional(DIAL_ADDRESS, absent=None)
-_URL = optional(Kind("URL", _url), absent=None)
-_STOP = duration(SHORTEST, LONGEST)
-_ARGUMENTS = Texts(TEXT, MAX_ARGUMENTS)
-AUTO, RETRY, YIELD = "auto", "retry", "yield"
-
-
-@frozen(kw_only=True)
-class ServiceBase:
-    """The keys that every kind of service has. Durations are in seconds."""
-
-    name: str = field(
-        metadata=described(name_of("a service"), None, "The service's name, unique in this file.")
-    )
-    start_timeout: float = setting(
-        _STOP, "10s", "The start has failed if the service is not ready after this long."
-    )
-    stop_timeout: float = setting(
-        _STOP, "10s", "How long a planned stop may take before the remaining processes are killed."
-    )
-    on_failure: str = setting(
-        one_of(AUTO, RETRY, YIELD),
-        AUTO,
-        "What happens when the service fails. `retry` restarts it on this node, with backoff. "
-        "`yield` makes the leader switch over to another node. `auto` switches over after three "
-        "failures in a row, to each node once for each configuration, and then acts like `retry`.",
-    )
-    env: tuple[tuple[str, str], ...] = field(
-        default=(),
-        metadata=described(
-            Pairs(TEXT, MAX_VARIABLES),
-            "",
-            "Environment variables for the service's commands and checks. From the daemon they "
-            "inherit only `PATH`, `LANG`, `LC_ALL` and `TZ`.",
-        ),
-    )
-    check: tuple[str, ...] = field(
-        default=(),
-        metadata=described(
-            _ARGUMENTS,
-            "",
-            "A health check: a command that exits with 0 while the service works. The service is "
-            "ready when it first succeeds. Empty: the service is ready once it runs.",
-        ),
-    )
-    check_tcp: str | None = setting(
-        _TCP, "", "A health check that passes if this `host:port` accepts a TCP connection."
-    )
-    check_http: str | None = setting(
-        _URL,
-        "",
-        "A health check that passes if a GET of this URL returns a status from 200 to 399.",
-    )
-    check_interval: float = setting(_STOP, "2s", "The pause between two health checks.")
-    check_timeout: float = setting(
-        _STOP, "2s", "A health check that takes longer than this has failed."
-    )
-    check_failures: int = setting(
-        whole_number(1, MAX_CHECK_FAILURES),
-        3,
-        "After this many failed health checks in a row, the service has failed and is killed.",
-    )
-    can_run: tuple[str, ...] = field(
-        default=(),
-        metadata=described(
-            _ARGUMENTS,
-            "",
-            "An eligibility check: a command that exits with 0 if this node could run the "
-            "service. Every node runs it, with `check_interval` and `check_timeout`. A node "
-            "where it fails leads only while no other node is eligible.",
-        ),
-    )
-    can_run_tcp: str | None = setting(
-        _TCP, "", "An eligibility check that passes if this `host:port` accepts a TCP connection."
-    )
-    can_run_http: str | None = setting(
-        _URL,
-        "",
-        "An eligibility check that passes if a GET of this URL returns a status from 200 to 399.",
-    )
-    can_run_failures: int = setting(
-        whole_number(1, MAX_CHECK_FAILURES),
-        3,
-        "After this many failed eligibility checks in a row, the node is not eligible to lead. "
-        "Before the first success, one failure is enough.",
-    )
-    can_run_successes: int = setting(
-        whole_number(1, MAX_CHECK_FAILURES),
-        1,
-        "Once the eligibility checks count as failed, they must pass this many times in a row.",
-    )
-    can_run_weight: int = setting(
-        whole_number(-MAX_WEIGHT, MAX_WEIGHT),
-        0,
-        "Unless it is 0, the eligibility checks change the node's `priority` and leave it "
-        "eligible. A positive weight is added while they pass, and a negative one while they fail.",
-    )
-
-    @property
-    def has_check(self) -> bool:
-        return bool(self.check or self.check_tcp or self.check_http)
-
-    @property
-    def has_can_run(self) -> bool:
-        return bool(self.can_run or self.can_run_tcp or self.can_run_http)
-
-
-def kind_of(word: str) -> str:
-    """Declare the key `kind`, which selects the service's class."""
-    kind: str = variant(word, "The kind of service.")
-    return kind
 
 
 @frozen(kw_only=True)
@@ -281,6 +146,10 @@ class WireguardConfig(ServiceBase):
     @property
     def interface(self) -> str:
         return self.config.name.removesuffix(".conf")
+
+    @property
+    def created_interface(self) -> str:
+        return self.interface
 
 
 @frozen(kw_only=True)
@@ -320,6 +189,8 @@ class RouteConfig:
 @frozen(kw_only=True)
 class AddressConfig(ServiceBase):
     """Virtual IPs and their routes. They move with the leader, which announces them."""
+
+    per_node = ("interface", "flows_interface")
 
     kind: str = kind_of("address")
     address: str = setting(
@@ -376,7 +247,6 @@ class AddressConfig(ServiceBase):
 
     @property
     def ips(self) -> list[str]:
-        """`all_addresses` without their prefixes, and without zones such as `%eth0`."""
         return [each.partition("/")[0].partition("%")[0] for each in self.all_addresses]
 
     @property
@@ -406,6 +276,10 @@ class ProgramBase(ServiceBase):
         "The group that the service's commands run as. Empty: the user's primary group.",
     )
 
+    @property
+    def account(self) -> tuple[str | None, str | None]:
+        return self.user, self.group
+
 
 @frozen(kw_only=True)
 class CommandConfig(ProgramBase):
@@ -413,12 +287,12 @@ class CommandConfig(ProgramBase):
 
     kind: str = kind_of("command")
     run: tuple[str, ...] = field(
-        metadata=described(_ARGUMENTS, None, "The program and its arguments.")
+        metadata=described(ARGUMENTS, None, "The program and its arguments.")
     )
     ready: tuple[str, ...] = field(
         default=(),
         metadata=described(
-            _ARGUMENTS,
+            ARGUMENTS,
             "",
             "A readiness check: a command that is repeated during the start until it exits with "
             "0. Unlike `check`, it does not run afterwards.",
@@ -434,7 +308,7 @@ class HookConfig(ProgramBase):
     on_promote: tuple[str, ...] = field(
         default=(),
         metadata=described(
-            _ARGUMENTS,
+            ARGUMENTS,
             "",
             "The command to run when this node becomes the leader. The service is ready when it "
             "exits with 0.",
@@ -443,9 +317,20 @@ class HookConfig(ProgramBase):
     on_demote: tuple[str, ...] = field(
         default=(),
         metadata=described(
-            _ARGUMENTS,
+            ARGUMENTS,
             "",
             "The command to run after this node has lost leadership. After a failover it can "
             "overlap with the next leader's `on_promote`.",
         ),
     )
+
+
+ServiceConfig: TypeAlias = (
+    WireguardConfig | AddressConfig | CommandConfig | HookConfig | SystemdConfig | ReactorConfig
+)
+"""Every kind of service. mypy then asks for its case in `config.kinds`, `services.kinds` and
+`guard.kinds.factory`, and nothing else tells the kinds apart."""
+
+KINDS: dict[str, type[ServiceConfig]] = {
+    fields(each).kind.default: each for each in get_args(ServiceConfig)
+}

@@ -8,7 +8,7 @@ from attrs import field, frozen
 
 from nefia.base.text import InvalidValue
 from nefia.config.schema.keys import Kind, Scalar, described, shown
-from nefia.config.schema.services import ServiceBase, kind_of
+from nefia.config.schema.service_base import ServiceBase, kind_of
 
 MAX_UNIT_CHARACTERS = 200
 """systemd allows 255, but the name also becomes part of the name of the fencing unit."""
@@ -45,3 +45,7 @@ class SystemdConfig(ServiceBase):
             Kind("unit name", _unit), None, "The service unit, such as `nginx.service`."
         )
     )
+
+    @property
+    def units(self) -> tuple[str, ...]:
+        return (self.unit,)

@@ -7,9 +7,10 @@ Without these checks, an error in a service would show only at the first failove
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
+from nefia.config.kinds import checks_of
 from nefia.config.report import Report
 from nefia.config.schema.top_level import Config
 from nefia.config.validation.cluster import (
@@ -19,26 +20,22 @@ from nefia.config.validation.cluster import (
     check_timeouts,
     check_tls,
 )
-from nefia.config.validation.findings import Finding
-from nefia.config.validation.reactor import check_reactor_files, check_rules, check_single_reactor
+from nefia.config.validation.findings import Check, Finding
 from nefia.config.validation.services import (
     check_accounts,
-    check_commands,
     check_eligibility,
     check_environments,
     check_names,
     check_no_accounts,
-    check_units,
 )
-from nefia.config.validation.virtual_ips import check_addresses, check_conntrack, check_routes
-from nefia.config.validation.wireguard import check_tunnels
 
 
 def check(config: Config, report: Report, *, is_root: bool) -> None:
     """Add the findings of all checks to `report`. `is_root` says whether root runs the daemon."""
-    for find in (*CHECKS, *(AS_ROOT if is_root else AS_OTHER_USER)):
-        if find in OF_SERVICE_HOSTS and not config.cluster.may_lead:
-            continue
+    of_user: tuple[Check, ...] = (check_ownership,) if is_root else ()
+    if config.cluster.may_lead:  # A witness runs nothing.
+        of_user = (check_accounts if is_root else check_no_accounts, *of_user)
+    for find in (*CHECKS, *checks_of(config), *of_user):
         # Filter before adding, since one check may have several findings for one key.
         known = [f for f in find(config) if not any(report.is_faulty(key) for key in f.keys)]
         for finding in known:
@@ -76,7 +73,7 @@ def check_ownership(config: Config) -> Iterator[Finding]:
             yield Finding(("services",), message)
 
 
-CHECKS: tuple[Callable[[Config], Iterator[Finding]], ...] = (
+CHECKS: tuple[Check, ...] = (
     check_required_keys,
     check_timeouts,
     check_stop_budget,
@@ -84,18 +81,6 @@ CHECKS: tuple[Callable[[Config], Iterator[Finding]], ...] = (
     check_peers,
     check_tls,
     check_admin_group,
-    check_tunnels,
-    check_addresses,
-    check_routes,
-    check_conntrack,
-    check_commands,
     check_eligibility,
     check_environments,
-    check_units,
-    check_single_reactor,
-    check_reactor_files,
-    check_rules,
 )
-AS_ROOT, AS_OTHER_USER = (check_accounts, check_ownership), (check_no_accounts,)
-OF_SERVICE_HOSTS = (check_tunnels, check_reactor_files, check_accounts, check_no_accounts)
-"""The checks of files, programs and users that a witness does not need, since it runs nothing."""

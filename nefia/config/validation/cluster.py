@@ -8,7 +8,7 @@ from pathlib import Path
 
 from nefia.base.errors import TLSFailed
 from nefia.base.text import format_duration
-from nefia.config.schema.services import AddressConfig
+from nefia.config.kinds import kind_of
 from nefia.config.schema.top_level import ClusterConfig, Config, tls_files
 from nefia.config.validation.findings import Finding, duplicates
 
@@ -56,7 +56,7 @@ def check_timeouts(config: Config) -> Iterator[Finding]:
 def check_stop_budget(config: Config) -> Iterator[Finding]:
     raft = config.cluster.raft
     budget = round(raft.heartbeat_timeout - raft.leader_lease, 6)  # 0.35 - 0.15 < 0.2
-    others = [each.name for each in config.services if not isinstance(each, AddressConfig)]
+    others = [each.name for each in config.services if not kind_of(each).needs_only_kernel]
     least = MIN_STOP_BUDGET if others else MIN_ADDRESS_BUDGET
     if config.services and raft.leader_lease < raft.heartbeat_timeout and budget < least:
         who = f"the service {others[0]} needs" if others else "virtual IPs need"

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import TypeAlias, TypeVar
 
 from attrs import frozen
 
-from nefia.config.schema.services import ServiceBase
+from nefia.config.schema.service_base import ServiceBase
 from nefia.config.schema.top_level import Config
 
 S = TypeVar("S", bound=ServiceBase)
@@ -21,6 +21,9 @@ class Finding:
     keys: tuple[str, ...]
     """The keys that the finding depends on. It is reported at the first."""
     message: str
+
+
+Check: TypeAlias = Callable[[Config], Iterator[Finding]]
 
 
 def duplicates(values: Iterable[tuple[int, str]]) -> dict[int, int]:

@@ -13,8 +13,9 @@ import stat
 from collections.abc import Iterator
 from pathlib import Path
 
-from nefia.config.schema.services import WireguardConfig
-from nefia.config.schema.top_level import Config, ServiceConfig
+from nefia.config.kinds import kind_of
+from nefia.config.schema.services import ServiceConfig
+from nefia.config.schema.top_level import Config
 from nefia.config.validation.programs import programs_run_by
 
 ROOT = 0
@@ -115,15 +116,13 @@ def trusted_paths(config: Config) -> Iterator[tuple[str, Path]]:
         # Anyone who adds a CA can become the leader, and so make the other nodes run commands.
         yield "cluster.tls_ca_file", config.cluster.tls_ca_file.absolute()
     for number, service in enumerate(config.services):
-        if isinstance(service, WireguardConfig):
-            yield f"services[{number}].config", service.config
-        for name, path in _run_as_root(service):
+        for name, path in (*kind_of(service).script_files.items(), *_run_as_root(service)):
             yield f"services[{number}].{name}", path
 
 
 def _run_as_root(service: ServiceConfig) -> Iterator[tuple[str, Path]]:
     """Yield the programs that a service runs as root. Those of another user gain no privilege."""
-    if getattr(service, "user", None) not in (None, "root"):
+    if service.account[0] not in (None, "root"):
         return
     for name, word in programs_run_by(service):
         found = word if "/" in word else shutil.which(word)

@@ -9,13 +9,14 @@ import os
 import re
 import shutil
 from collections.abc import Iterator, Sequence
-from pathlib import Path
 from typing import TypeAlias
 
+from nefia.config.kinds import kind_of
 from nefia.config.schema.keys import TEXT, Texts, settings_of
-from nefia.config.schema.reactor import ExecConfig, ReactorConfig
-from nefia.config.schema.services import CONNTRACK_PROGRAMS, WireguardConfig, with_flows
-from nefia.config.schema.top_level import Config, ServiceConfig
+from nefia.config.schema.services import (
+    ServiceConfig,
+)
+from nefia.config.schema.top_level import Config
 
 CommandLine: TypeAlias = Sequence[str]
 
@@ -50,17 +51,13 @@ SHELL_WORD = re.compile(rf"""(?:{QUOTED}|[^\s<>'"])+""")
 def lacking(config: Config) -> list[str]:
     """Return the programs and scripts that the services need and this machine lacks."""
     named = {word for service in config.services for _, word in programs_run_by(service)}
-    if with_flows(config.services):
-        named.update(CONNTRACK_PROGRAMS)
+    named.update(*(kind_of(each).programs for each in config.services))
     return sorted(word for word in named if not (shutil.which(word) or os.path.exists(word)))
 
 
 def missing_hook_files(config: Config) -> list[str]:
     """Return the files, such as keys, that tunnels' hooks read and this machine does not have."""
-    from nefia.config.tunnel.references import files_read_by_hooks
-
-    tunnels = [each for each in config.services if isinstance(each, WireguardConfig)]
-    paths = {p for t in tunnels for p in files_read_by_hooks(hooks_of(t.config), t.interface)}
+    paths = {path for each in config.services for path in kind_of(each).files_read()}
     return sorted(path for path in paths if not os.path.exists(path))
 
 
@@ -74,25 +71,7 @@ def _command_lines(service: ServiceConfig) -> Iterator[tuple[str, CommandLine]]:
     for name, each in settings_of(type(service)).items():
         if isinstance(each.kind, Texts) and each.kind.of is TEXT:
             yield name, getattr(service, name)
-    match service:
-        case WireguardConfig():
-            yield from (("config", ("sh", "-c", hook)) for hook in hooks_of(service.config))
-        case ReactorConfig():
-            for number, rule in enumerate(service.rules):
-                for action in rule.do:
-                    if isinstance(action, ExecConfig):
-                        plain = [str(each.parts[0]) for each in action.run if each.is_plain]
-                        yield f"rules[{number}].do", plain
-
-
-def hooks_of(tunnel: Path) -> tuple[str, ...]:
-    """Return the hooks in a wg-quick file."""
-    from nefia.config.tunnel.wg_quick import read_tunnel_file
-
-    try:
-        return read_tunnel_file(tunnel).hooks
-    except (OSError, ValueError):
-        return ()  # The check of the tunnel reports this.
+    yield from kind_of(service).command_lines()
 
 
 def _programs(line: CommandLine) -> Iterator[str]:

@@ -18,6 +18,15 @@ from nefia.config.schema.top_level import Config
 from nefia.config.validation.findings import Finding, Messages, duplicates, services_of_kind
 
 
+def command_lines(reactor: ReactorConfig) -> Iterator[tuple[str, list[str]]]:
+    """Yield the words of each `exec` that no event changes."""
+    for number, rule in enumerate(reactor.rules):
+        for action in rule.do:
+            if isinstance(action, ExecConfig):
+                plain = [str(each.parts[0]) for each in action.run if each.is_plain]
+                yield f"rules[{number}].do", plain
+
+
 def advice(config: Config) -> Messages:
     """Yield notes on settings that are valid but rarely intended."""
     for number, reactor in services_of_kind(config, ReactorConfig):

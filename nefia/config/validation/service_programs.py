@@ -10,12 +10,10 @@ import os
 import re
 import shutil
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
 from itertools import dropwhile
 
-from nefia.config.schema.services import WireguardConfig
-from nefia.config.schema.top_level import ServiceConfig
-from nefia.config.tunnel.wg_quick import read_tunnel_file
+from nefia.config.kinds import kind_of
+from nefia.config.schema.services import ServiceConfig
 from nefia.config.validation.programs import INTERPRETERS, QUOTED, SHELL, CommandLine
 
 NEEDED_TO_START = ("run", "on_promote", "ready", "check")
@@ -73,13 +71,8 @@ def _needed_lines(service: ServiceConfig) -> Iterator[tuple[str, CommandLine]]:
     for key in NEEDED_TO_START:
         if line := getattr(service, key, ()):
             yield key, line
-    if isinstance(service, WireguardConfig):
-        with suppress(OSError, ValueError):  # The tunnel's start reports this.
-            file = read_tunnel_file(service.config)
-            for key, hooks in (("PreUp", file.pre_up), ("PostUp", file.post_up)):
-                for hook in hooks:
-                    lines = unconditional_commands(hook.replace("%i", service.interface))
-                    yield from ((key, line) for line in lines)
+    for key, script in kind_of(service).start_scripts():
+        yield from ((key, line) for line in unconditional_commands(script))
 
 
 def _script_of(line: CommandLine) -> str | None:

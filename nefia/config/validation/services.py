@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from nefia.config.schema.services import SET_BY_NEFIA, CommandConfig, ProgramBase
+from nefia.config.schema.service_base import SET_BY_NEFIA
+from nefia.config.schema.services import CommandConfig
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.config.schema.top_level import Config
 from nefia.config.validation.findings import Finding, duplicates, services_of_kind
@@ -62,9 +63,9 @@ def check_accounts(config: Config) -> Iterator[Finding]:
     import grp
     import pwd
 
-    for number, service in services_of_kind(config, ProgramBase):
-        for name, look_up in (("user", pwd.getpwnam), ("group", grp.getgrnam)):
-            value = getattr(service, name)
+    for number, service in enumerate(config.services):
+        user, group = service.account
+        for name, value, look_up in (("user", user, pwd.getpwnam), ("group", group, grp.getgrnam)):
             try:
                 _ = value is None or look_up(value)
             except KeyError:
@@ -73,8 +74,8 @@ def check_accounts(config: Config) -> Iterator[Finding]:
 
 
 def check_no_accounts(config: Config) -> Iterator[Finding]:
-    for number, service in services_of_kind(config, ProgramBase):
-        for name in ("user", "group"):
-            if getattr(service, name) is not None:
+    for number, service in enumerate(config.services):
+        for name, value in zip(("user", "group"), service.account, strict=True):
+            if value is not None:
                 message = "needs a daemon that runs as root; leave it out, or run the daemon so"
                 yield Finding((f"services[{number}].{name}",), message)

@@ -93,6 +93,9 @@ def check_conntrack(config: Config) -> Iterator[Finding]:
             )
 
 
+CHECKS = (check_addresses, check_routes, check_conntrack)
+
+
 def _host(address: str) -> str | None:
     try:
         host = parse_address(address)[0]

@@ -1,4 +1,4 @@
-"""Checks of `wireguard` services and of their wg-quick files."""
+"""Checks of `wireguard` services and their wg-quick files, and the commands in those files."""
 
 from __future__ import annotations
 
@@ -6,20 +6,45 @@ import os
 import shutil
 import stat
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from glob import escape, glob
-from typing import TYPE_CHECKING
 
 from nefia.base.text import parse_address
-from nefia.config.schema.services import AddressConfig, ServiceBase, WireguardConfig
+from nefia.config.schema.service_base import ServiceBase
+from nefia.config.schema.services import WireguardConfig
 from nefia.config.schema.top_level import Config
+from nefia.config.tunnel.references import competing_routes, files_read_by_hooks
+from nefia.config.tunnel.wg_quick import (
+    FILE_NAME,
+    Interface,
+    TunnelFile,
+    WireguardPeer,
+    read_tunnel_file,
+)
 from nefia.config.validation.findings import Finding, Messages, duplicates, services_of_kind
-
-if TYPE_CHECKING:
-    from nefia.config.tunnel.wg_quick import Interface, TunnelFile, WireguardPeer
-
 
 UNIT_LINKS = "/etc/systemd/system/*.wants/wg-quick@{}.service"
 """The links that `systemctl enable` creates."""
+
+
+def _file_of(service: WireguardConfig) -> TunnelFile:
+    with suppress(OSError, ValueError):  # `check_tunnels` reports this.
+        return read_tunnel_file(service.config)
+    return TunnelFile()
+
+
+def command_lines(service: WireguardConfig) -> list[tuple[str, tuple[str, ...]]]:
+    return [("config", ("sh", "-c", hook)) for hook in _file_of(service).hooks]
+
+
+def start_scripts(service: WireguardConfig) -> Iterator[tuple[str, str]]:
+    file = _file_of(service)
+    for key, hooks in (("PreUp", file.pre_up), ("PostUp", file.post_up)):
+        yield from ((key, hook.replace("%i", service.interface)) for hook in hooks)
+
+
+def files_read(service: WireguardConfig) -> list[str]:
+    return sorted(files_read_by_hooks(_file_of(service).hooks, service.interface))
 
 
 def check_tunnels(config: Config) -> Iterator[Finding]:
@@ -35,9 +60,6 @@ def check_tunnels(config: Config) -> Iterator[Finding]:
 
 
 def _check_tunnel_file(config: Config, service: WireguardConfig) -> Messages:
-    from nefia.config.tunnel.references import competing_routes
-    from nefia.config.tunnel.wg_quick import FILE_NAME, read_tunnel_file
-
     for tool, package in (("wg", "wireguard-tools"), ("ip", "iproute2"), ("bash", "bash")):
         if shutil.which(tool) is None:
             yield f"needs the program {tool}, which is not in the PATH; install {package}"
@@ -150,7 +172,7 @@ def _source(config: Config, number: int, service: WireguardConfig) -> Iterator[F
     before = config.services[:number]
     if any(type(each) is ServiceBase for each in before):
         return  # An earlier service is invalid, and it may be the one with this address.
-    virtual_ips = [ip for each in before if isinstance(each, AddressConfig) for ip in each.ips]
+    virtual_ips = [ip for each in before for ip in each.ips]
     if service.source not in virtual_ips:
         yield Finding(
             (key,),

@@ -13,9 +13,14 @@ from attrs import evolve, fields, frozen
 
 from nefia.config import ServiceConfig
 from nefia.config.schema.reactor import ReactorConfig
-from nefia.config.schema.services import AddressConfig, CommandConfig, HookConfig, WireguardConfig
+from nefia.config.schema.services import (
+    KINDS,
+    AddressConfig,
+    CommandConfig,
+    HookConfig,
+    WireguardConfig,
+)
 from nefia.config.schema.systemd import SystemdConfig
-from nefia.config.schema.top_level import KINDS
 from nefia.guard import REASON
 from nefia.guard.ipc import GuardMessageMalformed, HubFacts, Section, Start
 from nefia.guard.kinds import systemd, wireguard

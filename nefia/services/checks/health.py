@@ -11,13 +11,8 @@ from collections.abc import Awaitable, Callable
 import trio
 
 from nefia.base.clock import NodeClock, sleep
-from nefia.config.schema.services import (
-    AddressConfig,
-    CommandConfig,
-    ProgramBase,
-    ServiceBase,
-    WireguardConfig,
-)
+from nefia.config.schema.service_base import ServiceBase
+from nefia.config.schema.services import AddressConfig, CommandConfig, ProgramBase, WireguardConfig
 from nefia.guard import NODE_ID
 from nefia.services.checks.client import Checks
 from nefia.services.checks.links import Links

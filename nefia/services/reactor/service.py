@@ -19,7 +19,7 @@ from nefia.base.text import parse_address
 from nefia.config import ServiceConfig
 from nefia.config.parsing.reactor_files import Hosts
 from nefia.config.schema.reactor import AlertConfig, ExecConfig, ReactorConfig
-from nefia.config.schema.services import ServiceBase
+from nefia.config.schema.service_base import ServiceBase
 from nefia.node.node import Node
 from nefia.services.interface import Tenure
 from nefia.services.reactor.actions import AlertSender, Commands, Secrets, read_secrets

@@ -1,0 +1,103 @@
+"""Declares what the settings of each kind of service mean: their checks, commands and files.
+
+Validation, `config push`, `backup` and the search for drift know a kind only through this.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import assert_never
+
+from attrs import field, frozen
+
+from nefia.config.schema.reactor import ReactorConfig
+from nefia.config.schema.service_base import ServiceBase
+from nefia.config.schema.services import (
+    CONNTRACK_PROGRAMS,
+    AddressConfig,
+    CommandConfig,
+    HookConfig,
+    ServiceConfig,
+    WireguardConfig,
+)
+from nefia.config.schema.systemd import SystemdConfig
+from nefia.config.schema.top_level import Config
+from nefia.config.validation import reactor, services, virtual_ips, wireguard
+from nefia.config.validation.findings import Check
+
+
+@frozen(kw_only=True)
+class ConfigKind:
+    """What one service needs beyond its keys. Its functions may read files."""
+
+    checks: tuple[Check, ...] = ()
+    """Each runs once, however many services have this kind."""
+    host_checks: tuple[Check, ...] = ()
+    """The checks of files and programs, which a witness does not need."""
+    advice: Callable[[Config], Iterable[str]] = lambda config: ()
+    """Yields notes on settings that are valid but rarely intended."""
+    command_lines: Callable[[], Iterable[tuple[str, Sequence[str]]]] = tuple
+    """Yields what it may run besides the commands in its own keys, each with the key."""
+    start_scripts: Callable[[], Iterable[tuple[str, str]]] = tuple
+    """Yields the lines of bash without which it does not start, each with its origin."""
+    files_read: Callable[[], Iterable[str]] = tuple
+    """Yields the files that those commands read, which every node needs."""
+    script_files: Mapping[str, Path] = field(factory=dict)
+    """The files that contain commands, by key. Only root may change them, and all nodes must have
+    the same."""
+    programs: Iterable[str] = ()
+    """The programs that nefia runs for it, and that may be installed later."""
+    needs_only_kernel: bool = False
+    """The kernel alone can silence it, so a short stop budget is enough."""
+
+
+def kind_of(service: ServiceConfig) -> ConfigKind:
+    """Return the declaration of a service's kind."""
+    if type(service) is ServiceBase:  # The placeholder for a section with a mistake.
+        return ConfigKind()
+    match service:
+        case CommandConfig():
+            return ConfigKind(checks=(services.check_commands,))
+        case HookConfig():
+            return ConfigKind()
+        case WireguardConfig():
+            return ConfigKind(
+                host_checks=(wireguard.check_tunnels,),
+                command_lines=partial(wireguard.command_lines, service),
+                start_scripts=partial(wireguard.start_scripts, service),
+                files_read=partial(wireguard.files_read, service),
+                script_files={"config": service.config},
+            )
+        case AddressConfig():
+            return ConfigKind(
+                checks=virtual_ips.CHECKS,
+                advice=virtual_ips.unusual_addresses,
+                programs=CONNTRACK_PROGRAMS if service.flows else (),
+                needs_only_kernel=True,
+            )
+        case SystemdConfig():
+            return ConfigKind(checks=(services.check_units,))
+        case ReactorConfig():
+            return ConfigKind(
+                checks=(reactor.check_single_reactor, reactor.check_rules),
+                host_checks=(reactor.check_reactor_files,),
+                advice=reactor.advice,
+                command_lines=partial(reactor.command_lines, service),
+            )
+        case _:
+            assert_never(service)
+
+
+def checks_of(config: Config) -> list[Check]:
+    """Return the checks of the kinds that are configured."""
+    kinds = [*map(kind_of, config.services)]
+    of_host = (c for kind in kinds for c in kind.host_checks if config.cluster.may_lead)
+    return [*dict.fromkeys((*(c for kind in kinds for c in kind.checks), *of_host))]
+
+
+def advice(config: Config) -> Iterator[str]:
+    """Yield notes on settings that are valid but rarely intended."""
+    for advise in dict.fromkeys(kind_of(each).advice for each in config.services):
+        yield from advise(config)

@@ -1,0 +1,195 @@
+"""The keys that every kind of service has."""
+
+from __future__ import annotations
+
+import re
+from typing import ClassVar
+
+from attrs import field, frozen
+
+from nefia.base.text import InvalidValue
+from nefia.config.schema.keys import (
+    DIAL_ADDRESS,
+    TEXT,
+    Kind,
+    Pairs,
+    Scalar,
+    Texts,
+    described,
+    duration,
+    name_of,
+    one_of,
+    optional,
+    setting,
+    shown,
+    variant,
+    whole_number,
+)
+
+MAX_ARGUMENTS = 100
+MAX_VARIABLES = 100
+SHORTEST = "10ms"
+LONGEST = "10m"
+MAX_CHECK_FAILURES = 100
+MAX_WEIGHT = 253
+SET_BY_NEFIA = frozenset(
+    f"NEFIA_{name}" for name in ("NODE_ID", "CLUSTER_ID", "ROLE", "TERM", "REASON", "SERVICE_RUN")
+)
+"""The variables that `env` cannot set."""
+
+
+def _url(raw: Scalar) -> str:
+    from urllib.parse import urlsplit
+
+    try:
+        if isinstance(raw, str) and re.fullmatch(r"https?://[!-~]+", raw):
+            parts = urlsplit(raw)
+            # The encoding rejects names that no resolver accepts, such as one with an empty label.
+            if (parts.hostname or "").encode("idna") and parts.port != 0 and parts.username is None:
+                return raw
+    except ValueError:
+        pass
+    raise InvalidValue(
+        f"{shown(raw)} is not an HTTP URL; write one in ASCII, without spaces and without a user, "
+        'such as "http://192.0.2.10/health"'
+    )
+
+
+_TCP = optional(DIAL_ADDRESS, absent=None)
+_URL = optional(Kind("URL", _url), absent=None)
+_STOP = duration(SHORTEST, LONGEST)
+ARGUMENTS = Texts(TEXT, MAX_ARGUMENTS)
+AUTO, RETRY, YIELD = "auto", "retry", "yield"
+
+
+@frozen(kw_only=True)
+class ServiceBase:
+    """The keys that every kind of service has. Durations are in seconds."""
+
+    is_external: ClassVar[bool] = True
+    """The guard starts and stops it. Otherwise it runs inside the daemon."""
+    per_node: ClassVar[tuple[str, ...]] = ()
+    """The keys that may differ between nodes. They are neither pushed nor compared."""
+
+    name: str = field(
+        metadata=described(name_of("a service"), None, "The service's name, unique in this file.")
+    )
+    start_timeout: float = setting(
+        _STOP, "10s", "The start has failed if the service is not ready after this long."
+    )
+    stop_timeout: float = setting(
+        _STOP, "10s", "How long a planned stop may take before the remaining processes are killed."
+    )
+    on_failure: str = setting(
+        one_of(AUTO, RETRY, YIELD),
+        AUTO,
+        "What happens when the service fails. `retry` restarts it on this node, with backoff. "
+        "`yield` makes the leader switch over to another node. `auto` switches over after three "
+        "failures in a row, to each node once for each configuration, and then acts like `retry`.",
+    )
+    env: tuple[tuple[str, str], ...] = field(
+        default=(),
+        metadata=described(
+            Pairs(TEXT, MAX_VARIABLES),
+            "",
+            "Environment variables for the service's commands and checks. From the daemon they "
+            "inherit only `PATH`, `LANG`, `LC_ALL` and `TZ`.",
+        ),
+    )
+    check: tuple[str, ...] = field(
+        default=(),
+        metadata=described(
+            ARGUMENTS,
+            "",
+            "A health check: a command that exits with 0 while the service works. The service is "
+            "ready when it first succeeds. Empty: the service is ready once it runs.",
+        ),
+    )
+    check_tcp: str | None = setting(
+        _TCP, "", "A health check that passes if this `host:port` accepts a TCP connection."
+    )
+    check_http: str | None = setting(
+        _URL,
+        "",
+        "A health check that passes if a GET of this URL returns a status from 200 to 399.",
+    )
+    check_interval: float = setting(_STOP, "2s", "The pause between two health checks.")
+    check_timeout: float = setting(
+        _STOP, "2s", "A health check that takes longer than this has failed."
+    )
+    check_failures: int = setting(
+        whole_number(1, MAX_CHECK_FAILURES),
+        3,
+        "After this many failed health checks in a row, the service has failed and is killed.",
+    )
+    can_run: tuple[str, ...] = field(
+        default=(),
+        metadata=described(
+            ARGUMENTS,
+            "",
+            "An eligibility check: a command that exits with 0 if this node could run the "
+            "service. Every node runs it, with `check_interval` and `check_timeout`. A node "
+            "where it fails leads only while no other node is eligible.",
+        ),
+    )
+    can_run_tcp: str | None = setting(
+        _TCP, "", "An eligibility check that passes if this `host:port` accepts a TCP connection."
+    )
+    can_run_http: str | None = setting(
+        _URL,
+        "",
+        "An eligibility check that passes if a GET of this URL returns a status from 200 to 399.",
+    )
+    can_run_failures: int = setting(
+        whole_number(1, MAX_CHECK_FAILURES),
+        3,
+        "After this many failed eligibility checks in a row, the node is not eligible to lead. "
+        "Before the first success, one failure is enough.",
+    )
+    can_run_successes: int = setting(
+        whole_number(1, MAX_CHECK_FAILURES),
+        1,
+        "Once the eligibility checks count as failed, they must pass this many times in a row.",
+    )
+    can_run_weight: int = setting(
+        whole_number(-MAX_WEIGHT, MAX_WEIGHT),
+        0,
+        "Unless it is 0, the eligibility checks change the node's `priority` and leave it "
+        "eligible. A positive weight is added while they pass, and a negative one while they fail.",
+    )
+
+    @property
+    def has_check(self) -> bool:
+        return bool(self.check or self.check_tcp or self.check_http)
+
+    @property
+    def has_can_run(self) -> bool:
+        return bool(self.can_run or self.can_run_tcp or self.can_run_http)
+
+    # What the rest of the machine has to know about a service, whatever its kind.
+
+    @property
+    def account(self) -> tuple[str | None, str | None]:
+        """The user and the group that its commands run as. None is the daemon's own."""
+        return None, None
+
+    @property
+    def created_interface(self) -> str | None:
+        """The interface that exists only while the service runs."""
+        return None
+
+    @property
+    def ips(self) -> list[str]:
+        """Its virtual IPs, without prefixes, and without zones such as `%eth0`."""
+        return []
+
+    @property
+    def units(self) -> tuple[str, ...]:
+        """Its systemd units."""
+        return ()
+
+
+def kind_of(word: str) -> str:
+    """Declare the key `kind`, which selects the service's class."""
+    kind: str = variant(word, "The kind of service.")
+    return kind
