@@ -80,7 +80,7 @@ async def test_nothing_moves_beside_a_member_of_an_earlier_version(nodes, nurser
 async def test_two_failures_move_nothing(services):
     break_on(services, "b", "n1")
     await trio.sleep(1)
-    assert services.cluster.up["n1"].node.services.view("b")["failures"] == 2
+    assert services.cluster.up["n1"].node.services.view("b").failures == 2
     repair(services, "b")
     await trio.sleep(5)
     assert leaders(services) == ["n1"]

@@ -208,7 +208,7 @@ async def test_a_kept_tunnel_is_still_watched(services, is_acquired) -> None:
     await trio.sleep(1)
     services.guards["n1"].services[1].fail()
     await trio.sleep(0.1)
-    assert services.cluster.up["n1"].node.services.view(TUNNEL)["failures"] == 1
+    assert services.cluster.up["n1"].node.services.view(TUNNEL).failures == 1
     assert states(services)[1] != "running"
     release_disks(services)
     await services.cluster.until(lambda: len(services.lives.running()) == 3)
@@ -343,7 +343,7 @@ async def test_status_says_why_nothing_restarts_with_stalled_disks(nodes, nurser
     stall_disks(services)
     await resume(services)
     await trio.sleep(2)
-    assert "once a change commits" in (nodes.up["n1"].node.services.view("a")["error"] or "")
+    assert "once a change commits" in (nodes.up["n1"].node.services.view("a").error or "")
     release_disks(services)
 
 
