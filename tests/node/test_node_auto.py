@@ -176,7 +176,7 @@ async def test_a_new_service_that_cannot_start_does_not_take_the_later_ones_down
         ("n1", "b"),
     ]
     waiting = services.cluster.up["n1"].node.services.view("d")
-    assert waiting["error"] == "it waits for c; to go on without it, run nefia service stop c"
+    assert waiting.error == "it waits for c; to go on without it, run nefia service stop c"
 
 
 @pytest.mark.parametrize("is_stopped", [False, True])
