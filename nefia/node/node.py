@@ -224,6 +224,8 @@ class Node:
         )
         self.udp_port = DatagramPort(self._clock, self._on_datagram)
         """The daemon lets it listen beside `run`."""
+        self.calls = self._mesh.calls
+        """Serves and makes the calls between members."""
         self.ask = self._mesh.ask
         """Sends a request to one of a member's `responders`."""
         self._addresses = AddressBook(

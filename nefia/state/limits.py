@@ -61,6 +61,8 @@ MAX_REASON_CHARACTERS = 200
 """The length of the reason that an operator gives for a change."""
 MAX_DETAIL_CHARACTERS = 500
 """The length of a history event's detail."""
+CODED_PREFIX, MAX_CODED_CHARACTERS = '{"code":', 2_000
+"""The beginning and the length of a detail that is a code with its data (`cluster.events`)."""
 MAX_DELAY_MS = 365 * DAY_MS
 MIN_LEASE_MS = SECOND_MS
 MAX_LEASE_MS = DAY_MS

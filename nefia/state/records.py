@@ -512,7 +512,7 @@ class Event:
     """The kind of a `commands.RecordEvent`, such as "elected", or of a configuration's `Note`."""
     node_id: str
     detail: str
-    """A clause that describes the event."""
+    """What has happened: a code with its data, or a clause (`cluster.events`)."""
     reason: str
     """The reason that the operator gave."""
     time_ms: int
@@ -529,8 +529,9 @@ class Event:
 
     @property
     def answer_bytes(self) -> int:
-        """An upper bound of the event's size in an answer."""
-        return _answer_bytes(self.kind, self.node_id, self.detail, self.reason, self.asked_by)
+        """An upper bound of the event's size in an answer, which has a sentence and its data."""
+        texts = self.kind, self.node_id, self.detail, self.reason, self.asked_by
+        return 2 * _answer_bytes(*texts)
 
 
 STATEMENT_KINDS = ("ca", "config")

@@ -6,6 +6,8 @@ A restore puts their messages into replicated refusals, so the wording must not 
 
 from __future__ import annotations
 
+from nefia.state.limits import CODED_PREFIX, MAX_CODED_CHARACTERS
+
 import json
 import re
 from functools import lru_cache
@@ -196,7 +198,9 @@ def event_fields(event: EventFields) -> None:
     printable("asked_by", event.asked_by)
     between("term", event.term, 0, MAX_COUNTED)
     between("utc_ms", event.utc_ms, -MAX_TIME_MS, MAX_UTC_MS)
-    for label, most in (("reason", MAX_REASON_CHARACTERS), ("detail", MAX_DETAIL_CHARACTERS)):
+    is_coded = event.detail.startswith(CODED_PREFIX)
+    longest = MAX_CODED_CHARACTERS if is_coded else MAX_DETAIL_CHARACTERS
+    for label, most in (("reason", MAX_REASON_CHARACTERS), ("detail", longest)):
         text: str = getattr(event, label)
         if len(text) > most:
             raise TooLarge(f"The {label} is longer than {most} characters.")

@@ -1,0 +1,421 @@
+"""The events of the cluster's history: what each can say, and how one is shown.
+
+The history stores these codes and fields, so neither may be renamed. A new event needs a new
+feature level, because the members below it could not make its sentence.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, ClassVar, Literal
+
+from msgspec import Struct, field
+
+from nefia.api.remarks import Coded
+from nefia.api.remarks.causes import AnyCause, Requested
+from nefia.api.remarks.node import LowDisk, MemberKnowsOfLoss, MemberNotFenced, StateNearlyFull
+from nefia.api.remarks.worded import Seconds, Size, Worded
+from nefia.base.text import format_duration, format_size
+
+
+class Happening(Worded):
+    """What an event says about its node. Its sentence is the event's `detail`."""
+
+    group: ClassVar[str] = ""
+    """The kind of the event, if that is not its code."""
+
+    @classmethod
+    def kind(cls) -> str:
+        return cls.group or cls.code()
+
+    @property
+    def reason(self) -> str:
+        """The event's `reason`, unless an operator has given one."""
+        return ""
+
+
+class Undescribed(Happening, tag="unrecognized"):
+    """Another version has recorded the event, and only this text is known."""
+
+    says = "{text}"
+    text: str
+
+
+# Leadership.
+
+
+class Elected(Happening, tag="elected"):
+    """The node has won an election."""
+
+    says = "{cause}"
+    cause: AnyCause
+
+
+class Resumed(Happening, tag="resumed"):
+    """The leader had lost its majority for a moment, and leads the same term again."""
+
+    says = "{cause}"
+    cause: AnyCause
+
+
+class Resigned(Happening, tag="resigned"):
+    """The node has given up the leadership without a switchover."""
+
+    says = "{cause}"
+    cause: AnyCause
+
+
+class Switchover(Happening, tag="transfer"):
+    """`leader` begins a switchover to the node, or to the best one if the event has no node."""
+
+    says = "from {leader}"
+    leader: str
+    cause: AnyCause
+
+    @property
+    def reason(self) -> str:
+        return self.cause.reason if isinstance(self.cause, Requested) else str(self.cause)
+
+
+class Failover(Happening, tag="failover"):
+    """The services have moved, by a failover or a switchover."""
+
+    old: str = field(name="from")
+    new: str = field(name="to")
+    causes: tuple[AnyCause, ...]
+    """Why the old leadership has ended, and why a later one has before its services ran."""
+    downtime_ms: Size | None = None
+    """Null if no member knows when the services last ran."""
+    down: tuple[str, ...] = ()
+    """The services that did not run yet when the event was recorded."""
+
+    def __str__(self) -> str:
+        ms = self.downtime_ms
+        took = "" if ms is None else f"{ms / 1000:.{2 if ms < 1000 else 1}f} s"
+        outcome = f"services down {took or 'for an unknown time'}"
+        if self.down:
+            outcome = f"still down{took and f' after {took}'}: {', '.join(self.down)}"
+        return f"{self.old} to {self.new}: {', then '.join(map(str, self.causes))}; {outcome}"
+
+
+# Members.
+
+
+class MembersChanged(Happening):
+    voters: tuple[str, ...]
+    learners: tuple[str, ...] = ()
+
+    def __str__(self) -> str:
+        learners = f"; learners: {', '.join(self.learners)}" if self.learners else ""
+        return f"voters: {', '.join(self.voters) or 'none'}{learners}"
+
+
+class Founded(MembersChanged, tag="founded"):
+    """The node has created the cluster."""
+
+
+class Added(MembersChanged, tag="added"):
+    """The node was added."""
+
+
+class Promoted(MembersChanged, tag="promoted"):
+    """The node has become a voter."""
+
+
+class Met(MembersChanged, tag="met"):
+    """The node has reported a new data directory or version."""
+
+
+class Removed(MembersChanged, tag="removed"):
+    """The node was removed."""
+
+
+class Recovered(MembersChanged, tag="recovered"):
+    """The cluster was recovered on the node."""
+
+
+class Moved(Happening, tag="moved"):
+    says = "now at {address}"
+    address: str
+
+
+class Drained(Happening, tag="drained"):
+    group, says = "maintenance", "{node} is drained"
+    node: str
+
+
+class Undrained(Happening, tag="undrained"):
+    group, says = "maintenance", "{node} is resumed"
+    node: str
+
+
+# The health of a member.
+
+
+class Unreachable(Happening, tag="unreachable"):
+    """The node has been silent for more than this long."""
+
+    seconds: Seconds
+
+    def __str__(self) -> str:
+        return f"silent for more than {format_duration(self.seconds)}"
+
+
+class Returned(Happening, tag="returned"):
+    says = "{node} is reachable again"
+    node: str
+
+
+class Unfit(Happening, tag="unfit"):
+    """The node is not eligible to lead."""
+
+    says = "{cause}"
+    cause: AnyCause
+
+
+class FitAgain(Happening, tag="fit"):
+    says = "{node} is eligible to lead again"
+    node: str
+
+
+class DiskLow(Happening, tag="disk_low"):
+    """The disk with the node's data directory is nearly full."""
+
+    free_bytes: Size
+    size_bytes: Size
+
+    def __str__(self) -> str:
+        return str(LowDisk(self.free_bytes, self.size_bytes))
+
+
+class MemoryLow(Happening, tag="memory_low"):
+    """The node has too little memory."""
+
+    says = "{cause}"
+    cause: AnyCause
+
+
+class CertificateExpiring(Happening, tag="certificate_expiring"):
+    """A certificate that the node uses expires soon, or is not valid."""
+
+    says = "{warning}"
+    warning: str
+
+
+class LogCorrupted(Happening, tag="log_damaged"):
+    says = "it is being repaired from the other members"
+
+
+class LogWasCorrupted(Happening, tag="log_was_damaged"):
+    group, says = "log_damaged", "it was repaired from the other members"
+
+
+class LogRepaired(Happening, tag="log_healed"):
+    """The repair of the node's log has finished."""
+
+    says = ""
+
+
+class EntriesLost(Happening, tag="entries_lost"):
+    says = MemberKnowsOfLoss.says
+    node: str
+
+
+class FencingFailed(Happening, tag="fencing_failed"):
+    says = MemberNotFenced.says
+    node: str
+
+
+# The replicated state.
+
+
+class StateDiffers(Happening, tag="state_differs"):
+    """The node's state differs from the majority's."""
+
+    says = "at entry {index}"
+    index: int
+
+
+class StateLimitSet(Happening, tag="state_limit"):
+    """The state limit has changed."""
+
+    limit_bytes: Size
+
+    def __str__(self) -> str:
+        return f"set to {format_size(self.limit_bytes)}"
+
+
+class StateFull(Happening, tag="state_full"):
+    """The state has reached this part of its limit, or of a fixed bound if that is null."""
+
+    ratio: float
+    limit_bytes: Size | None
+    parts: str
+
+    def __str__(self) -> str:
+        return str(StateNearlyFull(self.ratio, self.limit_bytes, self.parts))
+
+
+class CommandFailed(Happening, tag="command_failed"):
+    says = "{action} could not be applied, and has changed nothing"
+    action: str
+
+
+# Services.
+
+
+class ServiceRuns(Happening, tag="service_runs"):
+    group, says = "service", "{service} runs"
+    service: str
+
+
+class ServicesRunning(Happening, tag="services_running"):
+    """All services run on the node."""
+
+    says = "{services}"
+    services: tuple[str, ...]
+
+
+class ServiceStopped(Happening, tag="service_stopped"):
+    group, says = "service", "{service} has stopped"
+    service: str
+
+
+class ServiceFailure(Happening, tag="service_failed"):
+    says = "{service} failed: {error}"
+    service: str
+    error: str
+
+
+class RepeatedFailure(ServiceFailure, tag="service_failed_again"):
+    """Another start of a service that has failed before."""
+
+    group = "service"
+
+
+class ServiceSwitched(Happening, tag="service_switched"):
+    group, says = "service", "an operator has {change} {service}"
+    service: str
+    change: Literal["started", "stopped"]
+
+
+class ServiceRefreshed(Happening, tag="service_refreshed"):
+    group, says = "service", "{service} is {change}"
+    service: str
+    change: Literal["restarted", "reloaded"]
+
+
+class FlowsTakenOver(Happening, tag="flows_taken_over"):
+    group, says = "service", "flows are taken over"
+
+
+class FlowsLost(Happening, tag="flows_lost"):
+    group, says = "service", "services start without the flows: {error}"
+    error: str
+
+
+class PeerChanged(Happening, tag="peer_changed"):
+    group, says = "tunnel", "{peer} of {service} is {change}: {networks}"
+    service: str
+    peer: str
+    change: Literal["added", "changed", "removed"]
+    networks: tuple[str, ...]
+
+
+class PeerSwitched(Happening, tag="peer_switched"):
+    group, says = "tunnel", "{peer} of {service} is {change}"
+    service: str
+    peer: str
+    change: Literal["disabled", "enabled"]
+
+
+class PeersImported(Happening, tag="peers_imported"):
+    group, says = "tunnel", "{count} peers are imported into {service}: {names}"
+    service: str
+    count: int
+    names: str
+
+
+def _below(base: type[Happening]) -> Iterator[type[Happening]]:
+    for kind in base.__subclasses__():
+        yield kind
+        yield from _below(kind)
+
+
+HAPPENINGS = {kind.code(): kind for kind in _below(Happening) if kind.code()}
+
+SENTENCES = {
+    "founded": "{node} created the cluster ({detail})",
+    "elected": "{node} was elected leader ({detail})",
+    "resumed": "{node} resumed as leader ({detail})",
+    "transfer": "switchover to {node} {detail}",
+    "resigned": "{node} resigned as leader: {detail}",
+    "added": "{node} was added ({detail})",
+    "promoted": "{node} became a voter ({detail})",
+    "moved": "{node} changed its address ({detail})",
+    "met": "{node} reported a new data directory or version ({detail})",
+    "removed": "{node} was removed ({detail})",
+    "recovered": "the cluster was recovered on {node} ({detail})",
+    "services_running": "all services are running on {node}: {detail}",
+    "unreachable": "{node} is unreachable ({detail})",
+    "unfit": "{node} is not eligible to lead: {detail}",
+    "log_damaged": "{node} found corruption in its log ({detail})",
+    "log_healed": "the log of {node} was repaired ({detail})",
+    "state_differs": "the replicated state of {node} differs from the majority's {detail}",
+    "state_limit": "the state limit was {detail}",
+}
+"""The sentence for each kind. The detail of any other kind is a sentence by itself."""
+
+
+class HistoryEvent(Struct, kw_only=True):
+    """One event of the cluster's history."""
+
+    number: int
+    """Events are numbered consecutively."""
+    at: str
+    """When it happened, by the leader's clock."""
+    kind: str
+    """The kind of the event. Several codes may share one."""
+    node_id: str
+    """The node that it is about, or empty."""
+    term: int
+    """The term of the leader that has recorded it."""
+    index: int
+    """The index of its log entry."""
+    detail: str
+    """A clause that describes it."""
+    reason: str = ""
+    """The reason that an operator or nefia has given."""
+    asked_by: str = ""
+    """The user who asked for it, and on which member; empty for nefia's own actions."""
+    code: str = ""
+    """What has happened. It is stable across versions."""
+    data: dict[str, Any] = {}
+    """The fields that the reference lists for the code."""
+
+    @property
+    def sentence(self) -> str:
+        """What happened and why."""
+        said = self.detail or self.kind.replace("_", " ")
+        if template := SENTENCES.get(self.kind):
+            # A leader that may choose its successor records a switchover without a node.
+            said = template.format(node=self.node_id or "another node", detail=self.detail)
+            said = said if self.detail else said.removesuffix("()").rstrip(": ")
+        return f"{said}; reason: {self.reason}" if self.reason else said
+
+
+class LastFailover(Struct, kw_only=True):
+    """The newest failover or switchover in the history."""
+
+    at: str
+    """When it was recorded."""
+    old: str = field(name="from")
+    """The node that ran the services before."""
+    new: str = field(name="to")
+    """The node that took them over."""
+    downtime_ms: int | None = None
+    """For how long they did not run, if any member knows that."""
+    detail: str
+    """All of it in one line."""
+    causes: list[Coded] = []
+    """Why they have moved."""

@@ -1,0 +1,412 @@
+"""The warnings and notices of a node: its disk, its memory, its peers and its standbys."""
+
+from __future__ import annotations
+
+from nefia.api.remarks.causes import AnyCause, PriorityLowered
+from nefia.api.remarks.remark import Coded, Notice, StatusWarning
+from nefia.api.remarks.worded import Worded
+from nefia.base.text import format_duration, format_size
+
+
+class _Warning(Worded, StatusWarning):
+    pass
+
+
+class _Notice(Worded, Notice):
+    pass
+
+
+# Disks.
+
+
+class LowDisk(_Warning, tag="low_disk"):
+    """The disk with the data directory is nearly full."""
+
+    free_bytes: int
+    size_bytes: int
+
+    def __str__(self) -> str:
+        free, size = self.free_bytes / 2**30, self.size_bytes / 2**30
+        return (
+            f"the disk with the data directory has only {free:.1f} of {size:.1f} GiB free, and "
+            "this node stops working when it is full"
+        )
+
+
+class DisksStalled(_Warning, tag="disks_stalled"):
+    """The disks of these members do not finish their writes."""
+
+    nodes: tuple[str, ...]
+    changes_fail: bool
+
+    def __str__(self) -> str:
+        return (
+            f"{'changes fail, because ' if self.changes_fail else ''}the disk has stalled on "
+            f"{', '.join(self.nodes)}; check that storage, and look for a running fsfreeze or "
+            "backup"
+        )
+
+
+class LostEntries(_Warning, tag="entries_lost"):
+    """A node has lost acknowledged entries. `record` is a line of this node's `file`."""
+
+    says = "{record}. To end this warning, delete {file}"
+    record: str
+    file: str
+
+
+class MemberKnowsOfLoss(_Warning, tag="member_entries_lost"):
+    says = "{node} knows of acknowledged entries that a node has lost; see its status"
+    node: str
+
+
+class MemberNotFenced(_Warning, tag="member_not_fenced"):
+    says = "{node} could not fence its services, and may still run some; see its status"
+    node: str
+
+
+# The network and the lease.
+
+
+class SlowVoters(_Warning, tag="slow_voters"):
+    """These voters always answer late."""
+
+    answer_ms: dict[str, int]
+    limit_ms: int
+
+    def __str__(self) -> str:
+        took = ", ".join(f"{voter} after {ms} ms" for voter, ms in self.answer_ms.items())
+        return (
+            f"voters answer late: {took}. If a majority takes more than {self.limit_ms} ms (0.8 of "
+            "leader_lease), the lease runs out again and again. Raise the timeouts on all nodes"
+        )
+
+
+class LeaderStuck(_Warning, tag="leader_stuck"):
+    says = (
+        "changes fail, because {cause}. {leader} stays the leader unless another node shows that "
+        "it could commit"
+    )
+    leader: str
+    cause: AnyCause
+
+
+class LargeMessagesLost(_Warning, tag="large_messages_lost"):
+    """Only small messages pass between each of these pairs of members."""
+
+    links: list[list[str]]
+
+    def __str__(self) -> str:
+        links = ", and between ".join(" and ".join(pair) for pair in self.links)
+        return (
+            f"large messages are lost between {links}, although small ones pass. Suspect the MTU, "
+            "and test it with ping -M do -s SIZE"
+        )
+
+
+class UdpUnavailable(_Warning, tag="udp_unavailable"):
+    """The leader's datagrams do not arrive. `port_error` is set if this node cannot listen."""
+
+    leader: str
+    port_error: str
+    wait_seconds: float
+
+    def __str__(self) -> str:
+        why = self.port_error or f"UDP from {self.leader} to this node's Raft port does not arrive"
+        return (
+            f"{why}, so a brief network interruption may cause a failover, and after a crash of "
+            f"the leader services wait up to {format_duration(self.wait_seconds)} here"
+        )
+
+
+class LeaseTooShort(_Warning, tag="lease_too_short"):
+    """A shortened `leader_lease` has repeatedly run out, or nearly."""
+
+    lease_seconds: float
+    times: int
+    within_seconds: float
+
+    def __str__(self) -> str:
+        return (
+            f"leader_lease ({format_duration(self.lease_seconds)}) is too short for this machine "
+            f"or network: it ran out, or nearly did, {self.times} times within "
+            f"{format_duration(self.within_seconds)}, and the services are interrupted whenever it "
+            "runs out. Raise the timeouts on all nodes"
+        )
+
+
+class LeaseReturned(_Notice, tag="lease_returned"):
+    """The lease ran out and came back without an election."""
+
+    times: int
+    within_seconds: float
+    udp_works: bool
+
+    def __str__(self) -> str:
+        advice = (
+            "If it recurs, look for lost packets or an overloaded machine, or raise the timeouts"
+            if self.udp_works
+            else "No member answered by UDP: open the Raft port for UDP on all nodes, so that the "
+            "lease survives a brief network interruption"
+        )
+        return (
+            "this node's lease ran out and came back without an election, "
+            f"{'once' if self.times == 1 else f'{self.times} times'} within "
+            f"{format_duration(self.within_seconds)}. That restarts commands, hooks and units. "
+            f"{advice}"
+        )
+
+
+# Other clusters, and members that differ.
+
+
+class SplitBrain(_Warning, tag="split_brain"):
+    says = (
+        "split brain: the nodes that nefia cluster recover left out have a leader (according to "
+        "{peers}), so the services may run twice. Stop their daemons, and keep them off until "
+        "their data directories are emptied"
+    )
+    peers: tuple[str, ...]
+
+
+class ReplacedClusterRuns(_Warning, tag="replaced_cluster_runs"):
+    says = (
+        "a running peer ({peers}) belongs to the cluster that nefia restore has replaced, so the "
+        "services may run twice. Stop its daemon, and keep it off until its data directory is "
+        "emptied"
+    )
+    peers: tuple[str, ...]
+
+
+class PeerNotAsked(_Warning, tag="peer_not_asked"):
+    says = "cannot ask {peer} whether it has a cluster of its own: {error}"
+    peer: str
+    error: str
+
+
+class UnprovenCluster(_Warning, tag="unproven_cluster"):
+    says = "{peer} says that it has a cluster of its own, and cannot prove it: {error}"
+    peer: str
+    error: str
+
+
+class DuplicateCluster(_Warning, tag="duplicate_cluster"):
+    """This cluster runs no services, and yields to `other`, which is null if it has another CA."""
+
+    own: str
+    other: str | None
+    how_to_join: str
+
+    def __str__(self) -> str:
+        reset = "stop this daemon, empty its data directory and start it again"
+        if self.other is None:
+            reset = "stop this daemon, move its data, nefia.yaml and certificates away"
+        return (
+            f"a peer belongs to another cluster, {self.other or 'with another CA'}, and this "
+            f"cluster, {self.own}, yields to it: its services do not run. To join the other, "
+            f"{reset}; {self.how_to_join or 'none of its nodes answers now'}"
+        )
+
+
+class ConfigDrift(_Warning, tag="config_drift"):
+    """The settings of these members differ from the leader's. `seen_by` is this node."""
+
+    leader: str
+    seen_by: str
+    keys: dict[str, str]
+    push_helps: bool
+
+    def __str__(self) -> str:
+        found = "; ".join(
+            f"configuration {'' if node == self.seen_by else f'of {node} '}differs from leader "
+            f"{self.leader}: {keys}"
+            for node, keys in self.keys.items()
+        )
+        if self.push_helps:
+            return (
+                f"{found}. Run nefia config push on the node that is right, or make it equal on "
+                "all nodes and run systemctl reload nefia. Keys below cluster.raft need a restart"
+            )
+        return (
+            f"{found}. A push does not copy these keys: make them equal in each nefia.yaml, and "
+            "restart the daemons one by one"
+        )
+
+
+class StateDiverged(_Warning, tag="state_differs"):
+    says = "the state of this node differs from that of {nodes}"
+    nodes: tuple[str, ...]
+
+
+# Memory.
+
+
+class StateNearlyFull(_Warning, tag="state_nearly_full"):
+    """The state has reached this part of its limit, or of a fixed bound if that is null."""
+
+    ratio: float
+    limit_bytes: int | None
+    parts: str
+
+    def __str__(self) -> str:
+        bound, remedy = "a fixed bound", "remove tasks or sessions, or use fewer request ids"
+        if self.limit_bytes:
+            bound = f"its state_limit of {format_size(self.limit_bytes)}"
+            remedy = "run nefia queue remove, shorten task_retention or raise state_limit"
+        return (
+            f"the state is at {self.ratio:.0%} of {bound} ({self.parts}), and new work is refused "
+            f"at 100%: {remedy}"
+        )
+
+
+class TooLittleMemory(_Warning, tag="too_little_memory"):
+    says = "{node} is too small: {cause}. Give it more memory or lower state_limit"
+    node: str
+    cause: AnyCause
+
+
+class StateLimitDiffers(_Warning, tag="state_limit_differs"):
+    """The `state_limit` in this node's nefia.yaml is not the one in force."""
+
+    configured_bytes: int
+    in_force_bytes: int | None
+    awaits_upgrade: bool
+
+    def __str__(self) -> str:
+        own = f"state_limit is {format_size(self.configured_bytes)} in this node's nefia.yaml"
+        if self.awaits_upgrade:
+            return f"{own}, and takes effect once all members are upgraded"
+        in_force = format_size(self.in_force_bytes) if self.in_force_bytes else "none"
+        return (
+            f"{own}, but {in_force} is in force: write the same value on all nodes and reload them"
+        )
+
+
+class NoStateLimit(_Warning, tag="no_state_limit"):
+    """An upgraded cluster has no `state_limit`, and is outgrowing this node's memory."""
+
+    used_bytes: int
+    memory_bytes: int
+
+    def __str__(self) -> str:
+        return (
+            f"the state counts {format_size(self.used_bytes)} and has no limit, and this node has "
+            f"{format_size(self.memory_bytes)} of memory: set state_limit in nefia.yaml"
+        )
+
+
+# Whether a failover would work.
+
+
+def _each(causes: dict[str, AnyCause]) -> str:
+    return "; ".join(f"{node}: {cause}" for node, cause in causes.items())
+
+
+class NoStandbyReady(_Warning, tag="no_standby_ready"):
+    """No other node is ready to take over, for these causes."""
+
+    causes: dict[str, AnyCause]
+
+    def __str__(self) -> str:
+        said = _each(self.causes)
+        return f"no other node is ready to take over ({said}); run nefia cluster why there"
+
+
+class NoStandby(_Notice, tag="no_standby"):
+    """All other voters are witnesses or drained."""
+
+    causes: dict[str, AnyCause]
+
+    def __str__(self) -> str:
+        return f"no other node is meant to take over ({_each(self.causes)})"
+
+
+class TooFewVoters(_Notice, tag="too_few_voters"):
+    """A failover needs three voters."""
+
+    voters: int
+
+    def __str__(self) -> str:
+        size = "two voters" if self.voters == 2 else "one voter"
+        return f"with {size} there is no failover, which needs three; a witness counts"
+
+
+class StandbyNotReady(_Notice, tag="standby_not_ready"):
+    says = "{node} is not ready to take over: {cause}"
+    node: str
+    cause: AnyCause
+
+
+class NodeSuspect(_Notice, tag="node_suspect"):
+    """The node has failed recently, so others are preferred for this much longer."""
+
+    node: str
+    seconds: int
+
+    def __str__(self) -> str:
+        return (
+            f"{self.node} has failed recently, so other nodes are preferred; that ends by itself "
+            f"in about {format_duration(self.seconds)}"
+        )
+
+
+class TakeoverDelayed(_Notice, tag="takeover_delayed"):
+    """The node would do better than the leader, but has failed repeatedly and has to wait."""
+
+    node: str
+    seconds: int
+
+    def __str__(self) -> str:
+        return (
+            f"{self.node} fails fewer checks, but has failed repeatedly: it takes over in about "
+            f"{format_duration(self.seconds)} if that stays so"
+        )
+
+
+class WeightedCheckFails(_Notice, tag="weighted_check_fails"):
+    says = PriorityLowered.says
+    node: str
+    services: str
+    priority: int
+
+
+class NoVirtualIpInterface(_Warning, tag="no_virtual_ip_interface"):
+    says = "{service} cannot run on {node}: {problem}"
+    service: str
+    node: str
+    problem: str
+
+
+class _OtherNetwork(Worded):
+    service: str
+    address: str
+    node: str
+    networks: tuple[str, ...]
+    other_node: str
+    other_networks: tuple[str, ...]
+
+
+_DIFFERS = (
+    "the interface for {service} ({address}) is in {networks} on {node}, but in {other_networks} "
+    "on {other_node}, so "
+)
+
+
+class VirtualIpOnOtherLink(_OtherNetwork, StatusWarning, tag="virtual_ip_on_other_link"):
+    says = _DIFFERS + (
+        "clients cannot follow the virtual IP from one to the other. Correct `interface`, or give "
+        "the nodes addresses in one network there. Put a routed address on `interface: lo`"
+    )
+
+
+class VirtualIpNeedsRoute(_OtherNetwork, Notice, tag="virtual_ip_needs_route"):
+    says = _DIFFERS + "the virtual IP works only if it is routed to the leader"
+
+
+class PendingWarning(_Notice, tag="pending_warning"):
+    """This becomes a warning if it lasts. A restart or a switchover looks the same at first."""
+
+    warning: Coded
+
+    def __str__(self) -> str:
+        return self.warning.message

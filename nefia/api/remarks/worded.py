@@ -1,0 +1,37 @@
+"""The base class of causes and events, whose sentences are templates."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, ClassVar, TypeAlias
+
+import msgspec
+from msgspec import Meta, Struct
+
+Size: TypeAlias = Annotated[int, Meta(ge=0, le=2**63 - 1)]
+Seconds: TypeAlias = Annotated[float, Meta(ge=0, le=1e9)]
+"""The bounds keep a faulty member from storing a number that cannot be formatted."""
+
+
+class Worded(Struct, tag_field="code", tag=""):
+    """A subclass gives its code as `tag="..."`, its data as fields, and its sentence as `says`.
+
+    Its JSON is an object with `code` and the fields, so one of them can be a field of another.
+    """
+
+    says: ClassVar[str]
+    """A template with the fields in braces. The items of a tuple are joined by commas."""
+
+    @classmethod
+    def code(cls) -> str:
+        return str(cls.__struct_config__.tag)
+
+    def data(self) -> dict[str, Any]:
+        data: dict[str, Any] = msgspec.to_builtins(self)
+        del data["code"]
+        return data
+
+    def __str__(self) -> str:
+        fields = msgspec.structs.asdict(self).items()
+        return self.says.format_map(
+            {name: ", ".join(map(str, it)) if type(it) is tuple else it for name, it in fields}
+        )

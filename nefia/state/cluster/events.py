@@ -1,0 +1,70 @@
+"""Converts between what an event says and the `detail` in which the history stores it.
+
+From `CODED_LEVEL` on, the detail is the JSON of a `Happening`, and its sentence is made where it is
+shown. Below that level it is the sentence, which members of earlier versions show as it is. Every
+member stores the text that the leader proposed, so all have the same digest either way.
+"""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import Union
+
+import msgspec
+
+from nefia.api.history import HAPPENINGS, Failover, Happening, HistoryEvent, Undescribed
+from nefia.api.legacy.history import read_detail, released_detail
+from nefia.base.text import format_instant
+from nefia.state.limits import CODED_PREFIX, MAX_CODED_CHARACTERS, MAX_DETAIL_CHARACTERS
+from nefia.state.records import Event
+
+CODED_LEVEL = 4
+
+
+def encode_detail(what: Happening, level: int, max_characters: int | None = None) -> str:
+    """Return the detail for members of this feature level. Too much data is cut as a sentence."""
+    coded = msgspec.json.encode(what).decode()
+    if level >= CODED_LEVEL and len(coded) <= (max_characters or MAX_CODED_CHARACTERS):
+        return coded
+    return released_detail(what, max_characters or MAX_DETAIL_CHARACTERS)
+
+
+def decode_detail(
+    kind: str, node_id: str, detail: str, reason: str = "", asked_by: str = ""
+) -> Happening:
+    """Undo `encode_detail`. An invalid detail, from a faulty member, is taken for a sentence."""
+    if not detail.startswith(CODED_PREFIX):
+        return read_detail(kind, node_id, detail, reason, asked_by)
+    try:
+        what = _decoder().decode(detail)
+    except (msgspec.MsgspecError, RecursionError):
+        return Undescribed(detail)
+    return what if what.kind() == kind else Undescribed(detail)
+
+
+@cache
+def _decoder() -> msgspec.json.Decoder[Happening]:
+    return msgspec.json.Decoder(Union[*HAPPENINGS.values()])
+
+
+def what_happened(event: Event) -> Happening:
+    return decode_detail(event.kind, event.node_id, event.detail, event.reason, event.asked_by)
+
+
+def shown(event: Event) -> HistoryEvent:
+    """Return an event as users see it. A stored sentence keeps its words."""
+    what = what_happened(event)
+    is_json = event.detail.startswith(CODED_PREFIX) or isinstance(what, Failover)
+    return HistoryEvent(
+        number=event.number,
+        at=format_instant(event.utc_ms),
+        kind=event.kind,
+        node_id=event.node_id,
+        term=event.term,
+        index=event.index,
+        detail=str(what) if is_json else event.detail,
+        reason=event.reason,
+        asked_by=event.asked_by,
+        code=what.code(),
+        data=what.data(),
+    )
