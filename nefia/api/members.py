@@ -7,7 +7,6 @@ from typing import Any
 from msgspec import UNSET, Struct, UnsetType
 
 from nefia.api.eligibility import Fitness
-from nefia.api.history import HistoryEvent
 
 
 class MemberAddress(Struct):

@@ -6,8 +6,6 @@ A restore puts their messages into replicated refusals, so the wording must not 
 
 from __future__ import annotations
 
-from nefia.state.limits import CODED_PREFIX, MAX_CODED_CHARACTERS
-
 import json
 import re
 from functools import lru_cache
@@ -18,7 +16,9 @@ import msgspec
 from nefia.base.errors import InvalidArgument, TooLarge
 from nefia.base.text import format_duration, nesting
 from nefia.state.limits import (
+    CODED_PREFIX,
     MAX_ATTEMPTS,
+    MAX_CODED_CHARACTERS,
     MAX_COUNTED,
     MAX_DELAY_MS,
     MAX_DETAIL_CHARACTERS,

@@ -126,7 +126,9 @@ def _read_failover(to: str, detail: str) -> Failover:
 def _failover_in(to: str, sentence: str) -> _StoredFailover:
     """Read a failover as a daemon of 0.2.0 shows it. Any other text counts as the cause."""
     outcome = r"(?:services|still) down(?: after)?(?: ([\d.]{3,15}) s| for an unknown time)?"
-    found = re.fullmatch(rf"(\S*) to {re.escape(to)}: (.*); {outcome}(?:: (.*))?", sentence, re.S)
+    found = re.fullmatch(
+        rf"(\S*) to {re.escape(to)}: (.*); {outcome}(?:: (.*))?", sentence, re.DOTALL
+    )
     with suppress(ValueError):
         if found:
             ms = round(float(found[3]) * 1000) if found[3] else None
@@ -150,11 +152,13 @@ def _read(kinds: Iterable[type[W]], text: str) -> W | None:
 def _patterns(kind: type[Worded]) -> list[re.Pattern[str]]:
     def pattern(words: str, name: str | None) -> str:
         group = r"\S+" if name in _WORDS else ".*?"
-        return re.escape(words) + (f"(?P<{name}>{group})" if name else "" if name is None else group)
+        return re.escape(words) + (
+            f"(?P<{name}>{group})" if name else "" if name is None else group
+        )
 
     templates = _RELEASED.get(kind, (kind.says,) if hasattr(kind, "says") else ())
     return [
-        re.compile("".join(pattern(*part[:2]) for part in Formatter().parse(each)), re.S)
+        re.compile("".join(pattern(*part[:2]) for part in Formatter().parse(each)), re.DOTALL)
         for each in templates
     ]
 
