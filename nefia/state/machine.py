@@ -51,7 +51,6 @@ from nefia.state.records import (
     StateLimit,
     Statement,
     Task,
-    TasksOutcome,
     TaskState,
     TimeOutcome,
     TunnelPeer,
@@ -200,13 +199,10 @@ class Machine:
         outcomes: list[Outcome] = []
         is_format3 = changes and type(changes[0]) is Format3Change
         perform = self._perform_format3 if is_format3 else self._perform
-        performed = changes[:failing]
         try:
             # `extend` keeps the outcomes before an exception, so their count locates the failed
             # change.
-            outcomes.extend(map(perform, performed[:1]))
-            if rest := performed[1:]:
-                outcomes.extend(self._push_together(rest) or map(perform, rest))
+            outcomes.extend(map(perform, changes[:failing]))
             self._queue.flush()
             self.budget.end_entry()
         except Exception as error:
@@ -261,36 +257,6 @@ class Machine:
             outcome = self._handlers[type(command)](command, now)
             self.budget.remember(request_id, command, outcome, now)
         return outcome
-
-    def _push_together(self, changes: Sequence[Change]) -> list[Outcome]:
-        """Perform plain pushes as one command, which is much faster than `_perform` for each.
-
-        Returns no outcomes, and changes no record, unless the result is certain to be the same:
-        each change pushes one task without a key or a request id, nothing expires between them, and
-        all of them are admitted. Nodes may differ in whether they take this path.
-        """
-        now = self.time_ms
-        tasks = [
-            new
-            for change in changes
-            if type(command := change.command) is PushTasks
-            and change.time_ms <= now
-            and not change.request_id
-            and len(command.tasks) == 1
-            and not (new := command.tasks[0]).key
-        ]
-        are_plain = len(tasks) == len(changes) and self._nothing_overdue
-        if not (are_plain and self.budget.admit_from_spare(tasks)):
-            return []
-        try:
-            outcome = self._queue.push(PushTasks(tuple(tasks)), now)
-        except ENVIRONMENT_ERRORS:
-            raise
-        except Exception:
-            return []  # Only `_perform` finds the change that fails, on which all nodes must agree.
-        if not isinstance(outcome, TasksOutcome):
-            return []
-        return [TasksOutcome((task,), (True,)) for task in outcome.tasks]
 
     def _perform_format3(self, change: Change) -> Outcome:
         parts = self._sessions, self._queue, self._requests

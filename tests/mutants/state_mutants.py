@@ -7,7 +7,6 @@ from tests.mutants.mistakes import Mutant
 REBUILD = ("tests/node/test_node_state_rebuild.py",)
 DIGESTS = ("tests/node/test_node_digests.py",)
 RESTORING = ("tests/state/test_restore.py",)
-TOGETHER = ("tests/state/test_push_together.py",)
 NUMBER = 21
 
 STATE_MUTANTS = (
@@ -67,38 +66,11 @@ STATE_MUTANTS = (
     ),
     Mutant(
         NUMBER,
-        "pushes are performed together although leases expire between them",
-        "nefia/state/machine.py",
-        "len(tasks) == len(changes) and self._nothing_overdue",
-        "len(tasks) == len(changes)",
-        TOGETHER,
-        simulated=False,
-    ),
-    Mutant(
-        NUMBER,
-        "pushes that are performed together pass the state limit",
-        "nefia/state/machine.py",
-        "(are_plain and self.budget.admit_from_spare(tasks))",
-        "are_plain",
-        TOGETHER,
-        simulated=False,
-    ),
-    Mutant(
-        NUMBER,
         "the errors of expired leases take room that still counts as spare",
         "nefia/state/machine.py",
         "if self._queue.has_due_timer(now):",
         "if False:",
         ("tests/state/test_memory_limit.py",),
-        simulated=False,
-    ),
-    Mutant(
-        NUMBER,
-        "a push that fails is blamed on the first of those performed together",
-        "nefia/state/machine.py",
-        "            return []  # Only `_perform`",
-        "            raise  # Only `_perform`",
-        TOGETHER,
         simulated=False,
     ),
 )
