@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 
-MAX_LISTED_KEYS = 5
+from nefia.base.text import listed as listed
 
 
 def differing(one: Mapping[str, object], other: Mapping[str, object]) -> list[str]:
@@ -28,9 +28,3 @@ def _section(key: str) -> str:
 
 def _sections(values: Mapping[str, object]) -> set[str]:
     return set(map(_section, values))
-
-
-def listed(keys: Sequence[str]) -> str:
-    """Join the keys for a message, and abbreviate a long list."""
-    more = len(keys) - MAX_LISTED_KEYS
-    return ", ".join(keys[:MAX_LISTED_KEYS]) + (f" and {more} more" if more > 0 else "")

@@ -19,8 +19,9 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
+import msgspec
 import structlog
 import trio
 from attrs import evolve
@@ -74,9 +75,8 @@ from nefia.daemon.runtime import (
     tune_interpreter,
 )
 from nefia.daemon.startup import take_deferred_reload
-from nefia.net.acceptor import plaintext
 from nefia.net.dialer import look
-from nefia.net.handshake import ClusterClaim, LocalIdentity, tls_required
+from nefia.net.handshake import LocalIdentity
 from nefia.net.interfaces import DialContext
 from nefia.net.resolver import Resolver, ResolvingNetwork
 from nefia.net.trust import Trust
@@ -88,7 +88,6 @@ from nefia.node.cluster.bootstrap import (
 from nefia.node.cluster.discovery import PeerProber
 from nefia.node.node import Node, open_node
 from nefia.node.settings import Settings
-from nefia.node.status import add_notices
 from nefia.services.embedded import PROGRAM_STOP_SECONDS, EmbeddedService, Serve
 from nefia.services.factory import ServiceFactory
 from nefia.services.guard_client import promotion_file
@@ -97,14 +96,10 @@ from nefia.storage.file_store import FileStore, open_store
 
 if TYPE_CHECKING:
     from nefia.daemon.http.server import HttpListener
-    from nefia.provisioning.certificates import CertificateManager
-    from nefia.provisioning.invitations import Inviter
-    from nefia.provisioning.push.receiver import Receiver
-    from nefia.provisioning.push.sender import Sender
-    from nefia.provisioning.statements import Statements
+    from nefia.provisioning.provisioner import Provisioner
+    from nefia.provisioning.reloader import CredentialsReloader
     from nefia.services.guard_client.client import GuardClient
     from nefia.state.application import Host
-    from nefia.tls.reloader import CredentialsReloader
 
 FIRST_RESTART_SECONDS = 1.0
 MAX_RESTART_SECONDS = 30.0
@@ -213,14 +208,10 @@ class Daemon:
         self._reloader = Reloader()
         self._one_reload = trio.Lock()
         self._started = trio.Event()
-        self._credentials = self._set_up_tls(config.cluster)
-        self._inviter = self._make_inviter() if self._credentials and config.path else None
-        self._statements = self._make_statements()
-        self._certificates = self._make_certificates()
-        self._receiver: Receiver | None = None
-        self._sender: Sender | None = None
-        if self._statements is not None and serve is None:
-            self._set_up_pushes(self._statements)
+        self._credentials: CredentialsReloader | None = None
+        self._provisioner: Provisioner | None = None
+        if config.cluster.enabled and config.cluster.tls_enabled:
+            self._set_up_tls(config.cluster)
         self._http = self._make_http_listener(config.http.listen)
         self._dispatcher: Dispatcher | None = None
         self._requeuer = ClaimRequeuer(self.answer)
@@ -231,12 +222,13 @@ class Daemon:
             idle_timeout_ms=config.session_idle_timeout_minutes * 60_000,
         )
 
-    def _set_up_tls(self, cluster: ClusterConfig) -> CredentialsReloader | None:
-        """Route all traffic between nodes through TLS, if it is enabled. Raises TLSFailed."""
-        if not (cluster.enabled and cluster.tls_enabled):
-            return None
+    def _set_up_tls(self, cluster: ClusterConfig) -> None:
+        """Route all traffic between nodes through TLS. Raises TLSFailed."""
+        # These imports are late, since they cost time and memory.
         from nefia.config.schema.top_level import tls_files
-        from nefia.tls.reloader import CredentialsReloader  # Late, since it costs time and memory.
+        from nefia.provisioning.provisioner import Provisioner
+        from nefia.provisioning.reloader import CredentialsReloader
+        from nefia.provisioning.surroundings import Surroundings
 
         if not cluster.tls_require_names:
             _log.warning(
@@ -244,64 +236,16 @@ class Daemon:
                 meaning="a certificate of the CA that names no node is accepted for any node",
                 hint="give each node a certificate with its name, then remove tls_require_names",
             )
-        reloader = CredentialsReloader(
-            tls_files(cluster), cluster.node_id, self._network, self._renew, self._plaintext_refusal
+        outside = Surroundings(self._clock, self._resolver)
+        self._credentials = credentials = CredentialsReloader(
+            outside, tls_files(cluster), cluster.node_id, self._network, lambda: self.node
         )
-        self._network = reloader.network
-        return reloader
-
-    def _plaintext_refusal(self) -> bytes:
-        """Return the refusal for a peer without TLS: the reason, and this cluster's claim."""
-        node = self._node
-        return plaintext(
-            tls_required(ClusterClaim.of(node.cluster_id, node.view()) if node else ClusterClaim())
-        )
-
-    def _make_inviter(self) -> Inviter:
-        from nefia.provisioning.invitations import Inviter
-
-        return Inviter(self._config, lambda: self.node, self._replaced_cas, self._resolver)
-
-    def _replaced_cas(self) -> Sequence[str]:
-        return self._certificates.replaced_cas() if self._certificates else ()
-
-    def _make_statements(self) -> Statements | None:
-        if self._credentials is None or self._config.path is None:
-            return None
-        from nefia.provisioning.statements import Statements
-
-        return Statements(self._config.path.absolute().parent, lambda: self.node)
-
-    def _set_up_pushes(self, statements: Statements) -> None:
-        from nefia.provisioning.push.receiver import Receiver
-        from nefia.provisioning.push.sender import Sender
-
-        parts = lambda: self._config, lambda: self.node, statements
-        self._receiver = Receiver(*parts, self._reload_services)
-        self._sender = Sender(*parts, self._receiver)
-
-    def _make_certificates(self) -> CertificateManager | None:
-        if self._credentials is None or self._statements is None:
-            return None
-        from nefia.provisioning.certificates import CertificateManager
-
-        renews = self._config.cluster.tls_auto_renew
-        invited = self._inviter.pending if self._inviter else list
-        return CertificateManager(
-            self._credentials, self._statements, lambda: self.node, invited, renews=renews
-        )
-
-    def _tls_subjects(self) -> list[tuple[Sequence[Action], object]]:
-        if self._statements is None or self._certificates is None:
-            return []
-        subjects: list[tuple[Sequence[Action], object]] = [
-            (statement.ACTIONS, statement.StatementActions(self._statements.commit)),
-            (certificate.ACTIONS, certificate.CertificateActions(self._certificates)),
-        ]
-        if (sender := self._sender) is not None:
-            handlers = config_actions.ConfigActions(sender.check, sender.push)
-            subjects.append((config_actions.ACTIONS, handlers))
-        return subjects
+        self._network = credentials.network
+        if self._config.path is not None:
+            reload = self._reload_services if self._serve is None else None
+            self._provisioner = Provisioner(
+                outside, lambda: self._config, lambda: self.node, credentials, reload
+            )
 
     def _make_http_listener(self, address: str | None) -> HttpListener | None:
         if address is None:
@@ -309,10 +253,6 @@ class Daemon:
         from nefia.daemon.http.server import HttpListener  # Imported late, as for TLS.
 
         return HttpListener(address, self.answer)
-
-    async def _renew(self) -> None:
-        if self._node is not None and self._dispatcher is not None:
-            await self._node.renew_connections()
 
     async def main(self) -> None:
         async with self.opened() as nursery:
@@ -363,10 +303,8 @@ class Daemon:
             raise
         if self._credentials is not None:
             nursery.start_soon(self._credentials.run)
-        if self._certificates is not None:
-            nursery.start_soon(self._certificates.run)
-        if self._inviter is not None:
-            nursery.start_soon(self._inviter.run)
+        if self._provisioner is not None:
+            self._provisioner.start(nursery)
         self._started.set()
         _log.info("ready", admin_socket=str(socket_path))
 
@@ -519,17 +457,13 @@ class Daemon:
                 self._http.meters.attach(node.replica)
             node.annotate, node.resolver = self._annotate, self._resolver
             if self._credentials is not None:
-                node.health_events.certificate_due = self._credentials.due
+                due = self._credentials.due
+                node.health_events.certificate_due = lambda: str(due() or "")
             freeze_objects()
             listeners = await self._listen()
             first_run, self._node = self._node is None, node
-            self._dispatcher = Dispatcher(
-                node,
-                self._lifetimes,
-                self._inviter.invite if self._inviter else None,
-                self._requeuer.add,
-                self._tls_subjects(),
-            )
+            provisioner = self._provisioner
+            self._dispatcher = make_dispatcher(node, self._lifetimes, self._requeuer, provisioner)
             async with trio.open_nursery() as nursery:
                 self._service_factory = ServiceFactory(
                     node,
@@ -539,13 +473,12 @@ class Daemon:
                     network=self._plain_network,
                     nursery=nursery,
                     own=self._embedded_services(nursery),
-                    hold=self._receiver.why_behind if self._receiver else lambda: "",
+                    hold=provisioner.hold if provisioner else lambda: "",
                 )
                 nursery.start_soon(KnownPeers(self._config.state_dir, node.replica, members).run)
                 nursery.start_soon(node.run, listeners)
-                for part in (self._statements, self._receiver, self._sender):
-                    if part is not None:
-                        nursery.start_soon(part.run)
+                if provisioner is not None:
+                    provisioner.start_beside_node(nursery)
                 if cluster.enabled:
                     nursery.start_soon(watch_files, lambda: self._config, node.drift_monitor)
                     host, port = parse_address(cluster.bind_addr)
@@ -666,16 +599,12 @@ class Daemon:
     def _annotate(self, status: Status) -> None:
         """Add the state of certificates, connection tracking, virtual IPs, hooks and reloads."""
         if self._credentials is not None:
-            self._credentials.annotate(status)
-        if self._certificates is not None:
-            self._certificates.annotate(status)
-        add_notices(status, *self._known_addresses.notices())
+            status.certificate_expires_at = self._credentials.expires_at
+            status.add(*self._credentials.warnings())
+        if self._provisioner is not None:
+            self._provisioner.annotate(status)
+        status.add(*self._known_addresses.notices())
         status.add(self._reloader.warning)
-        if self._statements is not None:
-            status.add(self._statements.warning)
-        if self._receiver is not None and (versions := self._receiver.versions()):
-            status.config_version = versions
-            status.add(self._receiver.warning)
         if self._service_factory is not None and (flows := self._service_factory.flows.status()):
             status.flows = flows
             status.add(self._service_factory.flows.warning)
@@ -697,6 +626,25 @@ class Daemon:
                 await node.leave()
         self._dispatcher = None
         everything.cancel()
+
+
+def make_dispatcher(
+    node: Node, lifetimes: SessionLifetimes, requeuer: ClaimRequeuer, parts: Provisioner | None
+) -> Dispatcher:
+    """Return the dispatcher for a node, with the actions of its provisioner if it has one."""
+    if parts is None:
+        return Dispatcher(node, lifetimes, requeue=requeuer.add)
+    subjects: list[tuple[Sequence[Action], object]] = [
+        (statement.ACTIONS, statement.StatementActions(parts.statements.commit)),
+        (certificate.ACTIONS, certificate.CertificateActions(parts.certificates)),
+    ]
+    if parts.sender is not None:
+        subjects.append((config_actions.ACTIONS, config_actions.ConfigActions(parts.sender)))
+
+    async def invite(node_id: str, witness: bool, sealed_key: str) -> dict[str, Any]:
+        return msgspec.structs.asdict(await parts.inviter.invite(node_id, witness, sealed_key))
+
+    return Dispatcher(node, lifetimes, invite, requeuer.add, subjects)
 
 
 def _read_settings(config: Config) -> Settings:

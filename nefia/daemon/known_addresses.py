@@ -9,6 +9,7 @@ from pathlib import Path
 import structlog
 import trio
 
+from nefia.api.remarks.daemon import NameLookupFails
 from nefia.base.errors import Permission
 from nefia.base.text import ip_of
 from nefia.base.threads import in_thread
@@ -35,15 +36,14 @@ class KnownAddresses:
         self._resolver = resolver
         self._in_use = in_use
 
-    def notices(self) -> list[str]:
+    def notices(self) -> list[NameLookupFails]:
         """Name the lookups that have stopped working. The node works with their last answers.
 
         One that never worked may be needless, because `peers` has that member's IP address. If it
         is needed, the link to the member reports it.
         """
         hosts = filter(self._resolver.known, hosts_of(self._in_use()))
-        problems = filter(None, map(self._resolver.problem, hosts))
-        return [f"{each}; check this node's name servers and /etc/hosts" for each in problems]
+        return [NameLookupFails(h, why) for h in hosts if (why := self._resolver.problem(h))]
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Load the file, report the start, and keep the file up to date until cancelled."""

@@ -10,9 +10,11 @@ import structlog
 import trio
 from attrs import evolve, frozen
 
+from nefia.api.remarks.daemon import ReloadFailed, ReloadNeedsRestart, RestartNeeded
+from nefia.api.remarks.remark import StatusWarning
 from nefia.base.errors import NefiaError
 from nefia.config import EXTERNAL_KINDS, Config, load
-from nefia.config.diff import differing, listed
+from nefia.config.diff import differing
 from nefia.config.schema.keys import values_of
 from nefia.config.validation.cluster import why_restart_needed
 from nefia.node.monitors.config_drift import DriftMonitor
@@ -40,10 +42,10 @@ class _NeedsRestart(Exception):
 
 
 class Reloader:
-    """Reads the file. `warning` is empty if the file is valid and all of it is in force."""
+    """Reads the file. `warning` is None if the file is valid and all of it is in force."""
 
     def __init__(self) -> None:
-        self.warning = ""
+        self.warning: StatusWarning | None = None
 
     async def read(self, running: Config) -> Reloaded | None:
         """Read and validate the whole file. Return None if it is invalid, so that nothing
@@ -55,24 +57,15 @@ class Reloader:
                 _read, running, abandon_on_cancel=True
             )
         except _NeedsRestart as error:
-            self.warning = f"the last reload changed nothing: {error}"
+            self.warning = ReloadNeedsRestart(str(error))
             _log.error("configuration_not_reloaded", error=str(error))
             return None
         except NefiaError as error:
-            first, *more = error.message.splitlines()
-            others = f" and {len(more)} more" if more else ""
-            self.warning = (
-                f"the last reload changed nothing, since nefia.yaml is invalid: {first}{others}; "
-                "run nefia config check, fix the file, and reload again"
-            )
+            self.warning = ReloadFailed(error.message.splitlines())
             _log.error("configuration_not_reloaded", error=error.message)
             return None
-        self.warning = ""
+        self.warning = RestartNeeded(waiting) if waiting else None
         if waiting:
-            self.warning = (
-                f"{listed(waiting)} changed in nefia.yaml, and will be in force once the daemon is "
-                "restarted"
-            )
             _log.warning("restart_needed", keys=waiting)
         return reloaded
 

@@ -1,6 +1,6 @@
 """Keeps a daemon's certificate valid: renews it, and takes this node's steps of a CA rotation.
 
-Both only write the node's files, which `tls.reloader` then loads as it does an operator's. One task
+Both only write the node's files, which `reloader` then loads as it does an operator's. One task
 does both, so that they never write at once. Members ask one another through the admin actions in
 `admin.actions.certificate`, from feature level 3 on.
 """
@@ -11,31 +11,30 @@ import math
 import os
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from datetime import UTC, datetime
 from functools import partial
-from typing import Any
 
-import msgspec
 import structlog
 import trio
 
-from nefia.api.status import Status
-from nefia.base.clock import TrioNodeClock, tick
+from nefia.api.certificates import Progress, Renewed, Report, Survey, SurveyedMember
+from nefia.api.remarks import daemon as remarks
+from nefia.api.remarks.remark import StatusWarning
+from nefia.base.clock import tick
 from nefia.base.errors import NefiaError, NewerFormat, NoLeader, NotMember, TLSFailed
 from nefia.base.text import format_second, printable
-from nefia.base.threads import in_thread
 from nefia.net.trust import Trust
 from nefia.node.node import Node
 from nefia.node.replication.forwarding import part_of
+from nefia.provisioning.reloader import CredentialsReloader
 from nefia.provisioning.statements import Statements
+from nefia.provisioning.surroundings import Surroundings
 from nefia.raft.configuration import Configuration, Member
 from nefia.state.commands import PutStatement
 from nefia.tls import ca_rotation, own_ca
-from nefia.tls.ca_rotation import Progress, RotationPlan, Step
+from nefia.tls.ca_rotation import RotationPlan, Step, progress_of
 from nefia.tls.certificates import Description, describe
 from nefia.tls.keystore import CA_KEY
 from nefia.tls.operator_key import format_public_key, require_pin
-from nefia.tls.reloader import CredentialsReloader
 
 TICK_SECONDS = 1.0
 """How often the task checks, without any I/O, whether it has work."""
@@ -52,26 +51,12 @@ PATIENCE_SECONDS = 10.0
 _log = structlog.get_logger("nefia.certificates")
 
 
-class Report(msgspec.Struct, frozen=True):
-    """A member's answer to the action `certificate_report`."""
-
-    certificate: str
-    progress: Progress
-    signs_for: str
-    """The CA whose key it has, or ""."""
-    operator_key: str
-    """The public key that it has pinned, or ""."""
-    obstacle: str
-    """Why it could not take part in a CA rotation, or ""."""
-    invited: list[str]
-    """The nodes that it has invited, and whose invitations a rotation would end."""
-
-
 class CertificateManager:
     """The certificates of a daemon with TLS. `node` raises NefiaError while none runs."""
 
     def __init__(
         self,
+        outside: Surroundings,
         reloader: CredentialsReloader,
         statements: Statements,
         node: Callable[[], Node],
@@ -79,6 +64,7 @@ class CertificateManager:
         *,
         renews: bool,
     ) -> None:
+        self._outside = outside
         self._reloader = reloader
         self._statements = statements
         self._node = node
@@ -86,9 +72,9 @@ class CertificateManager:
         self._renews = renews
         self._files, self._node_id = reloader.files, reloader.node_id
         self._loaded = reloader.credentials
-        self._own = Progress.of(self._loaded)
+        self._own = progress_of(self._loaded)
         self._issuer = own_ca.own_issuer(self._loaded.certificate, self._loaded.cas)
-        self._holder = ""
+        self.holder = ""
         """The member that last had the key of this node's CA."""
         self._was_held = False
         """True once a member has had it. A CA key that never was on a member is not missed."""
@@ -97,7 +83,7 @@ class CertificateManager:
         self._next_search = -math.inf
         self._searched: object = None
         """The CA and the members at the last search. Any change of them starts another."""
-        self._problem = ""
+        self._problem: StatusWarning | None = None
         """Why the latest renewal or step has failed."""
         self._blockers: list[str] = []
         """The members for which the next step of a rotation waited at the last attempt."""
@@ -114,10 +100,10 @@ class CertificateManager:
                 pass
             else:
                 await self._tick()
-            await tick(TrioNodeClock(), TICK_SECONDS)
+            await tick(self._outside.clock, TICK_SECONDS)
 
     async def _tick(self) -> None:
-        what = "the CA rotation"
+        failed: Callable[[str], StatusWarning] = remarks.RotationFailed
         try:
             self._refresh()
             plan = self._plan()
@@ -128,29 +114,31 @@ class CertificateManager:
                 await self._follow_others(plan)
             # Once this node has its new certificate, the rotation does not hold up its renewal.
             if self._renews and self._issuer and step in (None, Step.DISTRUST):
-                what = "the renewal of this node's certificate"
+                failed = remarks.RenewalFailed
                 self._refresh()
                 await self._renew_if_due()
             else:
-                self._problem, self._missed_since, self._searched = "", math.inf, None
+                self._problem, self._missed_since, self._searched = None, math.inf, None
         except NefiaError as error:
-            problem = f"{what} has failed: {printable(error.message)}"
+            problem = failed(printable(error.message))
             if problem != self._problem:
-                _log.warning("certificate_not_replaced", reason=problem)
+                _log.warning("certificate_not_replaced", reason=str(problem))
             self._problem = problem
 
     def _refresh(self) -> None:
         if (loaded := self._reloader.credentials) is not self._loaded:
-            self._loaded, self._own = loaded, Progress.of(loaded)
+            self._loaded, self._own = loaded, progress_of(loaded)
             self._issuer = own_ca.own_issuer(loaded.certificate, loaded.cas)
-            self._problem, self._searched = "", None
+            self._problem, self._searched = None, None
 
-    def annotate(self, status: Status) -> None:
-        """Add where the CA key is, and any warnings, to the `status` response."""
-        status.ca_key_on = self._holder or ""
+    def warnings(self) -> list[StatusWarning]:
+        found: list[StatusWarning | None] = []
         with suppress(NefiaError):
-            status.add(self._rotation_warning(), self._left_out_warning())
-        status.add(self._problem, self._key_warning())
+            found += self._rotation_warning(), self._left_out_warning()
+        found.append(self._problem)
+        if self._outside.clock.now() >= self._missed_since + PATIENCE_SECONDS:
+            found.append(remarks.CaKeyMissing(CA_KEY))
+        return [*filter(None, found)]
 
     # Asking the members.
 
@@ -173,12 +161,11 @@ class CertificateManager:
     async def _report_of(self, node_id: str) -> Report:
         """Raises NefiaError."""
         if node_id == self._node_id:
-            answer = await self.report()
-        else:
-            self._require_may_ask()
-            answer = await self._node().ask_member(
-                node_id, {"action": "certificate_report"}, ASK_SECONDS
-            )
+            return await self.report()
+        self._require_may_ask()
+        answer = await self._node().ask_member(
+            node_id, {"action": "certificate_report"}, ASK_SECONDS
+        )
         return part_of(answer, "report", Report)
 
     async def _reports_of(self, node_ids: Iterable[str]) -> dict[str, Report | NefiaError]:
@@ -195,9 +182,8 @@ class CertificateManager:
                 nursery.start_soon(ask, node_id)
         return reports
 
-    async def report(self) -> dict[str, Any]:
-        """Return the result of the action `certificate_report`."""
-        return {"report": msgspec.to_builtins(await in_thread(self._read_report, self._invited()))}
+    async def report(self) -> Report:
+        return await self._outside.in_thread(self._read_report, self._invited())
 
     def _read_report(self, invited: list[str]) -> Report:
         credentials, signs_for, pin = self._reloader.in_use, "", ""
@@ -218,7 +204,7 @@ class CertificateManager:
         except NefiaError as error:
             obstacles.append(error.message)
         certificate = own_ca.pem_of(credentials.certificate).decode()
-        progress = Progress.of(credentials)
+        progress = progress_of(credentials)
         return Report(certificate, progress, signs_for, pin, "; ".join(obstacles), invited)
 
     # Renewal.
@@ -226,68 +212,61 @@ class CertificateManager:
     async def _renew_if_due(self) -> None:
         node, loaded = self._node(), self._loaded
         # Until the connections are replaced, this node still reports its previous certificate.
-        is_due = loaded is self._reloader.in_use and own_ca.is_due(loaded, datetime.now(UTC))
+        is_due = loaded is self._reloader.in_use and own_ca.is_due(loaded, self._outside.utc())
         members = self._configuration.ids if self._may_ask else {self._node_id}
         connected = sorted(each for each in members if node.certificate_of(each))
-        if (connected, is_due) == self._searched and trio.current_time() < self._next_search:
+        if (connected, is_due) == self._searched and self._outside.clock.now() < self._next_search:
             return
         lifetime_seconds = own_ca.lifetime_of(loaded.path[0]).total_seconds()
         pause = min(RECHECK_SECONDS, lifetime_seconds / RETRIES_PER_LIFETIME)
-        self._searched, self._next_search = (connected, is_due), trio.current_time() + pause
+        self._searched, self._next_search = (connected, is_due), self._outside.clock.now() + pause
         await self._find_holder(connected)
-        if not (is_due and self._holder):
+        if not (is_due and self.holder):
             return
         pem = own_ca.pem_of(loaded.certificate).decode()
-        if self._holder == self._node_id:
-            answer = await self.renew(pem)
+        if self.holder == self._node_id:
+            renewed = await self.renew(pem)
         else:
             request = {"action": "renew_certificate", "certificate": pem}
-            answer = await node.ask_member(self._holder, request, ASK_SECONDS)
-        new = own_ca.parse_certificate(part_of(answer, "certificate", str).encode())
+            answer = await node.ask_member(self.holder, request, ASK_SECONDS)
+            renewed = Renewed(part_of(answer, "certificate", str))
+        new = own_ca.parse_certificate(renewed.certificate.encode())
         if describe(new).not_after <= loaded.path[0].not_after:
-            raise TLSFailed(f"the certificate from {self._holder} does not last longer")
+            raise TLSFailed(f"the certificate from {self.holder} does not last longer")
         install = partial(own_ca.install, self._files, self._node_id)
-        await in_thread(install, loaded.certificate, new, datetime.now(UTC))
+        await self._outside.in_thread(install, loaded.certificate, new, self._outside.utc())
         await self._reloader.reload("the certificate was renewed")
 
     async def _find_holder(self, connected: list[str]) -> None:
-        previous, is_certain = self._holder, self._may_ask
+        previous, is_certain = self.holder, self._may_ask
         for node_id in sorted(connected, key=lambda each: each != previous):
             try:
                 report = await self._report_of(node_id)
             except NefiaError:
-                soon = trio.current_time() + UNANSWERED_SECONDS
+                soon = self._outside.clock.now() + UNANSWERED_SECONDS
                 self._next_search, is_certain = min(self._next_search, soon), False
                 continue
             if report.signs_for == self._own.issuer:
-                self._holder, self._was_held, self._missed_since = node_id, True, math.inf
+                self.holder, self._was_held, self._missed_since = node_id, True, math.inf
                 return
-        self._holder = ""
+        self.holder = ""
         is_expected = self._issuer is not None and own_ca.belongs_on_member(self._issuer)
         if is_certain and (self._was_held or is_expected):
-            self._missed_since = min(self._missed_since, trio.current_time())
+            self._missed_since = min(self._missed_since, self._outside.clock.now())
 
-    def _key_warning(self) -> str:
-        if trio.current_time() < self._missed_since + PATIENCE_SECONDS:
-            return ""
-        return (
-            "no reachable member has the CA key, so no certificate is renewed and no node can be "
-            f"invited: put {CA_KEY} from a backup on a member, or run nefia cert rotate-ca"
-        )
-
-    async def renew(self, pem: str) -> dict[str, Any]:
-        """Return the result of the action `renew_certificate`. Raises NefiaError.
+    async def renew(self, pem: str) -> Renewed:
+        """Issue the successor of a member's certificate. Raises NefiaError.
 
         It does not matter who asks, because the result is of use only with the member's key.
         """
         old = own_ca.parse_certificate(pem.encode())
-        now = datetime.now(UTC)  # Read first, so that a revocation after the check covers it.
+        now = self._outside.utc()  # Read first, so that a revocation after the check covers it.
         node_id = await self._require_current(describe(old))
-        ca = await in_thread(own_ca.load_ca, self._files)
+        ca = await self._outside.in_thread(own_ca.load_ca, self._files)
         new = own_ca.renew(ca, old, node_id, now)
         expires_at = format_second(describe(own_ca.parse_certificate(new)).not_after.timestamp())
         _log.info("certificate_renewed", node_id=node_id, expires_at=expires_at)
-        return {"certificate": new.decode()}
+        return Renewed(new.decode())
 
     async def _require_current(self, certificate: Description) -> str:
         """Return the id of the member whose current, unrevoked certificate this is."""
@@ -346,41 +325,30 @@ class CertificateManager:
         if step is Step.DISTRUST:
             # Connections that this node has dialled may still rest on the peers' old certificates.
             await self._node().renew_connections()
-        await in_thread(plan.take, step, self._files, self._node_id, datetime.now(UTC))
+        await self._outside.in_thread(
+            plan.take, step, self._files, self._node_id, self._outside.utc()
+        )
         _log.info("ca_rotation_step", step=step.name.lower())
         await self._reloader.reload("the CA is being replaced")
 
-    def _rotation_warning(self) -> str:
+    def _rotation_warning(self) -> StatusWarning | None:
         """Describe an unfinished rotation. It asks nobody, since a dead member answers late."""
         if (plan := self._plan()) is None:
-            return ""
+            return None
         self._refresh()
         absent = {each for each in self._others_in(plan) if not self._node().certificate_of(each)}
-        if step := plan.next_step(self._node_id, self._own):
-            return self._waiting_warning(step, sorted({*self._blockers, *absent}))
-        if unfinished := ", ".join(sorted(absent & self._unfinished)):
-            return (
-                f"the CA rotation is finished here, but not known to be on {unfinished}; start "
-                "each, or remove it if it is gone for good"
-            )
-        return ""
+        if (step := plan.next_step(self._node_id, self._own)) is None:
+            unfinished = sorted(absent & self._unfinished)
+            return remarks.RotationUnconfirmed(unfinished) if unfinished else None
+        if blockers := sorted({*self._blockers, *absent}):
+            end = self._reloader.expires_at if step is Step.SWITCH else None
+            return remarks.RotationWaits(blockers, end)
+        return remarks.RotationInProgress()
 
-    def _waiting_warning(self, step: Step, blockers: list[str]) -> str:
-        if not blockers:
-            return "the CA rotation is in progress, so the old CA is still trusted"
-        meanwhile = "the old CA is still trusted"
-        if step is Step.SWITCH:
-            end = format_second(self._loaded.expires_at.timestamp())
-            meanwhile += f", and this node's certificate, which expires at {end}, is not renewed"
-        return (
-            f"the CA rotation waits for {', '.join(blockers)}, so {meanwhile}; if a member is gone "
-            "for good, remove it"
-        )
-
-    def _left_out_warning(self) -> str:
+    def _left_out_warning(self) -> StatusWarning | None:
         """Name the members that cannot connect because the rotation has not certified them."""
         if (statement := self._statements.accepted(ca_rotation.KIND)) is None:
-            return ""
+            return None
         plan, configuration = RotationPlan.decode(statement.body), self._configuration
 
         def is_left_out(member: Member) -> bool:
@@ -395,12 +363,10 @@ class CertificateManager:
             for member in configuration.members
             if is_left_out(member) and not self._node().certificate_of(member.id)
         ]
-        if not left_out:
-            return ""
-        return f"the CA was replaced without {', '.join(left_out)}: remove and invite each again"
+        return remarks.RotationLeftOut(left_out) if left_out else None
 
-    async def survey(self) -> dict[str, Any]:
-        """Return the result of the action `certificate_survey`. Raises NefiaError."""
+    async def survey(self) -> Survey:
+        """Ask all members for their reports. Raises NefiaError."""
         node = self._node()
         node.replica.require_member()
         self._require_may_ask()
@@ -410,20 +376,20 @@ class CertificateManager:
         for member in configuration.members:
             report = reports[member.id]
             members.append(
-                {
-                    "id": member.id,
-                    "address": member.address,
-                    "voter": member.voter,
-                    "key": "".join(member.keys[-1:]),
-                    "not_before": configuration.not_before(member.id),
-                    "report": msgspec.to_builtins(report) if isinstance(report, Report) else None,
-                    "error": None if isinstance(report, Report) else report.message,
-                }
+                SurveyedMember(
+                    id=member.id,
+                    address=member.address,
+                    voter=member.voter,
+                    key="".join(member.keys[-1:]),
+                    not_before=configuration.not_before(member.id),
+                    report=report if isinstance(report, Report) else None,
+                    error=None if isinstance(report, Report) else report.message,
+                )
             )
-        return {
-            "cluster_id": node.cluster_id,
-            "leader_id": node.replica.raft.leader_id,
-            "next_version": self._statements.next_version(ca_rotation.KIND),
-            "earlier_cas": [*plan.replaces, plan.ca_key] if plan else [],
-            "members": members,
-        }
+        return Survey(
+            cluster_id=node.cluster_id,
+            leader_id=node.replica.raft.leader_id,
+            next_version=self._statements.next_version(ca_rotation.KIND),
+            earlier_cas=[*plan.replaces, plan.ca_key] if plan else [],
+            members=members,
+        )

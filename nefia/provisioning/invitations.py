@@ -13,7 +13,6 @@ import math
 import os
 import ssl
 import stat
-import time
 from base64 import b64encode
 from collections.abc import Callable, Collection
 from contextlib import suppress
@@ -25,9 +24,11 @@ from typing import Any
 import structlog
 import trio
 from attrs import asdict, define, field, frozen
+from trio.abc import Stream
 
+from nefia.api.certificates import Invited
 from nefia.base.caller import caller_user, set_caller
-from nefia.base.clock import LogThrottle, TrioNodeClock
+from nefia.base.clock import LogThrottle
 from nefia.base.errors import (
     AlreadyMember,
     InvalidArgument,
@@ -39,7 +40,6 @@ from nefia.base.errors import (
 )
 from nefia.base.streams import HandshakeLimiter, remote_name
 from nefia.base.text import format_address, format_second, parse_address, parse_node_id, printable
-from nefia.base.threads import in_thread
 from nefia.config import Config, load
 from nefia.config.parsing.writer import shared_part
 from nefia.config.schema.top_level import tls_files
@@ -51,8 +51,8 @@ from nefia.config.service_files import (
     files_of,
     read_files,
 )
-from nefia.net.resolver import Resolver
 from nefia.node.node import Node
+from nefia.provisioning.surroundings import Surroundings
 from nefia.tls.certificates import (
     NODE_LIFETIME,
     KeyPair,
@@ -88,7 +88,8 @@ from nefia.tls.own_ca import key_of, load_ca
 FILE_NAME, FORMAT_1_NAME = "invitations.2.json", "invitations.json"
 """The name is the format's version. Format 1 lacks `witness`, `sealed_key` and `ca`."""
 PORTS_ABOVE = 50
-"""The invitation port is this far above the Raft port: 9750 for 9700."""
+"""The invitation port is this far above the Raft port: 9750 for 9700, so that a firewall can
+allow it."""
 TOKEN_SECONDS = 3600.0
 """How long a token is valid."""
 AWAITED_SECONDS = 24 * 3600.0
@@ -127,10 +128,9 @@ class Invitation:
     ca: str = ""
     """The fingerprint of the key of the token's CA, or empty if it is not known."""
 
-    @property
-    def is_expired(self) -> bool:
+    def is_expired(self, now: float) -> bool:
         """True once the token has expired and this member has stopped waiting for the machine."""
-        return time.time() >= self.until + (AWAITED_SECONDS if self.key else 0.0)
+        return now >= self.until + (AWAITED_SECONDS if self.key else 0.0)
 
     def is_of(self, replaced_cas: Collection[str]) -> bool:
         """Return whether its CA is replaced. An unknown one is older than any rotation."""
@@ -182,12 +182,12 @@ class Inviter:
 
     def __init__(
         self,
+        outside: Surroundings,
         config: Config,
         node: Callable[[], Node],
         replaced_cas: Callable[[], Collection[str]] = tuple,
-        resolver: Resolver | None = None,
     ) -> None:
-        self._resolver = resolver or Resolver(TrioNodeClock())
+        self._outside = outside
         self._replaced_cas = replaced_cas
         self._config = config
         self._node = node
@@ -199,7 +199,10 @@ class Inviter:
         self._address = ""
         """The address of the invitation port, or empty while it is closed."""
         self._handshakes = HandshakeLimiter()
-        self._log_throttle = LogThrottle(TrioNodeClock())
+        self._log_throttle = LogThrottle(outside.clock)
+
+    def _now(self) -> float:
+        return self._outside.utc().timestamp()
 
     async def run(self) -> None:
         """Serve invitations until cancelled. No fault of a client or a peer ends it."""
@@ -209,10 +212,8 @@ class Inviter:
             await self._add_joined_nodes()
             await self._wait_for_change()
 
-    async def invite(
-        self, node_id: str, witness: bool = False, sealed_key: str = ""
-    ) -> dict[str, Any]:
-        """Create an invitation, and return the result of the admin action `invite`.
+    async def invite(self, node_id: str, witness: bool = False, sealed_key: str = "") -> Invited:
+        """Create an invitation.
 
         Raises AlreadyMember, InvalidArgument, Overloaded, and TLSFailed without the CA key or a
         port.
@@ -222,12 +223,12 @@ class Inviter:
         except ValueError as error:
             raise InvalidArgument(str(error)) from None
         self._require_non_member(node_id)
-        authority = await in_thread(self._load_ca)
+        authority = await self._outside.in_thread(self._load_ca)
         others = [each for each in self._invitations if each.node_id != node_id]
-        if sum(not each.is_expired for each in others) >= MAX_INVITATIONS:
+        if sum(not each.is_expired(self._now()) for each in others) >= MAX_INVITATIONS:
             raise Overloaded(f"{MAX_INVITATIONS} nodes are invited already; let some of them join")
         [certificate] = parse_certificates(authority.certificate)
-        token, until = Token.make(certificate), time.time() + TOKEN_SECONDS
+        token, until = Token.make(certificate), self._now() + TOKEN_SECONDS
         invitation = Invitation(node_id, token.secret.hex(), until, user=caller_user())
         invitation.ca = key_of(certificate)
         if invitation.is_of(self._replaced_cas()):
@@ -240,22 +241,19 @@ class Inviter:
         self._invitations = [*others, invitation]
         await self._save()
         if replaces_a_used_one:
-            await trio.sleep(1.0)  # Certificates are told apart by the second in which they begin.
-        with trio.move_on_after(OPEN_SECONDS):
+            # Certificates are told apart by the second in which they begin.
+            await self._outside.sleep(1.0)
+        with self._outside.move_on_after(OPEN_SECONDS):
             while not self._address:
                 await self._changed.wait()
         if not self._address:
             raise TLSFailed("no port could be opened for new machines; the log says why")
         _log.info("invited", node_id=node_id, until=format_second(until), port=self._address)
-        return {
-            "address": self._address,
-            "token": str(token),
-            "expires_at": format_second(until),
-        }
+        return Invited(self._address, str(token), format_second(until))
 
     def pending(self) -> list[str]:
         """Return the nodes that this member has invited, and that may still be added."""
-        return [each.node_id for each in self._current() if not each.is_expired]
+        return [each.node_id for each in self._current() if not each.is_expired(self._now())]
 
     def _current(self) -> list[Invitation]:
         """Return the invitations that no CA rotation has ended."""
@@ -265,7 +263,7 @@ class Inviter:
     def _unexpired(self) -> list[Invitation]:
         """Return the unexpired invitations. A used one still answers the same key, in case the
         first answer was lost."""
-        return [each for each in self._current() if time.time() < each.until]
+        return [each for each in self._current() if self._now() < each.until]
 
     def _require_non_member(self, node_id: str) -> None:
         node = self._node()
@@ -292,9 +290,9 @@ class Inviter:
         """Save the invitations. If that fails, they only get lost when the daemon stops."""
         content = json.dumps([asdict(each) for each in self._invitations]).encode()
         try:
-            await in_thread(write_file, self._path, content, MODES[KEY])
+            await self._outside.in_thread(write_file, self._path, content, MODES[KEY])
             with suppress(Permission):
-                await in_thread(self._old_path.unlink)
+                await self._outside.in_thread(self._old_path.unlink)
         except Permission as error:
             _log.warning("invitations_not_kept", reason=error.message)
         self._notify()
@@ -308,19 +306,19 @@ class Inviter:
     async def _serve_while_open(self) -> None:
         """Serve until no token is valid, or a rotation has outdated this member's identity."""
         replaced = self._replaced_cas()
+        host, port = parse_address(self._config.cluster.bind_addr)
         try:
-            proof = await in_thread(self._load_identity)
-            listeners = await self._listen()
+            proof = await self._outside.in_thread(self._load_identity)
+            listeners, port = await self._outside.listen(host, port + PORTS_ABOVE)
         except (NefiaError, OSError, ValueError) as error:
             await self._expire_all(str(error))
             return
         host = parse_address(self._config.cluster.advertise_addr)[0]
-        port = listeners[0].socket.getsockname()[1]
         self._address = format_address(host, port)
         self._notify()
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(trio.serve_listeners, partial(self._serve, proof), listeners)
+                nursery.start_soon(trio.serve_listeners, partial(self._serve, proof), [*listeners])
                 while self._unexpired() and replaced == self._replaced_cas():
                     await self._wait_for_change()
                     await self._add_joined_nodes()
@@ -328,18 +326,6 @@ class Inviter:
         finally:
             self._address = ""
         _log.info("invitations_closed", port=port)
-
-    async def _listen(self) -> list[trio.SocketListener]:
-        """Listen on the fixed port, which a firewall can allow, or on any port if that is taken."""
-        host, port = parse_address(self._config.cluster.bind_addr)
-
-        async def listen(number: int, ip: str) -> list[trio.SocketListener]:
-            return await trio.open_tcp_listeners(number, host=ip)
-
-        try:
-            return await self._resolver.listen(host, partial(listen, port + PORTS_ABOVE))
-        except (OSError, OverflowError):
-            return await self._resolver.listen(host, partial(listen, 0))
 
     def _load_identity(self) -> ServerIdentity:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -350,12 +336,15 @@ class Inviter:
         leaf = parse_certificates(own)[0].public_bytes(serialization.Encoding.DER)
         return ServerIdentity(context, leaf, (own.decode(), authority.decode()))
 
-    async def _serve(self, proof: ServerIdentity, stream: trio.SocketStream) -> None:
+    async def _serve(self, proof: ServerIdentity, stream: Stream) -> None:
         """Serve one connection. No error that the client causes is raised."""
         remote = remote_name(stream)
         tls = trio.SSLStream(stream, proof.context, server_side=True)
         try:
-            with trio.move_on_after(EXCHANGE_SECONDS) as scope, self._handshakes.entering(scope):
+            with (
+                self._outside.move_on_after(EXCHANGE_SECONDS) as scope,
+                self._handshakes.entering(scope),
+            ):
                 try:
                     answer = await self._answer(tls, proof)
                 except NefiaError as error:
@@ -372,9 +361,7 @@ class Inviter:
         if self._log_throttle.should_log(reason):
             _log.warning(event, remote=remote, reason=reason)
 
-    async def _answer(
-        self, tls: trio.SSLStream[trio.SocketStream], proof: ServerIdentity
-    ) -> dict[str, Any]:
+    async def _answer(self, tls: Stream, proof: ServerIdentity) -> dict[str, Any]:
         """Redeem a token. Raises NefiaError for an invalid token, and ValueError for garbage."""
         port = parse_address(self._config.cluster.advertise_addr)[1]
         await _send(tls, {"version": EXCHANGE_VERSION, "presented": proof.presented, "port": port})
@@ -402,9 +389,9 @@ class Inviter:
         invitation.key, invitation.address = fingerprint_of(key), question.address
         if not invitation.began:
             first_second = self._node().replica.raft.log.configuration.not_before
-            invitation.began = max(int(time.time()), first_second(invitation.node_id))
+            invitation.began = max(int(self._now()), first_second(invitation.node_id))
         await self._save()
-        text = await in_thread(self._join_bundle, invitation, key)
+        text = await self._outside.in_thread(self._join_bundle, invitation, key)
         _log.info("certificate_issued", node_id=invitation.node_id, key=invitation.key)
         secret = bytes.fromhex(invitation.secret)
         return {"answer": text, "proof": prove(secret, WELCOME, *said, text.encode())}
@@ -413,7 +400,7 @@ class Inviter:
         """Expire all tokens. Machines that already have a certificate are still added."""
         _log.error("invitations_ended", reason=reason)
         for each in self._unexpired():
-            each.until = time.time()
+            each.until = self._now()
         await self._save()
 
     def _join_bundle(self, invitation: Invitation, key: ec.EllipticCurvePublicKey) -> str:
@@ -480,7 +467,7 @@ class Inviter:
         await self._save()
 
     async def _wait_for_change(self) -> None:
-        with trio.move_on_after(POLL_SECONDS if self._invitations else math.inf):
+        with self._outside.move_on_after(POLL_SECONDS if self._invitations else math.inf):
             await self._changed.wait()
 
     async def _add(self, node_id: str, address: str, began: int) -> bool:
@@ -494,7 +481,9 @@ class Inviter:
         try:
             await node.membership.add(node_id, address, **asked)
         except NotLeader:
-            proof = await in_thread(self._vouch, node.cluster_id, node_id, address, began)
+            proof = await self._outside.in_thread(
+                self._vouch, node.cluster_id, node_id, address, began
+            )
             request = {"action": "add_peer", "id": node_id, "addr": address, "invitation": proof}
             await node.forward(request | asked)
         _log.info("invited_node_added", node_id=node_id, address=address)
@@ -507,7 +496,7 @@ class Inviter:
             node_id=node_id,
             address=address,
             first_second=began,
-            until=time.time() + VOUCHED_SECONDS,
+            until=self._now() + VOUCHED_SECONDS,
         )
 
 
@@ -532,11 +521,11 @@ def _packed(path: Path, file: File, *, is_optional: bool) -> dict[str, Any]:
     }
 
 
-async def _send(tls: trio.SSLStream[trio.SocketStream], message: dict[str, Any]) -> None:
+async def _send(tls: Stream, message: dict[str, Any]) -> None:
     await tls.send_all(json.dumps(message).encode() + b"\n")
 
 
-async def _receive_line(tls: trio.SSLStream[trio.SocketStream]) -> bytes:
+async def _receive_line(tls: Stream) -> bytes:
     """Read one line. Raises ValueError if it is too long or the connection ends."""
     line = b""
     while not line.endswith(b"\n"):

@@ -17,9 +17,11 @@ from pathlib import Path
 import structlog
 import trio
 
+from nefia.api.remarks.daemon import StatementRefused
+from nefia.api.remarks.remark import StatusWarning
 from nefia.base.errors import Conflict, NefiaError, NotLeader
-from nefia.base.threads import in_thread
 from nefia.node.node import Node
+from nefia.provisioning.surroundings import Surroundings
 from nefia.state.cluster.statements import decode_statement, encode_statement
 from nefia.state.commands import PutStatement
 from nefia.state.records import Refusal, Statement
@@ -35,12 +37,13 @@ _log = structlog.get_logger("nefia.statements")
 class Statements:
     """The statements of a daemon with TLS. `node` raises NefiaError while none runs."""
 
-    def __init__(self, directory: Path, node: Callable[[], Node]) -> None:
+    def __init__(self, outside: Surroundings, directory: Path, node: Callable[[], Node]) -> None:
+        self._outside = outside
         self.directory = directory
         """The directory of nefia.yaml and the operator key."""
         self._node = node
         self._cluster_id, self._accepted = read_statements(directory)
-        self._problems: dict[str, str] = {}
+        self._problems: dict[str, StatementRefused] = {}
         """For each kind, why the log's statement is not the accepted one."""
         self._changed = trio.Event()
 
@@ -60,9 +63,8 @@ class Statements:
         """Wait until this node accepts another statement, of any kind."""
         await self._changed.wait()
 
-    @property
-    def warning(self) -> str:
-        return "; ".join(self._problems.values())
+    def warnings(self) -> list[StatusWarning]:
+        return [*self._problems.values()]
 
     async def submit(self, statement: Statement) -> None:
         """Commit `statement` through the leader. Raises like `commit` and `Node.forward`."""
@@ -79,7 +81,7 @@ class Statements:
         """
         node = self._node()
         node.replica.require_leader()
-        await in_thread(require_signed, self.directory, node.cluster_id, statement)
+        await self._outside.in_thread(require_signed, self.directory, node.cluster_id, statement)
         outcome = await node.replica.change(PutStatement.of(statement))
         if isinstance(outcome, Refusal):
             raise outcome.to_error()
@@ -97,7 +99,7 @@ class Statements:
         while True:
             seen, woken = replica.applier.machine.statements.records, trio.Event()
             is_settled = await self._reconcile(seen)
-            with trio.move_on_after(math.inf if is_settled else RETRY_SECONDS):
+            with self._outside.move_on_after(math.inf if is_settled else RETRY_SECONDS):
                 await woken.wait()
 
     async def _reconcile(self, committed: Mapping[str, Statement]) -> bool:
@@ -112,7 +114,7 @@ class Statements:
                 elif ours and theirs != ours:
                     await self._submit_again(ours, theirs)
             except NefiaError as error:
-                problems[kind] = f'the cluster\'s "{kind}" is not accepted here: {error.message}'
+                problems[kind] = StatementRefused(kind, error.message)
                 if problems[kind] != self._problems.get(kind):
                     _log.warning("statement_refused", kind=kind, reason=error.message)
         self._problems = problems
@@ -120,10 +122,10 @@ class Statements:
 
     async def _accept(self, statement: Statement) -> None:
         cluster_id = self._node().cluster_id
-        await in_thread(require_signed, self.directory, cluster_id, statement)
+        await self._outside.in_thread(require_signed, self.directory, cluster_id, statement)
         earlier = self._accepted if cluster_id == self._cluster_id else {}
         accepted = earlier | {statement.kind: statement}
-        await in_thread(_write, self.directory, cluster_id, accepted)
+        await self._outside.in_thread(_write, self.directory, cluster_id, accepted)
         self._cluster_id, self._accepted = cluster_id, accepted
         _log.info("statement_accepted", kind=statement.kind, version=statement.version)
         self._changed.set()

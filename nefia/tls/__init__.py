@@ -1,7 +1,7 @@
 """Mutual TLS (mTLS) between nodes. docs/certificates.md is the operator's guide.
 
 * `certificates` creates and inspects certificates, and `keystore` reads and writes their files.
-* `credentials` loads and validates a node's files, and `reloader` reloads them when they change.
+* `credentials` loads and validates a node's files.
 * `own_ca` renews certificates with nefia's own CA, and `ca_rotation` replaces that CA.
 * `network` wraps connections in TLS.
 * `invitation` is the protocol by which a new machine gets its certificate.

@@ -19,6 +19,7 @@ from pathlib import Path
 
 import msgspec
 
+from nefia.api.certificates import Progress as Progress
 from nefia.base.errors import NewerFormat, Permission, TLSFailed
 from nefia.tls import own_ca
 from nefia.tls.certificates import parse_certificates, private_key
@@ -42,17 +43,9 @@ class Step(Enum):
     DISTRUST = "stop trusting the old CA"
 
 
-class Progress(msgspec.Struct, frozen=True):
-    """What a member has loaded, as it tells the others. CAs are named by `own_ca.key_of`."""
-
-    trusted: list[str]
-    issuer: str
-    """The CA of its certificate, or "" if that is not nefia's own."""
-
-    @classmethod
-    def of(cls, credentials: Credentials) -> Progress:
-        issuer = own_issuer(credentials.certificate, credentials.cas)
-        return cls([*map(key_of, credentials.cas)], key_of(issuer) if issuer else "")
+def progress_of(credentials: Credentials) -> Progress:
+    issuer = own_issuer(credentials.certificate, credentials.cas)
+    return Progress([*map(key_of, credentials.cas)], key_of(issuer) if issuer else "")
 
 
 class RotationPlan(msgspec.Struct, frozen=True, kw_only=True):
@@ -108,7 +101,7 @@ class RotationPlan(msgspec.Struct, frozen=True, kw_only=True):
     def take(self, step: Step, files: TlsFiles, node_id: str, now: datetime) -> None:
         """Write the files for `step`, unless they are past it. Raises TLSFailed and Permission."""
         found = load_credentials(files, node_id)
-        if self.next_step(node_id, Progress.of(found)) is not step:
+        if self.next_step(node_id, progress_of(found)) is not step:
             return
         if step is Step.SWITCH:
             new = parse_certificate(self.certificates[node_id].encode())

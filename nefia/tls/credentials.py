@@ -16,6 +16,8 @@ from typing import NoReturn, TypeAlias
 
 from attrs import field, frozen
 
+from nefia.api.remarks.daemon import CertificateExpired, CertificateExpiring, CertificateNotYetValid
+from nefia.api.remarks.remark import StatusWarning
 from nefia.base.errors import TLSFailed
 from nefia.base.system import why_not_secret
 from nefia.tls.certificates import (
@@ -57,21 +59,20 @@ class Credentials:
     def expires_at(self) -> datetime:
         return min(each.not_after for each in self.path)
 
-    def warning(self, now: datetime) -> str | None:
+    def warning(self, now: datetime) -> StatusWarning | None:
         """Return a warning if a certificate in the chain is not valid now or expires soon."""
         return next((w for each in self.path if (w := _time_warning(each, now))), None)
 
 
-def _time_warning(certificate: Description, now: datetime) -> str | None:
+def _time_warning(certificate: Description, now: datetime) -> StatusWarning | None:
     name, end = certificate.subject, certificate.not_after
     left, lifetime = end - now, end - certificate.not_before
-    when = f"{end:%Y-%m-%d %H:%M} UTC"
     if now < certificate.not_before - CERTIFICATE_CLOCK_SKEW:
-        return f"the certificate {name} is not valid yet; is this machine's clock right?"
+        return CertificateNotYetValid(name)
     if left <= timedelta():
-        return f"the certificate {name} has expired ({when}): no new connection can be made"
+        return CertificateExpired(name, end)
     if left < min(WARNING_TIME, lifetime / WARNING_SHARE):
-        return f"the certificate {name} expires soon ({when}): replace it"
+        return CertificateExpiring(name, end)
     return None
 
 

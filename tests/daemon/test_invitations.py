@@ -19,6 +19,7 @@ import pytest
 import trio
 from attrs import define, field
 
+from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import (
     AlreadyMember,
     NefiaError,
@@ -33,6 +34,7 @@ from nefia.config import load
 from nefia.node.node import Node
 from nefia.provisioning import invitations
 from nefia.provisioning.invitations import Inviter
+from nefia.provisioning.surroundings import Surroundings
 from nefia.raft.configuration import Configuration, Member, RevokedName
 from nefia.tls import own_ca
 from nefia.tls.certificates import NODE_LIFETIME, describe, parse_certificates
@@ -99,7 +101,7 @@ class Scene:
 
     async def invite(self, node_id: str = "node-2") -> tuple[str, Token]:
         invited = await self.inviter.invite(node_id)
-        return invited["address"], Token.parse(invited["token"])
+        return invited.address, Token.parse(invited.token)
 
 
 @pytest.fixture
@@ -116,7 +118,7 @@ async def scene(tmp_path: Path, nursery: trio.Nursery) -> Scene:
     path.write_text(json.dumps({"cluster": cluster, "services": services}))
     config = load(path, state_dir=str(tmp_path), environ={}, is_root=False)
     member = Member1()
-    inviter = Inviter(config, lambda: cast(Node, member))
+    inviter = Inviter(Surroundings(TrioNodeClock()), config, lambda: cast(Node, member))
     nursery.start_soon(inviter.run)
     return Scene(tmp_path, member, inviter)
 
@@ -388,7 +390,9 @@ async def test_guessing_does_not_invalidate_the_invitations_of_others(scene: Sce
 
 async def test_invitations_outlive_the_daemon(scene: Scene, nursery: trio.Nursery) -> None:
     _, token = await scene.invite()
-    again = Inviter(scene.inviter._config, lambda: cast(Node, scene.member))
+    again = Inviter(
+        Surroundings(TrioNodeClock()), scene.inviter._config, lambda: cast(Node, scene.member)
+    )
     nursery.start_soon(again.run)
     await eventually(lambda: again._address)
     assert (await join(again._address, token))["node_id"] == "node-2"
@@ -412,7 +416,7 @@ async def test_a_witness_gets_no_files_and_no_operator_key(scene: Scene) -> None
     answers = []
     for node_id, witness in (("server", False), ("witness", True)):
         invited = await scene.inviter.invite(node_id, witness, "sealed")
-        answers.append(await join(invited["address"], Token.parse(invited["token"])))
+        answers.append(await join(invited.address, Token.parse(invited.token)))
     server, witness = answers
     assert [(each["path"], each["mode"]) for each in server["files"]] == [(str(script), 0o700)]
     assert server["files"][0]["optional"], "a script of the new machine's own is no conflict"
@@ -451,5 +455,7 @@ async def test_a_ca_rotation_ends_the_invitations_and_later_ones_work(scene: Sce
 async def test_the_invitations_of_an_earlier_version_are_kept(scene: Scene) -> None:
     saved = {"node_id": "node-2", "secret": "00", "until": time.time() + 60, "key": ""}
     (scene.directory / invitations.FORMAT_1_NAME).write_text(json.dumps([saved]))
-    inviter = Inviter(scene.inviter._config, lambda: cast(Node, scene.member))
+    inviter = Inviter(
+        Surroundings(TrioNodeClock()), scene.inviter._config, lambda: cast(Node, scene.member)
+    )
     assert [each.node_id for each in inviter._unexpired()] == ["node-2"]

@@ -18,8 +18,8 @@ async def test_services_apply_at_once_and_other_keys_wait_for_a_restart(tmp_path
     assert reloaded is not None
     assert [each.name for each in reloaded.config.services] == ["app"]
     assert reloaded.config.task_retention == running.task_retention
-    assert reloading.warning.startswith("task_retention changed")
-    assert reloading.warning.endswith("once the daemon is restarted")
+    assert str(reloading.warning).startswith("task_retention changed")
+    assert str(reloading.warning).endswith("once the daemon is restarted")
 
 
 async def test_a_service_that_needs_longer_timeouts_waits_for_the_restart(tmp_path: Path) -> None:
@@ -29,6 +29,6 @@ async def test_a_service_that_needs_longer_timeouts_waits_for_the_restart(tmp_pa
     path.write_text("services: [{name: app, kind: command, run: [sleep]}]")
     reloading = Reloader()
     assert await reloading.read(running) is None
-    assert "the leader_lease in force leaves 50ms" in reloading.warning
-    assert "restart the daemon" in reloading.warning
-    assert "invalid" not in reloading.warning
+    assert "the leader_lease in force leaves 50ms" in str(reloading.warning)
+    assert "restart the daemon" in str(reloading.warning)
+    assert "invalid" not in str(reloading.warning)

@@ -181,7 +181,7 @@ async def test_the_notice_comes_and_goes_without_a_dial(autojump_clock, world, k
     assert keeper.notices() == []
     world.records = {}
     await trio.sleep(REFRESH_SECONDS)
-    assert keeper.notices() == [
+    assert [*map(str, keeper.notices())] == [
         f"{world.resolver.problem(NAME)}; check this node's name servers and /etc/hosts"
     ]
     world.records = {NAME: [OLD]}

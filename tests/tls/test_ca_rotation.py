@@ -8,10 +8,11 @@ import pytest
 import trio
 
 from nefia.admin.why import explain
+from nefia.api.certificates import Progress
 from nefia.base.errors import Conflict, InvalidArgument, NewerFormat, NotFound, Permission
 from nefia.cli import rotate_ca
 from nefia.tls import operator_key, own_ca
-from nefia.tls.ca_rotation import RETIRED_CA_KEY, Progress, RotationPlan, Step
+from nefia.tls.ca_rotation import RETIRED_CA_KEY, RotationPlan, Step, progress_of
 from nefia.tls.credentials import load_credentials
 from nefia.tls.keystore import CA, CA_KEY, KEY, OPERATOR_PIN, write_files
 from nefia.tls.own_ca import key_of, parse_certificate
@@ -85,7 +86,7 @@ def test_the_steps_leave_other_cas_alone_and_may_be_repeated(tmp_path):
     plan = plan_for(old, new, {"a": pem.decode()})
     plan.pending_key(files).write_bytes(new.key)
     for step in Step:
-        assert plan.next_step("a", Progress.of(load_credentials(files))) is step
+        assert plan.next_step("a", progress_of(load_credentials(files))) is step
         plan.take(step, files, "a", ago(NOW))
         plan.take(step, files, "a", ago(NOW))
         assert (tmp_path / CA_KEY).exists() == (step is not Step.TRUST), "the old CA invites nobody"
@@ -98,7 +99,7 @@ def test_a_certificate_from_another_ca_is_never_touched(tmp_path):
     loaded = load_credentials(write(tmp_path, bake("both", "a")))
     plan = plan_for(new_ca(), new_ca(), {"a": ""})
     plan.replaces.extend(map(key_of, loaded.cas))
-    assert plan.next_step("a", Progress.of(loaded)) is None
+    assert plan.next_step("a", progress_of(loaded)) is None
     report = {"certificate": own_ca.pem_of(loaded.certificate).decode()}
     with pytest.raises(Exception, match="not from nefia's own CA"):
         rotate_ca._candidate({"id": "a", "report": report}, loaded.cas, "")
@@ -112,7 +113,7 @@ def test_a_plan_of_a_later_format_is_refused():
 
 
 def has_finished(member, old):
-    loaded = member.daemon._certificates._reloader.in_use
+    loaded = member.daemon._credentials.in_use
     return len(loaded.cas) == 1 and key_of(loaded.cas[0]) != name_of(old)
 
 
@@ -155,7 +156,7 @@ async def test_a_lost_ca_is_replaced_from_a_follower_without_an_election(capsys)
 async def test_the_rotation_finishes_when_the_leader_is_killed_at_a_step(step, monkeypatch):
     async with tls_cluster() as cluster:
         leader, follower, _ = cluster.members
-        manager, reached = leader.daemon._certificates, trio.Event()
+        manager, reached = leader.daemon._provisioner.certificates, trio.Event()
         take = manager._take
 
         async def take_until_killed(plan, next_step):
@@ -199,7 +200,7 @@ async def test_an_absent_member_and_the_old_ca_are_locked_out_and_revocations_st
         assert "--without node-4" in refusal.hint
         assert await error_of(follower.rotate_ca([], dry_run=True)), "a dry run refuses too"
         await leader.rotate_ca([leader.key, follower.key], "node-4")
-        assert leader.daemon._inviter.pending() == []
+        assert leader.daemon._provisioner.inviter.pending() == []
         assert leader.contents()[RETIRED_CA_KEY] == cluster.ca.key
         assert leader.node.replica.raft.log.configuration.revoked_names == revoked != ()
         assert f"replaced without {absent.id}" in follower.warning
@@ -238,7 +239,7 @@ async def test_the_status_mentions_a_rotation_before_a_silent_member_has_timed_o
     async with tls_cluster() as cluster:
         first, second, _ = cluster.members
         monkeypatch.setattr(rotate_ca, "_wait", lambda *_: None)
-        second.daemon._certificates._take = never
+        second.daemon._provisioner.certificates._take = never
         await first.rotate_ca([member.key for member in cluster.members])
-        await soon(lambda: second.daemon._statements.accepted("ca"))
+        await soon(lambda: second.daemon._provisioner.statements.accepted("ca"))
         assert "the CA rotation is in progress" in " ".join(explain(second.node.status()))

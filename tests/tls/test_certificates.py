@@ -214,7 +214,7 @@ class TestTime:
     def test_is_a_warning(self, recipe: str, warning: str | None, tmp_path: Path) -> None:
         found = load_credentials(write(tmp_path, bake(recipe, "node-1")))
         shown = found.warning(datetime.now(UTC))
-        assert shown is None if warning is None else shown is not None and warning in shown
+        assert shown is None if warning is None else shown is not None and warning in str(shown)
 
     @pytest.mark.parametrize(
         ("days", "left", "due"),
@@ -226,7 +226,7 @@ class TestTime:
         node = make_node(cluster_ca, "node-1", days * DAY, NOW)
         found = load_credentials(write(tmp_path, node, ca=cluster_ca.certificate))
         warning = found.warning(NOW + (days - left) * DAY)
-        assert (warning is not None and "CN=node-1 expires soon" in warning) == due
+        assert (warning is not None and "CN=node-1 expires soon" in str(warning)) == due
 
     def test_the_ca_counts_too(self, tmp_path: Path) -> None:
         cluster_ca = make_ca("nefia", 20 * DAY, NOW - 15 * DAY)
@@ -234,5 +234,5 @@ class TestTime:
         found = load_credentials(write(tmp_path, node, ca=cluster_ca.certificate))
         warning = found.warning(NOW)
         assert warning is not None
-        assert "CN=nefia expires soon" in warning
+        assert "CN=nefia expires soon" in str(warning)
         assert found.expires_at == NOW + 5 * DAY

@@ -29,7 +29,7 @@ NOW = timedelta()
 
 
 def is_fresh(member):
-    return not is_due(member.daemon._certificates._reloader.in_use, ago(NOW))
+    return not is_due(member.daemon._credentials.in_use, ago(NOW))
 
 
 async def test_all_renew_through_a_follower_once_it_has_the_ca_key():
@@ -57,7 +57,7 @@ async def test_a_key_that_the_leader_has_not_seen_is_renewed():
     async with tls_cluster(holder=1) as cluster:
         member = cluster.members[2]
         write_credentials(member.directory, cluster.ca, member.id, DUE)
-        await member.daemon._certificates._reloader.reload("a new key")
+        await member.daemon._credentials.reload("a new key")
         # These clusters warn at once, even while a reload reconnects to the CA key's holder.
         await soon(lambda: not is_due(member.credentials, ago(NOW)))
         assert not member.warning
@@ -97,7 +97,9 @@ async def test_only_the_current_key_of_a_current_member_is_renewed():
 async def test_a_ca_key_that_belongs_elsewhere_is_missed_only_if_a_member_had_it():
     async with tls_cluster(ca=new_ca("nefia"), age=DUE, holder=None) as cluster:
         first = cluster.members[0]
-        await first.daemon._certificates._find_holder([each.id for each in cluster.members])
+        await first.daemon._provisioner.certificates._find_holder(
+            [each.id for each in cluster.members]
+        )
         assert not first.warning
         write_files(first.directory, {CA_KEY: cluster.ca.key})
         await soon(lambda: is_fresh(first))
@@ -112,7 +114,7 @@ async def test_no_member_is_asked_below_feature_level_3(monkeypatch):
     async with tls_cluster(age=DUE) as cluster:
         holder, other, _ = cluster.members
         await soon(lambda: is_fresh(holder))
-        await other.daemon._certificates._tick()
+        await other.daemon._provisioner.certificates._tick()
         assert isinstance(await error_of(holder.ask("certificate_survey")), NewerFormat)
         assert (asked, is_fresh(other), other.warning) == ([], False, "")
 

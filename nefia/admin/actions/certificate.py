@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from typing import Any, Protocol
 
+import msgspec
+
 from nefia.admin.actions.action import Access, action, actions_of
 from nefia.admin.parameters import Parameter, text_up_to
 from nefia.admin.protocol import AdminRequest
+from nefia.api.certificates import Renewed, Report, Survey
 
 MAX_CERTIFICATE_CHARACTERS = 16 * 1024
 
@@ -14,11 +17,11 @@ MAX_CERTIFICATE_CHARACTERS = 16 * 1024
 class Certificates(Protocol):
     """The part of the daemon that performs these actions (`provisioning.certificates`)."""
 
-    async def report(self) -> dict[str, Any]: ...
+    async def report(self) -> Report: ...
 
-    async def survey(self) -> dict[str, Any]: ...
+    async def survey(self) -> Survey: ...
 
-    async def renew(self, pem: str) -> dict[str, Any]: ...
+    async def renew(self, pem: str) -> Renewed: ...
 
 
 class CertificateActions:
@@ -34,7 +37,7 @@ class CertificateActions:
     async def certificate_report(self, request: AdminRequest) -> dict[str, Any]:
         """Return this node's certificate, the CAs that it trusts, the CA whose key it has, and the
         operator key that it has pinned. Members ask one another for it."""
-        return await self._certificates.report()
+        return {"report": msgspec.to_builtins(await self._certificates.report())}
 
     @action(
         Access.NODE,
@@ -43,7 +46,7 @@ class CertificateActions:
     )
     async def certificate_survey(self, request: AdminRequest) -> dict[str, Any]:
         """Ask all members for their `certificate_report`, as `nefia cert rotate-ca` does."""
-        return await self._certificates.survey()
+        return dict(msgspec.to_builtins(await self._certificates.survey()))
 
     @action(
         Access.NODE,
@@ -56,7 +59,7 @@ class CertificateActions:
         """Return a new certificate for the same key, if the old one is due and belongs to a
         current, unrevoked member. It needs the CA key on this node. Members ask for it themselves.
         """
-        return await self._certificates.renew(request.params.certificate)
+        return dict(msgspec.to_builtins(await self._certificates.renew(request.params.certificate)))
 
 
 ACTIONS = actions_of(CertificateActions)

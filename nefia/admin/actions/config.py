@@ -2,18 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from typing import Any, TypeAlias
+from typing import Any, Protocol
+
+import msgspec
 
 from nefia.admin.actions.action import Access, action, actions_of
 from nefia.admin.parameters import NAME, TEXT, Parameter
 from nefia.admin.protocol import AdminRequest
+from nefia.api.pushes import PushChecked, Pushed
 from nefia.base.errors import InvalidArgument
 from nefia.state.cluster.statements import decode_statement
 from nefia.state.records import Statement
 
-Step: TypeAlias = Callable[[Statement, bytes], Awaitable[dict[str, Any]]]
-"""Takes a signed statement and the salt of its digest, and returns the action's result."""
+
+class Pusher(Protocol):
+    """Takes a signed statement and the salt of its digest (`provisioning.push.sender`)."""
+
+    async def check(self, statement: Statement, salt: bytes) -> PushChecked: ...
+
+    async def push(self, statement: Statement, salt: bytes) -> Pushed: ...
+
 
 _SALT = Parameter("salt", NAME, "The random bytes that the digest covers, in hex.")
 _STATEMENT = Parameter("statement", TEXT, "The signed digest of this node's services and files.")
@@ -22,9 +30,8 @@ _STATEMENT = Parameter("statement", TEXT, "The signed digest of this node's serv
 class ConfigActions:
     """The handlers."""
 
-    def __init__(self, check: Step, push: Step) -> None:
-        self._check = check
-        self._push = push
+    def __init__(self, pusher: Pusher) -> None:
+        self._pusher = pusher
 
     @action(
         Access.NODE,
@@ -35,7 +42,7 @@ class ConfigActions:
     async def config_check(self, request: AdminRequest) -> dict[str, Any]:
         """Check this node's services and their files on all reachable members, and change nothing.
         The result has the version that a push would get."""
-        return await self._check(*_arguments(request))
+        return msgspec.structs.asdict(await self._pusher.check(*_arguments(request)))
 
     @action(
         Access.NODE,
@@ -46,7 +53,7 @@ class ConfigActions:
     async def config_push(self, request: AdminRequest) -> dict[str, Any]:
         """Give all members this node's services and their files, and wait for the reachable ones
         to apply them."""
-        return await self._push(*_arguments(request))
+        return msgspec.structs.asdict(await self._pusher.push(*_arguments(request)))
 
 
 ACTIONS = actions_of(ConfigActions)

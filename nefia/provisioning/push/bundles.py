@@ -9,12 +9,12 @@ from pathlib import Path
 import trio
 
 from nefia.base.errors import NefiaError, NotFound, Permission
-from nefia.base.threads import in_thread
 from nefia.config.push.bundle import MAX_BUNDLE_BYTES, digest_of
 from nefia.config.push.store import PushStore, Version
 from nefia.node.node import Node
 from nefia.provisioning.push import messages
 from nefia.provisioning.push.messages import CHUNK_BYTES, Answer, Fetch
+from nefia.provisioning.surroundings import Surroundings
 
 FETCH_SECONDS = 10.0
 """The time limit for one chunk of a bundle."""
@@ -23,12 +23,12 @@ FETCH_SECONDS = 10.0
 class Bundles:
     """The bundles beside `config_path`. `node` raises NefiaError while none runs."""
 
-    def __init__(self, config_path: Path, node: Callable[[], Node]) -> None:
+    def __init__(self, outside: Surroundings, config_path: Path, node: Callable[[], Node]) -> None:
         self.store = PushStore(config_path)
         self.offered: dict[bytes, bytes] = {}
         """The bundles that this node is having checked, by digest. They are not on disk."""
         self._node = node
-        self.on_disk = partial(in_thread, limiter=trio.CapacityLimiter(1))
+        self.on_disk = partial(outside.in_thread, limiter=trio.CapacityLimiter(1))
         """Runs one function at a time, even if an earlier caller was cancelled."""
 
     def connected(self) -> list[str]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import assert_never
+from typing import TypeAlias, assert_never
 
 import structlog
 import trio
@@ -29,11 +29,16 @@ from nefia.provisioning.push.bundles import Bundles
 from nefia.provisioning.push.messages import Answer, Await, Check, Fetch, Request, Store
 from nefia.provisioning.push.requirements import new_obstacles, why_new_units_cannot_run
 from nefia.provisioning.statements import Statements
+from nefia.provisioning.surroundings import Surroundings
 from nefia.state.records import Statement
 from nefia.tls.operator_key import require_signed
 
 FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS = 0.25, 5.0
 AWAIT_SECONDS = 15.0
+
+Reload: TypeAlias = Callable[[Callable[[], None]], Awaitable[bool]]
+"""Applies nefia.yaml, and returns whether it was valid. It calls its argument as soon as the new
+list of services is in force."""
 
 _log = structlog.get_logger("nefia.push")
 
@@ -45,27 +50,28 @@ def version_of(statement: Statement | None) -> Version:
 class Receiver:
     """One daemon's side of pushes. `node` raises NefiaError while none runs.
 
-    `config` returns the running configuration. `reload` applies nefia.yaml, and returns whether it
-    was valid. It calls its argument as soon as the new list of services is in force.
+    `config` returns the running configuration.
     """
 
     def __init__(
         self,
+        outside: Surroundings,
         config: Callable[[], Config],
         node: Callable[[], Node],
         statements: Statements,
-        reload: Callable[[Callable[[], None]], Awaitable[bool]],
+        reload: Reload,
     ) -> None:
         path = config().path
         assert path is not None
-        self.bundles = Bundles(path, node)
+        self.bundles = Bundles(outside, path, node)
         self.in_force = self.bundles.store.installed()
         """The version whose files are installed and loaded."""
+        self._outside = outside
         self._config = config
         self._node = node
         self._statements = statements
         self._reload = reload
-        self._problem = ""
+        self.problem = ""
         """Why the last attempt to catch up has failed."""
         self._attempted = trio.Event()
         """Set and replaced after each such attempt."""
@@ -85,15 +91,11 @@ class Receiver:
             return error.message
         if not wanted.number or wanted == self.in_force or not self._node().may_lead:
             return ""
-        problem = f": {self._problem}" if self._problem else ""
+        problem = f": {self.problem}" if self.problem else ""
         return f"it lacks version {wanted.number} of the pushed configuration{problem}"
 
-    @property
-    def warning(self) -> str:
-        return f"this node starts no service, since {self.why_behind()}" if self._problem else ""
-
     def versions(self) -> ConfigVersions | None:
-        """Return the status field `config_version`: None before a push, and on a witness."""
+        """Return None before the first push, and on a witness."""
         with suppress(NefiaError):
             if (wanted := self._wanted().number) and self._node().may_lead:
                 return ConfigVersions(cluster=wanted, node=self.in_force.number)
@@ -116,14 +118,14 @@ class Receiver:
                 pause = FIRST_RETRY_SECONDS
                 await self._statements.wait_for_change()
             elif not await self._catch_up(version):
-                with trio.move_on_after(pause):
+                with self._outside.move_on_after(pause):
                     await self._statements.wait_for_change()
                 pause = min(2 * pause, MAX_RETRY_SECONDS)
 
     async def _catch_up(self, version: Version) -> bool:
         def release() -> None:
             """End the hold before the kept services reread their files, which may take long."""
-            self.in_force, self._problem = version, ""
+            self.in_force, self.problem = version, ""
 
         try:
             data = await self.bundles.obtain(
@@ -134,14 +136,14 @@ class Receiver:
                 raise InvalidConfiguration("nefia.yaml was not reloaded; run nefia config check")
         except NefiaError as error:
             problem = "; ".join(filter(None, (error.message.partition("\n")[0], error.hint)))
-            if problem != self._problem:
+            if problem != self.problem:
                 _log.warning("push_not_installed", version=version.number, reason=problem)
-            self._problem = problem
+            self.problem = problem
         else:
             _log.info("push_installed", version=version.number)
         self._attempted.set()
         self._attempted = trio.Event()
-        return not self._problem
+        return not self.problem
 
     def _install(self, config: Config, version: Version, data: bytes) -> None:
         """Write the files, unless they are invalid here: the daemon would not start again."""
@@ -218,8 +220,9 @@ class Receiver:
         return Answer()
 
     async def _await(self, number: int) -> Answer:
-        with trio.move_on_after(AWAIT_SECONDS):
+        with self._outside.move_on_after(AWAIT_SECONDS):
             while self._node().may_lead and self.in_force.number < number:
                 await self._attempted.wait()
             return Answer(is_witness=not self._node().may_lead)
-        raise Conflict(self._problem or self._statements.warning or "it has not caught up yet")
+        refused = "; ".join(map(str, self._statements.warnings()))
+        raise Conflict(self.problem or refused or "it has not caught up yet")

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import math
 import os
-import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from typing import Any, TypeAlias
+from typing import TypeAlias
 
 import structlog
 import trio
 
+from nefia.api.pushes import PushChecked, Pushed
 from nefia.base.caller import describe_caller
 from nefia.base.errors import (
     Conflict,
@@ -33,6 +33,7 @@ from nefia.provisioning.push import messages
 from nefia.provisioning.push.messages import Answer, Await, Check, Request, Store
 from nefia.provisioning.push.receiver import AWAIT_SECONDS, Receiver, version_of
 from nefia.provisioning.statements import Statements
+from nefia.provisioning.surroundings import Surroundings
 from nefia.state.cluster.statements import decode_statement, encode_statement
 from nefia.state.commands import PutStatement
 from nefia.state.records import Statement
@@ -58,11 +59,13 @@ class Sender:
 
     def __init__(
         self,
+        outside: Surroundings,
         config: Callable[[], Config],
         node: Callable[[], Node],
         statements: Statements,
         receiver: Receiver,
     ) -> None:
+        self._outside = outside
         self._config = config
         self._node = node
         self._statements = statements
@@ -71,7 +74,7 @@ class Sender:
         self._one_push = trio.Lock()
         self._interrupted = trio.Event()
 
-    async def check(self, statement: Statement, salt: bytes) -> dict[str, Any]:
+    async def check(self, statement: Statement, salt: bytes) -> PushChecked:
         """Have all reachable members check this node's files. Raises NefiaError if any refuses."""
         await self._require_ready()
         async with self._one_push:
@@ -93,13 +96,13 @@ class Sender:
                 hint="fix that, and run the command again",
             )
         self._require_majority(answers)
-        return {
-            "version": self._statements.next_version(KIND),
-            "changes": {name: [*each.lines] for name, each in _with_files(answers).items()},
-            "unreachable": [name for name, each in answers.items() if isinstance(each, NefiaError)],
-        }
+        return PushChecked(
+            self._statements.next_version(KIND),
+            {name: [*each.lines] for name, each in _with_files(answers).items()},
+            [name for name, each in answers.items() if isinstance(each, NefiaError)],
+        )
 
-    async def push(self, statement: Statement, salt: bytes) -> dict[str, Any]:
+    async def push(self, statement: Statement, salt: bytes) -> Pushed:
         """Store and commit this node's files, and wait for the members. Raises NefiaError."""
         await self._require_ready()
         version = version_of(statement)
@@ -121,13 +124,8 @@ class Sender:
             finally:
                 self._interrupted.set()  # `run` finishes whatever is still pending.
         answers = await self._ask_all(Await(version.number))
-        return {
-            "version": version.number,
-            "installed": [*_with_files(answers)],
-            "behind": {
-                n: each.message for n, each in answers.items() if isinstance(each, NefiaError)
-            },
-        }
+        behind = {n: each.message for n, each in answers.items() if isinstance(each, NefiaError)}
+        return Pushed(version.number, [*_with_files(answers)], behind)
 
     async def run(self) -> None:
         """Finish a confirmed push that a crash or an error has interrupted, until cancelled."""
@@ -135,7 +133,7 @@ class Sender:
             self._interrupted = trio.Event()
             async with self._one_push:
                 is_over = await self._resume()
-            with trio.move_on_after(math.inf if is_over else RETRY_SECONDS):
+            with self._outside.move_on_after(math.inf if is_over else RETRY_SECONDS):
                 await self._interrupted.wait()
 
     async def _resume(self) -> bool:
@@ -145,7 +143,8 @@ class Sender:
         try:
             statement = decode_statement(pending.decode(errors="replace"))
             is_needed = statement.version >= self._statements.next_version(KIND)
-            if is_needed and abs(time.time() - statement.signed_s) < RESUME_SECONDS:
+            age_seconds = self._outside.utc().timestamp() - statement.signed_s
+            if is_needed and abs(age_seconds) < RESUME_SECONDS:
                 await self._store_and_commit(statement)
         except (*TRANSIENT, NewerFormat):  # The feature level is unknown until there is a leader.
             return False
@@ -170,16 +169,16 @@ class Sender:
             raise conflict
         self._require_majority(answers)
         _log.info("push_stored", version=statement.version, members=[*_with_files(answers)])
-        deadline = trio.current_time() + STEP_SECONDS
+        deadline = self._outside.clock.now() + STEP_SECONDS
         while True:
             try:
                 await self._statements.submit(statement)  # Repeating it is harmless.
             except TRANSIENT as error:
-                if trio.current_time() >= deadline:
+                if self._outside.clock.now() >= deadline:
                     raise OutcomeUnknown(
                         f"version {statement.version} is not committed yet: {error.message}",
                     ) from None
-                await trio.sleep(RETRY_SECONDS)
+                await self._outside.sleep(RETRY_SECONDS)
             else:
                 _log.info("push_committed", version=statement.version)
                 return
@@ -256,8 +255,8 @@ class Sender:
         async with trio.open_nursery() as nursery:
             if node.certificate_of(name):
                 nursery.start_soon(ask)
-            while node.certificate_of(name):  # noqa: ASYNC110 - the mesh has no event for this
-                await trio.sleep(RETRY_SECONDS)
+            while node.certificate_of(name):  # The mesh has no event for this.
+                await self._outside.sleep(RETRY_SECONDS)
             nursery.cancel_scope.cancel()
         if isinstance(answer, NefiaError):
             raise answer

@@ -20,6 +20,7 @@ from nefia.daemon.startup import finish_push
 from nefia.provisioning.push.receiver import Receiver
 from nefia.provisioning.push.sender import Sender
 from nefia.provisioning.statements import Statements
+from nefia.provisioning.surroundings import Surroundings
 from nefia.services.embedded import EmbeddedService
 from nefia.services.factory import ServiceFactory
 from nefia.tls import operator_key
@@ -104,8 +105,9 @@ class Machines(Cluster):
         finish_push(daemon.path)
         daemon.config = daemon.load()
         node.certificate_of = partial(self._certificate_of, node)
-        statements = Statements(directory, lambda: node)
-        parts = lambda: daemon.config, lambda: node, statements
+        outside = Surroundings(process.clock)
+        statements = Statements(outside, directory, lambda: node)
+        parts = outside, lambda: daemon.config, lambda: node, statements
         daemon.receiver = Receiver(*parts, daemon.reload)
         daemon.sender = Sender(*parts, daemon.receiver)
         subject = statement_actions.ACTIONS, statement_actions.StatementActions(statements.commit)
@@ -160,7 +162,7 @@ class Machines(Cluster):
     async def push_script(self, name, script):
         self.edit(name, script)
         checked = await self.check(name)
-        return await self.send(name, self.signed(name, checked["version"]))
+        return await self.send(name, self.signed(name, checked.version))
 
     async def _call(self, name, function):
         process = self.up[name]

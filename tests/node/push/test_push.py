@@ -9,6 +9,7 @@ import pytest
 import trio
 from attrs import evolve
 
+from nefia.api.pushes import Pushed
 from nefia.base.errors import (
     Conflict,
     InvalidConfiguration,
@@ -47,14 +48,14 @@ async def three(machines):
 async def test_a_follower_pushes_to_all_without_a_failover(three):
     three.edit("n2", "second")
     checked = await three.check("n2")
-    assert checked["changes"]["n3"] == [
+    assert checked.changes["n3"] == [
         f"file {three.directory('n3')}/job.sh: changed",
         "  - first",
         "  + second",
     ]
     assert three.script("n3") == "first"
-    pushed = await three.send("n2", three.signed("n2", checked["version"]))
-    assert pushed == {"version": 1, "installed": ["n1", "n2", "n3"], "behind": {}}
+    pushed = await three.send("n2", three.signed("n2", checked.version))
+    assert pushed == Pushed(1, ["n1", "n2", "n3"], {})
     for name in three.up:
         assert three.script(name) == "second"
         assert f"# This is {name}." in (three.directory(name) / "nefia.yaml").read_text()
@@ -62,7 +63,7 @@ async def test_a_follower_pushes_to_all_without_a_failover(three):
     assert len(logged.body) == 32
     assert len(three.leaderships) == 1
     three.edit("n2", "third")
-    assert "  + third" in (await three.check("n2"))["changes"]["n2"], "the sender sees its edits"
+    assert "  + third" in (await three.check("n2")).changes["n2"], "the sender sees its edits"
 
 
 async def test_files_larger_than_a_request_arrive_whole(three, monkeypatch):
@@ -80,7 +81,7 @@ async def test_a_node_that_was_off_starts_nothing_until_it_has_caught_up(
         monkeypatch.setattr(receiver.Receiver, "why_behind", lambda self: "")
     three.crash("n3")
     await trio.sleep(1)
-    assert (await three.push_script("n1", "second"))["behind"] == {"n3": "it is not reachable"}
+    assert (await three.push_script("n1", "second")).behind == {"n3": "it is not reachable"}
     hidden = [*three.root.glob("*/etc/.push/*.bundle")]
     for path in hidden:
         path.rename(path.with_suffix(".away"))
@@ -91,7 +92,8 @@ async def test_a_node_that_was_off_starts_nothing_until_it_has_caught_up(
     await trio.sleep(2)
     assert (("n3", "first") in three.starts) is not is_held
     if is_held:
-        assert "lacks version 1" in three.daemons["n3"].receiver.warning
+        assert "lacks version 1" in three.daemons["n3"].receiver.why_behind()
+        assert three.daemons["n3"].receiver.problem
         await three.until(lambda: three.leader in ("n1", "n2") and len(three.starts) == 2)
     [path] = [each for each in hidden if "n2" in each.parts]
     path.with_suffix(".away").rename(path)
@@ -187,7 +189,7 @@ async def test_services_that_are_slow_to_reread_their_files_cause_no_switchover(
 async def test_a_member_that_has_just_gone_silent_does_not_hold_up_the_push(three):
     three.isolate("n3")
     began = trio.current_time()
-    assert [*(await three.push_script("n1", "second"))["behind"]] == ["n3"]
+    assert [*(await three.push_script("n1", "second")).behind] == ["n3"]
     assert trio.current_time() - began < sender.STEP_SECONDS / 2
 
 
@@ -195,7 +197,7 @@ async def test_files_must_be_durable_on_a_majority_of_the_servers(machines):
     machines.witnesses.add("n3")
     await machines.form("n1", "n2", "n3")
     await machines.until(lambda: machines.starts)
-    assert (await machines.push_script("n1", "second"))["installed"] == ["n1", "n2"]
+    assert (await machines.push_script("n1", "second")).installed == ["n1", "n2"]
     assert not machines.daemons["n3"].receiver.why_behind()
     statement = machines.up["n3"].machine.statements.records[KIND]
     with pytest.raises(Permission, match="a witness gets no files"):
@@ -209,7 +211,7 @@ async def test_files_must_be_durable_on_a_majority_of_the_servers(machines):
     assert not any(b"second" in it for p, it in machines.files().items() if "n3" in p.parts)
 
     machines.edit("n1", "third")
-    statement = machines.signed("n1", (await machines.check("n1"))["version"])
+    statement = machines.signed("n1", (await machines.check("n1")).version)
     machines.crash("n2")
     with pytest.raises(NoQuorum, match="needs 2 of the 2 voters that are not witnesses"):
         await machines.send("n1", statement)
@@ -240,14 +242,14 @@ async def test_a_member_cannot_make_others_write_what_was_not_signed(three, monk
     await node.replica.change(PutStatement.of(checked))
     await trio.sleep(3)
     assert three.script("n2") == "third"
-    assert (await three.push_script("n2", "fourth"))["version"] == 4
+    assert (await three.push_script("n2", "fourth")).version == 4
     assert {three.script(name) for name in three.up} == {"fourth"}
 
 
 async def test_of_two_pushes_at_once_one_wins(three):
     three.edit("n1", "one")
     three.edit("n2", "other")
-    late = three.signed("n2", (await three.check("n2"))["version"])
+    late = three.signed("n2", (await three.check("n2")).version)
     await three.send("n1", three.signed("n1", 1))
     three.edit("n2", "other")
     with pytest.raises(Conflict, match="version 1 has been pushed meanwhile"):

@@ -8,16 +8,21 @@ only where the peer accepts the new one, so that the leader keeps its lease.
 from __future__ import annotations
 
 import os
-from collections.abc import Awaitable, Callable
-from datetime import UTC, datetime
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 
 import structlog
 import trio
 
-from nefia.api.status import Status
-from nefia.base.errors import TLSFailed
+from nefia.api.remarks import daemon as remarks
+from nefia.api.remarks.remark import StatusWarning
+from nefia.base.errors import NefiaError, TLSFailed
 from nefia.base.streams import Network
 from nefia.base.text import format_second
+from nefia.net.acceptor import plaintext
+from nefia.net.handshake import ClusterClaim, tls_required
+from nefia.node.node import Node
+from nefia.provisioning.surroundings import Surroundings
 from nefia.tls.credentials import load_credentials
 from nefia.tls.invitation import is_vouched
 from nefia.tls.keystore import TlsFiles
@@ -57,19 +62,17 @@ class CredentialsReloader:
 
     def __init__(
         self,
+        outside: Surroundings,
         files: TlsFiles,
         node_id: str,
         inner: Network,
-        renew: Callable[[], Awaitable[None]],
-        to_plaintext: Callable[[], bytes] = bytes,
+        node: Callable[[], Node],
     ) -> None:
-        """Load the credentials. Raises TLSFailed.
-
-        `renew` makes the node replace its connections. `TlsNetwork` explains `to_plaintext`.
-        """
+        """Load the credentials. Raises TLSFailed. `node` raises NefiaError while none runs."""
         self.files = files
         self.node_id = node_id
-        self._renew = renew
+        self._outside = outside
+        self._node = node
         self._stamp = _stamp(files)
         loaded = _load(files, node_id)
         self.credentials = loaded.credentials
@@ -78,24 +81,31 @@ class CredentialsReloader:
         """The same, but only once the existing connections have been replaced too."""
         self._refused = ""
         self._reloading = trio.Lock()
-        self.network = TlsNetwork(inner, loaded, to_plaintext)
+        self.network = TlsNetwork(inner, loaded, self._plaintext_refusal)
+
+    def _plaintext_refusal(self) -> bytes:
+        """Return the refusal for a peer without TLS: the reason, and this cluster's claim."""
+        claim = ClusterClaim()
+        with suppress(NefiaError):
+            claim = ClusterClaim.of(self._node().cluster_id, self._node().view())
+        return plaintext(tls_required(claim))
 
     async def run(self) -> None:
         """Watch the files and the expiry date until cancelled."""
         changed: _Stamp | None = None
         reminded = -REMINDER_SECONDS
         while True:
-            stamp = await trio.to_thread.run_sync(_stamp, self.files, abandon_on_cancel=True)
+            stamp = await self._outside.in_thread(_stamp, self.files)
             if stamp == self._stamp:
                 changed = None
             elif stamp == changed:
                 await self.reload("the files have changed")
             else:
                 changed = stamp
-            if trio.current_time() - reminded >= REMINDER_SECONDS and (due := self.due()):
-                reminded = trio.current_time()
-                _log.warning("certificate_due", reason=due)
-            await trio.sleep(POLL_SECONDS)
+            if self._outside.clock.now() - reminded >= REMINDER_SECONDS and (due := self.due()):
+                reminded = self._outside.clock.now()
+                _log.warning("certificate_due", reason=str(due))
+            await self._outside.sleep(POLL_SECONDS)
 
     async def reload(self, reason: str) -> None:
         """Load the files and replace the connections, unless the files are unchanged."""
@@ -103,13 +113,11 @@ class CredentialsReloader:
             return  # The task that is already waiting will read the same files.
         async with self._reloading:
             # A thread reads the files, so that a hung file system cannot cost the lease.
-            stamp = await trio.to_thread.run_sync(_stamp, self.files, abandon_on_cancel=True)
+            stamp = await self._outside.in_thread(_stamp, self.files)
             if stamp == self._stamp and not self._refused:
                 return
             try:
-                loaded = await trio.to_thread.run_sync(
-                    _load, self.files, self.node_id, abandon_on_cancel=True
-                )
+                loaded = await self._outside.in_thread(_load, self.files, self.node_id)
             except TLSFailed as error:
                 self._stamp, self._refused = stamp, error.message
                 _log.warning(
@@ -125,10 +133,11 @@ class CredentialsReloader:
                 "certificates_loaded",
                 reason=reason,
                 subject=loaded.credentials.path[0].subject,
-                expires_at=self._expires_at(),
+                expires_at=self.expires_at,
                 no_longer_trusted=cut,
             )
-            await self._renew()
+            with suppress(NefiaError):
+                await self._node().renew_connections()
             self.in_use = loaded.credentials
 
     def vouches(
@@ -148,19 +157,19 @@ class CredentialsReloader:
             node_id=node_id,
             address=address,
             first_second=first_second,
-            now=datetime.now(UTC).timestamp(),
+            now=self._outside.utc().timestamp(),
         )
 
-    def annotate(self, status: Status) -> None:
-        """Add the certificate's expiry time and any warnings to the `status` response."""
-        status.certificate_expires_at = self._expires_at()
-        status.add(self.due())
+    def warnings(self) -> Iterator[StatusWarning]:
+        if due := self.due():
+            yield due
         if self._refused:
-            status.add(f"{self._refused}; the previous certificates are still in use")
+            yield remarks.CertificatesRefused(self._refused)
 
-    def due(self) -> str | None:
+    def due(self) -> StatusWarning | None:
         """Return a warning if a certificate in use is not valid now or expires soon."""
-        return self.credentials.warning(datetime.now(UTC))
+        return self.credentials.warning(self._outside.utc())
 
-    def _expires_at(self) -> str:
+    @property
+    def expires_at(self) -> str:
         return format_second(self.credentials.expires_at.timestamp())

@@ -1,0 +1,72 @@
+"""Wires the protocols of one daemon with mTLS together."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import trio
+
+from nefia.api.remarks.daemon import PushNotInstalled
+from nefia.api.status import Status
+from nefia.config import Config
+from nefia.config.service_files import directory_of
+from nefia.node.node import Node
+from nefia.provisioning.certificates import CertificateManager
+from nefia.provisioning.invitations import Inviter
+from nefia.provisioning.push.receiver import Receiver, Reload
+from nefia.provisioning.push.sender import Sender
+from nefia.provisioning.reloader import CredentialsReloader
+from nefia.provisioning.statements import Statements
+from nefia.provisioning.surroundings import Surroundings
+
+
+class Provisioner:
+    """The parts outlive restarts of the node. `node` raises NefiaError while none runs.
+
+    `config` returns the running configuration. Without `reload` the node takes no part in pushes.
+    """
+
+    def __init__(
+        self,
+        outside: Surroundings,
+        config: Callable[[], Config],
+        node: Callable[[], Node],
+        credentials: CredentialsReloader,
+        reload: Reload | None,
+    ) -> None:
+        self.statements = Statements(outside, directory_of(config()), node)
+        self.inviter = Inviter(outside, config(), node, lambda: self.certificates.replaced_cas())
+        self.certificates: CertificateManager = CertificateManager(
+            outside,
+            credentials,
+            self.statements,
+            node,
+            self.inviter.pending,
+            renews=config().cluster.tls_auto_renew,
+        )
+        parts = outside, config, node, self.statements
+        self.receiver = Receiver(*parts, reload) if reload else None
+        self.sender = Sender(*parts, self.receiver) if self.receiver else None
+
+    def start(self, nursery: trio.Nursery) -> None:
+        """Start the tasks that last as long as the daemon."""
+        for part in (self.certificates, self.inviter):
+            nursery.start_soon(part.run)
+
+    def start_beside_node(self, nursery: trio.Nursery) -> None:
+        """Start the tasks that end with the node, in its nursery."""
+        for part in (self.statements, self.receiver, self.sender):
+            if part is not None:
+                nursery.start_soon(part.run)
+
+    def hold(self) -> str:
+        """Return why this node may start no service, or ""."""
+        return self.receiver.why_behind() if self.receiver else ""
+
+    def annotate(self, status: Status) -> None:
+        status.ca_key_on = self.certificates.holder
+        status.add(*self.certificates.warnings(), *self.statements.warnings())
+        if self.receiver is not None and (versions := self.receiver.versions()):
+            status.config_version = versions
+            if problem := self.receiver.problem:
+                status.add(PushNotInstalled(versions.cluster, problem))
