@@ -447,6 +447,8 @@ class Node:
                 await self.transfers.transfer(None, reason, leaves=True)
             except NefiaError as error:
                 _log.warning("hand_over_failed", reason=error.message)
+            else:
+                await self.transfers.see_services_acquired()
         if self.leads:
             await self.services.stand_down(reason)
         await self._mesh.goodbye()
