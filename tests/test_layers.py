@@ -111,7 +111,13 @@ PURE_IMPORTS = {
 logger or event loop. Of `random` only the class is allowed, since its functions share one hidden
 generator."""
 
-ON_INJECTED_TIME = ("nefia.net", "nefia.storage", "nefia.node", "nefia.services")
+ON_INJECTED_TIME = (
+    "nefia.net",
+    "nefia.storage",
+    "nefia.node",
+    "nefia.services",
+    "nefia.provisioning",
+)
 WITHOUT_A_NODE = "nefia.storage.recovery"
 """Recovery runs while no daemon does, so it may use the machine's own clock."""
 TRIO_TIME = frozenset(
