@@ -129,4 +129,4 @@ def test_the_public_names_are_declared_alike_everywhere():
 def test_a_worker_imports_nothing_of_the_daemon():
     program = "import sys, nefia; nefia.Worker, nefia.errors.NotLeader; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
-    assert {"trio", "attrs", "msgspec", "structlog"}.isdisjoint(loaded)
+    assert {"trio", "attrs", "structlog", "nefia.state"}.isdisjoint(loaded)

@@ -29,6 +29,7 @@ from typing import Any
 
 import attrs
 import click
+import msgspec
 import trio
 
 import nefia
@@ -153,17 +154,31 @@ def configuration() -> Iterator[str]:
 
 
 def actions() -> Iterator[str]:
-    actions = find("nefia.admin.actions.table:ACTIONS", "nefia.admin.table:ACTIONS")
-    for name, action in actions.items():
+    """Unlike the rest, this needs 0.3.0 or later, where `nefia.api` declares the actions."""
+    from nefia.admin.actions.table import ACTIONS
+    from nefia.api.queue import QueuePush, QueuePushMany
+
+    for name, action in ACTIONS.items():
+        forms: list[type] = [
+            action.declared,
+            *([QueuePushMany] if action.declared is QueuePush else []),
+        ]
         subject = f"action {name}"
         yield subject
-        yield _requires(subject, action.shape.required)
-        for each in action.shape.parameters:
+        required = ({each.name for each in _parameters(form) if each.required} for form in forms)
+        yield _requires(subject, set.intersection(*required))
+        for each in _parameters(*forms, action.declared.options):
             yield f"{subject} takes {each.name}"
-            if isinstance(each.default, str | int):
-                yield f"{subject} defaults {each.name} to {json.dumps(each.default)}"
-            for word in re.findall("`(.*?)`", each.kind.label):
-                yield f"{subject} takes {each.name} {word}"
+            default = getattr(each.default, "ms", each.default)
+            if isinstance(default, str | int):
+                yield f"{subject} defaults {each.name} to {json.dumps(default)}"
+            for word in getattr(each.type, "values", ()):
+                yield f"{subject} takes {each.name} {word}".rstrip()
+
+
+def _parameters(*kinds: type) -> list[Any]:
+    described: Any = msgspec.inspect.multi_type_info(kinds)
+    return [field for each in described for field in each.fields]
 
 
 def errors() -> Iterator[str]:

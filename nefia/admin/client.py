@@ -1,6 +1,6 @@
 """A small blocking client of the admin API.
 
-It uses only the standard library, since a command must finish within 0.3 s, including imports.
+It imports neither Trio nor the daemon, since a command must finish within 0.3 s, including imports.
 """
 
 from __future__ import annotations
@@ -12,10 +12,12 @@ import socket
 import time
 from collections.abc import Iterator
 from contextlib import suppress
+from dataclasses import dataclass
 from types import TracebackType
-from typing import Any, Self
+from typing import Any, Generic, Self, TypedDict, TypeVar, Unpack
 
-from nefia.admin import MAX_LINE_BYTES, READING_ACTIONS
+from nefia.admin import MAX_LINE_BYTES
+from nefia.api.action import Request, declarations
 from nefia.base.errors import (
     InvalidArgument,
     NefiaError,
@@ -28,6 +30,24 @@ from nefia.base.errors import (
 DEFAULT_TIMEOUT_SECONDS = 30.0
 CONNECT_TIMEOUT_SECONDS = 5.0
 READ_CHUNK_BYTES = 64 << 10
+
+R = TypeVar("R")
+
+
+class CallOptions(TypedDict, total=False):
+    """The keywords of a call besides its request. None, "" and False mean the default."""
+
+    timeout: float | None
+    request_id: str | None
+    forward: bool
+    consistency: str | None
+
+
+@dataclass(frozen=True)
+class Answer(Generic[R]):
+    result: R
+    json: dict[str, Any]
+    """The result as the daemon has sent it, with the keys that this version does not know."""
 
 
 def connect(path: str) -> socket.socket:
@@ -67,6 +87,18 @@ class AdminClient:
 
     def close(self) -> None:
         self._socket.close()
+
+    def ask(self, request: Request[R], /, **options: Unpack[CallOptions]) -> R:
+        """Return the result of a request. It raises what `call` does, and Undecodable."""
+        return self.answer(request, **options).result
+
+    def answer(self, request: Request[R], /, **options: Unpack[CallOptions]) -> Answer[R]:
+        """Like `ask`, but keep the daemon's JSON too."""
+        timeout = options.pop("timeout", None)
+        given = request.params() | {name: value for name, value in options.items() if value}
+        seconds = DEFAULT_TIMEOUT_SECONDS if timeout is None else timeout
+        answered = self.call(request.action, timeout=seconds, **given)
+        return Answer(request.result_of(answered), answered)
 
     def call(
         self, action: str, /, *, timeout: float = DEFAULT_TIMEOUT_SECONDS, **params: Any
@@ -132,7 +164,7 @@ class AdminClient:
         except TimeoutError:
             raise _unanswered(action, params, f"no answer within {timeout:g} s") from None
         except (OSError, EOFError, ValueError):
-            if action in READING_ACTIONS:
+            if _reads_only(action):
                 raise self._connection_lost() from None
             raise _unanswered(action, params, "the daemon broke off without an answer") from None
 
@@ -169,8 +201,13 @@ def _not_connected(path: str, error: OSError) -> NefiaError:
     return NoDaemon(f"no daemon answers at {path} ({reason})", socket=path)
 
 
+def _reads_only(action: str) -> bool:
+    declared = declarations().get(action)
+    return declared is not None and declared.reads_only
+
+
 def _unanswered(action: str, params: dict[str, Any], what: str) -> OutcomeUnknown:
-    if action in READING_ACTIONS:
+    if _reads_only(action):
         hint = "retry; if it persists, check the daemon's log"
         return OutcomeUnknown(f"{what} to {action}", changed=False, hint=hint)
     details = {"request_id": params["request_id"]} if "request_id" in params else {}

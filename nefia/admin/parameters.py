@@ -1,31 +1,29 @@
-"""The types of the admin API's parameters: how JSON values are checked and converted.
+"""Checks JSON values against the declarations in `nefia.api`, and encodes JSON.
 
-Limits on the state, such as the length of a host name, are checked by `nefia.state`.
-
-There are two ways from a JSON object to values, with the same results. A `Decoding` lets msgspec
-fill in a class in one step, which handles nearly all requests but may reject a valid one.
-`Shape.check` checks one parameter after the other, and says what is wrong.
+There are two ways from a JSON object to a request, with the same results. msgspec decodes into
+`wire_type` in one step, which handles nearly all requests but may reject a valid one. `checked`
+goes through one parameter after the other, and says what is wrong.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Iterable
 from difflib import get_close_matches
 from enum import Enum
-from functools import lru_cache
-from math import ceil
-from types import SimpleNamespace
-from typing import Annotated, Any, Literal, TypeAlias
+from functools import cache, lru_cache
+from operator import attrgetter
+from types import NoneType, UnionType
+from typing import Annotated, Any, TypeAlias, TypeVar, Union, get_args, get_origin
 
 import msgspec
 from attrs import Factory, field, frozen
-from msgspec import Meta, Struct, defstruct
-from msgspec.structs import asdict, astuple
+from msgspec import Meta, defstruct, inspect
+from msgspec.structs import asdict, fields
 
+from nefia.api.action import Params, Request
+from nefia.api.values import Duration, Json
 from nefia.base.errors import InvalidArgument
-from nefia.base.text import format_duration, parse_duration
-from nefia.state.commands import OWN_QUEUE_PREFIX
 
 MAX_NESTING = 200
 """The deepest nesting of arrays and objects in a request, far below Python's recursion limit."""
@@ -39,15 +37,16 @@ LEVELS_ABOVE_JSON = 3
 MAX_SHOWN_CHARACTERS = 60
 """How much of a wrong value or unknown name an error message repeats."""
 
+MAX_SEQ_CHARACTERS = 256
 MAX_REQUEST_ID_CHARACTERS = 128
-DURATION_LABEL = "duration"
 
-INTEGER_RANGE = range(-(2**63), 2**63)
-"""The integers that MessagePack can hold."""
+P = TypeVar("P", bound=Params)
 
 
 def _plain(value: msgspec.Raw | msgspec.Struct) -> Any:
-    return json.loads(bytes(value)) if isinstance(value, msgspec.Raw) else asdict(value)
+    if isinstance(value, msgspec.Raw):
+        return json.loads(bytes(value))
+    return msgspec.to_builtins(value, enc_hook=_plain)
 
 
 _encoder = msgspec.json.Encoder()
@@ -98,95 +97,45 @@ def brackets(text: bytes) -> int:
     return text.count(b"{") + text.count(b"[")
 
 
-Check: TypeAlias = Callable[[str, Any], Any]
-"""Takes a parameter's name and value, and returns the converted value or raises InvalidArgument."""
+# The fast way.
+
+WireSeq: TypeAlias = int | float | Annotated[str, Meta(max_length=MAX_SEQ_CHARACTERS)] | None
 
 
-@frozen
-class ParameterKind:
-    """The type of a parameter. `label` is its name in the reference, and `check` converts a value.
-
-    `decoded` is the type that msgspec can check by itself. `finish` does the rest of `check` for a
-    value of that type, and is None if nothing is left to do.
-    """
-
-    label: str
-    check: Check
-    decoded: Any = Any
-    finish: Check | None = field(default=Factory(lambda self: self.check, takes_self=True))
-
-
-def _wrong(name: str, wanted: str, value: Any) -> InvalidArgument:
-    return InvalidArgument(f'"{name}" must be {wanted}, not {shown(value)}')
-
-
-def _any_text(name: str, value: Any) -> str:
-    if not isinstance(value, str):
-        raise _wrong(name, "a string", value)
-    if not value.isascii():
-        try:
-            value.encode()
-        except UnicodeEncodeError:
-            raise _wrong(name, "valid Unicode", value) from None
-    return value
+@cache
+def wire_type(declared: type[Request[Any]]) -> type[Request[Any]]:
+    """Return the subclass that a whole line decodes into: with `action`, `seq` and the options."""
+    optional = [
+        (each.name, get_args(each.type)[0], None)
+        for each in fields(declared)
+        if get_origin(each.type) in (Union, UnionType) and get_args(each.type)[1] is NoneType
+    ]
+    options = [(each.name, each.type, each.default) for each in fields(declared.options)]
+    return defstruct(  # type: ignore[return-value]
+        declared.__name__,
+        [*optional, *options, ("seq", WireSeq, None)],
+        bases=(declared,),
+        tag_field="action",
+        tag=declared.action,
+    )
 
 
-def _name(name: str, value: Any) -> str:
-    if not _any_text(name, value):
-        raise _wrong(name, "a string that is not empty", value)
-    return str(value)
-
-
-def _not_own(name: str, queue: str) -> str:
-    """Refuse nefia's internal queues. A pushed task would pass for an internal one, and a claimed
-    one would never be performed."""
-    if queue.startswith(OWN_QUEUE_PREFIX):
-        raise InvalidArgument(
-            f'"{name}" must not begin with "{OWN_QUEUE_PREFIX}": such queues are nefia\'s own',
-            hint="push to, and claim from, a queue of another name",
-        )
-    return queue
-
-
-def _users_queue(name: str, value: Any) -> str:
-    return _not_own(name, _any_text(name, value))
-
-
-def _users_queue_name(name: str, value: Any) -> str:
-    return _users_queue(name, value) or _name(name, value)
-
-
-def _boolean(name: str, value: Any) -> bool:
-    if not isinstance(value, bool):
-        raise _wrong(name, "true or false", value)
-    return value
-
-
-def _integer(name: str, value: Any) -> int:
-    if not isinstance(value, int) or isinstance(value, bool) or value not in INTEGER_RANGE:
-        raise _wrong(name, "an integer", value)
-    return value
-
-
-def _labels(name: str, value: Any) -> dict[str, str]:
-    if not isinstance(value, dict):
-        raise _wrong(name, "an object of strings", value)
-    for label, text in value.items():
-        _any_text(name, label)
-        _any_text(f"{name}.{label[:MAX_SHOWN_CHARACTERS]}", text)
-    return value
-
-
-def _json(_: str, value: Any) -> bytes:
-    return _copied % json_bytes(value)
-
-
-def _surely_flat_json(name: str, value: Any) -> bytes:
-    """Encode a value whose nesting is unknown. Raises InvalidArgument if it may be too deep."""
+def decode_custom(kind: type, value: Any) -> Json | Duration:
+    """Act as msgspec's `dec_hook`. It rejects JSON that may be nested too deeply."""
+    if kind is Duration:
+        return _duration(value)
     text = _encode(value)
     if isinstance(value, _CONTAINERS) and brackets(text) > MAX_NESTING - LEVELS_ABOVE_JSON:
-        raise InvalidArgument(f'"{name}" may have too many levels of arrays and objects')
-    return _copied % text
+        raise ValueError("it may have too many levels of arrays and objects")
+    return Json(_copied % text)
+
+
+@lru_cache(maxsize=1024)
+def _duration(text: str) -> Duration:
+    """Parse a duration. It is cached, since few distinct values occur."""
+    if not isinstance(text, str):
+        raise TypeError("a duration is text")
+    return Duration(text)
 
 
 _CONTAINERS = (dict, list)
@@ -195,93 +144,158 @@ _copied = b"%b"
 """Copies bytes that are kept for long, since the encoder's buffer is half as large again."""
 
 
-def _from_to(lowest: int, highest: int) -> Any:
-    return Annotated[int, Meta(ge=lowest, le=highest)]
+# The careful way.
 
 
-_NOT_EMPTY = Annotated[str, Meta(min_length=1)]
-
-TEXT = ParameterKind("string", _any_text, str, finish=None)
-NAME = ParameterKind("string, not empty", _name, _NOT_EMPTY, finish=None)
-QUEUE = ParameterKind(NAME.label, _users_queue_name, _NOT_EMPTY, finish=_not_own)
-QUEUE_OR_ANY = ParameterKind(TEXT.label, _users_queue, str, finish=_not_own)
-BOOLEAN = ParameterKind("boolean", _boolean, bool, finish=None)
-INTEGER = ParameterKind(
-    "integer", _integer, _from_to(INTEGER_RANGE[0], INTEGER_RANGE[-1]), finish=None
-)
-LABELS = ParameterKind("object of strings", _labels, dict[str, str], finish=None)
-JSON = ParameterKind("any JSON", _json, finish=_surely_flat_json)
+@cache
+def parameters_of(kind: type[Params]) -> dict[str, inspect.Field]:
+    """Return the parameters by name. For a `wire_type`, `seq` is not among them."""
+    info = inspect.type_info(kind)
+    assert isinstance(info, inspect.StructType), kind
+    return {each.name: each for each in info.fields if each.name != "seq"}
 
 
-def one_of(*choices: str) -> ParameterKind:
-    def check(name: str, value: Any) -> str:
-        if not isinstance(value, str) or value not in choices:
-            raise _wrong(name, f"one of {', '.join(choices)}", value)
-        return value
+def checked(kind: type[P], raw: dict[str, Any]) -> P:
+    """Convert a JSON object, or raise InvalidArgument with the first thing that is wrong."""
+    known = parameters_of(kind)
+    values = {}
+    for name, value in raw.items():
+        if name not in known:
+            raise InvalidArgument(f"unknown parameter {shown(name)}", hint=nearest(name, known))
+        values[name] = _value(name, known[name].type, value)
+    if missing := sorted(name for name in known.keys() - raw.keys() if known[name].required):
+        raise InvalidArgument("missing: " + ", ".join(f'"{name}"' for name in missing))
+    return kind(**values).check()
 
-    label = " or ".join(f"`{choice}`" for choice in choices)
-    return ParameterKind(label, check, Literal[tuple(map(str, choices))], finish=None)
+
+def _value(name: str, kind: inspect.Type, value: Any) -> Any:
+    match kind:
+        case inspect.Metadata():
+            return _value(name, kind.type, value)
+        case inspect.StrType():
+            return _text(name, value, kind.min_length, kind.max_length)
+        case inspect.IntType():
+            return _integer(name, value, kind.ge, kind.le)
+        case inspect.BoolType():
+            _require(isinstance(value, bool), name, "true or false", value)
+        case inspect.LiteralType():
+            _require(isinstance(value, str) and value in kind.values, name, _one(kind), value)
+        case inspect.DictType():
+            return _labels(name, value)
+        case inspect.VarTupleType() | inspect.ListType():
+            return _list(name, kind, value)
+        case inspect.StructType():
+            return _object(name, kind.cls, value)
+        case inspect.CustomType():
+            return _custom(name, kind.cls, value)
+        case _:
+            assert isinstance(kind, inspect.AnyType), f"{name} has a type that no parameter can"
+    return value
+
+
+def _require(holds: bool, name: str, wanted: str, value: Any) -> None:
+    if not holds:
+        raise InvalidArgument(f'"{name}" must be {wanted}, not {shown(value)}')
+
+
+def _one(kind: inspect.LiteralType) -> str:
+    return "one of " + ", ".join(str(each) for each in kind.values if each)
+
+
+def _text(name: str, value: Any, least: int | None = None, most: int | None = None) -> Any:
+    _require(isinstance(value, str), name, "a string", value)
+    is_valid = value.isascii() or value.encode(errors="replace").decode() == value
+    _require(is_valid, name, "valid Unicode", value)
+    _require(len(value) >= (least or 0), name, "a string that is not empty", value)
+    _require(most is None or len(value) <= most, name, f"at most {most} characters long", value)
+    return value
+
+
+def _integer(name: str, value: Any, lowest: int | None, highest: int | None) -> Any:
+    assert lowest is not None, f"{name} needs bounds, such as those of Integer"
+    assert highest is not None, f"{name} needs bounds, such as those of Integer"
+    _require(type(value) is int and -(2**63) <= value < 2**63, name, "an integer", value)
+    _require(lowest <= value <= highest, name, f"from {lowest} to {highest}", value)
+    return value
+
+
+def _labels(name: str, value: Any) -> Any:
+    _require(isinstance(value, dict), name, "an object of strings", value)
+    for label, text in value.items():
+        _text(name, label)
+        _text(f"{name}.{label[:MAX_SHOWN_CHARACTERS]}", text)
+    return value
+
+
+def _list(name: str, kind: inspect.VarTupleType | inspect.ListType, value: Any) -> Any:
+    _require(isinstance(value, list), name, "a list", value)
+    _require(len(value) >= (kind.min_length or 0), name, "a list of at least one", value)
+    if kind.max_length is not None and len(value) > kind.max_length:
+        raise InvalidArgument(f'"{name}" must be a list of at most {kind.max_length}')
+    items = [_value(f"{name}[{place}]", kind.item_type, item) for place, item in enumerate(value)]
+    return items if isinstance(kind, inspect.ListType) else tuple(items)
+
+
+def _object(name: str, kind: Any, value: Any) -> Any:
+    _require(isinstance(value, dict), name, "an object", value)
+    try:
+        return checked(kind, value)
+    except InvalidArgument as error:
+        raise InvalidArgument(f'in "{name}": {error.message}', hint=error.hint) from None
+
+
+def _custom(name: str, kind: type, value: Any) -> Json | Duration:
+    if kind is Json:
+        return Json(_copied % json_bytes(value))
+    _require(isinstance(value, str), name, 'a duration such as "30s" or "1m30s"', value)
+    try:
+        return _duration(value)
+    except ValueError as error:
+        raise InvalidArgument(f'"{name}": {error}') from None
+
+
+# The older way to declare parameters.
+
+
+@frozen
+class ParameterKind:
+    label: str
+    check: Callable[[str, Any], Any]
+    decoded: Any = Any
+
+
+def _kind(decoded: Any) -> ParameterKind:
+    info = inspect.type_info(decoded)
+    return ParameterKind("", lambda name, value: _value(name, info, value), decoded)
+
+
+TEXT = _kind(str)
+NAME = _kind(Annotated[str, Meta(min_length=1)])
+BOOLEAN = _kind(bool)
 
 
 def whole_number(lowest: int, highest: int) -> ParameterKind:
-    def check(name: str, value: Any) -> int:
-        number = _integer(name, value)
-        if not lowest <= number <= highest:
-            raise _wrong(name, f"from {lowest} to {highest}", value)
-        return number
-
-    label = f"integer from {lowest} to {highest}"
-    return ParameterKind(label, check, _from_to(lowest, highest), finish=None)
+    return _kind(Annotated[int, Meta(ge=lowest, le=highest)])
 
 
 def text_up_to(most_characters: int) -> ParameterKind:
-    def check(name: str, value: Any) -> str:
-        text = _name(name, value)
-        if len(text) > most_characters:
-            raise _wrong(name, f"at most {most_characters} characters long", value)
-        return text
-
-    decoded = Annotated[str, Meta(min_length=1, max_length=most_characters)]
-    return ParameterKind(f"string, 1 to {most_characters} characters", check, decoded, finish=None)
+    return _kind(Annotated[str, Meta(min_length=1, max_length=most_characters)])
 
 
-@lru_cache(maxsize=1024)
-def _milliseconds(text: str) -> int:
-    """Parse a duration, or raise ValueError. It is cached, since few distinct values occur."""
-    return ceil(round(parse_duration(text) * 1000, 3))
+def duration(most_ms: int) -> ParameterKind:
+    def check(name: str, value: Duration) -> int:
+        value.at_most(name, most_ms)
+        return value.ms
 
-
-def duration(most_ms: int | None = None) -> ParameterKind:
-    """Convert text such as "1m30s" to milliseconds, rounding up so that no wait becomes zero."""
-
-    def check(name: str, value: Any) -> int:
-        if not isinstance(value, str):
-            raise _wrong(name, 'a duration such as "30s" or "1m30s"', value)
-        try:
-            milliseconds = _milliseconds(value)
-        except ValueError as error:
-            raise InvalidArgument(f'"{name}": {error}') from None
-        if most_ms is not None and milliseconds > most_ms:
-            raise _wrong(name, f"at most {format_duration(most_ms / 1000)}", value)
-        return milliseconds
-
-    return ParameterKind(DURATION_LABEL, check, str)
-
-
-# Sets of parameters.
+    return ParameterKind("", check, Duration)
 
 
 class Default(Enum):
-    """The defaults that are not values: what happens if the parameter is left out."""
-
     REQUIRED = "an error"
-    ABSENT = "nothing: it has no such attribute"
 
 
 @frozen
 class Parameter:
-    """One parameter. `kind` converts its value, and `key` is its name in `AdminRequest.params`."""
-
     name: str
     kind: ParameterKind
     doc: str
@@ -289,112 +303,30 @@ class Parameter:
     key: str = field(default=Factory(lambda self: self.name, takes_self=True))
 
 
-@frozen
+def declare(name: str, base: Any, parameters: Iterable[Parameter], **attributes: Any) -> Any:
+    given = sorted(parameters, key=lambda each: each.default is not Default.REQUIRED)
+
+    def check(self: Any) -> Any:
+        for each in given:
+            if (value := getattr(self, each.name)) is not each.default:
+                setattr(self, each.name, each.kind.check(each.name, value))
+        return self
+
+    def declared(each: Parameter) -> Any:
+        kind = list[Any] if each.name == "peers" else each.kind.decoded
+        default = () if each.default is Default.REQUIRED else (each.default,)
+        return each.name, Annotated[kind, Meta(description=each.doc)], *default
+
+    attributes |= {
+        each.key: property(attrgetter(each.name)) for each in given if each.key != each.name
+    }
+    namespace = attributes | {"check": check}
+    return defstruct(name, map(declared, given), bases=(base,), namespace=namespace)
+
+
 class Shape:
-    """The parameters that a JSON object may have, indexed for fast checks."""
+    def __init__(self, parameters: Iterable[Parameter]) -> None:
+        self._kind = declare("Shape", Params, parameters)
 
-    parameters: tuple[Parameter, ...]
-    known: dict[str, Parameter] = field(init=False)
-    required: frozenset[str] = field(init=False)
-    defaults: dict[str, Any] = field(init=False)
-
-    @known.default
-    def _known(self) -> dict[str, Parameter]:
-        return {parameter.name: parameter for parameter in self.parameters}
-
-    @required.default
-    def _required(self) -> frozenset[str]:
-        return frozenset(p.name for p in self.parameters if p.default is Default.REQUIRED)
-
-    @defaults.default
-    def _defaults(self) -> dict[str, Any]:
-        given = [p for p in self.parameters if not isinstance(p.default, Default)]
-        return {parameter.key: parameter.default for parameter in given}
-
-    def check(self, raw: dict[str, Any], ignored: Container[str] = ()) -> dict[str, Any]:
-        """Return the converted values by key, with defaults. Raises InvalidArgument."""
-        params = self.defaults.copy()
-        known = self.known
-        for name, value in raw.items():
-            parameter = known.get(name)
-            if parameter is not None:
-                params[parameter.key] = parameter.kind.check(name, value)
-            elif name not in ignored:
-                raise InvalidArgument(f"unknown parameter {shown(name)}", hint=nearest(name, known))
-        if not self.required <= raw.keys():
-            missing = ", ".join(f'"{name}"' for name in sorted(self.required - raw.keys()))
-            raise InvalidArgument(f"missing: {missing}")
-        return params
-
-
-@frozen
-class Form:
-    """Parameters that are given together. `made(*values)` becomes `AdminRequest.params`."""
-
-    parameters: tuple[Parameter, ...]
-    made: Callable[..., Any] = field()
-
-    @made.default
-    def _namespace(self) -> Callable[..., Any]:
-        """By default the values become the attributes of a plain object."""
-        keys = [parameter.key for parameter in self.parameters]
-        return lambda *values: SimpleNamespace(**dict(zip(keys, values, strict=True)))
-
-    def fits(self, raw: dict[str, Any]) -> bool:
-        """Return whether `raw` has all required parameters."""
-        required = [p.name for p in self.parameters if p.default is Default.REQUIRED]
-        return raw.keys() >= set(required)
-
-    def of(self, checked: dict[str, Any]) -> Any:
-        """Build the `params` from the result of `Shape.check`, which may have further keys."""
-        return self.made(*[checked[parameter.key] for parameter in self.parameters])
-
-
-class Decoding:
-    """The fast path for one form: msgspec decodes into the class `kind`, and `make` converts
-    that.
-    """
-
-    def __init__(
-        self,
-        form: Form,
-        more: tuple[Parameter, ...] = (),
-        base: type[Struct] = Struct,
-        tag: str | None = None,
-    ) -> None:
-        """`more` are parameters outside the form. `tag` is the value of `base`'s tag field."""
-        parameters = form.parameters + more
-        self.kind: type[Struct] = defstruct(
-            "Decoded",
-            [_field(parameter) for parameter in parameters],
-            bases=(base,),
-            tag=tag,
-            rename={parameter.key: parameter.name for parameter in parameters},
-            kw_only=True,
-            forbid_unknown_fields=True,
-            gc=False,
-        )
-        self._made = form.made
-        first = len(base.__struct_fields__)
-        self._own_fields = slice(first, first + len(form.parameters))
-        self._unfinished = [
-            (place, parameter.name, parameter.kind.finish, parameter.default)
-            for place, parameter in enumerate(form.parameters)
-            if parameter.kind.finish
-        ]
-
-    def make(self, decoded: Any) -> Any:
-        """Run the checks that a type cannot express, and build the `params`. Raises
-        InvalidArgument."""
-        values = [*astuple(decoded)[self._own_fields]]
-        for place, name, finish, default in self._unfinished:
-            if values[place] is not default:
-                values[place] = finish(name, values[place])
-        return self._made(*values)
-
-
-def _field(parameter: Parameter) -> tuple[str, Any] | tuple[str, Any, Any]:
-    assert parameter.default is not Default.ABSENT, "an absent parameter belongs to another form"
-    if parameter.default is Default.REQUIRED:
-        return parameter.key, parameter.kind.decoded
-    return parameter.key, parameter.kind.decoded, parameter.default
+    def check(self, raw: dict[str, Any]) -> dict[str, Any]:
+        return asdict(checked(self._kind, raw))

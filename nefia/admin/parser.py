@@ -9,25 +9,30 @@ from __future__ import annotations
 
 import json
 from functools import reduce
-from itertools import zip_longest
 from math import isfinite
 from operator import or_
-from typing import Annotated, Any, ClassVar
+from typing import Any
 
 import msgspec
-from msgspec import Meta, Struct
+from msgspec import Struct
 
 from nefia.admin import MAX_LINE_BYTES
-from nefia.admin.actions.action import COMMON, Action
 from nefia.admin.actions.table import ACTIONS
 from nefia.admin.parameters import (
     MAX_CONTAINERS,
-    Decoding,
+    MAX_SEQ_CHARACTERS,
+    WireSeq,
     brackets,
+    checked,
+    decode_custom,
     nearest,
+    parameters_of,
     shown,
+    wire_type,
 )
-from nefia.admin.protocol import MAX_SEQ_CHARACTERS, AdminRequest, BadLine, Seq, decode_object
+from nefia.admin.protocol import AdminRequest, BadLine, Seq, decode_object
+from nefia.api.action import Request
+from nefia.api.queue import QueuePush, QueuePushMany
 from nefia.base.errors import InvalidArgument, NefiaError, TooLarge, UnknownAction
 from nefia.base.text import containers
 
@@ -45,19 +50,11 @@ def parse_request(line: bytes | None) -> AdminRequest | BadLine:
         return BadLine(_seq_alone(line), TooLarge(most, hint="send such data as a string"))
     for decode in _DECODERS:
         try:
-            decoded = decode(line)
-            action, make = _MAKERS[type(decoded)]
-            params = make(decoded)
+            asked = decode(line).check()
         except _NOT_DECODED:
             continue
         return AdminRequest(
-            action,
-            decoded.seq,
-            params,
-            decoded.request_id,
-            decoded.forward,
-            decoded.consistency,
-            line,
+            asked.action, asked.seq, asked, asked.request_id, asked.forward, asked.consistency, line
         )
     return parse_carefully(line)
 
@@ -87,7 +84,7 @@ def _seq_in(line: bytes) -> Seq:
 
 
 class _OnlySeq(Struct, gc=False):
-    seq: int | float | Annotated[str, Meta(max_length=MAX_SEQ_CHARACTERS)] | None = None
+    seq: WireSeq = None
 
 
 def _seq_alone(line: bytes) -> Seq:
@@ -121,48 +118,29 @@ def _request_of(raw: dict[str, Any], seq: Seq, line: bytes) -> AdminRequest:
     action = ACTIONS.get(name)
     if action is None:
         raise UnknownAction(f"there is no action {shown(name)}", hint=nearest(name, ACTIONS))
-    checked = action.shape.check(raw, ignored=_NOT_PARAMETERS)
-    if action.rule is not None:
-        action.rule(raw)
-    form = next(form for form in action.forms if form.fits(raw))
-    return AdminRequest(
-        action=name,
-        seq=seq,
-        params=form.of(checked),
-        request_id=checked.get("request_id", ""),
-        forward=checked.get("forward", False),
-        consistency=checked.get("consistency", "linearizable"),
-        line=line,
-    )
+    declared = _form_of_push(raw) if action.declared is QueuePush else action.declared
+    given = {key: value for key, value in raw.items() if key not in ("action", "seq")}
+    asked: Any = checked(wire_type(declared), given)
+    asked.seq = seq
+    return AdminRequest(name, seq, asked, asked.request_id, asked.forward, asked.consistency, line)
 
 
-_NOT_PARAMETERS = frozenset({"action", "seq"})
+def _form_of_push(raw: dict[str, Any]) -> type[Request[Any]]:
+    if "tasks" not in raw:
+        if raw.keys() - {"action", "seq"} <= parameters_of(wire_type(QueuePush)).keys() - {
+            "payload"
+        }:
+            raise InvalidArgument('missing: "payload", or "tasks" for several')
+        return QueuePush
+    if beside := sorted(parameters_of(QueuePush).keys() & raw.keys()):
+        raise InvalidArgument(f'"{beside[0]}" cannot be used with "tasks"; set it in each task')
+    return QueuePushMany
 
 
-class _Asked(Struct, tag_field="action", kw_only=True, gc=False):
-    """The fields that every decoded request has.
-
-    The class variables are the values of the common parameters that an action does not take.
-    """
-
-    seq: int | float | Annotated[str, Meta(max_length=MAX_SEQ_CHARACTERS)] | None = None
-    request_id: ClassVar[str] = ""
-    forward: ClassVar[bool] = False
-    consistency: ClassVar[str] = "linearizable"
-
-
-def _decodings(action: Action) -> list[Decoding]:
-    common = COMMON[action.access]
-    return [Decoding(form, common, _Asked, action.name) for form in action.forms]
-
-
-_DECODINGS_OF = {action.name: _decodings(action) for action in ACTIONS.values()}
-_MAKERS = {each.kind: (name, each.make) for name, some in _DECODINGS_OF.items() for each in some}
 _DECODERS = [
-    msgspec.json.Decoder(reduce(or_, [each.kind for each in some if each])).decode
-    for some in zip_longest(*_DECODINGS_OF.values())
+    msgspec.json.Decoder(reduce(or_, map(wire_type, forms)), dec_hook=decode_custom).decode
+    for forms in ([action.declared for action in ACTIONS.values()], [QueuePushMany])
 ]
-"""One decoder for the first form of every action, which handles nearly all lines, and one for the
-second forms."""
+"""One decoder for nearly all lines, and one for the second form of a push."""
 
 _NOT_DECODED = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError, InvalidArgument)

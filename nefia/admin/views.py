@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from dataclasses import fields
 from typing import Any
 
-from msgspec import Raw, Struct
+from msgspec import Raw, defstruct
 
 from nefia.admin.parameters import json_bytes
+from nefia.api import queue, sessions
 from nefia.base.text import format_instant
 from nefia.state.cluster.failover import detail_of
 from nefia.state.limits import MAX_ANSWER_BYTES
-from nefia.state.records import Event, QueueRates, QueueStats, Session, Task, TaskState
+from nefia.state.records import Event, QueueRates, QueueStats, Session, Task
 from nefia.state.watch_events import WatchEvent
 
 MAX_REMEMBERED_INSTANTS = 1024
@@ -46,34 +48,8 @@ class _Instants(dict[int, str]):
         return shown
 
 
-class TaskView(Struct, gc=False):
-    """A task in an answer. Times are RFC 3339, and `payload` and `result` are JSON."""
-
-    id: str
-    queue: str
-    host: str
-    payload: Raw
-    priority: int
-    run_at: str
-    attempt: int
-    max_attempts: int
-    key: str
-    state: TaskState
-    worker: str
-    token: int
-    lease_expires_at: str | None
-    result: Raw | None
-    error: str
-    created_at: str
-    updated_at: str
-    finished_at: str | None
-
-
-class PushedView(Struct, gc=False):
-    """The result of pushing one task."""
-
-    task: TaskView
-    changed: bool
+_task: Callable[..., Any] = defstruct("Task", [each.name for each in fields(queue.Task)], gc=False)
+"""Stands in for a `queue.Task` that is only encoded. That dataclass takes ten times as long."""
 
 
 class Views:
@@ -83,23 +59,23 @@ class Views:
         self.offset_ms = offset_ms
         self._instants = _Instants(offset_ms)
 
-    def session(self, session: Session) -> dict[str, Any]:
-        return {
-            "id": session.id,
-            "host": session.host,
-            "root": session.root,
-            "cwd": session.cwd,
-            "user": session.user,
-            "shell": session.shell,
-            "labels": session.labels,
-            "created_at": self._instants[session.created_ms],
-            "last_used_at": self._instants[session.last_used_ms],
-            "expires_at": self._instants[session.expires_ms],
-        }
+    def session(self, session: Session) -> sessions.Session:
+        return sessions.Session(
+            id=session.id,
+            host=session.host,
+            root=session.root,
+            cwd=session.cwd,
+            user=session.user,
+            shell=session.shell,
+            labels=session.labels,
+            created_at=self._instants[session.created_ms],
+            last_used_at=self._instants[session.last_used_ms],
+            expires_at=self._instants[session.expires_ms],
+        )
 
-    def task(self, task: Task) -> TaskView:
+    def task(self, task: Task) -> queue.Task:
         instants = self._instants
-        return TaskView(
+        shown: queue.Task = _task(
             str(task.number),
             task.queue,
             task.host,
@@ -119,32 +95,29 @@ class Views:
             instants[task.updated_ms],
             instants[task.finished_ms] if task.finished_ms else None,
         )
+        return shown
 
-    def pushed(self, tasks: tuple[Task, ...]) -> list[TaskView] | list[dict[str, Any]]:
+    def pushed(self, tasks: tuple[Task, ...]) -> list[Any]:
         """Convert the tasks of one push, to their ids and states only if they are too large."""
         whole = self.tasks(tasks)
         if len(json_bytes(whole)) <= MAX_ANSWER_BYTES:
             return whole
-        return [{"id": task.id, "state": task.state} for task in whole]
+        return [queue.PushedTask(task.id, task.state) for task in whole]
 
-    def stats(self, stats: QueueStats, rates: QueueRates) -> dict[str, Any]:
+    def stats(self, stats: QueueStats, rates: QueueRates) -> queue.QueueCounts:
         oldest_ms, ready_ms = stats.oldest_pending_ms, stats.oldest_ready_ms
-        return {
-            "pending": stats.pending,
-            "leased": stats.leased,
-            "done": stats.done,
-            "dead": stats.dead,
-            "cancelled": stats.cancelled,
-            "oldest_pending_at": None if oldest_ms is None else self._instants[oldest_ms],
-            "ready": stats.ready,
-            "oldest_ready_at": None if ready_ms is None else self._instants[ready_ms],
-            "per_minute": {
-                "pushed": round(rates.pushed, 1),
-                "claimed": round(rates.claimed, 1),
-                "done": round(rates.completed, 1),
-                "failed": round(rates.failed, 1),
-            },
-        }
+        per_minute = (rates.pushed, rates.claimed, rates.completed, rates.failed)
+        return queue.QueueCounts(
+            pending=stats.pending,
+            leased=stats.leased,
+            done=stats.done,
+            dead=stats.dead,
+            cancelled=stats.cancelled,
+            oldest_pending_at=None if oldest_ms is None else self._instants[oldest_ms],
+            ready=stats.ready,
+            oldest_ready_at=None if ready_ms is None else self._instants[ready_ms],
+            per_minute=queue.Rates(*(round(rate, 1) for rate in per_minute)),
+        )
 
     def event(self, event: WatchEvent | dict[str, Any]) -> dict[str, Any]:
         """Convert an event of `watch`. A task is shown without its payload and result."""
@@ -170,10 +143,7 @@ class Views:
         }
         return {"event": "queue", "change": event.change, "task": shown}
 
-    def sessions(self, sessions: Iterable[Session]) -> list[dict[str, Any]]:
-        return [self.session(session) for session in sessions]
-
-    def tasks(self, tasks: Iterable[Task]) -> list[TaskView]:
+    def tasks(self, tasks: Iterable[Task]) -> list[queue.Task]:
         return [self.task(task) for task in tasks]
 
     def _instant_or_none(self, cluster_ms: int) -> str | None:

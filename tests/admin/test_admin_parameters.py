@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -11,14 +11,14 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from nefia.admin import parser
-from nefia.admin.actions.action import Action
-from nefia.admin.actions.cluster import TOPICS
-from nefia.admin.actions.queue import TASK
 from nefia.admin.actions.table import ACTIONS
-from nefia.admin.parameters import MAX_NESTING, Default, Parameter
+from nefia.admin.parameters import MAX_NESTING, parameters_of, wire_type
 from nefia.admin.parser import parse_carefully, parse_request
 from nefia.admin.protocol import AdminRequest, BadLine
+from nefia.api.cluster import TOPICS
+from nefia.api.queue import QueuePush, QueuePushMany, TaskParams
 from nefia.state.records import TaskState
+from tools.declarations import label
 
 VALUES = (
     "null", "true", "false", "nul", "", "NaN", "{}", "[]", "[[]]", '{"a":1}', '{"a":"b"}',
@@ -47,20 +47,29 @@ VALUES = (
 RIGHT = {
     "any JSON": "1",
     "integer": "1",
-    "`dead` or `cancelled`": '"dead"',
-    "`pending` or `leased`": '"pending"',
-    "list of objects": '[{"payload":1}]',
-    "list of strings": '["1"]',
+    "`cancelled` or `dead`": '"dead"',
+    "`leased` or `pending`": '"pending"',
+    "list of object": '[{"payload":1}]',
+    "list of string": '["1"]',
 }
 RIGHT_BY_NAME = {"peers": '[{"name":"a","public_key":"k"}]'}
 
 
-def least(parameters: Iterable[Parameter]) -> dict[str, str]:
+def forms(action: str) -> list[type]:
+    declared = ACTIONS[action].declared
+    return [declared, QueuePushMany] if declared is QueuePush else [declared]
+
+
+def known(action: str) -> list[str]:
+    return sorted({name for form in forms(action) for name in parameters_of(wire_type(form))})
+
+
+def least(form: type) -> dict[str, str]:
     """Return the required parameters only."""
-    required = [parameter for parameter in parameters if parameter.default is Default.REQUIRED]
     return {
-        each.name: RIGHT_BY_NAME.get(each.name) or RIGHT.get(each.kind.label, '"1"')
-        for each in required
+        name: RIGHT_BY_NAME.get(name) or RIGHT.get(label(each.type), '"1"')
+        for name, each in parameters_of(form).items()
+        if each.required
     }
 
 
@@ -68,28 +77,29 @@ def written(members: dict[str, str]) -> str:
     return "{" + ",".join(f'"{name}":{value}' for name, value in members.items()) + "}"
 
 
-def alone(action: Action) -> Iterator[str]:
+def alone(action: str) -> Iterator[str]:
     """Yield lines that are minimal except for one value."""
-    for form in action.forms:
-        members = {"action": json.dumps(action.name)} | least(form.parameters)
-        names = [*action.shape.known, "seq", "action", "other"]
+    for form in forms(action):
+        members = {"action": json.dumps(action)} | least(form)
+        names = [*known(action), "seq", "action", "other"]
         yield from (written(members | {name: value}) for name in names for value in VALUES)
-    if action.name == "queue_push":
-        tasks = [least(TASK.parameters) | {n: v} for n in (*TASK.known, "other") for v in VALUES]
+    if action == "queue_push":
+        names = [*parameters_of(TaskParams), "other", "forward"]
+        tasks = [least(TaskParams) | {name: value} for name in names for value in VALUES]
         yield from (f'{{"action":"queue_push","tasks":[{written(task)}]}}' for task in tasks)
 
 
 @st.composite
 def lines(draw: st.DrawFn) -> bytes:
     """Draw any parameters in any order, some of them twice, and occasionally something else."""
-    action = ACTIONS[draw(st.just("queue_push") | st.sampled_from(sorted(ACTIONS)))]
+    action = draw(st.just("queue_push") | st.sampled_from(sorted(ACTIONS)))
     values = st.sampled_from(VALUES) | st.sampled_from(['"a"', '"7"', "7", "true", '"1s"'])
     members = [
         (name, draw(values))
-        for name in draw(st.lists(st.sampled_from([*action.shape.known, "seq"]), max_size=4))
+        for name in draw(st.lists(st.sampled_from([*known(action), "seq"]), max_size=4))
     ]
-    members += least(draw(st.sampled_from(action.forms)).parameters).items()
-    members = draw(st.permutations([*members, ("action", json.dumps(action.name))]))
+    members += least(draw(st.sampled_from(forms(action)))).items()
+    members = draw(st.permutations([*members, ("action", json.dumps(action))]))
     space = draw(st.sampled_from(["", "", " ", "\t", "\r", "\x0c", "\u00a0"]))
     text = f",{space}".join(f'"{name}":{space}{value}' for name, value in members)
     line = f"{{{text}}}{space}".encode()
@@ -108,7 +118,7 @@ def told(parsed: AdminRequest | BadLine) -> str:
 
 @pytest.mark.parametrize("name", ACTIONS)
 def test_both_decoders_agree_on_each_value(name: str) -> None:
-    for line in alone(ACTIONS[name]):
+    for line in alone(name):
         assert told(parse_request(line.encode())) == told(parse_carefully(line.encode()))
 
 
@@ -156,6 +166,6 @@ def test_usual_requests_take_the_fast_path(
 @pytest.mark.parametrize("name", ACTIONS)
 def test_every_action_can_take_the_fast_path(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(parser, "parse_carefully", refuse)
-    for form in ACTIONS[name].forms:
-        line = written({"action": json.dumps(name)} | least(form.parameters))
+    for form in forms(name):
+        line = written({"action": json.dumps(name)} | least(form))
         assert isinstance(parse_request(line.encode()), AdminRequest)

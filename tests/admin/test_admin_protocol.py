@@ -6,16 +6,13 @@ import json
 from types import SimpleNamespace
 from typing import Any
 
-import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nefia.admin import MAX_LINE_BYTES, READING_ACTIONS
-from nefia.admin.actions.action import Access
-from nefia.admin.actions.queue import MAX_CLAIM_WAIT_MS
+from nefia.admin import MAX_LINE_BYTES
 from nefia.admin.actions.table import ACTIONS
-from nefia.admin.parameters import MAX_NESTING, json_bytes
+from nefia.admin.parameters import MAX_NESTING, json_bytes, parameters_of, wire_type
 from nefia.admin.parser import parse_request
 from nefia.admin.protocol import (
     AdminRequest,
@@ -25,15 +22,11 @@ from nefia.admin.protocol import (
     encode_answers,
     encode_error,
 )
-from nefia.admin.views import PushedView, Views
+from nefia.admin.views import Views
+from nefia.api.queue import MAX_CLAIM_WAIT_MS, Pushed
 from nefia.base.errors import Internal, NotLeader
-from nefia.state.commands import AckTask, FailTask, NewTask, PushTasks
 from nefia.state.records import TaskState
-from tests import ROOT
 from tests.state.wire_records import task
-from tools.admin_api import render
-
-REFERENCE = ROOT / "docs" / "admin-api.md"
 
 
 def parsed(**raw: Any) -> AdminRequest:
@@ -64,7 +57,7 @@ class TestRequests:
         )
         assert (request.action, request.seq) == ("queue_push", "a")
         assert (request.request_id, request.forward) == ("r", True)
-        assert request.params == NewTask(b'{"n":1}', delay_ms=1500)
+        assert (request.params.payload.text, request.params.delay.ms) == (b'{"n":1}', 1500)
 
     def test_keeps_the_object_for_forwarding(self) -> None:
         raw = {"action": "queue_cancel", "id": "7", "forward": True}
@@ -135,11 +128,12 @@ class TestRequests:
     def test_rounds_durations_up_so_that_a_wait_stays_one(self) -> None:
         request = parsed(action="queue_claim", worker="w", wait="1us", lease="1.1s")
         assert request.params.wait_ms == 1
-        assert request.params.lease_ms == 1100
+        assert request.params.lease.ms == 1100
 
     def test_takes_one_task_or_several(self) -> None:
         tasks = parsed(action="queue_push", tasks=[{"payload": None}, {"payload": 1, "key": "k"}])
-        assert tasks.params == PushTasks((NewTask(b"null"), NewTask(b"1", key="k")))
+        pushed = [(each.payload.text, each.key) for each in tasks.params.tasks]
+        assert pushed == [(b"null", ""), (b"1", "k")]
         assert "missing" in error_of(action="queue_push")["message"]
         assert '"key"' in error_of(action="queue_push", tasks=[{"payload": 1}], key="k")["message"]
         assert "at least one" in error_of(action="queue_push", tasks=[])["message"]
@@ -166,12 +160,14 @@ class TestPayloads:
     def test_survive_to_the_answer(self, text: str) -> None:
         request = parse_request(b'{"action": "queue_push", "payload": %s}' % text.encode())
         assert isinstance(request, AdminRequest)
-        payload = request.params.payload
+        payload = request.params.payload.text
         answer = encode_answer(1, {"payload": json.loads(payload)})
         assert json.loads(answer)["result"]["payload"] == json.loads(text)
 
     def test_take_the_bytes_of_utf8_and_not_of_escapes(self) -> None:
-        assert parsed(action="queue_push", payload="\u4e16").params.payload == '"\u4e16"'.encode()
+        assert (
+            parsed(action="queue_push", payload="\u4e16").params.payload.text == '"\u4e16"'.encode()
+        )
 
     @pytest.mark.parametrize("text", [b"NaN", b"-Infinity", b"1e400", b"[1e999]"])
     def test_are_refused_if_no_json(self, text: bytes) -> None:
@@ -188,9 +184,9 @@ class TestPayloads:
 
     def test_may_hold_any_number_of_brackets(self) -> None:
         flat = "[]" * 1000
-        assert parsed(action="queue_push", payload=flat).params.payload == json_bytes(flat)
+        assert parsed(action="queue_push", payload=flat).params.payload.text == json_bytes(flat)
         wide: list[Any] = [[] for _ in range(1000)]
-        assert parsed(action="queue_push", payload=wide).params.payload == json_bytes(wide)
+        assert parsed(action="queue_push", payload=wide).params.payload.text == json_bytes(wide)
 
 
 class TestRefusals:
@@ -266,7 +262,7 @@ class TestAnswers:
 
     def test_hold_a_task_whatever_the_seq(self) -> None:
         """There are two encoders, and one of them cannot encode a lone surrogate."""
-        view = PushedView(Views(0).task(task(1, TaskState.DONE)), changed=True)
+        view = Pushed(Views(0).task(task(1, TaskState.DONE)), changed=True)
         one, other = json.loads(encode_answer("x", view)), json.loads(encode_answer("\ud800", view))
         assert one["result"]["task"]["id"] == "1"
         assert list(other["result"]["task"].items()) == list(one["result"]["task"].items())
@@ -287,37 +283,16 @@ class TestRefusedRequest:
         assert refusal.seq == seq
 
 
-class TestTable:
-    def test_agrees_with_the_client_on_what_changes_nothing(self) -> None:
-        reading = {a.name for a in ACTIONS.values() if a.access is Access.READ}
-        assert reading | {"status", "members", "settings", "watch"} == READING_ACTIONS
-
-    def test_documents_every_parameter(self) -> None:
-        for action in ACTIONS.values():
-            assert action.doc
-            assert action.result
-            for parameter in action.parameters:
-                assert parameter.doc, f"{action.name}: {parameter.name}"
-
-    def test_parameters_are_the_fields_of_their_request_type(self) -> None:
-        forms = [form for action in ACTIONS.values() for form in action.forms]
-        made = {form.made: form for form in forms if isinstance(form.made, type)}
-        assert made.keys() >= {NewTask, PushTasks, AckTask, FailTask}
-        for kind, form in made.items():
-            assert issubclass(kind, msgspec.Struct)
-            assert tuple(p.key for p in form.parameters) == kind.__struct_fields__
-
-    def test_matches_the_documentation(self) -> None:
-        assert REFERENCE.read_text() == render(), "run python -m tools.admin_api"
-
-
 json_values = st.recursive(
     st.none() | st.booleans() | st.integers() | st.floats() | st.text(),
     lambda inner: st.lists(inner) | st.dictionaries(st.text(), inner),
     max_leaves=10,
 )
 names = st.sampled_from(
-    sorted({name for action in ACTIONS.values() for name in action.shape.known} | {"seq"})
+    sorted(
+        {name for action in ACTIONS.values() for name in parameters_of(wire_type(action.declared))}
+        | {"seq", "tasks"}
+    )
 )
 objects = st.fixed_dictionaries(
     {"action": st.sampled_from(sorted(ACTIONS)) | json_values},

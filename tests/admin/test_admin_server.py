@@ -547,7 +547,7 @@ class TestClient:
 
     def test_carries_lone_surrogates_and_big_numbers(self, tmp_path: Path) -> None:
         def payload(request: AdminRequest, reply: Reply) -> None:
-            reply({"payload": json.loads(request.params.payload)})
+            reply({"payload": json.loads(request.params.payload.text)})
 
         path = tmp_path / "admin.sock"
         sent = ["\ud800", 2**70, "\U0001f600"]

@@ -7,11 +7,11 @@ import pytest
 
 import nefia
 from nefia.admin import typed_client, worker
-from nefia.admin.views import TaskView
 from tests.cli.fake_daemon import FakeDaemon
 from tests.waiting import until
 
-TASK = dict.fromkeys(TaskView.__struct_fields__) | {"id": "12", "token": 7, "from_the_future": 1}
+TASK = dict.fromkeys(nefia.Task.__annotations__, "") | {"id": "12", "from_the_future": 1}
+TASK |= {"token": 7, "priority": 0, "attempt": 1, "max_attempts": 3}
 ANSWER = {"task": TASK}
 
 
@@ -39,7 +39,7 @@ def test_a_change_is_retried_under_one_request_id(client, tmp_path):
     [(request_id, forward)] = {(each.request_id, each.forward) for each in daemon.requests}
     assert (len(daemon.requests), len(request_id), forward) == (3, 32, True)
     params = daemon.requests[0].params
-    assert (params.payload, params.queue, params.delay_ms) == (b"null", "mail", 1500)
+    assert (params.payload.text, params.queue, params.delay.ms) == (b"null", "mail", 1500)
 
 
 @pytest.mark.parametrize("last", [nefia.NoLeader("none"), nefia.Overloaded("full")])
@@ -101,7 +101,9 @@ def test_a_worker_keeps_its_lease_during_long_work(client, tmp_path):
         return "done"
 
     requests = work_once(client, tmp_path, do)
-    assert [each.params.result for each in requests if each.action == "queue_ack"] == [b'"done"']
+    assert [each.params.result.text for each in requests if each.action == "queue_ack"] == [
+        b'"done"'
+    ]
     with_id = [each.action for each in requests if each.request_id]
     assert with_id == ["queue_claim", "queue_ack"], "a full state has room for no more"
 
@@ -123,17 +125,19 @@ def test_a_worker_repeats_its_answer_under_one_request_id(client, tmp_path):
     answers = in_turn(nefia.Overloaded("full"), nefia.OutcomeUnknown("?"), ANSWER)
     requests = work_once(client, tmp_path, lambda *_: {1}, queue_ack=answers)
     acks = [
-        (each.request_id, each.params.result) for each in requests if each.action == "queue_ack"
+        (each.request_id, each.params.result.text)
+        for each in requests
+        if each.action == "queue_ack"
     ]
     assert acks == [(acks[0][0], b'"{1}"')] * 3
 
 
 def test_a_worker_drops_a_result_for_which_there_is_no_room(client, tmp_path):
     def ack(request):
-        return nefia.Overloaded("full") if len(request.params.result) > 200 else ANSWER
+        return nefia.Overloaded("full") if len(request.params.result.text) > 200 else ANSWER
 
     requests = work_once(client, tmp_path, lambda *_: "r" * 20_000, queue_ack=ack)
-    results = [each.params.result for each in requests if each.action == "queue_ack"]
+    results = [each.params.result.text for each in requests if each.action == "queue_ack"]
     assert len(results) > 2, "it has waited for room first"
     assert results[-1] == f'"{worker.DROPPED}"'.encode()
 

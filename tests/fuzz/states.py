@@ -213,7 +213,7 @@ def examine(machine: Machine) -> None:
     views = Views(1_790_000_000_000)
     tasks, _ = machine.list_tasks(limit=1_000)
     json_bytes(views.tasks(tasks))
-    json_bytes(views.sessions(machine.list_sessions(limit=1_000)[0]))
+    json_bytes([*map(views.session, machine.list_sessions(limit=1_000)[0])])
     json_bytes([event_view(event) for event in machine.history(1_000)])
     other = Machine()
     for step in steps("r", stored(machine), 1):

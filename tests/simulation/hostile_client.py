@@ -14,7 +14,7 @@ from typing import Any
 import trio
 
 from nefia.admin.actions.table import ACTIONS
-from nefia.admin.parameters import Default, Parameter
+from nefia.admin.parameters import parameters_of, wire_type
 from nefia.state.restore import encode_step
 from tests.fuzz.states import TEXTS
 from tests.simulation.checkers import require
@@ -22,6 +22,7 @@ from tests.simulation.daemon_faults import Faults
 from tests.simulation.daemon_simulator import Simulation
 from tests.simulation.daemon_world import World
 from tests.state.crafted import CRAFTED, SOUND
+from tools.declarations import label
 
 PAUSE_SECONDS = 0.05
 CALL_TIMEOUT_SECONDS = 2.0
@@ -52,7 +53,7 @@ BY_KIND: dict[str, tuple[Any, ...]] = {
     "duration": ("1s", "5s", "30s"),
     "boolean": (True, False),
     "any JSON": (1, "text", {"a": [None]}),
-    "object": ({}, {"a": "b"}),
+    "map": ({}, {"a": "b"}),
     "string": ("a", "b", "default"),
 }
 """Valid values, by the prefix of a parameter's kind."""
@@ -79,21 +80,17 @@ class HostileClient:
     def _parameters(self, action: str) -> dict[str, Any]:
         random = self._random
         values = {
-            parameter.name: self._valid_value(action, parameter)
-            for parameter in ACTIONS[action].shape.parameters
-            if self._is_needed(parameter) or random.random() < GIVEN_CHANCE
+            name: self._valid_value(action, name, label(parameter.type))
+            for name, parameter in parameters_of(wire_type(ACTIONS[action].declared)).items()
+            if parameter.required or random.random() < GIVEN_CHANCE
         }
-        if "tasks" in values:  # `tasks` excludes all other parameters.
-            values = {"tasks": values["tasks"]}
+        if action == "queue_push" and random.random() < GIVEN_CHANCE:
+            values = {"tasks": random.choice(BY_NAME["tasks"])}
         if values and random.random() < STRANGE_CHANCE:
             values[random.choice([*values])] = random.choice(STRANGE)
         return values
 
-    def _is_needed(self, parameter: Parameter) -> bool:
-        return parameter.default is Default.REQUIRED or parameter.name == "payload"
-
-    def _valid_value(self, action: str, parameter: Parameter) -> Any:
-        name, label = parameter.name, parameter.kind.label
+    def _valid_value(self, action: str, name: str, label: str) -> Any:
         if name == "id":
             return self._random.choice([*self._sessions] if "session" in action else "123")
         # The choices in a label such as "`pending` or `leased`".

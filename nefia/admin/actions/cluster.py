@@ -10,67 +10,29 @@ import trio
 from msgspec import to_builtins
 from msgspec.structs import replace
 
-from nefia.admin.actions.action import (
-    DEFAULT_PAGE_RECORDS,
-    REASON,
-    Access,
-    action,
-    actions_of,
-    command_action,
-)
+from nefia.admin.actions.action import actions_of, performs, proposes
 from nefia.admin.actions.context import Context, log_request, read_result
-from nefia.admin.parameters import (
-    BOOLEAN,
-    NAME,
-    TEXT,
-    Parameter,
-    ParameterKind,
-    one_of,
-    text_up_to,
-    whole_number,
-)
 from nefia.admin.protocol import AdminRequest, Stream
 from nefia.admin.views import Views, event_view
+from nefia.api import cluster as api
+from nefia.api.action import Done, Request
 from nefia.base.errors import InvalidArgument, TLSFailed
 from nefia.base.fairness import turn
 from nefia.raft.timing import first_of_next_epoch
 from nefia.state.commands import ApplicationCommand, Command, EndRestore
-from nefia.state.limits import MAX_EVENTS
 from nefia.state.records import ApplicationOutcome
 from nefia.state.restore import decode_step
 
 STATUSES_PER_ROUND = 16
 """The most `status` and `members` requests that are answered in one round of the event loop. They
 have their own queue, so that a load balancer's probe never waits behind lists."""
-MAX_SECOND = 2**33
-"""The latest time that `first_second` accepts, in the year 2242."""
-MAX_SEALED_KEY_CHARACTERS = 1024
-TOPICS = ("role", "leader", "membership", "service", "queue", "session")
-"""The kinds of events that `watch` reports."""
 
-Invite: TypeAlias = Callable[[str, bool, str], Awaitable[dict[str, Any]]]
+Invite: TypeAlias = Callable[[str, bool, str], Awaitable[Any]]
 """Takes the parameters of the action `invite`, and returns its result."""
 
-_MEMBER_ID = Parameter("id", NAME, "The id of the member.")
-_NEW_NODE_ID = Parameter("id", NAME, "The id of the new node.")
-_DRY_RUN = Parameter(
-    "dry_run",
-    BOOLEAN,
-    "Run the checks but change nothing. The result has `before` and `after`, each with `voters`, "
-    "`learners`, `quorum`, `answering` and `failure_tolerance`.",
-    default=False,
-)
 
-
-def _topics(name: str, value: Any) -> list[str]:
-    if not isinstance(value, list) or not value:
-        raise InvalidArgument(f'"{name}" must be a list of at least one of {", ".join(TOPICS)}')
-    topic = one_of(*TOPICS)
-    return [topic.check(f"{name}[{number}]", item) for number, item in enumerate(value)]
-
-
-def _applied(_: Views, __: AdminRequest, outcome: ApplicationOutcome) -> dict[str, Any]:
-    return {"result": b64encode(outcome.result).decode()}
+def _applied(_: Views, __: api.Apply, outcome: ApplicationOutcome) -> api.Applied:
+    return api.Applied(b64encode(outcome.result).decode())
 
 
 class ClusterActions:
@@ -84,41 +46,22 @@ class ClusterActions:
 
     # This node's view.
 
-    @action(Access.NODE, result="the object of `nefia cluster status -o json`")
-    async def status(self, request: AdminRequest) -> dict[str, Any]:
-        """Return this node's view of itself and its cluster."""
+    @performs(api.GetStatus)
+    async def status(self, request: api.GetStatus) -> Any:
         await turn(self._statuses)
         return dict(to_builtins(self._node.status()))
 
-    @action(
-        Access.NODE,
-        result='`{"members": [{"id", "address", "state", "local", "voter", "reachable", ...}]}`',
-    )
-    async def members(self, request: AdminRequest) -> dict[str, Any]:
-        """List the members as the leader sees them, or as this node does if no leader answers."""
+    @performs(api.GetMembers)
+    async def members(self, request: api.GetMembers) -> Any:
         await turn(self._statuses)
         return await self._node.members()
 
-    @action(Access.NODE, result='`{"settings": {key: digest}}`')
-    async def settings(self, request: AdminRequest) -> dict[str, Any]:
-        """Return digests of the settings that must match on all nodes: `raft:`, the services and
-        their files. Followers use it to detect configuration drift."""
-        return {"settings": self._node.drift_monitor.digests}
+    @performs(api.GetSettings)
+    async def settings(self, request: api.GetSettings) -> api.Settings:
+        return api.Settings(self._node.drift_monitor.digests)
 
-    @action(
-        Access.NODE,
-        Parameter(
-            "events",
-            ParameterKind("list of strings", _topics),
-            f"The kinds of events to report: {', '.join(f'`{topic}`' for topic in TOPICS)}.",
-            default=TOPICS,
-        ),
-        result='a stream of `{"seq", "event", ...}` lines until the client closes; see "Watching"',
-    )
-    async def watch(self, request: AdminRequest) -> dict[str, Any]:
-        """Stream the events of this node: changes of its role, the leader, the members and the
-        services, and each change of a task or session that it applies. Followers report them too.
-        """
+    @performs(api.Watch)
+    async def watch(self, request: api.Watch) -> Done:
         # The dispatcher gives a client `events`. This handler is reached only without a connection.
         raise InvalidArgument("watch cannot be forwarded; connect to the node's own admin socket")
 
@@ -133,225 +76,93 @@ class ClusterActions:
                 await turn(self._context.reads)
                 yield [self._context.views().event(event) for event in events]
 
-    @action(
-        Access.READ,
-        Parameter(
-            "limit",
-            whole_number(1, MAX_EVENTS),
-            f"How many of the newest events to return. The cluster keeps {MAX_EVENTS}.",
-            default=DEFAULT_PAGE_RECORDS,
-        ),
-        result='`{"events": [{"number", "at", "kind", "node_id", "term", "index", "detail", '
-        '"reason", "asked_by"}]}`, oldest first',
-    )
-    async def history(self, request: AdminRequest) -> dict[str, Any]:
-        """List the cluster's elections, switchovers, membership changes and failures."""
+    @performs(api.GetHistory)
+    async def history(self, request: api.GetHistory) -> Any:
         machine = await self._context.machine(request)
-        events = machine.history(request.params.limit)
+        events = machine.history(request.limit)
         return read_result(request, {"events": [event_view(event) for event in events]})
 
     # Members.
 
-    @action(
-        Access.NODE,
-        Parameter(
-            "force",
-            BOOLEAN,
-            "Create it even if a peer has a cluster. On a node whose cluster yields to a peer's "
-            "cluster, keep this node's cluster instead.",
-            default=False,
-        ),
-        result='`{"cluster_id"}`',
-    )
-    async def init(self, request: AdminRequest) -> dict[str, Any]:
-        """Create a cluster with this node as its only member. Refused if a peer has a cluster."""
-        force = request.params.force
-        confirmed = await self._node.duplicates.confirm() if force else ""
-        return {"cluster_id": confirmed or await self._node.bootstrapper.bootstrap(force=force)}
+    @performs(api.Init)
+    async def init(self, request: api.Init) -> api.Founded:
+        confirmed = await self._node.duplicates.confirm() if request.force else ""
+        return api.Founded(
+            confirmed or await self._node.bootstrapper.bootstrap(force=request.force)
+        )
 
-    @action(
-        Access.NODE,
-        _NEW_NODE_ID,
-        Parameter(
-            "witness",
-            BOOLEAN,
-            "Invite a witness, which gets no services, none of their files and no operator key.",
-            default=False,
-        ),
-        Parameter(
-            "sealed_key",
-            text_up_to(MAX_SEALED_KEY_CHARACTERS),
-            "Set by `nefia cluster invite`: the operator key for the new node, encrypted with a "
-            "secret that the command appends to the token.",
-            default="",
-        ),
-        result='`{"address", "token", "expires_at"}`',
-    )
-    async def invite(self, request: AdminRequest) -> dict[str, Any]:
-        """Create a token with which a new machine can join within an hour, by `nefia cluster join
-        ADDRESS --token TOKEN`. It needs TLS, and the CA key on this member."""
+    @performs(api.Invite)
+    async def invite(self, request: api.Invite) -> Any:
         if self._invite is None:
             raise TLSFailed(
                 "invitations need TLS, which is not enabled on this node",
                 hint="use nefia cluster add-peer, or enable TLS as docs/certificates.md describes",
             )
-        params = request.params
-        return await self._invite(params.id, params.witness, params.sealed_key)
+        return await self._invite(request.id, request.witness, request.sealed_key)
 
-    @action(
-        Access.MEMBERS,
-        _NEW_NODE_ID,
-        Parameter("addr", NAME, "The `host:port` at which the other nodes reach it."),
-        Parameter("wait", BOOLEAN, "Wait until the node is a voter.", default=True),
-        Parameter(
-            "preflight", BOOLEAN, "First connect to the node and check it can join.", default=True
-        ),
-        Parameter(
-            "invitation",
-            TEXT,
-            "Set by the member that invited the node: its proof, signed with the CA key.",
-            default="",
-        ),
-        Parameter(
-            "first_second",
-            whole_number(0, MAX_SECOND),
-            "When the invited node's certificate became valid, in seconds since 1970. Earlier "
-            "certificates for the same id are revoked.",
-            default=0,
-        ),
-        _DRY_RUN,
-        REASON,
-        result='`{"changed": bool, "member": {...}}`',
-    )
-    async def add_peer(self, request: AdminRequest) -> dict[str, Any]:
-        """Add a node as a learner. It becomes a voter once it has caught up."""
-        params = request.params
+    @performs(api.AddPeer)
+    async def add_peer(self, request: api.AddPeer) -> Any:
         log_request(request)
         return await self._node.membership.add(
-            params.id,
-            params.addr,
-            wait=params.wait,
-            preflight=params.preflight,
-            first_second=params.first_second,
-            reason=params.reason,
-            dry_run=params.dry_run,
+            request.id,
+            request.addr,
+            wait=request.wait,
+            preflight=request.preflight,
+            first_second=request.first_second,
+            reason=request.reason,
+            dry_run=request.dry_run,
         )
 
-    @action(
-        Access.MEMBERS,
-        _MEMBER_ID,
-        Parameter(
-            "force",
-            BOOLEAN,
-            "Remove it even if the cluster could then survive no further failure, or no node "
-            "could run the services.",
-            default=False,
-        ),
-        Parameter(
-            "revoke",
-            BOOLEAN,
-            "For a lost or stolen machine: also revoke every key that only this member has used, "
-            "and every certificate for its id that became valid before now. The result lists "
-            "`locked_keys`, and `shared_keys`, which other members use and which stay valid.",
-            default=False,
-        ),
-        _DRY_RUN,
-        REASON,
-        result='`{"changed": bool}`',
-    )
-    async def remove_peer(self, request: AdminRequest) -> dict[str, Any]:
-        """Remove a member."""
+    @performs(api.RemovePeer)
+    async def remove_peer(self, request: api.RemovePeer) -> Any:
         log_request(request)
-        params = request.params
         return await self._node.membership.remove(
-            params.id,
-            force=params.force,
-            revoke=params.revoke,
-            reason=params.reason,
-            dry_run=params.dry_run,
+            request.id,
+            force=request.force,
+            revoke=request.revoke,
+            reason=request.reason,
+            dry_run=request.dry_run,
         )
 
     # Leadership.
 
-    @action(
-        Access.CHANGE,
-        Parameter(
-            "to",
-            NAME,
-            "The next leader. By default it is the best eligible voter that has caught up.",
-            default=None,
-        ),
-        REASON,
-        result='`{"leader_id", "term", "phases"}`',
-    )
-    async def transfer_leader(self, request: AdminRequest) -> dict[str, Any]:
-        """Switch over to another leader. If `to` is the leader, nothing changes and `phases` is
-        empty."""
+    @performs(api.TransferLeader)
+    async def transfer_leader(self, request: api.TransferLeader) -> Any:
         log_request(request)
-        return await self._node.placement.transfer(request.params.to, request.params.reason)
+        return await self._node.placement.transfer(request.to, request.reason)
 
-    @action(
-        Access.CHANGE,
-        _MEMBER_ID,
-        Parameter(
-            "force",
-            BOOLEAN,
-            "Drain it even if no other member can run the services, which then stop.",
-            default=False,
-        ),
-        REASON,
-        result='`{"changed": bool}`',
-    )
-    async def drain(self, request: AdminRequest) -> dict[str, Any]:
-        """Keep the services off a member until `resume`, across failovers and restarts. A drained
-        member leads only while no other node can."""
+    @performs(api.Drain)
+    async def drain(self, request: api.Drain) -> Any:
         log_request(request)
-        params = request.params
-        return await self._node.placement.drain(params.id, params.reason, force=params.force)
+        return await self._node.placement.drain(request.id, request.reason, force=request.force)
 
-    @action(Access.CHANGE, _MEMBER_ID, REASON, result='`{"changed": bool}`')
-    async def resume(self, request: AdminRequest) -> dict[str, Any]:
-        """Let a drained member run the services again."""
+    @performs(api.Resume)
+    async def resume(self, request: api.Resume) -> Any:
         log_request(request)
-        return await self._node.placement.resume(request.params.id, request.params.reason)
+        return await self._node.placement.resume(request.id, request.reason)
 
     # The replicated state as a whole.
 
-    @action(Access.NODE, result='`{"index", "term", "bytes"}`')
-    async def snapshot(self, request: AdminRequest) -> dict[str, Any]:
-        """Take a snapshot of this node's state, and compact its log."""
+    @performs(api.TakeSnapshot)
+    async def snapshot(self, request: api.TakeSnapshot) -> api.SnapshotTaken:
         info = await self._node.snapshotter.take()
-        return {"index": info.place.index, "term": info.place.term, "bytes": info.data_bytes}
+        return api.SnapshotTaken(info.place.index, info.place.term, info.data_bytes)
 
-    @action(
-        Access.CHANGE,
-        Parameter("step", TEXT, "An encoded command, in base64."),
-        result='`{"changed": bool}`',
-    )
-    async def snapshot_restore(self, request: AdminRequest) -> dict[str, Any]:
-        """Apply one of the steps that `nefia snapshot restore` sends. The last step replaces the
-        state."""
-        command = decode_step(request.params.step)
+    @performs(api.SnapshotRestore)
+    async def snapshot_restore(self, request: api.SnapshotRestore) -> api.Restored:
+        command = decode_step(request.step)
         if isinstance(command, EndRestore):
             raft, machine = self._node.replica.raft, self._node.replica.applier.machine
             first = first_of_next_epoch(raft.term, machine.last_token, command.first)
             command = replace(command, first=first)
         await self._context.commit(command, request.request_id)
-        return {"changed": isinstance(command, EndRestore)}
+        return api.Restored(changed=isinstance(command, EndRestore))
 
-    @command_action(
-        Parameter("machine", NAME, "The name of the state machine."),
-        Parameter("command", TEXT, "Up to 512 KiB of any bytes, in base64."),
-        result='`{"result"}`, in base64',
-        view=_applied,
-    )
-    def apply(self, request: AdminRequest) -> Command:
-        """Apply a command to the state machine of the program that embeds this node. A plain daemon
-        has none, and answers `other_machine`."""
-        machine, text = request.params.machine, request.params.command
-        self._node.membership.check_machine(machine)
+    @proposes(api.Apply, _applied)
+    def apply(self, request: api.Apply) -> Command:
+        self._node.membership.check_machine(request.machine)
         try:
-            return ApplicationCommand(machine, b64decode(text, validate=True))
+            return ApplicationCommand(request.machine, b64decode(request.command, validate=True))
         except ValueError as error:
             raise InvalidArgument(f'"command" is not base64: {error}') from None
 
@@ -359,11 +170,5 @@ class ClusterActions:
 ACTIONS = actions_of(ClusterActions)
 
 
-def overrides_checks(name: str, params: Any) -> bool:
-    """Return whether a membership change skips a check of the leader or revokes certificates.
-
-    With TLS no member may forward such a change, since the member's key may have been stolen.
-    """
-    if name == "add_peer":
-        return bool(params.first_second or not params.preflight)
-    return name == "remove_peer" and bool(params.force or params.revoke)
+def overrides_checks(name: str, params: Request[Any]) -> bool:
+    return params.overrides_checks

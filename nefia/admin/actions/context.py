@@ -7,10 +7,12 @@ from typing import Any
 import structlog
 import trio
 from msgspec import Raw
+from msgspec.structs import asdict
 
 from nefia.admin.parameters import json_bytes
 from nefia.admin.protocol import AdminRequest
 from nefia.admin.views import Views
+from nefia.api.action import Read, Request
 from nefia.base.caller import caller_key, describe_caller
 from nefia.base.errors import DataDamaged
 from nefia.base.fairness import turn
@@ -41,7 +43,7 @@ class Context:
             raise outcome.to_error()
         return outcome
 
-    async def machine(self, request: AdminRequest) -> Machine:
+    async def machine(self, request: Read[Any] | AdminRequest) -> Machine:
         """Wait for this read's turn, and return the state machine.
 
         For a linearizable read, the state is at least as new as `Replica.read` has confirmed.
@@ -65,7 +67,7 @@ class Context:
         return self._views
 
 
-def read_result(request: AdminRequest, result: dict[str, Any]) -> dict[str, Any]:
+def read_result(request: Read[Any] | AdminRequest, result: dict[str, Any]) -> dict[str, Any]:
     """Mark the result of a local read, which may be stale."""
     return result | {"consistency": "local"} if request.consistency == "local" else result
 
@@ -80,7 +82,8 @@ def to_forward(request: AdminRequest, **changed: str) -> dict[str, Any]:
     return passed | changed
 
 
-def log_request(request: AdminRequest) -> None:
+def log_request(request: Request[Any]) -> None:
     """Log an operator's change with its parameters and its caller."""
-    given = {name: value for name, value in vars(request.params).items() if value not in ("", None)}
+    unlogged = {"seq", *request.options.__struct_fields__}
+    given = {k: v for k, v in asdict(request).items() if k not in unlogged and v not in ("", None)}
     _log.info("change_asked", action=request.action, by=describe_caller("this node"), **given)

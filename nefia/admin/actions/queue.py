@@ -6,57 +6,24 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import lru_cache
 from itertools import count, islice
-from typing import Annotated, Any, TypeAlias
+from typing import TypeAlias
 
 import trio
-from attrs import evolve
-from msgspec import Meta
-from msgspec.structs import asdict, replace
+from msgspec.structs import replace
 
 from nefia.admin import MAX_LINE_BYTES
-from nefia.admin.actions.action import (
-    CURSOR,
-    Access,
-    Action,
-    View,
-    action,
-    actions_of,
-    command_action,
-    paging,
-)
-from nefia.admin.actions.context import Context, read_result, to_forward
+from nefia.admin.actions.action import Action, actions_of, performs, proposes
+from nefia.admin.actions.context import Context, to_forward
 from nefia.admin.actions.requeue import with_delivery
-from nefia.admin.parameters import (
-    BOOLEAN,
-    INTEGER,
-    JSON,
-    NAME,
-    QUEUE,
-    QUEUE_OR_ANY,
-    TEXT,
-    Decoding,
-    Default,
-    Form,
-    Parameter,
-    ParameterKind,
-    Shape,
-    duration,
-    json_bytes,
-    one_of,
-    shown,
-    text_up_to,
-    whole_number,
-)
+from nefia.admin.parameters import json_bytes
 from nefia.admin.protocol import AdminRequest, JsonObject, Requeue
-from nefia.admin.views import PushedView, Views
+from nefia.admin.views import Views
+from nefia.api import queue as api
+from nefia.api.action import Done
 from nefia.base.caller import calling_daemon
-from nefia.base.errors import InvalidArgument, NewerFormat, NoLeader, NotLeader, OutcomeUnknown
+from nefia.base.errors import NewerFormat, NoLeader, NotLeader, OutcomeUnknown
 from nefia.base.fairness import YieldBudget
-from nefia.state import limits
 from nefia.state.commands import (
-    DEFAULT_LEASE_MS,
-    DEFAULT_MAX_ATTEMPTS,
-    DEFAULT_QUEUE,
     AckTask,
     CancelTask,
     ClaimOldestTasks,
@@ -74,11 +41,9 @@ from nefia.state.commands import (
     RetryTask,
     SweepTasks,
 )
-from nefia.state.limits import MAX_PAGE_QUEUES
 from nefia.state.machine import Machine
-from nefia.state.records import Outcome, SweepOutcome, TasksOutcome, TaskState
+from nefia.state.records import SweepOutcome, TasksOutcome, TaskState
 
-MAX_CLAIM_WAIT_MS = 3_600_000
 CLAIM_SECONDS = 15.0
 """How long a forwarded claim may take in addition to its wait."""
 NEXT_LEADER_SECONDS = 0.05
@@ -89,147 +54,46 @@ all, two hosts that claim alternately would each get tasks from every other queu
 MAX_STATS_BYTES = MAX_LINE_BYTES - 4096
 """The most bytes of statistics in one answer. The rest of the line is for `seq` and the cursor."""
 
-_StatsPage: TypeAlias = tuple[dict[str, Any], str | None]
+_StatsPage: TypeAlias = tuple[dict[str, api.QueueCounts], str | None]
 """Statistics by queue name, and the cursor if more queues follow."""
 
 
-# Parameters.
-
-TASK = Shape(
-    (
-        Parameter("payload", JSON, "The data for the worker, at most 256 KiB."),
-        Parameter("queue", QUEUE, "The queue to add the task to.", default=DEFAULT_QUEUE),
-        Parameter(
-            "host", TEXT, "The host that the task is for. Claims can filter by it.", default=""
-        ),
-        Parameter(
-            "priority", INTEGER, "Tasks are claimed by highest priority, then by age.", default=0
-        ),
-        Parameter(
-            "delay", duration(), "How long until the task is ready.", default=0, key="delay_ms"
-        ),
-        Parameter(
-            "key",
-            TEXT,
-            "Deduplicates: until 24 h after the task has finished, another push with this key "
-            "changes nothing and returns the task.",
-            default="",
-        ),
-        Parameter(
-            "max_attempts",
-            INTEGER,
-            "How often the task is tried before it is dead.",
-            default=DEFAULT_MAX_ATTEMPTS,
-        ),
+def _new_task(task: api.TaskParams) -> NewTask:
+    return NewTask(
+        task.payload.text,
+        task.queue,
+        task.host,
+        task.priority,
+        task.delay.ms,
+        task.key,
+        task.max_attempts,
     )
-)
-ONE_TASK = Form(TASK.parameters, NewTask)
-_TASK_DECODING = Decoding(ONE_TASK)
-
-
-def _tasks(name: str, value: Any) -> tuple[NewTask, ...]:
-    if not isinstance(value, list) or not value:
-        raise InvalidArgument(f'"{name}" must be a list of at least one task')
-    return tuple([_task(f"{name}[{number}]", item) for number, item in enumerate(value)])
-
-
-def _task(name: str, value: Any) -> NewTask:
-    if not isinstance(value, dict):
-        raise InvalidArgument(f'"{name}" must be an object, not {shown(value)}')
-    try:
-        task: NewTask = ONE_TASK.of(TASK.check(value))
-    except InvalidArgument as error:
-        raise InvalidArgument(f'in "{name}": {error.message}', hint=error.hint) from None
-    return task
-
-
-def _finish_tasks(_: str, decoded: list[Any]) -> tuple[NewTask, ...]:
-    return tuple(map(_TASK_DECODING.make, decoded))
-
-
-def _payload_or_tasks(raw: dict[str, Any]) -> None:
-    if "tasks" not in raw:
-        if "payload" not in raw:
-            raise InvalidArgument('missing: "payload", or "tasks" for several')
-    elif beside := sorted(TASK.known.keys() & raw.keys()):
-        raise InvalidArgument(f'"{beside[0]}" cannot be used with "tasks"; set it in each task')
-
-
-_TASKS = Parameter(
-    "tasks",
-    ParameterKind(
-        "list of objects",
-        _tasks,
-        Annotated[list[_TASK_DECODING.kind], Meta(min_length=1)],  # type: ignore[name-defined]
-        finish=_finish_tasks,
-    ),
-    "Several tasks instead of one, each an object with the parameters above.",
-)
-_PUSHED = tuple(
-    evolve(p, default=Default.ABSENT) if p.default is Default.REQUIRED else p
-    for p in (*TASK.parameters, _TASKS)
-)
-
-
-def _texts(name: str, value: Any) -> tuple[str, ...]:
-    if not isinstance(value, list | tuple):
-        raise InvalidArgument(f'"{name}" must be a list of strings, not {shown(value)}')
-    return tuple([TEXT.check(f"{name}[{number}]", item) for number, item in enumerate(value)])
-
-
-_TASK_IDS = ParameterKind("list of strings", _texts, list[str])
-_TASK_ID = Parameter("id", NAME, "The id of the task.")
-_TOKEN = Parameter("token", INTEGER, "The task's `token`, from the claim.")
-_LEASE = Parameter(
-    "lease",
-    duration(),
-    "How long from now the task belongs to the worker.",
-    default=DEFAULT_LEASE_MS,
-    key="lease_ms",
-)
-_DELIVERY = Parameter(
-    "delivery",
-    text_up_to(limits.MAX_DELIVERY_BYTES),
-    "For use between nodes (feature level 4): it tells a claim from its retries.",
-    default="",
-)
-_ONLY_QUEUE = Parameter("queue", TEXT, "Only the tasks in this queue.", default="")
-_ONLY_HOST = Parameter("host", TEXT, "Only the tasks for this host.", default="")
-
-
-# Results.
-
-
-def _changed_task(views: Views, _: AdminRequest, outcome: TasksOutcome) -> JsonObject:
-    return {"task": views.task(outcome.tasks[0])}
 
 
 def _pushed(views: Views, request: AdminRequest, outcome: TasksOutcome) -> JsonObject:
-    if type(request.params) is PushTasks:
-        return {"tasks": views.pushed(outcome.tasks), "changed": any(outcome.changed)}
-    return PushedView(views.task(outcome.tasks[0]), outcome.changed[0])
+    if isinstance(request.params, api.QueuePushMany):
+        return api.PushedMany(views.pushed(outcome.tasks), any(outcome.changed))
+    return api.Pushed(views.task(outcome.tasks[0]), outcome.changed[0])
 
 
-def _claimed(views: Views, request: AdminRequest, outcome: TasksOutcome) -> dict[str, Any]:
+def _claimed(views: Views, request: AdminRequest, outcome: TasksOutcome) -> api.Claimed:
+    claim: api.QueueClaim = request.params
     tasks = views.tasks(outcome.tasks)
-    if request.params.limit is None:
-        return {"task": tasks[0] if tasks else None}
-    return {"tasks": tasks}
+    if claim.limit is None:
+        return api.Claimed(task=tasks[0] if tasks else None)
+    return api.Claimed(tasks=tasks)
 
 
-def _released(views: Views, _: AdminRequest, outcome: TasksOutcome) -> dict[str, Any]:
-    return {"tasks": views.tasks(outcome.tasks)}
+def _changed_task(views: Views, _: object, outcome: TasksOutcome) -> api.OneTask:
+    return api.OneTask(views.task(outcome.tasks[0]))
 
 
-def _swept(_: Views, __: AdminRequest, outcome: SweepOutcome) -> dict[str, Any]:
-    return asdict(outcome)
+def _released(views: Views, _: object, outcome: TasksOutcome) -> api.Released:
+    return api.Released(views.tasks(outcome.tasks))
 
 
-def _empty(_: Views, __: AdminRequest, ___: Outcome) -> dict[str, Any]:
-    return {}
-
-
-# Actions.
+def _swept(_: Views, __: object, outcome: SweepOutcome) -> api.Swept:
+    return api.Swept(outcome.matched, outcome.affected, outcome.cursor)
 
 
 class QueueActions:
@@ -245,66 +109,16 @@ class QueueActions:
         self._one_long_answer = trio.Lock()
         """Bounds the memory that unfinished statistics take."""
 
-    @command_action(
-        *_PUSHED,
-        result='`{"task": {...}, "changed": bool}`, or `{"tasks": [...], "changed": bool}` for '
-        "several; if that would exceed 512 KiB, each task has only `id` and `state`",
-        view=_pushed,
-        forms=(ONE_TASK, Form((_TASKS,), PushTasks)),
-        rule=_payload_or_tasks,
-    )
-    def queue_push(self, request: AdminRequest) -> Command:
-        """Add one task, or several."""
-        params = request.params
-        return params if type(params) is PushTasks else PushTasks((params,))
+    # A push has two forms, and a claim needs its delivery, so both take the whole `AdminRequest`.
 
-    @command_action(
-        Parameter("worker", NAME, "The name of the worker."),
-        Parameter("queue", QUEUE_OR_ANY, "The queue to claim from. Empty means any.", default=""),
-        Parameter(
-            "host",
-            TEXT,
-            "Claim only tasks for this host. Empty means tasks for any host.",
-            default="",
-        ),
-        Parameter(
-            "or_no_host",
-            BOOLEAN,
-            "With `host`, also claim tasks that have no host. Without `host`, claim only those.",
-            default=False,
-        ),
-        Parameter(
-            "order",
-            one_of("fair", "oldest"),
-            "How a claim without `queue` chooses among the tasks of the highest priority: `fair` "
-            "rotates through the queues, and `oldest` takes the oldest task (feature level 3).",
-            default="fair",
-        ),
-        _LEASE,
-        Parameter(
-            "wait",
-            duration(MAX_CLAIM_WAIT_MS),
-            "How long to wait for a task. If this node stops leading, the wait ends with "
-            "`not_leader` or `no_leader`. With `forward` it continues on the next leader.",
-            default=0,
-            key="wait_ms",
-        ),
-        Parameter(
-            "limit",
-            whole_number(1, limits.MAX_CLAIM_TASKS),
-            "The most tasks to claim.",
-            default=None,
-        ),
-        _DELIVERY,
-        result='`{"task": {...} or null}`, or `{"tasks": [...]}` with `limit`',
-        view=_claimed,
-    )
-    def queue_claim(self, request: AdminRequest) -> Command:
-        """Lease the next ready task to a worker."""
-        return self._claim_command(request)
+    def _push_command(self, request: AdminRequest) -> Command:
+        push: api.QueuePush | api.QueuePushMany = request.params
+        if isinstance(push, api.QueuePushMany):
+            return PushTasks(tuple(map(_new_task, push.tasks)))
+        return PushTasks((_new_task(push),))
 
     def _claim_command(self, request: AdminRequest) -> ClaimTasks:
-        params = request.params
+        params: api.QueueClaim = request.params
         # Within one queue both orders are the same, and the plain claim needs no new feature level.
         oldest = params.order == "oldest" and not params.queue
         kind: Callable[..., ClaimTasks] = ClaimOldestTasks if oldest else ClaimTasks
@@ -314,12 +128,15 @@ class QueueActions:
             worker=params.worker,
             queue=params.queue,
             host=params.host,
-            lease_ms=params.lease_ms,
+            lease_ms=params.lease.ms,
             limit=params.limit or 1,
             or_no_host=params.or_no_host,
             rotation=0 if params.queue else next(self._rotations(params.host, params.or_no_host)),
             **delivery,
         )
+
+    push = Action(api.QueuePush, command=_push_command, view=_pushed)
+    claim = Action(api.QueueClaim, command=_claim_command, view=_claimed)
 
     def delivery_of(self, request: AdminRequest) -> dict[str, str]:
         """Return the field that names a claim's delivery, if it has one and all voters know it."""
@@ -327,14 +144,14 @@ class QueueActions:
         is_known = name and self._node.replica.feature_level >= ClaimTasksV4.level
         return {"delivery": name} if is_known else {}
 
-    async def claim_and_wait(self, request: AdminRequest) -> dict[str, Any]:
+    async def claim_and_wait(self, request: AdminRequest) -> JsonObject:
         """Perform a claim that has `wait`, which may take several commands.
 
         With `forward` the claim follows the leader. It keeps one request id throughout, so that it
         still gets a task that was leased to it in an answer that was lost. Without `forward` it
         ends when this node stops leading.
         """
-        deadline = trio.current_time() + request.params.wait_ms / 1000
+        deadline = trio.current_time() + request.wait_ms / 1000
         if not (request.request_id and (request.delivery or request.params.delivery)):
             request = with_delivery(request)  # An embedding program asks without the admin server.
         while True:
@@ -357,7 +174,7 @@ class QueueActions:
                         raise
                 await trio.sleep(min(NEXT_LEADER_SECONDS, remaining))
 
-    async def _claim_here(self, request: AdminRequest, deadline: float) -> dict[str, Any]:
+    async def _claim_here(self, request: AdminRequest, deadline: float) -> api.Claimed:
         while True:
             remaining = max(deadline - trio.current_time(), 0.0)
             claim = replace(self._claim_command(request), wait=remaining > 0)
@@ -378,21 +195,12 @@ class QueueActions:
                 self._requeue(claim)
             raise
 
-    @command_action(
-        Parameter("claim", NAME, "The request id of the claim."),
-        _DELIVERY,
-        result='`{"tasks"}`, the released tasks',
-        view=_released,
-    )
-    def queue_release(self, request: AdminRequest) -> Command:
-        """Undo a claim whose answer was never received. Its tasks are ready at once, and the
-        attempt does not count. A claim that has been repeated is left as it is. Do not use the
-        claim's request id again, since a late release would undo that claim too."""
-        params = request.params
-        if params.delivery:
-            return ReleaseDelivery(params.claim, params.delivery)
+    @proposes(api.QueueRelease, _released)
+    def release(self, request: api.QueueRelease) -> Command:
+        if request.delivery:
+            return ReleaseDelivery(request.claim, request.delivery)
         self._refuse_release_by_old_daemon()
-        return ReleaseClaim(params.claim)
+        return ReleaseClaim(request.claim)
 
     def _refuse_release_by_old_daemon(self) -> None:
         """Below feature level 4, a daemon releases by request id, which may undo a retry."""
@@ -406,57 +214,63 @@ class QueueActions:
                 hint=f"upgrade {sender}",
             )
 
-    @action(Access.READ, _TASK_ID, result='`{"task"}`')
-    async def queue_get(self, request: AdminRequest) -> dict[str, Any]:
-        """Return one task."""
-        machine = await self._context.machine(request)
-        task = machine.get_task(request.params.id)
-        return read_result(request, {"task": self._context.views().task(task)})
+    @proposes(api.QueueExtend, _changed_task)
+    def extend(self, request: api.QueueExtend) -> Command:
+        return ExtendTask(request.id, request.token, request.lease.ms)
 
-    @action(
-        Access.READ,
-        _ONLY_QUEUE,
-        Parameter("state", one_of(*TaskState), "Only the tasks in this state.", default=""),
-        _ONLY_HOST,
-        *paging("tasks"),
-        result='`{"tasks", "cursor"}`',
-    )
-    async def queue_list(self, request: AdminRequest) -> dict[str, Any]:
-        """List tasks in the order of their ids."""
-        machine = await self._context.machine(request)
-        state = request.params.state
-        tasks, cursor = machine.list_tasks(
-            **vars(request.params) | {"state": TaskState(state) if state else None}
+    @proposes(api.QueueAck, _changed_task)
+    def ack(self, request: api.QueueAck) -> Command:
+        return AckTask(request.id, request.token, request.result.text)
+
+    @proposes(api.QueueFail, _changed_task)
+    def fail(self, request: api.QueueFail) -> Command:
+        pause_ms = request.retry_after.ms if request.retry_after else None
+        return FailTask(request.id, request.token, request.error, pause_ms)
+
+    @proposes(api.QueueCancel, _changed_task)
+    def cancel(self, request: api.QueueCancel) -> Command:
+        return CancelTask(request.id)
+
+    @proposes(api.QueueRetry, _changed_task)
+    def retry(self, request: api.QueueRetry) -> Command:
+        return RetryTask(request.id)
+
+    def _sweep(self, request: api.Sweep) -> Command:
+        return SweepTasks(
+            request.state, request.queue, request.host, request.cursor, request.dry_run
         )
-        return read_result(request, {"tasks": self._context.views().tasks(tasks), "cursor": cursor})
 
-    @action(
-        Access.READ,
-        Parameter("queue", TEXT, "Only this queue.", default=""),
-        Parameter(
-            "limit",
-            whole_number(1, MAX_PAGE_QUEUES),
-            "The most queues in a page, ordered by name. By default a page has as many as fit into "
-            "an answer (about 4,000). `cursor` is null on the last page.",
-            default=None,
-        ),
-        CURSOR,
-        result='`{"queues": {name: {"pending", "leased", "done", "dead", "cancelled", '
-        '"oldest_pending_at", "ready", "oldest_ready_at", "per_minute": {"pushed", "claimed", '
-        '"done", "failed"}}}, "cursor"}`',
-    )
-    async def queue_stats(self, request: AdminRequest) -> dict[str, Any]:
-        """Count each queue's tasks by state. `ready` counts the pending tasks that can be claimed
-        now. `per_minute` covers the last minute of cluster time that this node has applied."""
+    cancel_all = proposes(api.QueueCancelAll, _swept)(_sweep)
+    retry_all = proposes(api.QueueRetryAll, _swept)(_sweep)
+
+    @proposes(api.QueueRemove, lambda *_: Done())
+    def remove(self, request: api.QueueRemove) -> Command:
+        return RemoveTasks(request.ids)
+
+    @performs(api.QueueGet)
+    async def get(self, request: api.QueueGet) -> api.OneTask:
+        machine = await self._context.machine(request)
+        return api.OneTask(self._context.views().task(machine.get_task(request.id)))
+
+    @performs(api.QueueList)
+    async def page(self, request: api.QueueList) -> api.TaskPage:
+        machine = await self._context.machine(request)
+        state = TaskState(request.state) if request.state else None
+        tasks, cursor = machine.list_tasks(
+            request.queue, state, request.host, request.limit, request.cursor
+        )
+        return api.TaskPage(self._context.views().tasks(tasks), cursor)
+
+    @performs(api.QueueStats)
+    async def stats(self, request: api.QueueStats) -> api.QueuePage:
         await self._statistics.renewed()  # No other answer takes as long to build.
         machine = await self._context.machine(request)
-        params = request.params
-        limit = params.limit or MAX_PAGE_QUEUES
-        queues, cursor = self._stats_page(machine, params.queue, limit, params.cursor)
-        if cursor is not None and params.limit is None:
+        limit = request.limit or api.MAX_PAGE_QUEUES
+        queues, cursor = self._stats_page(machine, request.queue, limit, request.cursor)
+        if cursor is not None and request.limit is None:
             del queues, machine  # Many requests may wait below, and each would hold a page.
-            queues, cursor = await self._all_stats(params.cursor)
-        return read_result(request, {"queues": queues, "cursor": cursor})
+            queues, cursor = await self._all_stats(request.cursor)
+        return api.QueuePage(queues, cursor)
 
     def _stats_page(self, machine: Machine, queue: str, limit: int, cursor: str) -> _StatsPage:
         views = self._context.views()
@@ -469,13 +283,13 @@ class QueueActions:
 
     async def _all_stats(self, cursor: str) -> _StatsPage:
         """Collect as many queues as fit into one answer, and let other tasks run between pages."""
-        queues: dict[str, Any] = {}
+        queues: dict[str, api.QueueCounts] = {}
         room_bytes = MAX_STATS_BYTES
         async with self._one_long_answer:
             while True:
                 await self._statistics.renewed()
                 machine = await self._node.replica.applier.consistent_machine()
-                page, following = self._stats_page(machine, "", MAX_PAGE_QUEUES, cursor)
+                page, following = self._stats_page(machine, "", api.MAX_PAGE_QUEUES, cursor)
                 for name, stats in page.items():
                     room_bytes -= len(json_bytes({name: stats})) - 1  # A comma replaces the braces.
                     if room_bytes < 0:
@@ -486,69 +300,4 @@ class QueueActions:
                 cursor = following
 
 
-def _command(
-    name: str,
-    made: type[Command],
-    doc: str,
-    *parameters: Parameter,
-    result: str = '`{"task"}`',
-    view: View = _changed_task,
-) -> Action:
-    """Define an action that needs no handler, since its parameters are the command's fields."""
-    return Action(name, Access.CHANGE, doc, result, parameters, made=made, view=view)
-
-
-def _sweep(verb: str, *states: str) -> Action:
-    return _command(
-        f"queue_{verb}_all",
-        SweepTasks,
-        f"Apply `queue_{verb}` to all tasks in a state, {limits.MAX_SWEPT_TASKS} in each request.",
-        Parameter("state", one_of(*states), "The state of the tasks."),
-        _ONLY_QUEUE,
-        _ONLY_HOST,
-        CURSOR,
-        Parameter("dry_run", BOOLEAN, "Count the tasks, but change nothing.", default=False),
-        result='`{"matched", "affected", "cursor"}`: two counts, and null if no tasks are left',
-        view=_swept,
-    )
-
-
-ACTIONS = (
-    *actions_of(QueueActions),
-    _command("queue_extend", ExtendTask, "Extend the lease on a task.", _TASK_ID, _TOKEN, _LEASE),
-    _command(
-        "queue_ack",
-        AckTask,
-        "Mark a leased task as done.",
-        _TASK_ID,
-        _TOKEN,
-        Parameter("result", JSON, "The result of the task, at most 256 KiB.", default=b"null"),
-    ),
-    _command(
-        "queue_fail",
-        FailTask,
-        "Report that a leased task has failed. It is retried, or is dead after its last attempt.",
-        _TASK_ID,
-        _TOKEN,
-        Parameter("error", TEXT, "Why the task failed.", default=""),
-        Parameter(
-            "retry_after",
-            duration(),
-            "The delay before the next attempt. By default it grows from seconds to minutes.",
-            default=None,
-            key="retry_after_ms",
-        ),
-    ),
-    _command("queue_cancel", CancelTask, "Cancel a task.", _TASK_ID),
-    _command("queue_retry", RetryTask, "Requeue a dead or cancelled task.", _TASK_ID),
-    _sweep("cancel", "pending", "leased"),
-    _sweep("retry", "dead", "cancelled"),
-    _command(
-        "queue_remove",
-        RemoveTasks,
-        "Delete tasks. If any of them is leased, none is deleted. Unknown ids are ignored.",
-        Parameter("ids", _TASK_IDS, f"The ids of at most {limits.MAX_PUSH_TASKS} tasks."),
-        result="`{}`",
-        view=_empty,
-    ),
-)
+ACTIONS = actions_of(QueueActions)

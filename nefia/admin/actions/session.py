@@ -3,22 +3,17 @@
 from __future__ import annotations
 
 import secrets
-from typing import Any
 
 from attrs import frozen
 
-from nefia.admin.actions.action import Access, Action, action, actions_of, command_action, paging
-from nefia.admin.actions.context import Context, read_result
-from nefia.admin.parameters import LABELS, NAME, TEXT, Parameter
-from nefia.admin.protocol import AdminRequest
+from nefia.admin.actions.action import actions_of, performs, proposes
+from nefia.admin.actions.context import Context
 from nefia.admin.views import Views
+from nefia.api import sessions as api
 from nefia.state.commands import CloseSession, Command, OpenSession, TouchSession, UpdateSession
 from nefia.state.records import SessionOutcome
 
 SESSION_ID_BYTES = 8
-
-_ID = Parameter("id", NAME, "The id of the session, or a unique prefix of at least 8 characters.")
-_SESSION = '`{"session": {...}}`'
 
 
 @frozen
@@ -29,8 +24,8 @@ class SessionLifetimes:
     idle_timeout_ms: int
 
 
-def _session(views: Views, _: AdminRequest, outcome: SessionOutcome) -> dict[str, Any]:
-    return {"session": views.session(outcome.session)}
+def _session(views: Views, _: object, outcome: SessionOutcome) -> api.OneSession:
+    return api.OneSession(views.session(outcome.session))
 
 
 class SessionActions:
@@ -40,62 +35,43 @@ class SessionActions:
         self._context = context
         self.lifetimes = lifetimes
 
-    @command_action(
-        Parameter("host", NAME, "The host that the session is on."),
-        Parameter("root", TEXT, "The root directory on that host.", default=""),
-        Parameter("cwd", TEXT, "The working directory.", default=""),
-        Parameter("user", TEXT, "The user who is logged in.", default=""),
-        Parameter("shell", TEXT, "The shell or program that runs.", default=""),
-        Parameter("labels", LABELS, "Any names and values of your own.", default={}),
-        result=_SESSION,
-        view=_session,
-    )
-    def session_open(self, request: AdminRequest) -> Command:
-        """Open a session."""
+    @proposes(api.SessionOpen, _session)
+    def open(self, request: api.SessionOpen) -> Command:
         # The leader chooses the id and the lifetimes, so that all nodes apply the same command.
         return OpenSession(
             id=secrets.token_hex(SESSION_ID_BYTES),
+            host=request.host,
+            root=request.root,
+            cwd=request.cwd,
+            user=request.user,
+            shell=request.shell,
+            labels=request.labels,
             ttl_ms=self.lifetimes.ttl_ms,
             idle_timeout_ms=self.lifetimes.idle_timeout_ms,
-            **vars(request.params),
         )
 
-    @action(Access.READ, _ID, result=_SESSION)
-    async def session_get(self, request: AdminRequest) -> dict[str, Any]:
-        """Return one session."""
+    @proposes(api.SessionTouch, _session)
+    def touch(self, request: api.SessionTouch) -> Command:
+        return TouchSession(request.id)
+
+    @proposes(api.SessionUpdate, _session)
+    def update(self, request: api.SessionUpdate) -> Command:
+        return UpdateSession(request.id, request.cwd, request.labels)
+
+    @proposes(api.SessionClose, _session)
+    def close(self, request: api.SessionClose) -> Command:
+        return CloseSession(request.id)
+
+    @performs(api.SessionGet)
+    async def get(self, request: api.SessionGet) -> api.OneSession:
         machine = await self._context.machine(request)
-        session = machine.get_session(request.params.id)
-        return read_result(request, {"session": self._context.views().session(session)})
+        return api.OneSession(self._context.views().session(machine.get_session(request.id)))
 
-    @action(
-        Access.READ,
-        Parameter("host", TEXT, "List only the sessions on this host.", default=""),
-        *paging("sessions"),
-        result='`{"sessions": [...], "cursor"}`',
-    )
-    async def session_list(self, request: AdminRequest) -> dict[str, Any]:
-        """List sessions in the order of their ids."""
+    @performs(api.SessionList)
+    async def page(self, request: api.SessionList) -> api.SessionPage:
         machine = await self._context.machine(request)
-        sessions, cursor = machine.list_sessions(**vars(request.params))
-        views = self._context.views()
-        return read_result(request, {"sessions": views.sessions(sessions), "cursor": cursor})
+        sessions, cursor = machine.list_sessions(request.host, request.limit, request.cursor)
+        return api.SessionPage([*map(self._context.views().session, sessions)], cursor)
 
 
-def _command(name: str, made: type[Command], doc: str, *parameters: Parameter) -> Action:
-    """Define an action that needs no handler, since its parameters are the command's fields."""
-    return Action(name, Access.CHANGE, doc, _SESSION, parameters, made=made, view=_session)
-
-
-ACTIONS = (
-    *actions_of(SessionActions),
-    _command("session_touch", TouchSession, "Reset the idle timeout of a session.", _ID),
-    _command(
-        "session_update",
-        UpdateSession,
-        "Change a session, and reset its idle timeout.",
-        _ID,
-        Parameter("cwd", TEXT, "The new working directory.", default=None),
-        Parameter("labels", LABELS, "The new labels, which replace all old ones.", default=None),
-    ),
-    _command("session_close", CloseSession, "Close a session.", _ID),
-)
+ACTIONS = actions_of(SessionActions)

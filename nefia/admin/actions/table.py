@@ -1,7 +1,4 @@
-"""The table of all admin actions.
-
-The parser checks requests against it, and `tools/admin_api.py` writes docs/admin-api.md from it.
-"""
+"""The table of all admin actions with their handlers."""
 
 from __future__ import annotations
 
@@ -23,9 +20,4 @@ ACTIONS: dict[str, Action] = {
     for action in subject.ACTIONS
 }
 
-PEER_ACTIONS = frozenset(
-    {"members", "settings", "certificate_report", "renew_certificate"}
-    | {name for name, action in ACTIONS.items() if action.may_be_forwarded}
-)
-"""The actions that a member performs for another: those that clients may forward, the two by
-which followers learn the leader's view, and the two that keep certificates valid."""
+PEER_ACTIONS = frozenset(name for name in ACTIONS if ACTIONS[name].declared.members_may_ask)

@@ -1,0 +1,289 @@
+"""The actions on a node and its cluster: status, members, leadership, services and snapshots."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, Literal, TypeAlias, get_args
+
+from msgspec import UNSET, Meta, Struct, UnsetType
+
+from nefia.api.action import Change, Done, Local, MemberChange, Read
+from nefia.api.values import DEFAULT_PAGE_RECORDS, Name, Reason
+
+MAX_EVENTS = 1_000
+"""The length of the history. A new event displaces the oldest."""
+MAX_SECOND = 2**33
+"""The latest time that `first_second` accepts, in the year 2242."""
+MAX_SEALED_KEY_CHARACTERS = 1024
+
+Topic: TypeAlias = Literal["role", "leader", "membership", "service", "queue", "session"]
+TOPICS: tuple[Topic, ...] = get_args(Topic)
+
+MemberId: TypeAlias = Annotated[Name, Meta(description="The id of the member.")]
+NewNodeId: TypeAlias = Annotated[Name, Meta(description="The id of the new node.")]
+ServiceName: TypeAlias = Annotated[Name, Meta(description="The name of the service.")]
+DryRun: TypeAlias = Annotated[
+    bool, Meta(description="Change nothing, but return the voters and quorum before and after.")
+]
+
+
+# This node's view.
+
+
+class GetStatus(Local[Any]):
+    """Return this node's view of itself and its cluster, as `nefia cluster status -o json` does."""
+
+    action = "status"
+    reads_only = True
+
+
+class GetMembers(Local[Any]):
+    """List the members as the leader sees them, or as this node does if no leader answers."""
+
+    action = "members"
+    reads_only = members_may_ask = needs_cluster = True
+
+
+class Settings(Struct):
+    settings: dict[str, str]
+    """A digest for each key."""
+
+
+class GetSettings(Local[Settings]):
+    """Return digests of the settings that must match on all nodes: `raft:`, the services and their
+    files. Followers use it to detect configuration drift."""
+
+    action = "settings"
+    reads_only = members_may_ask = True
+
+
+class Watch(Local[Done]):
+    """Stream the events of this node: changes of its role, the leader, the members and the
+    services, and each change of a task or session that it applies. Followers report them too."""
+
+    action = "watch"
+    reads_only = True
+    events: Annotated[tuple[Topic, ...], Meta(min_length=1)] = TOPICS
+    """The kinds of events to report."""
+
+
+class GetHistory(Read[Any]):
+    """List the cluster's elections, switchovers, membership changes and failures."""
+
+    action = "history"
+    limit: Annotated[int, Meta(ge=1, le=MAX_EVENTS)] = DEFAULT_PAGE_RECORDS
+    """How many of the newest events to return."""
+
+
+# Members.
+
+
+class Founded(Struct):
+    cluster_id: str
+
+
+class Init(Local[Founded]):
+    """Create a cluster with this node as its only member. Refused if a peer has a cluster."""
+
+    action = "init"
+    needs_cluster = True
+    force: bool = False
+    """Create it even if a peer has a cluster. On a node whose cluster yields to a peer's cluster,
+    keep this node's cluster instead."""
+
+
+class Invite(Local[Any]):
+    """Create a token with which a new machine can join within an hour, by `nefia cluster join
+    ADDRESS --token TOKEN`. It needs TLS, and the CA key on this member."""
+
+    action = "invite"
+    id: NewNodeId
+    witness: bool = False
+    """Invite a witness, which gets no services, none of their files and no operator key."""
+    sealed_key: Annotated[Name, Meta(max_length=MAX_SEALED_KEY_CHARACTERS)] = ""
+    """Set by `nefia cluster invite`: the operator key for the new node, encrypted with a secret
+    that the command appends to the token."""
+
+
+class AddPeer(MemberChange[Any]):
+    """Add a node as a learner. It becomes a voter once it has caught up."""
+
+    action = "add_peer"
+    id: NewNodeId
+    addr: Name
+    """The `host:port` at which the other nodes reach it."""
+    wait: bool = True
+    """Wait until the node is a voter."""
+    preflight: bool = True
+    """First connect to the node and check it can join."""
+    invitation: str = ""
+    """Set by the member that invited the node: its proof, signed with the CA key."""
+    first_second: Annotated[int, Meta(ge=0, le=MAX_SECOND)] = 0
+    """When the invited node's certificate became valid, in seconds since 1970. Earlier
+    certificates for the same id are revoked."""
+    dry_run: DryRun = False
+    reason: Reason = ""
+
+    @property
+    def overrides_checks(self) -> bool:
+        return bool(self.first_second or not self.preflight)
+
+
+class RemovePeer(MemberChange[Any]):
+    """Remove a member."""
+
+    action = "remove_peer"
+    id: MemberId
+    force: bool = False
+    """Remove it even if the cluster could then survive no further failure, or no node could run
+    the services."""
+    revoke: bool = False
+    """For a lost or stolen machine: also revoke every key that only this member has used, and
+    every certificate for its id that became valid before now."""
+    dry_run: DryRun = False
+    reason: Reason = ""
+
+    @property
+    def overrides_checks(self) -> bool:
+        return self.force or self.revoke
+
+
+# Leadership.
+
+
+class TransferLeader(Change[Any]):
+    """Switch over to another leader. If `to` is the leader, nothing changes and `phases` is
+    empty."""
+
+    action = "transfer_leader"
+    is_slow = needs_cluster = True
+    to: Name | None = None
+    """The next leader. By default it is the best eligible voter that has caught up."""
+    reason: Reason = ""
+
+
+class Drain(Change[Any]):
+    """Keep the services off a member until `resume`, across failovers and restarts. A drained
+    member leads only while no other node can."""
+
+    action = "drain"
+    is_slow = needs_cluster = True
+    id: MemberId
+    force: bool = False
+    """Drain it even if no other member can run the services, which then stop."""
+    reason: Reason = ""
+
+
+class Resume(Change[Any]):
+    """Let a drained member run the services again."""
+
+    action = "resume"
+    needs_cluster = True
+    id: MemberId
+    reason: Reason = ""
+
+
+# Services.
+
+
+class ServiceList(Read[Any]):
+    """List the leader's services. A follower lists its own instead if `consistency` is `local`, or
+    if the request has neither `forward` nor `consistency`."""
+
+    action = "service_list"
+
+
+class ServiceStop(Change[Any]):
+    """Stop a service. It stays stopped, also after a failover, until `service_start`."""
+
+    action = "service_stop"
+    is_slow = True
+    name: ServiceName
+    reason: Reason = ""
+
+
+class ServiceStart(Change[Any]):
+    """Start a service that `service_stop` has stopped."""
+
+    action = "service_start"
+    is_slow = True
+    name: ServiceName
+    reason: Reason = ""
+
+
+class ServiceRestart(Change[Done]):
+    """Restart a service on the leader. The answer does not wait for the restart."""
+
+    action = "service_restart"
+    name: ServiceName
+
+
+class Reloaded(Struct):
+    not_reloaded: str | UnsetType = UNSET
+    """The reason, if the service has nothing to reload."""
+
+
+class ServiceReload(Change[Reloaded]):
+    """Make a service on the leader reload its files without stopping."""
+
+    action = "service_reload"
+    name: ServiceName
+
+
+# The replicated state as a whole.
+
+
+class SnapshotTaken(Struct):
+    index: int
+    """The last log entry that the snapshot covers."""
+    term: int
+    """The term of that entry."""
+    bytes: int
+
+
+class TakeSnapshot(Local[SnapshotTaken]):
+    """Take a snapshot of this node's state, and compact its log."""
+
+    action = "snapshot"
+
+
+class Restored(Struct):
+    changed: bool
+    """True after the last step."""
+
+
+class SnapshotRestore(Change[Restored]):
+    """Apply one of the steps that `nefia snapshot restore` sends. The last step replaces the
+    state."""
+
+    action = "snapshot_restore"
+    step: str
+    """An encoded command, in base64."""
+
+
+class Applied(Struct):
+    result: str
+    """What the state machine has returned, in base64."""
+
+
+class Apply(Change[Applied]):
+    """Apply a command to the state machine of the program that embeds this node. A plain daemon
+    has none, and answers `other_machine`."""
+
+    action = "apply"
+    machine: Name
+    """The name of the state machine."""
+    command: str
+    """Up to 512 KiB of any bytes, in base64."""
+
+
+class Committed(Struct):
+    version: int
+
+
+class PutStatement(Change[Committed]):
+    """Commit what `nefia config push` or `nefia cert rotate-ca` has signed with the operator key.
+    Its version must be higher than the cluster's."""
+
+    action = "put_statement"
+    statement: str
+    """The encoded statement, in base64."""

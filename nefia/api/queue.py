@@ -1,0 +1,385 @@
+"""The actions on the task queue.
+
+Limits on the state, such as the length of a host name, are checked by `nefia.state`.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, fields
+from typing import TYPE_CHECKING, Annotated, Any, Literal, Self, TypeAlias
+
+from msgspec import UNSET, Meta, Struct, UnsetType
+
+from nefia.api.action import Change, Done, Params, Read, ReadResult
+from nefia.api.values import (
+    DEFAULT_PAGE_RECORDS,
+    Cursor,
+    Duration,
+    Integer,
+    Json,
+    Name,
+    NextCursor,
+    PageLimit,
+)
+from nefia.base.errors import InvalidArgument
+
+DEFAULT_QUEUE = "default"
+OWN_QUEUE_PREFIX = "_"
+"""Marks nefia's internal queues. A request sees such a queue only if it names it."""
+DEFAULT_MAX_ATTEMPTS = 3
+DEFAULT_LEASE = Duration("30s")
+AT_ONCE = Duration("0s")
+MAX_CLAIM_WAIT_MS = 3_600_000
+MAX_CLAIM_TASKS = 1_000
+MAX_DELIVERY_BYTES = 32
+MAX_PAGE_QUEUES = 250
+"""The queues in one page of statistics, which takes a few milliseconds to compute."""
+
+State: TypeAlias = Literal["pending", "leased", "done", "dead", "cancelled"]
+if TYPE_CHECKING:
+    AnsweredState: TypeAlias = State
+else:
+    AnsweredState = str  # A newer daemon may know more states.
+
+TaskId: TypeAlias = Annotated[Name, Meta(description="The id of the task.")]
+Token: TypeAlias = Annotated[Integer, Meta(description="The task's `token`, from the claim.")]
+Lease: TypeAlias = Annotated[
+    Duration, Meta(description="How long from now the task belongs to the worker.")
+]
+Delivery: TypeAlias = Annotated[
+    Name,
+    Meta(
+        max_length=MAX_DELIVERY_BYTES,
+        description="For use between nodes (feature level 4): it tells a claim from its retries.",
+    ),
+]
+OnlyQueue: TypeAlias = Annotated[str, Meta(description="Only the tasks in this queue.")]
+OnlyHost: TypeAlias = Annotated[str, Meta(description="Only the tasks for this host.")]
+
+
+# Results.
+
+
+@dataclass(frozen=True, kw_only=True)
+class Task:
+    """A task, with the parameters of its push. The fields that end in `_at` are RFC 3339 in UTC."""
+
+    id: str
+    queue: str
+    host: str
+    payload: Any
+    priority: int
+    run_at: str
+    """When it is or was ready to be claimed."""
+    attempt: int
+    """How often it has been claimed."""
+    max_attempts: int
+    key: str
+    state: AnsweredState
+    """`pending`, `leased`, `done`, `dead` or `cancelled`."""
+    worker: str
+    """The worker of the newest claim."""
+    token: int
+    """The fencing token of the newest claim. Tokens grow with every claim in the cluster."""
+    lease_expires_at: str | None
+    result: Any
+    """What the worker gave to `queue_ack`."""
+    error: str
+    """Why the last attempt failed."""
+    created_at: str
+    updated_at: str
+    finished_at: str | None
+
+    @classmethod
+    def from_json(cls, task: dict[str, Any]) -> Self:
+        """Build a task from an answer of the admin API. Fields of newer daemons are ignored."""
+        return cls(**{field.name: task[field.name] for field in fields(cls)})
+
+
+class OneTask(ReadResult, gc=False):
+    task: Task
+
+
+class Pushed(Struct, gc=False):
+    task: Task
+    changed: bool
+    """False if the queue had a task with this `key` already."""
+
+
+class PushedTask(Struct, gc=False):
+    """One task of a push."""
+
+    id: str
+    state: AnsweredState
+
+
+class PushedMany(Struct, gc=False):
+    tasks: list[PushedTask]
+    """They have all fields of a task, unless that would exceed 512 KiB."""
+    changed: bool
+    """False if all tasks existed already."""
+
+
+class Claimed(Struct, gc=False):
+    task: Task | UnsetType | None = UNSET
+    """Without `limit`: the task, or null if none was ready."""
+    tasks: list[Task] | UnsetType = UNSET
+    """With `limit`."""
+
+
+class Released(Struct):
+    tasks: list[Task]
+
+
+class TaskPage(ReadResult):
+    tasks: list[Task]
+    cursor: NextCursor
+
+
+class Rates(Struct):
+    """Tasks in the last minute of cluster time that this node has applied."""
+
+    pushed: float
+    claimed: float
+    done: float
+    failed: float
+
+
+class QueueCounts(Struct):
+    """The number of a queue's tasks in each state."""
+
+    pending: int
+    leased: int
+    done: int
+    dead: int
+    cancelled: int
+    oldest_pending_at: str | None
+    ready: int
+    """The pending tasks that can be claimed now."""
+    oldest_ready_at: str | None
+    per_minute: Rates
+
+
+class QueuePage(ReadResult):
+    queues: dict[str, QueueCounts]
+    """By name."""
+    cursor: NextCursor
+
+
+class Swept(Struct):
+    matched: int
+    affected: int
+    """The matching tasks that were changed."""
+    cursor: NextCursor
+
+
+# Requests.
+
+
+def _refuse_own_queue() -> InvalidArgument:
+    """A pushed task would pass for an internal one, and a claimed one would never be performed."""
+    return InvalidArgument(
+        f'"queue" must not begin with "{OWN_QUEUE_PREFIX}": such queues are nefia\'s own',
+        hint="push to, and claim from, a queue of another name",
+    )
+
+
+class TaskParams(Params):
+    """A task to push."""
+
+    payload: Json
+    """The data for the worker, at most 256 KiB."""
+    queue: Name = DEFAULT_QUEUE
+    """The queue to add the task to."""
+    host: str = ""
+    """The host that the task is for. Claims can filter by it."""
+    priority: Integer = 0
+    """Tasks are claimed by highest priority, then by age."""
+    delay: Duration = AT_ONCE
+    """How long until the task is ready."""
+    key: str = ""
+    """Deduplicates: until 24 h after the task has finished, another push with this key changes
+    nothing and returns the task."""
+    max_attempts: Integer = DEFAULT_MAX_ATTEMPTS
+    """How often the task is tried before it is dead."""
+
+    def check(self) -> Self:
+        if self.queue[0] == OWN_QUEUE_PREFIX:
+            raise _refuse_own_queue()
+        return self
+
+
+class QueuePush(TaskParams, Change[Pushed]):
+    """Add one task."""
+
+    action = "queue_push"
+
+
+class QueuePushMany(Change[PushedMany]):
+    """Add several tasks instead of one."""
+
+    action = "queue_push"
+    tasks: Annotated[tuple[TaskParams, ...], Meta(min_length=1)]
+    """The tasks, in order."""
+
+    def check(self) -> Self:
+        for task in self.tasks:
+            task.check()
+        return self
+
+
+class QueueClaim(Change[Claimed]):
+    """Lease the next ready task to a worker."""
+
+    action = "queue_claim"
+    worker: Name
+    """The name of the worker."""
+    queue: str = ""
+    """The queue to claim from. Empty means any."""
+    host: str = ""
+    """Claim only tasks for this host. Empty means tasks for any host."""
+    or_no_host: bool = False
+    """With `host`, also claim tasks that have no host. Without `host`, claim only those."""
+    order: Literal["fair", "oldest"] = "fair"
+    """How a claim without `queue` chooses among the tasks of the highest priority: `fair` rotates
+    through the queues, and `oldest` takes the oldest task (feature level 3)."""
+    lease: Lease = DEFAULT_LEASE
+    wait: Duration = AT_ONCE
+    """How long to wait for a task. If this node stops leading, the wait ends with `not_leader` or
+    `no_leader`. With `forward` it continues on the next leader."""
+    limit: Annotated[int, Meta(ge=1, le=MAX_CLAIM_TASKS)] | None = None
+    """The most tasks to claim."""
+    delivery: Delivery = ""
+
+    @property
+    def wait_ms(self) -> int:
+        return self.wait.ms
+
+    def check(self) -> Self:
+        if self.queue.startswith(OWN_QUEUE_PREFIX):
+            raise _refuse_own_queue()
+        self.wait.at_most("wait", MAX_CLAIM_WAIT_MS)
+        return self
+
+
+class QueueRelease(Change[Released]):
+    """Undo a claim whose answer was never received. Its tasks are ready at once, and the attempt
+    does not count. A claim that has been repeated is left as it is. Do not use the claim's request
+    id again, since a late release would undo that claim too."""
+
+    action = "queue_release"
+    claim: Name
+    """The request id of the claim."""
+    delivery: Delivery = ""
+
+
+class QueueExtend(Change[OneTask]):
+    """Extend the lease on a task."""
+
+    action = "queue_extend"
+    id: TaskId
+    token: Token
+    lease: Lease = DEFAULT_LEASE
+
+
+NO_RESULT = Json(b"null")
+
+
+class QueueAck(Change[OneTask]):
+    """Mark a leased task as done."""
+
+    action = "queue_ack"
+    id: TaskId
+    token: Token
+    result: Json = NO_RESULT
+    """The result of the task, at most 256 KiB."""
+
+
+class QueueFail(Change[OneTask]):
+    """Report that a leased task has failed. It is retried, or is dead after its last attempt."""
+
+    action = "queue_fail"
+    id: TaskId
+    token: Token
+    error: str = ""
+    """Why the task failed."""
+    retry_after: Duration | None = None
+    """The delay before the next attempt. By default it grows from seconds to minutes."""
+
+
+class QueueCancel(Change[OneTask]):
+    """Cancel a task."""
+
+    action = "queue_cancel"
+    id: TaskId
+
+
+class QueueRetry(Change[OneTask]):
+    """Requeue a dead or cancelled task."""
+
+    action = "queue_retry"
+    id: TaskId
+
+
+class Sweep(Change[Swept]):
+    state: str
+    queue: OnlyQueue = ""
+    host: OnlyHost = ""
+    cursor: Cursor = ""
+    dry_run: bool = False
+    """Count the tasks, but change nothing."""
+
+
+class QueueCancelAll(Sweep):
+    """Apply `queue_cancel` to all tasks in a state, 1000 in each request."""
+
+    action = "queue_cancel_all"
+    state: Literal["pending", "leased"]
+    """The state of the tasks."""
+
+
+class QueueRetryAll(Sweep):
+    """Apply `queue_retry` to all tasks in a state, 1000 in each request."""
+
+    action = "queue_retry_all"
+    state: Literal["dead", "cancelled"]
+    """The state of the tasks."""
+
+
+class QueueRemove(Change[Done]):
+    """Delete tasks. If any of them is leased, none is deleted. Unknown ids are ignored."""
+
+    action = "queue_remove"
+    ids: tuple[str, ...]
+    """The ids of at most 1000 tasks."""
+
+
+class QueueGet(Read[OneTask]):
+    """Return one task."""
+
+    action = "queue_get"
+    id: TaskId
+
+
+class QueueList(Read[TaskPage]):
+    """List tasks in the order of their ids."""
+
+    action = "queue_list"
+    queue: OnlyQueue = ""
+    state: Literal[State, ""] = ""
+    """Only the tasks in this state."""
+    host: OnlyHost = ""
+    limit: PageLimit = DEFAULT_PAGE_RECORDS
+    cursor: Cursor = ""
+
+
+class QueueStats(Read[QueuePage]):
+    """Count each queue's tasks by state."""
+
+    action = "queue_stats"
+    queue: str = ""
+    """Only this queue."""
+    limit: Annotated[int, Meta(ge=1, le=MAX_PAGE_QUEUES)] | None = None
+    """The most queues in a page, ordered by name. By default a page has as many as fit into an
+    answer (about 4,000)."""
+    cursor: Cursor = ""

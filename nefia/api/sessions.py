@@ -1,0 +1,100 @@
+"""The actions on SSH sessions."""
+
+from __future__ import annotations
+
+from typing import Annotated, TypeAlias
+
+from msgspec import Meta, Struct, field
+
+from nefia.api.action import Change, Read, ReadResult
+from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, Name, NextCursor, PageLimit
+
+SessionId: TypeAlias = Annotated[
+    Name, Meta(description="The id of the session, or a unique prefix of at least 8 characters.")
+]
+
+
+class Session(Struct):
+    """An open session, with the parameters of `session_open`."""
+
+    id: str
+    host: str
+    root: str
+    cwd: str
+    user: str
+    shell: str
+    labels: dict[str, str]
+    created_at: str
+    last_used_at: str
+    """When it was last opened, touched or updated."""
+    expires_at: str
+    """When it ends, unless it is used before."""
+
+
+class OneSession(ReadResult):
+    session: Session
+
+
+class SessionPage(ReadResult):
+    sessions: list[Session]
+    cursor: NextCursor
+
+
+class SessionOpen(Change[OneSession]):
+    """Open a session."""
+
+    action = "session_open"
+    host: Name
+    """The host that the session is on."""
+    root: str = ""
+    """The root directory on that host."""
+    cwd: str = ""
+    """The working directory."""
+    user: str = ""
+    """The user who is logged in."""
+    shell: str = ""
+    """The shell or program that runs."""
+    labels: dict[str, str] = field(default_factory=dict)
+    """Any names and values of your own."""
+
+
+class SessionTouch(Change[OneSession]):
+    """Reset the idle timeout of a session."""
+
+    action = "session_touch"
+    id: SessionId
+
+
+class SessionUpdate(Change[OneSession]):
+    """Change a session, and reset its idle timeout."""
+
+    action = "session_update"
+    id: SessionId
+    cwd: str | None = None
+    """The new working directory."""
+    labels: dict[str, str] | None = None
+    """The new labels, which replace all old ones."""
+
+
+class SessionClose(Change[OneSession]):
+    """Close a session."""
+
+    action = "session_close"
+    id: SessionId
+
+
+class SessionGet(Read[OneSession]):
+    """Return one session."""
+
+    action = "session_get"
+    id: SessionId
+
+
+class SessionList(Read[SessionPage]):
+    """List sessions in the order of their ids."""
+
+    action = "session_list"
+    host: str = ""
+    """Only the sessions on this host."""
+    limit: PageLimit = DEFAULT_PAGE_RECORDS
+    cursor: Cursor = ""

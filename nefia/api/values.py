@@ -1,0 +1,79 @@
+"""The types that the parameters of many actions share, with their limits."""
+
+from __future__ import annotations
+
+import json
+from math import ceil
+from typing import Annotated, Any, Self, TypeAlias
+
+from msgspec import Meta
+
+from nefia.base.errors import InvalidArgument
+from nefia.base.text import format_duration, parse_duration
+
+MAX_REQUEST_ID_CHARACTERS = 128
+MAX_REASON_CHARACTERS = 200
+MAX_PAGE_RECORDS = 1_000
+DEFAULT_PAGE_RECORDS = 100
+
+Name: TypeAlias = Annotated[str, Meta(min_length=1)]
+Integer: TypeAlias = Annotated[int, Meta(ge=-(2**63), le=2**63 - 1)]
+"""An integer that MessagePack can hold."""
+Reason: TypeAlias = Annotated[
+    Name,
+    Meta(max_length=MAX_REASON_CHARACTERS, description="A note for the history and the log."),
+]
+Cursor: TypeAlias = Annotated[
+    str, Meta(description="The `cursor` of the previous answer, to continue.")
+]
+NextCursor: TypeAlias = Annotated[
+    str | None, Meta(description="Pass it to get the next page. Null on the last page.")
+]
+PageLimit: TypeAlias = Annotated[
+    int,
+    Meta(ge=1, le=MAX_PAGE_RECORDS, description="The most records. A page also ends at 512 KiB."),
+]
+
+
+class Duration:
+    """A duration, which is sent as text such as "1m30s". Raises ValueError for other text."""
+
+    __slots__ = ("ms", "text")
+
+    def __init__(self, text: str) -> None:
+        self.text = text
+        self.ms = ceil(round(parse_duration(text) * 1000, 3))
+        """Rounded up, so that no wait becomes zero."""
+
+    def __repr__(self) -> str:
+        return f"Duration({self.text!r})"
+
+    def at_most(self, name: str, most_ms: int) -> None:
+        """Raise InvalidArgument if this value of the parameter `name` is longer than `most_ms`."""
+        if self.ms > most_ms:
+            most = format_duration(most_ms / 1000)
+            raise InvalidArgument(f'"{name}" must be at most {most}, not "{self.text}"')
+
+
+class Json:
+    """Any JSON value. It is kept encoded, since decoded JSON can take twenty times the memory."""
+
+    __slots__ = ("text",)
+
+    def __init__(self, text: bytes) -> None:
+        self.text = text
+
+    def __repr__(self) -> str:
+        return f"Json({self.text!r})"
+
+    @classmethod
+    def of(cls, value: object) -> Self:
+        """Encode `value`, or raise InvalidArgument."""
+        try:
+            return cls(json.dumps(value, allow_nan=False).encode())
+        except (TypeError, ValueError, RecursionError) as error:
+            raise InvalidArgument(f"the value is not JSON: {error}") from None
+
+
+def to_plain(value: Duration | Json) -> Any:
+    return value.text if isinstance(value, Duration) else json.loads(value.text)
