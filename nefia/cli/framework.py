@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import os
 import sys
+import time
+from collections.abc import Callable
 from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
 import click
 
@@ -18,7 +20,12 @@ from nefia.base.errors import (
     InvalidArgument,
     NefiaError,
     NoDaemon,
+    NoLeader,
+    NoQuorum,
     NotInitialized,
+    NotLeader,
+    OutcomeUnknown,
+    ShuttingDown,
     lack_of_resources,
 )
 from nefia.cli import output
@@ -28,6 +35,11 @@ if TYPE_CHECKING:
 
 
 REQUEST_ID_BYTES = 16
+LEADER_WAIT_SECONDS = 30.0
+RETRY_SECONDS = 0.2
+BETWEEN_LEADERS = (NoLeader, NotLeader, NoQuorum, ShuttingDown)
+
+T = TypeVar("T")
 
 
 class Json:
@@ -39,6 +51,31 @@ class Json:
 
 def new_request_id() -> str:
     return os.urandom(REQUEST_ID_BYTES).hex()
+
+
+def with_retries(
+    attempt: Callable[[], T],
+    seconds: float | None = None,
+    *,
+    transient: tuple[type[NefiaError], ...] = (*BETWEEN_LEADERS, OutcomeUnknown),
+    decisive: tuple[type[NefiaError], ...] = (),
+) -> T:
+    """Repeat `attempt` through a failover.
+
+    An unknown outcome stays unknown until an attempt succeeds, or raises one of `decisive`.
+    """
+    deadline = time.monotonic() + (LEADER_WAIT_SECONDS if seconds is None else seconds)
+    is_unknown = False
+    while True:
+        try:
+            return attempt()
+        except NefiaError as error:
+            is_unknown |= error.changed == "unknown"
+            if not isinstance(error, transient) or time.monotonic() > deadline:
+                if is_unknown and not isinstance(error, decisive):
+                    raise OutcomeUnknown(error.message, hint="run it again") from None
+                raise
+        time.sleep(RETRY_SECONDS)
 
 
 class Setup:

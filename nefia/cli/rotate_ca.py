@@ -12,6 +12,7 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -24,9 +25,7 @@ from nefia.base.errors import (
     InvalidArgument,
     NefiaError,
     NoLeader,
-    NoQuorum,
     NotFound,
-    NotLeader,
     NotMember,
     OutcomeUnknown,
     Permission,
@@ -34,7 +33,7 @@ from nefia.base.errors import (
     WouldLoseQuorum,
 )
 from nefia.base.text import printable
-from nefia.cli.framework import Setup
+from nefia.cli.framework import Setup, with_retries
 from nefia.cli.output import line, note, show_table
 from nefia.config import require_config
 from nefia.config.schema.top_level import tls_files
@@ -48,7 +47,6 @@ from nefia.tls.keystore import CA_KEY, MODES, TlsFiles, write_file
 from nefia.tls.openssl import x509
 from nefia.tls.own_ca import key_of
 
-SUBMIT_SECONDS = 30.0
 WAIT_SECONDS = 60.0
 POLL_SECONDS = 0.5
 
@@ -226,24 +224,17 @@ def _make_plan(
 
 def _submit(setup: Setup, statement: str, pending_key: Path) -> None:
     """Commit the plan, also across a failover. Repeating it is safe."""
-    deadline, may_be_committed = time.monotonic() + SUBMIT_SECONDS, False
-    while True:
-        try:
-            setup.change("put_statement", timeout=None, request_id=None, statement=statement)
-        except NefiaError as error:
-            may_be_committed = may_be_committed or error.changed is not False
-            is_transient = isinstance(error, NoLeader | NotLeader | NoQuorum | OutcomeUnknown)
-            if is_transient and time.monotonic() < deadline:
-                time.sleep(POLL_SECONDS)
-                continue
-            if not may_be_committed:
-                pending_key.unlink()
-                raise
-            raise OutcomeUnknown(
-                f"the rotation may or may not have begun: {error.message}",
-                hint="if it has, it finishes by itself. Running the command again is safe",
-            ) from error
-        return
+    send = partial(setup.change, "put_statement", timeout=None, request_id=None)
+    try:
+        with_retries(partial(send, statement=statement))
+    except NefiaError as error:
+        if error.changed is False:
+            pending_key.unlink()
+            raise
+        raise OutcomeUnknown(
+            f"the rotation may or may not have begun: {error.message}",
+            hint="if it has, it finishes by itself. Running the command again is safe",
+        ) from error
 
 
 def _wait(setup: Setup, plan: RotationPlan) -> None:

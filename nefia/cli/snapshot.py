@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -21,7 +22,14 @@ from nefia.base.errors import (
     RecoveryRefused,
 )
 from nefia.base.text import format_duration
-from nefia.cli.framework import Group, NefiaCommand, Setup, pass_setup
+from nefia.cli.framework import (
+    LEADER_WAIT_SECONDS,
+    Group,
+    NefiaCommand,
+    Setup,
+    pass_setup,
+    with_retries,
+)
 from nefia.cli.options import forward_option, timeout_option
 from nefia.cli.output import label_of, line, note, show, show_data, show_fields, show_table
 from nefia.cli.paging import pages
@@ -34,8 +42,6 @@ SNAPSHOT_TIMEOUT_SECONDS = 600.0
 """A snapshot of a million tasks takes several seconds on a busy machine."""
 
 RESTORE_ID_BYTES = 8
-LEADER_WAIT_SECONDS = 30.0
-"""How long a restore waits for a leader or a quorum before it gives up."""
 CATCH_UP_SECONDS = 5.0
 """How long a backup waits until this node has the leader's state. An election takes less."""
 RETRY_SECONDS = 0.5
@@ -186,8 +192,10 @@ def restore(
     with opened(file) as (_, records):
         level = status.get("feature_level") or 2
         for number, step in enumerate(steps(restore_id, records, info.place.term, level)):
-            request_id = f"restore-{restore_id}-{number}"
-            _send(setup, encode_step(step), request_id, timeout)
+            send = partial(
+                setup.change, "snapshot_restore", step=encode_step(step), timeout=timeout
+            )
+            with_retries(partial(send, request_id=f"restore-{restore_id}-{number}"))
     _await_epoch(setup, status["term"], timeout)
     show(result, f"Restored {what}.")
 
@@ -248,25 +256,6 @@ def _await_epoch(setup: Setup, before: int, timeout: float | None) -> None:
         if status["term"] > before and status["leader_id"]:
             return
         time.sleep(POLL_SECONDS)
-
-
-def _send(setup: Setup, step: str, request_id: str, timeout: float | None) -> None:
-    """Send one step, and retry it across failovers. The request id makes that safe."""
-    deadline = time.monotonic() + LEADER_WAIT_SECONDS
-    while True:
-        try:
-            setup.change(
-                "snapshot_restore",
-                step=step,
-                timeout=timeout,
-                request_id=request_id,
-            )
-        except (NoLeader, NoQuorum, OutcomeUnknown):
-            if time.monotonic() > deadline:
-                raise
-            time.sleep(RETRY_SECONDS)
-        else:
-            return
 
 
 def _check_cluster(info: SnapshotInfo, status: dict[str, Any], force: bool) -> None:

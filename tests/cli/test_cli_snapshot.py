@@ -218,7 +218,7 @@ class TestRestoring:
     def test_another_leader_continues_the_restore(
         self, tmp_path: Path, directory: SnapshotDirectory, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr("nefia.cli.snapshot.RETRY_SECONDS", 0.0)
+        monkeypatch.setattr("nefia.cli.framework.RETRY_SECONDS", 0.0)
         save(tmp_path)
         cluster = Cluster()
         failures: list[NefiaError] = [NoLeader("an election"), OutcomeUnknown("who knows")]

@@ -54,8 +54,8 @@ PENDING_KEY = f".{KEY}.joining"
 MAX_TOKEN_INPUT_BYTES = 4096
 WILDCARDS = ("0.0.0.0", "::")
 HEADING = "# Written by nefia cluster join; raft: and services: are those of the cluster.\n"
-INVITED_BY = "# Invited by the CA {}.\n"
-"""With this line, `--if-needed` still recognizes its token after the CA was replaced."""
+JOINED_WITH = "# Joined with the invitation "
+"""By this line, `--if-needed` recognizes its token, even after the CA was replaced."""
 
 
 @click.command(cls=NefiaCommand)
@@ -173,22 +173,30 @@ def _show_joined(setup: Setup, config: Config, token: Token, addr: str | None) -
         hint = "to join anew, remove the node, and move its nefia.yaml, *.pem files and data away"
         return Conflict(f"this machine is set up already, but {what}", hint=hint)
 
-    cluster, fingerprint = config.cluster, token.ca_fingerprint.hex()
+    cluster, cluster_id = config.cluster, _cluster_of(config.data_dir)
     if not (cluster.enabled and cluster.tls_enabled):
         raise differs(f"{config.path} is not for a cluster with mTLS")
-    trusted = {describe(ca).fingerprint for ca in load_credentials(tls_files(cluster)).cas}
-    text = _read(Path(str(config.path))) or b""
-    if fingerprint not in trusted and INVITED_BY.format(fingerprint).encode() not in text:
-        raise differs(f"the token is from another CA than {cluster.tls_ca_file}")
+    text = decode_text(_read(Path(str(config.path))) or b"", "replace")
+    if _mark_of(token) not in text:
+        cas = load_credentials(tls_files(cluster)).cas
+        if all(describe(ca).fingerprint != token.ca_fingerprint.hex() for ca in cas):
+            raise differs(f"the token is from another CA than {cluster.tls_ca_file}")
+        if JOINED_WITH in text and not cluster_id:  # A new invitation ends the earlier one.
+            raise differs("with another invitation, and it has not been added to the cluster")
     if addr and parse_address(addr) != parse_address(cluster.advertise_addr):
         raise differs(f"its address is {cluster.advertise_addr}, not {addr}")
     with suppress(NoDaemon):
         if setup.ask("status", timeout=None)["state"] == "Removed":
             raise differs(f"{config.node_id} was removed from the cluster")
-    show(
-        {"changed": False, "node_id": config.node_id, "address": cluster.advertise_addr},
-        f"This machine has joined already, as {config.node_id}; nothing was changed.",
-    )
+    joined = {"changed": False, "node_id": config.node_id, "address": cluster.advertise_addr}
+    done = f"This machine has joined already, as {config.node_id}; nothing was changed."
+    show(joined | {"cluster_id": cluster_id or None}, done)
+
+
+def _mark_of(token: Token) -> str:
+    import hashlib
+
+    return f"{JOINED_WITH}{hashlib.sha256(token.secret).hexdigest()[:16]}.\n"
 
 
 def _is_taken(path: Path) -> bool:
@@ -292,7 +300,7 @@ def _write_files(
         **tls_paths(directory),
     }
     state = Path(state_dir).absolute() if state_dir else None
-    heading = HEADING + INVITED_BY.format(token.ca_fingerprint.hex())
+    heading = HEADING + _mark_of(token)
     text = with_cluster(answer["shared"], values, state)
     write_file(config, (heading + text).encode(), answer["shared_mode"])
     line(f"Wrote {config}, and {CERT}, {KEY} and {CA} beside it.")
@@ -339,17 +347,20 @@ def _operator_files(answer: Answer, token: Token) -> dict[str, bytes]:
 def _foreign_data(cluster_id: str, state_dir: str | None) -> list[str]:
     """Return the data directory, in a list, if it belongs to another cluster."""
     from nefia.config import resolve_state_dir
-    from nefia.storage.wal.log_files import DIRECTORY
-    from nefia.storage.wal.stable_store import read_identity
 
     is_root = os.geteuid() == 0
     data = resolve_state_dir(state_dir, None, os.environ, is_root=is_root) / "cluster"
-    found = read_identity(data / DIRECTORY)
-    return (
-        [f"{data} (it belongs to another cluster)"]
-        if (found and found.cluster_id not in ("", cluster_id))
-        else []
-    )
+    is_foreign = _cluster_of(data) not in ("", cluster_id)
+    return [f"{data} (it belongs to another cluster)"] if is_foreign else []
+
+
+def _cluster_of(data_dir: Path) -> str:
+    """Return the id of the cluster whose data the directory has, or ""."""
+    from nefia.storage.wal.log_files import DIRECTORY
+    from nefia.storage.wal.stable_store import read_identity
+
+    found = read_identity(data_dir / DIRECTORY)
+    return found.cluster_id if found else ""
 
 
 def _read(path: Path) -> bytes | None:
