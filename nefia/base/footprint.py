@@ -4,18 +4,9 @@ from __future__ import annotations
 
 import ctypes
 import gc
-import linecache
 from contextlib import suppress
 
 _libc = ctypes.CDLL(None)
-
-
-def forget_generated_source() -> None:
-    """Free the source that attrs keeps of each method. Only a process of nefia's own may do so.
-
-    A program that embeds a node may have source in the same cache that exists nowhere else.
-    """
-    linecache.clearcache()
 
 
 def free_memory() -> None:

@@ -4,42 +4,9 @@ from __future__ import annotations
 
 import os
 import signal
-import sys
-from importlib import import_module
 from pathlib import Path
-from types import ModuleType
-
-UNUSED_MODULES = frozenset({"asyncio", "bz2", "idna", "lzma"})
-"""structlog, Trio and shutil import these for features that the daemon does not normally use."""
 
 _deferred: list[int] = []
-
-
-class _DeferredModule(ModuleType):
-    """Stands in for a module until one of its attributes is used.
-
-    `importlib.util.LazyLoader` does not help here, because an `import` statement triggers it.
-    """
-
-    def __getattr__(self, name: str) -> object:
-        if name.startswith("__") and name != "__path__":
-            raise AttributeError(name)  # The import system is only inspecting it.
-        if sys.modules.get(self.__name__) is self:
-            del sys.modules[self.__name__]
-        return getattr(import_module(self.__name__), name)
-
-
-def import_libraries() -> None:
-    """Import Trio and structlog without `UNUSED_MODULES`. Later importers get the real ones."""
-    placeholders = {name: _DeferredModule(name) for name in UNUSED_MODULES - sys.modules.keys()}
-    sys.modules.update(placeholders)
-    try:
-        for name in ("trio", "nefia.daemon.logs"):
-            import_module(name)
-    finally:
-        for name, placeholder in placeholders.items():
-            if sys.modules.get(name) is placeholder:
-                del sys.modules[name]
 
 
 def defer_reloads() -> None:
