@@ -1,12 +1,112 @@
-"""The status of the leader's services."""
+"""What an operator sees of the leader's services: their status, details and warnings."""
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Collection
+from heapq import nsmallest
+from typing import TYPE_CHECKING, Any, Self
 
-from msgspec import Struct
+from msgspec import UNSET, Struct, UnsetType
+from msgspec.structs import replace
 
 from nefia.api.fields import always_sent
+from nefia.api.remarks.remark import Coded, Notice, Remark, StatusWarning
+from nefia.base.text import MAX_LISTED_KEYS
+
+
+class Fencing(Struct):
+    """One mechanism that ends a service after its lease."""
+
+    by: str
+    """Its name, such as `guard` or `nftables`."""
+    state: str
+    """`ok`, `missing`, or `too_slow` for the stop budget."""
+    within_ms: int
+    """The longest time from the lease's end until it has acted."""
+    reason: str | None
+    """Why it is not `ok`."""
+
+
+class Traffic(Struct, kw_only=True):
+    """What a hub has heard of a peer."""
+
+    name: str
+    """The peer's name."""
+    public_key: str
+    """Its public key, in base64."""
+    endpoint: str | None = None
+    """The address from which it was last heard."""
+    latest_handshake: str | None = None
+    """The time of its last handshake."""
+    received_bytes: int = 0
+    """The bytes from it since the hub started on this node."""
+    sent_bytes: int = 0
+    """The bytes to it since then."""
+
+
+class ServiceDetail(Struct, kw_only=True, omit_defaults=True, frozen=True):
+    """What a running service reports. Each kind has only its own keys."""
+
+    # The kinds share one type, so that a reader needs no list of them.
+    fencing: tuple[Fencing, ...] = ()
+    """The mechanisms that end it after the lease."""
+    remarks: tuple[Coded, ...] = ()
+    """Its warnings and notices."""
+    warning: str = ""
+    """Its warnings in one line."""
+    note: str = ""
+    """Its notices in one line."""
+    failure: str = ""
+    """Why the guard cannot keep it working."""
+    error: str = ""
+    """Why the guard cannot tell its details."""
+
+    lease_in_kernel: bool | None = None
+    """`address` and `wireguard`: whether nftables holds its lease."""
+    lifetime_s: int | None = None
+    """`address`: how long the kernel keeps a virtual IP that is not renewed."""
+
+    lacks_nat: bool = False
+    """`wireguard`: the kernel cannot protect `source` from a masquerade rule."""
+    peer_count: int | None = None
+    """`wireguard`: the peers that the hub admits."""
+    connected_count: int | None = None
+    """`wireguard`: those with a handshake in the last 3 minutes."""
+    peers: tuple[Traffic, ...] | None = None
+    """`wireguard`: the 100 with the newest handshakes."""
+
+    listen: str | UnsetType | None = UNSET
+    """`reactor`: the address at which it accepts events."""
+    connections: int | None = None
+    """`reactor`: the connected beacons."""
+    accepted: int | None = None
+    """`reactor`: the events that have led to tasks. Its counts begin with the daemon's start."""
+    repeated: int | None = None
+    """`reactor`: the events that it had already."""
+    unmatched: int | None = None
+    """`reactor`: the events that match no rule."""
+    refused: int | None = None
+    """`reactor`: the events that it has refused."""
+    performed: int | None = None
+    """`reactor`: the actions that have succeeded."""
+    failed: int | None = None
+    """`reactor`: the attempts at actions that have failed."""
+
+    def with_remarks(self, *added: Remark) -> ServiceDetail:
+        """Return a copy with more warnings and notices, which then are the node's too."""
+        remarks = (*self.remarks, *(each.coded() for each in added))
+        warning = "; ".join(each.message for each in remarks if each.level == "warning")
+        note = "; ".join(each.message for each in remarks if each.level == "notice")
+        return replace(self, remarks=remarks, warning=warning, note=note)
+
+    def get(self, key: str) -> Any:
+        return getattr(self, key)
+
+
+if TYPE_CHECKING:
+    _Detail = Any
+else:
+    _Detail = ServiceDetail | None
 
 
 class ServiceStatus(Struct, kw_only=True, omit_defaults=True):
@@ -28,5 +128,255 @@ class ServiceStatus(Struct, kw_only=True, omit_defaults=True):
     """Why it has failed, or what it waits for."""
     failures: int
     """How many times in a row it has failed."""
-    detail: dict[str, Any] | None = None
+    detail: _Detail = None
     """What its kind reports while it runs."""
+
+
+class Flows(Struct):
+    """The replication of connection tracking, as of its last check."""
+
+    interface: str | None
+    """The interface that carries it."""
+    group: str | None
+    """Its multicast group."""
+    own: int | None
+    """The connections that this node tracks."""
+    received: int | None
+    """The connections that it holds for the leader."""
+    error: str | None
+    """Why a failover may lose connections."""
+
+
+# Warnings about any kind.
+
+
+class WeakFencing(StatusWarning, tag="weak_fencing"):
+    """Nothing would end the services of a kind in time if the guard froze."""
+
+    kind: str
+    mechanisms: list[Fencing]
+
+    def __str__(self) -> str:
+        why = "; ".join(f"{each.by}: {each.reason}" for each in self.mechanisms)
+        return f"if nefia freezes here, a service of kind {self.kind} may run on two nodes ({why})"
+
+
+class FencingFailed(StatusWarning, tag="fencing_failed"):
+    """Services that should be gone may still run on this node."""
+
+    services: list[str]
+    cause: str
+
+    def __str__(self) -> str:
+        return (
+            f"fencing has failed, and {', '.join(self.services)} may still run on this node: "
+            f"{self.cause}; look for processes in state D, and reboot this node if they stay"
+        )
+
+
+# Hooks.
+
+
+class DemotionFailed(StatusWarning, tag="demotion_failed"):
+    """A hook's `on_demote` has failed after a crash."""
+
+    service: str
+    error: str
+
+    def __str__(self) -> str:
+        return (
+            f"{self.service} may still be on here, since its on_demote failed after a crash "
+            f"({self.error}). Switch it off by hand, and restart nefia to end this warning"
+        )
+
+
+class PromotionNotRecorded(StatusWarning, tag="promotion_not_recorded"):
+    """The disk does not take the record that makes `on_demote` run after a power loss."""
+
+    services: list[str]
+    directory: str
+    error: str
+
+    def __str__(self) -> str:
+        return (
+            f"the on_promote of {', '.join(self.services)} is not recorded in {self.directory}: "
+            f"{self.error}. After a power loss, on_demote may not run on this node. Free or "
+            "repair that disk; the daemon keeps trying"
+        )
+
+
+# Virtual IPs.
+
+
+class AddressConflict(StatusWarning, tag="address_conflict"):
+    """Another machine has claimed a virtual IP."""
+
+    address: str
+    mac: str
+    interface: str
+
+    def __str__(self) -> str:
+        return (
+            f"the machine with the MAC address {self.mac} on {self.interface} has claimed the "
+            f"virtual IP {self.address}; remove the address there"
+        )
+
+
+class StrayAddress(StatusWarning, tag="stray_address"):
+    """This node had virtual IPs without running their service, and nefia has removed them."""
+
+    address: str
+    interface: str
+    count: int
+
+    def __str__(self) -> str:
+        more = f" and {self.count - 1} more" if self.count > 1 else ""
+        return (
+            f"{self.interface} had the virtual IP {self.address}{more} although this node did not "
+            "run its service, so nefia removed it; find out what adds it, such as keepalived or "
+            "the network configuration"
+        )
+
+
+class StrayAddressStays(StatusWarning, tag="stray_address_stays"):
+    """nefia cannot look for stray virtual IPs on this node, or cannot remove one."""
+
+    error: str
+
+    def __str__(self) -> str:
+        return self.error
+
+
+class AddressRestored(StatusWarning, tag="address_restored"):
+    """Something else has removed a virtual IP, and nefia has put it back."""
+
+    address: str
+
+    def __str__(self) -> str:
+        return (
+            f"something else removed the virtual IP {self.address}, and nefia put it back with its "
+            "`routes`; a route that a hook has added may be gone, so restart that hook"
+        )
+
+
+class FlowsAtRisk(StatusWarning, tag="flows_at_risk"):
+    """Connection tracking is not being replicated."""
+
+    error: str
+
+    def __str__(self) -> str:
+        return f"connections may not survive a failover, since {self.error}"
+
+
+# Tunnels.
+
+
+class _TunnelWarning(StatusWarning):
+    service: str
+
+    def _says(self, clause: str) -> str:
+        return f"{self.service}: {clause}; see nefia tunnel list"
+
+
+class _TunnelList(_TunnelWarning):
+    """There may be thousands of items, so only the first are sent."""
+
+    first: list[str]
+    count: int
+
+    @classmethod
+    def of(cls, service: str, items: Collection[str]) -> list[Self]:
+        return [cls(service, nsmallest(MAX_LISTED_KEYS, items), len(items))] if items else []
+
+    def _says(self, clause: str) -> str:
+        more = f" and {self.count - len(self.first)} more" if self.count > len(self.first) else ""
+        return super()._says(", ".join(map(clause.format, self.first)) + more)
+
+
+class PeersNotSet(_TunnelWarning, tag="tunnel_peers_not_set"):
+    """`wg` or `ip` fails, so changes of the peers do not reach the hub."""
+
+    error: str
+
+    def __str__(self) -> str:
+        return self._says(f"its peers cannot be set: {self.error}")
+
+
+class PeersLeftOut(_TunnelList, tag="tunnel_peers_left_out"):
+    """The hub cannot serve some peers, or not at all of their addresses."""
+
+    def __str__(self) -> str:
+        return self._says("{}")
+
+
+class EndpointsUnresolved(_TunnelList, tag="tunnel_endpoints_unresolved"):
+    """The host names of some peers cannot be resolved."""
+
+    def __str__(self) -> str:
+        return self._says("the endpoint {} cannot be resolved")
+
+
+class RoutesMissing(_TunnelList, tag="tunnel_routes_missing"):
+    """Some networks of peers cannot be routed into the tunnel."""
+
+    def __str__(self) -> str:
+        return self._says("{} cannot be routed into the tunnel (look for another route to it)")
+
+
+class NatMissing(_TunnelWarning, tag="tunnel_lacks_nat"):
+    """The kernel cannot protect the hub's `source` from a masquerade rule."""
+
+    def __str__(self) -> str:
+        return self._says(
+            "a masquerade rule would override `source`; load the kernel module nft_nat"
+        )
+
+
+class TunnelNeedsRestart(_TunnelWarning, tag="tunnel_needs_restart"):
+    """The tunnel's file has changes that a reload cannot apply."""
+
+    def __str__(self) -> str:
+        return self._says("the changes in [Interface] need nefia service restart")
+
+
+class ForwardingOff(_TunnelWarning, tag="tunnel_forwarding_off"):
+    """The hub is meant to be a router, but the kernel does not forward."""
+
+    sysctls: list[str]
+
+    def __str__(self) -> str:
+        names = " and ".join(self.sysctls)
+        return self._says(f"peers are routed, but forwarding is off (set {names} to 1)")
+
+
+class EndpointsNotKept(_TunnelWarning, tag="tunnel_endpoints_not_kept"):
+    """The next hub will not know where some peers are."""
+
+    problem: str
+
+    def __str__(self) -> str:
+        return self._says(self.problem)
+
+
+class TunnelsNearlyFull(_TunnelWarning, tag="tunnels_nearly_full"):
+    """The tunnels have used most of a limit on peers."""
+
+    count: int
+    limit: int
+    what: str
+
+    def __str__(self) -> str:
+        return self._says(f"the tunnels have {self.count} of at most {self.limit} {self.what}")
+
+
+class FileNamesLockedOut(Notice, tag="tunnel_file_names_locked_out"):
+    """A tunnel's file still has peers that are removed or have expired."""
+
+    file: str
+    peers: str
+
+    def __str__(self) -> str:
+        return (
+            f"{self.file} still names {self.peers}: they are removed or expired, so no hub admits "
+            "them"
+        )

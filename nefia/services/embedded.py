@@ -12,12 +12,12 @@ import math
 import os
 import signal
 from collections.abc import Awaitable, Callable
-from typing import Any
 
 import structlog
 import trio
 from attrs import define, field, frozen
 
+from nefia.api.services import ServiceDetail
 from nefia.base.errors import NefiaError, ServiceFailed
 from nefia.config import ServiceConfig
 from nefia.config.schema.service_base import RETRY
@@ -38,6 +38,7 @@ class EmbeddedConfig:
 
     name: str
     kind: str = "program"
+    is_external: bool = False
     start_timeout: float = PROGRAM_STOP_SECONDS
     stop_timeout: float = PROGRAM_STOP_SECONDS
     on_failure: str = RETRY
@@ -133,5 +134,5 @@ class EmbeddedService:
     async def reload(self) -> str | None:
         return "a program's own service has nothing to reload"
 
-    def status(self) -> dict[str, Any]:
-        return {}
+    def status(self) -> ServiceDetail:
+        return ServiceDetail()

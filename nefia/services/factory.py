@@ -8,21 +8,20 @@ from operator import attrgetter
 import structlog
 import trio
 
+from nefia.api.status import Status
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.streams import Network
 from nefia.config import ServiceConfig
-from nefia.config.schema.reactor import ReactorConfig
-from nefia.config.schema.services import WireguardConfig
 from nefia.node.node import Node
 from nefia.services.checks.eligibility import EligibilityCheck
 from nefia.services.checks.health import Health
 from nefia.services.conntrack.sync import ConntrackSync
 from nefia.services.embedded import EmbeddedService
 from nefia.services.guard_client.fence_peers import update_fence_peers
-from nefia.services.interface import Guard, Service
+from nefia.services.interface import Guard, GuardedService, Service
+from nefia.services.kinds import Parts, kind_of
 from nefia.services.tenure import TenureManager
-from nefia.services.tunnel.replicated_state import ReplicaTunnelStore
-from nefia.services.tunnel.service import Tunnel
+from nefia.services.tunnel.service import Tunnel, tunnels_among
 from nefia.services.virtual_ip.member_macs import MemberMacs
 
 STRAYS_SECONDS = 10.0
@@ -129,27 +128,26 @@ class ServiceFactory:
         await self._tenures.supervisor.refresh()
 
     def _make(self, config: ServiceConfig) -> Service:
-        if isinstance(config, ReactorConfig):
-            from nefia.services.reactor.service import Reactor  # The import is slow and large.
+        def guarded() -> GuardedService:
+            assert self._guard is not None
+            return self._guard.service(config)
 
-            return Reactor(
-                config,
-                node=self._node,
-                clock=self._clock,
-                network=self._network,
-                nursery=self._nursery,
-            )
-        assert self._guard is not None
-        service = self._guard.service(config)
-        if isinstance(config, WireguardConfig):
-            store = ReplicaTunnelStore(
-                self._node.replica,
-                config.name,
-                lambda: self._configs,
-                lambda: self._tenures.supervisor.is_started(config.name),
-            )
-            return Tunnel(service, store, self._clock)
-        return service
+        parts = Parts(
+            node=self._node,
+            clock=self._clock,
+            network=self._network,
+            nursery=self._nursery,
+            guarded=guarded,
+            is_started=lambda: self._tenures.supervisor.is_started(config.name),
+            configured=lambda: self._configs,
+        )
+        return kind_of(config).make(parts)
+
+    def annotate(self, status: Status) -> None:
+        """Add what concerns no running service. Each of those has its remarks in its detail."""
+        status.flows = self.flows.status()
+        status.add(*self.flows.remarks(), *self.addresses.remarks())
+        status.add(*self._guard.remarks() if self._guard else ())
 
     def _reclaim_clients(self) -> None:
         """Take back the clients that a returning member may have captured as a stale leader."""
@@ -158,8 +156,8 @@ class ServiceFactory:
             self._recall_wanted.set()
 
     def _running_tunnels(self) -> list[Tunnel]:
-        services = [each.service for each in self._tenures.supervisor.all]
-        return [each for each in services if isinstance(each, Tunnel) and each.is_up]
+        tunnels = tunnels_among(each.service for each in self._tenures.supervisor.all)
+        return [each for each in tunnels.values() if each.is_up]
 
     async def _recall_tunnel_peers(self) -> None:
         while True:
@@ -171,7 +169,7 @@ class ServiceFactory:
                     await tunnel.recall_peers()
 
     async def _watch_for_strays(self) -> None:
-        """Log once each tunnel that is up although this node is a standby."""
+        """Log once each service that is present although this node is a standby."""
         logged: set[str] = set()
         while True:
             await sleep(self._clock, STRAYS_SECONDS)
@@ -188,18 +186,8 @@ class ServiceFactory:
 
 
 def strays(services: Iterable[ServiceConfig]) -> list[str]:
-    """Return a message for each tunnel whose interface exists here. Raises OSError.
+    """Return a message for each service that is present here. Raises OSError.
 
     Call it only when this node's own services have ended. It takes a few system calls.
     """
-    tunnels = [each for each in services if isinstance(each, WireguardConfig)]
-    if not tunnels:
-        return []
-    from nefia.guard.kinds.factory import removal_of  # The guard's client has imported it by now.
-
-    return [
-        f"{each.interface} is up on this node, which does not lead; find out who brings it "
-        f"up, and run ip link delete {each.interface}"
-        for each in tunnels
-        if removal_of(each).is_present()
-    ]
+    return [message for each in services if (message := kind_of(each).stray())]

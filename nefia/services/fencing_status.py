@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Any
+from collections.abc import Callable, Iterator
+from typing import TypeAlias
 
 from attrs import frozen
+from msgspec.structs import replace
 
-from nefia.config import EXTERNAL_KINDS
+from nefia.api.services import Fencing, ServiceDetail, WeakFencing
 from nefia.config.validation.cluster import MIN_STOP_BUDGET, needs_nftables
 from nefia.guard.ipc import FencingSupport
 from nefia.guard.kinds.virtual_ip.service import EXPIRY_SECONDS
 from nefia.guard.state_machine import FENCE_AT, FENCE_TAKES, KEPT_BUDGET, extension_of
 
-KEPT_KINDS = ("address", "wireguard")
-"""The kinds of service that the guard keeps after a lapse, if nftables holds their lease."""
 SYSTEMD_SECONDS = 0.1
 """The time allowed for systemd to notice the guard's death and to act on it."""
 NFTABLES_SECONDS = 0.02
@@ -40,71 +39,71 @@ class Mechanism:
     """It does nothing while the guard is frozen or dead."""
 
 
+Fences: TypeAlias = Callable[[ServiceDetail, FencingSupport, float], Iterator[Mechanism]]
+"""Yields the mechanisms of a kind, given the guard's report and the stop budget in seconds."""
+
+
 def describe(
-    kind: str, detail: Mapping[str, Any], means: FencingSupport, budget: float
-) -> dict[str, Any]:
-    """Return the keys to add to a service's `detail`. `budget` is the stop budget, in seconds."""
-    mechanisms = list(_mechanisms(kind, detail, means, budget))
-    shown: dict[str, Any] = {"fencing": [_shown(each, budget) for each in mechanisms]}
+    kind: str, fences: Fences, detail: ServiceDetail, means: FencingSupport, budget: float
+) -> ServiceDetail:
+    """Add the fencing to a service's `detail`. `budget` is the stop budget, in seconds."""
+    mechanisms = list(fences(detail, means, budget))
+    detail = replace(detail, fencing=tuple(_shown(each, budget) for each in mechanisms))
     unaided = [_shown(each, budget) for each in mechanisms if not each.needs_guard]
-    if unaided and all(each["state"] != OK for each in unaided):
-        reasons = "; ".join(f"{each['by']}: {each['reason']}" for each in unaided)
-        shown["warning"] = (
-            f"if nefia freezes here, a service of kind {kind} may run on two nodes ({reasons})"
-        )
-    return shown
+    if unaided and all(each.state != OK for each in unaided):
+        return detail.with_remarks(WeakFencing(kind, unaided))
+    return detail
 
 
-def why_unsafe(detail: Mapping[str, Any], budget: float) -> str:
+def why_unsafe(detail: ServiceDetail, budget: float) -> str:
     """Return why a service must not go on running here, or "".
 
     A short stop budget is allowed only for services that the kernel fences.
     """
-    if detail.get("lease_in_kernel", True) or not needs_nftables(budget):
+    if detail.lease_in_kernel is not False or not needs_nftables(budget):
         return ""
     return f"nftables holds no lease for it, {NFTABLES_NEEDED}"
 
 
-def failure(names: Sequence[str], why_no_guard: str) -> str:
-    """Return the error of services that should be gone by now, but may still run."""
-    cause = why_no_guard or "the guard still finds something, or waits for the kernel"
-    return (
-        f"fencing has failed, and {', '.join(names)} may still run on this node: {cause}; look for "
-        "processes in state D, and reboot this node if they stay"
-    )
+def in_daemon(detail: ServiceDetail, means: FencingSupport, budget: float) -> Iterator[Mechanism]:
+    yield Mechanism("daemon", FENCE_AT * budget)  # It freezes or dies with the daemon.
 
 
-def _mechanisms(
-    kind: str, detail: Mapping[str, Any], means: FencingSupport, budget: float
-) -> Iterator[Mechanism]:
-    force = FENCE_AT * budget
-    # A guard that freezes just after it has noticed the lease's end is killed the latest.
-    killed = force + FENCE_TAKES * budget
-    if kind not in EXTERNAL_KINDS:
-        yield Mechanism("daemon", force)  # It runs in the daemon, and freezes or dies with that.
-        return
-    extension = extension_of(budget) if detail.get("lease_in_kernel") else 0.0
-    if extension:
-        force = extension + FENCE_AT * KEPT_BUDGET
+def of_commands(detail: ServiceDetail, means: FencingSupport, budget: float) -> Iterator[Mechanism]:
+    yield from _of_processes(means, budget, 0.0)
+    yield Mechanism("kill_timer", _killed(budget))
+    no_unit = "the guard does not run as a systemd unit, so detached processes would outlive it"
+    yield Mechanism("guard_unit", _killed(budget) + SYSTEMD_SECONDS, "" if means.unit else no_unit)
+
+
+def of_unit(detail: ServiceDetail, means: FencingSupport, budget: float) -> Iterator[Mechanism]:
+    yield from _of_processes(means, budget, SYSTEMD_SECONDS if means.no_cgroup else 0.0)
+    yield Mechanism("fence_unit", _killed(budget) + SYSTEMD_SECONDS)
+
+
+def in_kernel(detail: ServiceDetail, means: FencingSupport, budget: float) -> Iterator[Mechanism]:
+    extension = extension_of(budget) if detail.lease_in_kernel else 0.0
+    force = extension + FENCE_AT * (KEPT_BUDGET if extension else budget)
     yield Mechanism("guard", force, needs_guard=True)
-    if kind in ("command", "hook", "systemd"):
-        yield Mechanism("cgroup", force, means.no_cgroup, needs_guard=True)
-        needs_systemd = kind == "systemd" and bool(means.no_cgroup)
-        yield Mechanism("watchdog", killed + SYSTEMD_SECONDS * needs_systemd, means.no_watchdog)
-    if kind in ("command", "hook"):
-        yield Mechanism("kill_timer", killed)
-        no_unit = "the guard does not run as a systemd unit, so detached processes would outlive it"
-        yield Mechanism("guard_unit", killed + SYSTEMD_SECONDS, "" if means.unit else no_unit)
-    if kind == "systemd":
-        yield Mechanism("fence_unit", killed + SYSTEMD_SECONDS)
-    if "lease_in_kernel" in detail:
-        missing = "" if detail["lease_in_kernel"] else "nftables holds no lease; see the log"
+    if detail.lease_in_kernel is not None:
+        missing = "" if detail.lease_in_kernel else "nftables holds no lease; see the log"
         yield Mechanism("nftables", extension + NFTABLES_SECONDS, missing)
-    if detail.get("lifetime_s"):
-        yield Mechanism("lifetime", detail["lifetime_s"] + EXPIRY_SECONDS)
+    if detail.lifetime_s:
+        yield Mechanism("lifetime", detail.lifetime_s + EXPIRY_SECONDS)
 
 
-def _shown(mechanism: Mechanism, budget: float) -> dict[str, Any]:
+def _of_processes(means: FencingSupport, budget: float, delay: float) -> Iterator[Mechanism]:
+    yield Mechanism("guard", FENCE_AT * budget, needs_guard=True)
+    yield Mechanism("cgroup", FENCE_AT * budget, means.no_cgroup, needs_guard=True)
+    yield Mechanism("watchdog", _killed(budget) + delay, means.no_watchdog)
+
+
+def _killed(budget: float) -> float:
+    """A guard that freezes just after it has noticed the lease's end is killed the latest."""
+    return (FENCE_AT + FENCE_TAKES) * budget
+
+
+def _shown(mechanism: Mechanism, budget: float) -> Fencing:
     within_ms, budget_ms = round(mechanism.seconds * 1000), round(budget * 1000)
     state, reason = OK, None
     if mechanism.missing:
@@ -112,4 +111,4 @@ def _shown(mechanism: Mechanism, budget: float) -> dict[str, Any]:
     elif within_ms > budget_ms:
         state = TOO_SLOW
         reason = f"it takes up to {within_ms} ms, and the stop budget is {budget_ms} ms"
-    return {"by": mechanism.by, "state": state, "within_ms": within_ms, "reason": reason}
+    return Fencing(mechanism.by, state, within_ms, reason)

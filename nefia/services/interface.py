@@ -10,11 +10,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from enum import Enum
-from typing import Any, Protocol, TypeAlias
+from typing import Protocol, TypeAlias
 
 import trio
 from attrs import field, frozen
 
+from nefia.api.remarks import Remark
+from nefia.api.services import ServiceDetail
 from nefia.base.errors import GuardLost, ServiceFailed
 from nefia.config import ServiceConfig
 from nefia.guard import CLUSTER_ID, NODE_ID, REASON, ROLE, TERM
@@ -71,6 +73,8 @@ class Supervisable(Protocol):
     @property
     def kind(self) -> str: ...
     @property
+    def is_external(self) -> bool: ...
+    @property
     def start_timeout(self) -> float: ...
     @property
     def stop_timeout(self) -> float: ...
@@ -114,8 +118,8 @@ class Service(Protocol):
         Returns None, or the reason why it has done nothing.
         """
 
-    def status(self) -> dict[str, Any]:
-        """Return the details of its kind, for the status and `nefia service list`."""
+    def status(self) -> ServiceDetail:
+        """Return the details and warnings of its kind, for the status and `nefia service list`."""
 
 
 class GuardedService(Service, Protocol):
@@ -236,3 +240,6 @@ class Guard(Protocol):
 
     def service(self, config: ServiceConfig) -> GuardedService:
         """Return the service object for an external kind, which this guard runs."""
+
+    def remarks(self) -> list[Remark]:
+        """Return the warnings about services that may not be running."""

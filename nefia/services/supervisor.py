@@ -17,7 +17,7 @@ from attrs import define, evolve, field
 from nefia.api.services import ServiceStatus
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NotFound, ServiceFailed
-from nefia.config import EXTERNAL_KINDS, ServiceConfig
+from nefia.config import ServiceConfig
 from nefia.services.interface import HealthSource, Service, ServiceState, Tenure
 
 FIRST_RETRY_SECONDS = 0.5
@@ -78,7 +78,7 @@ class Supervised:
 
     @property
     def is_external(self) -> bool:
-        return self.service.config.kind in EXTERNAL_KINDS
+        return self.service.config.is_external
 
     @property
     def is_as_wanted(self) -> bool:

@@ -32,10 +32,10 @@ from enum import Enum
 import structlog
 import trio
 
-from nefia.api.services import ServiceStatus
+from nefia.api.services import FencingFailed, ServiceDetail, ServiceStatus
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import GuardLost, NefiaError
-from nefia.config import EXTERNAL_KINDS, ServiceConfig
+from nefia.config import ServiceConfig
 from nefia.guard.ipc import FencingSupport
 from nefia.guard.state_machine import extension_of
 from nefia.node.node import Node
@@ -51,6 +51,7 @@ from nefia.services.interface import (
     Tenure,
     TenureTask,
 )
+from nefia.services.kinds import kind_of
 from nefia.services.reports import Reports
 from nefia.services.supervisor import Supervised, Supervisor
 from nefia.services.turn import NO_GUARD, Turn
@@ -74,6 +75,7 @@ force. They need some time, because fencing an embedded service kills the whole 
 ANSWER_WITHIN = 0.2
 """The fraction of the lease in which a guard that works acknowledges a renewal."""
 AFTER_LAPSE = "the lease had lapsed, so it starts again once a change commits; check the disks"
+STILL_THERE = "the guard still finds something, or waits for the kernel"
 TERM_IS_OVER = "this node will not lead its term again"
 
 _log = structlog.get_logger("nefia.services")
@@ -240,16 +242,18 @@ class TenureManager(LeaderServices):
     def status(self) -> list[ServiceStatus]:
         shown, unfenced = self.supervisor.status(), self.unfenced()
         budget = self._replica.raft.options.stop_budget
+        own = {e.name: e.service.config for e in self.supervisor.all if not e.is_external}
         for each in shown:
-            # The guard's client does this for the other kinds.
-            if each.detail is not None and each.kind not in EXTERNAL_KINDS:
-                fencing = fencing_status.describe(each.kind, {}, FencingSupport(), budget)
-                each.detail = each.detail | fencing
+            # The guard's client does this for the other services.
+            if each.detail is not None and (config := own.get(each.name)):
+                each.detail = fencing_status.describe(
+                    each.kind, kind_of(config).fences, each.detail, FencingSupport(), budget
+                )
             if self._turn.waits_for and each.state != "running":
                 each.error = self._turn.waits_for
             if self._guard is not None and each.name in unfenced:
-                each.error = fencing_status.failure(unfenced, self._guard.why_missing)
-                each.detail = {"warning": each.error}
+                failure = FencingFailed(unfenced, self._guard.why_missing or STILL_THERE)
+                each.error, each.detail = str(failure), ServiceDetail().with_remarks(failure)
         return shown
 
     def unfenced(self, seconds: float = 0.0) -> list[str]:
@@ -588,6 +592,6 @@ class TenureManager(LeaderServices):
             self._node.failovers.services_up()
             return
         at_latest = self._lease_end  # This process may have been frozen since.
-        if all(each.service.config.kind in fencing_status.KEPT_KINDS for each in wanted):
+        if all(kind_of(each.service.config).is_kept for each in wanted):
             at_latest += extension_of(self._replica.raft.options.stop_budget)
         self._node.failovers.services_down(min(self._clock.now(), at_latest))

@@ -140,7 +140,7 @@ FENCING_MUTANTS = (
     _mutant(
         "a short stop budget does without nftables",
         "nefia/services/fencing_status.py",
-        'if detail.get("lease_in_kernel", True) or',
+        "if detail.lease_in_kernel is not False or",
         "if True or",
         "tests/end_to_end/test_virtual_ips.py::test_a_short_stop_budget_runs_no_address_that_the_kernel_does_not_fence",
     ),

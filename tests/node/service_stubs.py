@@ -7,11 +7,11 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from random import Random
-from typing import Any
 
 import trio
 from attrs import define, field
 
+from nefia.api.services import ServiceDetail
 from nefia.base.clock import NodeClock
 from nefia.base.errors import GuardLost, ServiceFailed
 from nefia.config import ServiceConfig
@@ -117,8 +117,8 @@ class StubService:
     async def reload(self) -> None:
         self.reloads += 1
 
-    def status(self) -> dict[str, Any]:
-        return {}
+    def status(self) -> ServiceDetail:
+        return ServiceDetail()
 
     @property
     def runs(self) -> bool:
@@ -205,8 +205,8 @@ class InnerService:
     async def reload(self) -> None:
         pass
 
-    def status(self) -> dict[str, Any]:
-        return {}
+    def status(self) -> ServiceDetail:
+        return ServiceDetail()
 
 
 class Toggle:
@@ -387,6 +387,9 @@ class StubGuard:
 
     def configure(self, services: Sequence[ServiceConfig]) -> None:
         pass
+
+    def remarks(self) -> list:
+        return []
 
     def service(self, config: ServiceConfig) -> StubService:
         self.services.append(StubService(config, self))

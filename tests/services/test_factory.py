@@ -8,7 +8,7 @@ from pathlib import Path
 from nefia.config import ServiceConfig
 from nefia.config.schema.services import AddressConfig, CommandConfig, WireguardConfig
 from nefia.services.factory import strays
-from nefia.services.guard_client.external_service import is_gone
+from nefia.services.guard_client.external_service import TunnelLink
 from tests.hosts import Host, needs_hosts
 
 FOUND = """
@@ -30,11 +30,13 @@ def test_nothing_is_up_here() -> None:
     assert strays(services) == []
 
 
-def test_a_tunnel_that_a_former_leader_has_left_is_reported() -> None:
-    tunnel = WireguardConfig(name="tunnel", config=Path("/etc/wireguard/no-such-link.conf"))
-    assert is_gone(tunnel)
-    assert not is_gone(WireguardConfig(name="tunnel", config=Path("/etc/wireguard/lo.conf")))
-    assert not is_gone(CommandConfig(name="app", run=("true",)))
+def test_a_tunnel_whose_link_is_gone_has_failed() -> None:
+    def failure(interface: str) -> str:
+        config = WireguardConfig(name="tunnel", config=Path(f"/etc/wireguard/{interface}.conf"))
+        return TunnelLink(config, None)._polled_failure()
+
+    assert failure("no-such-link") == "something else has deleted its interface"
+    assert failure("lo") == ""
 
 
 @needs_hosts

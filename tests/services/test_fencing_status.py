@@ -4,17 +4,28 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import msgspec
 import pytest
 
-from nefia.config.schema.services import HookConfig
+from nefia.api.services import ServiceDetail
+from nefia.config.schema.services import KINDS, HookConfig
 from nefia.guard import sandbox
 from nefia.guard.ipc import FencingSupport
-from nefia.services.fencing_status import describe
+from nefia.services import fencing_status
 from nefia.services.guard_client.client import open_guard
+from nefia.services.kinds import kind_of
 from tests.services.test_guard_client import CLOCK, TENURE, begin
 from tests.waiting import eventually
 
 SHIPPED = FencingSupport(unit="nefia-guard.service")
+
+REQUIRED = {"command": {"run": ()}, "wireguard": {"config": Path()}, "systemd": {"unit": "a"}}
+
+
+def describe(kind: str, detail: dict, means: FencingSupport, budget: float) -> dict:
+    fences = kind_of(KINDS[kind](name="a", **REQUIRED.get(kind, {}))).fences
+    shown = fencing_status.describe(kind, fences, ServiceDetail(**detail), means, budget)
+    return msgspec.to_builtins(shown)
 
 
 @pytest.mark.parametrize(
@@ -76,8 +87,8 @@ async def test_a_service_shows_it_and_says_that_a_reload_does_nothing(tmp_path: 
         await begin(guard)
         service = guard.service(config)
         await service.start(TENURE)
-        await eventually(service.status)
-        assert "kill_timer" in [each["by"] for each in service.status()["fencing"]]
+        await eventually(lambda: service.status().fencing)
+        assert "kill_timer" in [each.by for each in service.status().fencing]
         assert await service.reload() == "a service of kind hook has nothing to reload"
 
 

@@ -15,7 +15,7 @@ import trio
 from nefia.base.clock import TrioNodeClock
 from nefia.config.schema.services import CommandConfig, WireguardConfig
 from nefia.config.validation.service_programs import unconditional_commands
-from nefia.services.checks import client, health
+from nefia.services.checks import client, health, links
 from nefia.services.checks.client import Checks
 from nefia.services.checks.eligibility import why_unreadable
 from nefia.services.interface import Tenure
@@ -138,7 +138,7 @@ async def test_nothing_is_imported_from_the_working_directory(
 async def test_a_link_that_went_while_the_service_started(
     vitals: health.Health, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(health, "NEW_LINK_SECONDS", 0.01)
+    monkeypatch.setattr(links, "NEW_LINK_SECONDS", 0.01)
     await eventually(lambda: vitals.links.is_known)
     tunnel = WireguardConfig(name="tunnel", config=Path("/no-such-link.conf"))
     with trio.fail_after(LIMIT_SECONDS):

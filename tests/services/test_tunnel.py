@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shutil
 import socket
@@ -10,11 +11,13 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+import msgspec
 import pytest
 import trio
 from attrs import evolve
 from structlog.testing import capture_logs
 
+from nefia.api.services import ServiceDetail
 from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import NotLeader, ServiceFailed
 from nefia.config import ServiceConfig
@@ -165,8 +168,9 @@ class FakeTools:
 
 def test_a_dump_is_read_without_its_secrets() -> None:
     peers = parse_dump(DUMP.replace(f"{B}\t(none)", f"{B}\tsecret="))
-    assert [peer.to_json() for peer in peers] == [
+    assert [msgspec.to_builtins(peer.traffic("a")) for peer in peers] == [
         {
+            "name": "a",
             "public_key": A,
             "endpoint": "192.0.2.7:4711",
             "latest_handshake": "2023-11-14T22:13:20Z",
@@ -174,6 +178,7 @@ def test_a_dump_is_read_without_its_secrets() -> None:
             "sent_bytes": 476,
         },
         {
+            "name": "a",
             "public_key": B,
             "endpoint": "[2001:db8::7]:9",
             "latest_handshake": None,
@@ -181,6 +186,7 @@ def test_a_dump_is_read_without_its_secrets() -> None:
             "sent_bytes": 148,
         },
         {
+            "name": "a",
             "public_key": C,
             "endpoint": None,
             "latest_handshake": None,
@@ -300,8 +306,8 @@ class FakeGuardService:
     async def refresh(self) -> bool:
         return True
 
-    def status(self) -> dict[str, Any]:
-        return {"lease_in_kernel": self.has_lease} if self.is_asked else {}
+    def status(self) -> ServiceDetail:
+        return ServiceDetail(lease_in_kernel=self.has_lease if self.is_asked else None)
 
 
 @pytest.fixture
@@ -357,8 +363,8 @@ async def test_a_tunnel_is_watched_while_it_runs(inner: FakeGuardService) -> Non
     await watch(tunnel, 2.5 * POLL_SECONDS)
     assert len(tools.asked) == 3
     assert store.known == {A: "192.0.2.7:4711"}
-    assert tunnel.status()["lease_in_kernel"] is True
-    assert tunnel.status()["peer_count"] == 3
+    assert tunnel.status().lease_in_kernel is True
+    assert tunnel.status().peer_count == 3
     await tunnel.reload()
     assert len(tools.told) == 1, "nobody is touched again"
     inner.ends.set()
@@ -377,7 +383,7 @@ async def test_status_has_those_heard_last(inner: FakeGuardService, tmp_path: Pa
     )
     tunnel = await started(inner, tools)
     await watch(tunnel, 1)
-    status = tunnel.status()
+    status = json.loads(msgspec.json.encode(tunnel.status()))
     assert (status["peer_count"], len(status["peers"])) == (count, MAX_SHOWN_PEERS)
     assert status["peers"][0]["public_key"] == key(str(count - 1))
 
@@ -455,7 +461,7 @@ async def test_a_removed_key_never_comes_to_wg(
     tunnel = await started(inner, tools, store)
     await tunnel.reload()
     assert (key("stolen") in "".join(tools.told)) != is_removed
-    assert ("still names stolen" in tunnel.status().get("note", "")) == is_removed
+    assert ("still names stolen" in tunnel.status().note) == is_removed
 
 
 @simulated
@@ -487,11 +493,11 @@ async def test_a_peer_added_from_outside_is_removed_and_a_failure_is_reported(
     tunnel = await started(inner, tools)
     tools.fails = True
     assert not await tunnel.sync_peers()
-    assert "its peers cannot be set" in tunnel.status()["warning"]
+    assert "its peers cannot be set" in tunnel.status().warning
     tools.fails = False
     await watch(tunnel, 1)
     assert tools.told[-1] == f"wg set wg0 peer {key('stolen')} remove"
-    assert "warning" not in tunnel.status()
+    assert not tunnel.status().warning
 
 
 @simulated
@@ -506,7 +512,7 @@ async def test_a_peer_that_cannot_be_served_does_not_affect_the_others(
         add(store.driver, name, sealed_key=seal(key("psk"), hub_key=key(hub), peer_key=key(owner)))
     add(store.driver, "site", allowed_ips=("10.8.0.0/16",))
     tunnel = await started(inner, tools, store)
-    status = tunnel.status()
+    status = json.loads(msgspec.json.encode(tunnel.status()))
     assert [n for n in ("a", "old", "site") if tunnel.is_left_out(key(n))] == ["old", "site"]
     assert status["peer_count"] == 2
     assert f"PublicKey={key('a')} PresharedKey={key('psk')}" in tools.told[-1]
@@ -535,7 +541,7 @@ async def test_no_host_name_comes_to_wg(
     edit(tunnel, "192.0.2.3", "branch.example")
     await tunnel.start(Tenure("n1", "c", 1, "it was elected"))
     await watch(tunnel, 1)
-    assert "branch.example:7 cannot be resolved" in tunnel.status()["warning"]
+    assert "branch.example:7 cannot be resolved" in tunnel.status().warning
     hosts["branch.example"] = "2001:db8::9"
     await watch(tunnel, 1)
     assert tools.told[-1].endswith("Endpoint=[2001:db8::9]:7 PersistentKeepalive=3")
@@ -551,11 +557,11 @@ async def test_a_route_that_is_refused_is_reported_and_retried(inner: FakeGuardS
     add(store.driver, "site", allowed_ips=("10.8.0.0/16", "10.9.0.1/32"))
     tools.refused_routes.add("10.8.0.0/16")
     tunnel = await started(inner, tools, store)
-    assert "wg0: 10.8.0.0/16 cannot be routed into the tunnel" in tunnel.status()["warning"]
+    assert "wg0: 10.8.0.0/16 cannot be routed into the tunnel" in tunnel.status().warning
     tools.refused_routes.clear()
     await tunnel.sync_peers()
     assert "ip -force -batch - route add 10.8.0.0/16 dev wg0 table main" in tools.told
-    assert "warning" not in tunnel.status()
+    assert not tunnel.status().warning
 
 
 @simulated
@@ -584,7 +590,7 @@ async def test_two_peers_of_the_file_do_not_take_turns_at_an_address(
     edit(tunnel, "10.77.0.11", "10.77.0.11, 10.77.0.13")
     await tunnel.reload()
     assert len(tools.told) == 1
-    assert "has the same address as peer-10.77.0.13" in tunnel.status()["warning"]
+    assert "has the same address as peer-10.77.0.13" in tunnel.status().warning
     assert not tunnel.is_left_out(A)
     edit(tunnel, "10.77.0.11, ", "")
     await tunnel.reload()
@@ -598,7 +604,7 @@ async def test_a_reload_claims_nothing_that_takes_a_restart(inner: FakeGuardServ
     edit(tunnel, "10.77.0.1/24", "10.78.0.1/24\nListenPort = 7")
     await tunnel.reload()
     assert await tunnel.file() == before
-    assert "need nefia service restart" in tunnel.status()["warning"]
+    assert "need nefia service restart" in tunnel.status().warning
 
 
 @simulated

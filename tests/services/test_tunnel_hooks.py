@@ -115,7 +115,7 @@ async def test_settings_of_a_hook_stay_in_force(inner, link):
     link.told.clear()
     await watch(tunnel, 2 * POLL_SECONDS)
     assert link.told == []
-    assert "warning" not in tunnel.status()
+    assert not tunnel.status().warning
 
 
 @simulated
@@ -209,11 +209,11 @@ async def test_a_deleted_route_returns(inner, link, lost):
     link.routes.remove(lost)
     link.refused_routes.add(lost)
     await watch(tunnel, 1)
-    assert f"{lost} cannot be routed into the tunnel" in tunnel.status()["warning"]
+    assert f"{lost} cannot be routed into the tunnel" in tunnel.status().warning
     link.refused_routes.clear()
     await watch(tunnel, 1)
     assert lost in link.routes
-    assert "warning" not in tunnel.status()
+    assert not tunnel.status().warning
 
 
 @simulated
@@ -235,7 +235,7 @@ async def test_routed_peers_need_forwarding(inner, link, monkeypatch, network, s
     add(store.driver, "site", allowed_ips=(network,))
     tunnel = await started(inner, link, store)
     await watch(tunnel, 1)
-    assert ("set net.ipv4.ip_forward to 1" in tunnel.status().get("warning", "")) == warns
+    assert ("set net.ipv4.ip_forward to 1" in tunnel.status().warning) == warns
 
 
 @simulated
@@ -245,9 +245,9 @@ async def test_status_warns_before_the_limit(inner, link, monkeypatch):
     store.has_sightings = True
     add(store.driver, "a")
     tunnel = await started(inner, link, store)
-    assert "warning" not in tunnel.status()
+    assert not tunnel.status().warning
     add(store.driver, "b")
-    assert "the tunnels have 4 of at most 5 networks" in tunnel.status()["warning"]
+    assert "the tunnels have 4 of at most 5 networks" in tunnel.status().warning
 
 
 @pytest.mark.parametrize("has_sightings", [True, False])

@@ -13,6 +13,7 @@ from typing import Any, TypeVar
 import structlog
 import trio
 from attrs import evolve
+from msgspec.structs import asdict
 
 from nefia.admin import MAX_IMPORTED_PEERS
 from nefia.admin.actions.action import Access, action, actions_of, paging
@@ -407,7 +408,7 @@ class TunnelActions:
         if last is not None and last.file.hub is file.hub and last.file.hooks is file.hooks:
             file = last.file
         registry = tunnel.store.registry()
-        configs = [each.service.config for each in supervised]
+        configs = tunnel.store.configured()
         routes = competing_routes(file.hub, tunnel.config.interface, configs)
         if (
             last is None
@@ -452,7 +453,11 @@ class TunnelActions:
     def _heard(self, tunnel: Tunnel, key: str) -> Mapping[str, Any]:
         """Return the peer's traffic and last handshake, which may be with an earlier hub."""
         status = tunnel.peer_status.get(key) if tunnel.is_up else None
-        heard = status.to_json() if status else _NEVER_HEARD
+        heard = (
+            {k: v for k, v in asdict(status.traffic("")).items() if k != "name"}
+            if status
+            else _NEVER_HEARD
+        )
         sightings = self._node.replica.applier.machine.tunnels.sightings.records
         last = sightings.get((tunnel.config.name, key))
         if heard["latest_handshake"] or last is None:

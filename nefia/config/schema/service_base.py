@@ -188,6 +188,10 @@ class ServiceBase:
         """Its systemd units."""
         return ()
 
+    def destinations(self, table: str, but: str) -> list[str]:
+        """Return the networks to which it has routes in a table, except on the interface `but`."""
+        return []
+
 
 def kind_of(word: str) -> str:
     """Declare the key `kind`, which selects the service's class."""

@@ -254,6 +254,10 @@ class AddressConfig(ServiceBase):
         """The first of `ips`."""
         return self.ips[0]
 
+    def destinations(self, table: str, but: str) -> list[str]:
+        routes = self.routes if self.interface != but else ()
+        return [route.network for route in routes if str(route.table) == table]
+
 
 def with_flows(services: Iterable[ServiceBase]) -> list[AddressConfig]:
     """Return the address services that have `flows: true`."""

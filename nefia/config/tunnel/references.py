@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from typing import Any
 
-from nefia.config.schema.services import MAIN_TABLE, AddressConfig
+from nefia.config.schema.service_base import ServiceBase
+from nefia.config.schema.services import MAIN_TABLE
 from nefia.config.tunnel.wg_quick import TunnelFile
 
 _FILE_ARGUMENT = re.compile(
@@ -24,7 +26,7 @@ def files_read_by_hooks(hooks: Iterable[str], interface: str) -> set[str]:
 
 
 def competing_routes(
-    file: TunnelFile, interface: str, services: Iterable[object]
+    file: TunnelFile, interface: str, services: Iterable[ServiceBase]
 ) -> dict[str, str]:
     """Map each destination in the `routes` of an address service to that service's name.
 
@@ -33,10 +35,9 @@ def competing_routes(
     than the tunnel's, and routes that lead into the tunnel, are left out.
     """
     table = str(MAIN_TABLE) if file.table in ("auto", "main") else file.table
-    return {
-        route.network: service.name
-        for service in services
-        if isinstance(service, AddressConfig) and service.interface != interface
-        for route in service.routes
-        if str(route.table) == table
-    }
+    return {to: each.name for each in services for to in each.destinations(table, but=interface)}
+
+
+def sections_of_tunnels(sections: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return the tunnels among services that are parsed as YAML, but not validated."""
+    return [each for each in sections if each.get("kind") == "wireguard"]

@@ -23,7 +23,6 @@ from attrs import define
 from nefia.base.clock import NodeClock, sleep, tick
 from nefia.base.text import printable
 from nefia.config import ServiceConfig
-from nefia.config.schema.systemd import SystemdConfig
 from nefia.config.service_files import files_in_keys
 from nefia.config.validation.cluster import needs_nftables
 from nefia.config.validation.service_programs import NEEDED_TO_START, missing_programs
@@ -32,7 +31,7 @@ from nefia.raft.leader_preference import FailedChecks
 from nefia.services.checks.health import Health
 from nefia.services.fencing_status import NFTABLES_NEEDED
 from nefia.services.interface import Guard
-from nefia.services.systemd_units import why_cannot_run
+from nefia.services.kinds import kind_of
 from nefia.services.virtual_ip.interfaces import on_tunnels
 
 GUARD_GRACE_SECONDS = 1.0
@@ -143,9 +142,13 @@ class EligibilityCheck:
         commands = (getattr(each, key, ()) for each in self._configs for key in NEEDED_TO_START)
         if files_in_keys(self._configs) or any(commands):
             yield "files", partial(self._repeat, "files", self._unreadable, FILES_SECONDS)
-        if units := [each.unit for each in self._configs if isinstance(each, SystemdConfig)]:
-            ask_systemd = partial(why_cannot_run, units)
-            yield "units", partial(self._repeat, "units", ask_systemd, FILES_SECONDS)
+        own = {each.kind: kind_of(each).why_cannot_run for each in self._configs}
+        for kind, check in own.items():
+            if check is not None:
+                yield (
+                    kind,
+                    partial(self._repeat, kind, partial(check, self._configs), FILES_SECONDS),
+                )
         for config in self._configs:
             if config.has_can_run:
                 name = (WEIGHTED if config.can_run_weight else CAN_RUN) + config.name

@@ -7,21 +7,19 @@ Commands run below a helper process (`client`), and the kernel reports changes o
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 import trio
 
 from nefia.base.clock import NodeClock, sleep
 from nefia.config.schema.service_base import ServiceBase
-from nefia.config.schema.services import AddressConfig, CommandConfig, ProgramBase, WireguardConfig
 from nefia.guard import NODE_ID
 from nefia.services.checks.client import Checks
 from nefia.services.checks.links import Links
 from nefia.services.checks.network import check_http, check_tcp, shown_url
 from nefia.services.interface import HealthSource, Supervisable, Tenure
+from nefia.services.kinds import kind_of
 from nefia.services.virtual_ip.conflict_monitor import AddressMonitor
-
-NEW_LINK_SECONDS = 1.0
-"""The kernel may report a new interface a moment after its creation."""
 
 
 class Health(HealthSource):
@@ -43,14 +41,11 @@ class Health(HealthSource):
             nursery.start_soon(self._checks.run)
 
     async def check(self, config: Supervisable, tenure: Tenure) -> str:
+        environment, ready = tenure.environment("leader"), kind_of(config).ready
         if not isinstance(config, ServiceBase):
             return ""
-        environment = tenure.environment("leader")
-        if isinstance(config, CommandConfig) and (
-            error := await self._run(config, "ready", config.start_timeout, environment)
-        ):
-            return error
-        return await self._ask(config, "check", environment)
+        error = await self._run(config, "ready", ready, config.start_timeout, environment)
+        return error or await self._ask(config, "check", environment)
 
     async def can_run(self, config: ServiceBase) -> str:
         """Run the service's `can_run` checks. Return the reason why it could not run here, or
@@ -62,7 +57,7 @@ class Health(HealthSource):
     async def _ask(self, config: ServiceBase, name: str, environment: dict[str, str]) -> str:
         """Run the checks `name`, `name_tcp` and `name_http`. Return the first error."""
         return (
-            await self._run(config, name, config.check_timeout, environment)
+            await self._run(config, name, getattr(config, name), config.check_timeout, environment)
             or await self._connect(check_tcp, getattr(config, f"{name}_tcp"), config)
             or await self._connect(check_http, getattr(config, f"{name}_http"), config)
         )
@@ -77,51 +72,37 @@ class Health(HealthSource):
         return f"{shown_url(target)} took longer than {config.check_timeout:g} s"
 
     async def _run(
-        self, config: ServiceBase, name: str, timeout: float, environment: dict[str, str]
+        self,
+        config: ServiceBase,
+        name: str,
+        argv: tuple[str, ...],
+        timeout: float,
+        environment: dict[str, str],
     ) -> str:
-        argv: tuple[str, ...] = getattr(config, name)
         if not argv:
             return ""
-        program = config if isinstance(config, ProgramBase) else None
-        return await self._checks.ask(
-            f"{name} of {config.name}",
-            argv,
-            timeout,
-            dict(config.env) | environment,
-            user=program.user if program else None,
-            group=program.group if program else None,
-        )
+        (user, group), environment = config.account, dict(config.env) | environment
+        what = f"{name} of {config.name}"
+        return await self._checks.ask(what, argv, timeout, environment, user=user, group=group)
 
     def obstacle(self, config: Supervisable) -> str:
-        return self._why_link_is_down(config) if isinstance(config, AddressConfig) else ""
+        return kind_of(config).obstacle(self.addresses)
 
     def hold(self) -> str:
         return self._hold()
-
-    def _why_link_is_down(self, config: AddressConfig | WireguardConfig) -> str:
-        if config.interface is None:
-            assert isinstance(config, AddressConfig)
-            return self.addresses.why_no_link(config)
-        return self.links.why_down(config.interface)
 
     async def failure(self, config: Supervisable, tenure: Tenure) -> str:
         failures: list[str] = []
         async with trio.open_nursery() as nursery:
 
-            async def watch_check(config: ServiceBase) -> None:
-                failures.append(await self._check_failure(config, tenure))
-                nursery.cancel_scope.cancel()
-
-            async def watch_link(config: AddressConfig | WireguardConfig) -> None:
-                failures.append(await self._link_failure(config))
+            async def end_with(failure: Callable[[], Awaitable[str]]) -> None:
+                failures.append(await failure())
                 nursery.cancel_scope.cancel()
 
             if isinstance(config, ServiceBase) and config.has_check:
-                nursery.start_soon(watch_check, config)
-            if isinstance(config, AddressConfig | WireguardConfig):
-                nursery.start_soon(watch_link, config)
-            if isinstance(config, AddressConfig):
-                nursery.start_soon(self.addresses.defend, config)
+                nursery.start_soon(end_with, partial(self._check_failure, config, tenure))
+            if watch := kind_of(config).watch:
+                nursery.start_soon(end_with, partial(watch, self.addresses))
             await trio.sleep_forever()
         return failures[0]
 
@@ -134,11 +115,3 @@ class Health(HealthSource):
             failed = failed + 1 if error else 0
             if failed >= config.check_failures:
                 return f"its check has failed {failed} times: {error}"
-
-    async def _link_failure(self, config: AddressConfig | WireguardConfig) -> str:
-        with self._clock.deadline_scope(self._clock.now() + NEW_LINK_SECONDS):
-            while self._why_link_is_down(config):
-                await self.links.changed.wait()
-        while not (why := self._why_link_is_down(config)):
-            await self.links.changed.wait()
-        return why

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import socket
+from collections.abc import Callable
 
 import structlog
 import trio
@@ -18,6 +19,8 @@ from nefia.guard.linux.netlink import (
 )
 
 RETRY_SECONDS = 1.0
+NEW_LINK_SECONDS = 1.0
+"""The kernel may report a new interface a moment after its creation."""
 MAX_EVENT_BYTES = 64 * 1024
 
 _log = structlog.get_logger("nefia.services")
@@ -47,6 +50,15 @@ class Links:
         if not link.is_up:
             return f"the interface {name} is down"
         return "" if link.has_carrier else f"the interface {name} has no carrier"
+
+    async def failure(self, why_down: Callable[[], str]) -> str:
+        """Wait until the interfaces of a service that has just started fail, and return why."""
+        with self._clock.deadline_scope(self._clock.now() + NEW_LINK_SECONDS):
+            while why_down():
+                await self.changed.wait()
+        while not (why := why_down()):
+            await self.changed.wait()
+        return why
 
     def name_of(self, index: int) -> str:
         """Return the interface's main name, or "" if there is no such interface."""

@@ -16,11 +16,12 @@ from typing import Any
 import structlog
 import trio
 
+from nefia.api.services import Flows, FlowsAtRisk
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import ServiceFailed
 from nefia.base.text import parse_address
 from nefia.config import ServiceConfig
-from nefia.config.schema.services import AddressConfig, WireguardConfig, with_flows
+from nefia.config.schema.services import with_flows
 from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink
 from nefia.net.resolver import Resolver
 from nefia.node.history import SERVICE
@@ -69,25 +70,25 @@ class ConntrackSync:
         self._reconfigured.set()
         self._reconfigured = trio.Event()
 
-    def status(self) -> dict[str, Any] | None:
+    def status(self) -> Any:
         """Return the result of the last poll, or None if no service has `flows`."""
         if not with_flows(self._configs):
             return None
         link, stats = self._link, self._stats
-        return {
-            "interface": link.interface if link else None,
-            "group": str(link.group) if link else None,
-            "own": stats.internal if stats else None,
-            "received": stats.external if stats else None,
-            "error": self._error or None,
-        }
+        return Flows(
+            interface=link.interface if link else None,
+            group=str(link.group) if link else None,
+            own=stats.internal if stats else None,
+            received=stats.external if stats else None,
+            error=self._error or None,
+        )
 
     @property
     def warning(self) -> str:
-        """A warning for the status, or "" if no problem is known."""
-        if self._error and with_flows(self._configs):
-            return f"connections may not survive a failover, since {self._error}"
-        return ""
+        return "; ".join(map(str, self.remarks()))
+
+    def remarks(self) -> list[FlowsAtRisk]:
+        return [FlowsAtRisk(self._error)] if self._error and with_flows(self._configs) else []
 
     # On the leader.
 
@@ -147,8 +148,8 @@ class ConntrackSync:
         me = next((m for m in raft.log.configuration.members if m.id == raft.node_id), None)
         if me is None:
             return None
-        virtual_ips = {ip for e in self._configs if isinstance(e, AddressConfig) for ip in e.ips}
-        tunnels = {each.interface for each in self._configs if isinstance(each, WireguardConfig)}
+        virtual_ips = {ip for each in self._configs for ip in each.ips}
+        tunnels = {each.created_interface for each in self._configs}
         # Older kernels answer only while no interface is being changed, so this needs a thread.
         links = await trio.to_thread.run_sync(
             _local_links, self._node.cluster_id, abandon_on_cancel=True

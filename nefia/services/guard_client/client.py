@@ -14,14 +14,15 @@ from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mappi
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+import msgspec
 import structlog
 import trio
 
+from nefia.api.remarks import Remark
+from nefia.api.services import ServiceDetail
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import GuardLost
-from nefia.config import EXTERNAL_KINDS, ServiceConfig
-from nefia.config.schema.services import HookConfig
-from nefia.config.schema.systemd import SystemdConfig
+from nefia.config import ServiceConfig
 from nefia.guard.identity import identity_of
 from nefia.guard.ipc import (
     Ask,
@@ -53,10 +54,11 @@ from nefia.services.guard_client.connection import (
     connect_guard,
     start_guard,
 )
-from nefia.services.guard_client.external_service import ExternalService, UnitService
+from nefia.services.guard_client.external_service import ExternalService
 from nefia.services.guard_client.fallback_fencing import fence_without_guard, may_be_stuck
 from nefia.services.guard_client.promotions import Promotions
 from nefia.services.interface import Remains
+from nefia.services.kinds import kind_of
 
 UNIT_ONLY = "NEFIA_GUARD"
 """If this variable is `unit`, systemd runs the guard, and the daemon never starts one itself."""
@@ -93,7 +95,7 @@ class GuardClient:
         self.on_remains: Callable[[], None] = lambda: None
         self.remains: dict[str, Remains] = {}
         self.kept: frozenset[str] = frozenset()
-        self._inherited = {each.name for each in services if each.kind in EXTERNAL_KINDS}
+        self._inherited = {each.name for each in services if each.is_external}
         """The services that an earlier daemon may have run, until a guard confirms their end."""
         self.lease_end = -math.inf
         self.no_nftables = ""
@@ -117,7 +119,7 @@ class GuardClient:
         """Set while there is a guard that runs nothing but kept services."""
         self._over_seq = 0
         """The `seq` that the awaited `Over` carries. An earlier one is out of date."""
-        self.services: dict[str, ExternalService] = {}
+        self.services: dict[str, ExternalService[ServiceConfig]] = {}
         """The service that was last started under each name, which gets the guard's messages."""
         self.started: dict[str, ServiceConfig] = {}
         """The services that the guard was asked to run and that may not be gone, by name."""
@@ -163,8 +165,7 @@ class GuardClient:
 
     def lapse(self, reason: str) -> None:
         if self.lease_end > -math.inf and extension_of(self._stop_budget):
-            kinds = fencing_status.KEPT_KINDS
-            self._keep(name for name, config in self.started.items() if config.kind in kinds)
+            self._keep(name for name, config in self.started.items() if kind_of(config).is_kept)
         self._end(lambda seq: End(seq, reason, is_lapse=True))
 
     def end(self, reason: str, *, force: bool = False) -> None:
@@ -202,9 +203,13 @@ class GuardClient:
         assert self._loss is not None
         return self._loss
 
-    def service(self, config: ServiceConfig) -> ExternalService:
-        kind = UnitService if isinstance(config, SystemdConfig) else ExternalService
-        return kind(config, self)
+    def service(self, config: ServiceConfig) -> ExternalService[ServiceConfig]:
+        make = kind_of(config).guarded
+        assert make is not None, "this kind runs inside the daemon"
+        return make(self)
+
+    def remarks(self) -> list[Remark]:
+        return [*self.promotions.remarks()]
 
     def configure(self, services: Sequence[ServiceConfig]) -> None:
         """Set the configured services. The guard removes their leftovers once nothing runs."""
@@ -482,11 +487,12 @@ class GuardClient:
         if self._is_fenced:
             self._expect_message_by(math.inf)  # In a tenure, the lease's end sets the deadline.
         self.no_nftables = statuses.no_nftables
-        for name, detail in statuses.services.items():
+        for name, section in statuses.services.items():
             if service := self.services.get(name):
-                kind = service.config.kind
-                fences = fencing_status.describe(kind, detail, statuses.means, self._stop_budget)
-                service.detail = fences | detail
+                config, detail = service.config, msgspec.convert(section, ServiceDetail)
+                service.detail = fencing_status.describe(
+                    config.kind, kind_of(config).fences, detail, statuses.means, self._stop_budget
+                )
                 if reason := fencing_status.why_unsafe(detail, self._stop_budget):
                     service.has_failed(reason)
 
@@ -502,13 +508,11 @@ class GuardClient:
 
 
 def _units_of(services: Iterable[ServiceConfig]) -> set[str]:
-    return {each.unit for each in services if isinstance(each, SystemdConfig)}
+    return {unit for each in services for unit in each.units}
 
 
 def _sections(services: Sequence[ServiceConfig]) -> list[Section]:
-    """Leave out the hooks. Their leftovers are `Promotions.orphans`, which need the room."""
-    external = (each for each in services if each.kind in EXTERNAL_KINDS)
-    return [to_section(each) for each in external if not isinstance(each, HookConfig)]
+    return [to_section(e) for e in services if e.is_external and kind_of(e).has_leftovers]
 
 
 @asynccontextmanager

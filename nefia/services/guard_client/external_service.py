@@ -4,24 +4,23 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Protocol, TypeVar
+from typing import Generic, Protocol, TypeVar
 
 import trio
 from msgspec.structs import replace
 
-from nefia.base.errors import GuardLost, InvalidConfiguration, ServiceFailed
+from nefia.api.services import ServiceDetail
+from nefia.base.errors import GuardLost, ServiceFailed
 from nefia.config import ServiceConfig
-from nefia.config.schema.services import HookConfig, ProgramBase, WireguardConfig
+from nefia.config.schema.services import CommandConfig, HookConfig, WireguardConfig
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.config.tunnel.wg_quick import read_tunnel_file
 from nefia.guard.commands import find_account
 from nefia.guard.ipc import (
-    Account,
     Ask,
     Fence,
     Finish,
     GuardMessageMalformed,
-    HubFacts,
     Start,
     Stop,
     ToGuard,
@@ -34,6 +33,7 @@ from nefia.services.interface import Remains, Tenure
 from nefia.services.tunnel.hook_script import build_hook_script
 
 T = TypeVar("T")
+C = TypeVar("C", bound=ServiceConfig, covariant=True)
 
 POLL_SECONDS = 3.0
 """The pause between checks of a tunnel's interface, and of the guard's last status."""
@@ -47,7 +47,7 @@ class GuardLink(Protocol):
     """The part of `GuardClient` that its services use."""
 
     units: systemd_units.Units
-    services: dict[str, ExternalService]
+    services: dict[str, ExternalService[ServiceConfig]]
     started: dict[str, ServiceConfig]
     remains: dict[str, Remains]
     promotions: Promotions
@@ -59,12 +59,15 @@ class GuardLink(Protocol):
     async def sleep(self, seconds: float) -> None: ...
 
 
-class ExternalService:
-    """Implements `nefia.services.interface.Service` for the kinds that only the guard runs."""
+class ExternalService(Generic[C]):
+    """A `Service` that the guard runs. `services.kinds` chooses among the subclasses."""
 
-    def __init__(self, config: ServiceConfig, guard: GuardLink) -> None:
+    runs_scripts = False
+    """A reload restarts it if its scripts have changed. Without this it starts without a disk."""
+
+    def __init__(self, config: C, guard: GuardLink) -> None:
         self.config = config
-        self.detail: dict[str, Any] = {}
+        self.detail = ServiceDetail()
         """The details from the guard's last `Statuses`."""
         self._guard = guard
         self._scripts: dict[str, str] = {}
@@ -74,15 +77,14 @@ class ExternalService:
         self._failure = ""
 
     async def start(self, tenure: Tenure) -> None:
-        self.detail = {}
+        self.detail = ServiceDetail()
         self._failed = trio.Event()
         try:
             await self._take_name()
             self._scripts = await self._script_digests()
             start = Start(0, to_section(self.config), tenure.environment("leader"))
-            start = replace(start, hub=await self._hub_facts(), account=await self._account())
             error = await self._start(start)
-        except (GuardLost, GuardMessageMalformed, InvalidConfiguration, ServiceFailed) as failure:
+        except (GuardLost, GuardMessageMalformed, ServiceFailed) as failure:
             error = failure.message
         if error:
             raise ServiceFailed(f"{self.config.name} did not start: {error}")
@@ -100,8 +102,6 @@ class ExternalService:
 
     async def _start(self, start: Start) -> str:
         """Have the guard start the service. Return the error, or ""."""
-        if isinstance(self.config, HookConfig):
-            await self._guard.promotions.add(self.config, start)
 
         def numbered(seq: int) -> Start:
             self._guard.remains[self.config.name] = Remains.SERVICE
@@ -118,29 +118,8 @@ class ExternalService:
         if error:
             raise ServiceFailed(f"{self.config.name} did not start: {error}")
 
-    async def _hub_facts(self) -> HubFacts | None:
-        """Read a tunnel's file, which blocks while its disk hangs. Raises InvalidConfiguration."""
-        if not isinstance(self.config, WireguardConfig):
-            return None
-        path = self.config.config
-        try:
-            return build_hook_script(self.config, await self._read(read_tunnel_file, path))
-        except (OSError, ValueError) as error:
-            raise InvalidConfiguration(f"{path}: {error}") from None
-
     async def _script_digests(self) -> dict[str, str]:
-        if not isinstance(self.config, ProgramBase | WireguardConfig):
-            return {}  # A virtual IP must start without a disk.
-        return await self._read(script_digests, self.config, STARTS)
-
-    async def _account(self) -> Account | None:
-        """Look up the account of a `command` or `hook`. Raises InvalidConfiguration."""
-        if not isinstance(self.config, ProgramBase):
-            return None
-        try:
-            return await self._read(find_account, self.config.user, self.config.group)
-        except KeyError as error:
-            raise InvalidConfiguration(f"there is no such account: {error}") from None
+        return await self._read(script_digests, self.config, STARTS) if self.runs_scripts else {}
 
     async def _read(self, read: Callable[..., T], *arguments: object) -> T:
         """Call `read` in a thread, since disks and user directories may hang."""
@@ -163,11 +142,11 @@ class ExternalService:
         """
         while True:
             await self._guard.sleep(POLL_SECONDS)
-            with suppress(OSError):
-                if is_gone(self.config):
-                    self.has_failed("something else has deleted its interface")
-            if failure := self.detail.get("failure"):
+            if failure := self._polled_failure():
                 self.has_failed(failure)
+
+    def _polled_failure(self) -> str:
+        return self.detail.failure
 
     async def stop(self, reason: str) -> None:
         try:
@@ -197,7 +176,7 @@ class ExternalService:
     async def reload(self) -> str | None:
         return f"a service of kind {self.config.kind} has nothing to reload"
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> ServiceDetail:
         return self.detail
 
     def has_failed(self, detail: str) -> None:
@@ -205,33 +184,78 @@ class ExternalService:
         self._failed.set()
 
 
-class UnitService(ExternalService):
-    """A systemd unit. The guard starts and stops it, and the daemon asks systemd for its state."""
+P = TypeVar("P", CommandConfig, HookConfig)
 
-    @property
-    def _unit(self) -> str:
-        assert isinstance(self.config, SystemdConfig)
-        return self.config.unit
+
+class ProgramService(ExternalService[P]):
+    """The operator's own commands, which run under an account."""
+
+    runs_scripts = True
 
     async def _start(self, start: Start) -> str:
-        triggers = await self._guard.units.prepare(self._unit)
+        try:
+            start = replace(start, account=await self._read(find_account, *self.config.account))
+        except KeyError as error:
+            return f"there is no such account: {error}"
+        await self._record(start)
+        return await super()._start(start)
+
+    async def _record(self, start: Start) -> None:
+        """Note what a later guard has to undo if this machine crashes."""
+
+
+class HookService(ProgramService[HookConfig]):
+    async def _record(self, start: Start) -> None:
+        await self._guard.promotions.add(self.config, start)
+
+
+class TunnelLink(ExternalService[WireguardConfig]):
+    """A tunnel's link and hooks. `tunnel.service` wraps it."""
+
+    runs_scripts = True
+
+    async def _start(self, start: Start) -> str:
+        path = self.config.config
+        try:
+            hub = build_hook_script(self.config, await self._read(read_tunnel_file, path))
+        except (OSError, ValueError) as error:
+            return f"{path}: {error}"
+        return await super()._start(replace(start, hub=hub))
+
+    def _polled_failure(self) -> str:
+        with suppress(OSError):
+            if not (self.detail.failure or removal_of(self.config).is_present()):
+                return "something else has deleted its interface"
+        return self.detail.failure
+
+
+def stray_link(config: WireguardConfig) -> str:
+    """Return a message if the tunnel's interface exists on this standby, or "". Raises OSError."""
+    if not removal_of(config).is_present():
+        return ""
+    return (
+        f"{config.interface} is up on this node, which does not lead; find out who brings it "
+        f"up, and run ip link delete {config.interface}"
+    )
+
+
+class UnitService(ExternalService[SystemdConfig]):
+    """A systemd unit. The guard starts and stops it, and the daemon asks systemd for its state."""
+
+    async def _start(self, start: Start) -> str:
+        triggers = await self._guard.units.prepare(self.config.unit)
         error = await super()._start(replace(start, triggers=triggers))
         # systemctl reports success for a start that a condition has skipped.
-        error = error or (await systemd_units.why_ended(self._unit))[0]
+        error = error or (await systemd_units.why_ended(self.config.unit))[0]
         # systemctl's own message only points to the journal.
         if error and (
-            cause := await systemd_units.logged_cause(self._unit, self.config.start_timeout)
+            cause := await systemd_units.logged_cause(self.config.unit, self.config.start_timeout)
         ):
-            return f"{self._unit} says: {cause}"
+            return f"{self.config.unit} says: {cause}"
         return error
 
     async def _monitor(self) -> None:
-        self.has_failed(await self._guard.units.end_of(self._unit))
+        self.has_failed(await self._guard.units.end_of(self.config.unit))
 
     async def reload(self) -> str | None:
-        return await systemd_units.reload(self._unit)
-
-
-def is_gone(service: ServiceConfig) -> bool:
-    """Return True for a tunnel whose interface does not exist. Raises OSError."""
-    return isinstance(service, WireguardConfig) and not removal_of(service).is_present()
+        return await systemd_units.reload(self.config.unit)

@@ -13,14 +13,12 @@ from pathlib import Path
 import structlog
 
 from nefia.config import ServiceConfig
-from nefia.config.schema.services import AddressConfig
-from nefia.config.schema.systemd import SystemdConfig
 from nefia.guard.ipc import LOCK_NAME
-from nefia.guard.kinds.virtual_ip.service import remove_by_force
 from nefia.guard.linux.cgroups import is_populated
 from nefia.guard.linux.processes import guard_mark, recorded_cgroup
 from nefia.guard.linux.syscalls import is_locked
 from nefia.guard.watchdog import fence_in_place_of_guard
+from nefia.services.kinds import kind_of
 
 _log = structlog.get_logger("nefia.guard")
 
@@ -39,14 +37,14 @@ def fence_without_guard(state_dir: Path, services: Sequence[ServiceConfig]) -> N
     The addresses come last, because the kernel silences them and their removal may wait for a lock.
     A tunnel is silenced too; the next guard removes its interface and runs PostDown.
     """
-    units = [each.unit for each in services if isinstance(each, SystemdConfig)]
+    units = [unit for each in services for unit in each.units]
     try:
         errors = fence_in_place_of_guard(guard_mark(state_dir), recorded_cgroup(state_dir), units)
     except OSError as error:
         errors = [error]
-    for address in (each for each in services if isinstance(each, AddressConfig)):
+    for service in services:
         try:
-            remove_by_force(address)
+            kind_of(service).fence_without_guard()
         except OSError as error:
             errors.append(error)
     for each in errors:

@@ -11,7 +11,7 @@ and does not stop it: the services after it, such as a virtual IP, must start.
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -19,6 +19,8 @@ from pathlib import Path
 import structlog
 import trio
 
+from nefia.api.remarks import Remark
+from nefia.api.services import DemotionFailed, PromotionNotRecorded
 from nefia.base.clock import NodeClock
 from nefia.base.text import printable
 from nefia.config import ServiceConfig
@@ -107,23 +109,14 @@ class Promotions:
 
     @property
     def warning(self) -> str:
-        """The status warning about hooks that are not demoted or not recorded, or ""."""
-        failures = (
-            f"{name} may still be on here, since its on_demote failed after a crash ({error}). "
-            "Switch it off by hand, and restart nefia to end this warning"
-            for name, error in self._undemoted.items()
-        )
-        return "; ".join(filter(None, (*failures, self._why_unrecorded())))
+        return "; ".join(map(str, self.remarks()))
 
-    def _why_unrecorded(self) -> str:
+    def remarks(self) -> Iterator[Remark]:
+        """Yield the warnings about hooks that are not demoted or not recorded."""
+        yield from (DemotionFailed(name, error) for name, error in self._undemoted.items())
         names = [each.name for each in self._hooks if each not in (self._stored or ())]
-        if not (self._trouble and names):
-            return ""
-        return (
-            f"the on_promote of {', '.join(names)} is not recorded in {self._state_dir}: "
-            f"{self._trouble}. After a power loss, on_demote may not run on this node. Free or "
-            "repair that disk; the daemon keeps trying"
-        )
+        if self._trouble and names:
+            yield PromotionNotRecorded(names, str(self._state_dir), self._trouble)
 
     async def run(self) -> None:
         """Write each change until cancelled, and then the last one."""

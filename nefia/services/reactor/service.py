@@ -12,6 +12,7 @@ from attrs import fields_dict
 from trio.abc import Listener as StreamListener
 from trio.abc import Stream
 
+from nefia.api.services import ServiceDetail
 from nefia.base.clock import NodeClock
 from nefia.base.errors import InvalidArgument, NefiaError, ServiceFailed, TooLarge
 from nefia.base.streams import Network
@@ -40,7 +41,6 @@ from nefia.services.reactor.rules import ActionRequest, Rules
 from nefia.state.commands import NewTask, PushTasks
 from nefia.state.records import Refusal, Task, TasksOutcome
 
-COUNTED = ("accepted", "repeated", "unmatched", "refused", "performed", "failed")
 RESTART_KEYS = ("listen", *(key for key in fields_dict(ServiceBase) if key.startswith("check")))
 """The keys that a running Reactor, or its supervisor, has read once and for all."""
 
@@ -65,7 +65,7 @@ class Reactor:
         self._network = network
         self._nursery = nursery
         self._running: ReactorRun | None = None
-        self._counts = Counter(dict.fromkeys(COUNTED, 0))
+        self._counts = Counter[str]()
 
     async def start(self, tenure: Tenure) -> None:
         """Return once beacons can connect. Raises ServiceFailed."""
@@ -139,10 +139,20 @@ class Reactor:
             ) from error
         running.configure(config, authenticator, secrets)
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> ServiceDetail:
         """Return the connections, and the counts since the daemon started."""
         connections = self._running.listener.connections if self._running is not None else 0
-        return {"listen": self.config.listen or None, "connections": connections, **self._counts}
+        counts = self._counts
+        return ServiceDetail(
+            listen=self.config.listen or None,
+            connections=connections,
+            accepted=counts["accepted"],
+            repeated=counts["repeated"],
+            unmatched=counts["unmatched"],
+            refused=counts["refused"],
+            performed=counts["performed"],
+            failed=counts["failed"],
+        )
 
     def _close_reason(self, tenure: Tenure) -> str:
         """Return the close reason, which names the new leader if it is known."""

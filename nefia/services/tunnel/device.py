@@ -14,11 +14,12 @@ import socket
 from base64 import b64encode
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import trio
 from attrs import evolve, field, frozen
 
+from nefia.api.services import Traffic
 from nefia.base.text import format_second, parse_address
 from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer
 from nefia.services.tunnel.execute import Execute, execute
@@ -55,15 +56,16 @@ class PeerStatus:
     keepalive: str = ""
     """The interval in seconds, or "" if it is off."""
 
-    def to_json(self) -> dict[str, Any]:
+    def traffic(self, name: str) -> Traffic:
         handshake = self.latest_handshake
-        return {
-            "public_key": self.public_key,
-            "endpoint": self.endpoint or None,
-            "latest_handshake": format_second(handshake) if handshake else None,
-            "received_bytes": self.received_bytes,
-            "sent_bytes": self.sent_bytes,
-        }
+        return Traffic(
+            name=name,
+            public_key=self.public_key,
+            endpoint=self.endpoint or None,
+            latest_handshake=format_second(handshake) if handshake else None,
+            received_bytes=self.received_bytes,
+            sent_bytes=self.sent_bytes,
+        )
 
 
 def parse_dump(text: str) -> tuple[PeerStatus, ...]:

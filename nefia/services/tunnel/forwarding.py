@@ -12,8 +12,8 @@ from nefia.state.tunnels.validation import is_host
 SYSCTLS = Path("/proc/sys/net")
 
 
-def forwarding_problem(interface: str, hub: TunnelFile, routes: Iterable[str]) -> str:
-    """Return a clause for the status if forwarding is needed and off, or else "".
+def forwarding_off(interface: str, hub: TunnelFile, routes: Iterable[str]) -> list[str]:
+    """Return the sysctls for forwarding that are needed and off.
 
     A hub counts as a router if something beyond its own networks is routed to a peer, or if its
     hooks set up NAT or forwarding for IPv4. Hooks for IPv6 do not count, because tools write them
@@ -30,10 +30,7 @@ def forwarding_problem(interface: str, hub: TunnelFile, routes: Iterable[str]) -
         4: (f"ipv4/conf/{interface}/forwarding", "net.ipv4.ip_forward"),
         6: ("ipv6/conf/all/forwarding", "net.ipv6.conf.all.forwarding"),
     }
-    off = [switches[each][1] for each in sorted(versions) if _is_off(switches[each][0])]
-    if not off:
-        return ""
-    return f"peers are routed, but forwarding is off (set {' and '.join(off)} to 1)"
+    return [switches[each][1] for each in sorted(versions) if _is_off(switches[each][0])]
 
 
 def _sets_up_router(hook: str) -> bool:

@@ -21,6 +21,9 @@ from nefia.state.records import PeerSighting, Refusal
 class TunnelStore(EndpointStore, Protocol):
     """All that a `Tunnel` needs from the replicated state."""
 
+    @property
+    def configured(self) -> Callable[[], Iterable[ServiceConfig]]: ...
+
     def registry(self) -> PeerRegistry:
         """Return the peers of all tunnels, as this node has applied them."""
 

@@ -4,30 +4,33 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import closing, suppress
 from functools import partial
 from heapq import nlargest
 from operator import attrgetter
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import structlog
 import trio
 from attrs import evolve
+from msgspec.structs import replace
 
+from nefia.api import services as shown
+from nefia.api.remarks import Remark
 from nefia.base.clock import NodeClock, sleep, tick
 from nefia.base.errors import ServiceFailed
+from nefia.base.text import listed
 from nefia.config import ServiceConfig
-from nefia.config.diff import listed
 from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer, read_tunnel_file, without_keys
-from nefia.services.interface import GuardedService, Tenure
+from nefia.services.interface import GuardedService, Service, Tenure
 from nefia.services.tunnel import quarantine
 from nefia.services.tunnel.admission import Admission, PeerRegistry, admit, named_endpoints
 from nefia.services.tunnel.device import USUAL_MTU, Device, PeerStatus
 from nefia.services.tunnel.endpoints import CONNECTED_SECONDS, EndpointRecorder, last_endpoints
 from nefia.services.tunnel.execute import Execute, execute
-from nefia.services.tunnel.forwarding import forwarding_problem
+from nefia.services.tunnel.forwarding import forwarding_off
 from nefia.services.tunnel.hook_overrides import HookOverrides
 from nefia.services.tunnel.replicated_state import TunnelStore
 from nefia.services.tunnel.resolver import Resolver
@@ -89,7 +92,7 @@ class Tunnel:
         ) = None
         """The inputs from which `_admission` was computed."""
         self.overrides = HookOverrides()
-        self._forwarding_problem = ""
+        self._forwarding_off: list[str] = []
         self._recorder = EndpointRecorder(store)
         self.client_mtu: int | None = None
         """The link's MTU if it is less than usual. Clients get it unless the file has an MTU."""
@@ -97,12 +100,12 @@ class Tunnel:
         self._needs_restart = False
         self._unanswered_since = self._last_endpoints_deadline = math.inf
         self._error = ""
-        """A clause for the status while wg or ip fail."""
+        """The error of wg or ip while they fail."""
         self._has_warned = False
 
     async def start(self, tenure: Tenure) -> None:
         config, self.peer_status, self._term = self.config, {}, 0
-        self._error = self._forwarding_problem = ""
+        self._error, self._forwarding_off = "", []
         self._needs_restart = False
         self._unanswered_since = math.inf
         self._resolver.keep(())
@@ -271,7 +274,7 @@ class Tunnel:
         except OSError as error:
             if not self._error:
                 _log.error("peers_not_set", service=self.config.name, error=str(error))
-            self._error = f"its peers cannot be set: {error}"
+            self._error = str(error) or repr(error)
             return False
         self._error = ""
         return True
@@ -285,7 +288,7 @@ class Tunnel:
             except BaseException:
                 watch.close()
                 raise
-        self._forwarding_problem = forwarding_problem(
+        self._forwarding_off = forwarding_off(
             self.config.interface, self._hub, self._admission.routes
         )
 
@@ -322,8 +325,8 @@ class Tunnel:
             raise self._failure("cannot use its file", error) from None
 
     def _warn_once(self) -> None:
-        # The key is absent until the guard has been asked.
-        if self._inner.status().get("lease_in_kernel") is False and not self._has_warned:
+        # It is None until the guard has been asked.
+        if self._inner.status().lease_in_kernel is False and not self._has_warned:
             self._has_warned = True
             _log.warning(
                 "no_lease_in_kernel",
@@ -424,44 +427,47 @@ class Tunnel:
     def _failure(self, what: str, error: Exception) -> ServiceFailed:
         return ServiceFailed(f"{self.config.name} {what}: {self.config.config}: {error}")
 
-    def _problems(self) -> Iterator[str]:
+    def _remarks(self) -> Iterator[Remark]:
+        name, admitted = self.config.name, self._admission
         if self._error:
-            yield self._error
-        yield from self._admission.problems
+            yield shown.PeersNotSet(name, self._error)
+        yield from shown.PeersLeftOut.of(name, admitted.problems)
+        if admitted.locked_out_names:
+            file = str(self.config.config)
+            yield shown.FileNamesLockedOut(file, listed(admitted.locked_out_names))
         if not self.is_up:
             return
-        if self._inner.status().get("lacks_nat"):
-            yield "a masquerade rule would override `source`; load the kernel module nft_nat"
+        if self._inner.status().lacks_nat:
+            yield shown.NatMissing(name)
         if self._needs_restart:
-            yield "the changes in [Interface] need nefia service restart"
-        yield from filter(None, (self._forwarding_problem, self._recorder.problem))
+            yield shown.TunnelNeedsRestart(name)
+        if self._forwarding_off:
+            yield shown.ForwardingOff(name, self._forwarding_off)
+        if self._recorder.problem:
+            yield shown.EndpointsNotKept(name, self._recorder.problem)
         for count, most, what in self.store.usage():
             if count >= NEARLY_FULL * most:
-                yield f"the tunnels have {count} of at most {most} {what}"
-        for name in sorted(self._admission.unresolved & self._resolver.failed):
-            yield f"the endpoint {name} cannot be resolved"
-        for network in sorted(self._routes.missing):
-            yield f"{network} cannot be routed into the tunnel (look for another route to it)"
+                yield shown.TunnelsNearlyFull(name, count, most, what)
+        yield from shown.EndpointsUnresolved.of(name, admitted.unresolved & self._resolver.failed)
+        yield from shown.RoutesMissing.of(name, self._routes.missing)
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> shown.ServiceDetail:
         """Return the guard's status, and the peers as last read, newest handshake first."""
-        admitted, name = self._admission, self.config.name
-        peers = [each for key, each in self.peer_status.items() if key in admitted.peers]
+        admitted = self._admission.peers
+        peers = [each for key, each in self.peer_status.items() if key in admitted]
         newest = nlargest(MAX_SHOWN_PEERS, peers, attrgetter("latest_handshake"))
         since = time.time() - CONNECTED_SECONDS
-        shown = self._inner.status() | {
-            "peer_count": len(admitted.peers),
-            "connected_count": sum([each.latest_handshake > since for each in peers]),
-            "peers": [{"name": admitted.peers[p.public_key].name} | p.to_json() for p in newest],
-        }
-        if problems := [*self._problems()]:
-            shown["warning"] = f"{name}: {listed(problems)}; see nefia tunnel list"
-        if admitted.locked_out_names:
-            shown["note"] = (
-                f"{self.config.config} still names {listed(admitted.locked_out_names)}: "
-                "they are removed or expired, so no hub admits them"
-            )
-        return shown
+        return replace(
+            self._inner.status(),
+            peer_count=len(admitted),
+            connected_count=sum([each.latest_handshake > since for each in peers]),
+            peers=tuple([each.traffic(admitted[each.public_key].name) for each in newest]),
+        ).with_remarks(*self._remarks())
+
+
+def tunnels_among(services: Iterable[Service]) -> dict[str, Tunnel]:
+    """Return the tunnels by name."""
+    return {each.config.name: each for each in services if isinstance(each, Tunnel)}
 
 
 async def _hiding_keys(hooks: Awaitable[None]) -> None:

@@ -15,6 +15,8 @@ import structlog
 import trio
 from attrs import define, field
 
+from nefia.api.remarks import Remark
+from nefia.api.services import AddressRestored, StrayAddress, StrayAddressStays
 from nefia.base.clock import NodeClock, next_tick, sleep
 from nefia.config import ServiceConfig
 from nefia.config.schema.services import AddressConfig
@@ -66,27 +68,27 @@ class _Findings:
     """The latest of each kind of finding, with its time."""
 
     clock: NodeClock
-    _latest: dict[str, tuple[float, str]] = field(factory=dict)
+    _latest: dict[str, tuple[float, Remark]] = field(factory=dict)
 
-    def report(self, event: str, sentence: str) -> None:
+    def report(self, event: str, remark: Remark) -> None:
         """The same finding is logged once, for as long as it keeps recurring."""
-        if sentence not in self.sentences():
-            _log.error(event, what=sentence)
-        self._latest[event] = (self.clock.now(), sentence)
+        if remark not in self.remarks():
+            _log.error(event, what=str(remark))
+        self._latest[event] = (self.clock.now(), remark)
 
-    def sentences(self) -> list[str]:
+    def remarks(self) -> list[Remark]:
         since = self.clock.now() - WARNING_SECONDS
-        return [sentence for at, sentence in self._latest.values() if at > since]
+        return [remark for at, remark in self._latest.values() if at > since]
 
 
 class AddressMonitor:
-    """Watches the virtual IPs. Start `run` in a nursery, and call `defend` while a service runs."""
+    """Watches the virtual IPs. Start `run` in a nursery, and call `watch` while a service runs."""
 
     def __init__(self, clock: NodeClock, links: Links) -> None:
         self.on_scan: Callable[[tuple[Attachment, ...]], None] = lambda found: None
         """Called after each scan, with the networks in which the virtual IPs would be."""
         self._clock = clock
-        self._links = links
+        self.links = links
         self._configs: list[AddressConfig] = []
         self._on_tunnels: set[str] = set()
         self._reconfigured = trio.Event()
@@ -109,18 +111,23 @@ class AddressMonitor:
 
     @property
     def warning(self) -> str:
-        """The recent findings, for the status; empty if there are none."""
-        return "; ".join([*self._findings.sentences(), *self._conflicts.sentences()])
+        return "; ".join(map(str, self.remarks()))
+
+    def remarks(self) -> list[Remark]:
+        """Return the recent findings, for the status."""
+        return [*self._findings.remarks(), *self._conflicts.remarks()]
 
     def why_no_link(self, config: AddressConfig) -> str:
-        """Return the reason why a service without `interface` has no working one, or ""."""
+        """Return the reason why a service has no working interface, or ""."""
+        if config.interface is not None:
+            return self.links.why_down(config.interface)
         chosen = self._chosen.get(config.name, [])
         if isinstance(chosen, str):
             return chosen
-        return next(filter(None, (self._links.why_down(self._name(each)) for each in chosen)), "")
+        return next(filter(None, (self.links.why_down(self._name(each)) for each in chosen)), "")
 
     def _name(self, link: int) -> str:
-        return self._links.name_of(link) or f"with the index {link}"
+        return self.links.name_of(link) or f"with the index {link}"
 
     # On every node.
 
@@ -144,28 +151,19 @@ class AddressMonitor:
                 self._examine, self._configs, is_serving, abandon_on_cancel=True
             )
         except OSError as error:
-            self._findings.report("stray_service_stays", str(error))
+            self._findings.report("stray_service_stays", StrayAddressStays(str(error)))
             return
         self.on_scan(tuple(each for each in found if each.service not in self._on_tunnels))
         if strays:
-            first, more = strays[0], f" and {len(strays) - 1} more" if strays[1:] else ""
-            self._findings.report(
-                "stray_service",
-                f"{self._name(first.link)} had the virtual IP {first}{more} although this node "
-                "did not run its service, so nefia removed it; find out what adds it, such as "
-                "keepalived or the network configuration",
-            )
+            stray = StrayAddress(str(strays[0]), self._name(strays[0].link), len(strays))
+            self._findings.report("stray_service", stray)
         if put_back:
-            self._findings.report(
-                "address_restored",
-                f"something else removed the virtual IP {put_back[0]}, and nefia put it back with "
-                "its `routes`; a route that a hook has added may be gone, so restart that hook",
-            )
+            self._findings.report("address_restored", AddressRestored(str(put_back[0])))
         for name in self._running.keys() & self._chosen.keys() & chosen.keys():
             chosen[name] = self._chosen[name]  # A running service stays where it is.
         if chosen != self._chosen:
             self._chosen = chosen
-            self._links.notify()
+            self.links.notify()
 
     def _examine(
         self, configs: Sequence[AddressConfig], is_serving: bool
@@ -220,6 +218,14 @@ class AddressMonitor:
         )
 
     # On the node that runs a service.
+
+    async def watch(self, config: AddressConfig) -> str:
+        """Defend a service's addresses until its interface fails, and return the reason."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.defend, config)
+            why = await self.links.failure(partial(self.why_no_link, config))
+            nursery.cancel_scope.cancel()
+        return why
 
     async def defend(self, config: AddressConfig) -> None:
         """Probe for other owners and answer their claims.
@@ -314,7 +320,7 @@ class AddressMonitor:
 
     def _on_claim(self, claim: Claim) -> None:
         for held in self._held.get(claim.ip, ()):
-            if claim.interface == self._name(held.link) and not self._links.has(claim.mac):
+            if claim.interface == self._name(held.link) and not self.links.has(claim.mac):
                 with suppress(trio.WouldBlock):
                     held.claims.send_nowait((claim, held))
 

@@ -18,6 +18,7 @@ import structlog
 import trio
 from attrs import define
 
+from nefia.api.services import AddressConflict
 from nefia.base.clock import NodeClock, sleep
 from nefia.guard.linux.netlink import unpacked
 from nefia.services.virtual_ip.claims import Claim
@@ -52,12 +53,9 @@ class _Conflict:
     last_words: int = 0
 
     @property
-    def sentence(self) -> str:
+    def remark(self) -> AddressConflict:
         claim = self.claim
-        return (
-            f"the machine with the MAC address {claim.mac.hex(':')} on {claim.interface} has "
-            f"claimed the virtual IP {unpacked(claim.ip)}; remove the address there"
-        )
+        return AddressConflict(unpacked(claim.ip), claim.mac.hex(":"), claim.interface)
 
 
 class Conflicts:
@@ -69,8 +67,8 @@ class Conflicts:
         self._by_mac: dict[bytes, _Conflict] = {}
         self._closed = trio.Event()
 
-    def sentences(self) -> list[str]:
-        return [each.sentence for each in self._recent().values()]
+    def remarks(self) -> list[AddressConflict]:
+        return [each.remark for each in self._recent().values()]
 
     def _recent(self) -> dict[bytes, _Conflict]:
         since = self._clock.now() - WARNING_SECONDS
@@ -85,7 +83,7 @@ class Conflicts:
             if len(recent) >= MAX_CONFLICTS:
                 return
             conflict = recent[claim.mac] = _Conflict(claim, now)
-            _log.error("address_conflict", what=conflict.sentence)
+            _log.error("address_conflict", what=str(conflict.remark))
         conflict.claimed_at = now
         if not conflict.is_open:
             conflict.claim, conflict.is_open = claim, True

@@ -6,12 +6,12 @@ from collections.abc import Iterator, Sequence
 from contextlib import closing
 
 from nefia.config import ServiceConfig
-from nefia.config.schema.services import AddressConfig, WireguardConfig
+from nefia.config.schema.services import AddressConfig
 
 
 def on_tunnels(services: Sequence[ServiceConfig]) -> set[str]:
     """Return the address services on a tunnel's interface, which only the leader has."""
-    tunnels = {each.interface for each in services if isinstance(each, WireguardConfig)}
+    tunnels = {each.created_interface for each in services} - {None}
     return {e.name for e in services if isinstance(e, AddressConfig) and e.interface in tunnels}
 
 
@@ -23,7 +23,7 @@ def missing_interfaces(services: Sequence[ServiceConfig]) -> Iterator[str]:
     from nefia.guard.kinds.virtual_ip.address_table import AddressTable, configured
     from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink
 
-    tunnels = [each.interface for each in services if isinstance(each, WireguardConfig)]
+    tunnels = {each.created_interface for each in services}
     with closing(Netlink(NETLINK_ROUTE)) as netlink:  # Unlike `socket`, it also finds altnames.
         table = AddressTable(netlink.dump_addresses())
         for service in addresses:

@@ -8,6 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from random import Random
 
+import msgspec
 import pytest
 import trio
 from structlog.testing import capture_logs
@@ -104,7 +105,7 @@ async def test_the_same_event_again_is_acknowledged_and_changes_nothing() -> Non
             "web-1",
             "web-2",
         ]
-        counts = stage.reactor.status()
+        counts = json.loads(msgspec.json.encode(stage.reactor.status()))
         assert (counts["accepted"], counts["repeated"]) == (2, 4)
 
 
@@ -113,7 +114,7 @@ async def test_an_event_that_no_rule_wants_changes_nothing() -> None:
     async with started(config) as stage, connected(stage.url) as beacon:
         assert await asked(beacon, EVENT) == {"ack": "1"}
         assert stage.node.commands == []
-        assert stage.reactor.status()["unmatched"] == 1
+        assert stage.reactor.status().unmatched == 1
 
 
 async def test_all_tasks_of_an_event_are_one_change() -> None:
@@ -209,7 +210,7 @@ async def test_garbage_in_place_of_frames() -> None:
                 with trio.move_on_after(0.01), suppress(trio.BrokenResourceError):
                     await bad.receive_some()
         assert await asked(good, EVENT) == {"ack": "1"}
-        await eventually(lambda: stage.reactor.status()["connections"] == 1)
+        await eventually(lambda: stage.reactor.status().connections == 1)
 
 
 async def test_events_in_flight_are_bounded() -> None:
@@ -248,8 +249,8 @@ async def test_connections_are_bounded(limit: str) -> None:
                     assert await third.receive_some() == b""
                 await third.aclose()
                 assert await asked(first, EVENT) == {"ack": "1"}
-            await eventually(lambda: stage.reactor.status()["connections"] == 1)
-        await eventually(lambda: stage.reactor.status()["connections"] == 0)
+            await eventually(lambda: stage.reactor.status().connections == 1)
+        await eventually(lambda: stage.reactor.status().connections == 0)
         async with connected(stage.url) as later:
             assert await asked(later, EVENT) == {"ack": "1"}
 
@@ -326,7 +327,7 @@ class TestStopping:
         monkeypatch.setattr(listener_module, "CLOSE_SECONDS", 0.1)
         async with started() as stage:
             stream = await raw_connection(stage.reactor.config.listen)
-            await eventually(lambda: stage.reactor.status()["connections"] == 1)
+            await eventually(lambda: stage.reactor.status().connections == 1)
             with trio.fail_after(LIMIT_SECONDS):
                 await stage.reactor.stop("SIGTERM")
             await stream.aclose()
@@ -357,7 +358,7 @@ class TestStopping:
                 else:
                     stage.reactor.fence()
                     await trio.sleep(0.05)
-                assert stage.reactor.status()["accepted"] == number
+                assert stage.reactor.status().accepted == number
                 await stage.reactor.start(TENURE)
 
     async def test_it_can_be_stopped_or_fenced_before_it_started(self) -> None:

@@ -1,0 +1,163 @@
+"""Declares what the daemon does for each kind of service.
+
+Everything else in the daemon asks `kind_of`. Only a kind's own modules, such as `tunnel`, pick out
+its services.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import partial
+from importlib import import_module
+from typing import assert_never
+
+import trio
+from attrs import frozen
+
+from nefia.base.clock import NodeClock
+from nefia.base.streams import Network
+from nefia.config import ServiceConfig
+from nefia.config.schema.reactor import ReactorConfig
+from nefia.config.schema.services import AddressConfig, CommandConfig, HookConfig, WireguardConfig
+from nefia.config.schema.systemd import SystemdConfig
+from nefia.guard.kinds.virtual_ip.service import remove_by_force
+from nefia.node.node import Node
+from nefia.services import fencing_status, systemd_units
+from nefia.services.guard_client.external_service import (
+    ExternalService,
+    GuardLink,
+    HookService,
+    ProgramService,
+    TunnelLink,
+    UnitService,
+    stray_link,
+)
+from nefia.services.interface import GuardedService, Service, Supervisable
+from nefia.services.tunnel.replicated_state import ReplicaTunnelStore
+from nefia.services.tunnel.service import Tunnel
+from nefia.services.virtual_ip.conflict_monitor import AddressMonitor
+
+
+@frozen(kw_only=True)
+class Parts:
+    """What a service can be made from."""
+
+    node: Node
+    clock: NodeClock
+    network: Network
+    nursery: trio.Nursery
+    guarded: Callable[[], GuardedService]
+    """Returns the part of this service that the guard runs."""
+    is_started: Callable[[], bool]
+    configured: Callable[[], Sequence[ServiceConfig]]
+    """Returns all of the node's services, as they are configured now."""
+
+
+@frozen(kw_only=True)
+class Kind:
+    """What the daemon does for one service. Its details and warnings are its `Service.status`."""
+
+    fences: fencing_status.Fences
+    """Yields the mechanisms that end it after the lease."""
+    guarded: Callable[[GuardLink], ExternalService[ServiceConfig]] | None
+    """Makes the object through which the guard runs it. None if it runs inside the daemon."""
+    make: Callable[[Parts], Service] = lambda parts: parts.guarded()
+    """Makes the service."""
+    slow_module: str = ""
+    """A module that `make` imports late."""
+    ready: tuple[str, ...] = ()
+    """A command that has to succeed once during its start, before its health checks."""
+    obstacle: Callable[[AddressMonitor], str] = lambda monitor: ""
+    """Returns why this machine's interfaces keep it from starting now, or ""."""
+    watch: Callable[[AddressMonitor], Awaitable[str]] | None = None
+    """Looks after its interfaces while it runs, and returns the reason once they fail."""
+    why_cannot_run: Callable[[Sequence[ServiceConfig]], Awaitable[str]] | None = None
+    """An eligibility check. It gets all services, and runs once for all of this kind."""
+    stray: Callable[[], str] = str
+    """Returns a message if it is present although it should not run, or "". Raises OSError."""
+    fence_without_guard: Callable[[], None] = lambda: None
+    """Removes by force what is neither a process nor a unit. Blocks. Raises OSError."""
+    is_kept: bool = False
+    """The guard keeps it after a lapse, if nftables holds its lease."""
+    has_leftovers: bool = True
+    """The guard needs its configuration to remove what an earlier guard has left."""
+
+
+def kind_of(config: Supervisable) -> Kind:
+    """Return the declaration of a service's kind."""
+    if not isinstance(config, ServiceConfig):  # The service of a program that embeds the node.
+        return Kind(fences=fencing_status.in_daemon, guarded=None)
+    match config:
+        case CommandConfig():
+            return Kind(
+                fences=fencing_status.of_commands,
+                guarded=partial(ProgramService, config),
+                ready=config.ready,
+            )
+        case HookConfig():
+            return Kind(
+                fences=fencing_status.of_commands,
+                guarded=partial(HookService, config),
+                has_leftovers=False,  # `Promotions.orphans` has them, and needs the room.
+            )
+        case WireguardConfig():
+            return Kind(
+                fences=fencing_status.in_kernel,
+                guarded=partial(TunnelLink, config),
+                make=partial(_tunnel, config),
+                watch=lambda monitor: monitor.links.failure(
+                    lambda: monitor.links.why_down(config.interface)
+                ),
+                stray=partial(stray_link, config),
+                is_kept=True,
+            )
+        case AddressConfig():
+            return Kind(
+                fences=fencing_status.in_kernel,
+                guarded=partial(ExternalService, config),
+                obstacle=lambda monitor: monitor.why_no_link(config),
+                watch=lambda monitor: monitor.watch(config),
+                fence_without_guard=partial(remove_by_force, config),
+                is_kept=True,
+            )
+        case SystemdConfig():
+            return Kind(
+                fences=fencing_status.of_unit,
+                guarded=partial(UnitService, config),
+                why_cannot_run=_why_units_cannot_run,
+            )
+        case ReactorConfig():
+            return Kind(
+                fences=fencing_status.in_daemon,
+                guarded=None,
+                make=partial(_reactor, config),
+                slow_module="nefia.services.reactor.service",
+            )
+        case _:
+            assert_never(config)
+
+
+def import_slow_modules(services: Iterable[ServiceConfig]) -> None:
+    """Import what these services need. Call it in a thread, or it stalls a leader's heartbeats."""
+    for each in services:
+        if each.is_external:
+            import_module("nefia.services.guard_client.client")
+        if module := kind_of(each).slow_module:
+            import_module(module)
+
+
+def _tunnel(config: WireguardConfig, parts: Parts) -> Service:
+    store = ReplicaTunnelStore(parts.node.replica, config.name, parts.configured, parts.is_started)
+    return Tunnel(parts.guarded(), store, parts.clock)
+
+
+def _reactor(config: ReactorConfig, parts: Parts) -> Service:
+    from nefia.services.reactor.service import Reactor  # The import is slow and large.
+
+    return Reactor(
+        config, node=parts.node, clock=parts.clock, network=parts.network, nursery=parts.nursery
+    )
+
+
+async def _why_units_cannot_run(services: Sequence[ServiceConfig]) -> str:
+    return await systemd_units.why_cannot_run([unit for each in services for unit in each.units])
