@@ -127,9 +127,8 @@ def _request_of(raw: dict[str, Any], seq: Seq, line: bytes) -> AdminRequest:
 
 def _form_of_push(raw: dict[str, Any]) -> type[Request[Any]]:
     if "tasks" not in raw:
-        if raw.keys() - {"action", "seq"} <= parameters_of(wire_type(QueuePush)).keys() - {
-            "payload"
-        }:
+        known = {"action", "seq", *parameters_of(wire_type(QueuePush))}
+        if "payload" not in raw and raw.keys() <= known:
             raise InvalidArgument('missing: "payload", or "tasks" for several')
         return QueuePush
     if beside := sorted(parameters_of(QueuePush).keys() & raw.keys()):

@@ -7,12 +7,16 @@ import os
 import time
 import uuid
 from collections.abc import Iterator
-from dataclasses import dataclass, fields
 from pathlib import Path
-from typing import Any, Literal, Self, TypeAlias
+from typing import Any, Literal, TypeVar
 
-from nefia.admin import READING_ACTIONS, SOCKET_NAME
+from nefia.admin import SOCKET_NAME
 from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS, AdminClient
+from nefia.api import queue as api
+from nefia.api.action import Request
+from nefia.api.queue import State
+from nefia.api.queue import Task as Task
+from nefia.api.values import Duration, Json
 from nefia.base.errors import (
     DiskFailed,
     InvalidArgument,
@@ -30,37 +34,7 @@ RETRY_SECONDS = 0.2
 TRANSIENT = (NoDaemon, NoLeader, NoQuorum, NotLeader, OutcomeUnknown, ShuttingDown, DiskFailed)
 """The errors of a failover or of a daemon's restart."""
 
-State: TypeAlias = Literal["pending", "leased", "done", "dead", "cancelled"]
-
-
-@dataclass(frozen=True, kw_only=True)
-class Task:
-    """A task as the daemon returned it. The fields that end in `_at` are RFC 3339 in UTC."""
-
-    id: str
-    queue: str
-    host: str
-    payload: Any
-    priority: int
-    run_at: str
-    attempt: int
-    max_attempts: int
-    key: str
-    state: State
-    worker: str
-    token: int
-    """The fencing token of the newest claim. Tokens grow with every claim in the cluster."""
-    lease_expires_at: str | None
-    result: Any
-    error: str
-    created_at: str
-    updated_at: str
-    finished_at: str | None
-
-    @classmethod
-    def from_json(cls, task: dict[str, Any]) -> Self:
-        """Build a task from an answer of the admin API. Fields of newer daemons are ignored."""
-        return cls(**{field.name: task[field.name] for field in fields(cls)})
+R = TypeVar("R")
 
 
 class Client:
@@ -88,7 +62,8 @@ class Client:
 
     def call(self, action: str, /, **params: Any) -> dict[str, Any]:
         """Send any action of the admin API once, exactly as given, and return its result."""
-        return self._send(action, params, self.timeout)
+        with AdminClient(self.socket) as connection:
+            return connection.call(action, timeout=self.timeout, **params)
 
     def watch(self, *events: str) -> Iterator[dict[str, Any]]:
         """Yield the events of these topics, or of all, until the daemon stops."""
@@ -108,9 +83,16 @@ class Client:
         request_id: str | None = None,
     ) -> Task:
         """Add a task. If the queue has a task with this `key` already, return that one."""
-        params = _given(queue=queue, host=host, priority=priority, key=key)
-        params |= _given(max_attempts=max_attempts, delay=_duration("delay", delay))
-        return self._change("queue_push", request_id, payload=payload, **params)
+        push = api.QueuePush(
+            payload=Json.of(payload),
+            queue=api.DEFAULT_QUEUE if queue is None else queue,
+            host=host or "",
+            priority=priority or 0,
+            delay=_duration("delay", delay),
+            key="" if key is None else key,
+            max_attempts=api.DEFAULT_MAX_ATTEMPTS if max_attempts is None else max_attempts,
+        )
+        return self._change(push, request_id).task
 
     def claim(
         self,
@@ -127,34 +109,28 @@ class Client:
         """Lease the next ready task of `queue`, or of any queue. None if `wait` passes without
         one.
         """
-        params = _given(
+        claim = api.QueueClaim(
             worker=worker or f"{os.uname().nodename}:{os.getpid()}",
-            queue=queue,
-            host=host,
-            or_no_host=or_no_host,
-            order=order,
+            queue=queue or "",
+            host=host or "",
+            or_no_host=or_no_host or False,
             lease=_duration("lease", lease),
             wait=_duration("wait", wait),
-            request_id=request_id or uuid.uuid4().hex,
         )
-        task = self._retried("queue_claim", params, self.timeout + wait)["task"]
-        return None if task is None else Task.from_json(task)
+        claim.order = order or claim.order
+        return self._change(claim, request_id, wait).task or None
 
     def extend(self, task: Task, lease: float = 30, *, request_id: str | None = None) -> Task:
         """Keep a claimed task for `lease` seconds from now. Raises LeaseLost and Conflict.
 
         It is safe to repeat, so it gets no request id by itself: one would take room in the state.
         """
-        params = {
-            **_held(task),
-            "lease": _duration("lease", lease),
-            **_given(request_id=request_id),
-        }
-        return Task.from_json(self._retried("queue_extend", params, self.timeout)["task"])
+        extension = api.QueueExtend(task.id, task.token, _duration("lease", lease))
+        return self._retried(extension, request_id).task
 
     def ack(self, task: Task, result: Any = None, *, request_id: str | None = None) -> Task:
         """Finish a claimed task. Raises LeaseLost and Conflict if the lease is over."""
-        return self._change("queue_ack", request_id, **_held(task), result=result)
+        return self._change(api.QueueAck(task.id, task.token, Json.of(result)), request_id).task
 
     def fail(
         self,
@@ -165,57 +141,51 @@ class Client:
         request_id: str | None = None,
     ) -> Task:
         """Count a failed attempt of a claimed task. Raises LeaseLost and Conflict as `ack` does."""
-        pause = (
-            {} if retry_after is None else {"retry_after": _duration("retry_after", retry_after)}
-        )
-        return self._change("queue_fail", request_id, **_held(task), error=error, **pause)
+        pause = None if retry_after is None else _duration("retry_after", retry_after)
+        return self._change(api.QueueFail(task.id, task.token, error, pause), request_id).task
 
     def cancel(self, task_id: str, *, request_id: str | None = None) -> Task:
         """Cancel a pending or leased task."""
-        return self._change("queue_cancel", request_id, id=task_id)
+        return self._change(api.QueueCancel(task_id), request_id).task
 
     def retry(self, task_id: str, *, request_id: str | None = None) -> Task:
         """Requeue a dead or cancelled task."""
-        return self._change("queue_retry", request_id, id=task_id)
+        return self._change(api.QueueRetry(task_id), request_id).task
 
     def task(self, task_id: str) -> Task:
         """Return one task. Raises NotFound."""
-        return Task.from_json(self._retried("queue_get", {"id": task_id}, self.timeout)["task"])
+        return self._retried(api.QueueGet(task_id)).task
 
     def tasks(
         self, queue: str = "", *, state: State | None = None, host: str = ""
     ) -> Iterator[Task]:
         """Yield all matching tasks, oldest first. They are fetched page by page."""
-        cursor = ""
+        cursor: str | None = ""
         while cursor is not None:
-            params = _given(queue=queue, state=state, host=host, cursor=cursor)
-            page = self._retried("queue_list", params, self.timeout)
-            yield from map(Task.from_json, page["tasks"])
-            cursor = page["cursor"]
+            page = self._retried(api.QueueList(queue or "", state or "", host or "", cursor=cursor))
+            yield from page.tasks
+            cursor = page.cursor
 
-    def _change(self, action: str, request_id: str | None, **params: Any) -> Task:
-        params["request_id"] = request_id or uuid.uuid4().hex
-        return Task.from_json(self._retried(action, params, self.timeout)["task"])
+    def _change(self, request: Request[R], request_id: str | None, wait: float = 0) -> R:
+        return self._retried(request, request_id or uuid.uuid4().hex, wait)
 
-    def _retried(self, action: str, params: dict[str, Any], seconds: float) -> dict[str, Any]:
+    def _retried(self, request: Request[R], request_id: str | None = None, wait: float = 0) -> R:
+        seconds = self.timeout + wait
         deadline = time.monotonic() + seconds
         may_have_happened = False
         while True:
             try:
-                return self._send(action, params | {"forward": True}, seconds)
+                with AdminClient(self.socket) as client:
+                    return client.ask(request, timeout=seconds, request_id=request_id, forward=True)
             except (*TRANSIENT, Overloaded) as error:
-                may_have_happened |= error.changed is not False and action not in READING_ACTIONS
+                may_have_happened |= error.changed is not False and not request.reads_only
                 seconds = deadline - time.monotonic() - RETRY_SECONDS
                 if seconds < RETRY_SECONDS or isinstance(error, Overloaded):
                     # The last attempt may have changed nothing though an earlier one has.
                     if may_have_happened:
-                        raise _unknown(action, params.get("request_id"), error) from error
+                        raise _unknown(request.action, request_id, error) from error
                     raise
             time.sleep(RETRY_SECONDS)
-
-    def _send(self, action: str, params: dict[str, Any], seconds: float) -> dict[str, Any]:
-        with AdminClient(self.socket) as connection:
-            return connection.call(action, timeout=seconds, **params)
 
 
 def _default_socket() -> Path:
@@ -226,19 +196,13 @@ def _default_socket() -> Path:
     return found / SOCKET_NAME
 
 
-def _given(**params: Any) -> dict[str, Any]:
-    """Drop the parameters that are None, so that the daemon's defaults apply."""
-    return {name: value for name, value in params.items() if value is not None}
-
-
-def _held(task: Task) -> dict[str, Any]:
-    return {"id": task.id, "token": task.token}
-
-
-def _duration(name: str, seconds: object) -> str:
+def _duration(name: str, seconds: object) -> Duration:
     if not isinstance(seconds, int | float) or not 0 <= seconds < math.inf:
         raise InvalidArgument(f"{name} must be a number of seconds, 0 or more, not {seconds!r}")
-    return f"{math.ceil(seconds * 1000)}ms"
+    try:
+        return Duration(f"{math.ceil(seconds * 1000)}ms")
+    except ValueError as error:
+        raise InvalidArgument(f'"{name}": {error}') from None
 
 
 def _unknown(action: str, request_id: str | None, last: NefiaError) -> OutcomeUnknown:

@@ -6,32 +6,17 @@ from collections.abc import Callable, Iterable
 from dataclasses import fields
 from typing import Any
 
-from msgspec import Raw, defstruct
+from msgspec import Raw, defstruct, to_builtins
 
 from nefia.admin.parameters import json_bytes
 from nefia.api import queue, sessions
+from nefia.api.watch import NodeEvent
 from nefia.base.text import format_instant
-from nefia.state.cluster.failover import detail_of
 from nefia.state.limits import MAX_ANSWER_BYTES
-from nefia.state.records import Event, QueueRates, QueueStats, Session, Task
+from nefia.state.records import QueueRates, QueueStats, Session, Task
 from nefia.state.watch_events import WatchEvent
 
 MAX_REMEMBERED_INSTANTS = 1024
-
-
-def event_view(event: Event) -> dict[str, Any]:
-    """Convert an event of the history. Its time is the leader's wall clock when it happened."""
-    return {
-        "number": event.number,
-        "at": format_instant(event.utc_ms),
-        "kind": event.kind,
-        "node_id": event.node_id,
-        "term": event.term,
-        "index": event.index,
-        "detail": detail_of(event),
-        "reason": event.reason,
-        "asked_by": event.asked_by,
-    }
 
 
 class _Instants(dict[int, str]):
@@ -119,29 +104,30 @@ class Views:
             per_minute=queue.Rates(*(round(rate, 1) for rate in per_minute)),
         )
 
-    def event(self, event: WatchEvent | dict[str, Any]) -> dict[str, Any]:
-        """Convert an event of `watch`. A task is shown without its payload and result."""
-        if isinstance(event, dict):
-            return event
+    def event(self, event: WatchEvent | NodeEvent | dict[str, Any]) -> dict[str, Any]:
+        """Convert an event of `watch`."""
+        shown = self._change(event) if isinstance(event, WatchEvent) else event
+        return dict(to_builtins(shown))
+
+    def _change(self, event: WatchEvent) -> sessions.SessionEvent | queue.TaskEvent:
         record = event.record
         if isinstance(record, Session):
-            session = self.session(record)
-            return {"event": "session", "change": event.change, "session": session}
-        shown = {
-            "id": record.id,
-            "queue": record.queue,
-            "host": record.host,
-            "key": record.key,
-            "state": record.state.value,
-            "attempt": record.attempt,
-            "worker": record.worker,
-            "token": record.token,
-            "run_at": self._instants[record.run_at_ms],
-            "lease_expires_at": self._instant_or_none(record.lease_expires_ms),
-            "error": record.error,
-            "updated_at": self._instants[record.updated_ms],
-        }
-        return {"event": "queue", "change": event.change, "task": shown}
+            return sessions.SessionEvent(event.change, self.session(record))
+        task = queue.WatchedTask(
+            id=record.id,
+            queue=record.queue,
+            host=record.host,
+            key=record.key,
+            state=record.state.value,
+            attempt=record.attempt,
+            worker=record.worker,
+            token=record.token,
+            run_at=self._instants[record.run_at_ms],
+            lease_expires_at=self._instant_or_none(record.lease_expires_ms),
+            error=record.error,
+            updated_at=self._instants[record.updated_ms],
+        )
+        return queue.TaskEvent(event.change, task)
 
     def tasks(self, tasks: Iterable[Task]) -> list[queue.Task]:
         return [self.task(task) for task in tasks]

@@ -19,7 +19,7 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 
 import nefia.api
 from nefia.api.values import MAX_REQUEST_ID_CHARACTERS, to_plain
-from nefia.base.errors import Undecodable
+from nefia.base.errors import InvalidArgument, Undecodable
 
 R = TypeVar("R")
 
@@ -92,9 +92,13 @@ class Request(Params, Generic[R]):
         return False
 
     def params(self) -> dict[str, Any]:
-        """Return the parameters as they are sent."""
-        params: dict[str, Any] = msgspec.to_builtins(self, enc_hook=to_plain)
-        return params
+        """Return the parameters as they are sent. Raises InvalidArgument."""
+        try:
+            return dict(msgspec.to_builtins(self, builtin_types=[bytes], enc_hook=to_plain))
+        except (TypeError, RecursionError) as error:
+            raise InvalidArgument(
+                f"the parameters of {self.action} are not JSON: {error}"
+            ) from None
 
     @classmethod
     def result_type(cls) -> type[R]:

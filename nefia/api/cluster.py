@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Literal, TypeAlias, get_args
+from typing import Annotated, Literal, TypeAlias, get_args
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
-from nefia.api.action import Change, Done, Local, MemberChange, Read
+from nefia.api.action import Change, Done, Local, MemberChange, Read, ReadResult
+from nefia.api.certificates import Invited
+from nefia.api.history import HistoryEvent
+from nefia.api.members import Changed, Members, PeerAdded, PeerRemoved, SnapshotTaken, Transferred
+from nefia.api.services import ServiceStatus
+from nefia.api.status import Status
 from nefia.api.values import DEFAULT_PAGE_RECORDS, Name, Reason
 
 MAX_EVENTS = 1_000
@@ -29,14 +34,14 @@ DryRun: TypeAlias = Annotated[
 # This node's view.
 
 
-class GetStatus(Local[Any]):
+class GetStatus(Local[Status]):
     """Return this node's view of itself and its cluster, as `nefia cluster status -o json` does."""
 
     action = "status"
     reads_only = True
 
 
-class GetMembers(Local[Any]):
+class GetMembers(Local[Members]):
     """List the members as the leader sees them, or as this node does if no leader answers."""
 
     action = "members"
@@ -56,6 +61,17 @@ class GetSettings(Local[Settings]):
     reads_only = members_may_ask = True
 
 
+class Watching(Struct, tag_field="event", tag="watching"):
+    """The first event, with these fields of the status."""
+
+    node_id: str
+    state: str
+    term: int
+    leader_id: str | None
+    leader_addr: str | None
+    applied_index: int
+
+
 class Watch(Local[Done]):
     """Stream the events of this node: changes of its role, the leader, the members and the
     services, and each change of a task or session that it applies. Followers report them too."""
@@ -66,7 +82,12 @@ class Watch(Local[Done]):
     """The kinds of events to report."""
 
 
-class GetHistory(Read[Any]):
+class History(ReadResult):
+    events: list[HistoryEvent]
+    """Oldest first."""
+
+
+class GetHistory(Read[History]):
     """List the cluster's elections, switchovers, membership changes and failures."""
 
     action = "history"
@@ -91,7 +112,7 @@ class Init(Local[Founded]):
     keep this node's cluster instead."""
 
 
-class Invite(Local[Any]):
+class Invite(Local[Invited]):
     """Create a token with which a new machine can join within an hour, by `nefia cluster join
     ADDRESS --token TOKEN`. It needs TLS, and the CA key on this member."""
 
@@ -104,7 +125,7 @@ class Invite(Local[Any]):
     that the command appends to the token."""
 
 
-class AddPeer(MemberChange[Any]):
+class AddPeer(MemberChange[PeerAdded]):
     """Add a node as a learner. It becomes a voter once it has caught up."""
 
     action = "add_peer"
@@ -120,6 +141,8 @@ class AddPeer(MemberChange[Any]):
     first_second: Annotated[int, Meta(ge=0, le=MAX_SECOND)] = 0
     """When the invited node's certificate became valid, in seconds since 1970. Earlier
     certificates for the same id are revoked."""
+    if_needed: bool = False
+    """Succeed without a change if the node is a member with this address already."""
     dry_run: DryRun = False
     reason: Reason = ""
 
@@ -128,7 +151,7 @@ class AddPeer(MemberChange[Any]):
         return bool(self.first_second or not self.preflight)
 
 
-class RemovePeer(MemberChange[Any]):
+class RemovePeer(MemberChange[PeerRemoved]):
     """Remove a member."""
 
     action = "remove_peer"
@@ -139,6 +162,8 @@ class RemovePeer(MemberChange[Any]):
     revoke: bool = False
     """For a lost or stolen machine: also revoke every key that only this member has used, and
     every certificate for its id that became valid before now."""
+    if_needed: bool = False
+    """Succeed without a change if the node is not a member."""
     dry_run: DryRun = False
     reason: Reason = ""
 
@@ -150,7 +175,7 @@ class RemovePeer(MemberChange[Any]):
 # Leadership.
 
 
-class TransferLeader(Change[Any]):
+class TransferLeader(Change[Transferred]):
     """Switch over to another leader. If `to` is the leader, nothing changes and `phases` is
     empty."""
 
@@ -161,7 +186,7 @@ class TransferLeader(Change[Any]):
     reason: Reason = ""
 
 
-class Drain(Change[Any]):
+class Drain(Change[Changed]):
     """Keep the services off a member until `resume`, across failovers and restarts. A drained
     member leads only while no other node can."""
 
@@ -173,7 +198,7 @@ class Drain(Change[Any]):
     reason: Reason = ""
 
 
-class Resume(Change[Any]):
+class Resume(Change[Changed]):
     """Let a drained member run the services again."""
 
     action = "resume"
@@ -185,14 +210,25 @@ class Resume(Change[Any]):
 # Services.
 
 
-class ServiceList(Read[Any]):
+class Services(ReadResult):
+    node_id: str
+    """The node whose services these are."""
+    services: list[ServiceStatus]
+
+
+class ServiceChanged(Changed):
+    service: ServiceStatus
+    """It may not have reached the requested state yet."""
+
+
+class ServiceList(Read[Services]):
     """List the leader's services. A follower lists its own instead if `consistency` is `local`, or
     if the request has neither `forward` nor `consistency`."""
 
     action = "service_list"
 
 
-class ServiceStop(Change[Any]):
+class ServiceStop(Change[ServiceChanged]):
     """Stop a service. It stays stopped, also after a failover, until `service_start`."""
 
     action = "service_stop"
@@ -201,7 +237,7 @@ class ServiceStop(Change[Any]):
     reason: Reason = ""
 
 
-class ServiceStart(Change[Any]):
+class ServiceStart(Change[ServiceChanged]):
     """Start a service that `service_stop` has stopped."""
 
     action = "service_start"
@@ -230,14 +266,6 @@ class ServiceReload(Change[Reloaded]):
 
 
 # The replicated state as a whole.
-
-
-class SnapshotTaken(Struct):
-    index: int
-    """The last log entry that the snapshot covers."""
-    term: int
-    """The term of that entry."""
-    bytes: int
 
 
 class TakeSnapshot(Local[SnapshotTaken]):

@@ -173,6 +173,32 @@ class Swept(Struct):
     cursor: NextCursor
 
 
+class WatchedTask(Struct):
+    """A part of a task. `error` has at most 200 characters."""
+
+    id: str
+    queue: str
+    host: str
+    key: str
+    state: AnsweredState
+    attempt: int
+    worker: str
+    token: int
+    run_at: str
+    lease_expires_at: str | None
+    error: str
+    updated_at: str
+
+
+class TaskEvent(Struct, tag_field="event", tag="queue"):
+    """A task has changed."""
+
+    change: str
+    """`pushed`, `claimed`, `extended`, `done`, `failed`, `lease_lost`, `dead`, `released`,
+    `cancelled`, `retried` or `removed`."""
+    task: WatchedTask
+
+
 # Requests.
 
 

@@ -40,6 +40,14 @@ class SessionPage(ReadResult):
     cursor: NextCursor
 
 
+class SessionEvent(Struct, tag_field="event", tag="session"):
+    """A session has changed."""
+
+    change: str
+    """`opened`, `used`, `updated`, `closed` or `expired`."""
+    session: Session
+
+
 class SessionOpen(Change[OneSession]):
     """Open a session."""
 

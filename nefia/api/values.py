@@ -75,5 +75,10 @@ class Json:
             raise InvalidArgument(f"the value is not JSON: {error}") from None
 
 
-def to_plain(value: Duration | Json) -> Any:
-    return value.text if isinstance(value, Duration) else json.loads(value.text)
+def to_plain(value: object) -> Any:
+    """Act as msgspec's `enc_hook`."""
+    if isinstance(value, Duration):
+        return value.text
+    if isinstance(value, Json):
+        return json.loads(value.text)
+    raise TypeError(f"one is a {type(value).__name__}")

@@ -436,6 +436,8 @@ async def test_it_is_shown_with_the_times_of_the_wall_clock() -> None:
                 "detail": "no leader is known",
                 "reason": "",
                 "asked_by": "",
+                "code": "elected",
+                "data": {"cause": {"code": "no_leader_known"}},
             }
         ]
     }

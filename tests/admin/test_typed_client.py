@@ -12,7 +12,7 @@ from tests.waiting import until
 
 TASK = dict.fromkeys(nefia.Task.__annotations__, "") | {"id": "12", "from_the_future": 1}
 TASK |= {"token": 7, "priority": 0, "attempt": 1, "max_attempts": 3}
-ANSWER = {"task": TASK}
+ANSWER = {"task": TASK, "changed": True}
 
 
 @pytest.fixture(autouse=True)

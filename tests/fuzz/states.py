@@ -16,10 +16,11 @@ import msgspec
 from msgspec.structs import replace
 
 from nefia.admin.parameters import json_bytes
-from nefia.admin.views import Views, event_view
+from nefia.admin.views import Views
 from nefia.base.errors import InvalidArgument, TooLarge
 from nefia.state import codec, commands, limits
 from nefia.state.application import hosted
+from nefia.state.cluster.events import shown
 from nefia.state.commands import (
     AdvanceTime,
     Change,
@@ -214,7 +215,7 @@ def examine(machine: Machine) -> None:
     tasks, _ = machine.list_tasks(limit=1_000)
     json_bytes(views.tasks(tasks))
     json_bytes([*map(views.session, machine.list_sessions(limit=1_000)[0])])
-    json_bytes([event_view(event) for event in machine.history(1_000)])
+    json_bytes([shown(event) for event in machine.history(1_000)])
     other = Machine()
     for step in steps("r", stored(machine), 1):
         validate(step)

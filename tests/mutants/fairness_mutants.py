@@ -34,8 +34,8 @@ FAIRNESS_MUTANTS = (
     _mutant(
         "looks at a status are all taken at once",
         ACTIONS,
-        "        await turn(self._statuses)\n        return dict(",
-        "        return dict(",
+        "        await turn(self._statuses)\n        return self._node.status()",
+        "        return self._node.status()",
         FAIRNESS,
     ),
     _mutant(

@@ -11,14 +11,17 @@ from msgspec import to_builtins
 from msgspec.structs import replace
 
 from nefia.admin.actions.action import actions_of, performs, proposes
-from nefia.admin.actions.context import Context, log_request, read_result
+from nefia.admin.actions.context import Context, log_request
 from nefia.admin.protocol import AdminRequest, Stream
-from nefia.admin.views import Views, event_view
+from nefia.admin.views import Views
 from nefia.api import cluster as api
 from nefia.api.action import Done, Request
+from nefia.api.members import SnapshotTaken
+from nefia.api.status import Status
 from nefia.base.errors import InvalidArgument, TLSFailed
 from nefia.base.fairness import turn
 from nefia.raft.timing import first_of_next_epoch
+from nefia.state.cluster.events import shown
 from nefia.state.commands import ApplicationCommand, Command, EndRestore
 from nefia.state.records import ApplicationOutcome
 from nefia.state.restore import decode_step
@@ -47,9 +50,9 @@ class ClusterActions:
     # This node's view.
 
     @performs(api.GetStatus)
-    async def status(self, request: api.GetStatus) -> Any:
+    async def status(self, request: api.GetStatus) -> Status:
         await turn(self._statuses)
-        return dict(to_builtins(self._node.status()))
+        return self._node.status()
 
     @performs(api.GetMembers)
     async def members(self, request: api.GetMembers) -> Any:
@@ -68,19 +71,25 @@ class ClusterActions:
     async def events(self, request: AdminRequest) -> Stream:
         """Yield the events that answer a `watch` request."""
         status = self._node.status()
-        names = ("node_id", "state", "term", "leader_id", "leader_addr", "applied_index")
+        first = api.Watching(
+            status.node_id,
+            status.state,
+            status.term,
+            status.leader_id,
+            status.leader_addr,
+            status.applied_index,
+        )
         with self._node.watchers.watch(request.params.events) as watcher:
-            yield [{"event": "watching"} | {name: getattr(status, name) for name in names}]
+            yield [to_builtins(first)]
             while True:
                 events = await watcher.take()
                 await turn(self._context.reads)
                 yield [self._context.views().event(event) for event in events]
 
     @performs(api.GetHistory)
-    async def history(self, request: api.GetHistory) -> Any:
+    async def history(self, request: api.GetHistory) -> api.History:
         machine = await self._context.machine(request)
-        events = machine.history(request.limit)
-        return read_result(request, {"events": [event_view(event) for event in events]})
+        return api.History([shown(event) for event in machine.history(request.limit)])
 
     # Members.
 
@@ -144,9 +153,9 @@ class ClusterActions:
     # The replicated state as a whole.
 
     @performs(api.TakeSnapshot)
-    async def snapshot(self, request: api.TakeSnapshot) -> api.SnapshotTaken:
+    async def snapshot(self, request: api.TakeSnapshot) -> SnapshotTaken:
         info = await self._node.snapshotter.take()
-        return api.SnapshotTaken(info.place.index, info.place.term, info.data_bytes)
+        return SnapshotTaken(info.place.index, info.place.term, info.data_bytes)
 
     @performs(api.SnapshotRestore)
     async def snapshot_restore(self, request: api.SnapshotRestore) -> api.Restored:

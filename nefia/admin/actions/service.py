@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from msgspec.structs import replace
+
 from nefia.admin.actions.action import Action, actions_of, performs
 from nefia.admin.actions.context import Context, log_request
 from nefia.admin.protocol import AdminRequest
@@ -19,7 +21,7 @@ class ServiceActions:
     def __init__(self, context: Context) -> None:
         self._node = context.node
 
-    async def _list(self, request: AdminRequest) -> Any:
+    async def _list(self, request: AdminRequest) -> api.Services:
         is_local = request.consistency == "local"
         if not is_local:
             try:
@@ -28,11 +30,8 @@ class ServiceActions:
                 if _asks_for_the_leader(request):
                     raise
                 is_local = True
-        listed = {
-            "node_id": self._node.replica.raft.node_id,
-            "services": self._node.services.status(),
-        }
-        return listed | {"consistency": "local"} if is_local else listed
+        listed = api.Services(self._node.replica.raft.node_id, self._node.services.status())
+        return replace(listed, consistency="local") if is_local else listed
 
     service_list = Action(api.ServiceList, _list)
 
