@@ -8,12 +8,13 @@ import time
 from collections.abc import Callable
 from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, Unpack
 
 import click
 
 from nefia.admin import SOCKET_NAME
-from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS, AdminClient
+from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS, AdminClient, Answer, CallOptions
+from nefia.api.action import Access, Request
 from nefia.base.errors import (
     EXIT_FAILED,
     EXIT_INTERRUPTED,
@@ -35,6 +36,8 @@ if TYPE_CHECKING:
 
 
 REQUEST_ID_BYTES = 16
+SLOW_SECONDS = 150.0
+"""The timeout for a slow action. It exceeds the leader's own for adding a node."""
 LEADER_WAIT_SECONDS = 30.0
 RETRY_SECONDS = 0.2
 BETWEEN_LEADERS = (NoLeader, NotLeader, NoQuorum, ShuttingDown)
@@ -83,6 +86,10 @@ class Setup:
 
     config: str | None = None
     state_dir: str | None = None
+    timeout: float | None = None
+    consistency: str | None = None
+    request_id: str | None = None
+    """None unless the command has `--request-id`."""
     forward: bool = False
 
     def socket_path(self) -> Path:
@@ -116,6 +123,34 @@ class Setup:
         if not config.cluster.enabled:
             raise NotInitialized("this node runs without a cluster, since cluster.enabled is false")
         return config
+
+    def call(self, request: Request[T], **options: Unpack[CallOptions]) -> T:
+        """Like `answer`, for the result alone."""
+        return self.answer(request, **options).result
+
+    def answer(self, request: Request[T], **options: Unpack[CallOptions]) -> Answer[T]:
+        """Ask the daemon. `options` override those of the command line.
+
+        A follower forwards what needs the leader, but a change of the members only with `forward`.
+        A change carries a request id, which makes a retry safe.
+        """
+        is_slow = request.is_slow and self.timeout is None
+        options.setdefault("timeout", SLOW_SECONDS if is_slow else self.timeout)
+        if request.access is Access.READ:
+            options["forward"] = options.setdefault("consistency", self.consistency) != "local"
+        elif request.access is not Access.NODE:
+            options.setdefault("forward", request.access is Access.CHANGE or self.forward)
+            options.setdefault("request_id", self.request_id or new_request_id())
+        try:
+            with AdminClient(self.socket_path()) as client:
+                return client.answer(request, **options)
+        except KeyboardInterrupt:
+            if self.request_id:
+                output.note(
+                    "\nInterrupted. The change may or may not have been made. To repeat it "
+                    f"safely, add --request-id {self.request_id}."
+                )
+            raise
 
     def ask(self, action: str, *, timeout: float | None, **params: object) -> dict[str, Any]:
         """Call an admin action and return its result. Parameters that are None are not sent."""

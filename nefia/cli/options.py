@@ -39,6 +39,16 @@ def duration(context: click.Context, parameter: click.Parameter, value: str | No
         raise click.BadParameter(str(error)) from None
 
 
+def _remember_timeout(context: click.Context, option: click.Parameter, text: str | None) -> object:
+    context.ensure_object(Setup).timeout = duration(context, option, text)
+    return context.ensure_object(Setup).timeout
+
+
+def _remember_local(context: click.Context, option: click.Parameter, value: str | None) -> object:
+    context.ensure_object(Setup).consistency = value
+    return value
+
+
 def _finite(digits: str) -> float:
     number = float(digits)
     if math.isinf(number):
@@ -103,7 +113,7 @@ def _json_hint(error: json.JSONDecodeError) -> str:
 timeout_option = click.option(
     "--timeout",
     metavar="DURATION",
-    callback=duration,
+    callback=_remember_timeout,
     help="How long to wait for the daemon's answer, such as 10s.",
 )
 
@@ -150,6 +160,7 @@ def reading_state(function: F) -> F:
         "--local",
         "consistency",
         flag_value="local",
+        callback=_remember_local,
         help="Read this node's copy, which may be stale, without asking the leader.",
     )
     return reading(local(function))

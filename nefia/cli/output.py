@@ -16,7 +16,9 @@ from types import TracebackType
 from typing import TextIO
 
 import click
+from msgspec import to_builtins
 
+from nefia.admin.client import Answer
 from nefia.base.errors import Changed, NefiaError
 from nefia.base.text import without_controls
 from nefia.cli.formats import to_json, to_yaml
@@ -167,10 +169,9 @@ def write_data(text: str, end: str = "\n") -> None:
     _write(sys.stdout, text + end)
 
 
-def _builtins(value: object) -> object:
-    import msgspec
-
-    return msgspec.to_builtins(value, enc_hook=os.fspath)
+def _builtins(value: object) -> Any:
+    """Return a result as JSON values. An answer stays as the daemon has sent it."""
+    return value.json if isinstance(value, Answer) else to_builtins(value, enc_hook=os.fspath)
 
 
 STRUCTURED: dict[str, Callable[[object], object]] = {"json": show_data, "yaml": show_data}
@@ -188,6 +189,11 @@ def show_fields(fields: Mapping[str, object], narrowest: int = 0) -> None:
     width = max([narrowest, *(len(label) + 3 for label in fields)])
     for label, value in fields.items():
         _show_row(("", label), (label + ":", cell(value)), (width - 1, 0))
+
+
+def show_record(record: object) -> None:
+    """Print all fields of a result."""
+    show_fields({label_of(key): value for key, value in _builtins(record).items()})
 
 
 def show_table(
@@ -219,6 +225,15 @@ def show_objects(rows: Iterable[Mapping[str, object]], keys: Sequence[str]) -> N
     """Print objects as a table. Empty values appear as `-`, and long ones are truncated."""
     headers = [header_of(key) for key in keys]
     show_table(headers, ([shortened(row.get(key)) for key in keys] for row in rows))
+
+
+def show_records(columns: str, wide_columns: str, rows: Iterable[Sequence[object]]) -> None:
+    """Print a table whose rows end with the cells that only `-o wide` shows.
+
+    Empty values appear as `-`, and long ones are truncated.
+    """
+    headers = f"{columns} {wide_columns if form() == 'wide' else ''}".split()
+    show_table(headers, ([*map(shortened, row[: len(headers)])] for row in rows))
 
 
 def cell(value: object) -> str:
