@@ -178,7 +178,7 @@ def main() -> None:
     )
     parser.add_argument("--rounds", type=positive, default=5)
     parser.add_argument("--writes", type=positive, default=20_000, help="of one run")
-    parser.add_argument("--seconds", type=positive, default=math.inf, help="of one run, at most")
+    parser.add_argument("--seconds", type=float, default=math.inf, help="of one run, at most")
     parser.add_argument(
         "--only",
         type=selection,
@@ -209,7 +209,7 @@ def main() -> None:
                 results[in_flight][name].append(figures)
                 rate = f"{figures.changes_per_second:,.0f} writes/s"
                 print(f"round {number + 1}, {name}:{in_flight}: {rate}", file=sys.stderr)
-    cut = "" if options.seconds == math.inf else f" or {options.seconds} s"
+    cut = "" if options.seconds == math.inf else f" or {options.seconds:g} s"
     print(f"Medians of {options.rounds} rounds, in runs of {options.writes:,} writes{cut}:\n")
     print(figures_table(results, systems), ratios_table(results, systems), sep="\n")
 

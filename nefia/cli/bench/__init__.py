@@ -21,17 +21,20 @@ from typing import Any
 
 import click
 from attrs import evolve, frozen
+from msgspec import Struct
 
 from nefia.admin import MAX_LINE_BYTES
 from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS, AdminClient, connect
 from nefia.admin.protocol import LineBuffer
+from nefia.api.cluster import GetMembers
+from nefia.api.members import Member
 from nefia.base.errors import EXIT_INTERRUPTED, InvalidArgument, NefiaError, TooLarge
 from nefia.base.text import format_size
 from nefia.cli.bench.load import Load, LoadPlan, percentile
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.node_client import NodeClient
-from nefia.cli.options import duration, forward_option, output_option, timeout_option
-from nefia.cli.output import STRUCTURED, note, show_fields
+from nefia.cli.options import duration, forward_option, timeout_option
+from nefia.cli.output import note, show_data, show_fields
 from nefia.cli.processes import cpu_seconds, listeners_at, server_of
 from nefia.cli.trial_tasks import DELAY, note_leftovers, remove
 
@@ -173,12 +176,10 @@ def _line_of(action: str, params: dict[str, Any], forward: bool) -> Callable[[in
 )
 @forward_option
 @timeout_option
-@output_option
 @pass_setup
 def bench(
     setup: Setup,
     /,
-    form: str,
     timeout: float | None,
     in_flight: int | None,
     count: int | None,
@@ -196,8 +197,8 @@ def bench(
     path = str(setup.socket_path())
     timeout_seconds = DEFAULT_TIMEOUT_SECONDS if timeout is None else timeout
     with AdminClient(path) as client:
-        members = client.call("members", timeout=timeout_seconds)["members"]
-    if any(member["local"] and member["state"] == "Leader" for member in members):
+        members = client.ask(GetMembers(), timeout=timeout_seconds).members
+    if any(member.local and member.state == "Leader" for member in members):
         pushes = evolve(pushes, forward=False)
         line = pushes.line()
     plan = LoadPlan(
@@ -216,8 +217,7 @@ def bench(
     if load.sent == plan.count and count is None and seconds is not None:
         note(f"It ended after {tasks} tasks, the most that one run may make.")
     if load.latencies:
-        result = _result(load, pushes, plan.in_flight, cpu) | {"interrupted": bool(interrupted)}
-        STRUCTURED.get(form, _show)(result)
+        _show(_result(load, pushes, plan.in_flight, cpu, bool(interrupted)))
     _clean_up(path, made, pushes, plan.timeout_seconds, lost=load.outstanding * pushes.batch)
     if load.error:
         if load.latencies:
@@ -276,9 +276,9 @@ def _ending_at_ctrl_c(load: Load) -> Iterator[list[int]]:
 class _Cpu:
     """Measures the CPU time of the members' daemons that run on this machine."""
 
-    def __init__(self, members: list[dict[str, Any]], connection: socket.socket) -> None:
-        own = {member["id"]: server_of(connection) for member in members if member["local"]}
-        others = {member["id"]: member["address"] for member in members if not member["local"]}
+    def __init__(self, members: list[Member], connection: socket.socket) -> None:
+        own = {member.id: server_of(connection) for member in members if member.local}
+        others = {member.id: member.address for member in members if not member.local}
         self._processes = own | listeners_at(others)
         self._before = self._now()
 
@@ -295,38 +295,52 @@ def _less(after: float | None, before: float | None) -> float | None:
     return None if after is None or before is None else round(after - before, 2)
 
 
-def _result(load: Load, pushes: Pushes, in_flight: int, cpu: _Cpu) -> dict[str, Any]:
+class _Result(Struct, kw_only=True):
+    changes: int
+    seconds: float
+    changes_per_second: float
+    latency_ms: dict[str, float]
+    cpu_seconds: dict[str, float | None]
+    client_cpu_seconds: float
+    in_flight: int
+    payload_bytes: int
+    batch: int
+    queue: str
+    interrupted: bool
+
+
+def _result(load: Load, pushes: Pushes, in_flight: int, cpu: _Cpu, interrupted: bool) -> _Result:
     ordered = sorted(load.latencies)
     changes = len(ordered) * pushes.batch
-    return {
-        "changes": changes,
-        "seconds": round(load.seconds, 6),
-        "changes_per_second": round(changes / load.seconds, 1),
-        "latency_ms": {
-            "p50": round(percentile(ordered, 0.50) * 1000, 3),
-            "p99": round(percentile(ordered, 0.99) * 1000, 3),
-            "max": round(ordered[-1] * 1000, 3),
-        },
-        "cpu_seconds": cpu.spent(),
-        "client_cpu_seconds": round(load.cpu_seconds, 3),
-        "in_flight": in_flight,
-        "payload_bytes": pushes.payload_bytes,
-        "batch": pushes.batch,
-        "queue": pushes.queue,
-    }
+    shares = {"p50": 0.50, "p99": 0.99, "max": 1.0}
+    return _Result(
+        changes=changes,
+        seconds=round(load.seconds, 6),
+        changes_per_second=round(changes / load.seconds, 1),
+        latency_ms={name: round(percentile(ordered, at) * 1000, 3) for name, at in shares.items()},
+        cpu_seconds=cpu.spent(),
+        client_cpu_seconds=round(load.cpu_seconds, 3),
+        in_flight=in_flight,
+        payload_bytes=pushes.payload_bytes,
+        batch=pushes.batch,
+        queue=pushes.queue,
+        interrupted=interrupted,
+    )
 
 
-def _show(result: dict[str, Any]) -> None:
+def _show(result: _Result) -> None:
+    if show_data(result):
+        return
     fields: dict[str, object] = {
-        "Changes": f"{result['changes']} in {result['seconds']:.3f} s",
-        "Changes/s": round(result["changes_per_second"]),
+        "Changes": f"{result.changes} in {result.seconds:.3f} s",
+        "Changes/s": round(result.changes_per_second),
     }
-    for name, milliseconds in result["latency_ms"].items():
+    for name, milliseconds in result.latency_ms.items():
         fields[f"Latency {name}"] = f"{milliseconds:.2f} ms"
-    for name, seconds in result["cpu_seconds"].items():
+    for name, seconds in result.cpu_seconds.items():
         unknown = "not known: it runs elsewhere or for another user"
         fields[f"CPU of {name}"] = unknown if seconds is None else f"{seconds:.2f} s"
-    fields["CPU of nefia bench"] = f"{result['client_cpu_seconds']:.2f} s"
+    fields["CPU of nefia bench"] = f"{result.client_cpu_seconds:.2f} s"
     show_fields(fields)
 
 
