@@ -423,6 +423,10 @@ class Machine:
         )
         return min((time for time in times if time is not None), default=None)
 
+    def remembers(self, request_id: str) -> bool:
+        """Return whether an answer to this request id is stored."""
+        return request_id in self._requests
+
     def get_session(self, session_id: str) -> Session:
         """Return the session with this id, or the only one with this prefix of 8 or more digits.
 
