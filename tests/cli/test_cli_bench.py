@@ -37,6 +37,7 @@ from tests.processes import free_ports
 from tests.waiting import until
 
 LEADER = {"id": "node-1", "address": "192.0.2.1:9700", "state": "Leader", "local": False}
+LEADER |= {"voter": True, "reachable": True}
 MEMBERS = {"members": [LEADER]}
 
 
@@ -163,9 +164,9 @@ class TestPushedTasks:
         assert "CPU of node-1:       not known" in result.stdout
         _, push, remove = daemon.requests
         assert remove.params.ids == ("12",)
-        assert push.params.payload == b'"xxx"'
+        assert push.params.payload.text == b'"xxx"'
         assert push.params.queue == "nefia-bench"
-        assert push.params.delay_ms == limits.MAX_DELAY_MS
+        assert push.params.delay.ms == limits.MAX_DELAY_MS
         assert push.forward, "it was asked on a follower"
         assert push.request_id == ""
         assert remove.forward
