@@ -29,6 +29,10 @@ class Happening(Worded):
         return cls.group or cls.code()
 
     @property
+    def stored_kind(self) -> str:
+        return self.kind()
+
+    @property
     def reason(self) -> str:
         """The event's `reason`, unless an operator has given one."""
         return ""
@@ -38,7 +42,12 @@ class Undescribed(Happening, tag="unrecognized"):
     """Another version has recorded the event, and only this text is known."""
 
     says = "{text}"
+    of_kind: str
     text: str
+
+    @property
+    def stored_kind(self) -> str:
+        return self.of_kind
 
 
 # Leadership.

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from msgspec import UNSET, Struct, UnsetType
 
 from nefia.api.eligibility import Fitness
+from nefia.api.services import ServiceStatus
 
 
 class MemberAddress(Struct):
@@ -60,13 +59,18 @@ class Members(Struct, kw_only=True):
     """Why this is not the leader's view."""
     warning: str | None = None
     """The configuration drift that `source` sees."""
-    services: list[dict[str, Any]] = []
+    services: list[ServiceStatus] = []
     """The services of `source`."""
 
 
 class Changed(Struct):
     changed: bool
     """False if there was nothing to do."""
+
+
+class ServiceChanged(Changed):
+    service: ServiceStatus
+    """The service on the leader, once it has started or stopped."""
 
 
 class Quorum(Struct, kw_only=True):

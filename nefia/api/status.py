@@ -7,24 +7,13 @@ from typing import Any, TypeVar
 
 from msgspec import UNSET, Struct, UnsetType
 
+from nefia.api.eligibility import Fitness
 from nefia.api.fields import always_sent
+from nefia.api.history import LastFailover
 from nefia.api.remarks import Coded, Remark
 from nefia.api.services import ServiceStatus
 
 R = TypeVar("R", bound=Remark)
-
-
-class Fitness(Struct, kw_only=True):
-    """How well a member would lead, and why not better."""
-
-    fitness: str
-    """`fit`, or what keeps it from leading ([health checks](health-checks.md))."""
-    priority: int
-    """Its `priority`, less the weights of the checks that fail."""
-    unfit_because: str | None
-    """Why it is not fit."""
-    config_drift: str | None = None
-    """Which of its settings differ from the leader's."""
 
 
 class Healing(Struct):
@@ -111,7 +100,7 @@ class Evidence(Struct, kw_only=True, omit_defaults=True):
     """How many voters make a majority."""
     may_lead: bool
     """False on a witness."""
-    fitness: Fitness = always_sent(Fitness(fitness="fit", priority=50, unfit_because=None))
+    fitness: Fitness = always_sent(Fitness())
     """How well this node would lead."""
     heartbeat_timeout_ms: int
     """The `heartbeat_timeout` in force."""
@@ -236,7 +225,7 @@ class Status(Struct, kw_only=True, omit_defaults=True):
     """Malformed input on the Raft port."""
     services_left_out: list[str] = []
     """The services that the cluster runs, but that this node's nefia.yaml lacks."""
-    last_failover: dict[str, Any] | None = None
+    last_failover: LastFailover | None = None
     """The newest failover or switchover in the history."""
     certificate_expires_at: str = ""
     """With TLS, the end of the certificate in use."""

@@ -7,32 +7,21 @@ from collections.abc import Callable
 import structlog
 from attrs import frozen
 
+from nefia.api import history as events
+from nefia.api.history import Happening
+from nefia.api.remarks import causes
 from nefia.base.caller import describe_caller
 from nefia.base.clock import NodeClock
 from nefia.base.errors import NefiaError
 from nefia.node.replication.replica import Replica
+from nefia.raft.configuration import BOOTSTRAPPED, RECOVERED
+from nefia.state.cluster.events import encode_detail
 from nefia.state.commands import RecordEvent
-from nefia.state.limits import MAX_DETAIL_CHARACTERS, MAX_REASON_CHARACTERS
+from nefia.state.limits import MAX_REASON_CHARACTERS
 
-ELECTED = "elected"
-RESUMED = "resumed"
-"""The leader had lost its majority for a moment, and leads the same term again."""
-TRANSFER = "transfer"
-RESIGNED = "resigned"
-"""The previous leader has given up the leadership without a switchover. The detail says why."""
-SERVICE = "service"
-SERVICES_RUNNING = "services_running"
-SERVICE_FAILED = "service_failed"
-"""The detail of this event begins with the name of the service."""
-MAINTENANCE = "maintenance"
-UNFIT = "unfit"
-UNREACHABLE = "unreachable"
-DISK_LOW = "disk_low"
-CERTIFICATE_EXPIRING = "certificate_expiring"
-LOG_CORRUPTED = "log_damaged"
-LOG_REPAIRED = "log_healed"
-ENTRIES_LOST = "entries_lost"
-FENCING_FAILED = "fencing_failed"
+ELECTED, SERVICE, SERVICES_RUNNING = "elected", "service", "services_running"
+SERVICE_FAILED, UNFIT, UNREACHABLE = "service_failed", "unfit", "unreachable"
+DISK_LOW, CERTIFICATE_EXPIRING, LOG_CORRUPTED = "disk_low", "certificate_expiring", "log_damaged"
 
 RETRY_SECONDS = 1.0
 """The longest wait before a change that a busy leader has refused is retried."""
@@ -48,19 +37,26 @@ class EventRecorder:
     clock: NodeClock
     utc_ms: Callable[[], int]
 
-    async def record_campaign(self, kind: str) -> None:
-        """Record that this node was `ELECTED` or has `RESUMED`, and why."""
+    async def record_election(self) -> None:
+        """Record that this node was elected, and why."""
         raft = self.replica.raft
-        await self.record_with_retry(kind, raft.node_id, raft.campaign_reason)
+        cause, log = raft.campaign_cause or causes.NoLeaderKnown(), raft.log
+        if raft.leader and raft.leader.term_start == log.configuration_index + 1:
+            # No other leader has written an entry since this configuration.
+            firsts = {BOOTSTRAPPED: causes.FirstLeader(), RECOVERED: causes.AfterRecovery()}
+            cause = firsts.get(log.configuration.note.kind, cause)
+        await self.record_with_retry(events.Elected(cause))
 
     async def has_election(self, term: int) -> bool:
-        """Return whether `ELECTED` is recorded. A lapse may have delayed its commit."""
-        events = (await self.replica.inherited_state()).history_after(0)
-        return any(each.kind == ELECTED and each.term == term for each in events)
+        """Return whether the election is recorded. A lapse may have delayed its commit."""
+        found = (await self.replica.inherited_state()).history_after(0)
+        return any(each.kind == events.Elected.kind() and each.term == term for each in found)
 
-    async def record_with_retry(self, kind: str, node_id: str, detail: str) -> None:
+    async def record_with_retry(
+        self, what: Happening | str, node_id: str | None = None, detail: str = ""
+    ) -> None:
         """Retry until the event is recorded or the task is cancelled. It may be recorded twice."""
-        while not await self.record(kind, node_id, detail):
+        while not await self.record(what, node_id, detail):
             with self.clock.deadline_scope(self.clock.now() + RETRY_SECONDS):
                 await self.replica.changed.wait()
 
@@ -71,11 +67,9 @@ class EventRecorder:
             noticed = self.replica.noticed
             repairing = raft.leader.repairs.repairing
             for node_id in sorted(repairing - known):
-                await self.record_with_retry(
-                    LOG_CORRUPTED, node_id, "it is being repaired from the other members"
-                )
+                await self.record_with_retry(events.LogCorrupted(), node_id)
             for node_id in sorted(known - repairing):
-                await self.record(LOG_REPAIRED, node_id, "")
+                await self.record(events.LogRepaired(), node_id)
             known = repairing
             await noticed.wait()
 
@@ -83,20 +77,30 @@ class EventRecorder:
         """Record an operator's action on a service. `what` is a participle such as "restarted"."""
         await self.record(SERVICE, self.replica.raft.node_id, f"{name} is {what}")
 
-    async def record(self, kind: str, node_id: str, detail: str, reason: str = "") -> bool:
-        """Propose an event. Return True if it is committed; otherwise it may still be."""
+    async def record(
+        self, what: Happening | str, node_id: str | None = None, reason: str = ""
+    ) -> bool:
+        """Propose an event, by default about this node. `reason` is that of an operator.
+
+        Return True if it is committed; otherwise it may still be.
+        """
+        raft = self.replica.raft
+        # The newest configuration counts, since this entry cannot be committed without it.
+        level = raft.log.configuration.features
+        if isinstance(what, str):
+            what, reason, level = events.Undescribed(what, reason), "", 0
         event = RecordEvent(
-            kind=kind,
-            node_id=node_id,
-            term=self.replica.raft.term,
-            detail=detail[:MAX_DETAIL_CHARACTERS],
-            reason=reason[:MAX_REASON_CHARACTERS],
+            kind=what.stored_kind,
+            node_id=raft.node_id if node_id is None else node_id,
+            term=raft.term,
+            detail=encode_detail(what, level),
+            reason=(reason or what.reason)[:MAX_REASON_CHARACTERS],
             utc_ms=self.utc_ms(),
-            asked_by=describe_caller(self.replica.raft.node_id),
+            asked_by=describe_caller(raft.node_id),
         )
         try:
             await self.replica.change(event)
         except NefiaError as error:
-            _log.info("event_not_recorded", kind=kind, reason=error.message)
+            _log.info("event_not_recorded", kind=event.kind, reason=error.message)
             return False
         return True

@@ -15,7 +15,10 @@ import structlog
 import trio
 
 import nefia
+from nefia.api.history import Resumed
 from nefia.api.remarks import Remark
+from nefia.api.remarks.causes import DaemonStopping
+from nefia.api.remarks.node import LowDisk
 from nefia.api.status import Disk, Garbage, Status
 from nefia.base.build import build_id
 from nefia.base.caller import set_caller
@@ -45,7 +48,7 @@ from nefia.node.cluster.duplicate_cluster import DuplicateClusterResolver
 from nefia.node.cluster.member_reconciler import MemberReconciler
 from nefia.node.cluster.membership import Membership
 from nefia.node.cluster.split_brain import SplitBrainDetector
-from nefia.node.history import ELECTED, RESUMED, EventRecorder
+from nefia.node.history import EventRecorder
 from nefia.node.housekeeping import Housekeeping
 from nefia.node.monitors.clock_skew import ClockSkewMonitor
 from nefia.node.monitors.config_drift import DriftMonitor
@@ -321,14 +324,12 @@ class Node:
         )
         self.drift_monitor.attach(self.member_health, mesh.met, mesh.ask)
         self.failovers = FailoverRecorder(
-            self.history, self.member_health, lambda: self.services, mesh.ask
+            self.history, self.member_health, lambda: self.services, self.calls
         )
         self._survey = survey = ReachSurvey(
             self._raft, self.member_health, self._store, mesh, clock
         )
-        self._resignations = Resignations(
-            self.history, self.member_health, mesh.ask, survey.why_no_commit
-        )
+        self._resignations = Resignations(self.history, self.calls, survey.why_no_commit)
         replica.why_stuck = survey.why_stuck
         self._stuck_leader = StuckLeader(replica, survey, clock)
         self.transfers = LeadershipTransfer(
@@ -361,8 +362,6 @@ class Node:
             REPORT: self._address_recorder.answer,
             b"\x0e": _at_once(lambda _, request: self._survey.answer(request)),
             b"\x10": _at_once(self.member_health.answer),
-            b"\x11": _at_once(lambda _, request: self.failovers.answer(request)),
-            b"\x13": _at_once(lambda _, request: self._resignations.answer(request)),
             b"\x1c": _at_once(self.member_health.answer),
             b"\x1d": self._detours.answer,
         }
@@ -427,11 +426,11 @@ class Node:
         is_resumed = self._raft.leader is not None and self._raft.leader.lapse is not None
         if term != self._recorded_term:
             if not (is_resumed and await self.history.has_election(term)):
-                await self.history.record_campaign(ELECTED)
+                await self.history.record_election()
             self._recorded_term = term
             await self._resignations.record(term)
-        if is_resumed:
-            nursery.start_soon(self.history.record_campaign, RESUMED)
+        if is_resumed and (cause := self._raft.campaign_cause):
+            nursery.start_soon(self.history.record_with_retry, Resumed(cause))
         nursery.start_soon(self.failovers.record, term)
         await self.health_events.report()
 
@@ -440,17 +439,17 @@ class Node:
 
         Cancel `run` afterwards.
         """
-        reason = "the daemon is stopping"
+        cause = DaemonStopping()
         self.duplicates.leaving = True
         if self.leads and len(self._raft.log.configuration.voters) > 1:
             try:
-                await self.transfers.transfer(None, reason, leaves=True)
+                await self.transfers.transfer(None, cause, leaves=True)
             except NefiaError as error:
                 _log.warning("hand_over_failed", reason=error.message)
             else:
                 await self.transfers.see_services_acquired()
         if self.leads:
-            await self.services.stand_down(reason)
+            await self.services.stand_down(str(cause))
         await self._mesh.goodbye()
 
     async def renew_connections(self) -> None:
@@ -504,13 +503,14 @@ class Node:
         shown.state_size = self.limiter.status()
         shown.failed_index = applier.machine.failed_index
         shown.garbage = Garbage(garbage.connections, garbage.last)
-        warnings, notices = self._standbys.remarks()
-        shown.add(stalled_disks_warning(self._raft, stalled), *warnings, *self._warnings(now))
-        notices += [
+        shown.add(
+            stalled_disks_warning(self._raft, stalled),
+            *self._standbys.remarks(),
+            *self._warnings(now),
             *self.placement.hold_off_notices(),
             self.replica.lease_monitor.notice(now, self._mesh.datagram_answered_at),
-        ]
-        report.add_notices(shown, *notices, *report.lowered_priorities(self._raft, reachable))
+            *report.lowered_priorities(self._raft, reachable),
+        )
         shown.services = self.services.status()
         report.copy_service_remarks(shown)
         missing = self.member_health.missing_services(self.member_health.own)
@@ -524,14 +524,14 @@ class Node:
         """Return the warnings of all parts. Most are empty."""
         room = self._store.space
         return (
-            *report.slow_voters_warning(self._raft),
+            report.slow_voters_warning(self._raft),
             *self._survey.warnings(),
             self.replica.lease_monitor.warning(now),
             self.drift_monitor.warning,
             self.duplicates.warning,
             self._split_brain.warning,
             *self._mesh.clone_warnings(),
-            report.low_disk_warning(room) if room.is_low else None,
+            LowDisk(room.free_bytes, room.size_bytes) if room.is_low else None,
             *self.limiter.warnings(),
             self.fence_proofs.warning,
             self._digest_checker.warning,
@@ -570,7 +570,7 @@ class Node:
             "members": shown,
             "source": self._raft.node_id,
             "note": note,
-            "warning": self.drift_monitor.warning or None,
+            "warning": str(drift) if (drift := self.drift_monitor.warning) else None,
             "services": self.services.status(),
         }
 

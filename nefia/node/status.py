@@ -12,14 +12,15 @@ from typing import Any
 
 from msgspec.structs import asdict
 
+from nefia.api.eligibility import Fitness
 from nefia.api.remarks import Coded, Remark
-from nefia.api.status import Election, Evidence, Fitness, Healing, PeerLink, Status
+from nefia.api.remarks.node import SlowVoters, WeightedCheckFails
+from nefia.api.status import Election, Evidence, Healing, PeerLink, Status
 from nefia.net.link import PeerStatus
 from nefia.raft.configuration import Member
 from nefia.raft.core import Raft
 from nefia.raft.leader_preference import UNKNOWN, Eligibility
 from nefia.raft.quorum import majority
-from nefia.storage.interface import DiskSpace
 
 
 def status(
@@ -66,32 +67,18 @@ def status(
     )
 
 
-def lowered_priorities(raft: Raft, reachable: AbstractSet[str]) -> Iterator[str]:
+def lowered_priorities(raft: Raft, reachable: AbstractSet[str]) -> Iterator[WeightedCheckFails]:
     """Yield a notice for each member on which a weighted check fails."""
     for node_id, eligibility in sorted(raft.eligibility.items()):
         if eligibility.lowered_by and node_id in reachable:
-            yield eligibility.lowered_priority(node_id)
+            yield WeightedCheckFails(node_id, eligibility.lowered_by, eligibility.priority)
 
 
-def slow_voters_warning(raft: Raft) -> Iterator[str]:
-    """Yield a warning if this node leads and some voters always answer late."""
+def slow_voters_warning(raft: Raft) -> SlowVoters | None:
+    """Return a warning if this node leads and some voters always answer late."""
     slow = raft.leader.slow_voters if raft.leader else {}
-    if slow:
-        took = ", ".join(f"{voter} after {_ms(seconds)} ms" for voter, seconds in slow.items())
-        limit = _ms(0.8 * raft.options.leader_lease)
-        yield (
-            f"voters answer late: {took}. If a majority takes more than {limit} ms (0.8 of "
-            "leader_lease), the lease runs out again and again. Raise the timeouts on all nodes"
-        )
-
-
-def low_disk_warning(room: DiskSpace) -> str:
-    """Return the warning for a nearly full disk."""
-    free, size = room.free_bytes / 2**30, room.size_bytes / 2**30
-    return (
-        f"the disk with the data directory has only {free:.1f} of {size:.1f} GiB free, and this "
-        "node stops working when it is full"
-    )
+    took = {voter: round(seconds * 1000) for voter, seconds in slow.items()}
+    return SlowVoters(took, round(800 * raft.options.leader_lease)) if slow else None
 
 
 def _evidence(
@@ -118,10 +105,12 @@ def _evidence(
 
 
 def fitness_of(eligibility: Eligibility) -> Fitness:
+    cause = eligibility.cause
     return Fitness(
         fitness=eligibility.ability.name.lower(),
         priority=eligibility.priority,
-        unfit_because=eligibility.reason or None,
+        unfit_because=str(cause) if cause else None,
+        cause=cause.coded() if cause else None,
         config_drift=eligibility.drift or None,
     )
 

@@ -154,7 +154,7 @@ class Watchers:
         match notice:
             case RoleChanged():
                 self._publish_event(
-                    "role", state=raft.state_name, term=raft.term, reason=notice.reason
+                    "role", state=raft.state_name, term=raft.term, reason=str(notice.reason)
                 )
             case Removed():
                 self._publish_event(

@@ -20,6 +20,7 @@ from typing import Any, assert_never
 
 from attrs import evolve
 
+from nefia.api.remarks import Cause, causes
 from nefia.base.errors import NotLeader
 from nefia.raft import validation as validation
 from nefia.raft.configuration import Configuration
@@ -120,7 +121,7 @@ class Raft:
         """The cluster time that a leader's messages carry. The driver sets it."""
         self.storing_since: float | None = None
         """When the pending write of an incoming snapshot began, if any. The driver sets it."""
-        self.campaign_reason = ""
+        self.campaign_cause: Cause | None = None
         """Why this node began its current campaign, or the one that made it the leader."""
         self.why_unsupported: Callable[[int, Payload], str] = lambda index, payload: ""
         """Says why this version cannot apply a payload, or returns "". The driver sets it."""
@@ -277,13 +278,17 @@ class Raft:
         """
         return self._require_leader(now).begin_transfer(target)
 
-    def resign(self, now: float, reason: str, successor: str | None = None) -> None:
+    def resign(self, now: float, reason: Cause, successor: str | None = None) -> None:
         """Step down for good, if this node leads, and have another campaign at once."""
         if not self._advance_clock(now):
             return
         if self.leader:
             self.leader.resign(reason, successor)
         self.forbid_resumption()
+
+    @property
+    def campaign_reason(self) -> str:
+        return str(self.campaign_cause or "")
 
     def forbid_resumption(self) -> None:
         """Make the current or next lapse of this leader's lease final."""
@@ -300,8 +305,8 @@ class Raft:
         """
         self._require_leader(now)
         assert term > self.term
-        self.become_follower(term - 1, None, "a new epoch begins")
-        self.become_candidate("a new epoch begins", transfer=True)
+        self.become_follower(term - 1, None, causes.NewEpoch())
+        self.become_candidate(causes.NewEpoch(), transfer=True)
         self._finish_pass()
 
     def read(self, now: float, token: int) -> None:
@@ -326,7 +331,7 @@ class Raft:
 
     def write_failed(self, now: float) -> None:
         """Note that the pending write failed. A leader resigns, and the node halts."""
-        self.resign(now, "the disk failed")
+        self.resign(now, causes.WriteFailed())
         self.halted = True
 
     def fetched(self, now: float, node_id: str, entries: Sequence[Entry]) -> None:
@@ -367,7 +372,7 @@ class Raft:
                 self._load_snapshot(snapshot)
         elif snapshot.index > self.commit_index:
             if snapshot.term > self.term:
-                self.become_follower(snapshot.term, None, "a snapshot has a newer term")
+                self.become_follower(snapshot.term, None, causes.NewerSnapshot())
             self.restore(snapshot)
 
     def learn_committed(self, now: float, index: int, term: int) -> None:
@@ -541,7 +546,7 @@ class Raft:
 
     def discard_log(self, hard_state: HardState) -> None:
         """Empty the log and the state, and adopt `hard_state`, which marks a pending repair."""
-        self.become_follower(self.term, None, "its log contradicts the cluster's and is discarded")
+        self.become_follower(self.term, None, causes.LogDiscarded())
         self._store(hard_state)
         self.commit_index = 0
         self.restore(EMPTY_BASE)
@@ -551,7 +556,7 @@ class Raft:
 
     # Roles.
 
-    def _become(self, role: Role, reason: str, leader_id: str | None) -> None:
+    def _become(self, role: Role, reason: Cause, leader_id: str | None) -> None:
         assert self.role is not Role.LEADER or role is Role.FOLLOWER, "a leader steps down first"
         old, self.role = self.role, role
         if old is Role.LEADER:
@@ -564,13 +569,13 @@ class Raft:
         self.leader = None
         self.election.end_campaign()
 
-    def become_follower(self, term: int, leader_id: str | None, reason: str) -> None:
+    def become_follower(self, term: int, leader_id: str | None, reason: Cause) -> None:
         """Follow `leader_id`, which is None while the leader is unknown."""
         if term > self.term:
             self.update_hard_state(term=term, vote=None)
         old = self.role
         if leader_id is not None or old is Role.LEADER:
-            self.campaign_reason = ""
+            self.campaign_cause = None
         self._become(Role.FOLLOWER, reason, leader_id)
         if leader_id is not None or old is Role.LEADER:
             self.election.reset_timer()
@@ -580,14 +585,14 @@ class Raft:
         # granted vote resets it (paper 5.2); otherwise candidates that cannot win could delay this
         # node for ever.
 
-    def become_pre_candidate(self, reason: str) -> None:
-        self.campaign_reason = self.campaign_reason or reason
+    def become_pre_candidate(self, reason: Cause) -> None:
+        self.campaign_cause = self.campaign_cause or reason
         self._become(Role.PRE_CANDIDATE, reason, None)
         self.election.request_pre_votes()
 
-    def become_candidate(self, reason: str, *, transfer: bool = False) -> None:
+    def become_candidate(self, reason: Cause, *, transfer: bool = False) -> None:
         if transfer:
-            self.campaign_reason = reason
+            self.campaign_cause = reason
         self.removal.clear_report()
         tenure_ms = max(self.hard_state.tenure_ms, self.options.tenure_ms)
         self.update_hard_state(term=self.term + 1, vote=self.node_id, tenure_ms=tenure_ms)
@@ -598,8 +603,8 @@ class Raft:
         lapse, self.lapse = self.lapse, None
         assert lapse or self.role is Role.CANDIDATE
         if lapse:
-            self.campaign_reason = lapse.summary
-        self._become(Role.LEADER, lapse.summary if lapse else "won the election", self.node_id)
+            self.campaign_cause = lapse.summary
+        self._become(Role.LEADER, lapse.summary if lapse else causes.WonElection(), self.node_id)
         self.election.leader_heard()
         self.is_incumbent = True
         self.leader = Leader(self, lapse)
@@ -658,7 +663,7 @@ class Raft:
     def _follow_later_term(self, node_id: str, term: int, leader_id: str | None) -> None:
         if self.is_incumbent:
             self.notice(Superseded(node_id, term))
-        self.become_follower(term, leader_id, f"{node_id} has a newer term")
+        self.become_follower(term, leader_id, causes.NewerTerm(node_id))
 
     def _dispatch(self, message: Message) -> None:
         """Process a message of the current term."""
@@ -719,7 +724,7 @@ class Raft:
     def _on_leader_message(self, message: AppendEntries | InstallSnapshot | Heartbeat) -> None:
         leader_id = message.sender
         if self.role is not Role.FOLLOWER or self.leader_id is None:
-            self.become_follower(self.term, leader_id, f"{leader_id} leads")
+            self.become_follower(self.term, leader_id, causes.AnotherLeads(leader_id))
         self.heard_at = self.contact_at = self.now
         self.repair.tail_unchecked = False
         tenure_ms = message.tenure_ms

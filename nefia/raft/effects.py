@@ -11,6 +11,7 @@ from typing import TypeAlias
 
 from attrs import define, field, frozen
 
+from nefia.api.remarks import Cause
 from nefia.raft.configuration import Configuration
 from nefia.raft.entries import Entry, HardState, Loss, SnapshotMeta
 from nefia.raft.messages import Message
@@ -84,13 +85,13 @@ class Role(Enum):
 
 @frozen
 class RoleChanged:
-    """The role changed. `reason` is a clause for users, such as "won the election"."""
+    """The role changed."""
 
     old: Role
     new: Role
     term: int
     leader: str | None
-    reason: str
+    reason: Cause
 
 
 @frozen

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from attrs import define, evolve, field
 
+from nefia.api.remarks import Cause, causes
 from nefia.raft.configuration import Configuration
 from nefia.raft.effects import Role
 from nefia.raft.leader_preference import best_first, is_second_choice, should_defer
@@ -32,10 +33,6 @@ from nefia.raft.timing import (
 
 REMOVED_TIMEOUTS = 10
 """A node that was told of its removal campaigns again after this many heartbeat timeouts."""
-
-NO_LEADER, NOTHING_HEARD = "no leader is known", "nothing heard"
-TRANSFERRED = "{} transferred the leadership"
-"""The reasons for a campaign by which the history's readers tell how a leadership has ended."""
 
 if TYPE_CHECKING:
     from nefia.raft.core import Raft
@@ -210,16 +207,16 @@ class Election:
         return kind, dict(campaign.votes)
 
     @property
-    def reason(self) -> str:
-        """Why this node campaigns, as a clause for users."""
+    def reason(self) -> Cause:
+        """Why this node campaigns."""
         raft = self._raft
         if raft.leader_id is None:
-            return NO_LEADER
+            return causes.NoLeaderKnown()
         if self.has_resigned(raft.leader_id):
-            return f"{raft.leader_id} has given up"
+            return causes.LeaderGaveUp(raft.leader_id)
         if self.leader_lost:
-            return f"the process of {raft.leader_id} has ended"
-        return f"{NOTHING_HEARD} from {raft.leader_id} for {raft.now - raft.heard_at:.2f} s"
+            return causes.LeaderEnded(raft.leader_id)
+        return causes.LeaderSilent(raft.leader_id, round(raft.now - raft.heard_at, 2))
 
     # The candidate's side.
 
@@ -271,7 +268,7 @@ class Election:
         votes.setdefault(voter, granted)
         match vote_result(self._voters, votes):
             case VoteResult.WON if isinstance(self._campaign.request, PreVote):
-                self._raft.become_candidate("won the pre-vote")
+                self._raft.become_candidate(causes.WonPreVote())
             case VoteResult.WON:
                 self._raft.become_leader()
             case VoteResult.LOST:
@@ -312,7 +309,7 @@ class Election:
 
     def on_timeout_now(self, message: TimeoutNow) -> None:
         if message.sender == self._raft.leader_id and self.may_campaign:
-            self._raft.become_candidate(TRANSFERRED.format(message.sender), transfer=True)
+            self._raft.become_candidate(causes.ToldToCampaign(message.sender), transfer=True)
 
     # The voter's side. Non-members are answered too, because they may have a newer configuration
     # than this node (4.1).

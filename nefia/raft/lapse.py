@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from nefia.api.remarks.causes import MajorityReturned
 from nefia.raft.messages import (
     AppendReply,
     Heartbeat,
@@ -56,9 +57,9 @@ class Lapse:
         self._answered_at: dict[str, float] = {}
 
     @property
-    def summary(self) -> str:
-        """A clause for users that says why this node leads again."""
-        return f"a majority answers again after {self._raft.now - self._contact_at:.2f} s"
+    def summary(self) -> MajorityReturned:
+        """Why this node leads again."""
+        return MajorityReturned(round(self._raft.now - self._contact_at, 2))
 
     @property
     def _is_log_untouched(self) -> bool:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from attrs import evolve, frozen
 
+from nefia.api.remarks import Cause, causes
 from nefia.base.errors import ChangeInProgress, NotMember, PeerUnreachable, WouldLoseQuorum
 from nefia.raft.configuration import PROMOTED, Configuration, Note, is_single_server_change
 from nefia.raft.effects import (
@@ -186,7 +187,7 @@ class Leader:
 
     def _lose_majority(self) -> None:
         raft, contact_at = self.raft, max(self._confirmed_at, self.began_at)
-        reason = f"no majority has answered for {raft.now - contact_at:.2f} s"
+        reason = causes.MajoritySilent(round(raft.now - contact_at, 2))
         was_brief = raft.now - self.began_at < raft.options.heartbeat_timeout
         returns = self.lapse.brief_returns + 1 if self.lapse and was_brief else 0
         has_held_lease = self._confirmed_at > -math.inf
@@ -208,7 +209,7 @@ class Leader:
         elif now >= self._silent_due:  # Frequent reads keep the heartbeat from ever being due.
             self._repeat_to_silent()
         if self._stall_watch.should_resign():
-            self.resign("a disk write has stalled")
+            self.resign(causes.WriteStalled())
 
     def _repeat_round(self) -> None:
         self._repeat_due = self.raft.now + self.raft.options.repeat_interval
@@ -294,11 +295,11 @@ class Leader:
                 stalled.add(node_id)
         return self._voters & stalled
 
-    def _give_up(self, reason: str) -> None:
+    def _give_up(self, reason: Cause) -> None:
         say_resigned(self.raft)
         self.raft.become_follower(self.raft.term, None, reason)
 
-    def resign(self, reason: str, successor: str | None = None) -> None:
+    def resign(self, reason: Cause, successor: str | None = None) -> None:
         """Step down and tell the best follower to campaign at once. This needs no disk write."""
         target = successor or self._best_follower()
         if target is None:
@@ -578,7 +579,7 @@ class Leader:
             self._departures[node_id] = evolve(departure, deadline=limit)
             self._replicate(node_id, self.progress[node_id])
         if not self.raft.log.configuration.is_voter(self.raft.node_id):
-            self.resign("this node is no longer a voter")  # 4.2.2
+            self.resign(causes.NoLongerVoter())  # 4.2.2
 
     def _drop_departures(self) -> None:
         for node_id, departure in list(self._departures.items()):
@@ -638,7 +639,7 @@ class Leader:
         if transfer.sent:
             # The target may still win at any moment, since its election ignores stickiness. No
             # lease of this term is safe any more.
-            self._give_up(f"transferred to {transfer.target}, which did not become the leader")
+            self._give_up(causes.TargetNotElected(transfer.target))
         else:
             self._transfer = None
             self.raft.notice(TransferAborted(transfer.target, reason))

@@ -19,6 +19,8 @@ from typing import TypeAlias
 
 from attrs import astuple, frozen
 
+from nefia.api.remarks import Cause
+
 MIN_PRIORITY, DEFAULT_PRIORITY, MAX_PRIORITY = 1, 50, 255
 
 
@@ -69,8 +71,8 @@ class Eligibility:
     ability: Ability = Ability.FIT
     priority: int = DEFAULT_PRIORITY
     """Orders voters of equal ability. The higher priority is preferred."""
-    reason: str = ""
-    """A clause that says why `ability` is not FIT, or "" if it is."""
+    cause: Cause | None = None
+    """Why `ability` is not FIT."""
     drift: str = ""
     """The settings in which it differs from the leader, or "". It would undo a change."""
     failed: FailedChecks = FailedChecks()
@@ -83,11 +85,6 @@ class Eligibility:
         """A sort key that is larger for a node that would run the services better."""
         failed = self.failed if self.ability is Ability.UNFIT else FailedChecks()
         return self.ability, -failed.fatal, -failed.obstacles, -failed.can_run
-
-    def lowered_priority(self, node_id: str) -> str:
-        """Return a clause that names the failing weighted checks."""
-        checks = f"can_run of {self.lowered_by}"
-        return f"{checks} fails on {node_id}, which lowers its priority to {self.priority}"
 
 
 EligibilityMap: TypeAlias = Mapping[str, Eligibility]

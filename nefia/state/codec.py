@@ -228,6 +228,7 @@ def _strict_converter() -> Converter:
         converter.register_unstructure_hook(scalar, _unchanged)
         converter.register_structure_hook(scalar, _exactly(scalar))
     converter.register_unstructure_hook_func(_is_struct, _unchanged)
+    converter.register_structure_hook_func(_is_struct, msgspec.convert)
     converter.register_unstructure_hook(float, float)
     converter.register_structure_hook(float, _finite)
     converter.register_unstructure_hook_func(_is_strings, _unchanged)
@@ -338,8 +339,8 @@ class Codec(Generic[T]):
     """Encodes and decodes the classes of one table, which maps type bytes to classes.
 
     The classes are msgspec structs or frozen attrs classes. The fields of an attrs class are int,
-    bool, str, bytes, float, other such classes, `tuple[X, ...]`, `dict[str, str]` or `X | None`. A
-    codec is immutable, so several threads may use it.
+    bool, str, bytes, float, other such classes, structs, `tuple[X, ...]`, `dict[str, str]` or
+    `X | None`. A codec is immutable, so several threads may use it.
     """
 
     def __init__(self, table: Mapping[int, type[T]], max_bytes: int = MAX_ENCODED_BYTES) -> None:

@@ -198,16 +198,6 @@ class Budget:
             return refusal
         return self._requests.refusal() if has_id else None
 
-    def admit_from_spare(self, tasks: Iterable[NewTask]) -> bool:
-        """Admit these tasks if the state is known to have room for them, without measuring it."""
-        if self.limit is None:
-            return True
-        most_bytes = _most_bytes(tasks)
-        if most_bytes > self.spare_bytes:
-            return False
-        self.spare_bytes -= most_bytes
-        return True
-
     def early_refusal(self, push: PushTasks, request_id: str, now: int) -> Refusal | None:
         """Like `refusal`, for a leader that has not proposed `push` yet. It changes no record."""
         return None if request_id in self._requests else self.refusal(push, bool(request_id), now)

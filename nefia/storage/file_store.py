@@ -17,6 +17,7 @@ import structlog
 import trio
 from outcome import Outcome, Value
 
+from nefia.api.remarks.node import LostEntries
 from nefia.base import errors
 from nefia.base.clock import NodeClock, TrioNodeClock, sleep, tick
 from nefia.raft.effects import Write
@@ -137,7 +138,7 @@ class FileStore:
         self._marks.set(mark)
 
     @property
-    def losses(self) -> tuple[str, ...]:
+    def losses(self) -> tuple[LostEntries, ...]:
         return self._files.losses.warnings
 
     def record_loss(self, loss: Loss) -> None:

@@ -8,6 +8,7 @@ from typing import NamedTuple, Protocol, TypeAlias
 import trio
 from attrs import frozen
 
+from nefia.api.remarks.node import LostEntries
 from nefia.raft.configuration import Configuration
 from nefia.raft.effects import Write
 from nefia.raft.entries import Corruption, Entry, HardState, Loss, SnapshotMeta
@@ -108,7 +109,7 @@ class LogStore(Protocol):
         ...
 
     @property
-    def losses(self) -> tuple[str, ...]:
+    def losses(self) -> tuple[LostEntries, ...]:
         """A warning for each recorded `Loss`, until the operator ends it."""
         ...
 

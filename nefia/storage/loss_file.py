@@ -15,6 +15,7 @@ from pathlib import Path
 
 import structlog
 
+from nefia.api.remarks.node import LostEntries
 from nefia.base.text import format_instant, printable
 from nefia.raft.entries import Entry, Loss
 from nefia.state.codec import Malformed, decode_batch
@@ -35,7 +36,7 @@ class LossFile:
     """The methods block and never raise. One thread calls them, and any may read `warnings`."""
 
     def __init__(self, data_dir: Path) -> None:
-        self.warnings: tuple[str, ...] = ()
+        self.warnings: tuple[LostEntries, ...] = ()
         self._path = data_dir / FILE_NAME
         self._unsaved: list[str] = []
         """The lines that the disk has not taken yet. The log must not fail because of them."""
@@ -48,7 +49,7 @@ class LossFile:
 
     def names(self, kept: Path) -> bool:
         """Return True if a warning refers to this copy, which must then stay."""
-        return any(f"{kept.name} " in each for each in self.warnings)
+        return any(f"{kept.name} " in each.record for each in self.warnings)
 
     def refresh(self) -> None:
         """Save what is unsaved, and notice if the operator has deleted the file."""
@@ -58,9 +59,7 @@ class LossFile:
         lines = [*dict.fromkeys([*self._read(), *self._unsaved])]
         if not lines and os.path.lexists(self._path):
             lines = ["committed entries were lost; see committed_entries_lost in the daemon's log"]
-        self.warnings = tuple(
-            f"{line}. To end this warning, delete {self._path}" for line in lines[:MAX_LINES]
-        )
+        self.warnings = tuple(LostEntries(line, str(self._path)) for line in lines[:MAX_LINES])
 
     def _save(self) -> None:
         fd = files.open_end(self._path)

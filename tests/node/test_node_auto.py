@@ -8,6 +8,7 @@ from nefia.admin.why import explain
 from nefia.base.errors import GuardLost
 from nefia.node.placement import leader_placement
 from nefia.raft.effects import Role
+from nefia.state.cluster.events import shown
 from tests.node.service_stubs import ServiceCluster
 from tests.node.test_node_placement import known, run_on
 from tests.node.test_node_reload import A, B, C, D
@@ -151,7 +152,7 @@ async def test_a_switchover_from_a_node_that_has_given_up_is_made_once(services)
     await trio.sleep(6)
     assert (await services.cluster.ask("n3", "transfer_leader", to="n2"))["leader_id"] == "n2"
     events = services.cluster.up["n3"].machine.history_after(0)
-    assert [each.detail for each in events if each.kind == "transfer"].count("from n3") == 1
+    assert [shown(each).detail for each in events if each.kind == "transfer"].count("from n3") == 1
 
 
 @pytest.mark.parametrize("on_failure", ["auto", "yield"])

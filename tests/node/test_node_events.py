@@ -18,6 +18,7 @@ from nefia.raft.lapse import PATIENCE_TIMEOUTS
 from nefia.services.reactor.cluster_events import MEMORY, ClusterEvents
 from nefia.services.reactor.service import Reactor
 from nefia.services.tenure import TenureManager
+from nefia.state.cluster.events import shown
 from nefia.state.commands import Command, PushTasks, Remember
 from nefia.state.records import Outcome
 from nefia.storage.interface import DiskSpace
@@ -187,7 +188,7 @@ async def test_nothing_of_a_lost_tenure_is_reported_in_a_later_term(own: Reactin
         await own.cluster.ask("n2", "transfer_leader", to="n1")
         await trio.sleep(2)
     term, lines = first.node.replica.raft.term, first.machine.history_after(0)
-    told = [line.detail for line in lines if (line.term, line.kind) == (term, "service")]
+    told = [shown(line).detail for line in lines if (line.term, line.kind) == (term, "service")]
     assert told == ["reactor runs", "a runs"]
 
 

@@ -3,22 +3,21 @@
 import time
 from itertools import count
 
+import msgspec
 import pytest
 import trio
-from attrs import evolve
 from structlog import reset_defaults
 from structlog.testing import capture_logs
 
-from nefia.admin.history import describe
+from nefia.api.history import HistoryEvent
+from nefia.api.remarks.causes import NotTold, WriteFailed
 from nefia.base.errors import Overloaded
 from nefia.daemon.http.metrics import Meters
 from nefia.node import node
 from nefia.node.placement import failovers, resignations
 from nefia.services.reactor.cluster_events import event_of
-from nefia.state.cluster.failover import Failover, detail_of, facts_of
+from nefia.state.cluster.events import shown, what_happened
 from nefia.state.commands import RecordEvent
-from nefia.state.limits import MAX_DETAIL_CHARACTERS
-from nefia.state.records import Event
 from tests.node.service_stubs import ServiceCluster
 from tests.node.test_node_placement import run_on
 from tests.node.test_node_reload import A, B
@@ -53,9 +52,9 @@ async def only_record(services, since, *, early=0.0):
     )
     [record] = await records(services)
     down = max(life.begin for life in services.lives.running()) - since
-    error = facts_of(record)["downtime_ms"] / 1000 - down
+    error = what_happened(record).downtime_ms / 1000 - down
     assert -ROUNDING_SECONDS < error < early + ROUNDING_SECONDS
-    return detail_of(record).partition("; services down")[0]
+    return shown(record).detail.partition("; services down")[0]
 
 
 def power_off(services, name):
@@ -89,13 +88,15 @@ async def test_a_power_loss_shows_everywhere(services):
         said = await only_record(services, power_off(services, "n1"), early=HEARTBEAT_SECONDS)
     leader, [record] = services.cluster.leader, await records(services)
     assert said == f"n1 to {leader}: no heartbeat"
-    assert [each["summary"] for each in logs if each["event"] == "failover"] == [detail_of(record)]
+    assert [each["summary"] for each in logs if each["event"] == "failover"] == [
+        shown(record).detail
+    ]
     event = event_of(record, "cluster")
     assert (event.type, event.data["from"], event.data["to"]) == ("nefia.failover", "n1", leader)
     seconds = event.data["downtime_ms"] / 1000
     assert event.data["detail"].endswith(f"; services down {seconds:.1f} s")
     status = await services.cluster.ask(services.cluster.follower(), "status")
-    assert status["last_failover"]["detail"] == detail_of(record)
+    assert status["last_failover"]["detail"] == shown(record).detail
     metrics = Meters().exposition(status, [], {}).decode()
     assert f"\nnefia_last_failover_downtime_seconds {seconds}\n" in metrics
 
@@ -114,7 +115,7 @@ async def test_a_switchover_counts_from_the_first_stop(services, leaves):
 
 async def history_of(services):
     answer = await services.cluster.ask(services.cluster.leader, "history")
-    return [describe(each) for each in answer["events"]]
+    return [msgspec.convert(each, HistoryEvent).sentence for each in answer["events"]]
 
 
 @pytest.mark.parametrize(
@@ -149,19 +150,10 @@ async def test_a_resignation_is_recorded_although_the_node_does_not_answer(servi
         await trio.sleep_forever()
 
     old = services.cluster.up["n1"].node
-    old.responders[b"\x13"] = hang
-    old.replica.resign("the disk failed")
+    old.calls.serve(resignations.WHY_RESIGNED, hang)
+    old.replica.resign(WriteFailed())
     await trio.sleep(3)
-    assert f"n1 resigned as leader: {resignations.UNKNOWN}" in await history_of(services)
-
-
-@pytest.mark.parametrize("cause", ["x; services down 9.9 s", '"\n' * 400])
-def test_the_facts_of_a_record_do_not_depend_on_its_words(cause):
-    detail = Failover(old="n1", cause=cause, downtime_ms=1234, down="service, " * 128).encode()
-    assert len(detail) <= MAX_DETAIL_CHARACTERS
-    event = Event(1, 1, 1, "failover", "n2", detail, "", 0, 0)
-    assert facts_of(event) == {"from": "n1", "to": "n2", "downtime_ms": 1234}
-    assert facts_of(evolve(event, detail="[")) == {"from": "", "to": "n2", "downtime_ms": None}
+    assert f"n1 resigned as leader: {NotTold()}" in await history_of(services)
 
 
 async def test_a_failing_service_counts_from_its_first_failure_over_all_attempts(services):
@@ -219,8 +211,8 @@ async def test_nobody_knows_the_downtime_after_all_nodes_were_off(services):
     for name in ("n2", "n3"):
         await services.cluster.restart(name)
     [record] = await records(services)
-    assert detail_of(record).endswith("; services down for an unknown time")
-    assert facts_of(record)["downtime_ms"] is None
+    assert shown(record).detail.endswith("; services down for an unknown time")
+    assert what_happened(record).downtime_ms is None
 
 
 async def test_a_service_that_stays_down_does_not_suppress_the_record(services, monkeypatch):
@@ -231,6 +223,6 @@ async def test_a_service_that_stays_down_does_not_suppress_the_record(services, 
     await trio.sleep(12)
     services.guards[services.cluster.leader].services[1].broken = ""
     [record] = await records(services)
-    assert detail_of(record).startswith("n1 to n")
-    assert ": no heartbeat; still down after " in detail_of(record)
-    assert detail_of(record).endswith(" s: b")
+    assert shown(record).detail.startswith("n1 to n")
+    assert ": no heartbeat; still down after " in shown(record).detail
+    assert shown(record).detail.endswith(" s: b")

@@ -8,11 +8,11 @@ from functools import partial
 import pytest
 import trio
 
+from nefia.api.remarks.causes import NewerTerm, WriteFailed
 from nefia.base.errors import DiskFailed, NefiaError, NoLeader
 from nefia.node.history import ELECTED, RESUMED
 from nefia.raft.messages import HeartbeatReply
 from nefia.services.tunnel.replicated_state import ReplicaTunnelStore
-from nefia.state.cluster.failover import FAILOVER
 from tests.node.cluster import Cluster
 from tests.node.service_stubs import TUNNEL, Life, ServiceCluster
 
@@ -136,7 +136,7 @@ async def test_a_lapse_just_after_an_election_records_no_second_election(nodes) 
         await lead(term)
 
     replica.lead = lead_in_isolation
-    nodes.up["n1"].node.replica.resign("the test says so", "n2")
+    nodes.up["n1"].node.replica.resign(WriteFailed(), "n2")
     await nodes.until(lambda: replica.raft.lapse is not None)
     nodes.heal()
     await trio.sleep(3)
@@ -228,7 +228,7 @@ async def test_any_other_end_stops_a_kept_tunnel_at_once(services, cause) -> Non
     await lapse(services)
     asked = trio.current_time()
     if cause == "resignation":
-        node.replica.resign("the test says so")
+        node.replica.resign(WriteFailed())
     elif cause == "disk":
         node.replica.fail(DiskFailed("the disk has failed"))
     else:
@@ -250,7 +250,7 @@ async def test_the_lease_of_another_term_does_not_keep_a_tunnel(services) -> Non
     leader = services.cluster.up["n1"]
     await lapse(services)
     leader.node.replica.observers.clear()  # They would end it first.
-    await leader.node.replica.ask(lambda _: leader.raft.become_follower(99, None, "a test"))
+    await leader.node.replica.ask(lambda _: leader.raft.become_follower(99, None, NewerTerm("n2")))
     for _ in range(10):
         leader.node.services.renewed(leader.clock.now() + 0.5)
         await trio.sleep(0.05)
@@ -355,7 +355,7 @@ async def test_kept_services_have_no_outage(nodes, nursery) -> None:
     await resume(services)
     await trio.sleep(3)
     assert node.member_health.own.serving_term == term
-    assert FAILOVER not in [each.kind for each in nodes.up["n1"].machine.history_after(0)]
+    assert "failover" not in [each.kind for each in nodes.up["n1"].machine.history_after(0)]
     await lapse(services)
     await trio.sleep(KEPT_SECONDS)
     assert not node.member_health.own.serving_term

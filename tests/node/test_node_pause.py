@@ -7,6 +7,7 @@ import math
 import pytest
 import trio
 
+from nefia.api.remarks.causes import WriteFailed
 from nefia.raft.messages import PreVote, RequestVote
 from tests.node.cluster import Cluster, PausableClock
 from tests.node.service_stubs import INNER, ServiceCluster, StubGuard
@@ -134,7 +135,7 @@ async def test_other_ends_are_not_forced(services: ServiceCluster, how: str) -> 
     if how == "switchover":
         await cluster.ask("n1", "transfer_leader")
     elif how == "resignation":
-        cluster.up["n1"].node.replica.resign("it is tired")
+        cluster.up["n1"].node.replica.resign(WriteFailed())
     elif how == "partition":
         cluster.isolate("n1")
         await cluster.new_leader("n1")

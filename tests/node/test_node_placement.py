@@ -62,7 +62,7 @@ async def test_every_member_knows_why_another_is_ineligible(services: ServiceClu
     services.links_down["n3"].set(True)
     await known(services, "n3", "UNFIT")
     for process in services.cluster.up.values():
-        assert process.raft.eligibility["n3"].reason == "the interface eth0 is down"
+        assert str(process.raft.eligibility["n3"].cause) == "the interface eth0 is down"
     services.links_down["n3"].set(False)
     await known(services, "n3", "SUSPECT")
     await trio.sleep(15)

@@ -219,4 +219,6 @@ async def test_a_node_that_is_held_starts_nothing_and_makes_way(services):
     await services.cluster.ask("n1", "transfer_leader", to="n2")
     await services.cluster.until(services.lives.running)
     assert "n2" not in {life.node for life in services.lives.lives}
-    assert services.cluster.up["n1"].raft.eligibility["n2"].reason == "its configuration is behind"
+    assert (
+        str(services.cluster.up["n1"].raft.eligibility["n2"].cause) == "its configuration is behind"
+    )

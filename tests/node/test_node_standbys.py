@@ -141,7 +141,7 @@ async def test_a_virtual_ip_on_a_tunnel_needs_no_interface_on_a_standby(nodes, n
     services.links_down["n2"].set(True)
     await nodes.form("n1", "n2")
     await trio.sleep(1)
-    assert "interface" not in nodes.up["n1"].raft.eligibility["n2"].reason
+    assert "interface" not in str(nodes.up["n1"].raft.eligibility["n2"].cause)
 
 
 def attach(nodes, *networks, address="192.0.2.10/24"):

@@ -11,6 +11,7 @@ from attrs import evolve
 from nefia.base.errors import Overloaded
 from nefia.node.monitors.state_limit import derived_limit
 from nefia.node.settings import SnapshotSettings
+from nefia.state.cluster.events import shown
 from nefia.state.codec import FEATURES
 from tests.node.cluster import SETTINGS
 from tests.waiting import eventually
@@ -46,7 +47,7 @@ def reload(nodes, name, limit_mib):
 
 def history(nodes, kind):
     events = nodes.up["n1"].machine.history_after(0)
-    return [(event.node_id, event.detail) for event in events if event.kind == kind]
+    return [(event.node_id, shown(event).detail) for event in events if event.kind == kind]
 
 
 async def add(nodes, name):

@@ -308,7 +308,7 @@ def test_a_leader_that_resumes_in_vain_gives_up_and_the_others_campaign_at_once(
     assert leader.leader
     cluster.pass_time(0.55)
     assert cluster.leaders() == ["b"]
-    assert cluster["b"].campaign_reason == "a has given up"
+    assert str(cluster["b"].campaign_cause) == "a has given up"
     assert cluster["b"].leader.predecessors_end_at > cluster.now + 0.9, "it still has to wait"
 
 

@@ -165,7 +165,7 @@ def test_an_invalid_detail_is_shown_as_it_is(kind, detail):
 def test_an_unknown_code_of_a_newer_daemon_is_tolerated():
     event = shown(stored("elected", "it is new"))
     event.code = "of_a_later_version"
-    assert happening_of(event) == h.Undescribed("it is new")
+    assert happening_of(event) == h.Undescribed("elected", "it is new")
 
 
 def test_details_are_bounded():

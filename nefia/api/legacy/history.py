@@ -85,7 +85,7 @@ def happening_of(event: HistoryEvent) -> Happening:
     try:
         return msgspec.convert(event.data, HAPPENINGS[event.code])
     except (KeyError, msgspec.ValidationError):
-        return Undescribed(event.detail)
+        return Undescribed(event.kind, event.detail)
 
 
 def read_detail(
@@ -100,7 +100,7 @@ def read_detail(
     if kind == history.Unfit.kind():
         return history.Unfit(read_unfitness(detail))
     candidates = (each for each in HAPPENINGS.values() if each.kind() == kind)
-    return _read(candidates, detail) or Undescribed(detail)
+    return _read(candidates, detail) or Undescribed(kind, detail)
 
 
 def read_cause(text: str) -> Cause:

@@ -304,6 +304,11 @@ class TransferFailed(_Cause, tag="transfer_failed"):
     says = "the services have stopped, and the leadership transfer failed"
 
 
+class TargetNotElected(_Cause, tag="target_not_elected"):
+    says = "transferred to {node}, which did not become the leader"
+    node: str
+
+
 class YieldsToDuplicate(_Cause, tag="yields_to_duplicate"):
     says = "this cluster yields to a duplicate"
 

@@ -21,6 +21,14 @@ from collections.abc import Callable, Sequence
 import structlog
 import trio
 
+from nefia.api.remarks import StatusWarning
+from nefia.api.remarks.causes import YieldsToDuplicate
+from nefia.api.remarks.node import (
+    DuplicateCluster,
+    PeerNotAsked,
+    ReplacedClusterRuns,
+    UnprovenCluster,
+)
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NefiaError, TLSFailed
 from nefia.net.handshake import ClusterClaim, Welcome
@@ -53,21 +61,11 @@ UNVERIFIED = "hearsay"
 _log = structlog.get_logger("nefia.node")
 
 
-def _uncertainty(answer: PeerAnswer) -> str:
+def _uncertainty(answer: PeerAnswer) -> StatusWarning:
     """Say why this peer's cluster is unknown or unverified."""
     assert isinstance(answer.result, NefiaError)
-    peer, why = answer.peer.id, answer.result.message
-    if answer.claim is None:
-        return f"cannot ask {peer} whether it has a cluster of its own: {why}"
-    return f"{peer} says that it has a cluster of its own, and cannot prove it: {why}"
-
-
-def _returned(peers: Sequence[str]) -> str:
-    return (
-        f"a running peer ({', '.join(peers)}) belongs to the cluster that nefia restore has "
-        "replaced, so the services may run twice. Stop its daemon, and keep it off until its data "
-        "directory is emptied"
-    )
+    kind = PeerNotAsked if answer.claim is None else UnprovenCluster
+    return kind(answer.peer.id, answer.result.message)
 
 
 def _name(other: ClusteredPeer) -> str:
@@ -93,7 +91,7 @@ class DuplicateClusterResolver:
         """Set at a graceful shutdown, so that services which are still waiting do not start."""
         self._asked = False
         self._join_instructions = ""
-        self._uncertainty: str | None = None
+        self._uncertainty: StatusWarning | None = None
         """A warning about a peer that may have a cluster of its own."""
         self._replaced_peers: list[str] = []
         """The peers that have last answered as members of a replaced cluster."""
@@ -104,22 +102,15 @@ class DuplicateClusterResolver:
         return self._is_alone and bool(self._ahead)
 
     @property
-    def warning(self) -> str | None:
+    def warning(self) -> StatusWarning | None:
         """The warning for the status if this cluster yields to another, or may have to."""
         if not self._is_alone:
             return None
         if not self.gives_way:
-            return _returned(self._replaced_peers) if self._replaced_peers else self._uncertainty
-        own, other = self._prober.me().cluster_id, self._ahead[0]
-        how = self._join_instructions or "none of its nodes answers now"
-        reset = "stop this daemon, empty its data directory and start it again"
-        if other == UNVERIFIED:
-            other = "with another CA"
-            reset = "stop this daemon, move its data, nefia.yaml and certificates away"
-        return (
-            f"a peer belongs to another cluster, {other}, and this cluster, {own}, yields to it: "
-            f"its services do not run. To join the other, {reset}; {how}"
-        )
+            replaced = tuple(self._replaced_peers)
+            return ReplacedClusterRuns(replaced) if replaced else self._uncertainty
+        other = None if self._ahead[0] == UNVERIFIED else self._ahead[0]
+        return DuplicateCluster(self._prober.me().cluster_id, other, self._join_instructions)
 
     async def serve(self, term: int) -> None:
         """Run the services of `term`, once it is clear that this cluster does not yield."""
@@ -166,17 +157,17 @@ class DuplicateClusterResolver:
             verdicts = {UNVERIFIED: ""} | verdicts
         ahead = [each for each in others if verdicts[_name(each)] == AHEAD]
         begins = bool(ahead) and AHEAD not in known.values()
-        stopped = begins and await self._services().stand_down("this cluster yields to a duplicate")
+        stopped = begins and await self._services().stand_down(str(YieldsToDuplicate()))
         for cluster_id, verdict in verdicts.items():
             if verdict != known.get(cluster_id, ""):
                 await self._remember(cluster_id, verdict)
         if ahead:
             self._join_instructions = join_instructions(self._prober.me(), ahead[-1])
         if begins:
-            _log.error("gives_way", hint=self.warning)
+            _log.error("gives_way", hint=str(self.warning))
         if stopped:
             # A planned stop lasts for the term. In the next one, the services wait in `serve`.
-            self._replica.resign("this cluster yields to a duplicate")
+            self._replica.resign(YieldsToDuplicate())
 
     def _verdict(self, other: ClusteredPeer) -> str:
         """Return the verdict to store for another cluster: AHEAD, SETTLED or ""."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 import structlog
 from attrs import evolve
 
+from nefia.api.remarks.node import SplitBrain
 from nefia.base.clock import NodeClock, sleep
 from nefia.net.handshake import ClusterView, Welcome
 from nefia.node.cluster.discovery import PeerAnswer, PeerProber
@@ -21,10 +22,10 @@ _log = structlog.get_logger("nefia.node")
 
 
 class SplitBrainDetector:
-    """Runs on the nodes of a recovered cluster. `warning` is "" while there is no split brain."""
+    """Runs on the nodes of a recovered cluster. `warning` is None while there is no split brain."""
 
     def __init__(self, raft: Raft, clock: NodeClock, prober: PeerProber) -> None:
-        self.warning = ""
+        self.warning: SplitBrain | None = None
         self._raft = raft
         self._clock = clock
         self._prober = prober
@@ -35,9 +36,9 @@ class SplitBrainDetector:
             outside = tuple(peer for peer in self._prober.peers if peer.id not in members)
             answers = await evolve(self._prober, peers=outside, met={}).ask()
             apart = [answer.peer.id for answer in answers if self._is_led_apart(answer)]
-            before, self.warning = self.warning, _warning(apart) if apart else ""
+            before, self.warning = self.warning, SplitBrain(tuple(apart)) if apart else None
             if self.warning and not before:
-                _log.error("two_lineages_run", hint=self.warning)
+                _log.error("two_lineages_run", hint=str(self.warning))
             await sleep(self._clock, ASK_SECONDS)
 
     def _is_led_apart(self, answer: PeerAnswer) -> bool:
@@ -49,11 +50,3 @@ class SplitBrainDetector:
             ):
                 return lineage != me.lineage
         return False
-
-
-def _warning(apart: list[str]) -> str:
-    return (
-        "split brain: the nodes that nefia cluster recover left out have a leader (according to "
-        f"{', '.join(apart)}), so the services may run twice. Stop their daemons, and keep them "
-        "off until their data directories are emptied"
-    )

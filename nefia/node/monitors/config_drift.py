@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable, Mapping
 import structlog
 import trio
 
+from nefia.api.remarks.node import ConfigDrift
 from nefia.base.clock import NodeClock, next_tick, sleep
 from nefia.base.errors import NefiaError
 from nefia.base.text import printable
@@ -145,30 +146,17 @@ class DriftMonitor:
         return NOT_COMPARED if keys is None else printable(listed(keys), MAX_REASON_CHARACTERS)
 
     @property
-    def warning(self) -> str:
-        """The warning for the status, or "" if no drift is known. A leader's names the members."""
+    def warning(self) -> ConfigDrift | None:
+        """The warning for the status, if drift is known. A leader's is about the other members."""
         health = self._health
         node_id, leader_id = health.node_id, health.leader_id
         if node_id == leader_id:
-            found = [
-                f"configuration of {peer} differs from leader {leader_id}: {self._drift_of(peer)}"
-                for peer in health.connected()
-                if self._keys_of(peer)
-            ]
-        elif self._keys_of(node_id) and self._met(leader_id):
-            found = [f"configuration differs from leader {leader_id}: {self._drift_of(node_id)}"]
+            judged = health.connected()
         else:
-            found = []
+            judged = [node_id] if self._met(leader_id) else []
+        found = {each: self._drift_of(each) for each in judged if self._keys_of(each)}
         if not found:
-            return ""
+            return None
         keys = [key for each in health.members for key in self._keys_of(each) or ()]
-        if keys and not any(key.startswith("services") for key in keys):
-            return (
-                f"{'; '.join(found)}. A push does not copy these keys: make them equal in each "
-                "nefia.yaml, and restart the daemons one by one"
-            )
-        return (
-            f"{'; '.join(found)}. Run nefia config push on the node that is right, or make it "
-            "equal on all nodes and run systemctl reload nefia. Keys below cluster.raft need a "
-            "restart"
-        )
+        push_helps = not keys or any(key.startswith("services") for key in keys)
+        return ConfigDrift(leader_id, node_id, found, push_helps)

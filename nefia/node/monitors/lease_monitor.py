@@ -13,7 +13,7 @@ from __future__ import annotations
 import math
 from collections import deque
 
-from nefia.base.text import format_duration
+from nefia.api.remarks.node import LeaseReturned, LeaseTooShort
 from nefia.raft.timing import Options
 
 CLOSE_FRACTION = 0.3
@@ -47,36 +47,16 @@ class LeaseMonitor:
         if is_close and now >= self._times[-1] + ONE_PAUSE_SECONDS:
             self._times.append(now)
 
-    def warning(self, now: float) -> str:
-        """Return the warning for the status, or ""."""
+    def warning(self, now: float) -> LeaseTooShort | None:
         is_shortened = self._lease_seconds < Options().leader_lease
         if not is_shortened or now > self._times[0] + WINDOW_SECONDS:
-            return ""
-        return (
-            f"leader_lease ({format_duration(self._lease_seconds)}) is too short for this machine "
-            f"or network: it ran out, or nearly did, {WARN_AFTER} times within "
-            f"{format_duration(WINDOW_SECONDS)}, and the services are interrupted whenever it "
-            "runs out. Raise the timeouts on all nodes"
-        )
+            return None
+        return LeaseTooShort(self._lease_seconds, WARN_AFTER, WINDOW_SECONDS)
 
-    def notice(self, now: float, datagram_answered_at: float) -> str:
-        """Return the notice for the status, or "".
-
-        A leader without a lease asks by datagram, so a recent answer shows that UDP works.
-        """
+    def notice(self, now: float, datagram_answered_at: float) -> LeaseReturned | None:
+        """A leader without a lease asks by datagram, so a recent answer shows that UDP works."""
         count = sum(now <= each + WINDOW_SECONDS for each in self._returns)
         if not count:
-            return ""
-        advice = (
-            "If it recurs, look for lost packets or an overloaded machine, or raise the timeouts"
-        )
-        if datagram_answered_at < self._returns[-1] - ONE_PAUSE_SECONDS:
-            advice = (
-                "No member answered by UDP: open the Raft port for UDP on all nodes, so that the "
-                "lease survives a brief network interruption"
-            )
-        return (
-            "this node's lease ran out and came back without an election, "
-            f"{'once' if count == 1 else f'{count} times'} within "
-            f"{format_duration(WINDOW_SECONDS)}. That restarts commands, hooks and units. {advice}"
-        )
+            return None
+        udp_works = datagram_answered_at >= self._returns[-1] - ONE_PAUSE_SECONDS
+        return LeaseReturned(count, WINDOW_SECONDS, udp_works)

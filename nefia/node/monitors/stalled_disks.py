@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Set as AbstractSet
 
+from nefia.api.remarks.node import DisksStalled
 from nefia.base.clock import NodeClock, tick
 from nefia.node.placement.member_health import MemberHealth
 from nefia.raft.core import Raft
@@ -26,15 +27,10 @@ async def report_stalls(raft: Raft, health: MemberHealth, clock: NodeClock) -> N
             health.update(is_stalled=raft.disk_is_stalled)
 
 
-def stalled_disks_warning(raft: Raft, stalled: AbstractSet[str]) -> str:
-    """Return the warning for the status, or "".
-
-    If changes fail only because other voters are cut off too, `placement.reach` says so.
-    """
+def stalled_disks_warning(raft: Raft, stalled: AbstractSet[str]) -> DisksStalled | None:
+    """If changes fail only because other voters are cut off too, `placement.reach` says so."""
     if not stalled:
-        return ""
+        return None
     voters = raft.log.configuration.voters
-    cause = f"the disk has stalled on {', '.join(sorted(stalled))}"
-    if raft.leader_id in stalled or (voters and len(voters - stalled) < majority(voters)):
-        cause = f"changes fail, because {cause}"
-    return f"{cause}; check that storage, and look for a running fsfreeze or backup"
+    lacks_majority = bool(voters) and len(voters - stalled) < majority(voters)
+    return DisksStalled(tuple(sorted(stalled)), raft.leader_id in stalled or lacks_majority)

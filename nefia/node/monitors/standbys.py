@@ -12,11 +12,19 @@ from collections.abc import Iterator
 
 import trio
 
+from nefia.api.remarks import Cause, Remark, causes
+from nefia.api.remarks.node import (
+    NodeSuspect,
+    NoStandby,
+    NoStandbyReady,
+    PendingWarning,
+    StandbyNotReady,
+    TooFewVoters,
+)
 from nefia.base.clock import NodeClock, next_tick
-from nefia.base.text import format_duration
 from nefia.node.cluster import followers
 from nefia.node.monitors.virtual_ip_networks import misplaced
-from nefia.node.placement.member_health import FAILED_RECENTLY, MemberHealth
+from nefia.node.placement.member_health import MemberHealth
 from nefia.raft.core import Raft
 from nefia.raft.leader_preference import UNKNOWN, Ability
 from nefia.raft.quorum import majority
@@ -55,39 +63,32 @@ class StandbyMonitor:
             now = self._clock.now()
             self._since = {it: self._since.get(it, now) for it, _ in self._findings() if it}
 
-    def remarks(self) -> tuple[list[str], list[str]]:
-        """Return the warnings and the notices."""
-        warnings: list[str] = []
-        notices: list[str] = []
+    def remarks(self) -> Iterator[Remark]:
+        """Yield the warnings and the notices."""
         now = self._clock.now()
-        for subject, text in self._findings():
-            has_lasted = subject and now >= self._since.get(subject, now) + LASTING_SECONDS
-            (warnings if has_lasted else notices).append(text)
-        return warnings, notices
+        for subject, remark in self._findings():
+            is_new = subject and now < self._since.get(subject, now) + LASTING_SECONDS
+            yield PendingWarning(remark.coded()) if is_new else remark
 
-    def _findings(self) -> Iterator[tuple[Subject | None, str]]:
+    def _findings(self) -> Iterator[tuple[Subject | None, Remark]]:
         """Yield each finding with its subject, or with None if it is no fault."""
         if self._raft.leader is not None:
             yield from self._takeover()
         yield from misplaced(self._health)
-        yield from ((None, text) for text in self._suspicions())
+        yield from ((None, notice) for notice in self._suspicions())
 
-    def _suspicions(self) -> Iterator[str]:
+    def _suspicions(self) -> Iterator[NodeSuspect]:
         """Yield when this node stops being suspect, and on the leader when the others do."""
         raft = self._raft
         for each in sorted({raft.node_id, *(self._others if raft.leader else ())}):
-            if raft.eligibility.get(each, UNKNOWN).reason == FAILED_RECENTLY:
-                left = format_duration(max(1, math.ceil(self._health.suspect_seconds(each))))
-                yield (
-                    f"{each} has failed recently, so other nodes are preferred; that ends by "
-                    f"itself in about {left}"
-                )
+            if isinstance(raft.eligibility.get(each, UNKNOWN).cause, causes.FailedRecently):
+                yield NodeSuspect(each, max(1, math.ceil(self._health.suspect_seconds(each))))
 
     @property
     def _others(self) -> frozenset[str]:
         return self._raft.log.configuration.voters - {self._raft.node_id}
 
-    def _takeover(self) -> Iterator[tuple[Subject | None, str]]:
+    def _takeover(self) -> Iterator[tuple[Subject | None, Remark]]:
         health, others = self._health, sorted(self._others)
         cannot_vote = {each: why for each in others if (why := self._why_no_vote(each))}
         reasons = {each: cannot_vote.get(each) or self._why_no_leader(each) for each in others}
@@ -96,22 +97,20 @@ class StandbyMonitor:
         if len(others) > 1:  # One other voter is no majority by design.
             for each in ready:
                 reasons[each] = self._why_no_majority(each, self._others - cannot_vote.keys())
-        said = "; ".join(f"{each}: {why}" for each, why in reasons.items() if why)
+        said = {each: why for each, why in reasons.items() if why}
         if standbys and all(reasons[each] for each in standbys):
             silent = self._others - followers.answering(self._raft, self._clock.now())
-            text = f"no other node is ready to take over ({said}); run nefia cluster why there"
-            yield ("", " ".join(sorted(silent))), text
+            yield ("", " ".join(sorted(silent))), NoStandbyReady(said)
         elif not (self._is_clustered and (health.own.services or health.placement.services)):
             return
         elif len(others) < 2:
-            size = "two voters" if others else "one voter"
-            yield None, f"with {size} there is no failover, which needs three; a witness counts"
+            yield None, TooFewVoters(len(others) + 1)
         elif not standbys:
-            yield None, f"no other node is meant to take over ({said})"
+            yield None, NoStandby(said)
         else:
-            for each in others:
-                if reasons[each] and each not in cannot_vote and not self._is_witness(each):
-                    yield None, f"{each} is not ready to take over: {reasons[each]}"
+            for each, why in said.items():
+                if each not in cannot_vote and not self._is_witness(each):
+                    yield None, StandbyNotReady(each, why)
 
     def _is_witness(self, node_id: str) -> bool:
         return self._raft.eligibility.get(node_id, UNKNOWN).ability is Ability.WITNESS
@@ -119,38 +118,37 @@ class StandbyMonitor:
     def _is_meant_to_serve(self, node_id: str) -> bool:
         return not self._is_witness(node_id) and node_id not in self._health.placement.drained
 
-    def _why_no_vote(self, node_id: str) -> str:
-        """Return why the voter would be of no use in an election, or ""."""
+    def _why_no_vote(self, node_id: str) -> Cause | None:
+        """Return why the voter would be of no use in an election, or None."""
         raft, now = self._raft, self._clock.now()
         if node_id in self._health.stalled:
-            return "its disk has stalled"
+            return causes.DiskStalled()
         if node_id not in followers.answering(raft, now):
-            return "it does not answer"
+            return causes.NotAnswering()
         if node_id not in followers.counting(raft, now):
-            return "it is repairing its corrupt log"
-        return ""
+            return causes.RepairingLog()
+        return None
 
-    def _why_no_leader(self, node_id: str) -> str:
-        """Return why a voter that answers would not run the services reliably, or ""."""
+    def _why_no_leader(self, node_id: str) -> Cause | None:
+        """Return why a voter that answers would not run the services reliably, or None."""
         assert self._raft.leader is not None
         if self._is_witness(node_id):
-            return "it is a witness"
+            return causes.OnlyVotes()
         if node_id in self._raft.leader.repairs.repairing:
-            return "it is repairing its corrupt log"
-        reason = self._raft.eligibility.get(node_id, UNKNOWN).reason
-        if reason == FAILED_RECENTLY:  # It would take over, and there is nothing to fix.
-            reason = ""
-        return reason or ("" if self._health.is_examined(node_id) else "its checks are running")
+            return causes.RepairingLog()
+        cause = self._raft.eligibility.get(node_id, UNKNOWN).cause
+        if isinstance(cause, causes.FailedRecently):  # It would take over, and needs no repair.
+            cause = None
+        return cause or (None if self._health.is_examined(node_id) else causes.ChecksRunning())
 
-    def _why_no_majority(self, node_id: str, working: frozenset[str]) -> str:
-        """Return why the voter could not be elected without the leader, or ""."""
+    def _why_no_majority(self, node_id: str, working: frozenset[str]) -> Cause | None:
+        """Return why the voter could not be elected without the leader, or None."""
         electors = {each for each in working if self._are_connected(each, node_id)}
         needed = majority(self._raft.log.configuration.voters)
         if len(electors) >= needed:
-            return ""
-        cut_off = ", ".join(sorted(working - electors))
-        votes = f"without {self._raft.node_id} it gets {len(electors)} of the {needed} votes needed"
-        return votes + (f", as it does not reach {cut_off}" if cut_off else "")
+            return None
+        cut_off = tuple(sorted(working - electors))
+        return causes.TooFewVotes(self._raft.node_id, len(electors), needed, cut_off)
 
     def _are_connected(self, one: str, other: str) -> bool:
         """A member of an earlier version does not say whom it reaches, and is trusted."""

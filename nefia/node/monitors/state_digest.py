@@ -19,6 +19,8 @@ import structlog
 from attrs import frozen
 
 import nefia
+from nefia.api.history import StateDiffers
+from nefia.api.remarks.node import StateDiverged
 from nefia.base.clock import sleep
 from nefia.base.errors import DataDamaged, NefiaError
 from nefia.node.history import EventRecorder
@@ -28,7 +30,6 @@ from nefia.storage.snapshot.interface import SnapshotStore
 
 COMPARE_SECONDS = 60.0
 ASK_SECONDS = 5.0
-STATE_DIFFERS = "state_differs"
 
 _log = structlog.get_logger("nefia.node")
 
@@ -78,8 +79,8 @@ class DigestChecker:
         snapshots: SnapshotStore,
         ask: Callable[[str, bytes, float], Awaitable[bytes]],
     ) -> None:
-        self.warning = ""
-        """Names the voters that differ from this node, for the status. It is "" if none does."""
+        self.warning: StateDiverged | None = None
+        """Names the voters that differ from this node, for the status."""
         self._replica = history.replica
         self._snapshots = snapshots
         self._clock = history.clock
@@ -131,7 +132,7 @@ class DigestChecker:
             f"the state of this node differs from that of a majority at entry {index}, and will "
             "be fetched from another member"
         )
-        _log.error(STATE_DIFFERS, index=index)
+        _log.error("state_differs", index=index)
         if raft.leader is not None:
             await self._record({raft.node_id: index})
         for info in self._snapshots.available:
@@ -141,7 +142,7 @@ class DigestChecker:
     async def _record(self, differ: Mapping[str, int]) -> None:
         if self._replica.raft.leader is not None:
             for node_id, index in sorted(differ.items()):
-                await self._history.record(STATE_DIFFERS, node_id, f"at entry {index}")
+                await self._history.record(StateDiffers(index), node_id)
 
     async def answer(self, peer: str, request: bytes) -> bytes:
         """Compare the digests that `peer` has sent, and return this node's."""
@@ -152,8 +153,6 @@ class DigestChecker:
         return _DIGESTS.encode(own)
 
 
-def _warning(own: Digests, others: Mapping[str, Digests]) -> str:
+def _warning(own: Digests, others: Mapping[str, Digests]) -> StateDiverged | None:
     differ = [peer for peer, theirs in others.items() if differing(own, [theirs], 1) is not None]
-    if not differ:
-        return ""
-    return f"the state of this node differs from that of {', '.join(differ)}"
+    return StateDiverged(tuple(differ)) if differ else None

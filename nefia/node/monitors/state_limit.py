@@ -15,12 +15,16 @@ from contextlib import suppress
 import structlog
 from attrs import asdict
 
+from nefia.api.history import MemoryLow, StateLimitSet
+from nefia.api.remarks import Cause, StatusWarning
+from nefia.api.remarks.causes import LacksMemory
+from nefia.api.remarks.node import NoStateLimit, StateLimitDiffers, StateNearlyFull, TooLittleMemory
 from nefia.api.status import StateSize
 from nefia.base.clock import next_tick
 from nefia.base.errors import NefiaError
-from nefia.base.text import format_size
 from nefia.node.history import RETRY_SECONDS, EventRecorder
 from nefia.node.placement.member_health import MemberHealth
+from nefia.state.cluster.events import decode_detail
 from nefia.state.commands import SetStateLimit
 from nefia.state.limits import MAX_TASKS_BYTES
 from nefia.state.memory_limit import Usage
@@ -35,7 +39,7 @@ LOG_DIVISOR = 16
 MEMORY_SECONDS = 10.0
 """How often the memory is read again, since the limit of a cgroup can change."""
 
-STATE_LIMIT, STATE_FULL, MEMORY_LOW = "state_limit", "state_full", "memory_low"
+STATE_FULL, MEMORY_LOW = "state_full", "memory_low"
 """Kinds of events in the history."""
 LIMIT_DIFFERS = "state_limit_differs"
 """The problem by which a member reports another value in its nefia.yaml (`HealthReport`)."""
@@ -125,8 +129,7 @@ class StateLimiter:
         await self._replica.change(SetStateLimit(wanted))
         _log.info("state_limit_set", bytes=wanted, former_bytes=former)
         if former is not None or not self._is_new_cluster:
-            detail = f"set to {format_size(wanted)}"
-            await self._history.record(STATE_LIMIT, self._replica.raft.node_id, detail)
+            await self._history.record(StateLimitSet(wanted))
 
     def _wanted(self) -> int | None:
         """Return the limit to propose, or None to keep the one in force."""
@@ -159,21 +162,23 @@ class StateLimiter:
 
     # Reporting.
 
-    def problems(self) -> Iterator[tuple[str, str]]:
-        """Yield the kind and detail of each problem, for this node's health report."""
-        if lack := self._lack_of_memory():
-            yield MEMORY_LOW, lack
-        if self._in_force and self._configured not in (None, self._in_force):
-            yield LIMIT_DIFFERS, str(self._configured)
+    def differing_limit(self) -> dict[str, str]:
+        """Return the problem for this node's health report, if it wants another limit."""
+        differs = self._in_force and self._configured not in (None, self._in_force)
+        return {LIMIT_DIFFERS: str(self._configured)} if differs else {}
 
-    def _lack_of_memory(self) -> str:
+    def lack_of_memory(self) -> LacksMemory | None:
         memory_bytes, limit_bytes = self._memory_bytes, self._in_force
         if not memory_bytes or not limit_bytes or memory_bytes >= needed_bytes(limit_bytes):
-            return ""
-        return (
-            f"it has {format_size(memory_bytes)} of memory, and the state_limit of "
-            f"{format_size(limit_bytes)} needs {format_size(needed_bytes(limit_bytes))}"
-        )
+            return None
+        return LacksMemory(memory_bytes, limit_bytes, needed_bytes(limit_bytes))
+
+    def _lack_of_memory_on(self, node_id: str) -> Cause | None:
+        if node_id == self._replica.raft.node_id:
+            return self.lack_of_memory()
+        detail = self._problem_of(node_id, MemoryLow.kind())
+        what = decode_detail(MemoryLow.kind(), node_id, detail) if detail else None
+        return what.cause if isinstance(what, MemoryLow) else None
 
     def _usage(self) -> Usage | None:
         """Return the state's size, or None while the state is being rebuilt."""
@@ -184,56 +189,38 @@ class StateLimiter:
         usage = self._usage()
         return StateSize(**asdict(usage), memory_bytes=self._memory_bytes) if usage else None
 
-    def fullness(self) -> str:
-        """Return a warning if the state is nearly full, and "" otherwise."""
+    def fullness(self) -> StateNearlyFull | None:
         usage = self._usage()
         if usage is None or usage.ratio < WARNING_RATIO:
-            return ""
-        if usage.limit_bytes and usage.used_bytes >= WARNING_RATIO * usage.limit_bytes:
-            bound = f"its state_limit of {format_size(usage.limit_bytes)}"
-            remedy = "run nefia queue remove, shorten task_retention or raise state_limit"
-        else:
-            bound, remedy = "a fixed bound", "remove tasks or sessions, or use fewer request ids"
-        return (
-            f"the state is at {usage.ratio:.0%} of {bound} ({usage.parts}), and new work is "
-            f"refused at 100%: {remedy}"
-        )
+            return None
+        limit = usage.limit_bytes
+        is_at_limit = limit and usage.used_bytes >= WARNING_RATIO * limit
+        return StateNearlyFull(usage.ratio, limit if is_at_limit else None, usage.parts)
 
-    def warnings(self) -> Iterator[str]:
-        """Yield the warnings for the status. Some may be empty."""
+    def warnings(self) -> Iterator[StatusWarning | None]:
         yield self.fullness()
-        raft = self._replica.raft
-        for node_id in sorted(raft.log.configuration.ids):
-            is_own = node_id == raft.node_id
-            if lack := self._lack_of_memory() if is_own else self._problem_of(node_id, MEMORY_LOW):
-                yield f"{node_id} is too small: {lack}. Give it more memory or lower state_limit"
+        for node_id in sorted(self._replica.raft.log.configuration.ids):
+            if lack := self._lack_of_memory_on(node_id):
+                yield TooLittleMemory(node_id, lack)
         yield self._drift()
         yield self._lack_of_limit()
 
-    def _drift(self) -> str:
+    def _drift(self) -> StateLimitDiffers | None:
         configured, in_force = self._configured, self._in_force
         if configured is None or configured == in_force or self._replica.raft.leader_id is None:
-            return ""
-        own = f"state_limit is {format_size(configured)} in this node's nefia.yaml"
-        if 0 < self._replica.feature_level < SetStateLimit.level:
-            return f"{own}, and takes effect once all members are upgraded"
-        if in_force is None and self._is_new_cluster:
-            return ""  # The first leader is about to set one.
-        return (
-            f"{own}, but {format_size(in_force) if in_force else 'none'} is in force: write the "
-            "same value on all nodes and reload them"
-        )
+            return None
+        awaits_upgrade = 0 < self._replica.feature_level < SetStateLimit.level
+        if not awaits_upgrade and in_force is None and self._is_new_cluster:
+            return None  # The first leader is about to set one.
+        return StateLimitDiffers(configured, in_force, awaits_upgrade)
 
-    def _lack_of_limit(self) -> str:
+    def _lack_of_limit(self) -> NoStateLimit | None:
         """Warn if an upgraded cluster has only the fixed bounds and is outgrowing this machine."""
         usage, memory_bytes = self._usage(), self._memory_bytes
         if usage is None or usage.limit_bytes or not memory_bytes:
-            return ""
+            return None
         if needed_bytes(round(usage.used_bytes / WARNING_RATIO)) <= max(
             memory_bytes, needed_bytes(MIN_DERIVED_BYTES)
         ):
-            return ""
-        return (
-            f"the state counts {format_size(usage.used_bytes)} and has no limit, and this node has "
-            f"{format_size(memory_bytes)} of memory: set state_limit in nefia.yaml"
-        )
+            return None
+        return NoStateLimit(usage.used_bytes, memory_bytes)

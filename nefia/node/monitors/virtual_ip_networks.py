@@ -11,10 +11,12 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping
 
+from nefia.api.remarks import Remark
+from nefia.api.remarks.node import NoVirtualIpInterface, VirtualIpNeedsRoute, VirtualIpOnOtherLink
 from nefia.node.placement.member_health import Attachment, MemberHealth
 
 
-def misplaced(health: MemberHealth) -> Iterator[tuple[tuple[str, str] | None, str]]:
+def misplaced(health: MemberHealth) -> Iterator[tuple[tuple[str, str] | None, Remark]]:
     """Yield a finding for each member on which a virtual IP would not work.
 
     It comes with the service and the member, or with None if the address may well be routed.
@@ -30,13 +32,13 @@ def misplaced(health: MemberHealth) -> Iterator[tuple[tuple[str, str] | None, st
         for node_id, it in nodes.items():
             # A node's own problem is already its reason for being ineligible.
             if it.problem and node_id in judged - {health.node_id}:
-                yield (service, node_id), f"{service} cannot run on {node_id}: {it.problem}"
+                yield (service, node_id), NoVirtualIpInterface(service, node_id, it.problem)
         yield from _on_other_links(service, nodes, judged)
 
 
 def _on_other_links(
     service: str, nodes: Mapping[str, Attachment], judged: Collection[str]
-) -> Iterator[tuple[tuple[str, str] | None, str]]:
+) -> Iterator[tuple[tuple[str, str] | None, Remark]]:
     inside = [node_id for node_id, it in nodes.items() if it.is_inside]
     models = inside or [node_id for node_id, it in nodes.items() if it.networks][:1]
     link = {network for node_id in models for network in nodes[node_id].networks}
@@ -47,16 +49,8 @@ def _on_other_links(
         is_comparable = any((":" in network) in versions for network in it.networks)
         if node_id not in judged or not is_comparable or link & {*it.networks}:
             continue
-        differs = (
-            f"the interface for {service} ({it.address}) is in {', '.join(it.networks)} on "
-            f"{node_id}, but in {', '.join(nodes[models[0]].networks)} on {models[0]}"
-        )
+        facts = service, it.address, node_id, it.networks, models[0], nodes[models[0]].networks
         if inside or it.needs_arp:
-            yield (
-                (service, node_id),
-                f"{differs}, so clients cannot follow the virtual IP from one to the other. "
-                "Correct `interface`, or give the nodes addresses in one network there. Put a "
-                "routed address on `interface: lo`",
-            )
+            yield (service, node_id), VirtualIpOnOtherLink(*facts)
         else:
-            yield None, f"{differs}, so the virtual IP works only if it is routed to the leader"
+            yield None, VirtualIpNeedsRoute(*facts)

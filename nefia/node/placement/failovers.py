@@ -8,41 +8,38 @@ downtime counts from the last heartbeat that any member received from it.
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Any
 
 import structlog
 import trio
 from attrs import define, frozen
 
+from nefia.api.history import (
+    Elected,
+    Failover,
+    Happening,
+    LastFailover,
+    Resigned,
+    ServicesRunning,
+    Switchover,
+)
+from nefia.api.remarks import Cause, causes
 from nefia.base.clock import sleep
 from nefia.base.errors import NefiaError
 from nefia.base.text import format_instant
-from nefia.node.history import (
-    ELECTED,
-    RESIGNED,
-    RETRY_SECONDS,
-    SERVICES_RUNNING,
-    TRANSFER,
-    EventRecorder,
-)
+from nefia.net.call import Call
+from nefia.net.calls import Calls
+from nefia.node.history import RETRY_SECONDS, EventRecorder
 from nefia.node.placement.member_health import MemberHealth
 from nefia.node.placement.services import LeaderServices
-from nefia.raft.election import NO_LEADER, NOTHING_HEARD
-from nefia.state.cluster.failover import FAILOVER, Failover, detail_of, facts_of
-from nefia.state.codec import Codec, Malformed
+from nefia.state.cluster.events import what_happened
 from nefia.state.limits import MAX_TIME_MS
 from nefia.state.records import Event
 
-FEATURE_LEVEL = 3
 ASK_SECONDS = 0.5
 PATIENCE_SECONDS = 60.0
 """If the services do not all run this long after their start, the record is written anyway."""
-MAX_MESSAGE_BYTES = 256
-
-_CAUSES = {NOTHING_HEARD: "no heartbeat", NO_LEADER: "leadership was lost"}
-"""Replaces the reasons for an election (`Election.reason`) that begin with these words."""
 
 _log = structlog.get_logger("nefia.node")
 
@@ -71,8 +68,7 @@ class LastSeen:
             raise ValueError("the times or the node of a sighting are invalid")
 
 
-_REQUESTS: Codec[LastSeenRequest] = Codec({17: LastSeenRequest}, MAX_MESSAGE_BYTES)
-_ANSWERS: Codec[LastSeen] = Codec({18: LastSeen}, MAX_MESSAGE_BYTES)
+LAST_SEEN = Call(17, LastSeenRequest, LastSeen, level=3, max_bytes=256)
 
 
 @define
@@ -87,25 +83,26 @@ class _Sighting:
 
 
 class FailoverRecorder:
-    """Start `run` on every node, and `record` in the leadership scope. `ask` is `Mesh.ask`."""
+    """Start `run` on every node, and `record` in the leadership scope."""
 
     def __init__(
         self,
         history: EventRecorder,
         member_health: MemberHealth,
         services: Callable[[], LeaderServices],
-        ask: Callable[[str, bytes, float], Awaitable[bytes]],
+        calls: Calls,
     ) -> None:
         self._history = history
         self._replica = history.replica
         self._clock = history.clock
         self._member_health = member_health
         self._services = services
-        self._ask = ask
+        self._calls = calls
         self._described_term = 0
         """The newest term that `record` has dealt with, so that it can tell a resumed one."""
         self._sightings: dict[int, _Sighting] = {}
         """By term. There are two, since the next leader asks when its own services already run."""
+        calls.serve(LAST_SEEN, lambda _, request: self._last_seen(request.term))
 
     # Every node.
 
@@ -153,10 +150,6 @@ class FailoverRecorder:
         if serves and raft.leader_id not in (None, raft.node_id) and math.isfinite(raft.heard_at):
             self._see(raft.term, raft.leader_id or "", raft.heard_at)
 
-    def answer(self, request: bytes) -> bytes:
-        """Raises Malformed."""
-        return _ANSWERS.encode(self._last_seen(_REQUESTS.decode(request).term))
-
     def _last_seen(self, before_term: int) -> LastSeen:
         term = max((each for each in self._sightings if each < before_term), default=0)
         if not term:
@@ -166,12 +159,19 @@ class FailoverRecorder:
         now_ms = last.cluster_ms + round((self._clock.now() - last.at) * 1000)
         return LastSeen(term, last.node_id, last.cluster_ms, now_ms, is_exact)
 
-    def last(self) -> dict[str, Any] | None:
+    def last(self) -> LastFailover | None:
         """Return the newest record in the history, for the status."""
-        event = _newest(self._events(), FAILOVER)
-        if event is None:
+        event = _newest(self._events(), Failover)
+        if event is None or not isinstance(what := what_happened(event), Failover):
             return None
-        return {"at": format_instant(event.utc_ms), **facts_of(event), "detail": detail_of(event)}
+        return LastFailover(
+            at=format_instant(event.utc_ms),
+            old=what.old,
+            new=what.new,
+            downtime_ms=what.downtime_ms,
+            detail=str(what),
+            causes=[cause.coded() for cause in what.causes],
+        )
 
     def _events(self) -> list[Event]:
         return self._replica.applier.machine.history_after(0)
@@ -179,15 +179,20 @@ class FailoverRecorder:
     # The leader.
 
     async def record(self, term: int) -> None:
-        """Wait until the services run here, and record how this term's leader got them."""
+        """Record how the services come to run here, each time that this node leads `term`."""
         health = self._member_health
         if health.own.may_lead and not (health.own.services or health.placement.services):
             await self._lead_without_services()
-        if await self._is_described(term):
-            return await self._record_outage(term)
+        elif await self._is_described(term):
+            await self._record_outage(term)
+        else:
+            await self._record_takeover(term)
+
+    async def _record_takeover(self, term: int) -> None:
+        """In a new term, wait until the services run here, and record from where they came."""
         await self._await_services(term)
-        if self._replica.feature_level < FEATURE_LEVEL:
-            return None
+        if self._replica.feature_level < LAST_SEEN.level:
+            return
         states = self._services().status()
         down = [each.name for each in states if each.wanted and each.state != "running"]
         is_up = term in self._sightings
@@ -197,12 +202,11 @@ class FailoverRecorder:
         if failover is not None:
             await self._write(failover)
         self._described_term = term
-        return None
 
     async def _is_described(self, term: int) -> bool:
         """A lapse may have cancelled the record, which may have been committed all the same."""
         await self._replica.inherited_state()
-        last = _newest(self._events(), FAILOVER)
+        last = _newest(self._events(), Failover)
         return term in (self._described_term, last and last.term)
 
     async def _record_outage(self, term: int) -> None:
@@ -214,15 +218,15 @@ class FailoverRecorder:
             await health.changed.wait()
         seconds = self._sightings[term].at - last.at
         if seconds >= raft.options.heartbeat_timeout:
-            cause, downtime_ms = _CAUSES[NO_LEADER], round(seconds * 1000)
-            await self._write(Failover(old=raft.node_id, cause=cause, downtime_ms=downtime_ms))
+            lost, downtime_ms = causes.LeadershipLost(), round(seconds * 1000)
+            await self._write(Failover(raft.node_id, raft.node_id, (lost,), downtime_ms))
 
     async def _write(self, failover: Failover) -> None:
-        node_id, before = self._replica.raft.node_id, _newest(self._events(), FAILOVER)
-        _log.warning("failover", summary=failover.sentence(node_id))
-        while not await self._history.record(FAILOVER, node_id, failover.encode()):
+        before = _newest(self._events(), Failover)
+        _log.warning("failover", summary=str(failover))
+        while not await self._history.record(failover):
             await sleep(self._clock, RETRY_SECONDS)
-            if _newest(self._events(), FAILOVER) != before:
+            if _newest(self._events(), Failover) != before:
                 return  # It was committed after all.
 
     async def _lead_without_services(self) -> None:
@@ -252,14 +256,13 @@ class FailoverRecorder:
             found.append(LastSeen(seen.term, seen.node_id, seen.seen_ms, now_ms, seen.is_exact))
 
         async def ask(peer: str) -> None:
-            with suppress(NefiaError, Malformed):
-                request = _REQUESTS.encode(LastSeenRequest(term))
-                add(_ANSWERS.decode(await self._ask(peer, request, ASK_SECONDS)))
+            with suppress(NefiaError):
+                add(await self._calls.ask(peer, LAST_SEEN, LastSeenRequest(term), ASK_SECONDS))
 
         add(self._last_seen(term))
         with self._clock.deadline_scope(self._clock.now() + ASK_SECONDS):
             async with trio.open_nursery() as nursery:
-                for peer in self._member_health.connected(FEATURE_LEVEL):
+                for peer in self._member_health.connected(LAST_SEEN.level):
                     nursery.start_soon(ask, peer)
         return [each for each in found if 0 < each.term < term]
 
@@ -272,7 +275,7 @@ def describe(
     `down` are the services that do not run yet.
     """
     earlier = [each for each in events if each.term < term]
-    ran, recorded = _newest(earlier, SERVICES_RUNNING), _newest(earlier, FAILOVER)
+    ran, recorded = _newest(earlier, ServicesRunning), _newest(earlier, Failover)
     newest_term = max([ran.term if ran else 0, *(each.term for each in sightings)])
     sightings = [each for each in sightings if each.term == newest_term]
     leaders = [(each.term, each.node_id) for each in (*sightings, ran, recorded) if each]
@@ -283,9 +286,10 @@ def describe(
         return None  # The daemon has only restarted.
     return Failover(
         old=old,
-        cause=_cause(events, old_term),
+        new=to,
+        causes=_causes(events, old_term),
         downtime_ms=_downtime_ms(sightings) if sightings else None,
-        down=", ".join(down),
+        down=tuple(down),
     )
 
 
@@ -296,25 +300,36 @@ def _downtime_ms(sightings: Sequence[LastSeen]) -> int:
     return min(max(e.now_ms for e in sightings) - max(e.seen_ms for e in sightings), MAX_TIME_MS)
 
 
-def _cause(events: Sequence[Event], old_term: int) -> str:
+def _causes(events: Sequence[Event], old_term: int) -> tuple[Cause, ...]:
     """Return why the leadership of `old_term` has ended, and any later one that failed."""
-    causes: list[str] = []
+    found: list[Cause] = []
     term, is_planned = old_term, False
-    resignations = {each.term: each.detail for each in events if each.kind == RESIGNED}
-    for event in events:
-        if event.kind == TRANSFER and event.term == term:
+    since = [(each.term, what_happened(each)) for each in events if each.term >= old_term]
+    resignations = {at: what.cause for at, what in since if isinstance(what, Resigned)}
+    for at, what in since:
+        if isinstance(what, Switchover) and at == term:
             is_planned = True
-            if not causes:
-                causes.append(f"switchover ({event.reason})" if event.reason else "switchover")
-        elif event.kind == ELECTED and event.term > term:
-            if event.term in resignations:
-                causes.append(f"resignation ({resignations[event.term]})")
+            found = found or [causes.BySwitchover(what.cause)]
+        elif isinstance(what, Elected) and at > term:
+            if at in resignations:
+                found.append(causes.ByResignation(resignations[at]))
             elif not is_planned:
-                known = (it for start, it in _CAUSES.items() if event.detail.startswith(start))
-                causes.append(next(known, event.detail))
-            term, is_planned = event.term, False
-    return ", then ".join([*dict.fromkeys(causes)][:2]) or "no heartbeat"
+                found.append(_unplanned(what.cause))
+            term, is_planned = at, False
+    distinct = [cause for number, cause in enumerate(found) if cause not in found[:number]]
+    return tuple(distinct[:2]) or (causes.NoHeartbeat(),)
 
 
-def _newest(events: Sequence[Event], kind: str) -> Event | None:
+def _unplanned(campaign: Cause) -> Cause:
+    """Return the cause of a failover from that of the successor's campaign."""
+    match campaign:
+        case causes.LeaderSilent():
+            return causes.NoHeartbeat()
+        case causes.NoLeaderKnown() | causes.FirstLeader() | causes.AfterRecovery():
+            return causes.LeadershipLost()
+    return campaign
+
+
+def _newest(events: Sequence[Event], what: type[Happening]) -> Event | None:
+    kind = what.kind()
     return next((each for each in reversed(events) if each.kind == kind), None)

@@ -12,9 +12,9 @@ from collections import deque
 
 import trio
 
+from nefia.api.remarks.node import UdpUnavailable
 from nefia.base.clock import NodeClock
 from nefia.base.commitment import SECRET_BYTES, commitment_of
-from nefia.base.text import format_duration
 from nefia.net.datagrams import DatagramPort
 from nefia.node.replication.replica import Replica
 
@@ -61,22 +61,14 @@ class FenceProofs:
             await self._arrived.wait()
 
     @property
-    def warning(self) -> str:
-        """Why the current leader's proof could not reach this node, or ""."""
+    def warning(self) -> UdpUnavailable | None:
+        """The warning if the current leader's proof could not reach this node."""
         raft, service_lease = self._replica.raft, self._replica.applier.machine.service_lease
         may_succeed = raft.options.may_lead and raft.leader_id not in (None, raft.node_id)
         if not (may_succeed and service_lease.commitment and service_lease.term == raft.term):
-            return ""
-        now = self._clock.now()
+            return None
+        now, problem = self._clock.now(), self._port.problem
         tenure_seconds = (self._replica.cluster_ms(now) - service_lease.acquired_ms) / 1000
-        if self._port.problem:
-            why = self._port.problem
-        elif min(now - self._greeted_at, tenure_seconds) > SILENCE_SECONDS:
-            why = f"UDP from {raft.leader_id} to this node's Raft port does not arrive"
-        else:
-            return ""
-        wait = format_duration(raft.options.heartbeat_timeout)
-        return (
-            f"{why}, so a brief network interruption may cause a failover, and after a crash of "
-            f"the leader services wait up to {wait} here"
-        )
+        if not problem and min(now - self._greeted_at, tenure_seconds) <= SILENCE_SECONDS:
+            return None
+        return UdpUnavailable(raft.leader_id or "", problem, raft.options.heartbeat_timeout)

@@ -10,17 +10,18 @@ import math
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
-from typing import Any
 
 import structlog
 import trio
 from attrs import evolve
 
+from nefia.api.history import Drained, Happening, ServiceSwitched, Undrained
+from nefia.api.members import Changed, ServiceChanged, Transferred
+from nefia.api.remarks import Cause, causes
+from nefia.api.remarks.node import TakeoverDelayed
 from nefia.base.clock import sleep
 from nefia.base.errors import NefiaError, NotMember
-from nefia.base.text import format_duration
 from nefia.node.cluster import followers
-from nefia.node.history import MAINTENANCE, SERVICE
 from nefia.node.placement.detours import Detours
 from nefia.node.placement.leadership_transfer import LeadershipTransfer
 from nefia.node.placement.member_health import MemberHealth
@@ -186,7 +187,7 @@ class LeaderPlacement:
         deadline = self._clock.now() + CATCH_UP_SECONDS
         while to in self._heard() and self._clock.now() < deadline and not self._switchovers:
             if any(each.node_id == to and each.is_caught_up for each in self._candidates()):
-                await self._transfer_to(to, f"the previous leader chose {to}", is_detour=True)
+                await self._transfer_to(to, causes.DetourCompleted(to), is_detour=True)
                 return
             await sleep(self._clock, URGENT_CHECK_SECONDS)
 
@@ -206,7 +207,7 @@ class LeaderPlacement:
             return False
         self._detours.note_taken()
         via = found[best.node_id].via
-        reason = f"{best.node_id} is reachable only through {via}, and {self._reason_for(best)}"
+        reason = causes.DetourBegun(best.node_id, via, self._reason_for(best))
         await self._transfer_to(via, reason, is_detour=True, onward=best.node_id)
         return True
 
@@ -251,7 +252,7 @@ class LeaderPlacement:
         has_dropped_them = lacks_services and self._could_serve.get(node_id, False)
         works = own.ability is Ability.SUSPECT and (services.has_no_failure or services.is_held)
         if has_dropped_them or works:
-            return evolve(own, ability=Ability.FIT, reason="", drift="")
+            return evolve(own, ability=Ability.FIT, cause=None, drift="")
         return own
 
     @property
@@ -301,17 +302,14 @@ class LeaderPlacement:
         count = self._member_health.placement.faults[candidate.node_id].count
         return min(back_off, min(2.0**count, MAX_STEADY_SECONDS) - max(candidate.steady_seconds, 0))
 
-    def hold_off_notices(self) -> Iterator[str]:
+    def hold_off_notices(self) -> Iterator[TakeoverDelayed]:
         """Yield a notice for each better voter from which this leader keeps the services."""
         if self._replica.raft.leader is None or self._own.ability is not Ability.UNFIT:
             return
         for each in self._candidates():
             seconds = self._hold_off_seconds(each)
             if seconds > 0 and choose_successor(self._own, [evolve(each, patience_seconds=0)]):
-                yield (
-                    f"{each.node_id} fails fewer checks, but has failed repeatedly: it takes over "
-                    f"in about {format_duration(math.ceil(seconds))} if that stays so"
-                )
+                yield TakeoverDelayed(each.node_id, math.ceil(seconds))
 
     def _back_off_seconds(self, node_id: str) -> float:
         """Return what is left of the back-off of a node that has failed repeatedly, or 0."""
@@ -365,22 +363,24 @@ class LeaderPlacement:
             return 0.0
         return min(delay_ms, MAX_SUSPICION_MS) / 1000
 
-    def _reason_for(self, to: TransferCandidate) -> str:
+    def _reason_for(self, to: TransferCandidate) -> Cause:
         own, other = self._own, to.eligibility
-        reason = own.reason or "a service does not work here"
+        reason = own.cause or causes.ServiceNotWorking()
         is_by_priority = own.fitness == other.fitness and own.ability is not Ability.SUSPECT
         if is_by_priority and own.failed.weight > other.failed.weight:
-            reason = own.lowered_priority(self._replica.raft.node_id)
+            reason = causes.PriorityLowered(
+                self._replica.raft.node_id, own.lowered_by, own.priority
+            )
         elif own.ability is other.ability is Ability.FIT:
-            reason = f"{to.node_id} has the higher priority"
+            reason = causes.HigherPriority(to.node_id)
         elif own.ability is other.ability is Ability.UNFIT:
-            reason = f"{to.node_id} fails fewer or less grave checks; here {reason}"
+            reason = causes.FailsFewerChecks(to.node_id, reason)
         return reason
 
     async def _transfer_to(
-        self, to: str, reason: str, *, is_detour: bool = False, onward: str = ""
+        self, to: str, reason: Cause, *, is_detour: bool = False, onward: str = ""
     ) -> None:
-        _log.info("leader_makes_way", to=to, reason=reason)
+        _log.info("leader_makes_way", to=to, reason=str(reason))
         # Record the target first: if it cannot win, this node no longer leads when that shows.
         await self._write(Remember(SERVED, CALLED, f"{to} {onward}".strip()))
         try:
@@ -403,7 +403,7 @@ class LeaderPlacement:
             except NefiaError:
                 return  # A successor may only be waiting for its disk.
             await services.stand_down("this node is drained")
-            self._replica.resign("it is drained, and has stopped its services")
+            self._replica.resign(causes.DrainedWithoutSuccessor())
 
     # Recording placement data.
 
@@ -616,14 +616,14 @@ class LeaderPlacement:
 
     # Operators' requests.
 
-    async def transfer(self, to: str | None, reason: str) -> dict[str, Any]:
+    async def transfer(self, to: str | None, reason: str) -> Transferred:
         """Run a switchover, after which this node's priority does not bring the leadership back.
 
-        Returns like `LeadershipTransfer.transfer`. A transfer to this node does nothing.
+        Raises like `LeadershipTransfer.transfer`. A transfer to this node does nothing.
         """
         self._replica.require_leader()
         if to == self._replica.raft.node_id:
-            return {"leader_id": to, "term": self._replica.raft.term, "phases": {}}
+            return Transferred(to, self._replica.raft.term)
         target, _ = await self._transfers.require_successor(to, able=True)
         node_id, passed_over = self._replica.raft.node_id, self._member_health.placement.passed_over
         self._switchovers += 1
@@ -633,7 +633,7 @@ class LeaderPlacement:
             against = (FAULTS, self._member_health.placement.faults), (PASSED_OVER, passed_over)
             await self._write(*[Remember(of, target, "") for of, who in against if target in who])
             await self._write(*self._member_health.placement.forgetting_attempts({target}))
-            return await self._transfers.transfer(to, reason)
+            return await self._transfers.transfer(to, causes.Requested(reason))
         except NefiaError:
             await self._write(Remember(PASSED_OVER, node_id, ""))
             raise
@@ -641,7 +641,7 @@ class LeaderPlacement:
             self._switchovers -= 1
             self._member_health.notify()
 
-    async def drain(self, node_id: str, reason: str, *, force: bool) -> dict[str, bool]:
+    async def drain(self, node_id: str, reason: str, *, force: bool) -> Changed:
         """Keep the services off a member until `resume`. It leads only if no other node can.
 
         If it leads now, wait until it has stepped down. Raises NotMember and CannotServe, and like
@@ -653,11 +653,11 @@ class LeaderPlacement:
             await self._replica.read()
             self._member_health.reload_state()
             if node_id in self._member_health.placement.drained:
-                return {"changed": False}
+                return Changed(False)
             if not force:
                 followers.require_other_eligible(self._replica.raft, self._clock.now(), node_id)
             await self._commit_operator_change(
-                Remember(DRAINED, node_id, YES), f"{node_id} is drained", reason
+                Remember(DRAINED, node_id, YES), Drained(node_id), reason
             )
         raft = self._replica.raft
         ends = self._services().is_serving or self._successor(self._candidates())
@@ -666,9 +666,9 @@ class LeaderPlacement:
             await self._replica.until(lambda: not raft.leader or raft.term > term, MOVE_SECONDS)
             if not self._services().is_serving:
                 require_fenced(self._replica, self._services())
-        return {"changed": True}
+        return Changed(True)
 
-    async def resume(self, node_id: str, reason: str) -> dict[str, bool]:
+    async def resume(self, node_id: str, reason: str) -> Changed:
         """Undo `drain`. Raises NotMember."""
         self._replica.require_leader()
         self._require_member(node_id)
@@ -676,13 +676,13 @@ class LeaderPlacement:
             await self._replica.read()
             self._member_health.reload_state()
             if node_id not in self._member_health.placement.drained:
-                return {"changed": False}
+                return Changed(False)
             await self._commit_operator_change(
-                Remember(DRAINED, node_id, ""), f"{node_id} is resumed", reason
+                Remember(DRAINED, node_id, ""), Undrained(node_id), reason
             )
-        return {"changed": True}
+        return Changed(True)
 
-    async def set_service_running(self, name: str, *, runs: bool, reason: str) -> dict[str, Any]:
+    async def set_service_running(self, name: str, *, runs: bool, reason: str) -> ServiceChanged:
         """Start or stop a service, on this and all later leaders. Raises NotFound.
 
         The request is committed before the service is touched.
@@ -695,19 +695,21 @@ class LeaderPlacement:
             self._member_health.reload_state()
             changed = runs == (name in self._member_health.placement.stopped)
             if changed:
-                value, what = ("", "started") if runs else (YES, "stopped")
-                detail = f"an operator has {what} {name}"
-                await self._commit_operator_change(Remember(STOPPED, name, value), detail, reason)
+                command = Remember(STOPPED, name, "" if runs else YES)
+                what = ServiceSwitched(name, "started" if runs else "stopped")
+                await self._commit_operator_change(command, what, reason)
         await services.settle(name)
-        return {"changed": changed, "service": services.view(name)}
+        return ServiceChanged(changed, services.view(name))
 
-    async def _commit_operator_change(self, command: Remember, detail: str, reason: str) -> None:
+    async def _commit_operator_change(
+        self, command: Remember, what: Happening, reason: str
+    ) -> None:
         """Commit an operator's request and record it in the history. Raises like `_commit`."""
         await self._commit(command)
         self._member_health.reload_state()
-        kind = MAINTENANCE if command.service == DRAINED else SERVICE
-        node_id = command.key if command.service == DRAINED else self._replica.raft.node_id
-        await self._history.record(kind, node_id, detail, reason)
+        await self._history.record(
+            what, command.key if command.service == DRAINED else None, reason
+        )
 
     def _require_member(self, node_id: str) -> None:
         if node_id not in self._replica.raft.log.configuration.ids:

@@ -6,10 +6,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
 
 from attrs import frozen
 
+from nefia.api.history import Switchover
+from nefia.api.members import Transferred
+from nefia.api.remarks import Cause
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import (
     CannotServe,
@@ -19,7 +21,7 @@ from nefia.base.errors import (
     PeerUnreachable,
 )
 from nefia.node.cluster import followers
-from nefia.node.history import TRANSFER, EventRecorder
+from nefia.node.history import EventRecorder
 from nefia.node.placement.reach import ReachSurvey
 from nefia.node.placement.services import LeaderServices, services_stopped
 from nefia.node.replication.replica import Replica
@@ -44,18 +46,17 @@ class LeadershipTransfer:
     clock: NodeClock
     history: EventRecorder
     services: Callable[[], LeaderServices]
-    note_reason: Callable[[str], None]
+    note_reason: Callable[[Cause], None]
     """Keeps the reason for the successor, in case its event is not committed."""
     survey: ReachSurvey
 
     async def transfer(
-        self, to: str | None, reason: str = "", *, leaves: bool = False, is_detour: bool = False
-    ) -> dict[str, Any]:
+        self, to: str | None, cause: Cause, *, leaves: bool = False, is_detour: bool = False
+    ) -> Transferred:
         """Stop the services, transfer the leadership (3.10) and wait for the new leader.
 
-        Returns {"leader_id", "term", "phases"}. The phases are `record_ms`, `stop_ms`,
-        `catch_up_ms` and `election_ms`. `leaves` means that this node is shutting down, so an
-        ineligible successor is accepted too. So it is with `is_detour` (`detours`).
+        `leaves` means that this node is shutting down, so an ineligible successor is accepted too.
+        So it is with `is_detour` (`detours`).
 
         Raises ChangeInProgress and OutcomeUnknown, and like `require_successor` and
         `services_stopped`.
@@ -64,13 +65,13 @@ class LeadershipTransfer:
         _, enough = await self.require_successor(to, able=able)
         asked = self.clock.now()
         with self.clock.deadline_scope(asked + RECORD_SECONDS):
-            await self.history.record(TRANSFER, to or "", f"from {raft.node_id}", reason)
+            await self.history.record(Switchover(raft.node_id, cause), to or "")
         if not leaves:  # A disk that has stalled while it was idle shows only with a new entry.
             _, enough = await self.require_successor(to, able=able)
         self.replica.require_leader()
-        recorded, why = self.clock.now(), reason or "leadership is transferred"
-        self.note_reason(why)
-        async with services_stopped(self.replica, self.services(), why):
+        recorded = self.clock.now()
+        self.note_reason(cause)
+        async with services_stopped(self.replica, self.services(), str(cause)):
             stopped = self.clock.now()
             to = to or self._successor(enough)
             phases = await self._run_transfer(to, LEAVING_SECONDS if leaves else TRANSFER_SECONDS)
@@ -78,7 +79,7 @@ class LeadershipTransfer:
             "record_ms": _milliseconds(recorded - asked),
             "stop_ms": _milliseconds(stopped - recorded),
         }
-        return {"leader_id": raft.leader_id, "term": raft.term, "phases": before | phases}
+        return Transferred(raft.leader_id, raft.term, before | phases)
 
     async def see_services_acquired(self) -> None:
         """Stay until the successor may start the services.
@@ -127,7 +128,7 @@ class LeadershipTransfer:
         eligible = followers.eligible(raft, self.clock.now(), enough)
         if able and eligible and target not in eligible:
             raise CannotServe(
-                f"{target} could not run the services: {raft.eligibility[target].reason}",
+                f"{target} could not run the services: {raft.eligibility[target].cause}",
                 hint="see nefia cluster members -o wide",
             )
         # A voter that answers counts although it lags for a moment.
@@ -171,7 +172,7 @@ class LeadershipTransfer:
 
     def _why_behind(self, to: str | None) -> str:
         if cause := self.survey.why_stuck() or self.survey.why_no_commit(to or ""):
-            return cause
+            return str(cause)
         if (successor := to or self._successor(0)) in self._stalled:
             return f"the disk has stalled on {successor}"
         raft = self.replica.raft

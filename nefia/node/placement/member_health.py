@@ -19,6 +19,8 @@ import trio
 from attrs import evolve, field, fields_dict, frozen
 from attrs.validators import max_len
 
+from nefia.api.remarks import Cause, causes
+from nefia.api.remarks.causes import FailedCheck
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NefiaError
 from nefia.net.handshake import Welcome
@@ -44,9 +46,8 @@ MAX_REASON_CHARACTERS = 300
 MAX_SERVICES, MAX_NAME_CHARACTERS = 128, 32
 MAX_REPORT_BYTES = 128 * 1024
 """This leaves room for `MAX_SERVICES` virtual IPs, each with `MAX_NETWORKS` IPv6 networks."""
-MAX_PROBLEMS = MAX_NETWORKS = 8
+MAX_PROBLEMS = MAX_NETWORKS = MAX_FAILING = 8
 REPORT_LEVEL, CHECKS_LEVEL = 3, 4
-FAILED_RECENTLY = "it has failed recently"
 
 R = TypeVar("R", bound="BasicReport")
 
@@ -132,10 +133,15 @@ class HealthReport(Level3Report):
     """How often a `can_run` has had another result than in its previous run."""
     rechecked: dict[str, int] = field(factory=dict)
     """The `turns` of each other member after which it has run all its own `can_run` checks."""
+    failing: tuple[FailedCheck, ...] = field(default=(), validator=max_len(MAX_FAILING))
+    """The checks behind `reason`."""
 
     def __attrs_post_init__(self) -> None:
         super().__attrs_post_init__()
-        if not self.lowered_by.isprintable():
+        names = [name for each in self.failing for name in (each.check, each.service)]
+        if any(len(name) > MAX_NAME_CHARACTERS for name in names):
+            raise ValueError("the name of a check is too long")
+        if not "".join((self.lowered_by, *names)).isprintable():
             raise ValueError("the health report is not printable")
 
     @property
@@ -184,7 +190,7 @@ class MemberHealth:
         """The last known leader other than a witness. Drift is measured against it."""
         self.drift_of: Callable[[str], str] = lambda node_id: ""
         """Returns `Eligibility.drift`. `node.monitors.config_drift` sets it."""
-        self.handicap_of: Callable[[str], str] = lambda node_id: ""
+        self.handicap_of: Callable[[str], Cause | None] = lambda node_id: None
         """Returns why the member's links make it a bad leader. `reach` sets it."""
         self._replica = replica
         self._clock = clock
@@ -206,6 +212,8 @@ class MemberHealth:
 
     def update(self, **changes: Any) -> None:
         """Change fields of this node's report."""
+        if "failing" in changes:
+            changes["failing"] = changes["failing"][:MAX_FAILING]
         own = evolve(self.own, **changes)
         if own != self.own:
             if own.reason != self.own.reason:
@@ -398,38 +406,37 @@ class MemberHealth:
     def _eligibility_of(self, node_id: str) -> Eligibility:
         report = self.report_of(node_id)
         if report is None:
-            reason = "it has not reported its health yet"
-            return Eligibility(Ability.UNFIT, reason=reason, failed=NOT_COUNTED)
+            return Eligibility(Ability.UNFIT, cause=causes.NotReported(), failed=NOT_COUNTED)
         return self.eligibility_with(node_id, report)
 
     def eligibility_with(self, node_id: str, report: HealthReport) -> Eligibility:
         """Return the eligibility that the member has with this report."""
-        ability, reason = self._assess(node_id, report)
+        ability, cause = self._assess(node_id, report)
         failed = report.failed
         if report.reason and failed == FailedChecks():  # It runs an earlier version.
             failed = NOT_COUNTED
         failed = evolve(failed, obstacles=failed.obstacles + len(self.missing_services(report)))
         priority, drift = report.weighted_priority, self.drift_of(node_id)
-        return Eligibility(ability, priority, reason, drift, failed, report.lowered_by)
+        return Eligibility(ability, priority, cause, drift, failed, report.lowered_by)
 
-    def _assess(self, node_id: str, report: HealthReport) -> tuple[Ability, str]:
+    def _assess(self, node_id: str, report: HealthReport) -> tuple[Ability, Cause | None]:
         placement = self.placement
         missing = self.missing_services(report)
         if not report.may_lead:
-            return Ability.WITNESS, "it is a witness (may_lead: false)"
+            return Ability.WITNESS, causes.IsWitness()
         if node_id in placement.drained:
-            return Ability.DRAINED, "an operator has drained it"
+            return Ability.DRAINED, causes.IsDrained()
         if report.reason:
-            return Ability.UNFIT, report.reason
+            return Ability.UNFIT, causes.ChecksFail(report.reason, report.failing)
         if missing:
-            return Ability.UNFIT, f"its configuration lacks the services {', '.join(missing)}"
+            return Ability.UNFIT, causes.LacksServices(tuple(missing))
         if handicap := self.handicap_of(node_id):
             return Ability.SUSPECT, handicap
         if failed := self.failed_services(node_id):
-            return Ability.SUSPECT, f"{failed[0]} has failed on it {AUTO_FAILURES} times in a row"
+            return Ability.SUSPECT, causes.GaveUpOnService(failed[0], AUTO_FAILURES)
         if self.suspect_seconds(node_id) > 0:
-            return Ability.SUSPECT, FAILED_RECENTLY
-        return Ability.FIT, ""
+            return Ability.SUSPECT, causes.FailedRecently()
+        return Ability.FIT, None
 
     def suspect_seconds(self, node_id: str) -> float:
         """Return for how much longer the member is suspect."""

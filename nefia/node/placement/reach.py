@@ -22,6 +22,9 @@ import structlog
 import trio
 from attrs import evolve, frozen
 
+from nefia.api.remarks import Cause, StatusWarning
+from nefia.api.remarks.causes import EntriesNotStored, NoWorkingMajority
+from nefia.api.remarks.node import LargeMessagesLost, LeaderStuck
 from nefia.base.clock import NodeClock
 from nefia.base.errors import NefiaError
 from nefia.net.mesh import Mesh
@@ -191,51 +194,41 @@ class ReachSurvey:
     def _results(self) -> dict[str, Reach]:
         return {peer: it.reach for peer, it in self.heard.items()} | {self._raft.node_id: self.own}
 
-    def why_no_commit(self, node_id: str) -> str:
-        """Return why the member could not commit as the leader, or "" if nothing suggests that."""
+    def why_no_commit(self, node_id: str) -> Cause | None:
+        """Return why the member could not commit as the leader, if anything suggests that."""
         reach = self._results.get(node_id, Reach())
         if reach.can_commit:
-            return ""
-        causes = []
-        if lost := self._members_in(reach.black_holes):
-            causes.append(f"large messages from {node_id} to {', '.join(lost)} are lost")
-        if stalled := self._members_in(reach.stalled):
-            causes.append(f"the disk has stalled on {', '.join(stalled)}")
-        return ", and ".join(causes) or f"{node_id} reaches no majority that can store entries"
+            return None
+        lost, stalled = self._members_in(reach.black_holes), self._members_in(reach.stalled)
+        return NoWorkingMajority(node_id, lost, stalled)
 
-    def why_stuck(self) -> str:
-        """Return why the leader commits nothing, or ""."""
+    def why_stuck(self) -> Cause | None:
+        """Return why the leader commits nothing, if it does not."""
         leader_id = self._raft.leader_id or ""
         reach = self._results.get(leader_id, Reach())
         if reach.has_lasted and reach.can_commit:
-            return f"the newest entries of {leader_id} reach no majority, although probes do"
-        return self.why_no_commit(leader_id) if reach.is_stuck else ""
+            return EntriesNotStored(leader_id)
+        return self.why_no_commit(leader_id) if reach.is_stuck else None
 
-    def _handicap_of(self, node_id: str) -> str:
+    def _handicap_of(self, node_id: str) -> Cause | None:
         is_handicapped = self._results.get(node_id, Reach()).is_handicapped
-        return self.why_no_commit(node_id) if is_handicapped else ""
+        return self.why_no_commit(node_id) if is_handicapped else None
 
-    def warnings(self) -> Iterator[str]:
+    def warnings(self) -> Iterator[StatusWarning]:
         """Yield the warnings. That of a stalled majority is left to `monitors.stalled_disks`."""
         voters, stalled = self._raft.log.configuration.voters, self._health.stalled
         if (cause := self.why_stuck()) and voters and len(voters - stalled) >= majority(voters):
-            yield (
-                f"changes fail, because {cause}. {self._raft.leader_id} stays the leader unless "
-                "another node shows that it could commit"
-            )
+            yield LeaderStuck(self._raft.leader_id or "", cause)
         links = {
-            " and ".join(sorted((node_id, peer)))
+            tuple(sorted((node_id, peer)))
             for node_id, reach in self._results.items()
             for peer in self._members_in(reach.black_holes)
         }
         if links:
-            yield (
-                f"large messages are lost between {', and between '.join(sorted(links))}, although "
-                "small ones pass. Suspect the MTU, and test it with ping -M do -s SIZE"
-            )
+            yield LargeMessagesLost([list(pair) for pair in sorted(links)])
 
-    def _members_in(self, named: tuple[str, ...]) -> list[str]:
-        return sorted(self._health.members.intersection(named))
+    def _members_in(self, named: tuple[str, ...]) -> tuple[str, ...]:
+        return tuple(sorted(self._health.members.intersection(named)))
 
     # Surveys.
 

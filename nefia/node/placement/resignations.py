@@ -7,87 +7,98 @@ does not pass an MTU black hole, but then the survey (`reach`) has told the reas
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import suppress
 
 from attrs import frozen
 
+from nefia.api.history import Elected, Resigned, Switchover
+from nefia.api.remarks import Cause, causes
 from nefia.base.errors import NefiaError
 from nefia.base.text import printable
-from nefia.node.history import ELECTED, RESIGNED, TRANSFER, EventRecorder
-from nefia.node.placement.member_health import MemberHealth
+from nefia.net.call import Call
+from nefia.net.calls import Calls
+from nefia.node.history import EventRecorder
 from nefia.raft.effects import Notice, Role, RoleChanged
-from nefia.raft.election import TRANSFERRED
-from nefia.state.codec import Codec, Malformed
+from nefia.state.cluster.events import CODED_LEVEL, decode_detail, encode_detail
 from nefia.state.limits import MAX_REASON_CHARACTERS
 
-FEATURE_LEVEL = 3
 ASK_SECONDS = 0.5
-MAX_MESSAGE_BYTES = 1024
-CANNOT_COMMIT = "it could not commit, because {}"
-UNKNOWN = "the reason is only in its log, since it has restarted or does not answer"
 
 
 @frozen
 class Resignation:
     """Why a member last gave up the leadership. The request for it is an empty one."""
 
-    reason: str = ""
+    detail: str = ""
+    """As the history stores it for `Resigned`, or "" if the member does not know."""
 
 
-_CODEC: Codec[Resignation] = Codec({19: Resignation}, MAX_MESSAGE_BYTES)
+WHY_RESIGNED = Call(19, Resignation, Resignation, level=3, max_answer_bytes=10_000)
 
 
 class Resignations:
-    """One node's side of it, as the old leader and as the new. `ask` is `Mesh.ask`."""
+    """One node's side of it, as the old leader and as the new."""
 
     def __init__(
         self,
         history: EventRecorder,
-        member_health: MemberHealth,
-        ask: Callable[[str, bytes, float], Awaitable[bytes]],
-        why_no_commit: Callable[[str], str],
+        calls: Calls,
+        why_no_commit: Callable[[str], Cause | None],
     ) -> None:
         self._why_no_commit = why_no_commit
         self._history = history
         self._replica = history.replica
-        self._member_health = member_health
-        self._ask = ask
-        self._reason = ""
+        self._calls = calls
+        self._cause: Cause | None = None
         self._replica.notice_observers.append(self._on_notice)
+        calls.serve(WHY_RESIGNED, self._answer)
 
-    def note(self, reason: str) -> None:
-        """Note why this node gives up the leadership. The first reason of a term counts."""
-        self._reason = self._reason or printable(reason, MAX_REASON_CHARACTERS)
+    def note(self, cause: Cause) -> None:
+        """Note why this node gives up the leadership. The first cause of a term counts."""
+        self._cause = self._cause or cause
 
     def _on_notice(self, notice: Notice) -> None:
         if isinstance(notice, RoleChanged) and notice.new is Role.LEADER:
-            self._reason = ""
+            self._cause = None
         elif isinstance(notice, RoleChanged) and notice.old is Role.LEADER:
             self.note(notice.reason)
 
-    def answer(self, request: bytes) -> bytes:
-        """Raises Malformed."""
-        _CODEC.decode(request)
-        return _CODEC.encode(Resignation(self._reason))
+    def _answer(self, peer: str, request: Resignation) -> Resignation:
+        if self._cause is None:
+            return Resignation()
+        level = self._replica.feature_level
+        limit = None if level >= CODED_LEVEL else MAX_REASON_CHARACTERS
+        return Resignation(encode_detail(Resigned(self._cause), level, limit))
 
     async def record(self, term: int) -> None:
         """Record why this node was told to campaign, unless the history says it already.
 
         Call it on the leader of `term`, once an entry of that term is applied.
         """
-        cause = self._replica.raft.campaign_reason
-        old = next((e for e in self._member_health.members if cause == TRANSFERRED.format(e)), None)
-        if old is None or self._replica.feature_level < FEATURE_LEVEL:
+        told, level = self._replica.raft.campaign_cause, self._replica.feature_level
+        if not isinstance(told, causes.ToldToCampaign) or level < WHY_RESIGNED.level:
             return
+        kinds = Elected.kind(), Switchover.kind()
         earlier = [e for e in self._replica.applier.machine.history_after(0) if e.term < term]
-        if [each.kind for each in earlier if each.kind in (ELECTED, TRANSFER)][-1:] == [TRANSFER]:
+        if [each.kind for each in earlier if each.kind in kinds][-1:] == [Switchover.kind()]:
             return
-        finding, reason, clock = self._why_no_commit(old), "", self._history.clock
-        if old in self._member_health.connected(FEATURE_LEVEL):
-            with clock.deadline_scope(clock.now() + ASK_SECONDS), suppress(NefiaError, Malformed):
-                answer = await self._ask(old, _CODEC.encode(Resignation()), ASK_SECONDS)
-                reason = printable(_CODEC.decode(answer).reason, MAX_REASON_CHARACTERS)
-        if finding and not reason:
-            reason = printable(CANNOT_COMMIT.format(finding), MAX_REASON_CHARACTERS)
-        await self._history.record_with_retry(RESIGNED, old, reason or UNKNOWN)
+        if told.leader not in self._replica.raft.log.configuration.ids:
+            return
+        finding = self._why_no_commit(told.leader)
+        guess = causes.CannotCommit(finding) if finding else causes.NotTold()
+        cause = await self._ask(told.leader) or guess
+        await self._history.record_with_retry(Resigned(cause), told.leader)
+
+    async def _ask(self, old: str) -> Cause | None:
+        detail, clock = "", self._history.clock
+        if self._calls.knows(old, WHY_RESIGNED):
+            with clock.deadline_scope(clock.now() + ASK_SECONDS), suppress(NefiaError):
+                answer = await self._calls.ask(old, WHY_RESIGNED, Resignation(), ASK_SECONDS)
+                detail = answer.detail
+        if not detail:
+            return None
+        what = decode_detail(Resigned.kind(), old, detail)
+        if isinstance(what, Resigned) and str(what).isprintable():
+            return what.cause
+        return causes.Unrecognized(printable(str(what), MAX_REASON_CHARACTERS))

@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 
 import trio
 
+from nefia.api.remarks.causes import TransferFailed
 from nefia.api.services import ServiceStatus
 from nefia.base.clock import NodeClock
 from nefia.base.errors import NefiaError, NoQuorum, NotFound, ServiceFailed
@@ -128,7 +129,7 @@ async def services_stopped(
     except NefiaError as error:
         if were_stopped:
             if not has_successor():
-                replica.resign("the services have stopped, and the leadership transfer failed")
+                replica.resign(TransferFailed())
             error.changed = error.changed or True
             outcome = "the services have stopped, and start after an election"
             outcome = _fencing_failure(replica, services) or outcome

@@ -15,10 +15,10 @@ from collections.abc import Mapping
 
 import structlog
 
+from nefia.api.remarks.causes import CannotCommit, EntriesNotStored
 from nefia.base.clock import NodeClock, tick
 from nefia.node.cluster import followers
 from nefia.node.placement.reach import Reach, ReachSurvey
-from nefia.node.placement.resignations import CANNOT_COMMIT
 from nefia.node.replication.replica import Replica
 from nefia.raft.leader import Leader
 from nefia.raft.leader_preference import UNKNOWN, Ability, Eligibility, best_first
@@ -64,8 +64,10 @@ class StuckLeader:
                 is_stuck = raft.node_id in still or self._survey.own.is_handicapped
                 self._survey.set_symptoms(still - {raft.node_id}, is_stuck=is_stuck)
                 if successor := self._successor(leader):
-                    reason = CANNOT_COMMIT.format(self._survey.why_stuck())
-                    _log.warning("leader_cannot_commit", to=successor, reason=reason)
+                    reason = CannotCommit(
+                        self._survey.why_stuck() or EntriesNotStored(raft.node_id)
+                    )
+                    _log.warning("leader_cannot_commit", to=successor, reason=str(reason))
                     self._replica.resign(reason, successor)
                 await tick(self._clock, period)
         finally:

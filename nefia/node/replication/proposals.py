@@ -15,6 +15,7 @@ from typing import TypeAlias
 
 from msgspec import Struct
 
+from nefia.api.remarks import Cause
 from nefia.base.errors import (
     NefiaError,
     NoQuorum,
@@ -158,13 +159,13 @@ class Proposals:
         self.waiting = 0
         settle_all(waiting, [error] * len(waiting))
 
-    def expire(self, now: float, why_stuck: Callable[[], str] = lambda: "") -> None:
+    def expire(self, now: float, why_stuck: Callable[[], Cause | None] = lambda: None) -> None:
         """Fail the overdue changes: definitely if still queued, else with an unknown outcome."""
         unsettled = self._unsettled
         while unsettled and (unsettled[0].settled or unsettled[0].deadline <= now):
             proposal = unsettled.popleft()
             if not proposal.settled:
-                settle_all([proposal], [self._timed_out(proposal, why_stuck())])
+                settle_all([proposal], [self._timed_out(proposal, str(why_stuck() or ""))])
         self.deadline = unsettled[0].deadline if unsettled else math.inf
 
     def _timed_out(self, proposal: Proposal, cause: str) -> NefiaError:

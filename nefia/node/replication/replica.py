@@ -15,6 +15,8 @@ from typing import TypeVar, assert_never
 import structlog
 import trio
 
+from nefia.api.remarks import Cause
+from nefia.api.remarks.causes import Unrecognized
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import (
     DataDamaged,
@@ -108,7 +110,7 @@ class Replica:
         """Set, and replaced, at each notice of the core. Unlike `changed`, it ignores writes."""
         self.notice_observers: list[Callable[[Notice], None]] = []
         """Called with each notice of the core."""
-        self.why_stuck: Callable[[], str] = lambda: ""
+        self.why_stuck: Callable[[], Cause | None] = lambda: None
         """Returns why nothing is committed, if that is known, for the errors of changes."""
         self.lease_monitor = LeaseMonitor(raft.options.leader_lease)
         self._losses = LossMonitor(raft, store, applier.machine)
@@ -168,9 +170,10 @@ class Replica:
             self._inputs.append(lambda now: self.raft.learn_term(now, node_id, term))
             self._run_pass()
 
-    def resign(self, reason: str, successor: str | None = None) -> None:
+    def resign(self, reason: Cause | str, successor: str | None = None) -> None:
         """Step down in the next pass, if this node leads. By default the best voter follows."""
-        self.post(lambda now: self.raft.resign(now, reason, successor))
+        cause = Unrecognized(reason) if isinstance(reason, str) else reason
+        self.post(lambda now: self.raft.resign(now, cause, successor))
 
     async def ask(self, action: Callable[[float], T]) -> T:
         """Like `post`, but wait for the action and return its result or raise its error."""
@@ -617,7 +620,7 @@ class Replica:
                     new=notice.new.value,
                     term=notice.term,
                     leader=notice.leader,
-                    reason=notice.reason,
+                    reason=str(notice.reason),
                 )
             case LeaderChanged():
                 _log.info("leader_changed", leader=notice.leader, term=notice.term)

@@ -38,8 +38,8 @@ def decode_detail(
     try:
         what = _decoder().decode(detail)
     except (msgspec.MsgspecError, RecursionError):
-        return Undescribed(detail)
-    return what if what.kind() == kind else Undescribed(detail)
+        return Undescribed(kind, detail)
+    return what if what.stored_kind == kind else Undescribed(kind, detail)
 
 
 @cache

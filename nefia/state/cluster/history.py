@@ -11,13 +11,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from nefia.api.history import CommandFailed, Happening, MembersChanged, Moved
 from nefia.raft.configuration import ADDED, BOOTSTRAPPED, MOVED, Configuration
+from nefia.state.cluster.events import encode_detail
 from nefia.state.commands import RecordEvent
-from nefia.state.limits import MAX_DETAIL_CHARACTERS, MAX_EVENTS
+from nefia.state.limits import MAX_EVENTS
 from nefia.state.records import Event, Outcome, TimeOutcome
 from nefia.state.tables import Table, page_of
 
-COMMAND_FAILED = "command_failed"
+COMMAND_FAILED = CommandFailed.kind()
+_OF_MEMBERS = {kind.code(): kind for kind in MembersChanged.__subclasses__()}
 
 
 class History:
@@ -60,7 +63,7 @@ class History:
                 term=term,
                 kind=note.kind,
                 node_id=note.node_id,
-                detail=_detail(configuration)[:MAX_DETAIL_CHARACTERS],
+                detail=_detail(configuration),
                 reason=note.reason,
                 time_ms=made_ms,
                 utc_ms=note.utc_ms or made_ms + self._utc_offset_ms,
@@ -119,11 +122,14 @@ class History:
 def _detail(configuration: Configuration) -> str:
     """Return the event's detail: a moved member's address, or else the voters and learners.
 
-    The text is replicated, so rewording it would make the digests of mixed versions differ.
+    Each member makes this text itself, so a change of it needs a new feature level. Otherwise the
+    digests of mixed versions would differ.
     """
-    moved = configuration.get(configuration.note.node_id)
-    if configuration.note.kind == MOVED and moved:
-        return f"now at {moved.address}"
-    voters = ", ".join(sorted(configuration.voters)) or "none"
-    learners = ", ".join(sorted(configuration.ids - configuration.voters))
-    return f"voters: {voters}" + (f"; learners: {learners}" if learners else "")
+    note = configuration.note
+    if note.kind == MOVED and (moved := configuration.get(note.node_id)):
+        what: Happening = Moved(moved.address)
+    else:
+        voters, learners = configuration.voters, configuration.ids - configuration.voters
+        kind = _OF_MEMBERS.get(note.kind, MembersChanged)
+        what = kind(tuple(sorted(voters)), tuple(sorted(learners)))
+    return encode_detail(what, configuration.features if what.code() else 0)
