@@ -68,11 +68,6 @@ class Changed(Struct):
     """False if there was nothing to do."""
 
 
-class ServiceChanged(Changed):
-    service: ServiceStatus
-    """The service on the leader, once it has started or stopped."""
-
-
 class Quorum(Struct, kw_only=True):
     voters: list[str]
     """The ids of the voters."""

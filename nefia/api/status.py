@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Container, Iterator
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from msgspec import UNSET, Struct, UnsetType
 
@@ -11,7 +11,7 @@ from nefia.api.eligibility import Fitness
 from nefia.api.fields import always_sent
 from nefia.api.history import LastFailover
 from nefia.api.remarks import Coded, Remark
-from nefia.api.services import ServiceStatus
+from nefia.api.services import Flows, ServiceStatus
 
 R = TypeVar("R", bound=Remark)
 
@@ -233,7 +233,7 @@ class Status(Struct, kw_only=True, omit_defaults=True):
     """The member that holds the CA key."""
     config_version: ConfigVersions | None = None
     """Present on a server after the first push."""
-    flows: dict[str, Any] | None = None
+    flows: Flows | None = None
     """Connection tracking, if a service has `flows`."""
     remarks: list[Coded] = []
     """All warnings and notices, with their codes."""

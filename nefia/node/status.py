@@ -13,7 +13,6 @@ from typing import Any
 from msgspec.structs import asdict
 
 from nefia.api.eligibility import Fitness
-from nefia.api.remarks import Coded, Remark
 from nefia.api.remarks.node import SlowVoters, WeightedCheckFails
 from nefia.api.status import Election, Evidence, Healing, PeerLink, Status
 from nefia.net.link import PeerStatus
@@ -217,12 +216,6 @@ def _state(raft: Raft, member: Member, reachable: bool) -> str:
 
 def copy_service_remarks(status: Status) -> None:
     """Add the notes and warnings in the services' `detail` to those of the status."""
-    details = [each.detail or {} for each in status.services]
-    status.add(*(detail.get("warning") for detail in details))
-    notes = [*dict.fromkeys(filter(None, (detail.get("note") for detail in details)))]
-    status.note = "; ".join(notes)
-    add_notices(status, *notes)
-
-
-def add_notices(status: Status, *notices: Remark | str | None) -> None:
-    status.add(*(Coded("", "notice", n) if n and isinstance(n, str) else n for n in notices))
+    details = [each.detail for each in status.services if each.detail]
+    status.add(*(remark for detail in details for remark in detail.remarks))
+    status.note = "; ".join(dict.fromkeys(detail.note for detail in details if detail.note))

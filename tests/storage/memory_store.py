@@ -16,6 +16,7 @@ from random import Random
 import trio
 from attrs import evolve
 
+from nefia.api.remarks.node import LostEntries
 from nefia.base import errors
 from nefia.base.clock import NodeClock, sleep
 from nefia.raft.configuration import Configuration
@@ -268,8 +269,8 @@ class MemoryStore:
             self._disk.commit_mark = mark
 
     @property
-    def losses(self) -> tuple[str, ...]:
-        return tuple(map(describe, self._disk.losses))
+    def losses(self) -> tuple[LostEntries, ...]:
+        return tuple(LostEntries(describe(each), "lost-entries.txt") for each in self._disk.losses)
 
     def record_loss(self, loss: Loss) -> None:
         self._disk.losses.append(loss)

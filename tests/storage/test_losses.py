@@ -93,7 +93,7 @@ async def test_a_loss_leaves_a_warning_and_a_copy(tmp_path, dropping, name):
     store = await open_store(tmp_path, None)
     await store.write(Write(0, HardState(4), loss=Loss(15, 18), **dropping))
     await store.close()
-    (warning,) = (await reopened(tmp_path)).losses
+    (warning,) = map(str, (await reopened(tmp_path)).losses)
     assert "entries 15 to 18" in warning
     assert f"A copy is in {tmp_path / name} " in warning
     assert warning.endswith(f"delete {tmp_path / loss_file.FILE_NAME}")
@@ -128,8 +128,8 @@ def test_a_full_disk_keeps_the_warning_and_saves_it_later(tmp_path):
         losses.add("the details")
     restarted = LossFile(tmp_path)
     restarted.refresh()
-    assert "the details" in losses.warnings[0]
-    assert "committed entries were lost" in restarted.warnings[0]
+    assert "the details" in losses.warnings[0].record
+    assert "committed entries were lost" in restarted.warnings[0].record
     losses.refresh()
     restarted.refresh()
     assert restarted.warnings == losses.warnings
@@ -141,4 +141,4 @@ def test_the_warnings_are_bounded_and_printable(tmp_path):
     for number in range(2 * loss_file.MAX_LINES):
         losses.add(f"number {number}")
     assert len(losses.warnings) == loss_file.MAX_LINES
-    assert "".join(losses.warnings).isprintable()
+    assert "".join(map(str, losses.warnings)).isprintable()

@@ -15,8 +15,9 @@ import structlog
 import trio
 from attrs import evolve
 
+from nefia.api.cluster import ServiceChanged
 from nefia.api.history import Drained, Happening, ServiceSwitched, Undrained
-from nefia.api.members import Changed, ServiceChanged, Transferred
+from nefia.api.members import Changed, Transferred
 from nefia.api.remarks import Cause, causes
 from nefia.api.remarks.node import TakeoverDelayed
 from nefia.base.clock import sleep
