@@ -6,7 +6,8 @@ device, routes     apply that with wg and ip, which `execute` runs
 endpoints          records where peers were last seen, so that the next hub can reach them
 replicated_state   the tunnel's access to the replicated state
 resolver           looks up the host names in `Endpoint`
-peer_directory     turns admin requests about peers into commands
+peer_admin         performs the admin API's requests about peers
+peer_directory     looks peers up, and converts between the API's peers and the stored ones
 hook_script        the bash script with which the guard creates the link and runs the hooks
 hook_overrides     keeps what the hooks have changed with wg
 quarantine         blocks new connections from peers while the hooks run

@@ -18,14 +18,22 @@ from ipaddress import IPv4Network, IPv6Network, collapse_addresses, ip_network
 from operator import attrgetter
 
 from attrs import evolve, field, frozen
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
+from nefia.api.services import Traffic
+from nefia.api.tunnels import Difference, NewPeer, Peer, TunnelAdd
 from nefia.base.errors import Conflict, InvalidArgument, NotFound, ServiceFailed
+from nefia.base.text import format_instant
 from nefia.config.tunnel.peer_names import as_name
 from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer, name_for
 from nefia.services.tunnel.admission import PeerRegistry
 from nefia.services.tunnel.hook_overrides import HookOverrides
-from nefia.state.commands import AddTunnelPeer, RemoveTunnelPeer, RemoveTunnelPeerV3
+from nefia.state.commands import (
+    AddTunnelPeer,
+    AddTunnelPeerV3,
+    RemoveTunnelPeer,
+    RemoveTunnelPeerV3,
+)
 from nefia.state.records import PeerState, TunnelPeer
 from nefia.state.tunnels.validation import (
     MAX_ALLOWED_IPS,
@@ -48,9 +56,23 @@ _BY_PRECEDENCE = (
 )
 
 
+def command_for(service: str, peer: NewPeer, level: int, lifetime_ms: int = 0) -> AddTunnelPeer:
+    """Build the command. One that needs feature level 3 gets it, to be refused for that cause."""
+    needs_it = not peer.name.isascii() or (peer.keepalive and not peer.endpoint)
+    return (AddTunnelPeerV3 if level >= AddTunnelPeerV3.level or needs_it else AddTunnelPeer)(
+        service=service,
+        name=peer.name,
+        public_key=peer.public_key,
+        allowed_ips=peer.allowed_ips,
+        endpoint=peer.endpoint,
+        keepalive_seconds=peer.keepalive,
+        lifetime_ms=lifetime_ms,
+    )
+
+
 @frozen
 class KnownPeer:
-    """A peer as it is listed, without its secrets."""
+    """A peer of the file or of the cluster, without its secrets."""
 
     name: str
     public_key: str
@@ -61,17 +83,58 @@ class KnownPeer:
     has_preshared_key: bool = False
     expires_ms: int = 0
     """In the time of the state; 0 if the peer does not expire."""
+    endpoint: str = ""
+    keepalive: str = ""
 
     @classmethod
     def of_file(cls, peer: WireguardPeer) -> KnownPeer:
-        ips = tuple([str(ip.network) for ip in peer.allowed_ips])
-        return cls(peer.name, peer.public_key, ips, has_preshared_key=bool(peer.preshared_key))
+        return cls(
+            peer.name,
+            peer.public_key,
+            tuple([str(ip.network) for ip in peer.allowed_ips]),
+            has_preshared_key=bool(peer.preshared_key),
+            endpoint=peer.endpoint,
+            keepalive=peer.keepalive,
+        )
 
     @classmethod
     def of_record(cls, peer: TunnelPeer, now: int) -> KnownPeer:
-        """Describe a replicated peer, with the settings that hooks have changed."""
         who = peer.name, peer.public_key, peer.allowed_ips
-        return cls(*who, CLUSTER, peer.state(now), bool(peer.sealed_key), peer.expires_ms)
+        link = peer.endpoint, str(peer.keepalive_seconds or "")
+        return cls(*who, CLUSTER, peer.state(now), bool(peer.sealed_key), peer.expires_ms, *link)
+
+    def shown(self, heard: Traffic, wall_offset_ms: int) -> Peer:
+        expires_ms = self.expires_ms and self.expires_ms + wall_offset_ms
+        return Peer(
+            **asdict(heard),
+            allowed_ips=self.allowed_ips,
+            state=self.state.value,
+            source=self.source,
+            has_preshared_key=self.has_preshared_key,
+            expires_at=format_instant(expires_ms) if expires_ms else None,
+        )
+
+    def differences(self, asked: TunnelAdd) -> list[Difference]:
+        """Compare the settings that are given. A key or a lifetime only has to be there."""
+
+        def is_set(value: object) -> str:
+            return "set" if value else ""
+
+        values = {
+            "state": (self.state.value, PeerState.ACTIVE.value),
+            "name": (self.name, asked.name),
+            "public_key": (self.public_key, asked.public_key),
+            "allowed_ips": (_joined(self.allowed_ips), _joined(asked.allowed_ips)),
+            "preshared_key": (is_set(self.has_preshared_key), is_set(asked.preshared_key)),
+            "endpoint": (self.endpoint, asked.endpoint),
+            "keepalive": (self.keepalive, str(asked.keepalive or "")),
+            "expires": (is_set(self.expires_ms), is_set(asked.expires)),
+        }
+        return [
+            Difference(setting, has or "none", wanted)
+            for setting, (has, wanted) in values.items()
+            if wanted and wanted != has
+        ]
 
     @property
     def cursor(self) -> str:
@@ -81,6 +144,10 @@ class KnownPeer:
     @property
     def answer_bytes(self) -> int:
         return PEER_BYTES + NETWORK_BYTES * len(self.allowed_ips)
+
+
+def _joined(networks: tuple[str, ...]) -> str:
+    return ", ".join(sorted(set(networks)))
 
 
 @frozen
@@ -178,6 +245,7 @@ class PeerDirectory:
         return sorted([*of_file, *added], key=attrgetter("cursor"))
 
     def of_record(self, record: TunnelPeer) -> KnownPeer:
+        """Describe a replicated peer, with the settings that hooks have changed."""
         peer = KnownPeer.of_record(record, self.registry.time_ms)
         by_hook = self.file.hooks.settings.get(peer.public_key, {})
         if "preshared_key" in by_hook:
@@ -205,6 +273,11 @@ class PeerDirectory:
             if found:
                 return found[0]
         return None
+
+    def existing(self, asked: NewPeer) -> KnownPeer | None:
+        """Return the peer that has this key, or else this name, unless it is removed."""
+        found = (self.find(each) for each in (asked.public_key, asked.name))
+        return next((each for each in found if each and each.state is not PeerState.REMOVED), None)
 
     def removal(self, wanted: str, *, force: bool, level: int) -> RemoveTunnelPeer:
         """Build the command that removes the peer with this name or key.

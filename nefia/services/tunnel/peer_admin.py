@@ -1,0 +1,346 @@
+"""Adds, removes and lists the peers of tunnels, for the admin API."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Awaitable, Callable, Sequence
+from itertools import islice
+from operator import attrgetter
+from typing import Literal, TypeAlias, TypeVar
+
+import structlog
+import trio
+from attrs import evolve
+from msgspec.structs import replace
+
+from nefia.api.history import Happening, PeerChanged, PeersImported, PeerSwitched
+from nefia.api.services import Traffic
+from nefia.api.tunnels import (
+    Hub,
+    Imported,
+    NewPeer,
+    OnPeer,
+    Peer,
+    PeerPage,
+    PeerResult,
+    TunnelAdd,
+    TunnelImport,
+    TunnelList,
+    TunnelRemove,
+)
+from nefia.base.caller import caller_key, describe_caller
+from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NotFound, Overloaded, TooLarge
+from nefia.base.text import format_address, format_second, listed
+from nefia.config.tunnel.references import competing_routes
+from nefia.net.resolver import hosts_of
+from nefia.node.node import Node
+from nefia.services.tenure import TenureManager
+from nefia.services.tunnel.peer_directory import (
+    FilePeers,
+    KnownPeer,
+    PeerDirectory,
+    command_for,
+    protected_networks,
+)
+from nefia.services.tunnel.service import Tunnel, tunnels_among
+from nefia.state.commands import (
+    AddTunnelPeer,
+    AddTunnelPeerV3,
+    Command,
+    RemoveTunnelPeer,
+    SetKeyDisabled,
+)
+from nefia.state.limits import MAX_LIFETIME_MS
+from nefia.state.records import Outcome, PeerState, Refusal, TunnelOutcome
+from nefia.state.tables import page_of
+from nefia.state.tunnels.peers import Tunnels
+
+LEFT_OUT = "left_out"
+"""Shown as the state of an active peer that the hub cannot serve."""
+THREAD_SECONDS = 10.0
+MAX_THREADS = 2
+IMPORTED_AT_ONCE = 100
+"""The most peers in one log entry, which every node applies without a pause."""
+NEEDS_UPGRADE = "its name needs feature level 3: upgrade all members first"
+
+T = TypeVar("T")
+Verb: TypeAlias = Literal["added", "changed", "removed"]
+
+_log = structlog.get_logger()
+
+
+class PeerAdmin:
+    """Performs the requests about peers. `commit` takes a command and a request id.
+
+    Each may go through all peers, so hundreds at once would delay heartbeats. One addition, one
+    removal and one listing run at a time, and a removal never waits for additions.
+    """
+
+    def __init__(self, node: Node, commit: Callable[[Command, str], Awaitable[Outcome]]) -> None:
+        self._node = node
+        self._commit = commit
+        self._threads = trio.CapacityLimiter(MAX_THREADS)
+        self._adding, self._removing, self._listing = trio.Lock(), trio.Lock(), trio.Lock()
+        self._directory: PeerDirectory | None = None
+        """The last directory. The pages of a list and the parts of an import share its indexes."""
+
+    async def add(self, request: TunnelAdd) -> PeerResult:
+        if request.expires is not None:
+            request.expires.at_most("expires", MAX_LIFETIME_MS)
+        async with self._adding:
+            tunnel, directory = await self._find_as_leader(request.service)
+            if request.if_needed and (found := await self._existing(tunnel, directory, request)):
+                return found
+            lifetime_ms = request.expires.ms if request.expires else 0
+            level, members = self._node.replica.feature_level, self._member_ips()
+            asked = command_for(directory.service, request, level, lifetime_ms)
+
+            def complete() -> AddTunnelPeer:
+                interface = tunnel.config.interface
+                protected = protected_networks(interface, members) if asked.allowed_ips else {}
+                return directory.addition(asked, request.preshared_key, protected)
+
+            command = await self._in_thread(complete)
+            what: Verb | None = "changed" if asked.public_key in directory.records else "added"
+            if directory.only_in_file(asked.public_key):
+                what = None  # Version 0.1 imports peer by peer, which would fill the history.
+            return await self._change(tunnel, directory, command, request.request_id, what)
+
+    async def _existing(
+        self, tunnel: Tunnel, directory: PeerDirectory, request: TunnelAdd
+    ) -> PeerResult | None:
+        """Return the answer for a peer that has the name or the key already, if there is one."""
+        # A retry gets the first answer, since only the client that added the peer has its keys.
+        if self._node.replica.applier.machine.remembers(request.request_id):
+            return None
+        peer = await self._in_thread(lambda: directory.existing(request))
+        if peer is None:
+            return None
+        in_effect = await tunnel.sync_peers() and not tunnel.is_left_out(peer.public_key)
+        return PeerResult(self._view(tunnel, peer), False, in_effect, peer.differences(request))
+
+    async def add_many(self, request: TunnelImport) -> Imported:
+        async with self._adding:
+            tunnel, directory = await self._find_as_leader(request.service)
+            commands, refused = await self._prepare_import(tunnel, directory, request.peers)
+            if request.dry_run:
+                by_state = await self._in_thread(lambda: _trial_refusals(commands, directory))
+                return Imported(len(commands) - len(by_state), refused | by_state, in_effect=False)
+            names: list[str] = []
+            try:
+                for first in range(0, len(commands), IMPORTED_AT_ONCE):
+                    part = commands[first : first + IMPORTED_AT_ONCE]
+                    await self._commit_all(part, names, refused)
+            except NefiaError as error:
+                if names:  # A copy, since other clients may have been given the same error.
+                    raise NefiaError.from_json(error.to_json() | {"changed": "unknown"}) from None
+                raise
+            if names:
+                await self._record(PeersImported(directory.service, len(names), listed(names)))
+            in_effect = await tunnel.sync_peers() if request.wait else False
+        return Imported(len(names), refused, in_effect)
+
+    async def _prepare_import(
+        self, tunnel: Tunnel, directory: PeerDirectory, peers: Sequence[NewPeer]
+    ) -> tuple[list[AddTunnelPeer], dict[str, str]]:
+        """Return the commands for the new peers, and the leader's reasons for refusing others."""
+        members, level = self._member_ips(), self._node.replica.feature_level
+        if level < AddTunnelPeerV3.level:
+            for peer in peers:  # Below that level, a keepalive needs an endpoint.
+                peer.keepalive *= bool(peer.endpoint)
+        asked = [
+            (command_for(directory.service, peer, level), peer.preshared_key) for peer in peers
+        ]
+
+        def complete() -> tuple[list[AddTunnelPeer], dict[str, str]]:
+            protected = protected_networks(tunnel.config.interface, members)
+            commands, refused = [], {}
+            for command, preshared_key in asked:
+                if command.public_key in directory.records:
+                    continue
+                if command.level > level:
+                    refused[command.public_key] = NEEDS_UPGRADE
+                    continue
+                try:
+                    commands.append(directory.addition(command, preshared_key, protected))
+                except (Conflict, InvalidArgument, TooLarge) as error:
+                    refused[command.public_key] = error.message
+            return commands, refused
+
+        return await self._in_thread(complete)
+
+    async def _commit_all(
+        self, commands: Sequence[AddTunnelPeer], names: list[str], refused: dict[str, str]
+    ) -> None:
+        """Commit the commands together, and add each peer to `names` or `refused`, or raise."""
+        results = await self._node.replica.change_all(commands, caller_key())
+        errors = []
+        for command, result in zip(commands, results, strict=True):
+            if isinstance(result, NefiaError):
+                errors.append(result)
+            elif isinstance(result, Refusal):
+                refused[command.public_key] = result.message
+            else:
+                names.append(command.name)
+        if errors:
+            raise next((error for error in errors if error.changed), errors[0])
+
+    async def remove(self, request: TunnelRemove) -> PeerResult:
+        request_id = request.request_id
+        async with self._removing:
+            tunnel, directory = await self._find_as_leader(request.service)
+            level = self._node.replica.feature_level
+            command = await self._in_thread(
+                lambda: directory.removal(request.name, force=request.force, level=level)
+            )
+            known = directory.records.get(command.public_key)
+            if known is not None and known.is_removed:
+                # Nothing changes, and the id may belong to an earlier peer of this name.
+                request_id = ""
+            return await self._change(tunnel, directory, command, request_id, "removed")
+
+    async def set_disabled(self, request: OnPeer, *, is_disabled: bool) -> PeerResult:
+        async with self._removing:
+            tunnel, directory = await self._find_as_leader(request.service)
+            peer = await self._in_thread(lambda: directory.find(request.name))
+            if peer is None:
+                raise NotFound(
+                    f"{directory.service} has no such peer", hint="see nefia tunnel list"
+                )
+            if peer.state is PeerState.REMOVED:
+                hint = "add it again, with a new key"
+                raise Conflict(f"{peer.name} was removed permanently", hint=hint)
+            key = peer.public_key
+            await self._commit(SetKeyDisabled(key, is_disabled), request.request_id)
+            in_effect = await tunnel.sync_peers() and not tunnel.is_left_out(key)
+            after = evolve(directory, registry=tunnel.store.registry())
+            changed = (key in directory.registry.disabled) != (key in after.registry.disabled)
+            if changed:
+                what: Literal["disabled", "enabled"] = "disabled" if is_disabled else "enabled"
+                await self._record(PeerSwitched(directory.service, peer.name, what))
+            peer = await self._in_thread(lambda: after.find(key)) or peer
+            return PeerResult(self._view(tunnel, peer), changed, in_effect)
+
+    async def page(self, request: TunnelList) -> PeerPage:
+        async with self._listing:
+            tunnel, directory = await self._find(request.service)
+            peers, hub = await self._in_thread(lambda: (directory.peers, _hub(tunnel, directory)))
+        following = islice(
+            peers, bisect_right(peers, request.cursor, key=attrgetter("cursor")), None
+        )
+        wanted = (p for p in following if request.removed or p.state is not PeerState.REMOVED)
+        page, more = page_of(wanted, request.limit)
+        cursor = page[-1].cursor if more else None
+        return PeerPage([self._view(tunnel, each) for each in page], cursor, hub)
+
+    async def _change(
+        self,
+        tunnel: Tunnel,
+        directory: PeerDirectory,
+        command: AddTunnelPeer | RemoveTunnelPeer,
+        request_id: str,
+        what: Verb | None,
+    ) -> PeerResult:
+        """Commit and apply a command. `what` is the verb for the history, if it gets an event."""
+        before = tunnel.store.registry().peers
+        outcome = await self._commit(command, request_id)
+        assert isinstance(outcome, TunnelOutcome)
+        peer, after = outcome.peer, tunnel.store.registry()
+        in_effect = await tunnel.sync_peers() and not tunnel.is_left_out(peer.public_key)
+        place = peer.service, peer.public_key
+        if what and before.get(place) != after.peers.get(place):  # A retry adds no event.
+            networks = command.allowed_ips or peer.allowed_ips
+            await self._record(PeerChanged(peer.service, peer.name, what, networks))
+        view = self._view(tunnel, evolve(directory, registry=after).of_record(peer))
+        return PeerResult(view, outcome.changed, in_effect)
+
+    async def _record(self, what: Happening) -> None:
+        _log.info("tunnel_changed", what=str(what), by=describe_caller("this node"))
+        await self._node.history.record(what)
+
+    async def _find_as_leader(self, name: str) -> tuple[Tunnel, PeerDirectory]:
+        await self._node.replica.read()
+        return await self._find(name)
+
+    async def _find(self, name: str) -> tuple[Tunnel, PeerDirectory]:
+        services, node_id = self._node.services, self._node.replica.raft.node_id
+        supervised = services.supervisor.all if isinstance(services, TenureManager) else []
+        tunnels = tunnels_among(each.service for each in supervised)
+        if not tunnels:
+            hint = "run nefia tunnel init, or add a wireguard service to nefia.yaml"
+            raise NotFound(f"{node_id} has no tunnel", hint=hint)
+        if not name and len(tunnels) == 1:
+            [name] = tunnels
+        if name not in tunnels:
+            cause = f"there is no tunnel {name}" if name else "no tunnel was named"
+            hint = "name one of them with --service"
+            raise InvalidArgument(f"{cause}; the tunnels are {', '.join(tunnels)}", hint=hint)
+        tunnel, last = tunnels[name], self._directory
+        file = FilePeers(await tunnel.file(), tunnel.overrides)
+        if last is not None and last.file.hub is file.hub and last.file.hooks is file.hooks:
+            file = last.file
+        registry = tunnel.store.registry()
+        routes = competing_routes(file.hub, tunnel.config.interface, tunnel.store.configured())
+        if (
+            last is None
+            or last.file is not file
+            or (last.service, last.registry, last.service_routes) != (name, registry, routes)
+        ):
+            last = self._directory = PeerDirectory(name, file, registry, routes)
+        return tunnel, last
+
+    def _member_ips(self) -> dict[str, str]:
+        """Map the members' last addresses to their ids. One without any is unreachable anyway."""
+        return {
+            ip.partition("%")[0]: member.id
+            for member in self._node.replica.raft.log.configuration.members
+            for host in hosts_of([member.address])
+            for ip in self._node.resolver.known(host)
+        }
+
+    async def _in_thread(self, work: Callable[[], T]) -> T:
+        clock = self._node.history.clock
+        with clock.deadline_scope(clock.now() + THREAD_SECONDS):
+            return await trio.to_thread.run_sync(
+                work, abandon_on_cancel=True, limiter=self._threads
+            )
+        raise Overloaded(
+            f"looking up the peers took more than {THREAD_SECONDS:g} s",
+            hint="check the machine's load",
+        )
+
+    def _view(self, tunnel: Tunnel, peer: KnownPeer) -> Peer:
+        shown = peer.shown(self._heard(tunnel, peer), self._node.wall_offset_ms())
+        return replace(shown, state=LEFT_OUT) if tunnel.is_left_out(peer.public_key) else shown
+
+    def _heard(self, tunnel: Tunnel, peer: KnownPeer) -> Traffic:
+        """Return the peer's traffic and last handshake, which may be with an earlier hub."""
+        key = peer.public_key
+        status = tunnel.peer_status.get(key) if tunnel.is_up else None
+        heard = status.traffic(peer.name) if status else Traffic(name=peer.name, public_key=key)
+        sightings = self._node.replica.applier.machine.tunnels.sightings.records
+        last = sightings.get((tunnel.config.name, key))
+        if heard.latest_handshake or last is None:
+            return heard
+        handshake = format_second(last.handshake)
+        return replace(heard, endpoint=last.endpoint, latest_handshake=handshake)
+
+
+def _trial_refusals(commands: Sequence[AddTunnelPeer], directory: PeerDirectory) -> dict[str, str]:
+    """Apply the commands to a copy of the state, and return the refusals by public key."""
+    copy, now = Tunnels(directory.registry.peers.values()), directory.registry.time_ms
+    outcomes = ((each.public_key, copy.add(each, now)) for each in commands)
+    return {key: outcome.message for key, outcome in outcomes if isinstance(outcome, Refusal)}
+
+
+def _hub(tunnel: Tunnel, directory: PeerDirectory) -> Hub:
+    source, port = tunnel.config.source, directory.hub.listen_port
+    virtual = format_address(source, port) if source and port else None
+    return Hub(
+        service=directory.service,
+        public_key=directory.public_key,
+        endpoint=tunnel.config.endpoint or virtual,
+        networks=[*dict.fromkeys(str(each.network) for each in directory.hub.addresses)],
+        mtu=directory.hub.mtu or tunnel.client_mtu,
+        up=tunnel.is_up,
+    )
