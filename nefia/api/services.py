@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from heapq import nsmallest
-from typing import TYPE_CHECKING, Any, Self
+from typing import Self
 
 from msgspec import UNSET, Struct, UnsetType
 from msgspec.structs import replace
@@ -99,15 +99,6 @@ class ServiceDetail(Struct, kw_only=True, omit_defaults=True, frozen=True):
         note = "; ".join(each.message for each in remarks if each.level == "notice")
         return replace(self, remarks=remarks, warning=warning, note=note)
 
-    def get(self, key: str) -> Any:
-        return getattr(self, key)
-
-
-if TYPE_CHECKING:
-    _Detail = Any
-else:
-    _Detail = ServiceDetail | None
-
 
 class ServiceStatus(Struct, kw_only=True, omit_defaults=True):
     """One service on one node."""
@@ -128,7 +119,7 @@ class ServiceStatus(Struct, kw_only=True, omit_defaults=True):
     """Why it has failed, or what it waits for."""
     failures: int
     """How many times in a row it has failed."""
-    detail: _Detail = None
+    detail: ServiceDetail | None = None
     """What its kind reports while it runs."""
 
 

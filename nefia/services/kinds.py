@@ -71,8 +71,8 @@ class Kind:
     """Returns why this machine's interfaces keep it from starting now, or ""."""
     watch: Callable[[AddressMonitor], Awaitable[str]] | None = None
     """Looks after its interfaces while it runs, and returns the reason once they fail."""
-    why_cannot_run: Callable[[Sequence[ServiceConfig]], Awaitable[str]] | None = None
-    """An eligibility check. It gets all services, and runs once for all of this kind."""
+    can_run: tuple[str, Callable[[Sequence[ServiceConfig]], Awaitable[str]]] | None = None
+    """An eligibility check with its name. It gets all services, and returns its error or ""."""
     stray: Callable[[], str] = str
     """Returns a message if it is present although it should not run, or "". Raises OSError."""
     fence_without_guard: Callable[[], None] = lambda: None
@@ -124,7 +124,7 @@ def kind_of(config: Supervisable) -> Kind:
             return Kind(
                 fences=fencing_status.of_unit,
                 guarded=partial(UnitService, config),
-                why_cannot_run=_why_units_cannot_run,
+                can_run=("units", _why_units_cannot_run),
             )
         case ReactorConfig():
             return Kind(

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import Any
 
 import trio
 
+from nefia.api import history
+from nefia.api.watch import ServiceEvent
 from nefia.config.schema.service_base import AUTO, YIELD
-from nefia.node.history import SERVICE, SERVICE_FAILED, SERVICES_RUNNING
 from nefia.node.node import Node
 from nefia.services.interface import ServiceState
 from nefia.services.supervisor import Supervised, Supervisor
@@ -32,8 +32,7 @@ class Reports:
         self._to_move: dict[str, Supervised] = {}
         """The services whose failures call for another node, by name."""
         self._move_wanted = trio.Event()
-        self._pending_events: deque[tuple[str, str]] = deque(maxlen=MAX_PENDING_EVENTS)
-        """The kind and detail of each event for the history."""
+        self._pending_events: deque[history.Happening] = deque(maxlen=MAX_PENDING_EVENTS)
         self._has_pending_events = trio.Event()
 
     async def run(self) -> None:
@@ -45,21 +44,21 @@ class Reports:
             await self._write_history(nursery)
 
     def state_changed(self, each: Supervised) -> None:
-        event: dict[str, Any] = {"event": "service", "name": each.name, "state": each.state.value}
-        event |= {"term": each.term, "error": each.error or None}
+        event = ServiceEvent(each.name, each.state.value, each.term, each.error or None)
         self._node.watchers.publish("service", event)
         if each.state is ServiceState.RUNNING:
-            self._record(SERVICE, f"{each.name} runs")
+            self._record(history.ServiceRuns(each.name))
             if (supervisor := self._supervisor()).all_run:
                 names = [other.name for other in supervisor.all if other.is_wanted]
-                self._record(SERVICES_RUNNING, ", ".join(names))
+                self._record(history.ServicesRunning(tuple(names)))
         elif each.state is ServiceState.STOPPED:
-            self._record(SERVICE, f"{each.name} has stopped")
+            self._record(history.ServiceStopped(each.name))
 
     def failed(self, each: Supervised) -> None:
         """Record a failure. Further failed starts count as the same failure."""
         is_new = each.state is ServiceState.RUNNING or each.failures == 1
-        self._record(SERVICE_FAILED if is_new else SERVICE, f"{each.name} failed: {each.error}")
+        failure = history.ServiceFailure if is_new else history.RepeatedFailure
+        self._record(failure(each.name, each.error))
         on_failure = each.service.config.on_failure
         if on_failure == AUTO and self._node.replica.feature_level < ATTEMPTS_LEVEL:
             return  # A leader of an earlier version would transfer the services back.
@@ -81,8 +80,8 @@ class Reports:
             self._move_wanted = trio.Event()
             await self._move_wanted.wait()
 
-    def _record(self, kind: str, detail: str) -> None:
-        self._pending_events.append((kind, detail))
+    def _record(self, what: history.Happening) -> None:
+        self._pending_events.append(what)
         self._has_pending_events.set()
 
     async def _write_history(self, nursery: trio.Nursery) -> None:
@@ -91,12 +90,12 @@ class Reports:
         No event waits for the commit of another: a failure must be in the log before the switchover
         that it causes.
         """
-        slots, node_id = trio.Semaphore(MAX_PENDING_EVENTS), self._node.replica.raft.node_id
+        slots = trio.Semaphore(MAX_PENDING_EVENTS)
 
         async def write(task_status: trio.TaskStatus[None]) -> None:
-            kind, detail = self._pending_events.popleft()
+            what = self._pending_events.popleft()
             task_status.started()
-            await self._node.history.record_with_retry(kind, node_id, detail)
+            await self._node.history.record_with_retry(what)
             slots.release()
 
         while True:

@@ -445,7 +445,7 @@ class Supervisor:
         if each.is_stale:
             await self._refresh(each)
         failure = await self._failure_or_restart(each, tenure)
-        if failure is None:
+        if failure is None or not each.is_wanted:  # An operator may stop it just as it fails.
             verb = "restarts" if each.is_wanted else "stops"
             await self._stop(each, f"an operator {verb} it")
             return False

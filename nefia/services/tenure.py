@@ -32,6 +32,7 @@ from enum import Enum
 import structlog
 import trio
 
+from nefia.api.remarks import causes
 from nefia.api.services import FencingFailed, ServiceDetail, ServiceStatus
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import GuardLost, NefiaError
@@ -65,7 +66,6 @@ RETRY_SECONDS = 0.2
 HOLD_SECONDS = 0.02
 """How long other changes may wait for `acquired` or `released`. Each write that went ahead of those
 would prolong a failover."""
-CANCELLED = "the services have stopped for a request that was cancelled"
 GONE_AT = 0.75
 """The fraction of the stop budget after which the kernel kills a process whose embedded service
 still runs. The daemon fences at half of the budget, which can log the reason."""
@@ -84,11 +84,19 @@ _log = structlog.get_logger("nefia.services")
 class _End(Enum):
     """The reason why a tenure has ended."""
 
-    RELEASED = "services have stopped as planned"
+    RELEASED = str(causes.TenureReleased())
     NO_GUARD = "there is no guard"
-    REFUSED = "the guard refused the tenure"
-    EXPIRED = "the guard's lease has expired"
+    REFUSED = str(causes.TenureRefused())
+    EXPIRED = str(causes.TenureExpired())
     LAPSED = "a renewal has come too late"
+
+
+_CAUSES = {
+    _End.RELEASED: causes.TenureReleased(),
+    _End.REFUSED: causes.TenureRefused(),
+    _End.EXPIRED: causes.TenureExpired(),
+}
+"""The ends after which a leader resigns."""
 
 
 class TenureManager(LeaderServices):
@@ -237,7 +245,7 @@ class TenureManager(LeaderServices):
     def resign_when_stopped(self) -> None:
         self._resigns_when_stopped = self._stop_reason is not None and bool(self.supervisor.all)
         if self._resigns_when_stopped and not self.is_serving:
-            self._replica.resign(CANCELLED)
+            self._replica.resign(causes.StopCancelled())
 
     def status(self) -> list[ServiceStatus]:
         shown, unfenced = self.supervisor.status(), self.unfenced()
@@ -313,7 +321,7 @@ class TenureManager(LeaderServices):
         self._reconfigured = trio.Event()
         raft = self._replica.raft
         if configs and raft.leader is not None and raft.term == self._idle_stop_term:
-            self._replica.resign("services were added after a planned stop, and need a new term")
+            self._replica.resign(causes.ServicesAdded())
 
     def add_guard(self, guard: Guard) -> None:
         """Take the daemon's first guard. It joins a running tenure, whose services go on."""
@@ -351,7 +359,7 @@ class TenureManager(LeaderServices):
         if end is _End.REFUSED:
             await self._node.placement.guard_refused()
         if self._stop_reason is None:
-            self._replica.resign(end.value)
+            self._replica.resign(_CAUSES[end])
 
     async def _follow_stopped_services(self) -> None:
         """Tell the supervisor which services operators have stopped, until cancelled."""
@@ -411,7 +419,7 @@ class TenureManager(LeaderServices):
                 await self._stop_at_once(end.value)
             self._stopped.set()
             if self._resigns_when_stopped:
-                self._replica.resign(CANCELLED)
+                self._replica.resign(causes.StopCancelled())
         # If it was this process that stood still, it has read the guard's answer by now.
         is_guard_slow = overdue_since == self._unanswered_since
         return _End.LAPSED if self._lapsed_term and not is_guard_slow else end

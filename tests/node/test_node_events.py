@@ -73,6 +73,38 @@ async def test_a_healthy_cluster_reports_its_start_and_then_writes_nothing(
     assert own.told("node_unfit") == own.told("member_unreachable") == []
 
 
+async def test_the_first_leader_is_no_cause_for_alarm(own: Reacting) -> None:
+    await own.cluster.ask("n1", "transfer_leader", to="n2")
+    assert await own.hosts("leader_changed") == ["n1", "n2"]
+    first, second = own.told("leader_changed")
+    assert (first["severity"], first["data"]["detail"]) == ("info", "it is the first leader")
+    assert second["severity"] == "warning"
+
+
+async def test_the_end_of_a_problem_is_reported(own: Reacting) -> None:
+    own.cluster.crash("n3")
+    own.links_down["n2"].set(True)
+    assert await own.hosts("member_unreachable", 10) == ["n3"]
+    assert own.told("member_returned") == own.told("node_fit") == []
+    await own.cluster.start("n3")
+    own.links_down["n2"].set(False)
+    assert await own.hosts("member_returned", 30) == ["n3"]
+    assert await own.hosts("node_fit", 0) == ["n2"]
+
+
+@pytest.mark.parametrize("when", ["running", "starting", "ending"])
+async def test_a_service_that_an_operator_stops_has_not_failed(own: Reacting, when: str) -> None:
+    [service] = own.guards["n1"].services
+    if when == "starting":
+        service.start_seconds, service.broken = 1.0, "it was stopped"
+        await own.cluster.ask("n1", "service_restart", name="a")
+    elif when == "ending":  # It ends by itself in the instant in which the stop arrives.
+        own.cluster.up["n1"].node.services.supervisor.want({"a"})
+        service.fail()
+    await own.cluster.ask("n1", "service_stop", name="a")
+    assert await own.hosts("service_failed") == []
+
+
 async def test_a_failover(own: Reacting) -> None:
     own.cluster.crash("n1")
     leader = await own.cluster.new_leader("n1")

@@ -20,6 +20,7 @@ import structlog
 import trio
 from attrs import define
 
+from nefia.api.remarks.causes import FailedCheck
 from nefia.base.clock import NodeClock, sleep, tick
 from nefia.base.text import printable
 from nefia.config import ServiceConfig
@@ -142,13 +143,8 @@ class EligibilityCheck:
         commands = (getattr(each, key, ()) for each in self._configs for key in NEEDED_TO_START)
         if files_in_keys(self._configs) or any(commands):
             yield "files", partial(self._repeat, "files", self._unreadable, FILES_SECONDS)
-        own = {each.kind: kind_of(each).why_cannot_run for each in self._configs}
-        for kind, check in own.items():
-            if check is not None:
-                yield (
-                    kind,
-                    partial(self._repeat, kind, partial(check, self._configs), FILES_SECONDS),
-                )
+        for name, check in dict(filter(None, (kind_of(e).can_run for e in self._configs))).items():
+            yield name, partial(self._repeat, name, partial(check, self._configs), FILES_SECONDS)
         for config in self._configs:
             if config.has_can_run:
                 name = (WEIGHTED if config.can_run_weight else CAN_RUN) + config.name
@@ -168,7 +164,8 @@ class EligibilityCheck:
         vital = {what: why for what, why in failing.items() if not what.startswith(WEIGHTED)}
         reason = "; ".join(dict.fromkeys(vital.values()))
         changes: dict[str, object] = {
-            "reason": printable(reason, MAX_REASON_CHARACTERS - len("..."))
+            "reason": printable(reason, MAX_REASON_CHARACTERS - len("...")),
+            "failing": tuple(map(_failed_check, vital)),
         }
         fatal = sum(what in FATAL for what in vital)
         can_run = sum(what.startswith(CAN_RUN) for what in vital)
@@ -271,6 +268,13 @@ class EligibilityCheck:
                 limiter=self._threads,
             )
         return "the files of its services are on a disk that does not answer"
+
+
+def _failed_check(what: str) -> FailedCheck:
+    for prefix, check in ((LINK, "link"), (CAN_RUN, "can_run")):
+        if what.startswith(prefix):
+            return FailedCheck(check, what.removeprefix(prefix))
+    return FailedCheck(what)
 
 
 async def _why_unfenced(guard: Guard) -> str:

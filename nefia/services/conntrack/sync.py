@@ -11,11 +11,11 @@ import socket
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from ipaddress import ip_address
-from typing import Any
 
 import structlog
 import trio
 
+from nefia.api.history import FlowsLost, FlowsTakenOver
 from nefia.api.services import Flows, FlowsAtRisk
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import ServiceFailed
@@ -24,7 +24,6 @@ from nefia.config import ServiceConfig
 from nefia.config.schema.services import with_flows
 from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink
 from nefia.net.resolver import Resolver
-from nefia.node.history import SERVICE
 from nefia.node.node import Node
 from nefia.services.conntrack import conntrackd
 from nefia.services.conntrack.conntrackd import CacheStats, Control, SyncLink
@@ -70,7 +69,7 @@ class ConntrackSync:
         self._reconfigured.set()
         self._reconfigured = trio.Event()
 
-    def status(self) -> Any:
+    def status(self) -> Flows | None:
         """Return the result of the last poll, or None if no service has `flows`."""
         if not with_flows(self._configs):
             return None
@@ -94,13 +93,13 @@ class ConntrackSync:
 
     async def serve(self, task_status: trio.TaskStatus[None]) -> None:
         """Commit the cached flows, report the start, and resend all flows until cancelled."""
-        term, outcome = self._node.replica.raft.term, ""
+        term, outcome = self._node.replica.raft.term, None
         if with_flows(self._configs) and term != self._served_term:  # Else it still has them.
             outcome = await self._commit_flows()
         self._served_term = term
         task_status.started()
         if outcome:
-            await self._node.history.record(SERVICE, self._node.replica.raft.node_id, outcome)
+            await self._node.history.record(outcome)
         while True:
             await self._until_enabled()
             with suppress(ServiceFailed), self._timeout(TIMEOUT_SECONDS):  # `run` reports failures.
@@ -111,7 +110,7 @@ class ConntrackSync:
                     await conntrackd.ask(control)
             await sleep(self._clock, RESEND_SECONDS)
 
-    async def _commit_flows(self) -> str:
+    async def _commit_flows(self) -> FlowsTakenOver | FlowsLost:
         """Commit the cached flows to the kernel, and return the outcome for the history."""
         began = self._clock.now()
         try:
@@ -119,9 +118,9 @@ class ConntrackSync:
                 await conntrackd.ask(Control.COMMIT)
         except ServiceFailed as error:
             _log.error("flows_not_taken_over", reason=error.message, hint=error.hint)
-            return f"services start without the flows: {error.message}"
+            return FlowsLost(error.message)
         _log.info("flows_taken_over", seconds=round(self._clock.now() - began, 3))
-        return "flows are taken over"
+        return FlowsTakenOver()
 
     # On every node.
 

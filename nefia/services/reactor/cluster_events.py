@@ -13,34 +13,36 @@ import msgspec
 import structlog
 import trio
 
+from nefia.api import history
+from nefia.api.remarks.causes import FirstLeader
 from nefia.base.clock import LogThrottle, NodeClock, sleep
 from nefia.base.errors import InvalidArgument, NefiaError, TooLarge
-from nefia.base.text import format_instant
-from nefia.node import history
-from nefia.node.monitors.state_limit import MEMORY_LOW, STATE_FULL
 from nefia.node.node import Node
-from nefia.raft.configuration import ADDED, MOVED, PROMOTED, RECOVERED, REMOVED
 from nefia.services.interface import Tenure
 from nefia.services.reactor.events import OWN_TYPE_PREFIX, HostEvent
-from nefia.state.cluster.failover import FAILOVER, detail_of, facts_of
+from nefia.state.cluster.events import shown, what_happened
 from nefia.state.cluster.service_lease import OWN_PREFIX
 from nefia.state.commands import Remember
 from nefia.state.machine import Machine
 from nefia.state.records import Event, Refusal
 
+_MEMBERS = (history.Added, history.Promoted, history.Moved, history.Removed, history.Recovered)
 TYPES = {
-    history.ELECTED: ("leader_changed", "warning"),
-    FAILOVER: ("failover", "warning"),
-    history.SERVICES_RUNNING: ("services_running", "info"),
-    history.SERVICE_FAILED: ("service_failed", "error"),
-    **dict.fromkeys((ADDED, PROMOTED, MOVED, REMOVED, RECOVERED), ("members_changed", "info")),
-    history.UNREACHABLE: ("member_unreachable", "error"),
-    history.UNFIT: ("node_unfit", "warning"),
-    history.DISK_LOW: ("disk_low", "warning"),
-    MEMORY_LOW: ("memory_low", "warning"),
-    STATE_FULL: ("state_full", "warning"),
-    history.LOG_CORRUPTED: ("log_damaged", "error"),
-    history.CERTIFICATE_EXPIRING: ("certificate_expiring", "warning"),
+    history.Elected.kind(): ("leader_changed", "warning"),
+    history.Failover.kind(): ("failover", "warning"),
+    history.ServicesRunning.kind(): ("services_running", "info"),
+    history.ServiceFailure.kind(): ("service_failed", "error"),
+    **{each.kind(): ("members_changed", "info") for each in _MEMBERS},
+    history.Unreachable.kind(): ("member_unreachable", "error"),
+    history.Unfit.kind(): ("node_unfit", "warning"),
+    # These two end a problem. They are warnings, so that they reach whoever was told about it.
+    history.Returned.kind(): ("member_returned", "warning"),
+    history.FitAgain.kind(): ("node_fit", "warning"),
+    history.DiskLow.kind(): ("disk_low", "warning"),
+    history.MemoryLow.kind(): ("memory_low", "warning"),
+    history.StateFull.kind(): ("state_full", "warning"),
+    history.LogCorrupted.kind(): ("log_damaged", "error"),
+    history.CertificateExpiring.kind(): ("certificate_expiring", "warning"),
 }
 """The event's type and severity for each kind of history line. Other kinds are not events."""
 
@@ -61,19 +63,24 @@ def event_of(line: Event, cluster_id: str) -> HostEvent:
     numbers.
     """
     name, severity = TYPES[line.kind]
-    data = {
+    event = shown(line)
+    data: dict[str, object] = {
         "cluster_id": cluster_id,
-        "at": format_instant(line.utc_ms),
+        "at": event.at,
         "term": line.term,
         "kind": line.kind,
-        "detail": detail_of(line),
+        "code": event.code,
+        "detail": event.detail,
         "reason": line.reason,
         "asked_by": line.asked_by,
     }
-    if line.kind == history.SERVICE_FAILED:
-        data["service"] = line.detail.partition(" ")[0]
-    elif line.kind == FAILOVER:
-        data |= facts_of(line)
+    match what_happened(line):
+        case history.Elected(cause=FirstLeader()):
+            severity = "info"  # No leader was lost.
+        case history.ServiceFailure(service=service):
+            data["service"] = service
+        case history.Failover(old=old, new=new, downtime_ms=downtime_ms):
+            data |= {"from": old, "to": new, "downtime_ms": downtime_ms}
     event_id = f"{cluster_id}-{line.term}-{line.number}"
     return HostEvent(event_id, OWN_TYPE_PREFIX + name, line.node_id or "cluster", severity, data)
 

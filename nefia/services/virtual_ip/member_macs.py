@@ -1,18 +1,15 @@
-"""Asks the other members whether a hardware address is theirs.
-
-A request is `TAG` and the address. Any answer but `YES` means no, such as an earlier version's.
-"""
+"""Asks the other members whether a hardware address is theirs."""
 
 from __future__ import annotations
 
 import trio
 
 from nefia.base.errors import NefiaError
+from nefia.net.call import RAW, Call, UnknownCall
 from nefia.node.node import Node
 from nefia.services.checks.links import Links
 
-TAG = b"\x07"
-YES, NO = TAG + b"\x01", TAG + b"\x00"
+HAS_MAC = Call(7, RAW, bool, level=4, max_bytes=64)
 ASK_SECONDS = 1.0
 
 
@@ -21,26 +18,24 @@ class MemberMacs:
 
     def __init__(self, node: Node, links: Links) -> None:
         self._node = node
-        self._links = links
-        node.responders[TAG] = self._answer
-
-    async def _answer(self, _peer: str, request: bytes) -> bytes:
-        return YES if self._links.has(request.removeprefix(TAG)) else NO
+        node.calls.serve(HAS_MAC, lambda peer, mac: links.has(mac))
 
     async def is_member(self, mac: bytes) -> bool | None:
         """Implements `conflicts.IsMember`."""
         raft = self._node.replica.raft
-        answers: set[bytes | None] = set()
+        answers: set[bool | None] = set()
 
         async def ask(peer: str) -> None:
             try:
-                answers.add(await self._node.ask(peer, TAG + mac, ASK_SECONDS))
+                answers.add(await self._node.calls.ask(peer, HAS_MAC, mac, ASK_SECONDS))
+            except UnknownCall:  # An earlier version.
+                answers.add(False)
             except NefiaError:
                 answers.add(None)
 
         async with trio.open_nursery() as nursery:
             for peer in sorted(raft.log.configuration.ids - {raft.node_id}):
                 nursery.start_soon(ask, peer)
-        if YES in answers:
+        if True in answers:
             return True
         return None if None in answers else False
