@@ -1,0 +1,94 @@
+"""The requests about a tunnel's peers."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from nefia.api import tunnels
+from nefia.base.errors import Conflict, NoLeader
+from nefia.services.tunnel.peer_admin import PeerAdmin
+from nefia.state.commands import AddTunnelPeer
+from nefia.state.records import TimeOutcome
+from nefia.state.tunnels import validation
+from tests.end_to_end.cluster import Cluster, Daemon
+from tests.end_to_end.tunnels import needs_wireguard
+from tests.hosts import Host
+from tests.state.test_state_tunnels import key
+from tests.waiting import until
+
+
+def test_the_api_has_the_limit_of_the_state() -> None:
+    assert tunnels.MAX_ALLOWED_IPS == validation.MAX_ALLOWED_IPS
+
+
+@pytest.mark.parametrize(("added", "changed"), [(0, False), (1, "unknown")])
+async def test_an_import_that_fails_says_whether_it_has_added_peers(
+    monkeypatch: pytest.MonkeyPatch, added: int, changed: object
+) -> None:
+    peers = [AddTunnelPeer("wg0", name, key(name), ("10.0.0.2/32",)) for name in "AE"]
+    shared = NoLeader("all clients get this error")
+
+    async def prepared(*_):
+        return peers, {}
+
+    async def change_all(commands, client):
+        return [TimeOutcome()] * added + [shared] * (len(commands) - added)
+
+    monkeypatch.setattr(PeerAdmin, "_find_as_leader", prepared)
+    monkeypatch.setattr(PeerAdmin, "_prepare_import", prepared)
+    admin = PeerAdmin(SimpleNamespace(replica=SimpleNamespace(change_all=change_all)), None)
+    with pytest.raises(NoLeader) as failed:
+        await admin.add_many(tunnels.TunnelImport(()))
+    assert (failed.value.changed, shared.changed) == (changed, False)
+
+
+@pytest.mark.end_to_end
+@pytest.mark.netns
+@needs_wireguard
+def test_a_peer_is_added_only_if_needed(tmp_path: Path) -> None:
+    with Host() as host:
+        daemon = Daemon(tmp_path, "node-1", "127.0.0.1:9700", prefix=host.prefix)
+        where = ("--endpoint", "192.0.2.10:51820", "--directory", str(tmp_path))
+        host.run(*daemon.argv("tunnel", "init", "--network", "10.77.0.0/24", *where))
+        with (tmp_path / "wg0.conf").open("a") as file:
+            file.write(f"[Peer] # old\nPublicKey = {key('old')}\nAllowedIPs = 10.77.0.9\n")
+
+        def add(name: str, of: str, **more: object) -> dict:
+            return daemon.call("tunnel_add", name=name, public_key=key(of), if_needed=True, **more)
+
+        def differences(name: str, of: str, **more: object) -> dict[str, tuple[str, str]]:
+            result = add(name, of, **more)
+            assert not result["changed"]
+            return {e["setting"]: (e["has"], e["asked"]) for e in result["differences"]}
+
+        with Cluster([daemon]).form():
+            until(lambda: daemon.status()["services"][0]["state"] == "running", "the hub runs")
+            first = add("anna", "a", request_id="first", keepalive=25)
+            assert (first["changed"], first["in_effect"]) == (True, True)
+            assert "differences" not in first
+            assert add("anna", "a", request_id="first", keepalive=25) == first, "a retry"
+
+            assert differences("anna", "a", allowed_ips=["10.77.0.2"], keepalive=25) == {}
+            assert differences("old", "old", allowed_ips=["10.77.0.9"]) == {}
+            assert differences("anna", "b") == {"public_key": (key("a"), key("b"))}
+            assert differences("bert", "a") == {"name": ("anna", "bert")}
+            assert differences(
+                "anna", "a", allowed_ips=["10.77.0.3"], preshared_key=key("p"), expires="1h"
+            ) == {
+                "allowed_ips": ("10.77.0.2/32", "10.77.0.3/32"),
+                "preshared_key": ("none", "set"),
+                "expires": ("none", "set"),
+            }
+            assert daemon.call("tunnel_list")["peers"][0] == first["peer"]
+            events = daemon.call("history")["events"]
+            assert [each["code"] for each in events if each["kind"] == "tunnel"] == ["peer_changed"]
+
+            daemon.call("tunnel_disable", name="anna")
+            assert differences("anna", "a") == {"state": ("disabled", "active")}
+            daemon.call("tunnel_remove", name="anna")
+            with pytest.raises(Conflict, match="removed for good"):
+                add("anna", "a")
+            assert add("anna", "b")["changed"]
