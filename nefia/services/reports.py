@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Callable
 
 import trio
+from msgspec import to_builtins
 
 from nefia.api import history
 from nefia.api.watch import ServiceEvent
@@ -45,7 +46,7 @@ class Reports:
 
     def state_changed(self, each: Supervised) -> None:
         event = ServiceEvent(each.name, each.state.value, each.term, each.error or None)
-        self._node.watchers.publish("service", event)
+        self._node.watchers.publish("service", to_builtins(event))
         if each.state is ServiceState.RUNNING:
             self._record(history.ServiceRuns(each.name))
             if (supervisor := self._supervisor()).all_run:

@@ -527,7 +527,9 @@ class ServiceCluster:
             self._inner[process.name] = inner
             services.append(inner)
         health = Health(process.name, process.clock, lambda: self.holds[process.name])
-        health.links = StubLinks(process.clock, self.links_down[process.name])
+        health.links = health.addresses.links = StubLinks(
+            process.clock, self.links_down[process.name]
+        )
 
         async def can_run(config: ServiceConfig) -> str:
             fails = config.name in self.failing[process.name]
