@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-import ast
-import functools
 import re
-import sys
 from collections.abc import Iterator
-from inspect import getsource
-from itertools import pairwise
 from typing import Any
 
 from msgspec import NODEFAULT, UNSET, Struct, inspect
 
 from nefia.admin.parameters import json_bytes
 from nefia.api.action import Params
+from nefia.api.docstrings import field_doc
+from nefia.api.remarks import Cause
 from nefia.api.values import Duration, Json
 
 _PLAIN: dict[type, str] = {
@@ -29,42 +26,15 @@ _PLAIN: dict[type, str] = {
 _CUSTOM = {Duration: "duration", Json: "any JSON"}
 
 
-def text_of(doc: str | None) -> str:
-    return " ".join((doc or "").split())
-
-
 def doc_of(kind: type) -> str:
     """Return a class's own docstring in one line."""
-    return text_of(vars(kind).get("__doc__"))
+    return " ".join((vars(kind).get("__doc__") or "").split())
 
 
 def fields_of(kind: Any) -> tuple[inspect.Field, ...]:
     info = inspect.type_info(kind)
     assert isinstance(info, inspect.StructType | inspect.DataclassType), kind
     return info.fields
-
-
-def field_doc(kind: type, field: inspect.Field) -> str:
-    """Return the docstring below a field, or else the description of its type."""
-    for each in kind.__mro__:
-        if doc := _docstrings(each.__module__).get((each.__name__, field.name)):
-            return doc
-    described = field.type.extra_json_schema if isinstance(field.type, inspect.Metadata) else None
-    return str((described or {}).get("description", ""))
-
-
-@functools.cache
-def _docstrings(module: str) -> dict[tuple[str, str], str]:
-    found: dict[tuple[str, str], str] = {}
-    if not module.startswith("nefia."):
-        return found
-    for node in ast.parse(getsource(sys.modules[module])).body:
-        if isinstance(node, ast.ClassDef):
-            for pair in pairwise(node.body):
-                match pair:
-                    case ast.AnnAssign(ast.Name(name)), ast.Expr(ast.Constant(str(doc))):
-                        found[node.name, name] = text_of(doc)
-    return found
 
 
 def default_of(field: inspect.Field) -> Any:
@@ -77,6 +47,8 @@ def label(kind: inspect.Type, link: Any = lambda cls: "object") -> str:
     match kind:
         case inspect.Metadata():
             return label(kind.type, link)
+        case inspect.UnionType() if _is_any_cause(kind):
+            return "[cause](codes.md#causes)" + (" or null" if kind.includes_none else "")
         case inspect.UnionType():
             return " or ".join(label(each, link) for each in kind.types)
         case inspect.CollectionType():
@@ -89,6 +61,10 @@ def label(kind: inspect.Type, link: Any = lambda cls: "object") -> str:
         case inspect.StructType() | inspect.DataclassType():
             return str(link(kind.cls))
     return _scalar(kind)
+
+
+def _is_any_cause(kind: inspect.UnionType) -> bool:
+    return any(issubclass(getattr(each, "cls", object), Cause) for each in kind.types)
 
 
 def _scalar(kind: inspect.Type) -> str:

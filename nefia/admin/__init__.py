@@ -16,21 +16,3 @@ MAX_LINE_BYTES = 1 << 20
 
 MAX_IMPORTED_PEERS = 1_000
 """The most peers in one `tunnel_import`."""
-
-READING_ACTIONS = frozenset(
-    {
-        "status",
-        "members",
-        "settings",
-        "history",
-        "service_list",
-        "session_get",
-        "session_list",
-        "queue_get",
-        "queue_list",
-        "queue_stats",
-        "tunnel_list",
-        "watch",
-    }
-)
-"""The actions that change nothing, so that a lost answer has no unknown outcome."""

@@ -142,7 +142,7 @@ class AddPeer(MemberChange[PeerAdded]):
     """When the invited node's certificate became valid, in seconds since 1970. Earlier
     certificates for the same id are revoked."""
     if_needed: bool = False
-    """Succeed without a change if the node is a member with this address already."""
+    """Refuse to move a member that has another address."""
     dry_run: DryRun = False
     reason: Reason = ""
 

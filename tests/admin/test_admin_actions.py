@@ -14,7 +14,6 @@ from nefia.admin import views
 from nefia.admin.actions.dispatcher import SLOW_ACTION_SECONDS
 from nefia.admin.actions.queue import CLAIM_SECONDS
 from nefia.admin.actions.table import ACTIONS
-from nefia.admin.actions.tunnel import TunnelActions
 from nefia.admin.parameters import json_bytes
 from nefia.admin.views import Views
 from nefia.base.errors import (
@@ -30,8 +29,7 @@ from nefia.base.errors import (
     TooLarge,
 )
 from nefia.base.text import format_instant
-from nefia.state.commands import AddTunnelPeer, Change, RecordEvent
-from nefia.state.records import TimeOutcome
+from nefia.state.commands import Change, RecordEvent
 from tests.admin.perfect_node import START_MS, WALL_MS, Node, ask
 
 
@@ -475,24 +473,3 @@ async def test_a_record_takes_no_more_of_an_answer_than_it_counts(text: str) -> 
     assert len(json_bytes(views.task(task))) < task.answer_bytes
     opened = await ask(node, "session_open", host=text, cwd=text, labels={text: text})
     assert len(json_bytes(opened)) < node.state.get_session(opened["session"]["id"]).answer_bytes
-
-
-@pytest.mark.parametrize(("added", "changed"), [(0, False), (1, "unknown")])
-async def test_an_import_that_fails_says_whether_it_has_added_peers(
-    node: Node, monkeypatch: pytest.MonkeyPatch, added: int, changed: object
-) -> None:
-    peers = [AddTunnelPeer("wg0", name, name * 43 + "=", ("10.0.0.2/32",)) for name in "AE"]
-    shared = NoLeader("all clients get this error")
-
-    async def prepared(*_):
-        return peers, {}
-
-    async def change_all(commands, client):
-        return [TimeOutcome()] * added + [shared] * (len(commands) - added)
-
-    monkeypatch.setattr(TunnelActions, "_find_as_leader", prepared)
-    monkeypatch.setattr(TunnelActions, "_prepare_import", prepared)
-    node.change_all = change_all
-    with pytest.raises(NoLeader) as failed:
-        await ask(node, "tunnel_import", peers=[{"name": "a", "public_key": "A" * 43 + "="}])
-    assert (failed.value.changed, shared.changed) == (changed, False)

@@ -1,10 +1,21 @@
 """The declarations of the actions, and what is derived from them."""
 
+from typing import get_args
+
 import pytest
 
 from nefia.admin.actions.table import ACTIONS
+from nefia.admin.client import AdminClient
+from nefia.admin.parser import parse_request
+from nefia.api import cluster, queue, values
+from nefia.api.action import declarations
+from nefia.api.docstrings import field_doc
+from nefia.base.errors import Undecodable
+from nefia.state import commands, limits
+from nefia.state.records import TaskState
+from tests.cli.fake_daemon import FakeDaemon
 from tools import admin_api
-from tools.declarations import doc_of, field_doc, fields_of
+from tools.declarations import doc_of, fields_of
 
 
 @pytest.mark.parametrize("name", ACTIONS)
@@ -17,3 +28,42 @@ def test_every_action_and_parameter_is_described(name):
 def test_the_reference_is_current():
     stale = [path.name for path, text in admin_api.pages().items() if path.read_text() != text]
     assert stale == [], "run python -m tools.admin_api"
+
+
+def test_every_declared_action_has_a_handler():
+    assert declarations().keys() == ACTIONS.keys()
+
+
+def test_limits_agree_with_those_of_the_state():
+    """`nefia.api` may not import them from there."""
+    declared = vars(values) | vars(queue) | vars(cluster)
+    enforced = vars(limits) | vars(commands)
+    both = [name for name in declared.keys() & enforced.keys() if name.isupper()]
+    assert {"MAX_CLAIM_TASKS", "MAX_EVENTS", "MAX_REASON_CHARACTERS"} <= set(both)
+    assert {name: declared[name] for name in both} == {name: enforced[name] for name in both}
+    assert set(get_args(queue.State)) == set(TaskState)
+
+
+def test_defaults_are_not_sent():
+    assert cluster.RemovePeer("n2").params() == {"id": "n2"}
+    push = queue.QueuePush(values.Json.of(None), delay=values.Duration("1m"))
+    assert push.params() == {"payload": None, "delay": "1m"}
+
+
+def test_an_answer_keeps_the_keys_of_a_newer_daemon(tmp_path):
+    sent = {"changed": True, "later": [1]}
+    with FakeDaemon(tmp_path, drain=sent), AdminClient(tmp_path / "admin.sock") as client:
+        answer = client.answer(cluster.Drain("n2"))
+    assert (answer.result.changed, answer.json) == (True, sent)
+
+
+@pytest.mark.parametrize(("kind", "changed"), [(cluster.Drain, "unknown"), (queue.QueueGet, False)])
+def test_an_unreadable_answer_says_whether_anything_has_changed(kind, changed):
+    with pytest.raises(Undecodable, match=kind.action) as raised:
+        kind.result_of({})
+    assert raised.value.changed == changed
+
+
+def test_a_parameter_that_may_be_left_out_may_not_be_null():
+    refused = parse_request(b'{"action": "transfer_leader", "to": null}')
+    assert refused.error.message == '"to" must be a string, not null'

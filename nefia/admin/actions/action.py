@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Protocol, TypeAlias, TypeVar
 
 from attrs import frozen
+from msgspec import Struct
 
 from nefia.admin.parameters import TEXT, Parameter, declare, whole_number
 from nefia.admin.protocol import AdminRequest, JsonObject
@@ -17,6 +18,7 @@ from nefia.state.commands import Command
 
 Q = TypeVar("Q")
 R = TypeVar("R")
+S = TypeVar("S", bound=Struct)
 Q_co = TypeVar("Q_co", covariant=True)
 R_co = TypeVar("R_co", covariant=True)
 
@@ -74,18 +76,15 @@ def performs(
 
 
 def proposes(
-    declared: type[Declared[Q, R]], view: Callable[[Views, Q, Any], R]
+    declared: type[Declared[Q, S]], view: Callable[[Views, AdminRequest, Any], S]
 ) -> Callable[[Callable[[Any, Q], Command]], Action]:
     """Bind an action to the method that builds its one command. `view` makes the result."""
 
     def bind(method: Callable[[Any, Q], Command]) -> Action:
-        def result(views: Views, request: AdminRequest, outcome: object) -> Any:
-            return view(views, request.params, outcome)
-
         return Action(
             _request_type(declared),
             command=lambda handlers, request: method(handlers, request.params),
-            view=result,
+            view=view,
         )
 
     return bind

@@ -34,7 +34,7 @@ Invite: TypeAlias = Callable[[str, bool, str], Awaitable[Any]]
 """Takes the parameters of the action `invite`, and returns its result."""
 
 
-def _applied(_: Views, __: api.Apply, outcome: ApplicationOutcome) -> api.Applied:
+def _applied(_: Views, __: object, outcome: ApplicationOutcome) -> api.Applied:
     return api.Applied(b64encode(outcome.result).decode())
 
 

@@ -71,9 +71,9 @@ def _new_task(task: api.TaskParams) -> NewTask:
 
 
 def _pushed(views: Views, request: AdminRequest, outcome: TasksOutcome) -> JsonObject:
-    if isinstance(request.params, api.QueuePushMany):
-        return api.PushedMany(views.pushed(outcome.tasks), any(outcome.changed))
-    return api.Pushed(views.task(outcome.tasks[0]), outcome.changed[0])
+    if isinstance(request.params, api.QueuePush):
+        return api.Pushed(views.task(outcome.tasks[0]), outcome.changed[0])
+    return api.PushedMany(views.pushed(outcome.tasks), any(outcome.changed))
 
 
 def _claimed(views: Views, request: AdminRequest, outcome: TasksOutcome) -> api.Claimed:
@@ -113,9 +113,9 @@ class QueueActions:
 
     def _push_command(self, request: AdminRequest) -> Command:
         push: api.QueuePush | api.QueuePushMany = request.params
-        if isinstance(push, api.QueuePushMany):
-            return PushTasks(tuple(map(_new_task, push.tasks)))
-        return PushTasks((_new_task(push),))
+        if isinstance(push, api.QueuePush):
+            return PushTasks((_new_task(push),))
+        return PushTasks(tuple(map(_new_task, push.tasks)))
 
     def _claim_command(self, request: AdminRequest) -> ClaimTasks:
         params: api.QueueClaim = request.params

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import signal
 from collections.abc import Callable
 from typing import Any, get_args
@@ -15,20 +14,17 @@ from mcp_types import CallToolResult, InputRequiredResult, TextContent
 from pydantic import ValidationError
 
 from nefia import __version__
+from nefia.api.cluster import GetMembers, GetStatus
 from nefia.base.errors import InvalidArgument, NefiaError, Permission, UnknownAction
 from nefia.base.text import without_controls
-from nefia.cli.mcp.models import (
-    Answer,
-)
+from nefia.cli.mcp.models import Answer
 from nefia.cli.mcp.runbook import INSTRUCTIONS, runbook
 from nefia.cli.mcp.tools import (
-    READ_SECONDS,
     TOOLS,
     Admin,
     DaemonGateway,
     Tool,
     ToolNames,
-    Tools,
     tool_name,
 )
 from nefia.cli.output import next_step
@@ -86,19 +82,18 @@ def build(admin: Admin, *, read_only: bool, names: ToolNames) -> Server:
         instructions=INSTRUCTIONS,
         version=__version__,
         log_level="WARNING",
-        tools=[_registered(tool, Tools(gateway), tool_name(tool.name, names)) for tool in listed],
+        tools=[_registered(tool, gateway, tool_name(tool.name, names)) for tool in listed],
     )
     _add_resource_and_prompt(server, gateway, lambda name: tool_name(f"cluster.{name}", names))
     return server
 
 
-def _registered(tool: Tool, tools: Tools, name: str) -> RegisteredTool:
-    function = getattr(tools, tool.method)
+def _registered(tool: Tool, gateway: DaemonGateway, name: str) -> RegisteredTool:
     registered = RegisteredTool.from_function(
-        function,
+        tool.function(gateway),
         name=name,
         title=tool.title,
-        description=inspect.cleandoc(function.__doc__),
+        description=tool.description,
         annotations=tool.annotations,
     )
     # A misspelt dry_run must not be ignored.
@@ -120,11 +115,11 @@ def _add_resource_and_prompt(
     )
     async def nefia_status() -> str:
         try:
-            status = await gateway.ask("status", READ_SECONDS)
-            members = await gateway.ask("members", READ_SECONDS) if status["cluster_id"] else None
+            status = await gateway.ask(GetStatus())
+            members = (await gateway.ask(GetMembers())).json if status.result.cluster_id else None
         except NefiaError as error:
             raise ResourceError(error_text(error)) from None
-        return _ClusterView(status=status, members=members).model_dump_json(indent=2)
+        return _ClusterView(status=status.json, members=members).model_dump_json(indent=2)
 
     @server.prompt(
         "nefia_runbook",

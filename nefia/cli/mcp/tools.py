@@ -2,48 +2,23 @@
 
 from __future__ import annotations
 
-import functools
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any, Literal, Protocol, TypeVar
+from functools import partial
+from inspect import Parameter, Signature
+from typing import Annotated, Any, Literal, Protocol, TypeAlias, TypeVar, Unpack
 
 import trio
 from attrs import define, field, frozen
 from mcp_types import ToolAnnotations
+from pydantic import BaseModel, Field
 
-from nefia.admin import READING_ACTIONS
+from nefia.admin.client import Answer, CallOptions
 from nefia.admin.why import explain, needs_leader_services
+from nefia.api import cluster, queue, sessions
+from nefia.api.action import Access, Request
 from nefia.base.errors import NefiaError, Permission
-from nefia.cli.mcp.models import (
-    Added,
-    Address,
-    Changed,
-    Cursor,
-    DryRun,
-    EventList,
-    Force,
-    Forward,
-    Limit,
-    Local,
-    Members,
-    NewCluster,
-    NodeId,
-    OneTask,
-    Only,
-    QueuePage,
-    Reason,
-    ServiceList,
-    SessionPage,
-    ShownEvent,
-    ShownQueue,
-    ShownService,
-    ShownSession,
-    ShownTask,
-    StateOfTask,
-    Status,
-    TaskPage,
-    Wait,
-)
+from nefia.cli.mcp import models
 
 MAX_CALLS_AT_ONCE = 8
 """The most concurrent requests to the daemon. Further tool calls wait."""
@@ -61,8 +36,8 @@ R = TypeVar("R")
 class Admin(Protocol):
     """The command line's access to the daemon. The methods block, and raise NefiaError."""
 
-    def ask(self, action: str, *, timeout: float | None, **params: object) -> dict[str, Any]:
-        """Return the result of an admin action. Parameters that are None are not sent."""
+    def answer(self, request: Request[R], **options: Unpack[CallOptions]) -> Answer[R]:
+        """Ask the daemon. A follower forwards a read, unless `consistency` is "local"."""
         ...
 
     def initialize(self, timeout: float | None) -> str:
@@ -90,25 +65,19 @@ class DaemonGateway:
     read_only: bool
     _slots: trio.CapacityLimiter = field(factory=lambda: trio.CapacityLimiter(MAX_CALLS_AT_ONCE))
 
-    async def ask(self, action: str, timeout: float, **params: object) -> dict[str, Any]:
-        self._require(action)
-        return await self._in_thread(
-            functools.partial(self.admin.ask, action, timeout=timeout, **params)
-        )
-
-    async def read(self, action: str, local: bool, **params: object) -> dict[str, Any]:
-        """Read the leader's state, or this node's own if `local` is set."""
-        where = {"consistency": "local"} if local else {"forward": True}
-        return await self.ask(action, READ_SECONDS, **where, **params)
+    async def ask(self, request: Request[R], **options: Unpack[CallOptions]) -> Answer[R]:
+        self._require(request)
+        options.setdefault("timeout", MEMBERSHIP_SECONDS if request.is_slow else READ_SECONDS)
+        return await self._in_thread(partial(self.admin.answer, request, **options))
 
     async def initialize(self) -> str:
-        self._require("init")
-        return await self._in_thread(functools.partial(self.admin.initialize, CHANGE_SECONDS))
+        self._require(cluster.Init())
+        return await self._in_thread(partial(self.admin.initialize, CHANGE_SECONDS))
 
-    def _require(self, action: str) -> None:
-        if self.read_only and action not in READING_ACTIONS:
+    def _require(self, request: Request[Any]) -> None:
+        if self.read_only and not request.reads_only:
             raise Permission(
-                f"{action} changes the cluster, but this MCP server is read-only",
+                f"{request.action} changes the cluster, but this MCP server is read-only",
                 hint="ask the operator, or start nefia mcp serve without --read-only",
             )
 
@@ -117,160 +86,166 @@ class DaemonGateway:
         return await trio.to_thread.run_sync(call, abandon_on_cancel=True, limiter=self._slots)
 
 
-@frozen
-class Tools:
-    """The tools. Their signatures are the schemas, and their docstrings the descriptions."""
-
-    gateway: DaemonGateway
-
-    async def init(self) -> NewCluster:
-        """Create a new cluster with this node as its only member.
-
-        Run it on the first node only, then add the others. It changes nothing if this node already
-        has a cluster.
-        """
-        cluster_id = await self.gateway.initialize()
-        try:
-            await self.gateway.ask("status", READ_SECONDS)
-        except NefiaError:
-            return NewCluster(cluster_id=cluster_id, node_runs=False)
-        return NewCluster(cluster_id=cluster_id, node_runs=True)
-
-    async def status(self) -> Status:
-        """Show this node's state, the leader, term and commit index. `why` explains any problem."""
-        status = await self.gateway.ask("status", READ_SECONDS)
-        leader_services = None
-        if needs_leader_services(status):
-            with suppress(NefiaError):  # `why` then says that the leader did not report them.
-                listed = await self.gateway.ask("service_list", LEADER_SECONDS, forward=True)
-                leader_services = listed["services"]
-        return Status(**status, why=explain(status, leader_services))
-
-    async def members(self) -> Members:
-        """List the members with their address, Raft state and reachability."""
-        return Members(**await self.gateway.ask("members", READ_SECONDS))
-
-    async def add_peer(
-        self,
-        id: NodeId,  # noqa: A002, the parameter's public name
-        addr: Address,
-        wait: Wait = True,
-        dry_run: DryRun = False,
-        forward: Forward = False,
-        reason: Reason = None,
-    ) -> Added:
-        """Add a node to the cluster, or change the address of a member.
-
-        The node's daemon must be running. The leader checks the node, adds it as a learner, and
-        makes it a voter once it has caught up. Repeating the call changes nothing.
-        """
-        params = {"id": id, "addr": addr, "wait": wait, "dry_run": dry_run} | _forwarded(forward)
-        answer = await self.gateway.ask("add_peer", MEMBERSHIP_SECONDS, **params, reason=reason)
-        return Added(**answer)
-
-    async def remove_peer(
-        self,
-        id: NodeId,  # noqa: A002
-        force: Force = False,
-        dry_run: DryRun = False,
-        forward: Forward = False,
-        reason: Reason = None,
-    ) -> Changed:
-        """Remove a member from the cluster. If it is the leader, another node takes over.
-
-        The call is refused if the cluster would lose its quorum. Use dry_run first.
-        """
-        params = {"id": id, "force": force, "dry_run": dry_run} | _forwarded(forward)
-        answer = await self.gateway.ask("remove_peer", MEMBERSHIP_SECONDS, **params, reason=reason)
-        return Changed(**answer)
-
-    async def history(self, limit: Limit = DEFAULT_PAGE_RECORDS, local: Local = False) -> EventList:
-        """List recent elections, switchovers, failures and membership changes, oldest first."""
-        answer = await self.gateway.read("history", local, limit=limit)
-        return EventList(events=[ShownEvent.of(each) for each in answer.pop("events")], **answer)
-
-    async def services(self, local: Local = False) -> ServiceList:
-        """List the leader's services with their state, its age, and their last error."""
-        answer = await self.gateway.read("service_list", local)
-        shown = [ShownService.of(each) for each in answer.pop("services")]
-        return ServiceList(services=shown, **answer)
-
-    async def queues(
-        self,
-        queue: Only = None,
-        limit: Limit = DEFAULT_PAGE_RECORDS,
-        cursor: Cursor = None,
-        local: Local = False,
-    ) -> QueuePage:
-        """Count the tasks of each queue by state, with the rates of the last minute."""
-        answer = await self.gateway.read(
-            "queue_stats", local, queue=queue, limit=limit, cursor=cursor
-        )
-        found = answer.pop("queues").items()
-        shown = [ShownQueue.of({"queue": name, **counts}) for name, counts in found]
-        return QueuePage(queues=shown, **answer)
-
-    async def tasks(
-        self,
-        queue: Only = None,
-        state: StateOfTask | None = None,
-        host: Only = None,
-        limit: Limit = DEFAULT_PAGE_RECORDS,
-        cursor: Cursor = None,
-        local: Local = False,
-    ) -> TaskPage:
-        """List tasks, oldest first. Long payloads, results and errors are cut."""
-        which = {"queue": queue, "state": state, "host": host}
-        answer = await self.gateway.read("queue_list", local, **which, limit=limit, cursor=cursor)
-        return TaskPage(tasks=[ShownTask.of(each) for each in answer.pop("tasks")], **answer)
-
-    async def task(self, id: str, local: Local = False) -> OneTask:  # noqa: A002
-        """Show one task with its full payload, result and last error."""
-        answer = await self.gateway.read("queue_get", local, id=id)
-        return OneTask(task=ShownTask.of(answer.pop("task"), whole=True), **answer)
-
-    async def sessions(
-        self,
-        host: Only = None,
-        limit: Limit = DEFAULT_PAGE_RECORDS,
-        cursor: Cursor = None,
-        local: Local = False,
-    ) -> SessionPage:
-        """List the open SSH sessions with their host, user, directory, labels and expiry."""
-        answer = await self.gateway.read(
-            "session_list", local, host=host, limit=limit, cursor=cursor
-        )
-        shown = [ShownSession.of(each) for each in answer.pop("sessions")]
-        return SessionPage(sessions=shown, **answer)
+async def _init(gateway: DaemonGateway) -> models.NewCluster:
+    cluster_id = await gateway.initialize()
+    try:
+        await gateway.ask(cluster.GetStatus())
+    except NefiaError:
+        return models.NewCluster(cluster_id=cluster_id, node_runs=False)
+    return models.NewCluster(cluster_id=cluster_id, node_runs=True)
 
 
-def _forwarded(forward: bool) -> dict[str, bool]:
-    """Leave the parameter out unless it is true, since an older daemon refuses it."""
-    return {"forward": True} if forward else {}
+async def _status(gateway: DaemonGateway) -> Any:
+    status = await gateway.ask(cluster.GetStatus())
+    leader_services = None
+    if needs_leader_services(status.json):
+        with suppress(NefiaError):  # `why` then says that the leader did not report them.
+            listed = await gateway.ask(cluster.ServiceList(), timeout=LEADER_SECONDS)
+            leader_services = listed.json["services"]
+    return models.Status(**status.json, why=explain(status.json, leader_services))
+
+
+_Limit: TypeAlias = Annotated[int, Field(ge=1, le=200, description="The most records to return.")]
+_Local: TypeAlias = Annotated[
+    bool, Field(description="Read this node's own state, which needs no leader but may be stale.")
+]
 
 
 @frozen
 class Tool:
-    """One tool. `name` follows "nefia." and mirrors the command; `method` is one of `Tools`."""
+    """One tool, which performs the action `declared`. `name` follows "nefia.", as the command."""
 
     name: str
-    method: str
     title: str
-    annotations: ToolAnnotations
+    description: str
+    declared: type[Request[Any]]
+    result: type[BaseModel]
+    takes: tuple[str, ...] = ()
+    """The action's parameters that an agent may give."""
+    annotations: ToolAnnotations = READS
+    perform: Callable[[DaemonGateway], Awaitable[BaseModel]] | None = None
+    """Set if the tool does more than send its request."""
+
+    def function(self, gateway: DaemonGateway) -> Callable[..., Awaitable[BaseModel]]:
+        """Return the tool as a function, whose signature is its schema."""
+
+        async def call(local: bool = False, forward: bool = False, **given: Any) -> BaseModel:
+            if self.perform:
+                return await self.perform(gateway)
+            request = self.declared(**{k: v for k, v in given.items() if v is not None})
+            consistency = "local" if local else None
+            answer = await gateway.ask(request, forward=forward, consistency=consistency)
+            return self.result(**answer.json)
+
+        known = models.fields_of(self.declared) | models.fields_of(self.declared.options)
+        known |= {"limit": (_Limit, DEFAULT_PAGE_RECORDS), "local": (_Local, False)}
+        names = (*self.takes, "local") if self.declared.access is Access.READ else self.takes
+        parameters = [_parameter(name, *known[name]) for name in names]
+        call.__name__ = self.declared.action
+        vars(call)["__signature__"] = Signature(parameters, return_annotation=self.result)
+        return call
+
+
+def _parameter(name: str, kind: Any, default: Any) -> Parameter:
+    default = Parameter.empty if default is ... else default
+    return Parameter(name, Parameter.KEYWORD_ONLY, annotation=kind, default=default)
 
 
 TOOLS = (
-    Tool("cluster.init", "init", "Create a new cluster", CREATES),
-    Tool("cluster.status", "status", "Status of this node", READS),
-    Tool("cluster.members", "members", "Members of the cluster", READS),
-    Tool("cluster.add_peer", "add_peer", "Add a node", ADDS),
-    Tool("cluster.remove_peer", "remove_peer", "Remove a node", DESTROYS),
-    Tool("cluster.history", "history", "History of the cluster", READS),
-    Tool("service.list", "services", "The leader's services", READS),
-    Tool("queue.stats", "queues", "Queue statistics", READS),
-    Tool("queue.list", "tasks", "Tasks", READS),
-    Tool("queue.show", "task", "One task", READS),
-    Tool("session.list", "sessions", "Sessions", READS),
+    Tool(
+        "cluster.init",
+        "Create a new cluster",
+        "Create a new cluster with this node as its only member.\n\nRun it on the first node only, "
+        "then add the others. It changes nothing if this node already has a cluster.",
+        cluster.Init,
+        models.NewCluster,
+        annotations=CREATES,
+        perform=_init,
+    ),
+    Tool(
+        "cluster.status",
+        "Status of this node",
+        "Show this node's state, the leader, term and commit index. `why` explains any problem.",
+        cluster.GetStatus,
+        models.Status,
+        perform=_status,
+    ),
+    Tool(
+        "cluster.members",
+        "Members of the cluster",
+        "List the members with their address, Raft state and reachability.",
+        cluster.GetMembers,
+        models.Members,
+    ),
+    Tool(
+        "cluster.add_peer",
+        "Add a node",
+        "Add a node to the cluster, or change the address of a member.\n\nThe node's daemon must "
+        "be running. The leader checks the node, adds it as a learner, and makes it a voter once "
+        "it has caught up, also without `wait`. Repeating the call changes nothing.",
+        cluster.AddPeer,
+        models.Added,
+        ("id", "addr", "wait", "dry_run", "forward", "reason"),
+        ADDS,
+    ),
+    Tool(
+        "cluster.remove_peer",
+        "Remove a node",
+        "Remove a member from the cluster. If it is the leader, another node takes over.\n\nThe "
+        "call is refused if the cluster would lose its quorum. Use dry_run first, and ask the "
+        "operator before you use force.",
+        cluster.RemovePeer,
+        models.Removed,
+        ("id", "force", "dry_run", "forward", "reason"),
+        DESTROYS,
+    ),
+    Tool(
+        "cluster.history",
+        "History of the cluster",
+        "List recent elections, switchovers, failures and membership changes, oldest first.",
+        cluster.GetHistory,
+        models.History,
+        ("limit",),
+    ),
+    Tool(
+        "service.list",
+        "The leader's services",
+        "List the leader's services with their state, its age, and their last error.",
+        cluster.ServiceList,
+        models.Services,
+    ),
+    Tool(
+        "queue.stats",
+        "Queue statistics",
+        "Count the tasks of each queue by state, with the rates of the last minute.",
+        queue.QueueStats,
+        models.QueuePage,
+        ("queue", "limit", "cursor"),
+    ),
+    Tool(
+        "queue.list",
+        "Tasks",
+        "List tasks, oldest first. Long payloads, results and errors are cut.",
+        queue.QueueList,
+        models.TaskPage,
+        ("queue", "state", "host", "limit", "cursor"),
+    ),
+    Tool(
+        "queue.show",
+        "One task",
+        "Show one task with its full payload, result and last error.",
+        queue.QueueGet,
+        models.OneTask,
+        ("id",),
+    ),
+    Tool(
+        "session.list",
+        "Sessions",
+        "List the open SSH sessions with their host, user, directory, labels and expiry.",
+        sessions.SessionList,
+        models.SessionPage,
+        ("host", "limit", "cursor"),
+    ),
 )
 
 ToolNames = Literal["dotted", "underscore"]

@@ -11,7 +11,9 @@ from mcp.client import Client
 from mcp.shared.exceptions import MCPError
 from mcp_types import CallToolResult, TextContent, Tool
 
+from nefia.admin.client import Answer
 from nefia.admin.why import explain
+from nefia.api.cluster import Init
 from nefia.base.errors import (
     Internal,
     NefiaError,
@@ -24,8 +26,8 @@ from nefia.base.errors import (
 )
 from nefia.cli.mcp.models import NOTICE
 from nefia.cli.mcp.server import Server, build
-from nefia.cli.mcp.tools import TOOLS, DaemonGateway, ToolNames, Tools
-from tests.admin.statuses import BOTH, FAILED, status
+from nefia.cli.mcp.tools import TOOLS, DaemonGateway, ToolNames
+from tests.admin.statuses import BOTH, FAILED, LEADING, status
 
 CHANGING = {"nefia.cluster.init", "nefia.cluster.add_peer", "nefia.cluster.remove_peer"}
 READING = {
@@ -42,23 +44,9 @@ ARGUMENTS: dict[str, dict[str, Any]] = {
     "add_peer": {"id": "node-2", "addr": "10.99.0.2:9700"},
     "remove_peer": {"id": "node-2"},
 }
-STATUS = {
-    "node_id": "node-1",
-    "state": "Leader",
-    "is_leader": True,
-    "leader_id": "node-1",
-    "leader_addr": "10.99.0.1:9700",
-    "term": 3,
-    "commit_index": 17,
-    "applied_index": 17,
-    "last_index": 17,
-    "cluster_id": "c1",
-    "failure_tolerance": 0,
-    "healthy": True,
-    "digest": "d",
-    "services": [],
-    "of_a_later_version": [1],
-}
+REST = {"digest": "d", "feature_level": 4, "lineage": "l", "state_size": None}
+STATUS = status(BOTH, **LEADING, **REST, of_a_later_version=[1])
+SERVICE = {**FAILED, "kind": "wireguard", "since_ms": 1, "term": 7, "failures": 1}
 MEMBER = {
     "id": "node-1",
     "address": "10.99.0.1:9700",
@@ -66,6 +54,9 @@ MEMBER = {
     "local": True,
     "voter": True,
     "reachable": True,
+    "fitness": "fit",
+    "priority": 50,
+    "unfit_because": None,
 }
 
 
@@ -76,16 +67,18 @@ class FakeAdmin:
     answers: dict[str, dict[str, Any] | NefiaError]
     asked: list[tuple[str, dict[str, object]]] = field(factory=list)
 
-    def ask(self, action: str, *, timeout: float | None, **params: object) -> dict[str, Any]:
+    def answer(self, request, *, timeout, **options):
         assert timeout is not None
-        self.asked.append((action, params))
-        answer = self.answers[action]
+        self.asked.append(
+            (request.action, request.params() | {k: v for k, v in options.items() if v})
+        )
+        answer = self.answers[request.action]
         if isinstance(answer, NefiaError):
             raise answer
-        return answer
+        return Answer(request.result_of(answer), answer)
 
     def initialize(self, timeout: float | None) -> str:
-        return str(self.ask("init", timeout=timeout)["cluster_id"])
+        return self.answer(Init(), timeout=timeout).result.cluster_id
 
 
 def server_of(admin: FakeAdmin, *, read_only: bool = False, names: ToolNames = "dotted") -> Server:
@@ -137,16 +130,17 @@ async def test_a_structured_answer_keeps_fields_of_later_versions() -> None:
     assert not result.is_error
     assert result.structured_content is not None
     assert result.structured_content.items() >= STATUS.items()
-    assert result.structured_content["why"] == []  # This daemon gives no evidence.
     assert json.loads(text_of(result)) == result.structured_content
 
 
 async def test_the_status_in_words() -> None:
-    shown = status(BOTH) | {"last_index": 40, "digest": "d"}
-    admin = FakeAdmin({"status": shown, "service_list": {"services": [FAILED]}})
+    shown = status(BOTH) | REST
+    admin = FakeAdmin(
+        {"status": shown, "service_list": {"node_id": "node-2", "services": [SERVICE]}}
+    )
     result = await call(server_of(admin), "status")
     assert result.structured_content is not None
-    assert result.structured_content["why"] == explain(shown, [FAILED])
+    assert result.structured_content["why"] == explain(shown, [SERVICE])
     assert result.structured_content["evidence"] == shown["evidence"]
 
 
@@ -166,7 +160,7 @@ async def test_arguments_reach_the_daemon() -> None:
         "before": None,
         "after": None,
     }
-    expected = {"id": "node-2", "force": True, "dry_run": False, "reason": "old"}
+    expected = {"id": "node-2", "force": True, "reason": "old"}
     assert admin.asked == [("remove_peer", expected)]
 
 
@@ -276,7 +270,8 @@ class TestReadOnly:
     @pytest.mark.parametrize("name", ["init", "add_peer", "remove_peer"])
     async def test_the_gateway_refuses_even_a_registered_tool(self, name: str) -> None:
         admin = FakeAdmin({name: {"changed": True, "cluster_id": "c1"}})
-        tool = getattr(Tools(DaemonGateway(admin, read_only=True)), name)
+        gateway = DaemonGateway(admin, read_only=True)
+        [tool] = [each.function(gateway) for each in TOOLS if each.name == f"cluster.{name}"]
         with pytest.raises(Permission, match="is read-only"):
             await tool(**ARGUMENTS.get(name, {}))
         assert admin.asked == []
