@@ -2,7 +2,13 @@
 
 from __future__ import annotations
 
-from msgspec import Struct
+from typing import Annotated
+
+from msgspec import Meta, Struct
+
+from nefia.api.action import Local
+
+MAX_CERTIFICATE_CHARACTERS = 16 * 1024
 
 
 class Progress(Struct, frozen=True):
@@ -18,6 +24,7 @@ class Report(Struct, frozen=True):
     certificate: str
     """The member's certificate in PEM."""
     progress: Progress
+    """The CAs that it has loaded."""
     signs_for: str
     """The CA whose key it has, or ""."""
     operator_key: str
@@ -30,29 +37,37 @@ class Report(Struct, frozen=True):
 
 class Reported(Struct):
     report: Report
+    """This node's report."""
 
 
 class SurveyedMember(Struct):
     id: str
+    """The member's id."""
     address: str
+    """Its Raft address."""
     voter: bool
+    """False for a learner."""
     key: str
     """The SHA-256 of the newest key that it has shown, or ""."""
     not_before: int
     """The earliest start of a certificate that no revocation covers, in Unix seconds."""
     report: Report | None
+    """Null if it has not answered."""
     error: str | None
     """Why there is no report."""
 
 
 class Survey(Struct):
     cluster_id: str
+    """The cluster's id."""
     leader_id: str | None
+    """The leader, if this node knows one."""
     next_version: int
     """The version that a rotation would get."""
     earlier_cas: list[str]
     """The CAs that the last rotation has replaced, and its own."""
     members: list[SurveyedMember]
+    """All members."""
 
 
 class Renewed(Struct):
@@ -64,4 +79,30 @@ class Invited(Struct):
     address: str
     """Where the token is redeemed."""
     token: str
+    """For `nefia cluster join`."""
     expires_at: str
+    """When the token expires."""
+
+
+class CertificateReport(Local[Reported]):
+    """Return this node's certificate, the CAs that it trusts, the CA whose key it has, and the
+    operator key that it has pinned. Members ask one another for it."""
+
+    action = "certificate_report"
+    members_may_ask = True
+
+
+class CertificateSurvey(Local[Survey]):
+    """Ask all members for their `certificate_report`, as `nefia cert rotate-ca` does."""
+
+    action = "certificate_survey"
+
+
+class RenewCertificate(Local[Renewed]):
+    """Return a new certificate for the same key, if the old one is due and belongs to a current,
+    unrevoked member. It needs the CA key on this node. Members ask for it themselves."""
+
+    action = "renew_certificate"
+    members_may_ask = True
+    certificate: Annotated[str, Meta(min_length=1, max_length=MAX_CERTIFICATE_CHARACTERS)]
+    """A member's certificate in PEM."""

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from nefia.api.action import Local, Params
+from nefia.api.values import Name
+
 
 class PushChecked(Struct):
     version: int
@@ -16,7 +19,28 @@ class PushChecked(Struct):
 
 class Pushed(Struct):
     version: int
+    """The version that the push has got."""
     installed: list[str]
     """The members on which that version is in force."""
     behind: dict[str, str]
     """The other members that run services, each with the reason."""
+
+
+class SignedFiles(Params):
+    statement: str
+    """The signed digest of this node's services and files."""
+    salt: Name
+    """The random bytes that the digest covers, in hex."""
+
+
+class ConfigCheck(SignedFiles, Local[PushChecked]):
+    """Check this node's services and their files on all reachable members, and change nothing."""
+
+    action = "config_check"
+
+
+class ConfigPush(SignedFiles, Local[Pushed]):
+    """Give all members this node's services and their files, and wait for the reachable ones to
+    apply them."""
+
+    action = "config_push"

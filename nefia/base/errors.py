@@ -266,7 +266,8 @@ class ShuttingDown(NefiaError):
 class InvalidConfiguration(NefiaError):
     """`nefia.yaml`, or a file that it names, is invalid.
 
-    The message has a line for each mistake. Details: `mistakes`, the list of them.
+    The message has a line for each mistake. Details: `mistakes`, the list of them, and `places`,
+    the same as objects with `line`, `key` and `message`.
     """
 
     code = "invalid_configuration"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import NoReturn
 
-from attrs import define, field, frozen
+from attrs import asdict, define, field, frozen
 
 from nefia.base.errors import InvalidConfiguration
 
@@ -51,10 +51,12 @@ class Report:
 
     def error(self) -> InvalidConfiguration:
         """Return one exception that lists all errors, in the order of their lines."""
+        ordered = sorted(self.mistakes, key=lambda m: m.line)
         messages = [
             ": ".join(part for part in (f"{self.path}:{m.line}", m.key, m.message) if part)
-            for m in sorted(self.mistakes, key=lambda m: m.line)
+            for m in ordered
         ]
         if len(messages) >= MAX_MISTAKES_SHOWN:
             messages.append(f"{self.path}: only the first {MAX_MISTAKES_SHOWN} mistakes are shown")
-        return InvalidConfiguration("\n".join(messages), mistakes=messages)
+        places = [*map(asdict, ordered)]
+        return InvalidConfiguration("\n".join(messages), mistakes=messages, places=places)

@@ -19,9 +19,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-import msgspec
 import structlog
 import trio
 from attrs import evolve
@@ -30,11 +29,9 @@ from nefia.admin import SOCKET_NAME
 from nefia.admin.actions import certificate, statement
 from nefia.admin.actions import config as config_actions
 from nefia.admin.actions.action import Action
-from nefia.admin.actions.cluster import overrides_checks
 from nefia.admin.actions.dispatcher import Dispatcher
 from nefia.admin.actions.requeue import ClaimRequeuer
 from nefia.admin.actions.session import SessionLifetimes
-from nefia.admin.actions.table import PEER_ACTIONS
 from nefia.admin.parser import parse_request
 from nefia.admin.protocol import (
     AdminRequest,
@@ -46,6 +43,8 @@ from nefia.admin.protocol import (
     encode_error,
 )
 from nefia.admin.server import serve_admin
+from nefia.api.action import Request
+from nefia.api.cluster import AddPeer
 from nefia.api.status import Status
 from nefia.base.clock import BootClock, TrioNodeClock
 from nefia.base.errors import (
@@ -63,7 +62,7 @@ from nefia.base.footprint import freeze_objects
 from nefia.base.streams import Network, TcpNetwork
 from nefia.base.text import format_address, parse_address
 from nefia.base.threads import in_thread
-from nefia.config import EXTERNAL_KINDS, ClusterConfig, Config
+from nefia.config import ClusterConfig, Config
 from nefia.daemon import ports
 from nefia.daemon.known_addresses import KnownAddresses, read_addresses
 from nefia.daemon.known_peers import KnownPeers, known_peers, read_members
@@ -110,9 +109,6 @@ cancelled.
 
 PROGRAM = "program"
 """The name of an embedding program's service."""
-CLUSTER_ACTIONS = frozenset(
-    {"init", "members", "add_peer", "remove_peer", "transfer_leader", "drain", "resume"}
-)
 
 _log = structlog.get_logger("nefia.daemon")
 
@@ -310,7 +306,7 @@ class Daemon:
 
     async def _open_guard(self) -> None:
         """Connect to the guard once a service needs one. It outlives restarts of the node."""
-        if self._guard is None and any(s.kind in EXTERNAL_KINDS for s in self._config.services):
+        if self._guard is None and any(s.is_external for s in self._config.services):
             self._guard = await self._guard_nursery.start(self._keep_guard)
 
     async def _await_demotions(self) -> None:
@@ -367,7 +363,7 @@ class Daemon:
             self._dispatcher.propose(requests, reply)
 
     def _dispatcher_for(self, request: AdminRequest) -> Dispatcher:
-        if not self._config.cluster.enabled and request.action in CLUSTER_ACTIONS:
+        if not self._config.cluster.enabled and request.params.needs_cluster:
             raise _not_clustered()
         if self._dispatcher is None:
             raise self._unavailable
@@ -378,7 +374,7 @@ class Daemon:
         request = parse_request(line)
         if isinstance(request, AdminRequest) and not self._member_may_send(request):
             why = f"no member can ask another for {request.action}"
-            if request.action in PEER_ACTIONS:
+            if request.params.members_may_ask:
                 why += " in a way that skips a check or locks out certificates"
             hint = f"run it on {self._config.node_id} itself"
             return encode_error(request.seq, PermissionRefused(why, hint=hint))
@@ -387,12 +383,11 @@ class Daemon:
     def _member_may_send(self, request: AdminRequest) -> bool:
         """Return whether a member may send this request: one that clients may forward, or the
         addition of an invited node."""
-        params = request.params
+        params: Request[object] = request.params
         if self._credentials is None:
-            return request.action in PEER_ACTIONS
-        if request.action != "add_peer" or not params.invitation:
-            is_checked = not overrides_checks(request.action, params)
-            return request.action in PEER_ACTIONS and is_checked
+            return params.members_may_ask
+        if not (isinstance(params, AddPeer) and params.invitation):
+            return params.members_may_ask and not params.overrides_checks
         return self._credentials.vouches(
             params.invitation,
             cluster_id=self.node.cluster_id,
@@ -605,13 +600,8 @@ class Daemon:
             self._provisioner.annotate(status)
         status.add(*self._known_addresses.notices())
         status.add(self._reloader.warning)
-        if self._service_factory is not None and (flows := self._service_factory.flows.status()):
-            status.flows = flows
-            status.add(self._service_factory.flows.warning)
         if self._service_factory is not None:
-            status.add(self._service_factory.addresses.warning)
-        if self._guard is not None:
-            status.add(self._guard.promotions.warning)
+            self._service_factory.annotate(status)
         status.ignore(self._config.ignore_warnings)
 
     async def stop(self, everything: trio.CancelScope, reason: str) -> None:
@@ -640,11 +630,7 @@ def make_dispatcher(
     ]
     if parts.sender is not None:
         subjects.append((config_actions.ACTIONS, config_actions.ConfigActions(parts.sender)))
-
-    async def invite(node_id: str, witness: bool, sealed_key: str) -> dict[str, Any]:
-        return msgspec.structs.asdict(await parts.inviter.invite(node_id, witness, sealed_key))
-
-    return Dispatcher(node, lifetimes, invite, requeuer.add, subjects)
+    return Dispatcher(node, lifetimes, parts.inviter.invite, requeuer.add, subjects)
 
 
 def _read_settings(config: Config) -> Settings:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping
-from importlib import import_module
 
 import structlog
 import trio
@@ -13,12 +12,13 @@ from attrs import evolve, frozen
 from nefia.api.remarks.daemon import ReloadFailed, ReloadNeedsRestart, RestartNeeded
 from nefia.api.remarks.remark import StatusWarning
 from nefia.base.errors import NefiaError
-from nefia.config import EXTERNAL_KINDS, Config, load
+from nefia.config import Config, load
 from nefia.config.diff import differing
 from nefia.config.schema.keys import values_of
 from nefia.config.validation.cluster import why_restart_needed
 from nefia.node.monitors.config_drift import DriftMonitor
 from nefia.node.settings import config_digests, file_digests
+from nefia.services.kinds import import_slow_modules
 
 RELOADABLE_KEYS = ("services", "priority", "state_limit", "ignore_warnings")
 """The keys that need no restart. Files that other keys name, such as certificates, are reloaded
@@ -98,8 +98,6 @@ def _read(running: Config) -> tuple[Reloaded, list[str]]:
     if why := why_restart_needed(config):  # `load` has checked the file's timeouts.
         raise _NeedsRestart(why)
     # A first service of its kind needs a slow import, which would stall the leader's heartbeats.
-    for service in config.services:
-        module = "guard_client.client" if service.kind in EXTERNAL_KINDS else "reactor.service"
-        import_module(f"nefia.services.{module}")
+    import_slow_modules(config.services)
     waiting = differing(dict(values_of(config)), dict(values_of(found)))
     return Reloaded(config, config_digests(config)), waiting

@@ -16,7 +16,16 @@ from functools import partial
 import structlog
 import trio
 
-from nefia.api.certificates import Progress, Renewed, Report, Survey, SurveyedMember
+from nefia.api.action import R, Request
+from nefia.api.certificates import (
+    CertificateReport,
+    Progress,
+    RenewCertificate,
+    Renewed,
+    Report,
+    Survey,
+    SurveyedMember,
+)
 from nefia.api.remarks import daemon as remarks
 from nefia.api.remarks.remark import StatusWarning
 from nefia.base.clock import tick
@@ -24,7 +33,6 @@ from nefia.base.errors import NefiaError, NewerFormat, NoLeader, NotMember, TLSF
 from nefia.base.text import format_second, printable
 from nefia.net.trust import Trust
 from nefia.node.node import Node
-from nefia.node.replication.forwarding import part_of
 from nefia.provisioning.reloader import CredentialsReloader
 from nefia.provisioning.statements import Statements
 from nefia.provisioning.surroundings import Surroundings
@@ -163,10 +171,11 @@ class CertificateManager:
         if node_id == self._node_id:
             return await self.report()
         self._require_may_ask()
-        answer = await self._node().ask_member(
-            node_id, {"action": "certificate_report"}, ASK_SECONDS
-        )
-        return part_of(answer, "report", Report)
+        return (await self._ask(node_id, CertificateReport())).report
+
+    async def _ask(self, node_id: str, request: Request[R]) -> R:
+        sent = {"action": request.action} | request.params()
+        return request.result_of(await self._node().ask_member(node_id, sent, ASK_SECONDS))
 
     async def _reports_of(self, node_ids: Iterable[str]) -> dict[str, Report | NefiaError]:
         reports: dict[str, Report | NefiaError] = {}
@@ -227,9 +236,7 @@ class CertificateManager:
         if self.holder == self._node_id:
             renewed = await self.renew(pem)
         else:
-            request = {"action": "renew_certificate", "certificate": pem}
-            answer = await node.ask_member(self.holder, request, ASK_SECONDS)
-            renewed = Renewed(part_of(answer, "certificate", str))
+            renewed = await self._ask(self.holder, RenewCertificate(pem))
         new = own_ca.parse_certificate(renewed.certificate.encode())
         if describe(new).not_after <= loaded.path[0].not_after:
             raise TLSFailed(f"the certificate from {self.holder} does not last longer")

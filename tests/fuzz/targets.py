@@ -88,7 +88,12 @@ def decoding(decode: Callable[[bytes], object]) -> Callable[[bytes], None]:
 def push_requests() -> list[bytes]:
     statement = Statement("config", 3, 1_700_000_000, bytes(32), bytes(64))
     requests = push.Check(statement), push.Store(statement), push.Fetch(3, bytes(32), 0)
-    return [push.REQUESTS.encode(each) for each in (*requests, push.Await(3))]
+    return [push.CALLS[type(each)].request.encode(each) for each in (*requests, push.Await(3))]
+
+
+def decode_push_request(data: bytes) -> None:
+    for call in push.CALLS.values():
+        decoding(call.request.decode)(data)
 
 
 # Frames and handshakes.
@@ -340,7 +345,7 @@ TARGETS = (
         5,
     ),
     Target("batches", lambda: recorded("batches.txt"), decoding(codec.decode_batch), 15),
-    Target("push requests", push_requests, decoding(push.REQUESTS.decode), 2),
+    Target("push requests", push_requests, decode_push_request, 2),
     Target("snapshot offers", offers, decoding(INFOS.decode), 5),
     Target("restore steps", lambda: [b64decode(encode_step(s)) for s in restoring()], read_step, 3),
     Target("restored records", parts, restore_records, 3),

@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Any, Protocol
+from typing import Protocol
 
-import msgspec
-
-from nefia.admin.actions.action import Access, action, actions_of
-from nefia.admin.parameters import NAME, TEXT, Parameter
-from nefia.admin.protocol import AdminRequest
-from nefia.api.pushes import PushChecked, Pushed
+from nefia.admin.actions.action import actions_of, performs
+from nefia.api.pushes import ConfigCheck, ConfigPush, PushChecked, Pushed, SignedFiles
 from nefia.base.errors import InvalidArgument
 from nefia.state.cluster.statements import decode_statement
 from nefia.state.records import Statement
@@ -23,45 +19,27 @@ class Pusher(Protocol):
     async def push(self, statement: Statement, salt: bytes) -> Pushed: ...
 
 
-_SALT = Parameter("salt", NAME, "The random bytes that the digest covers, in hex.")
-_STATEMENT = Parameter("statement", TEXT, "The signed digest of this node's services and files.")
-
-
 class ConfigActions:
     """The handlers."""
 
     def __init__(self, pusher: Pusher) -> None:
         self._pusher = pusher
 
-    @action(
-        Access.NODE,
-        _STATEMENT,
-        _SALT,
-        result='`{"version", "changes": {id: [line]}, "unreachable": [id]}`',
-    )
-    async def config_check(self, request: AdminRequest) -> dict[str, Any]:
-        """Check this node's services and their files on all reachable members, and change nothing.
-        The result has the version that a push would get."""
-        return msgspec.structs.asdict(await self._pusher.check(*_arguments(request)))
+    @performs(ConfigCheck)
+    async def config_check(self, request: ConfigCheck) -> PushChecked:
+        return await self._pusher.check(*_arguments(request))
 
-    @action(
-        Access.NODE,
-        _STATEMENT,
-        _SALT,
-        result='`{"version", "installed": [id], "behind": {id: reason}}`',
-    )
-    async def config_push(self, request: AdminRequest) -> dict[str, Any]:
-        """Give all members this node's services and their files, and wait for the reachable ones
-        to apply them."""
-        return msgspec.structs.asdict(await self._pusher.push(*_arguments(request)))
+    @performs(ConfigPush)
+    async def config_push(self, request: ConfigPush) -> Pushed:
+        return await self._pusher.push(*_arguments(request))
 
 
 ACTIONS = actions_of(ConfigActions)
 
 
-def _arguments(request: AdminRequest) -> tuple[Statement, bytes]:
+def _arguments(request: SignedFiles) -> tuple[Statement, bytes]:
     try:
-        salt = bytes.fromhex(request.params.salt)
+        salt = bytes.fromhex(request.salt)
     except ValueError:
         raise InvalidArgument('"salt" is not hex') from None
-    return decode_statement(request.params.statement), salt
+    return decode_statement(request.statement), salt

@@ -15,6 +15,7 @@ from nefia.base.text import printable
 from nefia.config.parsing.services_block import services_in
 from nefia.config.push.plan import PushPlan
 from nefia.config.service_files import File
+from nefia.config.tunnel.references import sections_of_tunnels
 
 MAX_LINES = 200
 MAX_LINE_CHARACTERS = 300
@@ -42,7 +43,7 @@ _PUBLIC_KEY = re.compile(r".\s*PublicKey\s*=\s*\S+\s*", re.IGNORECASE)
 def describe(before: PushPlan, after: PushPlan) -> list[str]:
     """Return the differences between two plans, as printable lines."""
     old, new = ({s.get("name"): s for s in services_in(plan.text)} for plan in (before, after))
-    tunnels = {Path(s["config"]).name for s in new.values() if s["kind"] == "wireguard"}
+    tunnels = {Path(s["config"]).name for s in sections_of_tunnels(new.values())}
     lines = [*_services(old, new)]
     for path, file in after.files.items():
         lines += _file(path, before.files.get(path), file, is_tunnel=path.name in tunnels)
@@ -55,13 +56,12 @@ def describe(before: PushPlan, after: PushPlan) -> list[str]:
 def _hub_identity(plan: PushPlan) -> set[tuple[object, ...]]:
     """Return what the clients of the plan's tunnels have in their own files."""
     found: set[tuple[object, ...]] = set()
-    for each in services_in(plan.text):
-        if each.get("kind") == "wireguard":
-            name = Path(str(each.get("config"))).name
-            if dialled := each.get("endpoint") or each.get("source"):
-                found.add((name, str(dialled)))
-            for file in (file for path, file in plan.files.items() if path.name == name):
-                found |= {(name, value) for value in _HUB_SETTING.findall(file.content)}
+    for each in sections_of_tunnels(services_in(plan.text)):
+        name = Path(str(each.get("config"))).name
+        if dialled := each.get("endpoint") or each.get("source"):
+            found.add((name, str(dialled)))
+        for file in (file for path, file in plan.files.items() if path.name == name):
+            found |= {(name, value) for value in _HUB_SETTING.findall(file.content)}
     return found
 
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from difflib import get_close_matches
 from pathlib import Path
-from typing import TypeAlias
 
 from attrs import field, frozen
 
@@ -35,24 +34,10 @@ from nefia.config.schema.keys import (
     size,
     whole_number,
 )
-from nefia.config.schema.reactor import ReactorConfig
-from nefia.config.schema.services import AddressConfig, CommandConfig, HookConfig, WireguardConfig
-from nefia.config.schema.systemd import SystemdConfig
+from nefia.config.schema.services import KINDS as KINDS
+from nefia.config.schema.services import ServiceConfig as ServiceConfig
 from nefia.raft.leader_preference import DEFAULT_PRIORITY, MAX_PRIORITY, MIN_PRIORITY
 from nefia.tls.keystore import TlsFiles
-
-ServiceConfig: TypeAlias = (
-    WireguardConfig | AddressConfig | CommandConfig | HookConfig | SystemdConfig | ReactorConfig
-)
-
-KINDS: dict[str, type[ServiceConfig]] = {
-    "wireguard": WireguardConfig,
-    "address": AddressConfig,
-    "command": CommandConfig,
-    "hook": HookConfig,
-    "systemd": SystemdConfig,
-    "reactor": ReactorConfig,
-}
 
 EXTERNAL_KINDS = frozenset(KINDS) - {"reactor"}
 """The kinds of services that the guard starts and stops."""

@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 from attrs import frozen
 
-from nefia.base.errors import NefiaError, Permission
-from nefia.base.text import without_controls
+from nefia.base.errors import NotMember, Permission
+from nefia.net.call import Call, UnknownCall
 from nefia.node.node import Node
-from nefia.state.codec import Codec, Malformed
 from nefia.state.records import Statement
 
 CHUNK_BYTES = 1024 * 1024
 MAX_REQUEST_BYTES = 4096
 MAX_ANSWER_BYTES = CHUNK_BYTES + 4096
-MAX_ERROR_CHARACTERS = 4000
 
 
 @frozen
@@ -53,34 +51,29 @@ class Answer:
     lines: tuple[str, ...] = ()
     data: bytes = b""
     is_witness: bool = False
-    code: str = ""
-    """The code of the error with `message` and `hint`, or "" for a success."""
-    message: str = ""
-    hint: str = ""
-
-    @classmethod
-    def of(cls, error: NefiaError) -> Answer:
-        message = without_controls(error.message)[:MAX_ERROR_CHARACTERS]
-        message = message.encode(errors="replace").decode()
-        return cls(code=error.code, message=message, hint=error.hint)
 
 
 Request: TypeAlias = Check | Store | Fetch | Await
-REQUEST_TYPES: dict[int, type[Request]] = {20: Check, 21: Store, 22: Fetch, 23: Await}
-REQUESTS: Codec[Request] = Codec(REQUEST_TYPES, MAX_REQUEST_BYTES)
-ANSWERS: Codec[Answer] = Codec({20: Answer}, MAX_ANSWER_BYTES)
+CALLS: dict[type[Request], Call[Any, Answer]] = {
+    kind: Call(
+        number,
+        kind,
+        Answer,
+        level=3,
+        max_bytes=MAX_REQUEST_BYTES,
+        max_answer_bytes=MAX_ANSWER_BYTES,
+        changes=kind is Store,
+    )
+    for number, kind in ((20, Check), (21, Store), (22, Fetch), (23, Await))
+}
 
 
 async def ask(node: Node, peer: str, request: Request, seconds: float) -> Answer:
-    """Send a request to another member. Raises its error, and like `Mesh.ask`."""
+    """Send a request to another member. Raises its error, and like `Calls.ask`."""
     try:
-        answer = ANSWERS.decode(await node.ask(peer, REQUESTS.encode(request), seconds))
-    except Malformed:
+        return await node.calls.ask(peer, CALLS[type(request)], request, seconds)
+    except (UnknownCall, NotMember):
         raise Permission(
             f"{peer} takes no part in pushes",
             hint="it must be a daemon with TLS, and know this node as a member",
         ) from None
-    if answer.code:
-        fields = {"code": answer.code, "message": answer.message, "hint": answer.hint}
-        raise NefiaError.from_json(fields | {"changed": False})
-    return answer

@@ -105,7 +105,8 @@ class Receiver:
         """Answer requests and catch up, until cancelled. It must run in the nursery of the node."""
         with suppress(ShuttingDown):
             node = self._node()
-            node.responders |= {bytes([kind]): self._respond for kind in messages.REQUEST_TYPES}
+            for call in messages.CALLS.values():
+                node.calls.serve(call, self.perform)
             await self._follow(node)
 
     async def _follow(self, node: Node) -> None:
@@ -153,13 +154,6 @@ class Receiver:
         self.bundles.store.install(version, writes)
 
     # Requests.
-
-    async def _respond(self, peer: str, request: bytes) -> bytes:
-        try:
-            answer = await self.perform(peer, messages.REQUESTS.decode(request))
-        except NefiaError as error:
-            answer = Answer.of(error)
-        return messages.ANSWERS.encode(answer)
 
     async def perform(self, peer: str, request: Request) -> Answer:
         """Perform the request of a member, which may be this node. Raises NefiaError."""

@@ -11,7 +11,6 @@ from attrs import evolve
 
 from nefia.config import Config
 from nefia.config.push.plan import lacking
-from nefia.config.schema.systemd import SystemdConfig
 from nefia.config.validation.cluster import why_restart_needed
 from nefia.services.systemd_units import why_cannot_run
 from nefia.services.virtual_ip.interfaces import missing_interfaces
@@ -33,7 +32,5 @@ def new_obstacles(running: Config, pushed: Config, missing: Sequence[str]) -> li
 
 async def why_new_units_cannot_run(running: Config, pushed: Config) -> str:
     """Return why this machine could not run a systemd unit that `pushed` adds, or ""."""
-    old, new = (
-        {s.unit for s in c.services if isinstance(s, SystemdConfig)} for c in (running, pushed)
-    )
+    old, new = ({unit for s in c.services for unit in s.units} for c in (running, pushed))
     return await why_cannot_run(sorted(new - old)) if new - old else ""
