@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from nefia.api.cluster import GetStatus
 from nefia.base.encodings import decode_text
 from nefia.base.errors import Conflict, DiskFailed, InvalidArgument, TooLarge
 from nefia.base.text import format_size
@@ -49,11 +50,7 @@ passphrase_option = click.option(
 @timeout_option
 @pass_setup
 def backup(
-    setup: Setup,
-    file: Path,
-    recipients: tuple[str, ...],
-    passphrase_file: Path | None,
-    timeout: float | None,
+    setup: Setup, file: Path, recipients: tuple[str, ...], passphrase_file: Path | None
 ) -> None:
     """Back up the state, the configuration and all keys to one encrypted FILE.
 
@@ -70,8 +67,8 @@ def backup(
     manifest = _manifest_of(config)
     keys = [*map(encryption.parse_recipient, recipients)]
     secret = keys or passphrase(passphrase_file, is_new=True)
-    source, saved_ms = current_snapshot(setup, config.data_dir, timeout)
-    if not (saved_ms and _has_pushed_files(setup, timeout)) and file.exists():
+    source, saved_ms = current_snapshot(setup, config.data_dir)
+    if not (saved_ms and _has_pushed_files(setup)) and file.exists():
         raise Conflict(
             f"{file} may be newer than this backup would be",
             hint="run the command on a running node that has caught up, or choose another name",
@@ -108,12 +105,12 @@ def show_digest(sealed: bytes) -> str:
     return digest
 
 
-def _has_pushed_files(setup: Setup, timeout: float | None) -> bool:
+def _has_pushed_files(setup: Setup) -> bool:
     """Return False, and say so, if this node has not installed the newest pushed configuration."""
-    versions = setup.ask("status", timeout=timeout).get("config_version")
-    if not versions or versions["node"] >= versions["cluster"]:
+    versions = setup.call(GetStatus()).config_version
+    if not versions or versions.node >= versions.cluster:
         return True
-    note("This node has version {node} of the configuration, not {cluster}.".format(**versions))
+    note(f"This node has version {versions.node} of the configuration, not {versions.cluster}.")
     return False
 
 

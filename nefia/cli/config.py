@@ -9,7 +9,10 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 import click
+import msgspec
 
+from nefia.api.cluster import GetStatus, ServiceList
+from nefia.api.pushes import PushChecked, Pushed
 from nefia.base.errors import (
     Conflict,
     InvalidArgument,
@@ -42,13 +45,12 @@ def config() -> None:
 @pass_setup
 def check(setup: Setup, file: str | None) -> None:
     """Validate nefia.yaml, or FILE, as the daemon does when it starts."""
-    from nefia.config.validation.reactor import advice
-    from nefia.config.validation.virtual_ips import unusual_addresses
+    from nefia.config.kinds import advice
 
     if file is not None:
         setup.config = file
     config = setup.load()
-    notes = [*_lacking(config), *advice(config), *unusual_addresses(config)]
+    notes = [*_lacking(config), *advice(config)]
     show({"file": config.path, "notes": notes}, f"{config.path} is correct.")
     for sentence in notes:
         note(sentence)
@@ -71,17 +73,17 @@ def push(setup: Setup, yes: bool, dry_run: bool) -> None:
 
     config, salt = _load_for_push(setup), os.urandom(SALT_BYTES)
     digest = digest_of(pack(config, salt))
-    status = setup.ask("status", timeout=None)
-    cluster_id, versions = status["cluster_id"], status.get("config_version")
-    if versions and versions["node"] != versions["cluster"]:
-        note(f"warning: this node lacks version {versions['cluster']}, which this push may undo.")
+    status = setup.call(GetStatus())
+    cluster_id, versions = status.cluster_id or "", status.config_version
+    if versions and versions.node != versions.cluster:
+        note(f"warning: this node lacks version {versions.cluster}, which this push may undo.")
 
     def ask(action: str, audience: str, version: int) -> dict[str, Any]:
         statement = encode_statement(sign(directory_of(config), audience, KIND, version, digest))
         return setup.ask(action, statement=statement, salt=salt.hex(), timeout=PUSH_SECONDS)
 
     try:
-        checked = ask("config_check", check_audience(cluster_id), 1)
+        answer = ask("config_check", check_audience(cluster_id), 1)
     except OutcomeUnknown:
         raise OutcomeUnknown(
             "the daemon did not finish the check", changed=False, hint="run the command again"
@@ -89,14 +91,15 @@ def push(setup: Setup, yes: bool, dry_run: bool) -> None:
     except KeyboardInterrupt:
         note("\nInterrupted. Nothing was changed.")
         raise
-    _show_changes(config, checked)
+    _show_changes(config, checked := msgspec.convert(answer, PushChecked))
     if dry_run:
         note("This was a dry run, so nothing was changed.")
+        show(answer)
         return
     if not yes:
         _confirm()
     try:
-        pushed = ask("config_push", cluster_id, checked["version"])
+        answer = ask("config_push", cluster_id, checked.version)
     except OutcomeUnknown as error:
         error.hint = (
             "this node's daemon tries to finish the push for ten minutes, also after a restart; "
@@ -106,12 +109,12 @@ def push(setup: Setup, yes: bool, dry_run: bool) -> None:
     except KeyboardInterrupt:
         note("\nInterrupted. The daemon goes on with the push if it has received it.")
         raise
-    line(
-        f"Version {pushed['version']} is in force on {', '.join(pushed['installed']) or 'no node'}."
-    )
-    for name, reason in pushed["behind"].items():
+    pushed = msgspec.convert(answer, Pushed)
+    line(f"Version {pushed.version} is in force on {', '.join(pushed.installed) or 'no node'}.")
+    for name, reason in pushed.behind.items():
         note(f"{name} starts no service until it has caught up: {reason}")
     _watch_services(setup)
+    show(answer)
 
 
 def _watch_services(setup: Setup) -> None:
@@ -119,20 +122,20 @@ def _watch_services(setup: Setup) -> None:
     began = calm_since = time.monotonic()
     while (now := time.monotonic()) < calm_since + CALM_SECONDS:
         try:
-            listed = setup.read("service_list", consistency=None, timeout=None)
+            listed = setup.call(ServiceList())
         except NefiaError as error:
             note(f"The services were not watched: {error.message}.")
             return
-        unsettled = [s for s in listed["services"] if s["wanted"] and s["state"] != "running"]
-        if failed := [f"{s['name']}: {s['error']}" for s in unsettled if s["failures"]]:
+        unsettled = [s for s in listed.services if s.wanted and s.state != "running"]
+        if failed := [f"{s.name}: {s.error}" for s in unsettled if s.failures]:
             raise ServiceFailed(
-                f"on the leader {listed['node_id']}, a service fails: {'; '.join(failed)}",
+                f"on the leader {listed.node_id}, a service fails: {'; '.join(failed)}",
                 changed=True,
                 hint="later services may wait for it, and on_failure may move all services to "
                 "another node; fix or remove it, and push again",
             )
         if unsettled and now > began + WATCH_SECONDS:
-            names = ", ".join(each["name"] for each in unsettled)
+            names = ", ".join(each.name for each in unsettled)
             note(f"Not running yet: {names}. See nefia service list.")
             return
         calm_since = now if unsettled else calm_since
@@ -158,23 +161,23 @@ def _load_for_push(setup: Setup) -> Config:
     return config
 
 
-def _show_changes(config: Config, checked: dict[str, Any]) -> None:
+def _show_changes(config: Config, checked: PushChecked) -> None:
     """Print each distinct list of changes once, below the nodes to which it applies."""
     from nefia.config.service_files import files_of, is_inside
 
     nodes: dict[tuple[str, ...], list[str]] = {}
-    for name, changes in checked["changes"].items():
+    for name, changes in checked.changes.items():
         if name == config.node_id and not changes:
             line(f"{name}: has these files already, and reloads them")
             continue
         nodes.setdefault(tuple(changes), []).append(name)
-    for changes, names in nodes.items():
-        line(f"{', '.join(names)}:{'' if changes else ' no file changes'}")
-        for change in changes:
+    for lines, names in nodes.items():
+        line(f"{', '.join(names)}:{'' if lines else ' no file changes'}")
+        for change in lines:
             line(f"  {change}")
     if outside := [str(path) for path in files_of(config) if not is_inside(config, path)]:
         note(f"Not copied, being outside the configuration directories: {', '.join(outside)}.")
-    if absent := ", ".join(checked["unreachable"]):
+    if absent := ", ".join(checked.unreachable):
         note(f"Not checked, being unreachable: {absent}.")
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import socket
 from collections.abc import Sequence
 from contextlib import nullcontext
@@ -12,6 +11,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from nefia.api.cluster import GetMembers
+from nefia.api.values import Json
 from nefia.base.errors import (
     InvalidArgument,
     InvalidConfiguration,
@@ -21,7 +22,7 @@ from nefia.base.errors import (
     TooLarge,
 )
 from nefia.base.text import format_address, parse_address
-from nefia.cli.framework import Group, Json, Setup, pass_setup
+from nefia.cli.framework import Group, Setup, new_request_id, pass_setup
 from nefia.cli.options import json_value, timeout_option
 from nefia.cli.output import note, show
 from nefia.config.schema.reactor import SEVERITIES, ReactorConfig, websocket_url
@@ -30,7 +31,6 @@ from nefia.tls.keystore import pem_in_memory
 if TYPE_CHECKING:
     from ssl import SSLContext
 
-ID_BYTES = 16
 DEFAULT_TIMEOUT_SECONDS = 15.0
 
 
@@ -79,23 +79,22 @@ def send(
     urls: Sequence[str],
     token_file: Path | None,
     ca_file: Path | None,
-    timeout: float | None,
 ) -> None:
     """Send an event, and print its id once it is acknowledged.
 
     Without --url, the Reactors of the cluster's members are tried, as configured in nefia.yaml.
     """
-    event_id = event_id or os.urandom(ID_BYTES).hex()
+    event_id = event_id or new_request_id()
     message: dict[str, Any] = {"id": event_id, "type": kind, "host": host or socket.gethostname()}
     if severity is not None:
         message["severity"] = severity
     if data is not None:
-        message["data"] = data.value
+        message["data"] = json.loads(data.text)
     if not urls:
         reactor = _reactor_of(setup)
         urls = _urls_of(setup, reactor)
         token_file = token_file or reactor.token_file
-    seconds = DEFAULT_TIMEOUT_SECONDS if timeout is None else timeout
+    seconds = DEFAULT_TIMEOUT_SECONDS if setup.timeout is None else setup.timeout
     try:
         token = "" if token_file is None else _token_for(message["host"], token_file)
         _send(json.dumps(message).encode(), urls, token, ca_file, seconds)
@@ -150,9 +149,8 @@ def _urls_of(setup: Setup, reactor: ReactorConfig) -> list[str]:
         host, port = parse_address(reactor.listen)
         here = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)
         return [reactor.url_of("", format_address(here, port))]
-    members = setup.ask("members", timeout=None)["members"]
-    members.sort(key=lambda member: member["state"] != "Leader")
-    return [reactor.url_of(member["id"], member["address"]) for member in members]
+    members = sorted(setup.call(GetMembers()).members, key=lambda each: each.state != "Leader")
+    return [reactor.url_of(each.id, each.address) for each in members]
 
 
 def _token_for(host: str, path: Path) -> str:

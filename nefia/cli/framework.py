@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import inspect
 import os
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, Unpack
@@ -15,6 +16,7 @@ import click
 from nefia.admin import SOCKET_NAME
 from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS, AdminClient, Answer, CallOptions
 from nefia.api.action import Access, Request
+from nefia.api.cluster import Init
 from nefia.base.errors import (
     EXIT_FAILED,
     EXIT_INTERRUPTED,
@@ -45,11 +47,9 @@ BETWEEN_LEADERS = (NoLeader, NotLeader, NoQuorum, ShuttingDown)
 T = TypeVar("T")
 
 
-class Json:
-    """A parsed JSON value. The wrapper tells JSON null from an option that was not given."""
-
-    def __init__(self, value: object) -> None:
-        self.value = value
+def given(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the options that the user has given, so that a request has its own defaults."""
+    return {name: value for name, value in options.items() if value is not None}
 
 
 def new_request_id() -> str:
@@ -82,7 +82,7 @@ def with_retries(
 
 
 class Setup:
-    """The global options, which may come before or after the command, and access to the daemon."""
+    """The options that many commands share, and access to the daemon, which obeys them."""
 
     config: str | None = None
     state_dir: str | None = None
@@ -154,14 +154,9 @@ class Setup:
 
     def ask(self, action: str, *, timeout: float | None, **params: object) -> dict[str, Any]:
         """Call an admin action and return its result. Parameters that are None are not sent."""
-        given = {
-            name: value.value if isinstance(value, Json) else value
-            for name, value in params.items()
-            if value is not None
-        }
         seconds = DEFAULT_TIMEOUT_SECONDS if timeout is None else timeout
         with AdminClient(self.socket_path()) as client:
-            return client.call(action, timeout=seconds, **given)
+            return client.call(action, timeout=seconds, **given(params))
 
     def read(self, action: str, *, consistency: str | None, **params: Any) -> dict[str, Any]:
         """Read the replicated state from the leader, or from this node if `consistency` is
@@ -176,7 +171,7 @@ class Setup:
         A running daemon does the work. Without one, this process writes the data directory itself.
         """
         try:
-            return str(self.ask("init", timeout=timeout, force=force or None)["cluster_id"])
+            return self.call(Init(force), timeout=timeout).cluster_id
         except NoDaemon:
             config = self.load()
             from nefia.daemon import daemon
@@ -211,10 +206,11 @@ class Setup:
 pass_setup = click.make_pass_decorator(Setup, ensure=True)
 
 
-def _remember(context: click.Context, parameter: click.Parameter, value: str | None) -> None:
+def remember(context: click.Context, parameter: click.Parameter, value: object) -> None:
+    """An option callback that stores the value in `Setup`."""
+    if context.resilient_parsing and isinstance(value, str):
+        value = os.path.expanduser(value)  # During completion, the shell has not expanded `~`.
     if value is not None:
-        if context.resilient_parsing:  # During completion, the shell has not expanded `~`.
-            value = os.path.expanduser(value)
         setattr(context.ensure_object(Setup), str(parameter.name), value)
 
 
@@ -224,7 +220,7 @@ def _global_options() -> list[click.Parameter]:
             ["--config"],
             metavar="FILE",
             help="The configuration file to use.",
-            callback=_remember,
+            callback=remember,
             expose_value=False,
             type=click.Path(),
         ),
@@ -232,16 +228,15 @@ def _global_options() -> list[click.Parameter]:
             ["--state-dir"],
             metavar="DIRECTORY",
             help="The daemon's state directory, which has admin.sock.",
-            callback=_remember,
+            callback=remember,
             expose_value=False,
             type=click.Path(readable=False),  # admin_group may traverse it, but not list it.
         ),
     ]
 
 
-def remember_form(context: click.Context, parameter: click.Parameter, value: str) -> str:
+def remember_form(context: click.Context, parameter: click.Parameter, value: str) -> None:
     context.meta[output.FORM] = value
-    return value
 
 
 class NefiaCommand(click.Command):
@@ -261,6 +256,14 @@ class NefiaCommand(click.Command):
             )
             self.params.append(form)
         self.params += _global_options()
+
+    def invoke(self, ctx: click.Context) -> Any:
+        """Pass a shared option only to a function that names it."""
+        setup = ctx.ensure_object(Setup)
+        shared = {"form": output.form(), "timeout": setup.timeout, "consistency": setup.consistency}
+        named = inspect.signature(self.callback).parameters if self.callback else ()
+        ctx.params = {name: shared[name] for name in shared if name in named} | ctx.params
+        return super().invoke(ctx)
 
 
 class Group(click.Group):

@@ -16,7 +16,7 @@ from nefia.base.linux import memfd_create
 from nefia.base.system import module_command
 from nefia.cli.framework import Setup
 from nefia.cli.output import note
-from nefia.config import EXTERNAL_KINDS, Config
+from nefia.config import Config
 from nefia.guard import NODE_ID
 from nefia.guard.ipc import Section
 from nefia.guard.kinds.factory import to_section
@@ -33,7 +33,7 @@ class GuardSettings:
 
     @classmethod
     def of(cls, config: Config) -> GuardSettings:
-        sections = [to_section(each) for each in config.services if each.kind in EXTERNAL_KINDS]
+        sections = [to_section(each) for each in config.services if each.is_external]
         return cls(config.node_id, str(config.state_dir), sections)
 
 

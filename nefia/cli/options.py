@@ -13,11 +13,11 @@ from typing import Any, NoReturn, TypeVar, cast
 import click
 
 from nefia.admin import MAX_LINE_BYTES
+from nefia.api.values import Duration, Json
 from nefia.base.encodings import TYPOGRAPHIC_QUOTES, NotText, decode_text, invisible_character
 from nefia.base.errors import InvalidArgument, TooLarge
-from nefia.base.text import parse_duration
 from nefia.cli import output
-from nefia.cli.framework import Json, Setup, remember_form
+from nefia.cli.framework import new_request_id, remember, remember_form
 
 F = TypeVar("F", bound=Callable[..., Any])
 MAX_SHOWN_DIGITS = 40
@@ -25,28 +25,20 @@ MAX_INPUT_BYTES = 8 * MAX_LINE_BYTES
 """The most JSON that is read from stdin. Indentation and UTF-16 make it larger than the request."""
 
 
-def _remember_forward(context: click.Context, parameter: click.Parameter, value: bool) -> None:
-    context.ensure_object(Setup).forward = value
-
-
-def duration(context: click.Context, parameter: click.Parameter, value: str | None) -> float | None:
-    """An option callback that converts a Go-style duration to seconds."""
-    if value is None:
-        return None
+def api_duration(
+    context: click.Context, parameter: click.Parameter, value: str | None
+) -> Duration | None:
+    """An option callback that parses a Go-style duration."""
     try:
-        return parse_duration(value)
+        return None if value is None else Duration(value)
     except ValueError as error:
         raise click.BadParameter(str(error)) from None
 
 
-def _remember_timeout(context: click.Context, option: click.Parameter, text: str | None) -> object:
-    context.ensure_object(Setup).timeout = duration(context, option, text)
-    return context.ensure_object(Setup).timeout
-
-
-def _remember_local(context: click.Context, option: click.Parameter, value: str | None) -> object:
-    context.ensure_object(Setup).consistency = value
-    return value
+def duration(context: click.Context, parameter: click.Parameter, value: str | None) -> float | None:
+    """Like `api_duration`, but return seconds."""
+    parsed = api_duration(context, parameter, value)
+    return None if parsed is None else parsed.ms / 1000
 
 
 def _finite(digits: str) -> float:
@@ -79,14 +71,14 @@ def json_value(context: click.Context, parameter: click.Parameter, text: str | N
 
 
 def _compact_size(parsed: Json) -> int:
-    text = json.dumps(parsed.value, ensure_ascii=False, separators=(",", ":"))
+    text = json.dumps(json.loads(parsed.text), ensure_ascii=False, separators=(",", ":"))
     return len(text.encode(errors="replace"))
 
 
 def parse_json(name: str, text: str) -> Json:
     """Parse `text`. Raises InvalidArgument, whose message calls the value `name`."""
     try:
-        return Json(json.loads(text, parse_float=_finite, parse_constant=_refuse))
+        return Json.of(json.loads(text, parse_float=_finite, parse_constant=_refuse))
     except (ValueError, RecursionError) as error:
         hint = _json_hint(error) if isinstance(error, json.JSONDecodeError) else ""
         raise InvalidArgument(f"the {name} is not JSON: {error}", hint=hint) from None
@@ -113,7 +105,10 @@ def _json_hint(error: json.JSONDecodeError) -> str:
 timeout_option = click.option(
     "--timeout",
     metavar="DURATION",
-    callback=_remember_timeout,
+    callback=lambda context, option, text: remember(
+        context, option, duration(context, option, text)
+    ),
+    expose_value=False,
     help="How long to wait for the daemon's answer, such as 10s.",
 )
 
@@ -125,6 +120,7 @@ output_option = click.option(
     default="table",
     help="The output format.",
     callback=remember_form,
+    expose_value=False,
 )
 
 streaming = click.option(
@@ -145,34 +141,35 @@ if_needed_option = click.option(
 # A follower forwards every write by itself, except membership changes, which need this flag. The
 # other commands accept it so that scripts that pass it keep working.
 forward_option = click.option(
-    "--forward", is_flag=True, hidden=True, expose_value=False, callback=_remember_forward
+    "--forward", is_flag=True, hidden=True, expose_value=False, callback=remember
 )
 
 
-def reading(function: F) -> F:
-    """Add the options of a read: `form` and `timeout`."""
-    return output_option(timeout_option(function))
+reading = timeout_option
 
 
 def reading_state(function: F) -> F:
-    """Add the options of a read of the replicated state: those of `reading`, and `consistency`."""
+    """Add the options of a read of the replicated state."""
     local = click.option(
         "--local",
         "consistency",
         flag_value="local",
-        callback=_remember_local,
         help="Read this node's copy, which may be stale, without asking the leader.",
+        callback=remember,
+        expose_value=False,
     )
-    return reading(local(function))
+    return timeout_option(local(function))
 
 
 def changing(function: F) -> F:
-    """Add the options of a write: `request_id` and `timeout`."""
+    """Add the options of a write."""
     request_id = click.option(
         "--request-id",
         metavar="ID",
         help="The id of an earlier attempt whose outcome is unknown. The change is then "
         "applied only once.",
+        callback=lambda context, option, text: remember(context, option, text or new_request_id()),
+        expose_value=False,
     )
     return forward_option(request_id(timeout_option(function)))
 

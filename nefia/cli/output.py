@@ -34,6 +34,8 @@ FRAMES_PER_POLL = 5
 SPINNER_JOIN_SECONDS = 5.0
 """How long a finished `Spinner` waits for a progress query that is still running."""
 
+Cells = Sequence[object]
+
 _RED, _GREEN, _YELLOW = "\x1b[31m", "\x1b[32m", "\x1b[33m"
 _RESET, _CLEAR_LINE = "\x1b[0m", "\r\x1b[K"
 _COLOURS = {
@@ -197,7 +199,7 @@ def show_record(record: object) -> None:
 
 
 def show_table(
-    headers: Sequence[str], rows: Iterable[Sequence[object]], narrowest: Sequence[int] = ()
+    headers: Sequence[str], rows: Iterable[Cells], narrowest: Sequence[int] = ()
 ) -> None:
     """Print a table whose columns are at least as wide as `narrowest`, and one space apart."""
     cells = [[cell(value) for value in row] for row in rows]
@@ -227,13 +229,14 @@ def show_objects(rows: Iterable[Mapping[str, object]], keys: Sequence[str]) -> N
     show_table(headers, ([shortened(row.get(key)) for key in keys] for row in rows))
 
 
-def show_records(columns: str, wide_columns: str, rows: Iterable[Sequence[object]]) -> None:
-    """Print a table whose rows end with the cells that only `-o wide` shows.
+def show_records(columns: str, wide_columns: str, rows: Iterable[tuple[Cells, Cells]]) -> None:
+    """Print a table. The second part of each row appears only with `-o wide`.
 
     Empty values appear as `-`, and long ones are truncated.
     """
     headers = f"{columns} {wide_columns if form() == 'wide' else ''}".split()
-    show_table(headers, ([*map(shortened, row[: len(headers)])] for row in rows))
+    cells = ([*map(shortened, (*narrow, *wide))][: len(headers)] for narrow, wide in rows)
+    show_table(headers, cells)
 
 
 def cell(value: object) -> str:

@@ -3,66 +3,76 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator, Sequence
-from typing import Any
+from collections.abc import Callable
+from typing import Any, Protocol, TypeVar
 
+from msgspec.structs import replace
+
+from nefia.admin.client import Answer
+from nefia.api.action import Read
+from nefia.api.tunnels import PeerPage, TunnelList
+from nefia.api.values import MAX_PAGE_RECORDS
 from nefia.cli.framework import Setup
-from nefia.cli.output import json_line, note, show_data, show_objects, write_data
+from nefia.cli.output import form, json_line, note, show_data, write_data
 
 PAGE_RECORDS = 500
 """The page size when all records are wanted."""
 
 
+class Page(Protocol):
+    @property
+    def cursor(self) -> str | None: ...
+
+
+P = TypeVar("P", bound=Page)
+
+
 def show_list(
-    setup: Setup,
-    action: str,
-    name: str,
-    form: str,
-    columns: tuple[Sequence[str], Sequence[str]],
-    *,
-    limit: int | None,
-    cursor: str | None,
-    **params: Any,
+    setup: Setup, request: Read[P], name: str, limit: int | None, show_page: Callable[[P], None]
 ) -> None:
-    """Print the list `name` from `action`. `columns` are those of the normal and the wide table.
+    """Print one page, or as JSON all records from the request's cursor on, up to `limit`.
 
-    JSON output is one object with all records from the cursor on, up to `limit`. Records are
-    written one a line as they arrive, so a long list needs no memory and a pipe can read along.
+    `name` is the key of the records. They are written one a line as they arrive, so a long list
+    needs no memory and a pipe can read along.
     """
-    if form != "json":
-        result = setup.read(action, limit=limit, cursor=cursor, **params)
-        if show_data(result):
-            return
-        narrow, wide = columns
-        show_objects(result[name], wide if form == "wide" else narrow)
-        if result["cursor"]:
-            note(f"There are more: add --cursor {result['cursor']}")
+    if form() != "json":
+        page = setup.answer(request if limit is None else replace(request, limit=limit))
+        if not show_data(page):
+            show_page(page.result)
+            if page.result.cursor:
+                note(f"There are more: add --cursor {page.result.cursor}")
         return
-    opening, separator = f'{{"{name}": [\n', ""
-    for page in pages(setup, action, name, limit, cursor, params):
+    opening, separator, left = f'{{"{name}": [\n', "", sys.maxsize if limit is None else limit
+    while True:
+        page = setup.answer(replace(request, limit=min(PAGE_RECORDS, left)))
         write_data(opening, end="")  # An error before the first page leaves stdout empty.
-        for record in page[name]:
+        for record in page.json[name]:
             write_data(separator + json_line(record), end="")
-            separator = ",\n"
+            separator, left = ",\n", left - 1
         sys.stdout.flush()
-        opening, cursor = "", page["cursor"]
-    write_data(f'{opening}\n], "cursor": {json_line(cursor)}}}')
+        if page.result.cursor is None or left <= 0:
+            break
+        opening, request = "", replace(request, cursor=page.result.cursor)
+    write_data(f'\n], "cursor": {json_line(page.result.cursor)}}}')
 
 
-def pages(
-    setup: Setup,
-    action: str,
-    name: str,
-    limit: int | None,
-    cursor: str | None,
-    params: dict[str, Any],
-) -> Iterator[dict[str, Any]]:
-    left = limit
-    while left is None or left > 0:
-        count = PAGE_RECORDS if left is None else min(PAGE_RECORDS, left)
-        page = setup.read(action, limit=count, cursor=cursor, **params)
-        yield page
-        cursor = page["cursor"]
-        if cursor is None:
-            return
-        left = None if left is None else left - len(page[name])
+def all_pages(setup: Setup, request: Read[P], **options: Any) -> Answer[P]:
+    """Return one answer with the records of all pages."""
+    whole: dict[str, Any] = {}
+    while True:
+        page = setup.answer(request, **options)
+        for key, part in page.json.items():
+            if isinstance(part, list):
+                part = [*whole.get(key, ()), *part]
+            whole[key] = whole.get(key, {}) | part if isinstance(part, dict) else part
+        if not page.result.cursor:
+            return Answer(request.result_of(whole), whole)
+        request = replace(request, cursor=page.result.cursor)
+
+
+def all_peers(
+    setup: Setup, service: str, *, removed: bool = False, **options: Any
+) -> Answer[PeerPage]:
+    return all_pages(
+        setup, TunnelList(service=service, removed=removed, limit=MAX_PAGE_RECORDS), **options
+    )

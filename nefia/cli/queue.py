@@ -6,19 +6,23 @@ import os
 import socket
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, get_args
 
 import click
+from msgspec.structs import astuple
 
 from nefia.admin import MAX_LINE_BYTES
-from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS
+from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS, Answer
+from nefia.api import queue as api
+from nefia.api.action import Change
+from nefia.api.values import Json
 from nefia.base.encodings import decode_text
 from nefia.base.errors import InvalidArgument, NefiaError, TooLarge
-from nefia.base.text import parse_duration
 from nefia.cli.completion import queue_names, task_ids
-from nefia.cli.framework import Group, Json, Setup, new_request_id, pass_setup
+from nefia.cli.framework import Group, Setup, given, pass_setup
 from nefia.cli.options import (
     F,
+    api_duration,
     argument_or_option,
     changing,
     json_value,
@@ -26,43 +30,19 @@ from nefia.cli.options import (
     reading_state,
 )
 from nefia.cli.output import (
-    label_of,
+    Cells,
     line,
     note,
     show,
     show_data,
-    show_fields,
-    show_objects,
+    show_record,
+    show_records,
 )
-from nefia.cli.paging import show_list
+from nefia.cli.paging import all_pages, show_list
 
 MAX_QUOTED_CHARACTERS = 40_000
 """The limit for output that is stored as a string. It fits in a result even if JSON takes six bytes
 for each character."""
-
-STATES = ("pending", "leased", "done", "dead", "cancelled")
-LIST_COLUMNS = ("id", "queue", "state", "priority", "attempt", "host", "worker", "run_at")
-WIDE_COLUMNS = (
-    *LIST_COLUMNS,
-    "max_attempts",
-    "key",
-    "token",
-    "lease_expires_at",
-    "created_at",
-    "updated_at",
-    "finished_at",
-    "error",
-    "payload",
-)
-STATS_COLUMNS = ("queue", "pending", "ready", *STATES[1:], "oldest_ready_at")
-WIDE_STATS_COLUMNS = (
-    *STATS_COLUMNS,
-    "oldest_pending_at",
-    "pushed/min",
-    "claimed/min",
-    "done/min",
-    "failed/min",
-)
 
 
 @click.group(cls=Group)
@@ -70,14 +50,14 @@ def queue() -> None:
     """Push, claim and manage tasks in the replicated queue."""
 
 
-def _show_state(result: dict[str, Any]) -> None:
-    task = result["task"]
-    when = f", not before {task['run_at']}" if task["state"] == "pending" else ""
-    show(result, f"Task {task['id']} is {task['state']}{when}.")
+def _show_state(answer: Answer[api.OneTask]) -> None:
+    task = answer.result.task
+    when = f", not before {task.run_at}" if task.state == "pending" else ""
+    show(answer, f"Task {task.id} is {task.state}{when}.")
 
 
-def _show_fields(task: dict[str, Any]) -> None:
-    show_fields({label_of(key): value for key, value in task.items()})
+def _duration_option(name: str, meaning: str) -> Callable[[F], F]:
+    return click.option(name, metavar="DURATION", callback=api_duration, help=meaning)
 
 
 @queue.command()
@@ -94,28 +74,28 @@ def _show_fields(task: dict[str, Any]) -> None:
 )
 @click.option("--host", help="The host that the task is for.")
 @click.option("--priority", type=int, help="Tasks with a higher priority are claimed first.")
-@click.option(
-    "--delay", metavar="DURATION", help="How long the task waits before it can be claimed."
-)
+@_duration_option("--delay", "How long the task waits before it can be claimed.")
 @click.option("--key", help="A deduplication key: a second push with it changes nothing.")
 @click.option("--max-attempts", type=int, help="The task is dead after this many attempts.")
 @changing
 @pass_setup
-def push(setup: Setup, /, batch: Json | None, **params: Any) -> None:
+def push(setup: Setup, /, batch: Any, **params: Any) -> None:
     """Add a task and print its id.
 
     PAYLOAD is JSON, or - to read it from stdin.
     """
     if (batch is None) == (params["payload"] is None):
         raise click.UsageError("Give either a PAYLOAD or a --batch of tasks.")
-    result = setup.change("queue_push", tasks=batch, **params)
     if batch is not None:
-        show(result, "\n".join(task["id"] for task in result["tasks"]))
+        if options := ", ".join(f"--{name.replace('_', '-')}" for name in given(params)):
+            raise click.UsageError(f"--batch excludes {options}: each task has its own settings.")
+        pushed = setup.answer(api.QueuePushMany(batch))  # The daemon checks each task.
+        show(pushed, *(task.id for task in pushed.result.tasks))
         return
-    task = result["task"]
-    if not result["changed"]:
-        note(f"Task {task['id']} has this key already; nothing was changed.")
-    show(result, task["id"])
+    answer = setup.answer(api.QueuePush(**given(params)))
+    if not answer.result.changed:
+        note(f"Task {answer.result.task.id} has this key already; nothing was changed.")
+    show(answer, answer.result.task.id)
 
 
 @queue.command()
@@ -136,60 +116,43 @@ def push(setup: Setup, /, batch: Json | None, **params: Any) -> None:
     default=None,
     help="With --host, also claim tasks that have no host. Alone, claim only those.",
 )
-@click.option("--lease", metavar="DURATION", help="How long the lease lasts. By default, 30s.")
-@click.option("--wait", metavar="DURATION", help="How long to wait for a task to become ready.")
+@_duration_option("--lease", "How long the lease lasts. By default, 30s.")
+@_duration_option("--wait", "How long to wait for a task to become ready.")
 @click.option("--limit", type=int, help="Claim up to this many tasks at once.")
 @changing
 @pass_setup
-def claim(
-    setup: Setup,
-    /,
-    worker: str | None,
-    wait: str | None,
-    timeout: float | None,
-    **params: Any,
-) -> None:
+def claim(setup: Setup, /, worker: str | None, **params: Any) -> None:
     """Lease the next ready task, and show it with its token.
 
     The worker needs the token for extend, ack and fail.
     """
-    if timeout is None:
-        timeout = DEFAULT_TIMEOUT_SECONDS + _seconds("--wait", wait)
-    worker = worker or f"{socket.gethostname()}:{os.getppid()}"
-    result = setup.change("queue_claim", worker=worker, wait=wait, timeout=timeout, **params)
-    if show_data(result):
+    request = api.QueueClaim(worker or f"{socket.gethostname()}:{os.getppid()}", **given(params))
+    timeout = setup.timeout or DEFAULT_TIMEOUT_SECONDS + request.wait.ms / 1000
+    if show_data(answer := setup.answer(request, timeout=timeout)):
         return
-    tasks = result["tasks"] if "tasks" in result else [result["task"]] if result["task"] else []
+    tasks = answer.result.tasks or ([answer.result.task] if answer.result.task else [])
     if not tasks:
         note("No task is ready.")
     for number, task in enumerate(tasks):
         if number:
             line("")
-        _show_fields(task)
+        show_record(task)
 
 
-def _seconds(option: str, text: str | None) -> float:
-    try:
-        return parse_duration(text) if text is not None else 0.0
-    except ValueError as error:
-        raise InvalidArgument(f"{option}: {error}") from None
-
-
-def _token(function: Any) -> Any:
-    return argument_or_option("token", "The token from the claim.", kind=int)(function)
+_token = argument_or_option("token", "The token from the claim.", kind=int)
 
 
 @queue.command()
 @click.argument("id", shell_complete=task_ids("leased"))
 @_token
-@click.option("--lease", metavar="DURATION", help="How long the lease lasts from now.")
+@_duration_option("--lease", "How long the lease lasts from now.")
 @changing
 @pass_setup
 def extend(setup: Setup, /, **params: Any) -> None:
     """Extend the lease on a task."""
-    result = setup.change("queue_extend", **params)
-    task = result["task"]
-    show(result, f"Task {task['id']} is leased until {task['lease_expires_at']}.")
+    answer = setup.answer(api.QueueExtend(**given(params)))
+    task = answer.result.task
+    show(answer, f"Task {task.id} is leased until {task.lease_expires_at}.")
 
 
 @queue.command()
@@ -219,21 +182,19 @@ def ack(setup: Setup, /, result_from: BinaryIO | None, **params: Any) -> None:
         # Let the daemon decide whether it accepts this as JSON. A refusal changes nothing.
         with suppress(InvalidArgument, TooLarge):
             result = parse_json("result", output or "null")
-            _show_state(setup.change("queue_ack", result=result, **params))
+            _show_state(setup.answer(api.QueueAck(result=result, **params)))
             return
         is_cut = len(output) > MAX_QUOTED_CHARACTERS
-        params["result"] = output[:MAX_QUOTED_CHARACTERS] + (" [cut]" if is_cut else "")
-    _show_state(setup.change("queue_ack", **params))
+        params["result"] = Json.of(output[:MAX_QUOTED_CHARACTERS] + (" [cut]" if is_cut else ""))
+    _show_state(setup.answer(api.QueueAck(**given(params))))
 
 
 @queue.command()
 @click.argument("id", shell_complete=task_ids("leased"))
 @_token
 @click.option("--error", metavar="TEXT", help="The reason for the failure.")
-@click.option(
-    "--retry-after",
-    metavar="DURATION",
-    help="The delay before the next attempt. By default, 10s at first, then minutes.",
+@_duration_option(
+    "--retry-after", "The delay before the next attempt. By default, 10s at first, then minutes."
 )
 @changing
 @pass_setup
@@ -242,13 +203,15 @@ def fail(setup: Setup, /, **params: Any) -> None:
 
     The task is retried later, or is dead if this was its last attempt.
     """
-    _show_state(setup.change("queue_fail", **params))
+    _show_state(setup.answer(api.QueueFail(**given(params))))
 
 
-def _one_or_all(*states: str) -> Callable[[F], F]:
+def _one_or_all(*states: api.State) -> Callable[[F], F]:
     """Add the parameters that select one task, or all tasks in one of `states`."""
     parameters = (
-        click.argument("id", required=False, shell_complete=task_ids(states[0])),
+        click.argument(
+            "task_id", metavar="[ID]", required=False, shell_complete=task_ids(states[0])
+        ),
         click.option("--state", type=click.Choice(states), help="Select all tasks in this state."),
         click.option(
             "--queue", shell_complete=queue_names, help="With --state: only tasks in this queue."
@@ -265,46 +228,49 @@ def _one_or_all(*states: str) -> Callable[[F], F]:
     return decorate
 
 
-def _change_one_or_all(setup: Setup, action: str, done: str, **params: Any) -> None:
-    """Apply `action` to the selected tasks. `done` is its participle, such as "cancelled"."""
-    which = {name: params.pop(name) for name in ("state", "queue", "host", "dry_run")}
-    if params["id"] is not None and not any(which.values()):
-        _show_state(setup.change(action, **params))
+def _change_one_or_all(
+    setup: Setup,
+    one: Callable[[str], Change[api.OneTask]],
+    many: Callable[..., api.Sweep],
+    done: str,
+    task_id: str | None,
+    **which: Any,
+) -> None:
+    """Change the selected tasks. `done` says how, such as "cancelled"."""
+    if task_id is not None and not any(which.values()):
+        _show_state(setup.answer(one(task_id)))
         return
-    if params["id"] is not None or which["state"] is None:
+    if task_id is not None or which["state"] is None:
         raise click.UsageError("Give either the ID of one task, or --state for all in that state.")
     if "" in which.values():  # The cause is often an unset shell variable.
         raise click.UsageError("--queue and --host must not be empty; for all, leave them out.")
-    matched, affected = _change_in_batches(setup, f"{action}_all", done, params | which)
-    summary = f"{matched} would be {done}" if which["dry_run"] else f"{affected} {done}"
-    if affected < matched and not which["dry_run"]:
+    sweep = many(**given(which))
+    matched, affected = _change_in_batches(setup, sweep, done)
+    summary = f"{matched} would be {done}" if sweep.dry_run else f"{affected} {done}"
+    if affected < matched and not sweep.dry_run:
         summary += f", and {matched - affected} not, since other tasks have their keys now"
-    counts = {"matched": matched, "affected": affected}
-    show(counts, f"{which['state'].capitalize()} tasks: {summary}.")
+    show(
+        {"matched": matched, "affected": affected}, f"{sweep.state.capitalize()} tasks: {summary}."
+    )
 
 
-def _change_in_batches(
-    setup: Setup, action: str, done: str, params: dict[str, Any]
-) -> tuple[int, int]:
-    """Apply `action` in batches, each a separate write. Return the numbers matched and affected."""
-    request_id = params.pop("request_id") or new_request_id()
+def _change_in_batches(setup: Setup, sweep: api.Sweep, done: str) -> tuple[int, int]:
+    """Sweep in batches, each a separate write. Return the numbers matched and affected."""
     matched = affected = 0
-    cursor: str | None = ""
-    while cursor is not None:
+    while True:
         try:
-            step = setup.change(
-                action, cursor=cursor, request_id=f"{request_id}/{cursor}", **params
-            )
+            step = setup.call(sweep, request_id=f"{setup.request_id}/{sweep.cursor}")
         except NefiaError as error:
             # A retry with this id replays the earlier batches' results.
             if "request_id" in error.details:
-                error.details["request_id"] = request_id
+                error.details["request_id"] = setup.request_id
             if affected:
                 note(f"{affected} tasks were {done}. Of the rest:")
             raise
-        matched, affected = matched + step["matched"], affected + step["affected"]
-        cursor = step["cursor"]
-    return matched, affected
+        matched, affected = matched + step.matched, affected + step.affected
+        if step.cursor is None:
+            return matched, affected
+        sweep.cursor = step.cursor
 
 
 @queue.command()
@@ -313,7 +279,7 @@ def _change_in_batches(
 @pass_setup
 def cancel(setup: Setup, /, **params: Any) -> None:
     """Cancel a task, or all tasks in a state."""
-    _change_one_or_all(setup, "queue_cancel", "cancelled", **params)
+    _change_one_or_all(setup, api.QueueCancel, api.QueueCancelAll, "cancelled", **params)
 
 
 @queue.command()
@@ -322,73 +288,74 @@ def cancel(setup: Setup, /, **params: Any) -> None:
 @pass_setup
 def retry(setup: Setup, /, **params: Any) -> None:
     """Requeue a dead or cancelled task, or all of them."""
-    _change_one_or_all(setup, "queue_retry", "retried", **params)
+    _change_one_or_all(setup, api.QueueRetry, api.QueueRetryAll, "retried", **params)
 
 
 @queue.command("show")
 @click.argument("id", shell_complete=task_ids())
 @reading_state
 @pass_setup
-def show_one(setup: Setup, /, form: str, **params: Any) -> None:
+def show_one(setup: Setup, /, **params: Any) -> None:
     """Show one task."""
-    result = setup.read("queue_get", **params)
-    if not show_data(result):
-        _show_fields(result["task"])
+    if not show_data(answer := setup.answer(api.QueueGet(**params))):
+        show_record(answer.result.task)
 
 
 @queue.command("list")
 @click.option("--queue", shell_complete=queue_names, help="Only tasks in this queue.")
-@click.option(
-    "--state",
-    type=click.Choice(STATES),
-    help="Only tasks in this state.",
-)
+@click.option("--state", type=click.Choice(get_args(api.State)), help="Only tasks in this state.")
 @click.option("--host", help="Only tasks for this host.")
 @click.option("--limit", type=int, help="Show at most this many tasks.")
 @click.option("--cursor", help="Continue after the previous page, with the cursor that it printed.")
 @reading_state
 @pass_setup
-def list_tasks(setup: Setup, /, form: str, **params: Any) -> None:
+def list_tasks(setup: Setup, /, limit: int | None, **params: Any) -> None:
     """List tasks, oldest first.
 
     A table shows one page. -o json shows all tasks.
     """
-    show_list(setup, "queue_list", "tasks", form, (LIST_COLUMNS, WIDE_COLUMNS), **params)
+    show_list(setup, api.QueueList(**given(params)), "tasks", limit, _show_page)
+
+
+def _show_page(page: api.TaskPage) -> None:
+    def row(t: api.Task) -> tuple[Cells, Cells]:
+        times = (t.lease_expires_at, t.created_at, t.updated_at, t.finished_at)
+        narrow = (t.id, t.queue, t.state, t.priority, t.attempt, t.host, t.worker, t.run_at)
+        return narrow, (t.max_attempts, t.key, t.token, *times, t.error, t.payload)
+
+    wide = "MAX-ATTEMPTS KEY TOKEN LEASE-EXPIRES-AT CREATED-AT UPDATED-AT FINISHED-AT ERROR PAYLOAD"
+    show_records("ID QUEUE STATE PRIORITY ATTEMPT HOST WORKER RUN-AT", wide, map(row, page.tasks))
 
 
 @queue.command()
 @click.option("--queue", shell_complete=queue_names, help="Only this queue.")
 @reading_state
 @pass_setup
-def stats(setup: Setup, /, form: str, **params: Any) -> None:
+def stats(setup: Setup, /, **params: Any) -> None:
     """Count each queue's tasks by state.
 
     -o wide adds the rates per minute.
     """
-    result = setup.read("queue_stats", **params)
-    queues = result["queues"]
-    while result["cursor"] is not None:
-        result = setup.read("queue_stats", cursor=result["cursor"], **params)
-        queues |= result["queues"]
-    result["queues"] = queues
-    if show_data(result):
+    if show_data(answer := all_pages(setup, api.QueueStats(**given(params)))):
         return
-    rows = [
-        {"queue": name} | counts | {f"{what}/min": rate for what, rate in per_minute.items()}
-        for name, counts in queues.items()
-        for per_minute in [counts["per_minute"]]
-    ]
-    show_objects(rows, STATS_COLUMNS if form == "table" else WIDE_STATS_COLUMNS)
+    rows = (
+        (
+            (name, q.pending, q.ready, q.leased, q.done, q.dead, q.cancelled, q.oldest_ready_at),
+            (q.oldest_pending_at, *astuple(q.per_minute)),
+        )
+        for name, q in answer.result.queues.items()
+    )
+    wide = "OLDEST-PENDING-AT PUSHED/MIN CLAIMED/MIN DONE/MIN FAILED/MIN"
+    show_records("QUEUE PENDING READY LEASED DONE DEAD CANCELLED OLDEST-READY-AT", wide, rows)
 
 
 @queue.command()
 @click.argument("ids", metavar="ID...", nargs=-1, required=True, shell_complete=task_ids())
 @changing
 @pass_setup
-def remove(setup: Setup, /, ids: tuple[str, ...], **params: Any) -> None:
+def remove(setup: Setup, /, ids: tuple[str, ...]) -> None:
     """Delete tasks permanently.
 
     If one of them is leased, none is deleted.
     """
-    result = setup.change("queue_remove", ids=list(ids), **params)
-    show(result, "The tasks are removed.")
+    show(setup.answer(api.QueueRemove(ids)), "The tasks are removed.")

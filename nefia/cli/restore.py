@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from nefia.api.cluster import GetStatus
 from nefia.base.errors import (
     AddressUnavailable,
     Conflict,
@@ -332,7 +333,7 @@ def _install(
         config = setup.load_from(Path(backup.manifest.config))
         # Only nefia.yaml says for certain where the socket and the data are.
         with suppress(NoDaemon):
-            setup.ask("status", timeout=None)
+            setup.call(GetStatus())
             raise Conflict("the daemon is running", hint="stop it, and run the command again")
         _require_no_data(config.data_dir)
         if not config.state_dir.exists():

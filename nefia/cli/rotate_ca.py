@@ -12,14 +12,14 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
-from functools import partial
 from pathlib import Path
-from typing import Any
 
 import click
 import msgspec
 from attrs import frozen
 
+from nefia.api.certificates import Survey, SurveyedMember
+from nefia.api.cluster import PutStatement
 from nefia.base.errors import (
     Conflict,
     InvalidArgument,
@@ -34,13 +34,13 @@ from nefia.base.errors import (
 )
 from nefia.base.text import printable
 from nefia.cli.framework import Setup, with_retries
-from nefia.cli.output import line, note, show_table
+from nefia.cli.output import note, show, show_table
 from nefia.config import require_config
 from nefia.config.schema.top_level import tls_files
 from nefia.raft.quorum import majority
 from nefia.state.cluster.statements import encode_statement
 from nefia.tls import operator_key, own_ca
-from nefia.tls.ca_rotation import KIND, MAX_REPLACED_CAS, Progress, RotationPlan
+from nefia.tls.ca_rotation import KIND, MAX_REPLACED_CAS, RotationPlan
 from nefia.tls.certificates import CA_LIFETIME, NODE_LIFETIME, make_ca
 from nefia.tls.credentials import load_credentials
 from nefia.tls.keystore import CA_KEY, MODES, TlsFiles, write_file
@@ -75,66 +75,76 @@ def rotate_ca(
         raise TLSFailed("there is no CA to replace, since TLS is not enabled on this node")
     pin = operator_key.format_public_key(operator_key.require_key(directory).public_key())
     files = tls_files(cluster)
-    survey = setup.ask("certificate_survey", timeout=None)
+    survey = _survey(setup)
     present = _present(survey, without, cluster.node_id)
     cas = load_credentials(files, cluster.node_id).cas
     candidates = [_candidate(member, cas, pin) for member in present]
-    absent = [member for member in survey["members"] if member not in present]
+    absent = [member for member in survey.members if member not in present]
     rows = [(each.id, each.address, key_of(each.certificate)) for each in candidates]
     show_table(("ID", "ADDRESS", "KEY SHA-256"), rows)
     for member in absent:
-        note(f"{member['id']} will be locked out: {printable(member['error'] or '--without')}")
+        note(f"{member.id} will be locked out: {printable(member.error or '--without')}")
     for node_id in sorted(_invited(survey)):
         note(f"The invitation of {printable(node_id)} will end.")
     _require_no_invitation(survey, without)
+    result = {
+        "changed": not dry_run,
+        "members": [{"id": id_, "address": address, "key": key} for id_, address, key in rows],
+        "locked_out": [member.id for member in absent],
+    }
     if dry_run:
+        show(result)
         return
     _require_confirmed([key for *_, key in rows], confirmed)
-    _require_unchanged(survey, setup.ask("certificate_survey", timeout=None), without)
+    _require_unchanged(survey, _survey(setup), without)
     plan = _make_plan(survey, candidates, absent, files)
-    version = survey["next_version"]
-    statement = operator_key.sign(directory, survey["cluster_id"], KIND, version, plan.encode())
+    version = survey.next_version
+    statement = operator_key.sign(directory, survey.cluster_id, KIND, version, plan.encode())
     _submit(setup, encode_statement(statement), plan.pending_key(files))
     _wait(setup, plan)
-    line(f"The CA is replaced. Its key is {files.ca.with_name(CA_KEY)}, on this node only.")
+    show(result, f"The CA is replaced. Its key is {files.ca.with_name(CA_KEY)}, on this node only.")
     note("Back it up, as `nefia backup FILE` does. Earlier backups hold the old CA.")
     for member in absent:
         note(
-            f"Run `nefia cluster remove-peer --id {member['id']} --forward`. To bring that node "
+            f"Run `nefia cluster remove-peer --id {member.id} --forward`. To bring that node "
             "back, move its nefia.yaml and *.pem files away, and invite it again."
         )
 
 
-def _present(survey: dict[str, Any], without: Sequence[str], own_id: str) -> list[dict[str, Any]]:
+def _survey(setup: Setup) -> Survey:
+    return msgspec.convert(setup.ask("certificate_survey", timeout=None), Survey)
+
+
+def _present(survey: Survey, without: Sequence[str], own_id: str) -> list[SurveyedMember]:
     """Return the members to certify, which must be able to continue without the others."""
-    members = survey["members"]
-    if unknown := {*without} - {member["id"] for member in members} - _invited(survey):
+    members = survey.members
+    if unknown := {*without} - {member.id for member in members} - _invited(survey):
         raise NotMember(f"--without: {printable(min(unknown))} is not a member of this cluster")
     if own_id in without:
         raise InvalidArgument(f"--without: {own_id} is this node", hint="run it on another member")
-    present = [member for member in members if member["report"] and member["id"] not in without]
-    ids = {member["id"] for member in present}
-    voters = frozenset(member["id"] for member in members if member["voter"])
+    present = [member for member in members if member.report and member.id not in without]
+    ids = {member.id for member in present}
+    voters = frozenset(member.id for member in members if member.voter)
     if len(ids & voters) < majority(voters):
         raise WouldLoseQuorum(
             f"only {len(ids & voters)} of {len(voters)} voters would get a new certificate",
             hint="bring the other nodes back first",
         )
-    if survey["leader_id"] in without:
-        raise Conflict(f"{survey['leader_id']} leads", hint="run nefia cluster transfer-leader")
-    if survey["leader_id"] not in ids:
+    if survey.leader_id in without:
+        raise Conflict(f"{survey.leader_id} leads", hint="run nefia cluster transfer-leader")
+    if survey.leader_id not in ids:
         raise NoLeader("no leader answers", hint="see nefia cluster why")
     return present
 
 
-def _invited(survey: dict[str, Any]) -> set[str]:
+def _invited(survey: Survey) -> set[str]:
     """Return the nodes that any member has invited, and that are not members yet."""
-    members = survey["members"]
-    invited = {node_id for m in members if m["report"] for node_id in m["report"]["invited"]}
-    return invited - {member["id"] for member in members}
+    members = survey.members
+    invited = {node_id for m in members if m.report for node_id in m.report.invited}
+    return invited - {member.id for member in members}
 
 
-def _require_no_invitation(survey: dict[str, Any], without: Sequence[str]) -> None:
+def _require_no_invitation(survey: Survey, without: Sequence[str]) -> None:
     """An invited machine cannot be certified, because the operator cannot confirm its key yet."""
     if invited := [*map(printable, sorted(_invited(survey) - {*without}))]:
         raise Conflict(
@@ -144,10 +154,11 @@ def _require_no_invitation(survey: dict[str, Any], without: Sequence[str]) -> No
         )
 
 
-def _candidate(member: dict[str, Any], cas: tuple[x509.Certificate, ...], pin: str) -> Candidate:
+def _candidate(member: SurveyedMember, cas: tuple[x509.Certificate, ...], pin: str) -> Candidate:
     """Check that the member can take part. Raises NefiaError."""
-    node_id, report = member["id"], member["report"]
-    certificate = own_ca.parse_certificate(report["certificate"].encode())
+    node_id, report = member.id, member.report
+    assert report is not None, "the member is present"
+    certificate = own_ca.parse_certificate(report.certificate.encode())
     if (issuer := own_ca.own_issuer(certificate, cas)) is None:
         raise TLSFailed(
             f"the certificate of {node_id} is not from nefia's own CA, and nefia never replaces "
@@ -155,14 +166,14 @@ def _candidate(member: dict[str, Any], cas: tuple[x509.Certificate, ...], pin: s
             hint="replace the CA by hand, as docs/certificates.md describes",
         )
     hint = "run `nefia cert operator-key` here, and the line that it prints there"
-    if report["obstacle"]:
+    if report.obstacle:
         raise Permission(
-            f"{node_id} cannot take part: {printable(report['obstacle'])}",
-            hint="fix that first" if report["operator_key"] else hint,
+            f"{node_id} cannot take part: {printable(report.obstacle)}",
+            hint="fix that first" if report.operator_key else hint,
         )
-    if report["operator_key"] != pin:
+    if report.operator_key != pin:
         raise Permission(f"{node_id} has pinned another operator key", hint=hint)
-    return Candidate(node_id, member["address"], certificate, key_of(issuer), member["not_before"])
+    return Candidate(node_id, member.address, certificate, key_of(issuer), member.not_before)
 
 
 def _require_confirmed(keys: list[str], confirmed: Sequence[str]) -> None:
@@ -185,38 +196,36 @@ def _require_confirmed(keys: list[str], confirmed: Sequence[str]) -> None:
         raise InvalidArgument("the keys were not confirmed")
 
 
-def _require_unchanged(
-    before: dict[str, Any], after: dict[str, Any], without: Sequence[str]
-) -> None:
+def _require_unchanged(before: Survey, after: Survey, without: Sequence[str]) -> None:
     """The operator may have taken long, and a member that has joined since would be locked out."""
-    keys = [{m["id"]: m["key"] for m in survey["members"]} for survey in (before, after)]
+    keys = [{m.id: m.key for m in survey.members} for survey in (before, after)]
     if keys[0] != keys[1]:
         raise Conflict("the members have changed meanwhile", hint="run the command again")
     _require_no_invitation(after, without)
 
 
 def _make_plan(
-    survey: dict[str, Any],
+    survey: Survey,
     candidates: list[Candidate],
-    absent: list[dict[str, Any]],
+    absent: list[SurveyedMember],
     files: TlsFiles,
 ) -> RotationPlan:
     """Create the CA and the certificates, and save the CA's key."""
     now = datetime.now(UTC)
-    ca = make_ca(f"{own_ca.CLUSTER_CA_PREFIX}CA {survey['next_version'] + 1}", CA_LIFETIME, now)
+    ca = make_ca(f"{own_ca.CLUSTER_CA_PREFIX}CA {survey.next_version + 1}", CA_LIFETIME, now)
     certificates = {}
     for each in candidates:
         start = max(now, datetime.fromtimestamp(each.not_before, UTC))
         pem = own_ca.certify(ca, each.certificate, each.id, NODE_LIFETIME, start)
         certificates[each.id] = pem.decode()
     # An earlier rotation may be unfinished, so its CAs are replaced too.
-    replaces = dict.fromkeys(survey["earlier_cas"][-MAX_REPLACED_CAS:])
+    replaces = dict.fromkeys(survey.earlier_cas[-MAX_REPLACED_CAS:])
     plan = RotationPlan(
         ca=ca.certificate.decode(),
         ca_key=key_of(own_ca.parse_certificate(ca.certificate)),
         replaces=[*(replaces | dict.fromkeys(each.issuer for each in candidates))],
         certificates=certificates,
-        left_out={member["id"]: member["key"] for member in absent},
+        left_out={member.id: member.key for member in absent},
     )
     write_file(plan.pending_key(files), ca.key, MODES[CA_KEY], owner_of=files.key)
     return plan
@@ -224,9 +233,8 @@ def _make_plan(
 
 def _submit(setup: Setup, statement: str, pending_key: Path) -> None:
     """Commit the plan, also across a failover. Repeating it is safe."""
-    send = partial(setup.change, "put_statement", timeout=None, request_id=None)
     try:
-        with_retries(partial(send, statement=statement))
+        with_retries(lambda: setup.call(PutStatement(statement)))
     except NefiaError as error:
         if error.changed is False:
             pending_key.unlink()
@@ -240,18 +248,17 @@ def _submit(setup: Setup, statement: str, pending_key: Path) -> None:
 def _wait(setup: Setup, plan: RotationPlan) -> None:
     """Wait until all certified members have finished. Raises OutcomeUnknown."""
 
-    def has_finished(member: dict[str, Any]) -> bool:
-        if member["report"] is None:
+    def has_finished(member: SurveyedMember) -> bool:
+        if member.report is None:
             return False
-        progress = msgspec.convert(member["report"]["progress"], Progress)
-        return plan.is_finished(member["id"], progress)
+        return plan.is_finished(member.id, member.report.progress)
 
     waiting, deadline = [*plan.certificates], time.monotonic() + WAIT_SECONDS
     while waiting and time.monotonic() < deadline:
         time.sleep(POLL_SECONDS)
         with suppress(NefiaError):  # This node's daemon may restart.
-            members = setup.ask("certificate_survey", timeout=None)["members"]
-            unfinished = {member["id"] for member in members if not has_finished(member)}
+            members = _survey(setup).members
+            unfinished = {member.id for member in members if not has_finished(member)}
             waiting = [each for each in waiting if each in unfinished]
     if waiting:
         raise OutcomeUnknown(

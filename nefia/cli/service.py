@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import click
 
-from nefia.base.text import format_duration, without_controls
+from nefia.api.cluster import ServiceList, ServiceReload, ServiceRestart, ServiceStart, ServiceStop
+from nefia.api.services import ServiceStatus
+from nefia.base.text import format_duration
 from nefia.cli.completion import service_names
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.options import argument_or_option, changing, reading_state
-from nefia.cli.output import line, show_data, show_table
+from nefia.cli.output import Cells, form, line, show, show_data, show_table
 
 _NAME = argument_or_option("name", "The service's name.", complete=service_names)
 
@@ -23,52 +23,46 @@ def service() -> None:
 @service.command("list")
 @reading_state
 @pass_setup
-def list_(setup: Setup, form: str, timeout: float | None, consistency: str | None) -> None:
+def list_(setup: Setup) -> None:
     """List the leader's services in start order.
 
     -o wide adds the mechanisms that fence each service.
     """
-    result = setup.read("service_list", timeout=timeout, consistency=consistency)
-    if show_data(result):
+    if show_data(answer := setup.answer(ServiceList())):
         return
-    headers = ["NAME", "KIND", "STATE", "NODE", "SINCE", "TERM", "FAILURES", "ERROR"]
-    rows = [_row(each, result["node_id"]) for each in result["services"]]
-    if form == "wide":
-        headers.insert(-1, "FENCING")
-        for row, each in zip(rows, result["services"], strict=True):
-            row.insert(-1, _fencing(each))
-    show_table(headers, rows)
+    is_wide = form() == "wide"
+
+    def row(each: ServiceStatus) -> Cells:
+        what = (each.name, each.kind, each.state, answer.result.node_id)
+        since, fencing = format_duration(each.since_ms // 1000), [_fencing(each)] * is_wide
+        return (*what, since, each.term, each.failures, *fencing, each.error)
+
+    headers = f"NAME KIND STATE NODE SINCE TERM FAILURES {'FENCING' * is_wide} ERROR"
+    show_table(headers.split(), map(row, answer.result.services))
 
 
-def _fencing(service: dict[str, Any]) -> str | None:
+def _fencing(service: ServiceStatus) -> str | None:
     """Format a service's fencing mechanisms, such as `guard,nftables,lifetime(too_slow)`."""
-    names = (
-        each["by"] if each["state"] == "ok" else f"{each['by']}({each['state']})"
-        for each in service.get("detail", {}).get("fencing", ())
-    )
+    fencing = service.detail.fencing if service.detail else ()
+    names = (each.by if each.state == "ok" else f"{each.by}({each.state})" for each in fencing)
     return ",".join(names) or None
-
-
-def _row(each: dict[str, Any], node_id: str) -> list[object]:
-    since = format_duration(each["since_ms"] // 1000) if each["since_ms"] >= 1000 else "0s"
-    what = [each["name"], each["kind"], each["state"], node_id]
-    return [*what, since, each["term"], each["failures"], each["error"]]
 
 
 @service.command()
 @_NAME
 @changing
 @pass_setup
-def stop(setup: Setup, /, name: str, **common: Any) -> None:
+def stop(setup: Setup, name: str) -> None:
     """Stop a service until it is started again.
 
     It stays stopped after a failover.
     """
-    result = setup.change("service_stop", name=name, **common)
-    done = "has stopped" if result["changed"] else "was stopped already"
-    if (state := result["service"]["state"]) != "stopped":
+    if show_data(answer := setup.answer(ServiceStop(name))):
+        return
+    done = "has stopped" if answer.result.changed else "was stopped already"
+    if (state := answer.result.service.state) != "stopped":
         line(f"{name} has been told to stop, but is still {state}.")
-        _explain(result["service"])
+        _explain(answer.result.service)
     else:
         line(f"{name} {done}: it runs on no node until nefia service start {name}.")
 
@@ -77,25 +71,26 @@ def stop(setup: Setup, /, name: str, **common: Any) -> None:
 @_NAME
 @changing
 @pass_setup
-def start(setup: Setup, /, name: str, **common: Any) -> None:
+def start(setup: Setup, name: str) -> None:
     """Start a service that was stopped."""
-    result = setup.change("service_start", name=name, **common)
-    state = result["service"]["state"]
-    line(f"{name} {'is' if result['changed'] else 'was not stopped: it is'} {state}.")
+    if show_data(answer := setup.answer(ServiceStart(name))):
+        return
+    state = answer.result.service.state
+    line(f"{name} {'is' if answer.result.changed else 'was not stopped: it is'} {state}.")
     if state != "running":
-        _explain(result["service"])
+        _explain(answer.result.service)
 
 
-def _explain(service: dict[str, Any]) -> None:
+def _explain(service: ServiceStatus) -> None:
     """Say why a service has not reached the requested state, and where to look."""
-    if service["state"] == "stopping":
+    if service.state == "stopping":
         line(
             "Its last run has not ended: its on_demote, PostDown or unit is still at work, or a "
             "process is stuck in the kernel. On the leader, read journalctl -u nefia-guard, and "
             "look for state D in ps -eLo pid,stat,wchan,comm. Reboot the node if that stays."
         )
-    if error := service.get("error"):
-        line(f"Its last error: {without_controls(error)}.")
+    if service.error:
+        line(f"Its last error: {service.error}.")
     line("The leader keeps trying. See nefia service list.")
 
 
@@ -103,20 +98,21 @@ def _explain(service: dict[str, Any]) -> None:
 @_NAME
 @changing
 @pass_setup
-def restart(setup: Setup, /, name: str, **common: Any) -> None:
+def restart(setup: Setup, name: str) -> None:
     """Restart a service on the leader."""
-    setup.change("service_restart", name=name, **common)
-    line(f"{name} is being restarted; see nefia service list.")
+    show(setup.answer(ServiceRestart(name)), f"{name} is being restarted; see nefia service list.")
 
 
 @service.command()
 @_NAME
 @changing
 @pass_setup
-def reload(setup: Setup, /, name: str, **common: Any) -> None:
+def reload(setup: Setup, name: str) -> None:
     """Reload a service's files without dropping connections."""
-    reason = setup.change("service_reload", name=name, **common).get("not_reloaded")
-    if reason:
-        line(f"Nothing was done: {reason}. To restart it, run nefia service restart {name}.")
+    answer = setup.answer(ServiceReload(name))
+    if reason := answer.result.not_reloaded:
+        show(
+            answer, f"Nothing was done: {reason}. To restart it, run nefia service restart {name}."
+        )
     else:
-        line(f"{name} has been reloaded.")
+        show(answer, f"{name} has been reloaded.")

@@ -6,13 +6,19 @@ from typing import Any
 
 import click
 
-from nefia.cli.framework import Group, Setup, pass_setup
+from nefia.api.sessions import (
+    SessionClose,
+    SessionGet,
+    SessionList,
+    SessionOpen,
+    SessionPage,
+    SessionTouch,
+    SessionUpdate,
+)
+from nefia.cli.framework import Group, Setup, given, pass_setup
 from nefia.cli.options import changing, reading_state
-from nefia.cli.output import label_of, show, show_data, show_fields
+from nefia.cli.output import show, show_data, show_record, show_records
 from nefia.cli.paging import show_list
-
-LIST_COLUMNS = ("id", "host", "user", "cwd", "last_used_at", "expires_at")
-WIDE_COLUMNS = (*LIST_COLUMNS, "root", "shell", "created_at", "labels")
 
 
 @click.group(cls=Group)
@@ -54,19 +60,18 @@ labels_option = click.option(
 @pass_setup
 def open_session(setup: Setup, /, **params: Any) -> None:
     """Open a session and print its id."""
-    result = setup.change("session_open", **params)
-    show(result, result["session"]["id"])
+    answer = setup.answer(SessionOpen(**given(params)))
+    show(answer, answer.result.session.id)
 
 
 @session.command("show")
 @click.argument("id")
 @reading_state
 @pass_setup
-def show_one(setup: Setup, /, form: str, **params: Any) -> None:
+def show_one(setup: Setup, /, **params: Any) -> None:
     """Show one session."""
-    result = setup.read("session_get", **params)
-    if not show_data(result):
-        show_fields({label_of(key): value for key, value in result["session"].items()})
+    if not show_data(answer := setup.answer(SessionGet(**params))):
+        show_record(answer.result.session)
 
 
 @session.command("list")
@@ -75,12 +80,23 @@ def show_one(setup: Setup, /, form: str, **params: Any) -> None:
 @click.option("--cursor", help="Continue after the previous page, with the cursor that it printed.")
 @reading_state
 @pass_setup
-def list_sessions(setup: Setup, /, form: str, **params: Any) -> None:
+def list_sessions(setup: Setup, /, limit: int | None, **params: Any) -> None:
     """List sessions.
 
     A table shows one page. -o json shows all sessions.
     """
-    show_list(setup, "session_list", "sessions", form, (LIST_COLUMNS, WIDE_COLUMNS), **params)
+    show_list(setup, SessionList(**given(params)), "sessions", limit, _show_page)
+
+
+def _show_page(page: SessionPage) -> None:
+    rows = (
+        (
+            (s.id, s.host, s.user, s.cwd, s.last_used_at, s.expires_at),
+            (s.root, s.shell, s.created_at, s.labels),
+        )
+        for s in page.sessions
+    )
+    show_records("ID HOST USER CWD LAST-USED-AT EXPIRES-AT", "ROOT SHELL CREATED-AT LABELS", rows)
 
 
 @session.command()
@@ -94,8 +110,8 @@ def update(setup: Setup, /, **params: Any) -> None:
 
     The given labels replace all previous ones.
     """
-    result = setup.change("session_update", **params)
-    show(result, f"{result['session']['id']} is updated.")
+    answer = setup.answer(SessionUpdate(**params))
+    show(answer, f"{answer.result.session.id} is updated.")
 
 
 @session.command()
@@ -104,9 +120,9 @@ def update(setup: Setup, /, **params: Any) -> None:
 @pass_setup
 def touch(setup: Setup, /, **params: Any) -> None:
     """Reset a session's idle timeout."""
-    result = setup.change("session_touch", **params)
-    until = result["session"]["expires_at"]
-    show(result, f"{result['session']['id']} is kept until {until}.")
+    answer = setup.answer(SessionTouch(**params))
+    until = answer.result.session.expires_at
+    show(answer, f"{answer.result.session.id} is kept until {until}.")
 
 
 @session.command()
@@ -115,5 +131,5 @@ def touch(setup: Setup, /, **params: Any) -> None:
 @pass_setup
 def close(setup: Setup, /, **params: Any) -> None:
     """Close a session."""
-    result = setup.change("session_close", **params)
-    show(result, f"{result['session']['id']} is closed.")
+    answer = setup.answer(SessionClose(**params))
+    show(answer, f"{answer.result.session.id} is closed.")

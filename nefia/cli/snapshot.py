@@ -11,6 +11,14 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from nefia.api.cluster import (
+    GetHistory,
+    GetMembers,
+    GetStatus,
+    SnapshotRestore,
+    TakeSnapshot,
+)
+from nefia.api.members import SnapshotTaken
 from nefia.base.errors import (
     NefiaError,
     NoDaemon,
@@ -32,9 +40,11 @@ from nefia.cli.framework import (
 )
 from nefia.cli.options import forward_option, timeout_option
 from nefia.cli.output import label_of, line, note, show, show_data, show_fields, show_table
-from nefia.cli.paging import pages
+from nefia.cli.paging import all_peers
 
 if TYPE_CHECKING:
+    from nefia.admin.client import Answer
+    from nefia.api.status import Status
     from nefia.storage.snapshot.backup import Summary
     from nefia.storage.snapshot.format import SnapshotInfo
 
@@ -61,7 +71,7 @@ def snapshot() -> None:
 @_FILE
 @timeout_option
 @pass_setup
-def save(setup: Setup, file: Path, timeout: float | None) -> None:
+def save(setup: Setup, file: Path) -> None:
     """Back up the replicated state to FILE, and verify it.
 
     The backup has the state that this node has applied. If no daemon is running, it is the newest
@@ -69,7 +79,7 @@ def save(setup: Setup, file: Path, timeout: float | None) -> None:
     """
     from nefia.storage.snapshot.backup import save as write
 
-    source, saved_ms = current_snapshot(setup, setup.load().data_dir, timeout)
+    source, saved_ms = current_snapshot(setup, setup.load().data_dir)
     summary = write(source, file, saved_ms)
     info = summary.info
     records = sum(each.count for each in info.kinds)
@@ -77,15 +87,15 @@ def save(setup: Setup, file: Path, timeout: float | None) -> None:
     show(described(summary), done)
 
 
-def current_snapshot(setup: Setup, data_dir: Path, timeout: float | None) -> tuple[Path, int]:
+def current_snapshot(setup: Setup, data_dir: Path) -> tuple[Path, int]:
     """Return the directory of this node's newest state, and the UTC time at which that was the
     cluster's state. If the cluster may have later changes, the time is 0 and a note says why."""
     from nefia.storage.snapshot.backup import newest_in
 
     try:
-        why_stale = _catch_up(setup, timeout)
+        why_stale = _catch_up(setup)
         saved_ms = 0 if why_stale else time.time_ns() // 1_000_000
-        taken = setup.ask("snapshot", timeout=timeout or SNAPSHOT_TIMEOUT_SECONDS)
+        taken = _take(setup).result
     except NoDaemon:
         newest = newest_in(data_dir)
         note(
@@ -95,16 +105,20 @@ def current_snapshot(setup: Setup, data_dir: Path, timeout: float | None) -> tup
         return newest, 0
     if why_stale:
         note(f"This node's state may lack later changes: {why_stale}.")
-    return data_dir / "snapshots" / f"{taken['term']}-{taken['index']}", saved_ms
+    return data_dir / "snapshots" / f"{taken.term}-{taken.index}", saved_ms
 
 
-def _catch_up(setup: Setup, timeout: float | None) -> str:
+def _take(setup: Setup) -> Answer[SnapshotTaken]:
+    return setup.answer(TakeSnapshot(), timeout=setup.timeout or SNAPSHOT_TIMEOUT_SECONDS)
+
+
+def _catch_up(setup: Setup) -> str:
     """Wait until this node has applied all committed changes. Return "", or why it may not have."""
     deadline, wanted_index = time.monotonic() + CATCH_UP_SECONDS, 0
     while True:
         try:
-            wanted_index = wanted_index or _leaders_last_index(setup, timeout)
-            if setup.ask("status", timeout=timeout)["applied_index"] >= wanted_index:
+            wanted_index = wanted_index or _leaders_last_index(setup)
+            if setup.call(GetStatus()).applied_index >= wanted_index:
                 return ""
             why, pause = "it has not caught up with the leader", POLL_SECONDS
         except (NoLeader, NoQuorum, OutcomeUnknown) as error:
@@ -116,16 +130,16 @@ def _catch_up(setup: Setup, timeout: float | None) -> str:
         time.sleep(pause)
 
 
-def _leaders_last_index(setup: Setup, timeout: float | None) -> int:
+def _leaders_last_index(setup: Setup) -> int:
     """Return an index that covers every acknowledged change."""
     # Only a leader that has a quorum answers a linearizable read.
-    setup.read("history", consistency="linearizable", limit=1, timeout=timeout)
-    if (status := setup.ask("status", timeout=timeout))["is_leader"]:
-        return int(status["applied_index"])  # A node without a cluster has no `members`.
-    view = setup.ask("members", timeout=timeout)
-    for member in view["members"]:
-        if member["id"] == view["source"] and member["state"] == "Leader":
-            return int(member["match_index"])
+    setup.call(GetHistory(limit=1))
+    if (status := setup.call(GetStatus())).is_leader:
+        return status.applied_index  # A node without a cluster has no `members`.
+    view = setup.call(GetMembers())
+    for member in view.members:
+        if member.id == view.source and member.state == "Leader":
+            return member.match_index or 0
     raise NoLeader("the leader does not answer")
 
 
@@ -152,9 +166,7 @@ def inspect(file: Path) -> None:
 @forward_option
 @timeout_option
 @pass_setup
-def restore(
-    setup: Setup, file: Path, dry_run: bool, force: bool, yes: bool, timeout: float | None
-) -> None:
+def restore(setup: Setup, file: Path, dry_run: bool, force: bool, yes: bool) -> None:
     """Replace all sessions, tasks and tunnel peers with those in FILE.
 
     It shows the date of FILE and the tunnel peers that would be dropped, and asks if both stdin and
@@ -170,7 +182,7 @@ def restore(
 
     summary = summarize(file)
     info = summary.info
-    status = setup.ask("status", timeout=timeout)
+    status = setup.call(GetStatus())
     _check_cluster(info, status, force)
     _check_application(info)
     counts = {each.kind: each.count for each in info.kinds}
@@ -179,7 +191,7 @@ def restore(
         what = f"{peers} tunnel peers, {what}"
     tell = line if dry_run else note
     tell(f"{file} has the state of {dated(summary)}. All later changes would be lost.")
-    for sentence in _dropped_peers(setup, summary, status, timeout):
+    for sentence in _dropped_peers(setup, summary, status):
         tell(sentence)
     result = {"changed": not dry_run, "snapshot": described(summary)}
     if dry_run:
@@ -188,33 +200,26 @@ def restore(
         return
     if not yes and is_terminal():
         confirm("Replace all sessions, tasks and tunnel peers?")
-    restore_id = os.urandom(RESTORE_ID_BYTES).hex()
+    restore_id, level = os.urandom(RESTORE_ID_BYTES).hex(), status.feature_level or 2
     with opened(file) as (_, records):
-        level = status.get("feature_level") or 2
         for number, step in enumerate(steps(restore_id, records, info.place.term, level)):
-            send = partial(
-                setup.change, "snapshot_restore", step=encode_step(step), timeout=timeout
-            )
+            send = partial(setup.call, SnapshotRestore(encode_step(step)))
             with_retries(partial(send, request_id=f"restore-{restore_id}-{number}"))
-    _await_epoch(setup, status["term"], timeout)
+    _await_epoch(setup, status.term)
     show(result, f"Restored {what}.")
 
 
-def _dropped_peers(
-    setup: Setup, summary: Summary, status: dict[str, Any], timeout: float | None
-) -> Iterator[str]:
+def _dropped_peers(setup: Setup, summary: Summary, status: Status) -> Iterator[str]:
     """Yield a sentence for each tunnel with peers that are not active in the snapshot."""
     kept = {(p.service, p.public_key) for p in summary.active_peers(time.time_ns() // 1_000_000)}
-    for name in (s["name"] for s in status.get("services", ()) if s["kind"] == "wireguard"):
-        params = {"service": name, "consistency": "local", "timeout": timeout}
+    for name in (each.name for each in status.services if each.kind == "wireguard"):
         try:
             dropped = [
-                peer["name"]
-                for page in pages(setup, "tunnel_list", "peers", None, None, params)
-                for peer in page["peers"]
-                if peer["source"] == "cluster"
-                and peer["state"] != "expired"
-                and (name, peer["public_key"]) not in kept
+                peer.name
+                for peer in all_peers(setup, name, consistency="local").result.peers
+                if peer.source == "cluster"
+                and peer.state != "expired"
+                and (name, peer.public_key) not in kept
             ]
         except NefiaError as error:  # A broken tunnel must not prevent a restore.
             yield f"The peers of {name} cannot be compared: {error.message}."
@@ -248,18 +253,18 @@ def confirm(question: str) -> None:
         raise RecoveryRefused("the restore was not confirmed")
 
 
-def _await_epoch(setup: Setup, before: int, timeout: float | None) -> None:
+def _await_epoch(setup: Setup, before: int) -> None:
     """Wait for the election that follows a restore, so that the next command finds a leader."""
     deadline = time.monotonic() + LEADER_WAIT_SECONDS
     while time.monotonic() < deadline:
-        status = setup.ask("status", timeout=timeout)
-        if status["term"] > before and status["leader_id"]:
+        status = setup.call(GetStatus())
+        if status.term > before and status.leader_id:
             return
         time.sleep(POLL_SECONDS)
 
 
-def _check_cluster(info: SnapshotInfo, status: dict[str, Any], force: bool) -> None:
-    its, ours = info.described.cluster_id, status["cluster_id"]
+def _check_cluster(info: SnapshotInfo, status: Status, force: bool) -> None:
+    its, ours = info.described.cluster_id, status.cluster_id
     if its != ours and not force:
         raise OtherCluster(
             f"the snapshot is from the cluster {its}, but this cluster is {ours}",
@@ -303,7 +308,8 @@ def described(summary: Summary) -> dict[str, Any]:
 @click.command(cls=NefiaCommand, name="snapshot")
 @timeout_option
 @pass_setup
-def take(setup: Setup, timeout: float | None) -> None:
+def take(setup: Setup) -> None:
     """Take a snapshot on this node, and compact its log."""
-    taken = setup.ask("snapshot", timeout=timeout or SNAPSHOT_TIMEOUT_SECONDS)
-    show(taken, f"Snapshot {taken['term']}-{taken['index']} is taken: {taken['bytes']} bytes.")
+    answer = _take(setup)
+    taken = answer.result
+    show(answer, f"Snapshot {taken.term}-{taken.index} is taken: {taken.bytes} bytes.")

@@ -195,9 +195,7 @@ def _services(
     endpoint: str | None,
 ) -> list[dict[str, Any]]:
     """Return the services to add. A virtual IP that is already in nefia.yaml is reused."""
-    from nefia.config.schema.services import AddressConfig
-
-    known = [ip for each in present if isinstance(each, AddressConfig) for ip in each.ips]
+    known = [ip for each in present for ip in each.ips]
     source = str(virtual_ip.ip) if virtual_ip else known[0] if len(known) == 1 else None
     if source is None and endpoint is None:
         raise InvalidArgument(

@@ -1,6 +1,7 @@
 """A fake daemon with canned answers on a real socket, for testing commands.
 
-It validates requests as the real daemon does.
+It validates requests as the real daemon does. A canned answer needs only the fields that its test
+is about: the other required fields of the action's result are added.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from click.testing import CliRunner, Result
+from msgspec import NODEFAULT, inspect
 
 from nefia.admin.parser import parse_request
 from nefia.admin.protocol import AdminRequest, encode_answer, encode_error
@@ -32,6 +34,13 @@ TASK = {
     "worker": "w",
     "token": 7,
     "lease_expires_at": "2026-01-02T03:04:35.006Z",
+    "max_attempts": 3,
+    "key": "",
+    "result": None,
+    "error": "",
+    "created_at": "2026-01-02T03:04:05.006Z",
+    "updated_at": "2026-01-02T03:04:05.006Z",
+    "finished_at": None,
 }
 EVENT = {
     "number": 7,
@@ -44,6 +53,8 @@ EVENT = {
     "reason": "broken fan",
 }
 
+EMPTY = {inspect.StrType: "", inspect.IntType: 0, inspect.FloatType: 0.0, inspect.BoolType: False}
+
 Answer = dict[str, Any] | NefiaError | Callable[[AdminRequest], Any] | None
 
 
@@ -51,7 +62,8 @@ class FakeDaemon(Opened):
     """`answers` maps each action to a result, an error, a function that returns either, or None for
     no answer. `requests` records the requests in order."""
 
-    def __init__(self, state_dir: Path, **answers: Answer) -> None:
+    def __init__(self, state_dir: Path, *, is_exact: bool = False, **answers: Answer) -> None:
+        self._is_exact = is_exact
         self.answers = answers
         self.requests: list[AdminRequest] = []
         self._listener = socket.socket(socket.AF_UNIX)
@@ -91,7 +103,36 @@ class FakeDaemon(Opened):
             return b""
         if isinstance(answer, NefiaError):
             return encode_error(request.seq, answer)
+        if not self._is_exact:
+            answer = completed(answer, inspect.type_info(request.params.result_type()))
         return encode_answer(request.seq, answer)
+
+
+def completed(value: Any, kind: inspect.Type) -> Any:
+    """Return `value` with empty values for the required fields that it lacks, at any depth."""
+    match kind, value:
+        case inspect.Metadata(), _:
+            return completed(value, kind.type)
+        case inspect.UnionType(), _:
+            is_null = value is None or (value is NODEFAULT and kind.includes_none)
+            return None if is_null else completed(value, kind.types[0])
+        case inspect.StructType() | inspect.DataclassType(), dict():
+            fields = (each for each in kind.fields if each.required or each.encode_name in value)
+            return value | {
+                each.encode_name: completed(value.get(each.encode_name, NODEFAULT), each.type)
+                for each in fields
+            }
+        case inspect.CollectionType(), list():
+            return [completed(each, kind.item_type) for each in value]
+        case inspect.DictType(), dict():
+            return {key: completed(each, kind.value_type) for key, each in value.items()}
+        case _ if value is not NODEFAULT:
+            return value
+        case inspect.StructType() | inspect.DataclassType() | inspect.DictType(), _:
+            return completed({}, kind)
+        case inspect.CollectionType(), _:
+            return []
+    return EMPTY.get(type(kind))
 
 
 def follower(*, applied_index: int = 4, **status: Any) -> dict[str, Answer]:
@@ -104,13 +145,20 @@ def follower(*, applied_index: int = 4, **status: Any) -> dict[str, Answer]:
     }
 
 
+def sent(request: AdminRequest) -> dict[str, Any]:
+    """Return a request's own parameters as the command has sent them."""
+    common = ("action", "seq", "request_id", "forward", "consistency")
+    return {name: value for name, value in request.raw.items() if name not in common}
+
+
 def run(*args: str, stdin: str | None = None) -> Result:
     return CliRunner().invoke(root, args, input=stdin, prog_name="nefia")
 
 
 def ask(tmp_path: Path, action: str, answer: Any, *args: str, **options: Any) -> tuple[Result, Any]:
     """Run a command, and return its result and the one request that it made."""
-    with FakeDaemon(tmp_path, **{action: answer}) as daemon:
+    is_exact = action in ("status", "members")  # Their commands print every field.
+    with FakeDaemon(tmp_path, is_exact=is_exact, **{action: answer}) as daemon:
         result = run(*args, **options)
     assert len(daemon.requests) == 1, result.stderr
     return result, daemon.requests[0]

@@ -24,7 +24,7 @@ from nefia.base import errors
 from nefia.base.build import build_id
 from nefia.cli.framework import commands_of
 from nefia.cli.root import root
-from tests.cli.fake_daemon import TASK, FakeDaemon, ask, run
+from tests.cli.fake_daemon import TASK, FakeDaemon, ask, run, sent
 
 STATUS = {
     "node_id": "node-1",
@@ -291,10 +291,8 @@ class TestMembership:
             tmp_path, "add_peer", answer, "cluster", "add-peer", "--id", "n", "--addr", "a:1",
             "--no-wait", "--no-preflight", "--reason", "why",
         )  # fmt: skip
-        assert vars(request.params) == {
-            "id": "n", "addr": "a:1", "wait": False, "preflight": False, "reason": "why",
-            "dry_run": False, "invitation": "", "first_second": 0,
-        }  # fmt: skip
+        asked = {"id": "n", "addr": "a:1", "wait": False, "preflight": False, "reason": "why"}
+        assert sent(request) == asked
         assert len(request.request_id) == 32
         assert result.stdout == "n at a:1 is a voter.\n"
 
@@ -323,13 +321,7 @@ class TestMembership:
         result, request = ask(
             tmp_path, "remove_peer", {"changed": True}, "cluster", "remove-peer", "n", "--force"
         )
-        assert vars(request.params) == {
-            "id": "n",
-            "force": True,
-            "revoke": False,
-            "reason": "",
-            "dry_run": False,
-        }
+        assert sent(request) == {"id": "n", "force": True}
         assert result.stdout == "n is removed.\n"
 
     def test_transfer_leader(self, tmp_path: Path) -> None:

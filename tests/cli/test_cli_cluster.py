@@ -12,7 +12,7 @@ from nefia.raft.configuration import Configuration, Member
 from nefia.raft.effects import Write
 from nefia.raft.entries import Entry, HardState
 from nefia.storage.file_store import open_store
-from tests.cli.fake_daemon import EVENT, ask, run
+from tests.cli.fake_daemon import EVENT, ask, run, sent
 
 SIDE = {
     "voters": ["node-1", "node-2", "node-3"],
@@ -36,7 +36,7 @@ def test_history_is_a_table(tmp_path: Path) -> None:
         "2026-01-02T03:04:05.006Z removed node-3  4    -        "
         "node-3 was removed (voters: node-1, node-2); reason: broken fan\n"
     )
-    assert vars(request.params) == {"limit": 100}
+    assert request.params.limit == 100
     assert request.consistency == "linearizable"
 
 
@@ -44,7 +44,7 @@ def test_history_whole_and_bounded(tmp_path: Path) -> None:
     arguments = ("cluster", "history", "--limit", "5", "--local", "-o", "json")
     result, request = ask(tmp_path, "history", {"events": [EVENT]}, *arguments)
     assert json.loads(result.stdout) == {"events": [EVENT]}
-    assert (vars(request.params), request.consistency) == ({"limit": 5}, "local")
+    assert (sent(request), request.consistency) == ({"limit": 5}, "local")
 
 
 @pytest.mark.parametrize(
@@ -81,7 +81,7 @@ def test_a_transfer_reports_how_long_its_phases_took(tmp_path: Path) -> None:
     assert result.stdout == (
         "node-2 is the leader in term 5 (record 3 ms, catch up 0 ms, election 12 ms).\n"
     )
-    assert vars(request.params) == {"to": "node-2", "reason": "upgrade"}
+    assert sent(request) == {"to": "node-2", "reason": "upgrade"}
 
 
 def test_a_transfer_to_the_leader_says_so(tmp_path: Path) -> None:

@@ -11,8 +11,7 @@ from ruamel.yaml import YAML
 
 from nefia.admin.protocol import AdminRequest
 from nefia.base.errors import NoLeader
-from nefia.state.commands import AckTask, ExtendTask, FailTask, NewTask, UpdateSession
-from tests.cli.fake_daemon import TASK, FakeDaemon, ask, run
+from tests.cli.fake_daemon import TASK, FakeDaemon, ask, run, sent
 
 SESSION = {
     "id": "0123456789abcdef",
@@ -40,7 +39,7 @@ class TestSessions:
             tmp_path, "session_update", {"session": SESSION}, "session", "update", "01234567",
             "--cwd", "/tmp",
         )  # fmt: skip
-        assert request.params == UpdateSession("01234567", "/tmp", None)
+        assert sent(request) == {"id": "01234567", "cwd": "/tmp"}
 
     def test_show_lists_the_fields(self, tmp_path: Path) -> None:
         result, request = ask(
@@ -73,15 +72,15 @@ class TestSessions:
 
 class TestQueue:
     @pytest.mark.parametrize(
-        ("payload", "sent"),
+        ("payload", "encoded"),
         [('{"a": 1}', b'{"a":1}'), ("null", b"null"), ('"\\ud800"', b'"\\ud800"'), ("0", b"0")],
     )
     def test_push_sends_any_json_and_prints_the_id(
-        self, tmp_path: Path, payload: str, sent: bytes
+        self, tmp_path: Path, payload: str, encoded: bytes
     ) -> None:
         answer = {"task": TASK, "changed": True}
         result, request = ask(tmp_path, "queue_push", answer, "queue", "push", payload)
-        assert request.params.payload == sent
+        assert request.params.payload.text == encoded
         assert (result.stdout, result.stderr) == ("12\n", "")
 
     def test_push_reads_stdin_and_takes_options(self, tmp_path: Path) -> None:
@@ -90,9 +89,8 @@ class TestQueue:
             "--queue", "q", "--priority", "-5", "--delay", "1m", "--key", "k", "--host", "h",
             "--max-attempts", "1", stdin="[1]\n",
         )  # fmt: skip
-        assert request.params == NewTask(
-            b"[1]", queue="q", host="h", priority=-5, delay_ms=60_000, key="k", max_attempts=1
-        )
+        task = {"payload": [1], "queue": "q", "host": "h", "priority": -5, "delay": "1m"}
+        assert sent(request) == task | {"key": "k", "max_attempts": 1}
 
     def test_push_under_a_taken_key_says_so(self, tmp_path: Path) -> None:
         answer = {"task": TASK, "changed": False}
@@ -126,7 +124,7 @@ class TestQueue:
         result, request = ask(
             tmp_path, "queue_ack", done, "queue", "ack", *args, "--result", "null"
         )
-        assert request.params == AckTask("7", 5, b"null")
+        assert sent(request) == {"id": "7", "token": 5, "result": None}
         assert result.stdout == "Task 12 is done.\n"
 
     def test_fail_says_when_it_is_retried(self, tmp_path: Path) -> None:
@@ -135,14 +133,14 @@ class TestQueue:
             tmp_path, "queue_fail", pending, "queue", "fail", "7", "5", "--error", "e",
             "--retry-after", "1m",
         )  # fmt: skip
-        assert request.params == FailTask("7", 5, "e", 60_000)
+        assert sent(request) == {"id": "7", "token": 5, "error": "e", "retry_after": "1m"}
         assert result.stdout == "Task 12 is pending, not before 2026-01-02T03:04:05.006Z.\n"
 
     def test_extend(self, tmp_path: Path) -> None:
         result, request = ask(
             tmp_path, "queue_extend", {"task": TASK}, "queue", "extend", "7", "5", "--lease", "1m"
         )
-        assert request.params == ExtendTask("7", 5, 60_000)
+        assert sent(request) == {"id": "7", "token": 5, "lease": "1m"}
         assert result.stdout == "Task 12 is leased until 2026-01-02T03:04:35.006Z.\n"
 
     @pytest.mark.parametrize("command", ["cancel", "retry"])

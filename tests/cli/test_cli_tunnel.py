@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import stat
 from ipaddress import ip_interface
 from pathlib import Path
@@ -94,6 +95,47 @@ def test_no_peer_is_added_with_a_configuration_that_cannot_work(tmp_path: Path, 
     with FakeDaemon(tmp_path, tunnel_list={"hub": HUB}) as fake:
         assert run("tunnel", "add", "a", *options).exit_code == EXIT_USAGE
     assert {each.action for each in fake.requests} <= {"tunnel_list"}
+
+
+FOUND = {"peer": PEER | {"state": "active", "public_key": key("a")}, "in_effect": True}
+OTHER_KEY = FOUND | {"differences": [{"setting": "public_key", "has": "A", "asked": "B"}]}
+
+
+class TestIfNeeded:
+    def test_the_second_run_keeps_the_file_and_its_key(self, tmp_path: Path) -> None:
+        file, peers = tmp_path / "a.conf", []
+        words = ("tunnel", "add", "a", "--output", str(file), "--if-needed", "-o", "json")
+
+        def add(request):
+            if peers:
+                return FOUND | {"peer": peers[0]}
+            peers.append(FOUND["peer"] | {"public_key": request.params.public_key})
+            return ADDED | {"peer": peers[0]}
+
+        with FakeDaemon(tmp_path, tunnel_list={"hub": HUB, "peers": peers}, tunnel_add=add):
+            first, text = json.loads(run(*words).stdout), file.read_text()
+            second = json.loads(run(*words).stdout)
+            assert (first["changed"], second["changed"], len(peers)) == (True, False, 1)
+            assert first.keys() == second.keys()
+            assert "MTU is none, not 1300" in run(*words, "--mtu", "1300").stderr
+            peers[0]["public_key"] = key("another")
+            assert "its key belongs to no peer" in run(*words).stderr
+        assert file.read_text() == text
+
+    @pytest.mark.parametrize("options", [(), ("--qr",), ("--output", "a.conf")])
+    def test_no_key_is_shown_that_the_peer_lacks(self, tmp_path, monkeypatch, options) -> None:
+        monkeypatch.chdir(tmp_path)
+        with FakeDaemon(tmp_path, tunnel_list={"hub": HUB}, tunnel_add=OTHER_KEY):
+            result = run("tunnel", "add", "a", "--if-needed", *options)
+        assert (result.exit_code, result.stdout) == (0, "")
+        assert "Nothing was changed" in result.stderr
+        assert not (tmp_path / "a.conf").exists()
+
+    def test_a_peer_that_differs_is_an_error(self, tmp_path: Path) -> None:
+        with FakeDaemon(tmp_path, tunnel_list={"hub": HUB}, tunnel_add=OTHER_KEY):
+            result = run("tunnel", "add", "a", "--if-needed", "--public-key", key("b"))
+        assert (result.exit_code, result.stdout) == (EXIT_FAILED, "")
+        assert "public_key is A, not B" in result.stderr
 
 
 NO_PEERS = {"hub": HUB, "peers": [], "cursor": None}

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from nefia.admin.why import explain
-from nefia.api.certificates import Progress
+from nefia.api.certificates import Progress, Report, SurveyedMember
 from nefia.base.errors import Conflict, InvalidArgument, NewerFormat, NotFound, Permission
 from nefia.cli import rotate_ca
 from nefia.tls import operator_key, own_ca
@@ -100,9 +100,9 @@ def test_a_certificate_from_another_ca_is_never_touched(tmp_path):
     plan = plan_for(new_ca(), new_ca(), {"a": ""})
     plan.replaces.extend(map(key_of, loaded.cas))
     assert plan.next_step("a", progress_of(loaded)) is None
-    report = {"certificate": own_ca.pem_of(loaded.certificate).decode()}
+    report = Report(own_ca.pem_of(loaded.certificate).decode(), Progress([], ""), "", "", "", [])
     with pytest.raises(Exception, match="not from nefia's own CA"):
-        rotate_ca._candidate({"id": "a", "report": report}, loaded.cas, "")
+        rotate_ca._candidate(SurveyedMember("a", "", True, "", 0, report, None), loaded.cas, "")
 
 
 def test_a_plan_of_a_later_format_is_refused():

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from nefia.api.cluster import GetStatus
 from nefia.base.errors import AlreadyInitialized, Conflict, InvalidConfiguration, NoDaemon
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import timeout_option
@@ -49,7 +50,7 @@ if TYPE_CHECKING:
 )
 @timeout_option
 @pass_setup
-def init(setup: Setup, if_needed: bool, force: bool, tls: bool, timeout: float | None) -> None:
+def init(setup: Setup, if_needed: bool, force: bool, tls: bool) -> None:
     """Create a cluster with this node as its only member.
 
     Refuses if one of the configured peers already belongs to a cluster.
@@ -58,7 +59,7 @@ def init(setup: Setup, if_needed: bool, force: bool, tls: bool, timeout: float |
         if tls:
             cluster_id = initialize_with_tls(setup, force=force)
         else:
-            cluster_id = setup.initialize(timeout, force=force)
+            cluster_id = setup.initialize(setup.timeout, force=force)
     except AlreadyInitialized as error:
         if not if_needed:
             raise
@@ -117,14 +118,12 @@ def initialize_with_tls(setup: Setup, *, force: bool) -> str:
 
 def _require_no_daemon(setup: Setup) -> None:
     try:
-        status = setup.ask("status", timeout=None)
+        cluster_id = setup.call(GetStatus()).cluster_id
     except NoDaemon:
         return
-    if status["cluster_id"]:
-        raise AlreadyInitialized(
-            f"this node already belongs to the cluster {status['cluster_id']}",
-            cluster_id=status["cluster_id"],
-        )
+    if cluster_id:
+        what = f"this node already belongs to the cluster {cluster_id}"
+        raise AlreadyInitialized(what, cluster_id=cluster_id)
     raise Conflict(
         "the daemon is running, and can enable TLS only when it starts",
         hint="stop it, run nefia cluster init --tls, and start it again",

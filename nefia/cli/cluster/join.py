@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from nefia.api.cluster import GetStatus, Invite
 from nefia.base.encodings import decode_text
 from nefia.base.errors import (
     Conflict,
@@ -67,7 +68,7 @@ JOINED_WITH = "# Joined with the invitation "
 )
 @timeout_option
 @pass_setup
-def invite(setup: Setup, node_id: str, witness: bool, timeout: float | None) -> None:
+def invite(setup: Setup, node_id: str, witness: bool) -> None:
     """Print the command with which a new machine joins.
 
     It is valid for one hour. Run this on a member that has the CA key, such as the one where `init
@@ -77,20 +78,18 @@ def invite(setup: Setup, node_id: str, witness: bool, timeout: float | None) -> 
 
     from nefia.tls.invitation import Token
 
-    sealed, passphrase = (None, b"") if witness else _sealed_operator_key(setup)
-    invited = setup.ask(
-        "invite", id=node_id, witness=witness or None, sealed_key=sealed, timeout=timeout
-    )
-    token = evolve(Token.parse(invited["token"]), passphrase=passphrase)
-    command = f"nefia cluster join {invited['address']} --token {token}"
-    show(invited | {"token": str(token)}, command)
+    sealed, passphrase = ("", b"") if witness else _sealed_operator_key(setup)
+    answer = setup.answer(Invite(node_id, witness, sealed))
+    token = evolve(Token.parse(answer.result.token), passphrase=passphrase)
+    command = f"nefia cluster join {answer.result.address} --token {token}"
+    show(answer.json | {"token": str(token)}, command)
     note(
-        f"Run it on the machine that will be {node_id}, before {invited['expires_at']}, then "
+        f"Run it on the machine that will be {node_id}, before {answer.result.expires_at}, then "
         "start nefia there. Anyone with this line can join in its place, so send it securely."
     )
 
 
-def _sealed_operator_key(setup: Setup) -> tuple[str | None, bytes]:
+def _sealed_operator_key(setup: Setup) -> tuple[str, bytes]:
     """Return the encrypted operator key and its passphrase, if this user may pass the key on."""
     from nefia.config import find_config
     from nefia.tls.invitation import seal_key
@@ -98,14 +97,14 @@ def _sealed_operator_key(setup: Setup) -> tuple[str | None, bytes]:
 
     path = find_config(setup.config, os.environ)
     if path is None or not os.path.exists(path.with_name(OPERATOR_PIN)):
-        return None, b""
+        return "", b""
     try:
         if setup.state_dir and not (setup.config or os.environ.get("NEFIA_CONFIG")):
             raise InvalidArgument("--state-dir without --config may name another cluster's daemon")
         return seal_key(require_key(path.absolute().parent))
     except NefiaError as error:
         note(f"The new node gets no operator key, so it cannot push: {error.message}.")
-        return None, b""
+        return "", b""
 
 
 @click.command(cls=NefiaCommand)
@@ -186,7 +185,7 @@ def _show_joined(setup: Setup, config: Config, token: Token, addr: str | None) -
     if addr and parse_address(addr) != parse_address(cluster.advertise_addr):
         raise differs(f"its address is {cluster.advertise_addr}, not {addr}")
     with suppress(NoDaemon):
-        if setup.ask("status", timeout=None)["state"] == "Removed":
+        if setup.call(GetStatus()).state == "Removed":
             raise differs(f"{config.node_id} was removed from the cluster")
     joined = {"changed": False, "node_id": config.node_id, "address": cluster.advertise_addr}
     done = f"This machine has joined already, as {config.node_id}; nothing was changed."

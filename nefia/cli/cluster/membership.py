@@ -2,20 +2,28 @@
 
 from __future__ import annotations
 
-from typing import Any
+from functools import partial
+from typing import Any, TypeVar
 
 import click
+from msgspec.structs import asdict, astuple
 
+from nefia.admin.client import Answer
+from nefia.api.action import MemberChange
+from nefia.api.cluster import AddPeer, GetMembers, GetStatus, RemovePeer
+from nefia.api.members import MembershipChanged, PeerRemoved
+from nefia.base.errors import ChangeInProgress
 from nefia.cli.completion import node_ids
-from nefia.cli.framework import NefiaCommand, Setup, pass_setup
-from nefia.cli.options import argument_or_option, changing
-from nefia.cli.output import Spinner, joined, label_of, line, note, show_table
+from nefia.cli.framework import BETWEEN_LEADERS, NefiaCommand, Setup, pass_setup, with_retries
+from nefia.cli.options import argument_or_option, changing, if_needed_option
+from nefia.cli.output import Spinner, joined, label_of, line, note, show, show_data, show_table
 
-MEMBERSHIP_TIMEOUT_SECONDS = 150.0
-"""The client's timeout. It exceeds the leader's own for adding a node and catching it up."""
+R = TypeVar("R")
 
 member_id = argument_or_option("id", "The member's id.", key="node_id", complete=node_ids)
-reason_option = click.option("--reason", help="A reason to record in the history and the log.")
+reason_option = click.option(
+    "--reason", default="", help="A reason to record in the history and the log."
+)
 dry_run_option = click.option(
     "--dry-run",
     is_flag=True,
@@ -32,73 +40,65 @@ dry_run_option = click.option(
     help="Do not first connect to the node to check that it can join.",
 )
 @click.option("--no-wait", is_flag=True, help="Do not wait until the node is a voter.")
+@if_needed_option
 @dry_run_option
 @reason_option
 @changing
 @pass_setup
 def add_peer(
-    setup: Setup,
-    /,
-    node_id: str,
-    addr: str,
-    no_preflight: bool,
-    no_wait: bool,
-    dry_run: bool,
-    reason: str | None,
-    timeout: float | None,
-    **common: Any,
+    setup: Setup, /, node_id: str, no_preflight: bool, no_wait: bool, **params: Any
 ) -> None:
     """Add a node to the cluster. Run this on the leader.
 
-    The node starts as a learner, and becomes a voter once it has caught up.
+    The node starts as a learner, and becomes a voter once it has caught up. With --if-needed, any
+    member takes the command.
     """
+    request = AddPeer(node_id, preflight=not no_preflight, wait=not no_wait, **params)
     with Spinner(f"adding {node_id}", lambda: _progress_of(setup, node_id)):
-        result = setup.change(
-            "add_peer",
-            forward=setup.forward,
-            id=node_id,
-            addr=addr,
-            preflight=False if no_preflight else None,
-            wait=False if no_wait else None,
-            dry_run=dry_run or None,
-            reason=reason,
-            timeout=MEMBERSHIP_TIMEOUT_SECONDS if timeout is None else timeout,
-            **common,
-        )
-    if dry_run:
-        _show_preview(result)
+        answer = _change(setup, request, if_needed=request.if_needed)
+    if show_data(answer) or _show_preview(answer.result):
         return
-    member = result.get("member") or {}
-    address = member.get("address", addr)
-    if not result["changed"]:
-        line(f"{node_id} at {address} is a member already; nothing was changed.")
-    elif member.get("voter"):
-        line(f"{node_id} at {address} is a voter.")
+    if not answer.result.changed:
+        done = "is a member already; nothing was changed"
+    elif (member := answer.result.member) and member.voter:
+        done = "is a voter"
     else:
-        line(f"{node_id} at {address} is a learner; it becomes a voter once it has caught up.")
+        done = "is a learner; it becomes a voter once it has caught up"
+    line(f"{node_id} at {request.addr} {done}.")
+
+
+def _change(setup: Setup, request: MemberChange[R], *, if_needed: bool) -> Answer[R]:
+    """A playbook knows neither who leads nor what other runs do, so it is forwarded, and waits."""
+    if not if_needed:
+        return setup.answer(request)
+    # An unknown outcome is not retried, because the retry would report that nothing has changed.
+    transient = (*BETWEEN_LEADERS, ChangeInProgress)
+    attempt = partial(setup.answer, request, forward=True)
+    return with_retries(attempt, setup.timeout, transient=transient)
 
 
 def _progress_of(setup: Setup, node_id: str) -> str:
     """Describe how far the new node has caught up."""
-    result = setup.ask("members", timeout=1.0)
-    member = next((each for each in result["members"] if each["id"] == node_id), None)
+    members = setup.call(GetMembers(), timeout=1.0).members
+    member = next((each for each in members if each.id == node_id), None)
     if member is None:
         return "checking it"
-    has, lag = member.get("match_index"), member.get("lag")
+    has, lag = member.match_index, member.lag
     if has is None or lag is None:
-        return str(member["state"])
-    left = member.get("estimate_ms")
-    remaining = f", about {left / 1000:.0f} s left" if left else ""
-    return f"{member['state']}, {has} of {has + lag} entries{remaining}"
+        return member.state
+    remaining = f", about {member.estimate_ms / 1000:.0f} s left" if member.estimate_ms else ""
+    return f"{member.state}, {has} of {has + lag} entries{remaining}"
 
 
-def _show_preview(result: dict[str, Any]) -> None:
-    """Print the result of `--dry-run`."""
-    before, after = result["before"], result["after"]
-    rows = ((label_of(key), before[key], after[key]) for key in before)
-    shown = ((label, joined(was), joined(will)) for label, was, will in rows)
-    show_table(("", "BEFORE", "AFTER"), shown)
+def _show_preview(result: MembershipChanged) -> bool:
+    """Print the result of `--dry-run`, and return whether it is one."""
+    if not (result.before and result.after):
+        return False
+    both = zip(asdict(result.before).items(), astuple(result.after), strict=True)
+    rows = ((label_of(key), joined(was), joined(will)) for (key, was), will in both)
+    show_table(("", "BEFORE", "AFTER"), rows)
     note("Nothing was changed.")
+    return True
 
 
 @click.command(cls=NefiaCommand)
@@ -114,47 +114,34 @@ def _show_preview(result: dict[str, Any]) -> None:
     is_flag=True,
     help="Also revoke its keys permanently, for a lost or stolen machine.",
 )
+@if_needed_option
 @dry_run_option
 @reason_option
 @changing
 @pass_setup
-def remove_peer(
-    setup: Setup,
-    /,
-    node_id: str,
-    force: bool,
-    revoke: bool,
-    dry_run: bool,
-    reason: str | None,
-    timeout: float | None,
-    **common: Any,
-) -> None:
-    """Remove a member from the cluster. Run this on the leader."""
-    result = setup.change(
-        "remove_peer",
-        forward=setup.forward,
-        id=node_id,
-        force=force or None,
-        revoke=revoke or None,
-        dry_run=dry_run or None,
-        reason=reason,
-        timeout=MEMBERSHIP_TIMEOUT_SECONDS if timeout is None else timeout,
-        **common,
-    )
-    if dry_run:
-        _show_preview(result)
+def remove_peer(setup: Setup, /, node_id: str, **params: Any) -> None:
+    """Remove a member from the cluster. Run this on the leader.
+
+    With --if-needed, any member takes the command.
+    """
+    request = RemovePeer(node_id, **params)
+    unchanged = f"{node_id} is not a member; nothing was changed."
+    if request.if_needed and not request.revoke:
+        status = setup.call(GetStatus())
+        if (status.node_id, status.state) == (node_id, "Removed"):  # It has no leader to ask.
+            show(PeerRemoved(changed=False), unchanged)
+            return
+    answer = _change(setup, request, if_needed=request.if_needed)
+    if _show_preview(answer.result):
+        show(answer)
         return
-    line(
-        f"{node_id} is removed."
-        if result["changed"]
-        else f"{node_id} was not a member; nothing was changed."
-    )
-    if revoke:
-        _show_revocation(node_id, result)
+    show(answer, f"{node_id} is removed." if answer.result.changed else unchanged)
+    if request.revoke and answer.result.changed:
+        _show_revocation(node_id, answer.result)
 
 
-def _show_revocation(node_id: str, result: dict[str, Any]) -> None:
-    locked, shared = result["locked_keys"], result["shared_keys"]
+def _show_revocation(node_id: str, result: PeerRemoved) -> None:
+    locked, shared = result.locked_keys, result.shared_keys
     if locked or not shared:
         note(f"Its key is revoked. To rejoin, {node_id} needs a new one.")
         note(

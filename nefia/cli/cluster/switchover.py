@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import click
 
-from nefia.cli.cluster.membership import MEMBERSHIP_TIMEOUT_SECONDS, member_id, reason_option
+from nefia.api.cluster import Drain, Resume, TransferLeader
+from nefia.cli.cluster.membership import member_id, reason_option
 from nefia.cli.completion import node_ids
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import changing
-from nefia.cli.output import line
+from nefia.cli.output import show
 
 
 @click.command(cls=NefiaCommand)
@@ -23,26 +22,19 @@ from nefia.cli.output import line
 @reason_option
 @changing
 @pass_setup
-def transfer_leader(
-    setup: Setup, /, to: str | None, reason: str | None, timeout: float | None, **common: Any
-) -> None:
+def transfer_leader(setup: Setup, to: str | None, reason: str) -> None:
     """Switch over: move leadership and the services to another node."""
-    result = setup.change(
-        "transfer_leader",
-        to=to,
-        reason=reason,
-        timeout=MEMBERSHIP_TIMEOUT_SECONDS if timeout is None else timeout,
-        **common,
-    )
+    answer = setup.answer(TransferLeader(to, reason))
     phases = ", ".join(
         f"{name.removesuffix('_ms').replace('_', ' ')} {ms} ms"
-        for name, ms in result["phases"].items()
+        for name, ms in answer.result.phases.items()
     )
-    leader, term = result["leader_id"], result["term"]
-    line(
+    leader, term = answer.result.leader_id, answer.result.term
+    show(
+        answer,
         f"{leader} is the leader in term {term} ({phases})."
         if phases
-        else f"{leader} is already the leader, in term {term}; nothing was changed."
+        else f"{leader} is already the leader, in term {term}; nothing was changed.",
     )
 
 
@@ -52,17 +44,14 @@ def transfer_leader(
 @reason_option
 @changing
 @pass_setup
-def drain(
-    setup: Setup, /, node_id: str, timeout: float | None, reason: str | None, **common: Any
-) -> None:
+def drain(setup: Setup, node_id: str, force: bool, reason: str) -> None:
     """Take a node out of service for maintenance.
 
     It keeps voting, but gives up leadership and runs no services until `resume`.
     """
-    seconds = MEMBERSHIP_TIMEOUT_SECONDS if timeout is None else timeout
-    result = setup.change("drain", id=node_id, reason=reason, timeout=seconds, **common)
-    done = "is drained" if result["changed"] else "was drained already"
-    line(f"{node_id} {done}: it runs no services until nefia cluster resume {node_id}.")
+    answer = setup.answer(Drain(node_id, force, reason))
+    done = "is drained" if answer.result.changed else "was drained already"
+    show(answer, f"{node_id} {done}: it runs no services until nefia cluster resume {node_id}.")
 
 
 @click.command(cls=NefiaCommand)
@@ -70,7 +59,8 @@ def drain(
 @reason_option
 @changing
 @pass_setup
-def resume(setup: Setup, /, node_id: str, reason: str | None, **common: Any) -> None:
+def resume(setup: Setup, node_id: str, reason: str) -> None:
     """Return a drained node to service."""
-    result = setup.change("resume", id=node_id, reason=reason, **common)
-    line(f"{node_id} {'can run the services again' if result['changed'] else 'was not drained'}.")
+    answer = setup.answer(Resume(node_id, reason))
+    done = "can run the services again" if answer.result.changed else "was not drained"
+    show(answer, f"{node_id} {done}.")
