@@ -199,7 +199,9 @@ async def test_a_service_that_another_program_removes_has_failed(
 ) -> None:
     gone: list[str] = []
     monkeypatch.setattr(external_service, "POLL_SECONDS", 0.01)
-    monkeypatch.setattr(external_service, "is_gone", lambda config: config.name in gone)
+    monkeypatch.setattr(
+        external_service.ExternalService, "_polled_failure", lambda _: "".join(gone)
+    )
     config = sleeper(tmp_path / "pid")
     async with open_guard([config], tmp_path, CLOCK) as guard:
         await begin(guard)
@@ -207,7 +209,7 @@ async def test_a_service_that_another_program_removes_has_failed(
         await app.start(TENURE)
         with trio.move_on_after(0.1):
             raise AssertionError(await app.failed())
-        gone.append("app")
+        gone.append("something else has deleted it")
         with trio.fail_after(LIMIT_SECONDS):
             assert "something else has deleted" in (await app.failed()).message
 

@@ -11,8 +11,9 @@ import pytest
 import trio
 
 from nefia.config.schema.services import WireguardConfig
+from nefia.config.tunnel.wg_quick import TunnelFile
 from nefia.guard.linux.syscalls import boottime
-from nefia.services.guard_client import client
+from nefia.services.guard_client import client, external_service
 from nefia.services.guard_client.client import open_guard
 from nefia.services.interface import Remains
 from tests.guard.guard_driver import guard as guard_process
@@ -39,6 +40,7 @@ def lapsed(tmp_path, monkeypatch):
     async def after_a_lapse(*, held=True, lease=60.0):
         without(monkeypatch, KEEPS_TUNNELS.format(held=held))
         monkeypatch.setattr(client, "STATUS_SECONDS", 1000.0)
+        monkeypatch.setattr(external_service, "read_tunnel_file", lambda path: TunnelFile())
         monkeypatch.setenv(client.UNIT_ONLY, "unit")
         with guard_process(tmp_path, listens=True) as process:
             process.connection.close()
@@ -46,7 +48,6 @@ def lapsed(tmp_path, monkeypatch):
                 await over(guard)
                 await guard.begin(1, boottime() + lease, BUDGET)
                 for service in map(guard.service, (TUNNEL, shell("exec sleep 100"))):
-                    service._hub_facts = trio.lowlevel.checkpoint
                     service._script_digests = trio.lowlevel.checkpoint
                     await service.start(TENURE)
                 guard.lapse("a test")
