@@ -18,8 +18,9 @@ from nefia.base.clock import LogThrottle
 from nefia.base.errors import NefiaError
 from nefia.base.fairness import YieldBudget
 from nefia.base.streams import HandshakeLimiter, remote_name, tls_failure
+from nefia.net import old_calls
 from nefia.net.bypass import DATAGRAM_MESSAGES
-from nefia.net.calls import Calls
+from nefia.net.callee import Callee
 from nefia.net.channel import (
     MAX_ASK_BYTES,
     MAX_FRAME_BYTES,
@@ -35,6 +36,7 @@ from nefia.net.channel import (
 from nefia.net.datagram_keys import ReceivingKey, claimed_sender
 from nefia.net.handshake import (
     ASK,
+    CALLS,
     ONLY_WELCOME,
     RAFT,
     SNAPSHOT,
@@ -68,7 +70,7 @@ MAX_ASKS_PER_PEER = 16
 MAX_WAITS_PER_PEER = 1024
 """The limit on long-polling requests. They are cheap and have a limit of their own, so that waiting
 claims never block changes."""
-MAX_PER_PEER = {ASK: MAX_ASKS_PER_PEER, WAIT: MAX_WAITS_PER_PEER}
+MAX_PER_PEER = {CALLS: MAX_ASKS_PER_PEER, ASK: MAX_ASKS_PER_PEER, WAIT: MAX_WAITS_PER_PEER}
 FRAME_LIMITS = {ASK: MAX_ASK_BYTES, WAIT: MAX_HELLO_BYTES}
 ANSWERS = (PreVoteReply, VoteReply, AppendReply, HeartbeatReply, InstallSnapshotReply)
 MAX_STRANGERS = 64
@@ -80,7 +82,7 @@ MAX_INLINE_BYTES = 4 * 1024
 MEMBER_ROUND_BYTES = 128 * 1024
 """The bytes of members' larger batches that are processed in one tick of the event loop."""
 ROUND_BYTES = 16 * 1024
-"""The bytes processed in one tick of the event loop: once for strangers, and once for requests."""
+"""The bytes of strangers that are processed in one tick of the event loop."""
 FRAME_COST_BYTES = 512
 """The size charged for a frame against `ROUND_BYTES`, besides its body."""
 OVERDUE_PINGS = 1.25
@@ -125,23 +127,23 @@ class _Refused(Exception):
 class Acceptor:
     """Serves incoming connections. `links` is the mesh's own mapping, which the mesh updates."""
 
-    def __init__(self, context: MeshContext, links: Mapping[str, Link], calls: Calls) -> None:
+    def __init__(self, context: MeshContext, links: Mapping[str, Link], callee: Callee) -> None:
         self.leaving = False
         self.garbage = BadFrameCounter()
         self._context = context
         self._links = links
-        self._calls = calls
+        self._callee = callee
         self._handshakes = HandshakeLimiter()
         self._member_budget = YieldBudget(MEMBER_ROUND_BYTES, sleeps=False)
         self._stranger_budget = YieldBudget(ROUND_BYTES)
-        self._request_budget = YieldBudget(ROUND_BYTES)
         self._inbound: list[Inbound] = []
         self._control_lanes: dict[str, Inbound] = {}
         """Each peer's newest control lane. Its keys end with it."""
         self._purposes = {
             RAFT: self._serve_lane,
-            ASK: self._answer,
-            WAIT: self._answer_while_connected,
+            CALLS: self._serve_calls,
+            ASK: self._serve_old_call,
+            WAIT: self._serve_old_call,
             SNAPSHOT: self._receive_snapshot,
         }
         self._log_throttle = LogThrottle(context.clock)
@@ -254,7 +256,11 @@ class Acceptor:
         if self.leaving:
             return Rejection("leaving", f"{me} is shutting down")
         open_count = sum(
-            i.hello.purpose == hello.purpose and i.peer == hello.node_id for i in self._inbound
+            i.hello.purpose == hello.purpose
+            and i.peer == hello.node_id
+            # Calls that are alone must not keep the standing connection out.
+            and (hello.purpose != CALLS or bool(i.hello.lane) == bool(hello.lane))
+            for i in self._inbound
         )
         if open_count >= MAX_PER_PEER.get(hello.purpose, math.inf):
             return Rejection(
@@ -313,45 +319,11 @@ class Acceptor:
         accept = partial(self._context.events.accept_snapshot, inbound.peer)
         await receive_snapshot(self._context, inbound.channel, accept)
 
-    async def _answer(self, inbound: Inbound) -> None:
-        request = await self._request(inbound)
-        answerer = self._calls if self._calls.serves(request) else self._context.events
-        answer = await answerer.answer(inbound.peer, request)
-        await inbound.channel.send(FrameKind.ANSWER, answer)
+    async def _serve_calls(self, inbound: Inbound) -> None:
+        await self._callee.serve(inbound.hello, inbound.channel, inbound.scope)
 
-    async def _answer_while_connected(self, inbound: Inbound) -> None:
-        """Answer a long-polling request, but cancel it if the requester disconnects.
-
-        A task leased to a worker that has gone would be blocked until the lease expires.
-        """
-        request = await self._request(inbound)
-
-        async def answer() -> None:
-            answer = await self._context.events.answer(inbound.peer, request)
-            await inbound.channel.send(FrameKind.ANSWER, answer)
-            raise Disconnected("answered")
-
-        async def watch_for_close() -> None:
-            frame = await inbound.channel.receive_one()
-            raise Malformed(f"a {frame.kind.name} frame behind a request")
-
-        end = await run_until_disconnected(answer, watch_for_close)
-        if isinstance(end, Malformed):
-            raise Malformed(str(end))  # Raising `end` itself would make a reference cycle.
-
-    async def _request(self, inbound: Inbound) -> bytes:
-        clock = self._context.clock
-        deadline = clock.now() + self._context.transport_timeout_seconds
-        with clock.deadline_scope(deadline) as scope:
-            frame = await inbound.channel.receive_one()
-        if scope.cancelled_caught:
-            raise Disconnected("no request came")
-        if frame.kind is not FrameKind.REQUEST:
-            raise Malformed(f"a {frame.kind.name} frame in place of a request")
-        # A stranger's request is refused without being decoded.
-        if not self._is_stranger(inbound.peer):
-            await self._request_budget.spend(FRAME_COST_BYTES + len(frame.body))
-        return frame.body
+    async def _serve_old_call(self, inbound: Inbound) -> None:
+        await old_calls.serve(self._context, self._callee, inbound.hello, inbound.channel)
 
     async def _serve_lane(self, inbound: Inbound) -> None:
         """Serve a lane until it ends. A new connection for the same lane replaces the old one."""

@@ -62,7 +62,7 @@ class WatchedLane(Protocol):
 
 
 class Bypass:
-    """`lanes` are those that this node dials, the control lane first."""
+    """`lanes` are the connections that this node dials, the control lane first."""
 
     def __init__(
         self, context: MeshContext, lanes: Sequence[WatchedLane], is_member: Callable[[], bool]

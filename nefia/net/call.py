@@ -15,7 +15,7 @@ from typing import Any, Generic, Literal, TypeAlias, TypeVar
 import msgspec
 from attrs import frozen
 
-from nefia.base.errors import NefiaError, NewerFormat
+from nefia.base.errors import NefiaError, NewerFormat, OutcomeUnknown
 from nefia.base.text import nesting, without_controls
 from nefia.state.codec import Codec, Malformed
 
@@ -85,9 +85,19 @@ class Call(Generic[Q, A]):
         self.alone = alone
         """True if it gets a connection of its own, because it is expected to block one."""
 
+    def unanswered(self, peer: str, why: object) -> OutcomeUnknown:
+        """Return the error for a request that may have arrived."""
+        return OutcomeUnknown(
+            f"{peer} was sent the request, but its answer did not come: {why}",
+            changed="unknown" if self.changes else False,
+        )
+
 
 class UnknownCall(NewerFormat):
     """The request has arrived, but the member does not serve that call."""
+
+    def __init__(self, node_id: str) -> None:
+        super().__init__(f"{node_id} does not know this request")
 
 
 class _Error(msgspec.Struct):

@@ -1,64 +1,176 @@
-"""Typed calls between members: the handlers of this node, and its way to ask the others."""
+"""Typed calls between members: how a node serves them, and how it makes them."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Hashable, Mapping
+from functools import partial
 from inspect import isawaitable
 from typing import Any
 
-from nefia.base.errors import NefiaError, NotMember, OutcomeUnknown, Permission
+import trio
+
+from nefia.base.errors import NefiaError, PeerUnreachable, TooLarge
 from nefia.net import old_calls
-from nefia.net.call import A, Call, Q
+from nefia.net.call import A, Call, Q, Reply
+from nefia.net.call_wire import STANDING_LEVEL
+from nefia.net.callee import Callee, Handler
+from nefia.net.caller import Caller, Pending
+from nefia.net.interfaces import MeshContext
 from nefia.net.link import Link
 from nefia.state.codec import Malformed
 
 
 class Calls:
-    def __init__(self, links: Mapping[str, Link], ask: Callable[..., Awaitable[bytes]]) -> None:
+    """`links` is the mesh's own mapping."""
+
+    def __init__(self, context: MeshContext, links: Mapping[str, Link], callee: Callee) -> None:
+        self._context = context
         self._links = links
-        self._ask = ask
-        self._served: dict[int, tuple[Call[Any, Any], Callable[[str, Any], Any]]] = {}
+        self._handlers = callee.handlers
 
     def serve(self, call: Call[Q, A], handler: Callable[[str, Q], A | Awaitable[A]]) -> None:
         """Answer `call` with `handler`, which gets the member's id and may raise NefiaError."""
-        known, _ = self._served.get(call.number, (call, None))
+
+        def handle(peer: str, request: Q, reply: Reply[A]) -> Callable[[], Awaitable[None]] | None:
+            try:
+                answer = handler(peer, request)
+            except NefiaError as error:
+                reply(error)
+                return None
+            if isawaitable(answer):
+                return partial(_reply_with, answer, reply)
+            reply(answer)
+            return None
+
+        self._register(call, handle)
+
+    def serve_without_task(
+        self, call: Call[Q, A], handler: Callable[[str, Q, Reply[A]], None]
+    ) -> None:
+        """Like `serve`, for a handler that calls back. It gets requests in their `order`."""
+        self._register(call, handler)
+
+    def _register(self, call: Call[Any, Any], handler: Handler) -> None:
+        known, _ = self._handlers.get(call.number, (call, None))
         assert known is call, f"two calls have the number {call.number}"
-        self._served[call.number] = call, handler
+        self._handlers[call.number] = call, handler
 
     def knows(self, peer: str, call: Call[Any, Any]) -> bool:
         """Return whether `peer` is connected, and its version knows `call`."""
         link = self._links.get(peer)
         return bool(link and link.channels and link.welcome and link.welcome.features >= call.level)
 
-    async def ask(self, peer: str, call: Call[Q, A], request: Q, seconds: float) -> A:
-        """Return the answer of `peer`. Raises NefiaError."""
-        data = old_calls.request_for(call.number, call.request.encode(request))
-        answer = await self._ask(peer, data, seconds, waits=call.waits, queues=not call.alone)
-        try:
-            return call.answer.decode(old_calls.answer_in(peer, call.number, answer))
-        except Malformed as error:
-            raise OutcomeUnknown(
-                f"the answer of {peer} is malformed: {error}",
-                changed="unknown" if call.changes else False,
-            ) from None
-
-    def serves(self, request: bytes) -> bool:
-        return bool(request) and request[0] in self._served
-
-    async def answer(self, peer: str, request: bytes) -> bytes:
-        call, handler = self._served[request[0]]
+    def is_standing(self, peer: str) -> bool:
+        """Return whether calls to `peer` share a connection, which `start` needs."""
         link = self._links.get(peer)
+        return link is not None and link.shared_level >= STANDING_LEVEL
+
+    async def ask(self, peer: str, call: Call[Q, A], request: Q, seconds: float) -> A:
+        """Return the answer of `peer`, or raise its error.
+
+        Raises TooLarge, Overloaded or like `dialer.reach` if the request was not sent, and
+        OutcomeUnknown if it may have arrived.
+        """
+        if (link := self._links.get(peer)) is None:
+            raise PeerUnreachable(f"no address of {peer} is known")
+        result: A | NefiaError
+        if not self.is_standing(peer):
+            answer = await old_calls.ask(
+                self._context, link, call, _encoded(call, request), seconds
+            )
+            result = _decoded(peer, call, answer)
+        elif call.alone:
+            caller = Caller(link, self._context, alone=True)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(caller.run)
+                result = await self._result(caller, peer, call, request, seconds)
+                nursery.cancel_scope.cancel()
+        else:
+            result = await self._result(link.caller, peer, call, request, seconds)
+        if isinstance(result, NefiaError):
+            raise result
+        return result
+
+    def start(
+        self,
+        peer: str,
+        call: Call[Q, A],
+        request: Q,
+        seconds: float,
+        reply: Reply[A],
+        order: Hashable = None,
+    ) -> Callable[[], None]:
+        """Like `ask`, without a task. Return a function that cancels the call.
+
+        The requests of one `call` and `order` reach their handler in the order of their start.
+        """
+        assert self.is_standing(peer)
+        return self._start(self._links[peer].caller, peer, call, request, seconds, reply, order)
+
+    async def _result(
+        self, caller: Caller, peer: str, call: Call[Q, A], request: Q, seconds: float
+    ) -> A | NefiaError:
+        results: list[A | NefiaError] = []
+        has_result = trio.Event()
+
+        def reply(result: A | NefiaError) -> None:
+            results.append(result)
+            has_result.set()
+
+        await trio.lowlevel.checkpoint_if_cancelled()
+        cancel = self._start(caller, peer, call, request, seconds, reply)
         try:
-            if link is None or link.target.is_guest:
-                raise NotMember(
-                    f"{peer} is not a member of this cluster, so its request is refused"
-                )
-            if not (call.witness_may_ask or link.may_lead):
-                raise Permission(f"{peer} is a witness, which may not ask for that")
-            if len(request) > call.max_bytes + 1:
-                raise Malformed(f"a request of {len(request)} bytes")
-            answer = handler(peer, call.request.decode(request[1:]))
-            result = call.answer.encode(await answer if isawaitable(answer) else answer)
-        except NefiaError as error:
-            return old_calls.answer_for(call.number, error)
-        return old_calls.answer_for(call.number, result)
+            await has_result.wait()
+        finally:
+            cancel()
+        return results.pop()
+
+    def _start(
+        self,
+        caller: Caller,
+        peer: str,
+        call: Call[Q, A],
+        request: Q,
+        seconds: float,
+        reply: Reply[A],
+        order: Hashable = None,
+    ) -> Callable[[], None]:
+        def decode(answer: bytes | NefiaError) -> None:
+            reply(answer if isinstance(answer, NefiaError) else _decoded(peer, call, answer))
+
+        try:
+            data = _encoded(call, request)
+        except TooLarge as error:
+            reply(error)
+            return lambda: None
+        order = object() if order is None else order
+        pending = Pending(call, data, decode, order, self._context.clock.now(), seconds)
+        caller.start(pending)
+        return partial(caller.cancel, pending)
+
+
+def _encoded(call: Call[Q, Any], request: Q) -> bytes:
+    data = call.request.encode(request)
+    if len(data) > call.max_bytes:
+        raise TooLarge(f"a request of {len(data)} bytes; at most {call.max_bytes} can be sent")
+    return data
+
+
+def _decoded(peer: str, call: Call[Any, A], answer: bytes) -> A | NefiaError:
+    try:
+        if len(answer) > call.max_answer_bytes:
+            raise Malformed(f"it has {len(answer)} bytes")
+        return call.answer.decode(answer)
+    except Malformed as error:
+        return call.unanswered(peer, f"a malformed one came instead: {error}")
+
+
+async def _reply_with(answer: Awaitable[A], reply: Reply[A]) -> None:
+    try:
+        result = await answer
+    except NefiaError as error:
+        reply(error)
+    except Malformed as error:
+        reply(NefiaError(f"the request is malformed: {error}"))
+    else:
+        reply(result)

@@ -76,6 +76,8 @@ class FrameKind(IntEnum):
     """The key for the dialling side's datagrams (`datagram_keys`), from feature level 4."""
     NOTE = 10
     """A few bytes from the dialling side, which get no answer. It needs feature level 4."""
+    PIECE = 11
+    """A part of a call or of its answer (`call_wire`), from feature level 4."""
 
 
 _KINDS = {int(kind): kind for kind in FrameKind}

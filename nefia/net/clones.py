@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from nefia.api.remarks.net import ClonedNode
 from nefia.base.clock import NodeClock
 from nefia.net.handshake import Hello, Rejection
 
@@ -20,7 +21,7 @@ class CloneTracker:
 
     def __init__(self, clock: NodeClock) -> None:
         self._clock = clock
-        self._seen: dict[str, tuple[float, str]] = {}
+        self._seen: dict[str, tuple[float, ClonedNode]] = {}
         """The time of each clone's last attempt, and the reason for refusing it."""
 
     def __contains__(self, incarnation: str) -> bool:
@@ -28,20 +29,18 @@ class CloneTracker:
 
     def refuse(self, hello: Hello, host: str, recorded: str) -> Rejection:
         """Note an attempt from `host`. The address in `hello` may be a copy of the member's."""
-        message = (
-            f"a second machine, at {host}, runs as {hello.node_id}, whose recorded address is "
-            f"{recorded}: stop nefia on {host}, and empty its data directory"
-        )
+        warning = ClonedNode(node_id=hello.node_id, host=host, address=recorded)
         self.clear(hello.incarnation)
-        self._seen[hello.incarnation] = self._clock.now(), message
+        self._seen[hello.incarnation] = self._clock.now(), warning
         if len(self._seen) > MAX_CLONES:
             self.clear(next(iter(self._seen)))
-        return Rejection("other_node", message)
+        return Rejection("other_node", str(warning))
 
     def clear(self, incarnation: str) -> None:
         """Forget an incarnation, such as one that has answered at the recorded address."""
         self._seen.pop(incarnation, None)
 
-    def warnings(self) -> list[str]:
+    def warnings(self) -> list[ClonedNode]:
         since = self._clock.now() - WARNING_SECONDS
-        return sorted({message for at, message in self._seen.values() if at > since})
+        recent = {str(each): each for at, each in self._seen.values() if at > since}
+        return [recent[sentence] for sentence in sorted(recent)]

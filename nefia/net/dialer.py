@@ -1,15 +1,12 @@
-"""The dialling side: handshakes, probes and single requests."""
+"""The dialling side: handshakes and probes."""
 
 from __future__ import annotations
 
 from contextlib import suppress
 
-import trio
-
-from nefia.base.errors import NewerFormat, OutcomeUnknown, PeerUnreachable, TLSFailed, TooLarge
+from nefia.base.errors import NewerFormat, PeerUnreachable, TLSFailed
 from nefia.base.streams import certificate_of, tls_failure, without_tls
 from nefia.net.channel import (
-    MAX_ASK_BYTES,
     MAX_FRAME_BYTES,
     MAX_HELLO_BYTES,
     MAX_WELCOME_BYTES,
@@ -18,12 +15,10 @@ from nefia.net.channel import (
     FrameKind,
 )
 from nefia.net.handshake import (
-    ASK,
     LOOK,
     ONLY_WELCOME,
     PROBE,
     RAFT,
-    WAIT,
     ClusterClaim,
     ClusterView,
     Hello,
@@ -38,10 +33,8 @@ from nefia.net.handshake import (
     encode,
     error_of,
 )
-from nefia.net.interfaces import DialContext, MeshContext, PeerTarget
+from nefia.net.interfaces import DialContext
 from nefia.state.codec import Malformed
-
-MAX_REQUEST_BYTES = MAX_ASK_BYTES - 1
 
 
 class PeerRefused(PeerUnreachable):
@@ -49,7 +42,10 @@ class PeerRefused(PeerUnreachable):
 
 
 class PeerBusy(PeerUnreachable):
-    """The request has waited in vain for its turn, so no connection was tried."""
+    """The request has waited in vain for its turn, so it was not sent."""
+
+    def __init__(self, peer: str) -> None:
+        super().__init__(f"{peer} is busy with other requests of this node")
 
 
 def hello_to(
@@ -198,64 +194,3 @@ async def _welcome_only(
     channel, welcome = await reach(context, address, hello, deadline)
     await channel.close()
     return welcome
-
-
-async def ask(
-    context: MeshContext,
-    peer: str,
-    target: PeerTarget,
-    request: bytes,
-    timeout_seconds: float,
-    *,
-    turns: trio.Semaphore,
-    waits: bool,
-) -> bytes:
-    """Send `request` on a new connection and return the answer.
-
-    `turns` limits the concurrent requests to this peer. A long-polling request (`waits`) releases
-    its turn after the handshake.
-
-    Raises TooLarge or like `reach` if the request was not sent, and OutcomeUnknown once it may have
-    arrived.
-    """
-    if len(request) > MAX_REQUEST_BYTES:
-        raise TooLarge(
-            f"a request of {len(request)} bytes; at most {MAX_REQUEST_BYTES} can be sent"
-        )
-    deadline = context.clock.now() + timeout_seconds
-    hello = hello_to(context.local(), WAIT if waits else ASK, peer, target.instance)
-    with context.clock.deadline_scope(deadline) as queueing:
-        await turns.acquire()
-    if queueing.cancelled_caught:
-        raise PeerBusy(f"{peer} is busy with other requests of this node")
-    try:
-        channel, _ = await reach(context, target.address, hello, deadline)
-        if not waits:
-            return await _exchange(context, peer, channel, request, timeout_seconds, deadline)
-    finally:
-        turns.release()
-    return await _exchange(context, peer, channel, request, timeout_seconds, deadline)
-
-
-async def _exchange(
-    context: MeshContext,
-    peer: str,
-    channel: Channel,
-    request: bytes,
-    timeout_seconds: float,
-    deadline: float,
-) -> bytes:
-    """Send the request, read the answer and close the channel. Raises OutcomeUnknown."""
-    end: Exception | str = f"no answer within {timeout_seconds:g} s"
-    try:
-        with context.clock.deadline_scope(deadline):
-            await channel.send(FrameKind.REQUEST, request)
-            frame = await channel.receive_one()
-            if frame.kind is FrameKind.ANSWER:
-                return frame.body
-            end = f"a {frame.kind.name} frame came in place of the answer"
-    except (Disconnected, Malformed) as error:
-        end = error
-    finally:
-        await channel.close()
-    raise OutcomeUnknown(f"{peer} was sent the request, but its answer did not come: {end}")

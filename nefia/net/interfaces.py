@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from itertools import count
 from random import Random
 from typing import Literal, Protocol
 
-from attrs import frozen
+from attrs import field, frozen
 
 from nefia.base.clock import NodeClock
 from nefia.base.streams import Network
@@ -148,6 +149,12 @@ class MeshContext(DialContext):
     random: Random
     lane_count: int
     transport_timeout_seconds: float
+    keeps_calls_open: bool
+    """False if `max_pool` leaves no lasting connection for calls, which then close when idle."""
+    on_connect_failed: Callable[[], None]
+    """See `Mesh.on_connect_failed`."""
+    serials: Iterator[int] = field(factory=lambda: count(1))
+    """Numbers this node's connections for calls."""
 
     @property
     def ping_seconds(self) -> float:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from contextlib import suppress
 
 import trio
@@ -9,7 +10,9 @@ from attrs import frozen
 
 from nefia.base.clock import sleep
 from nefia.base.errors import NefiaError, PeerUnreachable
+from nefia.base.streams import ASK_FOR_TLS
 from nefia.net.bypass import DATAGRAM_MESSAGES, Bypass
+from nefia.net.caller import Caller
 from nefia.net.channel import Channel, Disconnected, FrameKind
 from nefia.net.clones import CloneTracker
 from nefia.net.dialer import PeerRefused, probe
@@ -22,8 +25,10 @@ from nefia.raft.messages import HeartbeatReply, Message, Resigned
 from nefia.state.codec import MESSAGES, Malformed
 
 MAX_CONCURRENT_ASKS = 12
-"""The limit on concurrent requests to one peer. It is below the peer's own limit, because the peer
-may learn late that a request is over."""
+"""The limit on concurrent `old_calls` to one peer. It is below the peer's own limit, because the
+peer may learn late that a request is over."""
+MIN_BLOCKED_SECONDS = 0.5
+"""A handshake may have met an MTU black hole if a lane answers after it has hung for this long."""
 RENEWAL_SECONDS = 0.2
 """The pause between the renewals of two lanes. It is long enough for the first to reconnect."""
 
@@ -68,11 +73,13 @@ class Link:
         self.reached_at = target.address
         """The address at which the peer was last reached."""
         self.clones = CloneTracker(context.clock)
-        self.turns = trio.Semaphore(MAX_CONCURRENT_ASKS)
-        """Limits concurrent requests (`Mesh.ask`)."""
+        self.shared_level = 0
+        """The feature level that both sides knew when a lane last came up."""
+        self.caller = Caller(self, context)
+        self.old_turns = trio.Semaphore(MAX_CONCURRENT_ASKS)
         self._context = context
         self._lanes = [DialledLane(self, context, n) for n in range(context.lane_count)]
-        self.bypass = Bypass(context, self._lanes, lambda: not self.target.is_guest)
+        self.bypass = Bypass(context, [*self._lanes, self.caller], lambda: not self.target.is_guest)
         self._tried = False
         self._refuses = False
         """True if the address answers but the handshake fails, as after a wipe of the peer's
@@ -98,6 +105,7 @@ class Link:
                     nursery.start_soon(lane.run)
                 nursery.start_soon(self._refresh_welcome)
                 nursery.start_soon(self.bypass.run)
+                nursery.start_soon(self.caller.run)
 
     async def _refresh_welcome(self) -> None:
         clock = self._context.clock
@@ -170,6 +178,19 @@ class Link:
         for lane in self._lanes:
             if lane.channel and trust.refuse(self.peer, lane.channel.certificate):
                 lane.renewal.set()
+        if self.caller.channel and trust.refuse(self.peer, self.caller.channel.certificate):
+            self.caller.redial()
+
+    def explained(self, error: NefiaError, began: float) -> NefiaError:
+        """Return the error for a call that has had no connection since `began`."""
+        if type(error) is not PeerUnreachable or not self.channels:
+            return error
+        if self.heard_at > began:  # Lanes stay up for a while in a partition too.
+            self._context.on_connect_failed()
+        message = error.message.removesuffix(ASK_FOR_TLS)
+        if self.heard_at > began + MIN_BLOCKED_SECONDS:
+            message += ", although the existing connections work; suspect the MTU"
+        return PeerUnreachable(message)
 
     def status(self) -> PeerStatus:
         up = len(self.channels)
@@ -258,6 +279,14 @@ class Link:
         return [lane.channel for lane in self._lanes if lane.channel is not None]
 
     @property
+    def heard_at(self) -> float:
+        """When the peer last answered on a lane that is still up, or -infinity."""
+        return max((channel.heard_at for channel in self.channels), default=-math.inf)
+
+    def ping(self) -> None:
+        self._lanes[Lane.CONTROL].ping()
+
+    @property
     def may_lead(self) -> bool:
         """False for a witness, by its own word or its certificate, and if no lane is up."""
         shown = self.channels[0].certificate if self.channels else None
@@ -292,6 +321,7 @@ class Link:
     def lane_up(self, welcome: Welcome, lane: int, round_trip_seconds: float) -> None:
         events = self._context.events
         self.welcome = welcome
+        self.shared_level = min(self._context.local().features, welcome.features)
         if self.reached_at == self.target.address:
             self.clones.clear(welcome.incarnation)
         if len(self.channels) == 1:
@@ -304,7 +334,9 @@ class Link:
             events.on_peer_connected(self.peer, welcome, round_trip_seconds)
             self._have_tried()
 
-    def lane_down(self, end: Disconnected | Malformed) -> None:
+    def lane_down(self, lane: int, end: Disconnected | Malformed) -> None:
+        if lane == Lane.CONTROL:  # Its cause may also have met the calls, which send no idle pings.
+            self.caller.redial()
         self._failed("peer_disconnected", str(end), self.reached_at)
         if not self.channels:
             self._since = self._context.clock.now()

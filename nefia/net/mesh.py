@@ -16,11 +16,14 @@ import trio
 from attrs import evolve
 from trio.abc import Listener, Stream
 
+from nefia.api.remarks.net import ClonedNode
 from nefia.base.clock import NodeClock
 from nefia.base.errors import PeerUnreachable
-from nefia.base.streams import ASK_FOR_TLS, Network, PeerCertificate, certificate_of
-from nefia.net import dialer
+from nefia.base.streams import Network, PeerCertificate, certificate_of
+from nefia.net import dialer, old_calls
 from nefia.net.acceptor import Acceptor, BadFrameCounter
+from nefia.net.call import RAW, Call
+from nefia.net.callee import Callee
 from nefia.net.calls import Calls
 from nefia.net.channel import FrameKind
 from nefia.net.handshake import LocalIdentity, Welcome
@@ -32,8 +35,6 @@ from nefia.net.trust import Trust
 from nefia.raft.messages import Message
 
 GOODBYE_SECONDS = 0.5
-MIN_BLOCKED_SECONDS = 0.5
-"""A handshake may have met an MTU black hole if a lane answers after it has hung for this long."""
 
 
 class Mesh:
@@ -52,7 +53,7 @@ class Mesh:
         trust: Callable[[], Trust] = Trust,
     ) -> None:
         self.on_connect_failed: Callable[[], None] = lambda: None
-        """Called when a request gets no connection to a peer that answers on its lanes."""
+        """Called when calls do not get through to a peer that answers on its lanes."""
         self._context = MeshContext(
             clock=clock,
             network=network,
@@ -62,10 +63,13 @@ class Mesh:
             random=random,
             lane_count=min(max_pool, len(Lane)),
             transport_timeout_seconds=transport_timeout_seconds,
+            keeps_calls_open=max_pool > len(Lane),
+            on_connect_failed=lambda: self.on_connect_failed(),
         )
         self._links: dict[str, Link] = {}
-        self.calls = Calls(self._links, self.ask)
-        self._acceptor = Acceptor(self._context, self._links, self.calls)
+        self._callee = Callee(self._context, self._links)
+        self.calls = Calls(self._context, self._links, self._callee)
+        self._acceptor = Acceptor(self._context, self._links, self._callee)
         self._nursery: trio.Nursery | None = None
 
     async def run(
@@ -76,7 +80,7 @@ class Mesh:
     ) -> None:
         """Run until cancelled, then close the listeners. No fault of a peer ends it."""
         async with trio.open_nursery() as nursery:
-            self._nursery = nursery
+            self._nursery = self._callee.nursery = nursery
             for link in self._links.values():
                 nursery.start_soon(link.run)
             task_status.started()
@@ -128,14 +132,13 @@ class Mesh:
                 channel.post(FrameKind.PING)
 
     def send_note(self, peer: str, note: bytes) -> None:
-        """Queue a few bytes on a lane that is up. Unlike `ask`, it needs no new connection."""
+        """Queue a few bytes on a lane that is up. Unlike a call, it never needs a dial."""
         if (link := self._links.get(peer)) and link.channels:
             link.channels[0].post(FrameKind.NOTE, note)
 
     def heard_at(self, peer: str) -> float:
         """Return when `peer` last answered on a lane that is still up, or -infinity."""
-        channels = self._links[peer].channels if peer in self._links else []
-        return max((channel.heard_at for channel in channels), default=-math.inf)
+        return self._links[peer].heard_at if peer in self._links else -math.inf
 
     @property
     def datagram_answered_at(self) -> float:
@@ -151,45 +154,13 @@ class Mesh:
         await send_snapshot(self._context, peer, target, offer, total_bytes, read)
 
     async def ask(
-        self,
-        peer: str,
-        request: bytes,
-        timeout_seconds: float,
-        address: str | None = None,
-        *,
-        waits: bool = False,
-        queues: bool = True,
+        self, peer: str, request: bytes, seconds: float, *, waits: bool = False, queues: bool = True
     ) -> bytes:
-        """Send one request and return its answer. `address` overrides the peer's known address.
-
-        At most `MAX_CONCURRENT_ASKS` requests to one peer are in flight, not counting long polls
-        (`waits`); the others queue, unless `queues` is False. Raises TooLarge, PeerUnreachable,
-        OtherNode, OtherCluster or NewerFormat if the request was not sent, and OutcomeUnknown if it
-        may have arrived.
-        """
-        link = self._links.get(peer)
-        if address:
-            target = PeerTarget(address)
-        elif link:
-            target = evolve(link.target, address=link.reached_at)
-        else:
+        """Send bytes that `MeshEvents.answer` answers. Use `calls` instead."""
+        if (link := self._links.get(peer)) is None:
             raise PeerUnreachable(f"no address of {peer} is known")
-        turns = link.turns if link and queues else trio.Semaphore(1)
-        began = self._context.clock.now()
-        try:
-            return await dialer.ask(
-                self._context, peer, target, request, timeout_seconds, turns=turns, waits=waits
-            )
-        except PeerUnreachable as error:
-            is_explained = isinstance(error, dialer.PeerBusy | dialer.PeerRefused)
-            if is_explained or address or not (link and link.channels):
-                raise
-            if self.heard_at(peer) > began:  # Lanes stay up for a while in a partition too.
-                self.on_connect_failed()
-            message = error.message.removesuffix(ASK_FOR_TLS)
-            if self.heard_at(peer) > began + MIN_BLOCKED_SECONDS:
-                message += ", although the existing connections work; suspect the MTU"
-            raise PeerUnreachable(message) from error
+        call = Call(0, RAW, RAW, level=1, changes=True, waits=waits, alone=not queues)
+        return await old_calls.exchange(self._context, link, call, request, seconds)
 
     async def probe(self, address: str, expected_id: str | None, timeout_seconds: float) -> Welcome:
         """Return the welcome of the node at `address`, including its view of the cluster.
@@ -261,8 +232,8 @@ class Mesh:
         link = self._links.get(peer)
         return await link.new_address() if link else ""
 
-    def clone_warnings(self) -> list[str]:
-        """Return a clause for each machine that has recently dialled with a member's identity."""
+    def clone_warnings(self) -> list[ClonedNode]:
+        """Return a warning for each machine that has recently dialled with a member's identity."""
         return [each for link in self._links.values() for each in link.clones.warnings()]
 
     @property

@@ -15,7 +15,6 @@ ACTIONS = "nefia/admin/actions/cluster.py"
 CLAIMS = "nefia/admin/actions/queue.py"
 SERVER = "nefia/admin/server.py"
 WAITING = "nefia/node/claim_waiters.py"
-DIALER = "nefia/net/dialer.py"
 LISTENER = "nefia/services/reactor/listener.py"
 
 
@@ -89,16 +88,16 @@ FAIRNESS_MUTANTS = (
     ),
     _mutant(
         "a wait on a follower holds a place that changes need",
-        DIALER,
-        "        if not waits:\n            return await _exchange",
-        "        if True:\n            return await _exchange",
+        "nefia/node/replication/forwarding.py",
+        "WAITING_CLAIM if waits else ACTION",
+        "ACTION",
         WAITERS,
     ),
     _mutant(
         "nobody notices that a worker on a follower has gone",
-        "nefia/net/acceptor.py",
-        "            WAIT: self._answer_while_connected,\n",
-        "            WAIT: self._answer,\n",
+        "nefia/net/callee.py",
+        "asked.call and asked.call.waits:",
+        "asked.call and False:",
         WAITERS,
     ),
     _mutant(

@@ -11,10 +11,12 @@ from attrs import evolve
 
 from nefia.base.clock import TrioNodeClock
 from nefia.base.streams import Network
+from nefia.net.call import RAW, Call
 from nefia.net.datagrams import DatagramPort
 from nefia.net.handshake import ClusterView, Hello, LocalIdentity, Welcome
 from nefia.net.interfaces import Level, PeerTarget, SnapshotSink
 from nefia.net.mesh import Mesh
+from nefia.net.old_calls import FIRST_UNTAGGED
 from nefia.net.trust import Trust
 from nefia.raft.entries import Entry
 from nefia.raft.messages import AppendEntries, Message, TimeoutNow
@@ -26,6 +28,10 @@ TIMEOUT_SECONDS = 10.0
 """The transport timeout."""
 LANES = 2
 """The lanes to each peer, unless `max_pool` is smaller."""
+ECHO = Call(FIRST_UNTAGGED, RAW, RAW, level=1, changes=True, max_bytes=2_000_000)
+POLL = Call(40, RAW, RAW, level=1, waits=True, max_running=100)
+LONE = Call(14, RAW, RAW, level=1, alone=True, max_bytes=20_000)
+"""`Recorder.perform` answers these three."""
 
 
 class Recorder:
@@ -72,6 +78,9 @@ class Recorder:
         return await self.accept(peer, offer)
 
     async def answer(self, peer: str, request: bytes) -> bytes:
+        return b'{"ok":false,"error":{"code":"invalid_argument","message":"","changed":false}}'
+
+    async def perform(self, peer: str, request: bytes) -> bytes:
         self.requests.append((peer, request))
         if self.answering is not None:
             return await self.answering(peer, request)
@@ -156,6 +165,13 @@ class Node:
             trust=lambda: self.trust,
         )
         self.scope = trio.CancelScope()
+        for call in (ECHO, POLL, LONE):
+            self.mesh.calls.serve(call, self.events.perform)
+
+    async def ask(
+        self, peer: str, request: bytes, seconds: float = 5.0, call: Call = ECHO
+    ) -> bytes:
+        return await self.mesh.calls.ask(peer, call, request, seconds)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         with self.scope:

@@ -262,6 +262,7 @@ async def test_the_requests_of_a_peer_are_bounded(autojump_clock: MockClock, her
         raise AssertionError
 
     here.node.events.answering = never
+    here.node.mesh.set_peers({"peer": PeerTarget("nowhere:1")})
     for _ in range(MAX_ASKS_PER_PEER):
         channel = await here.enter(hello_of("peer", ASK))
         await channel.send(FrameKind.REQUEST, b"?")

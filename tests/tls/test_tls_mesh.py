@@ -56,7 +56,7 @@ async def test_messages_pass(make: Make, nursery: trio.Nursery) -> None:
     await connect(nursery, one, two)
     assert one.mesh.send(small("one", "two"))
     await eventually(lambda: two.events.messages)
-    assert (await one.mesh.ask("two", b"x", 5.0)) == b"answer to x"
+    assert (await one.ask("two", b"x")) == b"answer to x"
     nursery.cancel_scope.cancel()
 
 
@@ -184,7 +184,7 @@ async def test_a_key_that_is_locked_out_is_told_so_and_heard_no_more(
     assert set(thief.events.locked_out_by) == {(12, 3)}
     heard = len(one.events.messages), len(one.events.requests)
     with pytest.raises(KeyRevoked, match="needs a new one"):
-        await thief.mesh.ask("one", b"x", 5.0)
+        await thief.ask("one", b"x")
     with pytest.raises(KeyRevoked):
         await thief.mesh.probe(one.address, "one", 5.0)
     with pytest.raises(TLSFailed, match="this key was revoked") as refused:

@@ -4,20 +4,26 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Hashable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, TypeVar
 
 import msgspec
 import trio
+from attrs import frozen
+from msgspec import Raw
 
 from nefia.base.caller import caller_user, set_caller
-from nefia.base.clock import NodeClock
+from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NefiaError, NoLeader, NotMember, OutcomeUnknown, PeerUnreachable
 from nefia.base.text import nesting
+from nefia.net.call import RAW, Call, Form, UnknownCall
+from nefia.net.calls import Calls
 from nefia.net.channel import MAX_ASK_BYTES
+from nefia.net.old_calls import FIRST_UNTAGGED
 from nefia.node.replication.replica import Replica
 from nefia.raft.configuration import Configuration
+from nefia.state.codec import Malformed
 from nefia.state.limits import MAX_LEVELS
 
 OLD_LEADER_GRACE_SECONDS = 0.5
@@ -25,6 +31,216 @@ OLD_LEADER_GRACE_SECONDS = 0.5
 transfer has yet to report its result."""
 _UNREADABLE = "the leader's answer is malformed"
 T = TypeVar("T")
+
+RELAY_SECONDS = 1.0
+"""What forwarding may add to the time that the leader has for a change."""
+MAX_BATCH_LINES = 128
+MAX_BATCH_ANSWER_BYTES = 32 * 1024 * 1024
+
+
+@frozen
+class Forwarded:
+    """Lines of the admin protocol, and the user who has sent them, or "" for nefia itself."""
+
+    user: str
+    lines: Sequence[bytes]
+
+    def encode(self) -> bytes:
+        return b"\n".join([self.user.encode(), *self.lines])
+
+    @classmethod
+    def decode(cls, data: bytes) -> Forwarded:
+        user, *lines = data.split(b"\n", MAX_BATCH_LINES + 1)
+        if not 1 <= len(lines) <= MAX_BATCH_LINES:
+            raise Malformed(f"a forwarded request must have 1 to {MAX_BATCH_LINES} lines")
+        return cls(user.decode(errors="replace"), lines)
+
+
+_LINES = Form(Forwarded.encode, Forwarded.decode)
+_MAX_BYTES = MAX_ASK_BYTES - 1
+ACTION = Call(
+    FIRST_UNTAGGED, _LINES, RAW, level=1, changes=True, max_bytes=_MAX_BYTES, max_running=48
+)
+"""Performs one action of those that members may ask for. The answer is its line."""
+WAITING_CLAIM = Call(
+    33, _LINES, RAW, level=1, changes=True, max_bytes=_MAX_BYTES, max_running=1024, waits=True
+)
+"""The same for a claim that waits. It has a limit of its own, so that it blocks no change."""
+CHANGES = Call(
+    34,
+    _LINES,
+    RAW,
+    level=4,
+    changes=True,
+    max_bytes=_MAX_BYTES,
+    max_running=1024,
+    max_answer_bytes=MAX_BATCH_ANSWER_BYTES,
+)
+"""Proposes one client's changes in their order. The answer has a line for each."""
+
+
+class Forwarder:
+    """Sends admin requests to other members, and has `answer` perform theirs. Start `run`."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        clock: NodeClock,
+        calls: Calls,
+        answer: Callable[[bytes], Awaitable[bytes]],
+    ) -> None:
+        self._replica = replica
+        self._clock = clock
+        self._calls = calls
+        self._open: dict[Callable[[], None], str] = {}
+        """For each unanswered request, the function that gives it up, and the leader it went to."""
+        self._leader_id: str | None = None
+        self._new_leader = trio.Event()
+        replica.observers.append(self._check_leader)
+
+        async def perform(peer: str, request: Forwarded) -> bytes:
+            set_caller(request.user, peer)
+            return await answer(request.lines[0])
+
+        calls.serve(ACTION, perform)
+        calls.serve(WAITING_CLAIM, perform)
+
+    async def ask_member(
+        self, node_id: str, request: dict[str, Any], timeout_seconds: float
+    ) -> dict[str, Any]:
+        """Have a member perform `request`. Raises its error, and like `Calls.ask`."""
+        return result_of(await self._calls.ask(node_id, ACTION, _one(request), timeout_seconds))
+
+    async def forward(
+        self, request: dict[str, Any], timeout_seconds: float | None = None, *, waits: bool = False
+    ) -> dict[str, Any]:
+        """Forward `request` to the leader and return its result.
+
+        `request` is as a client would send it, without `seq` and `forward`. The default timeout is
+        as long as a change may take. `waits` marks a long poll, which the leader cancels if it is
+        cancelled here. Raises the leader's error, NoLeader or OutcomeUnknown.
+        """
+        leader_id, request_id = self._other_leader, request.get("request_id")
+        if leader_id is None:
+            raise self._replica.not_leader()
+        call, seconds = WAITING_CLAIM if waits else ACTION, timeout_seconds or self._change_seconds
+        with trio.CancelScope() as scope:
+            self._open[scope.cancel] = leader_id
+            try:
+                line = await self._calls.ask(leader_id, call, _one(request), seconds)
+            except NefiaError as error:
+                raise _for_client(error, leader_id, request_id) from error
+            finally:
+                del self._open[scope.cancel]
+            return result_of(line, request_id)
+        raise _for_client(_deposed(leader_id), leader_id, request_id)
+
+    @property
+    def takes_batches(self) -> bool:
+        """True if another node leads, and its version knows `forward_changes`."""
+        leader_id = self._other_leader
+        return leader_id is not None and self._calls.is_standing(leader_id)
+
+    def forward_changes(
+        self,
+        changes: Forwarded,
+        request_ids: Sequence[str],
+        client: Hashable,
+        reply: Callable[[list[Raw | NefiaError]], None],
+    ) -> None:
+        """Forward changes without a task. The leader proposes those of one `client` in order.
+
+        `reply` gets the result of each as JSON, or an error as from `forward`.
+        """
+        leader_id = self._other_leader
+        assert leader_id is not None
+
+        def finish(answer: bytes | NefiaError) -> None:
+            del self._open[give_up]
+            if isinstance(answer, NefiaError):
+                reply([_for_client(answer, leader_id, each) for each in request_ids])
+            else:
+                reply(_results_in(answer, request_ids))
+
+        def give_up() -> None:
+            cancel()
+            finish(_deposed(leader_id))
+
+        self._open[give_up] = leader_id
+        cancel = self._calls.start(
+            leader_id, CHANGES, changes, self._change_seconds, finish, client
+        )
+
+    @property
+    def _other_leader(self) -> str | None:
+        raft = self._replica.raft
+        return None if raft.leader_id == raft.node_id else raft.leader_id
+
+    @property
+    def _change_seconds(self) -> float:
+        return self._replica.apply_timeout + RELAY_SECONDS
+
+    def _check_leader(self) -> None:
+        if (leader_id := self._replica.raft.leader_id) not in (self._leader_id, None):
+            self._leader_id = leader_id
+            self._new_leader.set()
+
+    async def run(self) -> None:
+        """Give up the requests to a former leader, which may never answer."""
+        while True:
+            await self._new_leader.wait()
+            self._new_leader = trio.Event()
+            former = [give_up for give_up, to in self._open.items() if to != self._leader_id]
+            if former:
+                await sleep(self._clock, OLD_LEADER_GRACE_SECONDS)
+            for give_up in former:
+                if give_up in self._open:
+                    give_up()
+
+
+def _one(request: dict[str, Any]) -> Forwarded:
+    """The values of `request` may be `Raw` JSON."""
+    return Forwarded(caller_user(), [msgspec.json.encode(request)])
+
+
+def _deposed(leader_id: str) -> OutcomeUnknown:
+    return OutcomeUnknown(f"{leader_id} lost the leadership before it answered")
+
+
+def _for_client(error: NefiaError, leader_id: str, request_id: str | None) -> NefiaError:
+    """Return what a client is told if the call that forwards its request fails."""
+    if isinstance(error, OutcomeUnknown):
+        return OutcomeUnknown(error.message, hint=error.hint, request_id=request_id or None)
+    if isinstance(error, PeerUnreachable | UnknownCall):
+        return NoLeader(f"the leader {leader_id} does not answer: {error.message}")
+    return error
+
+
+class _Success(msgspec.Struct, gc=False):
+    result: Raw
+
+
+_decode_success = msgspec.json.Decoder(_Success).decode
+
+
+def _results_in(answer: bytes, request_ids: Sequence[str]) -> list[Raw | NefiaError]:
+    """Split the answer to `CHANGES`. A result is checked to be a JSON object, but not decoded."""
+    lines = answer.split(b"\n", len(request_ids))[:-1]
+    if len(lines) != len(request_ids):
+        lines = [b""] * len(request_ids)
+    results: list[Raw | NefiaError] = []
+    for line, request_id in zip(lines, request_ids, strict=True):
+        try:
+            line.decode()
+            if memoryview(result := _decode_success(line).result)[0] != ord("{"):
+                raise ValueError("the result is no object")
+            results.append(result)
+        except (ValueError, msgspec.MsgspecError, RecursionError):
+            try:
+                results.append(Raw(json.dumps(result_of(line, request_id or None)).encode()))
+            except NefiaError as error:
+                results.append(error.with_traceback(None))
+    return results
 
 
 async def forward(
