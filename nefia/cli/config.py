@@ -6,13 +6,12 @@ import os
 import sys
 import time
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
-import msgspec
 
 from nefia.api.cluster import GetStatus, ServiceList
-from nefia.api.pushes import PushChecked, Pushed
+from nefia.api.pushes import ConfigCheck, ConfigPush, PushChecked
 from nefia.base.errors import (
     Conflict,
     InvalidArgument,
@@ -78,12 +77,12 @@ def push(setup: Setup, yes: bool, dry_run: bool) -> None:
     if versions and versions.node != versions.cluster:
         note(f"warning: this node lacks version {versions.cluster}, which this push may undo.")
 
-    def ask(action: str, audience: str, version: int) -> dict[str, Any]:
-        statement = encode_statement(sign(directory_of(config), audience, KIND, version, digest))
-        return setup.ask(action, statement=statement, salt=salt.hex(), timeout=PUSH_SECONDS)
+    def signed(audience: str, version: int) -> str:
+        return encode_statement(sign(directory_of(config), audience, KIND, version, digest))
 
     try:
-        answer = ask("config_check", check_audience(cluster_id), 1)
+        check = ConfigCheck(signed(check_audience(cluster_id), 1), salt.hex())
+        checked = setup.answer(check, timeout=PUSH_SECONDS)
     except OutcomeUnknown:
         raise OutcomeUnknown(
             "the daemon did not finish the check", changed=False, hint="run the command again"
@@ -91,15 +90,16 @@ def push(setup: Setup, yes: bool, dry_run: bool) -> None:
     except KeyboardInterrupt:
         note("\nInterrupted. Nothing was changed.")
         raise
-    _show_changes(config, checked := msgspec.convert(answer, PushChecked))
+    _show_changes(config, checked.result)
     if dry_run:
         note("This was a dry run, so nothing was changed.")
-        show(answer)
+        show(checked)
         return
     if not yes:
         _confirm()
     try:
-        answer = ask("config_push", cluster_id, checked.version)
+        request = ConfigPush(signed(cluster_id, checked.result.version), salt.hex())
+        answer = setup.answer(request, timeout=PUSH_SECONDS)
     except OutcomeUnknown as error:
         error.hint = (
             "this node's daemon tries to finish the push for ten minutes, also after a restart; "
@@ -109,7 +109,7 @@ def push(setup: Setup, yes: bool, dry_run: bool) -> None:
     except KeyboardInterrupt:
         note("\nInterrupted. The daemon goes on with the push if it has received it.")
         raise
-    pushed = msgspec.convert(answer, Pushed)
+    pushed = answer.result
     line(f"Version {pushed.version} is in force on {', '.join(pushed.installed) or 'no node'}.")
     for name, reason in pushed.behind.items():
         note(f"{name} starts no service until it has caught up: {reason}")

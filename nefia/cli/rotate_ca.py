@@ -15,10 +15,9 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 import click
-import msgspec
 from attrs import frozen
 
-from nefia.api.certificates import Survey, SurveyedMember
+from nefia.api.certificates import CertificateSurvey, Survey, SurveyedMember
 from nefia.api.cluster import PutStatement
 from nefia.base.errors import (
     Conflict,
@@ -75,7 +74,7 @@ def rotate_ca(
         raise TLSFailed("there is no CA to replace, since TLS is not enabled on this node")
     pin = operator_key.format_public_key(operator_key.require_key(directory).public_key())
     files = tls_files(cluster)
-    survey = _survey(setup)
+    survey = setup.call(CertificateSurvey())
     present = _present(survey, without, cluster.node_id)
     cas = load_credentials(files, cluster.node_id).cas
     candidates = [_candidate(member, cas, pin) for member in present]
@@ -96,7 +95,7 @@ def rotate_ca(
         show(result)
         return
     _require_confirmed([key for *_, key in rows], confirmed)
-    _require_unchanged(survey, _survey(setup), without)
+    _require_unchanged(survey, setup.call(CertificateSurvey()), without)
     plan = _make_plan(survey, candidates, absent, files)
     version = survey.next_version
     statement = operator_key.sign(directory, survey.cluster_id, KIND, version, plan.encode())
@@ -109,10 +108,6 @@ def rotate_ca(
             f"Run `nefia cluster remove-peer --id {member.id} --forward`. To bring that node "
             "back, move its nefia.yaml and *.pem files away, and invite it again."
         )
-
-
-def _survey(setup: Setup) -> Survey:
-    return msgspec.convert(setup.ask("certificate_survey", timeout=None), Survey)
 
 
 def _present(survey: Survey, without: Sequence[str], own_id: str) -> list[SurveyedMember]:
@@ -257,7 +252,7 @@ def _wait(setup: Setup, plan: RotationPlan) -> None:
     while waiting and time.monotonic() < deadline:
         time.sleep(POLL_SECONDS)
         with suppress(NefiaError):  # This node's daemon may restart.
-            members = _survey(setup).members
+            members = setup.call(CertificateSurvey()).members
             unfinished = {member.id for member in members if not has_finished(member)}
             waiting = [each for each in waiting if each in unfinished]
     if waiting:

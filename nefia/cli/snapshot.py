@@ -20,10 +20,12 @@ from nefia.api.cluster import (
 )
 from nefia.api.members import SnapshotTaken
 from nefia.base.errors import (
+    InvalidArgument,
     NefiaError,
     NoDaemon,
     NoLeader,
     NoQuorum,
+    NotFound,
     OtherCluster,
     OtherMachine,
     OutcomeUnknown,
@@ -212,7 +214,7 @@ def restore(setup: Setup, file: Path, dry_run: bool, force: bool, yes: bool) -> 
 def _dropped_peers(setup: Setup, summary: Summary, status: Status) -> Iterator[str]:
     """Yield a sentence for each tunnel with peers that are not active in the snapshot."""
     kept = {(p.service, p.public_key) for p in summary.active_peers(time.time_ns() // 1_000_000)}
-    for name in (each.name for each in status.services if each.kind == "wireguard"):
+    for name in (each.name for each in status.services):
         try:
             dropped = [
                 peer.name
@@ -221,6 +223,8 @@ def _dropped_peers(setup: Setup, summary: Summary, status: Status) -> Iterator[s
                 and peer.state != "expired"
                 and (name, peer.public_key) not in kept
             ]
+        except (InvalidArgument, NotFound):  # The service is no tunnel.
+            continue
         except NefiaError as error:  # A broken tunnel must not prevent a restore.
             yield f"The peers of {name} cannot be compared: {error.message}."
         else:

@@ -237,7 +237,8 @@ def _write(setup: Setup, path: Path, services: list[dict[str, Any]], file: Path,
         try:
             setup.load_from(beside)
         except InvalidConfiguration as error:
-            mistakes = "; ".join(each.partition(": ")[2] for each in error.details["mistakes"])
+            places = error.details["places"]  # Their lines are those of a file that is gone.
+            mistakes = "; ".join(f"{it['key']}: {it['message']}".lstrip(": ") for it in places)
             raise InvalidConfiguration(f"{path} would be wrong: {mistakes}") from None
         beside.rename(path)
         made.pop_all()

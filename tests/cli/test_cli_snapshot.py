@@ -10,7 +10,14 @@ from typing import Any
 import pytest
 
 from nefia.admin.protocol import AdminRequest
-from nefia.base.errors import ChangeInProgress, NefiaError, NoLeader, NotFound, OutcomeUnknown
+from nefia.base.errors import (
+    ChangeInProgress,
+    InvalidArgument,
+    NefiaError,
+    NoLeader,
+    OutcomeUnknown,
+    ServiceFailed,
+)
 from nefia.state.commands import Change, EndRestore
 from nefia.state.machine import Machine
 from nefia.state.records import TunnelPeer
@@ -273,7 +280,9 @@ class TestRestoring:
 
         def listed(request: AdminRequest) -> Any:
             if request.params.service == "wg1":
-                return NotFound("its file is missing")
+                return ServiceFailed("its file is missing")
+            if request.params.service == "app":
+                return InvalidArgument("there is no tunnel app")
             if request.params.cursor:
                 return {"peers": [peer("tablet", "c"), peer("office", "d", "file")], "cursor": None}
             return {"peers": [peer("laptop", PEER.public_key), peer("phone", "b")], "cursor": "b"}
@@ -281,11 +290,13 @@ class TestRestoring:
         make(directory, INDEX + 1, ("tunnel_peer", PEER))
         run("snapshot", "save", str(tmp_path / "f"))
         services = [{"name": name, "kind": "wireguard"} for name in ("wg0", "wg1")]
+        services.append({"name": "app", "kind": "command"})
         status = {"cluster_id": "cluster-a", "services": services}
         with FakeDaemon(tmp_path, status=status, tunnel_list=listed):
             shown = run("snapshot", "restore", str(tmp_path / "f"), "--dry-run").stdout
         assert "Peers of wg0 that would be dropped: phone, tablet.\n" in shown
         assert "The peers of wg1 cannot be compared: its file is missing.\n" in shown
+        assert " app" not in shown
 
     def test_a_snapshot_of_another_cluster_is_refused(
         self, tmp_path: Path, directory: SnapshotDirectory

@@ -24,7 +24,7 @@ from tests.hosts import TOOLS, needs
 from tests.manual import fake_cloud
 from tests.manual.exemptions import is_run_here, runnable
 from tests.manual.machines import ROUTER, Machine, Site, parse
-from tests.manual.pages import PAGES, Block, blocks, commands
+from tests.manual.pages import PAGES, Block, blocks, commands, misuse
 from tests.services.reactor.certificates import certified
 from tests.waiting import at_leisure, until
 
@@ -291,6 +291,19 @@ def tunnel_peers(reader: Reader, site: Site) -> None:
     hub.finish()
     # The README has added a laptop already.
     reader.replacements = {" KEY ": f" {public_key_of(new_private_key())} ", "laptop": "notebook"}
+
+
+@scenario
+def scripts(reader: Reader, site: Site) -> None:
+    """The playbook needs Ansible, so only its commands are checked."""
+    playbook = reader.unread.pop().text
+    assert parse(playbook)
+    for command in re.findall(r"nefia \w.*", re.sub(r"\{\{.*?\}\}", "X", playbook)):
+        assert misuse(command) == "", command
+    hub = Reader(site, "docs/wireguard.md")
+    hub.take()
+    hub.replacements = new_keys()
+    hub.finish()
 
 
 @scenario

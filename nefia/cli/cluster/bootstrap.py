@@ -135,7 +135,8 @@ def _require_valid(setup: Setup, path: Path) -> None:
     try:
         setup.load_from(path)
     except InvalidConfiguration as error:
-        if not all(": cluster.tls_" in each for each in error.details["mistakes"]):
+        keys = [each["key"] for each in error.details.get("places", ())]
+        if not (keys and all(key.startswith("cluster.tls_") for key in keys)):
             raise
 
 
