@@ -47,13 +47,22 @@ groups:
           summary: If another voter fails, the cluster stops.
           action: Run `nefia cluster members` for who is Unreachable.
 
+      # Each warning of a node's status fires one of the next two alerts, with its code as a label.
+      - alert: NefiaUnsafe
+        expr: nefia_remarks{level="warning", code=~"entries_lost|state_differs|fencing_failed|split_brain|replaced_cluster_runs"}
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} warns of {{ $labels.code }}: data is lost or differs, or services may run twice."
+          action: Run `nefia cluster why` on that node.
+
       - alert: NefiaWarning
-        expr: nefia_warnings > 0
+        expr: nefia_remarks{level="warning", code!~"entries_lost|state_differs|fencing_failed|split_brain|replaced_cluster_runs"}
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The status of {{ $labels.instance }} has a warning, such as that no other node could take over."
-          action: Run `nefia cluster why` on that node.
+          summary: "{{ $labels.instance }} warns of {{ $labels.code }}."
+          action: Run `nefia cluster why` on that node. To accept it, add the code to ignore_warnings.
 
       - alert: NefiaPeerSilent
         expr: nefia_peer_contact_age_seconds > 10
@@ -80,7 +89,9 @@ groups:
           action: Look at what its processor does.
 
       - alert: NefiaDiskLow
-        expr: nefia_disk_free_bytes < 1073741824 or nefia_disk_free_bytes < 0.1 * nefia_disk_size_bytes
+        expr: >
+          (nefia_disk_free_bytes < 1073741824 or nefia_disk_free_bytes < 0.1 * nefia_disk_size_bytes)
+          unless on (job, instance) nefia_remarks{level="ignored", code="low_disk"}
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -88,7 +99,9 @@ groups:
           action: Make room. Without it the node cannot take part.
 
       - alert: NefiaStateNearlyFull
-        expr: max by (job) (nefia_state_used_ratio) >= 0.8
+        expr: >
+          max by (job) (nefia_state_used_ratio
+          unless on (job, instance) nefia_remarks{level="ignored", code="state_nearly_full"}) >= 0.8
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -96,7 +109,9 @@ groups:
           action: Run `nefia cluster status` for what fills it. Remove tasks, shorten task_retention or raise state_limit.
 
       - alert: NefiaMemberTooSmall
-        expr: nefia_memory_usable_bytes < 134217728 + 2 * nefia_state_limit_bytes
+        expr: >
+          nefia_memory_usable_bytes < 134217728 + 2 * nefia_state_limit_bytes
+          unless on (job, instance) nefia_remarks{level="ignored", code="too_little_memory"}
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -139,6 +154,7 @@ groups:
         expr: >
           nefia_certificate_expiry_timestamp_seconds - time() < 14 * 86400
           unless nefia_warnings == 0
+          unless on (job, instance) nefia_remarks{level="ignored", code=~"certificate_expiring|certificate_expired"}
         labels: {severity: warning}
         annotations:
           summary: The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.

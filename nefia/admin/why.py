@@ -7,19 +7,19 @@ whether they run. The module is pure and imports little, because the command lin
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, TypeAlias
+from collections.abc import Iterator, Sequence
+from typing import TypeAlias
 
-from msgspec import to_builtins
+from msgspec import Struct
 
-from nefia.base.status_warnings import notices_of, warnings_of
+from nefia.api.legacy.status import is_because, remarks_of
+from nefia.api.members import Members
+from nefia.api.remarks.causes import FailedRecently, GaveUpOnService
+from nefia.api.services import ServiceStatus
+from nefia.api.status import PeerLink, SnapshotOffer, Status
 from nefia.base.text import format_duration
 
-Status: TypeAlias = Mapping[str, Any]
-"""The result of the admin action `status`."""
-Service: TypeAlias = Mapping[str, Any]
-"""One of the `services` of a status."""
-LeaderServices: TypeAlias = Sequence[Service] | None
+LeaderServices: TypeAlias = Sequence[ServiceStatus] | None
 """The leader's services, which a follower has fetched; None if it has not."""
 
 LAG_ENTRIES = 1000
@@ -28,64 +28,81 @@ MOVING_MS = 10_000
 """How long a follower takes a service that has not failed to be part of a switchover."""
 
 
-def explain(status: Status, leader_services: LeaderServices = None) -> list[str]:
-    """Return sentences: the services that are down, who leads, other problems, and what to do.
+class Sentence(Struct):
+    """A part of the explanation."""
 
-    The list is empty for a daemon of the first release, whose status has no `evidence`.
-    """
-    status = to_builtins(status)
-    if "evidence" not in status:
-        return []
-    sentences = [_capitalized(each) for each in services_down(status, leader_services)]
-    match status["state"]:
+    text: str
+    level: str = ""
+    """`fault`, the level of the warning or notice that it states, or empty."""
+    code: str = ""
+    """The code of that warning or notice."""
+
+
+Sentences: TypeAlias = Iterator[Sentence | str]
+
+
+def explanation(status: Status, leader_services: LeaderServices = None) -> list[Sentence]:
+    """Return the services that are down, who leads, other problems, and what to do."""
+    said: list[Sentence | str] = [
+        _fault(_capitalized(each)) for each in services_down(status, leader_services)
+    ]
+    match status.state:
         case "Uninitialized":
-            sentences += _uninitialized(status)
+            said += _uninitialized(status)
         case "Removed":
-            sentences += _removed(status)
+            said += _removed(status)
         case "Leader":
-            sentences += _leading(status)
-        case _ if status["leader_id"] is None:
-            sentences += _leaderless(status)
+            said += _leading(status)
+        case _ if status.leader_id is None:
+            said += _leaderless(status)
         case _:
-            sentences += _following(status, leader_services)
-    sentences += [_sentence(f"Warning: {each}") for each in warnings_of(status)]
-    return sentences + [_sentence(f"Notice: {each}") for each in notices_of(status)]
+            said += _following(status, leader_services)
+    for each in remarks_of(status):
+        said.append(Sentence(_capitalized(f"{each.level}: {each.message}"), each.level, each.code))
+    return [Sentence(each) if isinstance(each, str) else each for each in said]
+
+
+def explain(status: Status, leader_services: LeaderServices = None) -> list[str]:
+    """Return the text of the `explanation`."""
+    return [each.text for each in explanation(status, leader_services)]
 
 
 def degradations(status: Status, leader_services: LeaderServices = None) -> list[str]:
-    """Return a clause for each problem that a monitor should report, the most urgent first.
+    """Return a clause for each problem that a monitor should report, the most urgent first."""
+    warnings = [each.message for each in remarks_of(status) if each.level == "warning"]
+    return faults(status, leader_services) + warnings
+
+
+def faults(status: Status, leader_services: LeaderServices = None) -> list[str]:
+    """Return the problems that are not warnings, and so cannot be ignored.
 
     A follower leaves out services that are merely moving, so that a switchover raises no alarm.
     """
-    status = to_builtins(status)
-    if "evidence" not in status:  # a daemon of the first release
-        return [] if status["healthy"] else ["no leader is known, or not all voters answer"]
     found = []
-    node, state = status["node_id"], status["state"]
-    if state in ("Uninitialized", "Removed", "Learner"):
-        found.append(f"{node} is not a voter: its state is {state}")
-    elif status["leader_id"] is None:
+    if status.state in ("Uninitialized", "Removed", "Learner"):
+        found.append(f"{status.node_id} is not a voter: its state is {status.state}")
+    elif status.leader_id is None:
         found.append("no leader is known")
     found += [*_unreachable_voters(status), *_logs_in_repair(status)]
-    if not (status["healthy"] or found or _stalled(status)):  # A stalled disk is a warning.
+    if not (status.healthy or found or status.evidence.stalled):  # A stalled disk is a warning.
         found.append("not all voters answer")
     if _disk_hangs(status):
         found.append(_hung_disk(status))
-    if _fitness(status)["fitness"] == "unfit":
+    if status.evidence.fitness.fitness == "unfit":
         found.append(_not_eligible(status))
-    found += warnings_of(status)
     return services_down(status, leader_services, ignore_moving=True) + found
 
 
 def needs_leader_services(status: Status) -> bool:
     """Return whether another node leads, whose services the caller should fetch."""
-    return status["leader_id"] not in (None, status["node_id"])
+    return status.leader_id not in (None, status.node_id)
 
 
-def services_in(members: Mapping[str, Any], status: Status) -> LeaderServices:
+def services_in(members: Members | None, status: Status) -> LeaderServices:
     """Return the leader's services from a result of `members`, if the leader has answered it."""
-    is_leaders = needs_leader_services(status) and members.get("source") == status["leader_id"]
-    return members.get("services") if is_leaders else None
+    if members and needs_leader_services(status) and members.source == status.leader_id:
+        return members.services
+    return None
 
 
 # Services.
@@ -95,50 +112,49 @@ def services_down(
     status: Status, leader_services: LeaderServices = None, *, ignore_moving: bool = False
 ) -> list[str]:
     """Return a clause for each service that should run on the leader and does not."""
-    leader = status["leader_id"]
-    if status["state"] == "Leader":
-        services, missing = status["services"], status.get("services_left_out", [])
+    leader = status.leader_id
+    services: Sequence[ServiceStatus]
+    if status.state == "Leader":
+        services, missing = status.services, status.services_left_out
         ignore_moving = False
     elif leader_services is not None:
-        services, names = leader_services, {each["name"] for each in leader_services}
-        missing = [
-            each["name"] for each in _wanted(status["services"]) if each["name"] not in names
-        ]
+        services, names = leader_services, {each.name for each in leader_services}
+        missing = [each.name for each in _wanted(status.services) if each.name not in names]
     else:
         return []
     down = [
         _service_down(each, leader)
         for each in _wanted(services)
-        if each["state"] != "running" and not (ignore_moving and _is_moving(each))
+        if each.state != "running" and not (ignore_moving and _is_moving(each))
     ]
     return down + [f"service {name} is down: leader {leader} does not have it" for name in missing]
 
 
-def _wanted(services: Sequence[Service]) -> list[Service]:
+def _wanted(services: Sequence[ServiceStatus]) -> list[ServiceStatus]:
     """Return the services that no operator has stopped."""
-    return [each for each in services if each.get("wanted", True)]
+    return [each for each in services if each.wanted]
 
 
-def _is_moving(service: Service) -> bool:
+def _is_moving(service: ServiceStatus) -> bool:
     """Return whether a service that is not running may be starting or stopping as planned."""
-    state, error = service["state"], service.get("error")
+    state, error = service.state, service.error
     if error and state in ("waiting", "starting"):
         return False
     if state == "stopped" and not error:
         return True  # A new leader has not begun its tenure, and `since_ms` is from before.
     # The error of a service that stops, or has just stopped, may be from long ago.
-    return bool(service.get("since_ms", 0) < MOVING_MS)
+    return service.since_ms < MOVING_MS
 
 
-def _service_down(service: Service, leader: str) -> str:
-    error = f": {service['error']}" if service.get("error") else ""
-    return f"service {service['name']} is down ({service['state']} on {leader}){error}"
+def _service_down(service: ServiceStatus, leader: str | None) -> str:
+    error = f": {service.error}" if service.error else ""
+    return f"service {service.name} is down ({service.state} on {leader}){error}"
 
 
-def _service_summary(services: Sequence[Service]) -> str:
+def _service_summary(services: Sequence[ServiceStatus]) -> str:
     """Return sentences on the services that are as the operator wants them, each after a space."""
-    running = [each["name"] for each in services if each["state"] == "running"]
-    stopped = [each["name"] for each in services if not each.get("wanted", True)]
+    running = [each.name for each in services if each.state == "running"]
+    stopped = [each.name for each in services if not each.wanted]
     if not running:
         summary = ""
     elif len(running) == 1:
@@ -154,16 +170,14 @@ def _service_summary(services: Sequence[Service]) -> str:
 
 
 def _uninitialized(status: Status) -> Iterator[str]:
-    yield f"{status['node_id']} does not belong to a cluster yet."
-    yield _capitalized(
-        status.get("hint") or "to add it to one, run nefia cluster add-peer on the leader"
-    )
+    yield f"{status.node_id} does not belong to a cluster yet."
+    yield _capitalized(status.hint or "to add it to one, run nefia cluster add-peer on the leader")
 
 
 def _removed(status: Status) -> Iterator[str]:
-    node = status["node_id"]
+    node = status.node_id
     yield f"{node} was removed from the cluster."
-    if status.get("locked_out"):
+    if status.locked_out:
         yield (
             "Its key is revoked. Stop its daemon. To rejoin it needs a new key from the node that "
             f"has the CA key: run nefia cert issue --node {node} --replace and then add-peer, or "
@@ -181,91 +195,91 @@ def _removed(status: Status) -> Iterator[str]:
     )
 
 
-def _leading(status: Status) -> Iterator[str]:
-    node, evidence = status["node_id"], status["evidence"]
-    left_ms = evidence["lease_left_ms"]
+def _leading(status: Status) -> Sentences:
+    node, evidence = status.node_id, status.evidence
+    left_ms = evidence.lease_left_ms
     if left_ms is not None and left_ms > 0:
-        yield f"{node} is the leader.{_service_summary(status['services'])}"
+        yield f"{node} is the leader.{_service_summary(status.services)}"
     else:
         yield f"{node} is the leader, but its lease has expired, so it must not run the services."
-    if not evidence["may_lead"]:
+    if not evidence.may_lead:
         yield (
             "It is a witness (may_lead: false), so it runs no services. It transfers leadership as "
             "soon as another node can lead."
         )
-    elif _fitness(status)["unfit_because"]:
-        yield _sentence(_not_eligible(status))
-        if _fitness(status)["unfit_because"].endswith("has failed recently"):
+    elif evidence.fitness.unfit_because:
+        yield _ineligibility(status)
+        if is_because(evidence.fitness, FailedRecently):
             yield "It stays the leader as long as its services work."
         else:
             yield "It transfers leadership once a node that would do better is ready."
     if _disk_hangs(status):
-        yield _capitalized(_hung_disk(status))
+        yield _fault(_capitalized(_hung_disk(status)))
         yield "It keeps the services until other voters show that they could store changes."
-    yield from map(_sentence, (*_unreachable_voters(status), *_logs_in_repair(status)))
+    yield from map(_fault, (*_unreachable_voters(status), *_logs_in_repair(status)))
     yield _failure_tolerance(status)
 
 
-def _following(status: Status, leader_services: LeaderServices) -> Iterator[str]:
-    node, leader = status["node_id"], status["leader_id"]
+def _following(status: Status, leader_services: LeaderServices) -> Sentences:
+    node, leader = status.node_id, status.leader_id
     summary = _service_summary(leader_services or ())
-    yield f"{leader} ({status['leader_addr']}) is the leader.{summary}"
-    if leader_services is None and status["services"]:
+    yield f"{leader} ({status.leader_addr}) is the leader.{summary}"
+    if leader_services is None and status.services:
         yield f"{leader} did not report whether the services are running."
     if obstacles := [*_obstacles(status)]:
         yield from obstacles
     else:
-        reached, voters = _reached(status), status["evidence"]["voters"]
+        reached, voters = _reached(status), status.evidence.voters
         yield (
             f"{node} is a follower and can take over. It reaches {len(reached)} of {len(voters)} "
             "voters, including itself."
         )
-    yield from map(_sentence, _unreachable_voters(status))
+    yield from map(_fault, _unreachable_voters(status))
 
 
-def _leaderless(status: Status) -> Iterator[str]:
-    node, evidence, heard_ms = status["node_id"], status["evidence"], status.get("last_contact_ms")
+def _leaderless(status: Status) -> Sentences:
+    node, evidence, heard_ms = status.node_id, status.evidence, status.last_contact_ms
     since = "since it started" if heard_ms is None else f"for {_duration(heard_ms)}"
     # The node may be alone in a network partition while a majority runs the services.
-    services = "The services may be down: " if status["services"] else ""
+    services = "The services may be down: " if status.services else ""
     yield f"{services}{node} has had no leader {since}."
-    if evidence.get("may_resume"):
+    if evidence.may_resume:
         yield "It led until its lease ran out, and leads again at once if a majority answers."
     obstacles = [*_obstacles(status)]
     yield from obstacles
-    yield from map(_sentence, _unreachable_voters(status))
+    yield from map(_fault, _unreachable_voters(status))
     yield from _votes(status)
-    if len(_reached(status)) < evidence["quorum"]:
+    if len(_reached(status)) < evidence.quorum:
         yield _restore_quorum(status)
-    elif waiting := _repair(status).get("waiting"):
+    elif evidence.repair and evidence.repair.waiting:
         yield (
-            f"{_listed(waiting)} cannot lead, and may be unable to vote, until corrupt data there "
-            "are repaired."
+            f"{_listed(evidence.repair.waiting)} cannot lead, and may be unable to vote, until "
+            "corrupt data there are repaired."
         )
-        if not _repair(status)["wanted_index"]:
+        if not evidence.repair.wanted_index:
             yield _stalled_repair(status)
-    elif not obstacles and evidence["election"] is None:
-        timeout = _duration(evidence["heartbeat_timeout_ms"])
+    elif not obstacles and evidence.election is None:
+        timeout = _duration(evidence.heartbeat_timeout_ms)
         yield f"It reaches a majority, so an election should start within {timeout}."
 
 
 def _failure_tolerance(status: Status) -> str:
-    left = status["failure_tolerance"]
-    if len(status["evidence"]["voters"]) == 1:
+    left = status.failure_tolerance
+    if len(status.evidence.voters) == 1:
         return "It is the only voter, so there is no failover."
     if left > 0:
         return f"The cluster survives the failure of {left} {'voter' if left == 1 else 'voters'}."
     if left == 0:
         return "If another voter fails, the cluster stops."
-    if _stalled(status) and len(_reached(status)) >= status["evidence"]["quorum"]:
+    if status.evidence.stalled and len(_reached(status)) >= status.evidence.quorum:
         return "A majority answers, so it stays the leader, and needs no disk for running services."
     return "It does not reach a majority, so it accepts no changes and will step down."
 
 
 def _restore_quorum(status: Status) -> str:
-    if separated := [peer["id"] for peer in status["evidence"]["peers"] if peer.get("parted")]:
+    if separated := [peer.id for peer in status.evidence.peers if peer.parted]:
         return (
-            f"nefia cluster recover has separated {status['node_id']} from {_listed(separated)}, "
+            f"nefia cluster recover has separated {status.node_id} from {_listed(separated)}, "
             "so do not run it again. On a node that it left out, stop the daemon, empty the data "
             "directory, start the daemon, and add the node on the leader. On a node that it kept, "
             "run the nefia cluster recover --follow command that it printed."
@@ -278,19 +292,19 @@ def _restore_quorum(status: Status) -> str:
 
 
 def _votes(status: Status) -> Iterator[str]:
-    election = status["evidence"]["election"]
+    election = status.evidence.election
     if election is None:
         return
-    granted, refused, silent = election["granted"], election["refused"], election["silent"]
+    granted, refused, silent = election.granted, election.refused, election.silent
     yield (
-        f"It has {len(granted)} of the {status['evidence']['quorum']} {election['kind']}s that it "
+        f"It has {len(granted)} of the {status.evidence.quorum} {election.kind}s that it "
         f"needs (granted: {_listed(granted)}; refused: {_listed(refused)}; no answer: "
         f"{_listed(silent)})."
     )
     if refused:
         yield (
             "A voter refuses if it still hears a leader, has voted for another node in this term, "
-            f"or has entries that {status['node_id']} lacks. Run nefia cluster why on "
+            f"or has entries that {status.node_id} lacks. Run nefia cluster why on "
             f"{_listed(refused)}."
         )
 
@@ -298,102 +312,94 @@ def _votes(status: Status) -> Iterator[str]:
 # Why a node cannot lead.
 
 
-def _obstacles(status: Status) -> Iterator[str]:
+def _obstacles(status: Status) -> Sentences:
     """Yield the reasons why this node should not, or could not, win an election."""
-    evidence = status["evidence"]
-    node, voters = status["node_id"], evidence["voters"]
+    evidence = status.evidence
+    node, voters = status.node_id, evidence.voters
     # A node whose corrupt log has lost the list of members does not know whether it votes.
-    if node not in voters and (voters or not evidence["healing"]):
+    if node not in voters and (voters or not evidence.healing):
         yield f"{node} is a learner: it receives the log, but cannot vote or lead yet."
-    if not evidence["may_lead"]:
+    if not evidence.may_lead:
         yield f"{node} is a witness (may_lead: false): it votes, but never runs the services."
-    elif _fitness(status)["fitness"] == "drained":
+    elif evidence.fitness.fitness == "drained":
         yield f"{node} is drained: it runs no services until you run nefia cluster resume {node}."
-    elif _fitness(status)["unfit_because"]:
-        yield _sentence(_not_eligible(status))
+    elif evidence.fitness.unfit_because:
+        yield _ineligibility(status)
     yield from _corrupt_log(status)
     yield from _repair_progress(status)
     if _disk_hangs(status):
-        yield f"{_capitalized(_hung_disk(status))} It can neither vote nor lead."
-    behind = status["commit_index"] - status["applied_index"]
+        yield _fault(f"{_capitalized(_hung_disk(status))} It can neither vote nor lead.")
+    behind = status.commit_index - status.applied_index
     if behind > LAG_ENTRIES and not _lacks_snapshot(status):
         yield f"{node} is lagging: it has {behind} committed entries left to apply."
     reached = _reached(status)
-    if len(reached) < evidence["quorum"]:
+    if len(reached) < evidence.quorum:
         yield (
             f"{node} reaches only {len(reached)} of {len(voters)} voters ({_listed(reached)}), and "
-            f"an election needs {evidence['quorum']}."
+            f"an election needs {evidence.quorum}."
         )
 
 
-def _fitness(status: Status) -> Mapping[str, Any]:
-    fitness: Mapping[str, Any] = status["evidence"]["fitness"]
-    return fitness
+def _ineligibility(status: Status) -> Sentence | str:
+    clause = _not_eligible(status)
+    return _fault(clause) if status.evidence.fitness.fitness == "unfit" else _sentence(clause)
 
 
 def _not_eligible(status: Status) -> str:
-    fitness = _fitness(status)
+    fitness = status.evidence.fitness
     # A suspect node can run the services, but has failed recently.
     verdict = (
-        "is not preferred as leader"
-        if fitness["fitness"] == "suspect"
-        else "is not eligible to lead"
+        "is not preferred as leader" if fitness.fitness == "suspect" else "is not eligible to lead"
     )
-    said = f"{status['node_id']} {verdict}: {fitness['unfit_because']}"
-    if fitness["fitness"] == "suspect" and said.endswith("times in a row"):
-        said += f"; once that is fixed, nefia cluster transfer-leader --to {status['node_id']} "
+    said = f"{status.node_id} {verdict}: {fitness.unfit_because}"
+    if is_because(fitness, GaveUpOnService):
+        said += f"; once that is fixed, nefia cluster transfer-leader --to {status.node_id} "
         said += "or a change of its configuration clears this, as does a long run of the service"
     return said
 
 
 def _disk_hangs(status: Status) -> bool:
-    evidence = status["evidence"]
-    pending_ms = evidence["write_out_ms"]
-    return pending_ms is not None and pending_ms >= evidence["heartbeat_timeout_ms"]
-
-
-def _stalled(status: Status) -> Sequence[str]:
-    """Return the members whose disks have stalled. A node of 0.2.0 takes them for silent."""
-    stalled: Sequence[str] = status["evidence"].get("stalled", ())
-    return stalled
+    evidence = status.evidence
+    pending_ms = evidence.write_out_ms
+    return pending_ms is not None and pending_ms >= evidence.heartbeat_timeout_ms
 
 
 def _hung_disk(status: Status) -> str:
-    pending = _duration(status["evidence"]["write_out_ms"])
-    return f"the disk of {status['node_id']} hangs: a write has been pending for {pending}"
+    pending = _duration(status.evidence.write_out_ms or 0)
+    return f"the disk of {status.node_id} hangs: a write has been pending for {pending}"
 
 
 # Corrupt logs and snapshots.
 
 
 def _logs_in_repair(status: Status) -> list[str]:
-    evidence = status["evidence"]
-    nodes = [*([status["node_id"]] if evidence["healing"] else []), *evidence["healing_members"]]
+    evidence = status.evidence
+    nodes = [*([status.node_id] if evidence.healing else []), *evidence.healing_members]
     return [f"{node} is repairing its corrupt log" for node in nodes]
 
 
 def _corrupt_log(status: Status) -> Iterator[str]:
     """Yield what this node's log has lost, and which nodes can restore it."""
-    evidence = status["evidence"]
-    node, lost = status["node_id"], evidence["healing"]
-    if lost is None or (lost["first"] == 1 and _lacks_snapshot(status)):
+    evidence = status.evidence
+    node, lost = status.node_id, evidence.healing
+    if lost is None or (lost.first == 1 and _lacks_snapshot(status)):
         return
-    others = [voter for voter in evidence["voters"] if voter != node]
-    silent = [peer["id"] for peer in _silent_voters(status)]
-    if lost["last"] is None:
+    others = [voter for voter in evidence.voters if voter != node]
+    silent = [peer.id for peer in _silent_voters(status)]
+    if lost.last is None:
         yield (
             f"The log of {node} is corrupt, and it has lost the record of its votes and "
             "acknowledgements. It does not count toward a majority until the other voters have "
             "committed a new entry and it has stored that entry."
         )
-        is_irreparable = len(others) < evidence["quorum"]
+        is_irreparable = len(others) < evidence.quorum
     else:
         yield (
-            f"The log of {node} is corrupt: entries {lost['first']} to {lost['last']} are lost. It "
+            f"The log of {node} is corrupt: entries {lost.first} to {lost.last} are lost. It "
             "votes, and can lead once it has fetched them from another node."
         )
         is_irreparable = not others
-    if not evidence["voters"]:
+    if not evidence.voters:
         yield "The list of members is lost too. The leader will send it without your help."
     elif is_irreparable:
         yield (
@@ -401,26 +407,22 @@ def _corrupt_log(status: Status) -> Iterator[str]:
             "nefia cluster recover to continue with what is left; --plan shows what is lost. If "
             "nothing is left, run nefia restore with a backup."
         )
-    elif silent and status["leader_id"] is None:
+    elif silent and status.leader_id is None:
         yield f"The repair may have to wait until {_listed(silent)} can be reached."
 
 
-def _repair(status: Status) -> Mapping[str, Any]:
-    """Return the evidence of `node.snapshot.repair`, which is empty unless a node awaits repair."""
-    repair: Mapping[str, Any] = status["evidence"].get("repair", {})
-    return repair
-
-
 def _lacks_snapshot(status: Status) -> bool:
-    return bool(_repair(status).get("lacks_snapshot"))
+    return status.evidence.repair is not None and status.evidence.repair.lacks_snapshot
 
 
 def _repair_progress(status: Status) -> Iterator[str]:
     """Yield what this node needs, what each member has, and what to do if none can help."""
-    node, repair = status["node_id"], _repair(status)
-    wanted, members = repair.get("wanted_index") or 0, repair.get("members", [])
-    if repair.get("lacks_snapshot"):
-        last = status["last_index"]
+    node, repair = status.node_id, status.evidence.repair
+    if repair is None:
+        return
+    wanted, members = repair.wanted_index or 0, repair.members
+    if repair.lacks_snapshot:
+        last = status.last_index
         kept = f"Its log is kept, with entries {wanted + 1} to {last}. " if last > wanted else ""
         yield (
             f"{node} has no intact snapshot of entries 1 to {wanted}. {kept}It votes, and can lead "
@@ -429,18 +431,18 @@ def _repair_progress(status: Status) -> Iterator[str]:
     elif not members:
         return
     yield from (_member_data(member) for member in members)
-    if status["leader_id"] is not None or any(member.get("sending") for member in members):
+    if status.leader_id is not None or any(member.sending for member in members):
         return
-    if len(members) < len(set(status["evidence"]["voters"]) - {node}):
+    if len(members) < len(set(status.evidence.voters) - {node}):
         return  # Not all members have been asked yet.
-    reach = max([member.get("state_index", 0) for member in members], default=0)
-    if repair["lacks_snapshot"] and reach < wanted:
+    reach = max([member.state_index or 0 for member in members], default=0)
+    if repair.lacks_snapshot and reach < wanted:
         yield f"No member that answers has entries {reach + 1} to {wanted}, or a snapshot of them."
     yield _stalled_repair(status)
 
 
 def _stalled_repair(status: Status) -> str:
-    if down := [peer["id"] for peer in status["evidence"]["peers"] if not peer["connected"]]:
+    if down := [peer.id for peer in status.evidence.peers if not peer.connected]:
         return (
             f"Start {_listed(down)}, and delete nothing. If that is impossible or brings no "
             "leader, stop the daemons and run nefia cluster recover."
@@ -451,13 +453,13 @@ def _stalled_repair(status: Status) -> str:
     )
 
 
-def _member_data(member: Mapping[str, Any]) -> str:
-    name = member["id"]
-    if member.get("sending"):
+def _member_data(member: SnapshotOffer) -> str:
+    name = member.id
+    if member.sending:
         return f"{name} is sending a snapshot."
-    if member["problem"]:
-        return _sentence(f"{name} sends no snapshot: {member['problem']}")
-    reach, first, last = member["state_index"], member["first_index"], member["last_index"]
+    if member.problem:
+        return _sentence(f"{name} sends no snapshot: {member.problem}")
+    reach, first, last = member.state_index or 0, member.first_index or 0, member.last_index or 0
     if reach >= last:
         return f"{name} has everything up to entry {reach}." if reach else f"{name} has nothing."
     snapshot = f"only a snapshot of entry {reach}" if reach else "no intact snapshot"
@@ -468,44 +470,42 @@ def _member_data(member: Mapping[str, Any]) -> str:
 # Voters that do not answer.
 
 
-def _silent_voters(status: Status) -> list[Mapping[str, Any]]:
+def _silent_voters(status: Status) -> list[PeerLink]:
     """The leader judges by answers to its heartbeats. Other nodes see only their connections."""
-    evidence = status["evidence"]
-    limit_ms = evidence["heartbeat_timeout_ms"]
+    evidence = status.evidence
+    limit_ms = evidence.heartbeat_timeout_ms
     silent = []
-    for peer in evidence["peers"]:
-        heard_ms = peer["heard_ms"]
-        if status["state"] == "Leader":
+    for peer in evidence.peers:
+        heard_ms = peer.heard_ms
+        if status.state == "Leader":
             answers = heard_ms is not None and heard_ms < limit_ms
-            answers |= peer["id"] in _stalled(status)
+            answers |= peer.id in status.evidence.stalled
         else:
-            answers = peer["connected"]
-        if peer["id"] in evidence["voters"] and not answers:
+            answers = peer.connected
+        if peer.id in evidence.voters and not answers:
             silent.append(peer)
     return silent
 
 
 def _unreachable_voters(status: Status) -> list[str]:
-    return [f"{peer['id']} ({peer['address']}) {_silence(peer)}" for peer in _silent_voters(status)]
+    return [f"{peer.id} ({peer.address}) {_silence(peer)}" for peer in _silent_voters(status)]
 
 
-def _silence(peer: Mapping[str, Any]) -> str:
-    if peer["connected"]:
-        heard_ms = peer["heard_ms"]
+def _silence(peer: PeerLink) -> str:
+    if peer.connected:
+        heard_ms = peer.heard_ms
         since = "yet" if heard_ms is None else f"for {_duration(heard_ms)}"
         return f"is connected, but has not answered {since}"
-    error = peer["error"].removeprefix(f"{peer['address']}: ")
-    cause = "its daemon was stopped" if peer["said_goodbye"] else error
-    return f"has been unreachable for {_duration(peer['since_ms'])}" + (
-        f": {cause}" if cause else ""
-    )
+    error = peer.error.removeprefix(f"{peer.address}: ")
+    cause = "its daemon was stopped" if peer.said_goodbye else error
+    return f"has been unreachable for {_duration(peer.since_ms)}" + (f": {cause}" if cause else "")
 
 
 def _reached(status: Status) -> list[str]:
-    evidence = status["evidence"]
-    silent = {peer["id"] for peer in _silent_voters(status)}
-    known = {peer["id"] for peer in evidence["peers"]} | {status["node_id"]}
-    return [voter for voter in evidence["voters"] if voter in known - silent]
+    evidence = status.evidence
+    silent = {peer.id for peer in _silent_voters(status)}
+    known = {peer.id for peer in evidence.peers} | {status.node_id}
+    return [voter for voter in evidence.voters if voter in known - silent]
 
 
 # Formatting.
@@ -523,6 +523,10 @@ def _duration(ms: float) -> str:
 
 def _sentence(clause: str) -> str:
     return clause if clause.endswith((".", "?", "!")) else f"{clause}."
+
+
+def _fault(clause: str) -> Sentence:
+    return Sentence(_sentence(clause), "fault")
 
 
 def _capitalized(clause: str) -> str:

@@ -3,15 +3,21 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Mapping
-from typing import Any
+from collections.abc import Callable, Iterable
+from typing import Any, TypeVar
 
 from attrs import define
 
 from nefia.admin import SOCKET_NAME
 from nefia.admin.client import AdminClient
+from nefia.api.action import Request
+from nefia.api.cluster import GetStatus
+from nefia.api.members import Member
+from nefia.api.status import Status
 from nefia.base.errors import NefiaError
 from nefia.cli.processes import listeners_at, unix_sockets_of
+
+R = TypeVar("R")
 
 STATUS_SECONDS = 1.0
 """The timeout for asking a healthy daemon about itself."""
@@ -39,10 +45,14 @@ class NodeClient:
             self.close()
             raise
 
-    def status(self, timeout: float) -> dict[str, Any] | None:
+    def call(self, request: Request[R], timeout: float, **options: object) -> R:
+        """Return the result of a request. Raises NefiaError."""
+        return request.result_of(self.ask(request.action, timeout, **request.params(), **options))
+
+    def status(self, timeout: float) -> Status | None:
         """Return the node's status, or None if it does not answer."""
         try:
-            return self.ask("status", timeout)
+            return self.call(GetStatus(), timeout)
         except NefiaError:
             return None
 
@@ -56,10 +66,10 @@ class NodeClient:
 
 
 def find_clients(
-    own: NodeClient, cluster_id: str, members: Iterable[Mapping[str, Any]]
+    own: NodeClient, cluster_id: str | None, members: Iterable[Member]
 ) -> list[NodeClient]:
     """Return `own`, then a client for each other member whose daemon is accessible here."""
-    others = {member["id"]: member["address"] for member in members if not member["local"]}
+    others = {member.id: member.address for member in members if not member.local}
     clients = [own]
     for node_id, pid in listeners_at(others).items():
         for path in unix_sockets_of(pid):
@@ -69,9 +79,9 @@ def find_clients(
     return clients
 
 
-def _is_node(client: NodeClient, node_id: str, cluster_id: str) -> bool:
+def _is_node(client: NodeClient, node_id: str, cluster_id: str | None) -> bool:
     status = client.status(STATUS_SECONDS)
-    found = status is not None and (status["node_id"], status["cluster_id"])
+    found = status is not None and (status.node_id, status.cluster_id)
     return found == (node_id, cluster_id)
 
 

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 
+from nefia.api.queue import QueueRemove
 from nefia.base.errors import NefiaError
 from nefia.cli.node_client import NodeClient, poll_until
 from nefia.cli.output import note
@@ -31,7 +32,7 @@ def remove(
     def removed(batch: Sequence[str]) -> bool:
         for client in clients:
             with suppress(NefiaError):
-                client.ask("queue_remove", timeout, ids=batch, forward=True)
+                client.call(QueueRemove(tuple(batch)), timeout, forward=True)
                 return True
         return False
 

@@ -2,42 +2,45 @@
 
 from __future__ import annotations
 
-import json
 import sys
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
 import click
-from attrs import frozen
+import msgspec
 
 from nefia.admin.client import AdminClient
-from nefia.admin.history import describe
 from nefia.admin.why import (
     LeaderServices,
+    Sentence,
     degradations,
-    explain,
+    explanation,
     needs_leader_services,
     services_in,
 )
-from nefia.base.errors import InvalidArgument, NefiaError, NewerFormat
+from nefia.api.cluster import TOPICS, GetHistory, GetMembers, GetStatus, ServiceList
+from nefia.api.history import HistoryEvent
+from nefia.api.legacy.status import remarks_of
+from nefia.api.members import Members
+from nefia.api.queue import TaskEvent
+from nefia.api.sessions import SessionEvent
+from nefia.api.status import Status
+from nefia.api.watch import MembershipEvent
+from nefia.base.errors import InvalidArgument, NefiaError
+from nefia.base.text import without_controls
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
-from nefia.cli.options import duration, output_option, timeout_option
-from nefia.cli.output import STRUCTURED, cell, line
+from nefia.cli.options import duration, reading, streaming
+from nefia.cli.output import cell, is_data, show, show_event
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
     from rich.text import Text
 
-TOPICS = ("role", "leader", "membership", "service", "queue", "session")
 CHANGE_WIDTH = 10
 TOPIC_WIDTH = 10
-SHOWN_FIELDS = {
-    "queue": ("id", "queue", "host", "state", "attempt", "worker", "token", "error"),
-    "session": ("id", "host", "user", "cwd"),
-}
-"""The fields of a task or session that `nefia watch` prints, unless they are empty."""
 
 MIN_INTERVAL_SECONDS = 0.2
 MAX_INTERVAL_SECONDS = 60.0
@@ -45,7 +48,6 @@ READ_SECONDS = 2.0
 LEADER_SECONDS = 1.0
 """How long a follower waits for the leader to list its services."""
 SHOWN_EVENTS = 6
-MEMBER_COLUMNS = ("id", "address", "state", "voter", "last_contact_ms", "lag")
 STATE_STYLES = {
     "Leader": "bold green",
     "Candidate": "yellow",
@@ -62,16 +64,9 @@ STATE_STYLES = {
     type=click.Choice(TOPICS),
     help="Show only this kind of event. Can be repeated.",
 )
-@click.option(
-    "-o",
-    "--output",
-    "form",
-    type=click.Choice(["table", "json"]),
-    default="table",
-    help="Print each event as a line of text or as a JSON object.",
-)
+@streaming
 @pass_setup
-def watch(setup: Setup, events: tuple[str, ...], form: str) -> None:
+def watch(setup: Setup, events: tuple[str, ...]) -> None:
     """Print this node's events as they happen, until Ctrl-C.
 
     Events are changes of its role, the leader, the members, services, tasks and sessions. A
@@ -80,28 +75,35 @@ def watch(setup: Setup, events: tuple[str, ...], form: str) -> None:
     asked = {"events": list(events)} if events else {}
     with AdminClient(setup.socket_path()) as client:
         for event in client.watch(**asked):
-            if form == "json":
-                line(json.dumps(event))
-            else:
-                line(_described(event))
-            sys.stdout.flush()
+            show_event(event, "" if is_data() else _described(event))
 
 
-def _described(event: dict[str, Any]) -> str:
-    topic = event.pop("event")
-    change = event.pop("change", "")
-    record = event.pop("task", None) or event.pop("session", None)
-    if record is not None:
-        event = {
-            name: record[name] for name in SHOWN_FIELDS[topic] if record.get(name) not in ("", None)
-        }
-    if "members" in event:
-        event["members"] = [
-            member["id"] + ("" if member["voter"] else " (learner)") for member in event["members"]
-        ]
+def _described(sent: dict[str, Any]) -> str:
+    """Return a line with all fields of any event, but only the main ones of a task or session."""
+    fields, known = dict(sent), None
+    topic, change = fields.pop("event"), fields.pop("change", "")
+    fields.pop("cause", None)  # Another field has it in words.
+    with suppress(msgspec.ValidationError):
+        known = msgspec.convert(sent, TaskEvent | SessionEvent | MembershipEvent)
+    match known:
+        case TaskEvent(task=task):
+            fields = _filled(id=task.id, queue=task.queue, host=task.host, state=task.state)
+            fields |= _filled(
+                attempt=task.attempt, worker=task.worker, token=task.token, error=task.error
+            )
+        case SessionEvent(session=session):
+            fields = _filled(id=session.id, host=session.host, user=session.user, cwd=session.cwd)
+        case MembershipEvent(members=members):
+            fields |= _filled(
+                members=[each.id + " (learner)" * (not each.voter) for each in members]
+            )
     now = datetime.now(UTC).strftime("%H:%M:%S.%f")[:-3]
-    details = " ".join(f"{name}={_short(value)}" for name, value in event.items())
+    details = " ".join(f"{name}={_short(value)}" for name, value in fields.items())
     return f"{now} {topic:<{TOPIC_WIDTH}} {change:<{CHANGE_WIDTH}} {details}".rstrip()
+
+
+def _filled(**fields: object) -> dict[str, object]:
+    return {name: value for name, value in fields.items() if value != ""}
 
 
 def _short(value: object) -> str:
@@ -109,37 +111,33 @@ def _short(value: object) -> str:
 
 
 @click.command(cls=NefiaCommand)
-@output_option
-@timeout_option
+@reading
 @pass_setup
-def why(setup: Setup, form: str, timeout: float | None) -> None:
+def why(setup: Setup) -> None:
     """Explain the state of the cluster: what is down, who leads, and what to do.
 
     It needs only the local daemon, so it also works when the cluster has no leader.
     """
-    status = setup.ask("status", timeout=timeout)
-    if "evidence" not in status:
-        raise NewerFormat(
-            "the running daemon is an earlier version, which does not support this command",
-            hint="restart the daemon to run the installed version",
-        )
-    sentences = explain(status, fetch_leader_services(setup, status))
-    if form in STRUCTURED:
-        STRUCTURED[form]({"why": sentences, "evidence": status["evidence"]})
-    else:
-        line("\n".join(sentences))
+    status = setup.call(GetStatus())
+    sentences = explanation(status, fetch_leader_services(setup, status))
+    texts = [each.text for each in sentences]
+    result = {"why": texts, "evidence": status.evidence, "remarks": remarks_of(status)}
+    show(result, *(with_code(each.text, each.code) for each in sentences))
 
 
-def fetch_leader_services(setup: Setup, status: Mapping[str, Any]) -> LeaderServices:
+def with_code(text: str, code: str) -> str:
+    """Add the code of a warning or notice on a line of its own. Scripts may match the first."""
+    return f"{text}\n  code: {code}" if code else text
+
+
+def fetch_leader_services(setup: Setup, status: Status) -> LeaderServices:
     """Ask the leader for its services, if it is another node. None if it does not answer."""
     if not needs_leader_services(status):
         return None
     try:
-        listed = setup.read("service_list", consistency=None, timeout=LEADER_SECONDS)
+        return setup.call(ServiceList(), timeout=LEADER_SECONDS).services
     except NefiaError:
         return None  # A switchover may be under way. A lost leader soon shows in the status.
-    services: LeaderServices = listed["services"]
-    return services
 
 
 @click.command("watch", cls=NefiaCommand)
@@ -151,122 +149,111 @@ def fetch_leader_services(setup: Setup, status: Mapping[str, Any]) -> LeaderServ
     callback=duration,
     help="How often to refresh.",
 )
+@streaming
 @pass_setup
 def live(setup: Setup, interval: float) -> None:
     """Show a live view of the cluster until Ctrl-C. Without a terminal, print it once."""
     if not MIN_INTERVAL_SECONDS <= interval <= MAX_INTERVAL_SECONDS:
         raise InvalidArgument("--interval must be between 200ms and 1m")
+    if is_data():
+        for each in _observations(setup, interval):
+            show_event(each, "")
+        return
     from rich.console import Console
     from rich.live import Live
 
-    console = Console()
     if not sys.stdout.isatty():
-        observation = observe(setup)
-        if observation.status is None and observation.error is not None:
-            raise observation.error  # A script must be able to tell that no daemon answered.
-        console.print(frame(observation))
+        Console().print(*map(frame, _observations(setup, interval)))
         return
-    with Live(console=console, screen=True, auto_refresh=False) as screen:
-        while True:
-            screen.update(frame(observe(setup)), refresh=True)
-            time.sleep(interval)
+    with Live(console=Console(), screen=True, auto_refresh=False) as screen:
+        for each in _observations(setup, interval):
+            screen.update(frame(each), refresh=True)
 
 
-@frozen
-class Observation:
+class Observation(msgspec.Struct):
     """The data for one frame. `error` says why a part is missing."""
 
-    status: Mapping[str, Any] | None
-    members: Mapping[str, Any] | None
-    events: tuple[Mapping[str, Any], ...]
-    error: NefiaError | None
-    at: str
+    status: Status | None = None
+    members: Members | None = None
+    events: list[HistoryEvent] = []
+    explanation: list[Sentence] = []
+    degraded: list[str] = []
+    error: str | None = None
 
 
-def observe(setup: Setup) -> Observation:
-    """Query the daemon. Errors are returned, so that the view outlasts a restart or an election."""
-    status = members = error = None
-    events: list[dict[str, Any]] = []
-    try:
-        status = setup.ask("status", timeout=READ_SECONDS)
-        members = setup.ask("members", timeout=READ_SECONDS)
-        recent = setup.ask("history", timeout=READ_SECONDS, limit=SHOWN_EVENTS, consistency="local")
-        events = recent["events"]
-    except NefiaError as problem:
-        error = problem
-    return Observation(status, members, tuple(events), error, time.strftime("%H:%M:%S"))
+def _observations(setup: Setup, interval: float) -> Iterator[Observation]:
+    """Query the daemon again and again, through restarts and elections; once without a terminal."""
+    while True:
+        seen = Observation()
+        try:
+            seen.status = setup.call(GetStatus(), timeout=READ_SECONDS)
+            seen.members = setup.call(GetMembers(), timeout=READ_SECONDS)
+            recent = GetHistory(limit=SHOWN_EVENTS)
+            seen.events = setup.call(recent, timeout=READ_SECONDS, consistency="local").events
+        except NefiaError as error:
+            if seen.status is None and not sys.stdout.isatty():
+                raise  # A script must be able to tell that no daemon answered.
+            seen.error = f"{error.code}: {error.message}"
+        if seen.status:
+            services = services_in(seen.members, seen.status)
+            seen.explanation = explanation(seen.status, services)
+            seen.degraded = degradations(seen.status, services)
+        yield seen
+        if not sys.stdout.isatty():
+            return
+        time.sleep(interval)
 
 
-def frame(observation: Observation) -> RenderableType:
+def frame(seen: Observation) -> RenderableType:
     from rich.console import Group
-    from rich.text import Text
 
     parts: list[RenderableType] = []
-    if observation.status is not None:
-        services = services_in(observation.members or {}, observation.status)
-        parts.append(_headline(observation.status, services, observation.at))
-        parts += [Text(f"  {each}") for each in explain(observation.status, services)]
-    if observation.members is not None:
-        if observation.members.get("services"):
-            parts += [Text(), _services(observation.members)]
-        parts += [Text(), _members(observation.members)]
-    if observation.events:
-        parts += [Text(), _events(observation.events)]
-    if observation.error is not None:
-        parts += [
-            Text(),
-            Text(f"{observation.error.code}: {observation.error.message}", style="red"),
-        ]
+    if seen.status:
+        parts.append(_headline(seen.status, seen.degraded))
+        parts += [_text(f"  {with_code(each.text, each.code)}") for each in seen.explanation]
+    if view := seen.members:
+        # These are the services of the node that has answered: the leader, if one is known.
+        parts += _table(
+            ("SERVICE", "KIND", "STATE", "NODE", "ERROR"),
+            [
+                (each.name, each.kind, each.state, view.source, each.error or "")
+                for each in view.services
+            ],
+        )
+        parts += _table(
+            ("ID", "ADDRESS", "STATE", "VOTER", "LAST CONTACT (MS)", "LAG"),
+            [(m.id, m.address, m.state, m.voter, m.last_contact_ms, m.lag) for m in view.members],
+        )
+    parts += _table(("AT", "EVENT"), [(each.at, each.sentence) for each in seen.events])
+    if seen.error:
+        parts += ["", _text(seen.error, "red")]
     return Group(*parts)
 
 
-def _headline(status: Mapping[str, Any], services: LeaderServices, at: str) -> Text:
-    from rich.text import Text
-
-    state = str(status["state"])
-    text = Text.assemble(
-        (str(status["node_id"]), "bold"),
-        "  ",
-        (state, STATE_STYLES.get(state, "")),
-        f"  leader {cell(status['leader_id'])}  term {status['term']}"
-        f"  applied {status['applied_index']} of {status['commit_index']}  {at}  ",
+def _headline(status: Status, degraded: list[str]) -> Text:
+    return (
+        _text("")
+        + _text(status.node_id, "bold")
+        + _text(f"  {status.state}", STATE_STYLES.get(status.state, ""))
+        + _text(f"  leader {cell(status.leader_id)}  term {status.term}")
+        + _text(f"  applied {status.applied_index} of {status.commit_index}")
+        + _text(time.strftime("  %H:%M:%S  "))
+        + (_text("degraded", "red") if degraded else _text("healthy", "green"))
     )
-    found = degradations(status, services)
-    return text.append("degraded" if found else "healthy", style="red" if found else "green")
 
 
-def _members(members: Mapping[str, Any]) -> RenderableType:
-    from rich.text import Text
-
-    def shown(value: object) -> Text:
-        return Text(cell(value), style=STATE_STYLES.get(str(value), ""))
-
-    rows = [[shown(row.get(key)) for key in MEMBER_COLUMNS] for row in members["members"]]
-    return _table(("ID", "ADDRESS", "STATE", "VOTER", "LAST CONTACT (MS)", "LAG"), rows)
-
-
-def _services(members: Mapping[str, Any]) -> RenderableType:
-    """Show the services of the node that answered `members`: the leader, if one is known."""
-    from rich.text import Text
-
-    rows = [
-        [Text(each[key] or "") for key in ("name", "kind", "state", "node", "error")]
-        for each in ({"node": members["source"]} | service for service in members["services"])
-    ]
-    return _table(("SERVICE", "KIND", "STATE", "NODE", "ERROR"), rows)
-
-
-def _events(events: Iterable[Mapping[str, Any]]) -> RenderableType:
-    from rich.text import Text
-
-    rows = [[Text(cell(event["at"])), Text(cell(describe(event)))] for event in events]
-    return _table(("AT", "EVENT"), rows)
-
-
-def _table(headers: tuple[str, ...], rows: Iterable[Iterable[Text]]) -> RenderableType:
+def _table(headers: tuple[str, ...], rows: list[Iterable[object]]) -> list[RenderableType]:
+    """Return a blank line and the table, or nothing if it has no rows."""
     from rich.table import Table
 
     table = Table(*headers, box=None, pad_edge=False, header_style="bold")
     for row in rows:
-        table.add_row(*row)
-    return table
+        table.add_row(*(_text(text, STATE_STYLES.get(text, "")) for text in map(cell, row)))
+    return ["", table] if rows else []
+
+
+def _text(text: str, style: str = "") -> Text:
+    """Make all of a frame's text here, since rich would pass escape sequences on."""
+    from rich.text import Text
+
+    return Text(without_controls(text), style)

@@ -2,25 +2,36 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
+from msgspec.structs import replace
 
-from nefia.admin.why import degradations, explain
-from tests.admin.statuses import BOTH, FAILED, LEADING, NONE, gone, peer, status
+from nefia.admin.why import Sentence, degradations, explain, explanation
+from nefia.api.eligibility import Fitness
+from nefia.api.remarks import causes
+from nefia.api.status import Election, Healing, Status
+from tests.admin.statuses import (
+    BOTH,
+    FAILED,
+    LEADING,
+    NONE,
+    NOTICE,
+    RUNNING,
+    WARNING,
+    because,
+    failed,
+    gone,
+    ignoring,
+    peer,
+    status,
+)
 
 
-def election(kind: str, granted: str, refused: str, silent: str) -> dict[str, Any]:
-    return {
-        "kind": kind,
-        "granted": granted.split(),
-        "refused": refused.split(),
-        "silent": silent.split(),
-    }
+def election(kind: str, granted: str, refused: str, silent: str) -> Election:
+    return Election(kind, granted.split(), refused.split(), silent.split())
 
 
-GAP = {"first": 31, "last": 40}
-AMNESIA = {"first": 31, "last": None}
+GAP = Healing(first=31, last=40)
+AMNESIA = Healing(first=31, last=None)
 HAS_A_GAP = (
     "The log of node-1 is corrupt: entries 31 to 40 are lost. It votes, and can lead once it has "
     "fetched them from another node."
@@ -40,7 +51,7 @@ NO_OLD_DATA = (
     "old data directory: acknowledged changes could be lost."
 )
 
-CASES: dict[str, tuple[dict[str, Any], list[str]]] = {
+CASES: dict[str, tuple[Status, list[str]]] = {
     "a follower that could take over": (
         status(BOTH),
         [
@@ -219,7 +230,7 @@ CASES: dict[str, tuple[dict[str, Any], list[str]]] = {
         status(
             [peer("node-2", heard_ms=1), peer("node-3", heard_ms=1)],
             **LEADING,
-            services=[FAILED, FAILED | {"name": "hub", "state": "running", "error": None}],
+            services=[FAILED, failed(name="hub", state="running", error=None)],
         ),
         [
             "Service vpn is down (waiting on node-1): wg-quick ended with 1.",
@@ -237,7 +248,7 @@ CASES: dict[str, tuple[dict[str, Any], list[str]]] = {
         ],
     ),
     "revoked": (
-        status(BOTH, state="Removed", **NONE) | {"locked_out": True},
+        status(BOTH, state="Removed", **NONE, locked_out=True),
         [
             "node-1 was removed from the cluster.",
             "Its key is revoked. Stop its daemon. To rejoin it needs a new key from the node that "
@@ -247,7 +258,9 @@ CASES: dict[str, tuple[dict[str, Any], list[str]]] = {
         ],
     ),
     "drained": (
-        status(BOTH, fitness={"fitness": "drained", "unfit_because": "an operator has drained it"}),
+        status(
+            BOTH, fitness=Fitness(fitness="drained", unfit_because="an operator has drained it")
+        ),
         [
             "node-2 (10.99.0.2:9700) is the leader.",
             "node-1 is drained: it runs no services until you run nefia cluster resume node-1.",
@@ -290,7 +303,7 @@ CASES: dict[str, tuple[dict[str, Any], list[str]]] = {
     ],
 )
 def test_a_corrupt_log_names_the_nodes_that_can_repair_it(
-    shown: dict[str, Any], sentences: list[str]
+    shown: Status, sentences: list[str]
 ) -> None:
     said = explain(shown)
     assert said[said.index(sentences[0]) :][: len(sentences)] == sentences
@@ -299,7 +312,7 @@ def test_a_corrupt_log_names_the_nodes_that_can_repair_it(
 
 
 @pytest.mark.parametrize(("shown", "sentences"), CASES.values(), ids=CASES.keys())
-def test_explain(shown: dict[str, Any], sentences: list[str]) -> None:
+def test_explain(shown: Status, sentences: list[str]) -> None:
     assert explain(shown) == sentences
 
 
@@ -309,16 +322,15 @@ class TestDegradations:
         [
             status(BOTH),
             status(BOTH, write_out_ms=999),
-            {"healthy": True},
             status([peer("node-2", heard_ms=1), peer("node-3", heard_ms=1)], **LEADING),
             status(
                 [peer("node-2", heard_ms=1), peer("node-3", heard_ms=1)],
-                **LEADING | {"services": [{"name": "vpn", "state": "running", "wanted": True}]},
+                **LEADING | {"services": [RUNNING]},
             ),
-            status(BOTH, services=[{"name": "vpn", "state": "stopped"}]),
+            status(BOTH, services=[replace(RUNNING, state="stopped")]),
         ],
     )
-    def test_all_is_well(self, shown: dict[str, Any]) -> None:
+    def test_all_is_well(self, shown: Status) -> None:
         assert degradations(shown) == []
 
     @pytest.mark.parametrize(
@@ -330,7 +342,6 @@ class TestDegradations:
                 ["node-3 (10.99.0.3:9700) has been unreachable for 2m5s: nothing listens there"],
             ),
             (status(BOTH, healthy=False), ["not all voters answer"]),
-            ({"healthy": False}, ["no leader is known, or not all voters answer"]),
             (
                 status(BOTH, state="Learner", voters=["node-2", "node-3"]),
                 ["node-1 is not a voter: its state is Learner"],
@@ -362,18 +373,15 @@ class TestDegradations:
             ),
         ],
     )
-    def test_conditions_that_count_as_degraded(
-        self, shown: dict[str, Any], found: list[str]
-    ) -> None:
+    def test_conditions_that_count_as_degraded(self, shown: Status, found: list[str]) -> None:
         assert degradations(shown) == found
 
 
 class TestServicesComeFirst:
-    RUNS = FAILED | {"state": "running", "error": None}
     DOWN = "ervice vpn is down (waiting on node-2): wg-quick ended with 1"
 
     def follower(self, **changes):
-        standby = self.RUNS | {"state": "stopped"}
+        standby = replace(RUNNING, state="stopped")
         return status([peer("node-2"), gone("node-3")], services=[standby], **changes)
 
     def test_on_a_follower_that_has_other_problems_too(self):
@@ -407,15 +415,15 @@ class TestServicesComeFirst:
         ],
     )
     def test_a_follower_raises_no_alarm_during_a_switchover(self, changes, is_reported):
-        services = [self.RUNS | changes]
+        services = [replace(RUNNING, **changes)]
         assert explain(status(BOTH), services)[0].startswith("Service vpn is down")
         assert bool(degradations(status(BOTH), services)) == is_reported
 
     def test_all_is_well(self):
-        services = [self.RUNS, self.RUNS | {"name": "web"}]
+        services = [RUNNING, replace(RUNNING, name="web")]
         first = explain(self.follower(), services)[0]
         assert first == "node-2 (10.99.0.2:9700) is the leader. All 2 services are running."
-        services[1] |= {"state": "stopped", "wanted": False}
+        services[1] = replace(services[1], state="stopped", wanted=False)
         first = explain(self.follower(), services)[0]
         assert first.endswith("Service vpn is running. An operator has stopped web.")
 
@@ -423,3 +431,48 @@ class TestServicesComeFirst:
 def test_a_node_id_is_never_capitalized():
     shown = status([peer("node-2"), gone("gamma")], voters=["node-1", "node-2", "gamma"])
     assert explain(shown)[-1].startswith("gamma (")
+
+
+class TestRemarks:
+    def test_each_has_its_code_and_warnings_come_first(self):
+        shown = status(BOTH, NOTICE, WARNING)
+        assert explanation(shown)[-2:] == [
+            Sentence(f"Warning: {WARNING}.", "warning", "low_disk"),
+            Sentence(f"Notice: {NOTICE}.", "notice", NOTICE.code()),
+        ]
+        assert degradations(shown) == [str(WARNING)]
+
+    def test_an_ignored_warning_is_shown_but_is_no_degradation(self):
+        shown = ignoring(status(BOTH, WARNING), WARNING)
+        assert explanation(shown)[-1] == Sentence(f"Ignored: {WARNING}.", "ignored", "low_disk")
+        assert degradations(shown) == []
+
+    def test_an_older_daemon_sends_sentences(self):
+        shown = status(BOTH, warning="a; b", note="c; d")
+        assert explain(shown)[-2:] == ["Warning: a; b.", "Notice: c; d."]
+        assert degradations(status(BOTH, warning="a; b", warnings=["a", "b"])) == ["a", "b"]
+
+
+@pytest.mark.parametrize(
+    ("cause", "advice"),
+    [
+        (causes.FailedRecently(), "It stays the leader as long as its services work."),
+        (causes.GaveUpOnService("vpn", 3), "nefia cluster transfer-leader --to node-1"),
+    ],
+)
+def test_advice_goes_by_the_code_of_the_cause(cause, advice):
+    def said(fitness: Fitness) -> str:
+        return " ".join(explain(status(BOTH, **LEADING, fitness=fitness)))
+
+    fitness = because("suspect", cause)
+    assert advice in said(replace(fitness, unfit_because="in other words"))
+    assert advice in said(replace(fitness, cause=None)), "an older daemon sends no code"
+    assert advice not in said(because("suspect", causes.ChecksFail(str(cause))))
+
+
+def test_what_fails_the_check_is_marked_as_a_fault():
+    unfit = because("unfit", causes.ChecksFail("eth0 is down"))
+    shown = status([peer("node-2"), gone("node-3")], fitness=unfit, write_out_ms=2000)
+    levels = [each.level for each in explanation(shown, [FAILED])]
+    assert levels == ["fault", "", "fault", "fault", "fault"]
+    assert len(degradations(shown, [FAILED])) == 4

@@ -24,26 +24,20 @@ from nefia.base import errors
 from nefia.base.build import build_id
 from nefia.cli.framework import commands_of
 from nefia.cli.root import root
+from tests.admin import statuses
 from tests.cli.fake_daemon import TASK, FakeDaemon, ask, run, sent
 
-STATUS = {
-    "node_id": "node-1",
-    "state": "Leader",
-    "is_leader": True,
-    "leader_id": "node-1",
-    "leader_addr": "10.99.0.1:9700",
-    "term": 3,
-    "commit_index": 17,
-    "cluster_id": "c0ffee",
-    "healthy": True,
-    "services": [],
-}
+HEARD = [statuses.peer(name, heard_ms=9) for name in ("node-2", "node-3")]
+STATUS = statuses.sent(
+    statuses.status(HEARD, **statuses.LEADING, commit_index=17, cluster_id="c0ffee")
+)
 
 
 def member(
     node_id: str, address: str, state: str, local: bool = False, **more: Any
 ) -> dict[str, Any]:
-    return {"id": node_id, "address": address, "state": state, "local": local, **more}
+    required = {"id": node_id, "address": address, "state": state, "local": local}
+    return required | {"voter": True, "reachable": True} | more
 
 
 MEMBERS = {
@@ -88,9 +82,9 @@ class TestStatus:
     def test_wide_adds_the_rest(self, tmp_path: Path) -> None:
         result, _ = ask(tmp_path, "status", STATUS, "cluster", "status", "-o", "wide")
         lines = result.stdout.splitlines()
-        assert lines[0] == "Node ID:       node-1"
-        assert "Commit Index:  17" in lines
-        assert "Cluster ID:    c0ffee" in lines
+        assert lines[0] == f"Node ID:{' ' * 23}node-1"
+        assert f"Commit Index:{' ' * 18}17" in lines
+        assert f"Cluster ID:{' ' * 20}c0ffee" in lines
 
     @pytest.mark.parametrize(
         ("leader", "shown"),
@@ -100,9 +94,9 @@ class TestStatus:
         self, tmp_path: Path, leader: str | None, shown: str
     ) -> None:
         status = STATUS | {"leader_id": leader, "is_leader": leader == "node-1"}
-        status |= {"services": [{"name": "hub", "state": "running"}]}
+        status |= {"services": [statuses.failed(name="hub", state="running")]}
         result, _ = ask(tmp_path, "status", status, "cluster", "status", "-o", "wide")
-        assert f"Services:      {shown}" in result.stdout.splitlines()
+        assert f"Services:{' ' * 22}{shown}" in result.stdout.splitlines()
 
     def test_as_json_and_yaml(self, tmp_path: Path) -> None:
         as_json, _ = ask(tmp_path, "status", STATUS, "cluster", "status", "-o", "json")
@@ -143,8 +137,11 @@ class TestMembers:
     def test_wide_adds_the_rest(self, tmp_path: Path) -> None:
         result, _ = ask(tmp_path, "members", MEMBERS, "cluster", "members", "-o", "wide")
         lines = result.stdout.splitlines()
-        assert lines[0] == "ID       ADDRESS           STATE      LOCAL VOTER LAST-CONTACT-MS"
-        assert lines[3] == "node-3   10.99.0.3:9700    Follower         true  -"
+        assert (
+            lines[0]
+            == "ID       ADDRESS           STATE      LOCAL VOTER REACHABLE LAST-CONTACT-MS"
+        )
+        assert lines[3] == "node-3   10.99.0.3:9700    Follower         true  true      -"
 
     def test_say_whose_view_it_is(self, tmp_path: Path) -> None:
         own = MEMBERS | {"note": "this is node-1's own view"}

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.admin import statuses
 from tests.cli.fake_daemon import TASK, ask, run
 
 ADD = ("cluster", "add-peer", "node-2", "--addr", "10.0.0.2:9700")
@@ -31,11 +32,13 @@ def test_a_claim_names_an_order_only_when_given_one(tmp_path, flags, order):
 
 
 def test_a_wide_status_shows_no_json(tmp_path):
-    status = {"node_id": "a", "state": "Leader", "is_leader": True, "leader_id": "a"}
-    status |= {"disk": {"free_bytes": 7}, "links": [{"name": "eth0", "to": ["b", "c"]}], "no": {}}
+    links = [{"name": "eth0", "to": ["b", "c"]}]
+    status = statuses.sent(statuses.status(statuses.BOTH)) | {"links": links, "no": {}}
     result, _ = ask(tmp_path, "status", status, "cluster", "status", "-o", "wide")
-    assert [" ".join(line.split()) for line in result.stdout.splitlines()[4:]] == [
-        "Disk Free Bytes: 7",
+    lines = [" ".join(line.split()) for line in result.stdout.splitlines()]
+    assert f"Disk Free Bytes: {2**40}" in lines
+    assert not {*"{["} & {*result.stdout}
+    assert lines[-3:] == [
         "Links 1 Name: eth0",
         "Links 1 To: b, c",
         "No: -",

@@ -13,33 +13,46 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import fields
 from pathlib import Path
 from typing import Any
 
 import pytest
 from click.testing import Result
+from msgspec import to_builtins
+from msgspec.structs import replace
 
 from nefia.admin.why import explain
+from nefia.api.cluster import Services
+from nefia.api.history import HistoryEvent
+from nefia.api.members import Member, MemberAddress, Members
+from nefia.api.queue import Task
+from nefia.api.services import ServiceStatus
+from nefia.api.status import Status
+from nefia.api.watch import MembershipEvent, ServiceEvent
 from nefia.base.errors import NoLeader
-from tests.admin.statuses import BOTH, FAILED, NONE, gone, peer, status
+from nefia.cli.cluster.status import EVENT_COLUMNS, NOT_IN_WIDE
+from tests.admin.statuses import (
+    BOTH,
+    FAILED,
+    LEADING,
+    NONE,
+    NOTICE,
+    WARNING,
+    failed,
+    gone,
+    ignoring,
+    member,
+    peer,
+    sent,
+    status,
+)
 from tests.cli.fake_daemon import EVENT, Answer, FakeDaemon, ask, run
 
-MEMBERS = {
-    "members": [
-        {
-            "id": "node-2",
-            "address": "10.99.0.2:9700",
-            "state": "Unreachable",
-            "local": False,
-            "voter": True,
-            "reachable": False,
-            "last_contact_ms": 4711,
-            "lag": 12,
-        }
-    ],
-    "source": "node-1",
-    "note": None,
-}
+MEMBERS = Members(
+    members=[member("node-2", "Unreachable", reachable=False, last_contact_ms=4711, lag=12)],
+    source="node-1",
+)
 SICK = status([peer("node-2"), gone("node-3")], healthy=False)
 
 
@@ -53,18 +66,15 @@ def test_why_prints_sentences(tmp_path: Path) -> None:
 def test_why_for_programs(tmp_path: Path) -> None:
     with FakeDaemon(tmp_path, status=SICK, service_list=NoLeader("none")):
         result = run("cluster", "why", "-o", "json")
-    assert json.loads(result.stdout) == {"why": explain(SICK), "evidence": SICK["evidence"]}
+    assert json.loads(result.stdout) == {
+        "why": explain(SICK),
+        "evidence": sent(SICK)["evidence"],
+        "remarks": [],
+    }
 
 
-def test_why_of_an_earlier_daemon(tmp_path: Path) -> None:
-    old = {name: value for name, value in SICK.items() if name != "evidence"}
-    result, _ = ask(tmp_path, "status", old, "cluster", "why")
-    assert result.exit_code == 5
-    assert "newer_format" in result.stderr
-
-
-def on_leader(*services: dict[str, Any]) -> dict[str, Any]:
-    return {"node_id": "node-2", "services": services}
+def on_leader(*services: ServiceStatus) -> Services:
+    return Services(node_id="node-2", services=list(services))
 
 
 def checked(tmp_path: Path, shown: Answer, services: Answer, *options: str) -> Result:
@@ -73,13 +83,13 @@ def checked(tmp_path: Path, shown: Answer, services: Answer, *options: str) -> R
 
 
 def test_check_of_a_healthy_cluster(tmp_path: Path) -> None:
-    result = checked(tmp_path, status(BOTH), on_leader(FAILED | {"state": "running"}))
+    result = checked(tmp_path, status(BOTH), on_leader(failed(state="running")))
     assert (result.exit_code, result.stderr) == (0, "")
 
 
 @pytest.mark.parametrize("state", ["waiting", "starting"])
 def test_check_of_a_follower_reports_failures_on_the_leader(tmp_path: Path, state: str) -> None:
-    result = checked(tmp_path, status(BOTH), on_leader(FAILED | {"state": state}))
+    result = checked(tmp_path, status(BOTH), on_leader(failed(state=state)))
     assert result.exit_code == 3
     assert result.stderr == (
         f"degraded: service vpn is down ({state} on node-2): wg-quick ended with 1\n"
@@ -87,7 +97,7 @@ def test_check_of_a_follower_reports_failures_on_the_leader(tmp_path: Path, stat
 
 
 def test_a_service_that_is_down_comes_first_on_a_follower(tmp_path: Path) -> None:
-    shown = SICK | {"warning": "the disk is nearly full"}
+    shown = replace(SICK, warning="the disk is nearly full")
     with FakeDaemon(tmp_path, status=shown, service_list=on_leader(FAILED)):
         why, check = run("cluster", "why"), run("cluster", "status", "--check")
     assert why.output.startswith("Service vpn is down (waiting on node-2): wg-quick")
@@ -98,10 +108,10 @@ def test_a_service_that_is_down_comes_first_on_a_follower(tmp_path: Path) -> Non
 @pytest.mark.parametrize(
     "services",
     [
-        on_leader(FAILED | {"state": "stopping"}),
+        on_leader(failed(state="stopping")),
         NoLeader("it has just handed over"),
-        on_leader(FAILED | {"state": "stopped"}),
-        on_leader(FAILED | {"state": "starting", "error": None}),
+        on_leader(failed(state="stopped")),
+        on_leader(failed(state="starting", error=None)),
     ],
 )
 def test_check_of_a_follower_lets_services_move(tmp_path: Path, services: Answer) -> None:
@@ -139,8 +149,8 @@ class TestWatch:
         assert daemon.requests[-1].consistency == "local"
 
     def test_it_shows_the_services_and_where_they_run(self, tmp_path: Path) -> None:
-        hub = {"name": "hub", "kind": "wireguard", "state": "failed", "error": "no wg"}
-        members = MEMBERS | {"source": "node-7", "services": [hub]}
+        hub = failed(name="hub", kind="wireguard", state="failed", error="no wg")
+        members = replace(MEMBERS, source="node-7", services=[hub])
         with FakeDaemon(tmp_path, **self.answers(members=members)):
             result = run("cluster", "watch")
         [line] = [line for line in result.stdout.splitlines() if line.startswith("hub")]
@@ -152,6 +162,14 @@ class TestWatch:
         assert result.exit_code == 0
         assert "no_leader: no leader is known" in result.stdout
         assert "node-1" in result.stdout
+
+    def test_as_json(self, tmp_path: Path) -> None:
+        with FakeDaemon(tmp_path, **self.answers()):
+            [text] = run("cluster", "watch", "-o", "json").stdout.splitlines()
+        seen = json.loads(text)
+        assert (seen["status"]["term"], seen["members"]["members"][0]["lag"]) == (7, 12)
+        assert [each["text"] for each in seen["explanation"]] == explain(SICK)
+        assert (len(seen["degraded"]), len(seen["events"]), seen["error"]) == (1, 1, None)
 
     def test_without_a_daemon(self, tmp_path: Path) -> None:
         result = run("cluster", "watch")
@@ -200,16 +218,19 @@ def test_the_words_without_a_leader(tmp_path: Path) -> None:
 
 
 WATCHING = {"event": "watching", "node_id": "n1", "state": "Leader", "term": 3, "leader_id": None}
+TASK: Any = {each.name: "" for each in fields(Task)} | {
+    "priority": 0,
+    "attempt": 1,
+    "max_attempts": 3,
+}
 CLAIMED = {
     "event": "queue",
     "change": "claimed",
-    "task": {"id": "7", "queue": "mail", "host": "", "state": "leased", "worker": "w", "token": 9},
+    "task": TASK | {"id": "7", "queue": "mail", "state": "leased", "worker": "w", "token": 9},
 }
-MEMBERSHIP = {
-    "event": "membership",
-    "members": [{"id": "n1", "voter": True}, {"id": "n2", "voter": False}],
-    "committed": True,
-}
+MEMBERSHIP = to_builtins(
+    MembershipEvent([MemberAddress("n1", "a:1", True), MemberAddress("n2", "b:1", False)], True)
+)
 END = {"ok": False, "error": {"code": "shutting_down", "message": "stops", "changed": False}}
 
 
@@ -242,7 +263,16 @@ def test_a_line_for_each_event(tmp_path: Path) -> None:
     lines = [text.split()[1:] for text in result.stdout.splitlines()]
     assert lines == [
         ["watching", "node_id=n1", "state=Leader", "term=3", "leader_id=-"],
-        ["queue", "claimed", "id=7", "queue=mail", "state=leased", "worker=w", "token=9"],
+        [
+            "queue",
+            "claimed",
+            "id=7",
+            "queue=mail",
+            "state=leased",
+            "attempt=1",
+            "worker=w",
+            "token=9",
+        ],
         ["membership", "members=n1,n2", "(learner)", "committed=true"],
     ]
     assert result.exit_code == 1
@@ -266,7 +296,66 @@ def test_a_connection_that_breaks_off(tmp_path: Path, lines: tuple[dict[str, Any
 
 @pytest.mark.parametrize("form", ["table", "wide"])
 def test_check_shows_a_notice_once_and_passes(tmp_path: Path, form: str) -> None:
-    shown = status(BOTH) | {"note": "one", "notices": ["one", "two"]}
+    shown = status(BOTH, note="one", notices=["one", "two"])
     result = checked(tmp_path, shown, on_leader(), "-o", form)
     assert (result.exit_code, result.stderr) == (0, "notice: one\nnotice: two\n")
     assert "two" not in result.stdout
+
+
+class TestCodes:
+    @pytest.mark.parametrize("form", ["table", "json"])
+    def test_check_names_the_code_that_fails_it(self, tmp_path: Path, form: str) -> None:
+        result = checked(tmp_path, status(BOTH, WARNING), on_leader(), "-o", form)
+        assert (result.exit_code, result.stderr) == (3, f"degraded: {WARNING}\n  code: low_disk\n")
+
+    def test_an_ignored_warning_passes_and_stays_visible(self, tmp_path: Path) -> None:
+        result = checked(tmp_path, ignoring(status(BOTH, WARNING), WARNING), on_leader())
+        assert (result.exit_code, result.stderr) == (0, f"ignored: {WARNING}\n  code: low_disk\n")
+
+    def test_status_keeps_its_four_lines(self, tmp_path: Path) -> None:
+        result, _ = ask(tmp_path, "status", status(BOTH, WARNING, NOTICE), "cluster", "status")
+        assert len(result.stdout.splitlines()) == 4
+        assert result.stderr == (
+            f"notice: {NOTICE}\n  code: {NOTICE.code()}\nwarning: {WARNING}\n  code: low_disk\n"
+        )
+
+    def test_why(self, tmp_path: Path) -> None:
+        with FakeDaemon(tmp_path, status=status(BOTH, WARNING), service_list=on_leader()):
+            text, data = run("cluster", "why"), run("cluster", "why", "-o", "json")
+        assert text.stdout.endswith(f"Warning: {WARNING}.\n  code: low_disk\n")
+        assert json.loads(data.stdout)["remarks"] == [to_builtins(WARNING.coded())]
+
+
+def test_the_wide_tables_name_only_declared_fields() -> None:
+    declared = {name for each in (Status, Member, HistoryEvent) for name in each.__struct_fields__}
+    assert {*NOT_IN_WIDE, *EVENT_COLUMNS} <= declared
+
+
+HOSTILE = "before\x1b]0;title\x07\x1b[2J\x9b31m\r\N{RIGHT-TO-LEFT OVERRIDE}after"
+
+
+def assert_harmless(result: Result) -> None:
+    assert "before" in result.output
+    assert result.output.replace("\n", "").isprintable()
+
+
+@pytest.mark.parametrize("command", ["why", "status --check", "status -o wide --check", "watch"])
+@pytest.mark.parametrize("options", [(), ("-o", "json")])
+def test_a_services_escape_sequences_are_not_printed(
+    tmp_path: Path, command: str, options: tuple[str, ...]
+) -> None:
+    services = [failed(error=HOSTILE)]
+    with FakeDaemon(
+        tmp_path,
+        status=status(BOTH, **LEADING, services=services, warning=HOSTILE),
+        members=replace(MEMBERS, services=services),
+        history={"events": [EVENT | {"detail": HOSTILE}]},
+    ):
+        assert_harmless(run("cluster", *command.split(), *options))
+
+
+@pytest.mark.parametrize("form", ["table", "json"])
+def test_nor_are_they_in_events(tmp_path: Path, form: str) -> None:
+    event = to_builtins(ServiceEvent("vpn", "waiting", 7, HOSTILE))
+    with streaming(tmp_path, event, {"event": "new", "nested": {"text": HOSTILE}}, END):
+        assert_harmless(run("watch", "-o", form))

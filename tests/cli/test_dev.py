@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fcntl
+import json
 import os
 import re
 import selectors
@@ -132,6 +133,26 @@ def test_the_web_service_follows_the_leader(start: Start, temporary: Path) -> No
     assert list(temporary.iterdir()) == []
     with pytest.raises(OSError, match="refused"):
         get(web)
+
+
+@pytest.mark.end_to_end
+def test_json_is_an_object_a_line(start: Start) -> None:
+    dev = start("--nodes", "1", "-o", "json")
+
+    def event() -> dict:
+        return json.loads(dev.until(r".*\n")[0])
+
+    started = event()
+    [node] = started["nodes"]
+    assert get(started["web_url"]) == "Hello from node-1\n"
+    assert "<html" in get(node["page_url"])
+    with AdminClient(Path(node["state_dir"]) / "admin.sock") as client:
+        assert client.call("status")["leader_addr"] == node["address"]
+    os.kill(node["pid"], signal.SIGKILL)
+    later = {each["event"]: each["node_id"] for each in (event() for _ in range(4))}
+    assert later == dict.fromkeys(("died", "leader", "web_service", "rejoined"), "node-1")
+    assert dev.end(signal.SIGINT) == 0
+    assert event()["event"] == "stopping"
 
 
 @pytest.mark.end_to_end

@@ -7,6 +7,8 @@ from typing import Any
 import pytest
 from attrs import evolve
 
+from nefia.api.remarks import Cause
+from nefia.api.remarks.causes import FirstLeader, LeaderEnded, LeaderSilent, Requested
 from nefia.cli.drill.verdict import (
     Acknowledged,
     Evidence,
@@ -33,7 +35,7 @@ SEEN = Evidence(
     services_ran_at=2.05,
     leader_index=9,
     missing=("node-1",),
-    causes={4: "no leader is known", 5: "the process of node-1 has ended"},
+    causes={4: FirstLeader(), 5: LeaderEnded("node-1")},
 )
 
 
@@ -73,14 +75,14 @@ def test_by_hand_the_gap_of_services_begins_with_that_of_changes() -> None:
 @pytest.mark.parametrize(
     ("kind", "causes", "holds"),
     [
-        ("kill", {5: "the process of node-1 has ended"}, True),
-        ("kill", {5: "node-1 hands over"}, False),
-        ("kill", {5: "nothing heard from node-1 for 1.10 s", 6: "the process has ended"}, False),
-        ("freeze", {5: "nothing heard from node-1 for 1.10 s"}, True),
-        ("freeze", {4: "nothing heard from node-3 for 1.10 s"}, False),
+        ("kill", {5: LeaderEnded("node-1")}, True),
+        ("kill", {5: Requested()}, False),
+        ("kill", {5: LeaderSilent("node-1", 1.1), 6: LeaderEnded("node-2")}, False),
+        ("freeze", {5: LeaderSilent("node-1", 1.1)}, True),
+        ("freeze", {4: LeaderSilent("node-3", 1.1)}, False),
     ],
 )
-def test_by_hand_it_has_to_be_done(kind: str, causes: dict[int, str], holds: bool) -> None:
+def test_by_hand_it_has_to_be_done(kind: str, causes: dict[int, Cause], holds: bool) -> None:
     """A new leader alone proves nothing, since leadership may have moved for another reason."""
     report = judge(evolve(SEEN, acted_at=None, kind=kind, causes=causes))
     assert report.passed is holds

@@ -19,6 +19,7 @@ from pyrage.x25519 import Identity
 
 from nefia.admin.why import degradations
 from nefia.tls.tunnel_keys import new_private_key, public_key_of
+from tests.admin.statuses import received
 from tests.end_to_end.virtual_ip_watch import has_address
 from tests.hosts import TOOLS, needs
 from tests.manual import fake_cloud
@@ -109,7 +110,7 @@ class Reader:
 
     def _is_healthy(self) -> bool:
         statuses = [node.ask("status") for node in self.site.nodes]
-        return all(status and not degradations(status) for status in statuses)
+        return all(status and not degradations(received(status)) for status in statuses)
 
     def install(self, block: Block) -> None:
         """Put a file on every node: where its first line says, or else on the PATH."""
@@ -342,7 +343,7 @@ def witness(reader: Reader, site: Site) -> None:
     spare.type(clear)
     spare.type(re.search("nefia cluster join .*", reader.type(reader.take(), holder))[0])
     spare.type("systemctl start nefia")
-    at_leisure(lambda: not degradations(spare.status()), "the witness is healthy")
+    at_leisure(lambda: not degradations(received(spare.status())), "the witness is healthy")
     site.serving().type("nefia cluster remove-peer --id node-4")
     spare.type("systemctl stop nefia")
     spare.type(clear)

@@ -34,6 +34,7 @@ from nefia.storage.wal.format import BLOCK_BYTES, SECTOR_BYTES
 from nefia.storage.wal.log_files import DIRECTORY, LogFiles
 from nefia.storage.wal.reader import replay_set_aside
 from nefia.storage.wal.stable_store import read_identity
+from tests.admin.statuses import received
 from tests.end_to_end.cluster import Cluster, Daemon, all_tasks, new_cluster
 from tests.waiting import until
 
@@ -284,7 +285,9 @@ def corrupt_two(cluster: Cluster, random: Random, acknowledged: set[str]) -> str
 
     def points_to_recover() -> bool:
         statuses = [daemon.ask("status") for daemon in victims]
-        return any(each and "cluster recover" in " ".join(explain(each)) for each in statuses)
+        return any(
+            each and "cluster recover" in " ".join(explain(received(each))) for each in statuses
+        )
 
     time.sleep(5)
     patiently(lambda: is_repaired(cluster) or points_to_recover(), "why points to recover")

@@ -18,6 +18,7 @@ from nefia.admin import SOCKET_NAME
 from nefia.admin.why import degradations
 from nefia.cli.drill.observers import Observer, Pusher, read_node_state
 from nefia.cli.node_client import NodeClient
+from tests.admin.statuses import received
 from tests.end_to_end.nspawn import LOOK_SECONDS, Machine
 from tests.end_to_end.tunnels import HUB_IN_TUNNEL, PORT, Ping, longest_gap, new_pair, write_tunnel
 from tests.end_to_end.virtual_ip_watch import on_one_host
@@ -129,7 +130,9 @@ class Hub(Opened):
 
         def healthy() -> bool:
             time.sleep(LOOK_SECONDS)
-            return all(each and not degradations(each) for each in map(status_of, self.machines))
+            return all(
+                each and not degradations(received(each)) for each in map(status_of, self.machines)
+            )
 
         until(healthy, "all nodes are healthy")
         until(self.answers, "the hub answers through the tunnel")

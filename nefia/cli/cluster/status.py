@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
+from itertools import chain
 from typing import Any
 
 import click
 
-from nefia.admin.history import describe
-from nefia.admin.why import degradations
+from nefia.admin.why import faults
+from nefia.api.cluster import GetHistory, GetMembers, GetStatus
+from nefia.api.legacy.status import remarks_of
+from nefia.api.status import Status
 from nefia.base.errors import (
     EXIT_DEGRADED,
     AddressUnavailable,
@@ -16,30 +19,29 @@ from nefia.base.errors import (
     DataInUse,
     DiskFailed,
 )
-from nefia.base.status_warnings import notices_of, warnings_of
+from nefia.cli import output
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import reading, reading_state
-from nefia.cli.output import (
-    STRUCTURED,
-    header_of,
-    joined,
-    label_of,
-    note,
-    show_fields,
-    show_objects,
-    show_table,
-)
-from nefia.cli.watch import fetch_leader_services
+from nefia.cli.output import header_of, joined, label_of, note, show_data, show_fields, show_table
+from nefia.cli.watch import fetch_leader_services, with_code
 
-STATUS_FIELDS = ("node_id", "state", "is_leader", "leader_id")
 STATUS_LABEL_WIDTH = 12
-MEMBER_COLUMNS = ("id", "address", "state", "local")
 MEMBER_WIDTHS = (8, 17, 10)
 EVENT_COLUMNS = ("at", "kind", "node_id", "term", "asked_by")
-REMARKS = ("note", "notices", "warning", "warnings", "hint")
-"""Fields that comment on a result. Table output prints them to stderr."""
-FOR_PROGRAMS = ("evidence",)
-"""Fields that only JSON and YAML show. `nefia cluster why` puts them into words."""
+NOT_IN_WIDE = (
+    "remarks",
+    "note",
+    "notices",
+    "warning",
+    "warnings",
+    "hint",
+    "evidence",
+    "cause",
+    "data",
+)
+"""Fields that `-o wide` leaves out. They go to stderr, or other text puts them into words."""
+
+Row = dict[str, object]
 
 
 @click.command(cls=NefiaCommand)
@@ -47,62 +49,75 @@ FOR_PROGRAMS = ("evidence",)
 @click.option(
     "--check",
     is_flag=True,
-    help="Exit with 3, and print the reasons, if the cluster is degraded. Notices do not count.",
+    help="Exit with 3, and print the reasons, if the cluster is degraded. "
+    "Notices and ignored warnings do not count.",
 )
 @pass_setup
-def status(setup: Setup, form: str, timeout: float | None, check: bool) -> int:
+def status(setup: Setup, check: bool) -> int:
     """Show this node's role and the current leader.
 
     -o wide adds the term, the lease, the services, the disk and more.
     """
     try:
-        result = setup.ask("status", timeout=timeout)
+        answer = setup.answer(GetStatus())
     # The node has not started.
     except (AddressUnavailable, DataDamaged, DataInUse, DiskFailed) as error:
         if not check:
             raise
         note(f"degraded: {error.message}")
         return EXIT_DEGRADED
-    found = degradations(result, fetch_leader_services(setup, result)) if check else []
-    for each in found:
-        note(f"degraded: {each}")
-    if form in STRUCTURED:
-        STRUCTURED[form](result)
-    else:
-        keys = STATUS_FIELDS if form == "table" else _with_others(STATUS_FIELDS, [result])
-        shown = result | {"services": _services(result)}
-        flat = _flattened({key: shown.get(key) for key in keys})
-        fields = {label_of(key): value for key, value in flat}
-        show_fields(fields, STATUS_LABEL_WIDTH)
-        _remark("notice", *notices_of(result))
-        _remark("warning", *(each for each in warnings_of(result) if each not in found))
-        _remark("hint", result.get("hint"))
+    node, remarks, found = answer.result, remarks_of(answer.result), []
+    if check:
+        found = faults(node, fetch_leader_services(setup, node))
+        found += [with_code(each.message, each.code) for each in remarks if each.level == "warning"]
+        remarks = [each for each in remarks if each.level != "warning"]
+    _remark("degraded", *found)
+    if not show_data(answer):
+        shown: Row = {
+            "node_id": node.node_id,
+            "state": node.state,
+            "is_leader": node.is_leader,
+            "leader_id": node.leader_id,
+        }
+        fields = _flattened(_widened(shown, answer.json | {"services": _services(node)}))
+        show_fields({label_of(key): value for key, value in fields}, STATUS_LABEL_WIDTH)
+        for each in sorted(remarks, key=lambda each: each.level == "warning"):
+            _remark(each.level, with_code(each.message, each.code))
+        _remark("hint", node.hint)
     return EXIT_DEGRADED if found else 0
 
 
 @click.command(cls=NefiaCommand)
 @reading
 @pass_setup
-def members(setup: Setup, form: str, timeout: float | None) -> None:
+def members(setup: Setup) -> None:
     """List all members, including unreachable ones."""
-    result = setup.ask("members", timeout=timeout)
-    if form in STRUCTURED:
-        STRUCTURED[form](result)
+    answer = setup.answer(GetMembers())
+    if show_data(answer):
         return
-    rows = result["members"]
-    keys = MEMBER_COLUMNS if form == "table" else _with_others(MEMBER_COLUMNS, rows)
-    headers = [header_of(key) for key in keys]
-    show_table(headers, ([_member_cell(row, key) for key in keys] for row in rows), MEMBER_WIDTHS)
-    _remark("note", result.get("note"))
-    _remark("warning", *warnings_of(result))
+    view, rows = answer.result, []
+    for each, sent in zip(view.members, answer.json["members"], strict=True):
+        local = "*" if each.local else ""
+        shown: Row = {"id": each.id, "address": each.address, "state": each.state, "local": local}
+        rows.append(_widened(shown, sent))
+    keys = dict.fromkeys(chain(("id", "address", "state", "local"), *rows))
+    show_table([*map(header_of, keys)], ([*map(row.get, keys)] for row in rows), MEMBER_WIDTHS)
+    _remark("note", view.note)
+    _remark("warning", view.warning)
 
 
-def _services(status: dict[str, Any]) -> str | None:
+def _services(status: Status) -> str | None:
     """Summarize the services. A follower names the leader instead of showing their states."""
-    services, leader = status.get("services", []), status["leader_id"]
-    if services and leader and not status["is_leader"]:
-        return f"{', '.join(each['name'] for each in services)} (on {leader})"
-    return ", ".join(f"{each['name']} {each['state']}" for each in services) or None
+    if status.services and status.leader_id and not status.is_leader:
+        return f"{', '.join(each.name for each in status.services)} (on {status.leader_id})"
+    return ", ".join(f"{each.name} {each.state}" for each in status.services) or None
+
+
+def _widened(shown: Row, sent: Row) -> Row:
+    """For `-o wide`, add the other fields that the daemon has sent, even unknown ones."""
+    if output.form() != "wide":
+        return shown
+    return shown | {key: value for key, value in sent.items() if key not in (*shown, *NOT_IN_WIDE)}
 
 
 def _flattened(fields: dict[str, Any], prefix: str = "") -> Iterator[tuple[str, object]]:
@@ -120,18 +135,6 @@ def _rounded(value: object) -> object:
     return round(value, 4) if isinstance(value, float) else value
 
 
-def _member_cell(member: dict[str, Any], key: str) -> object:
-    if key == "local":
-        return "*" if member.get(key) else ""
-    return member.get(key)
-
-
-def _with_others(keys: tuple[str, ...], objects: Iterable[dict[str, Any]]) -> tuple[str, ...]:
-    """Return `keys`, followed by the objects' other keys."""
-    others = dict.fromkeys(key for each in objects for key in each)
-    return (*keys, *(key for key in others if key not in (*keys, *REMARKS, *FOR_PROGRAMS)))
-
-
 def _remark(kind: str, *texts: str | None) -> None:
     for text in filter(None, texts):
         note(f"{kind}: {text}")
@@ -146,23 +149,29 @@ def _remark(kind: str, *texts: str | None) -> None:
 )
 @reading_state
 @pass_setup
-def history(
-    setup: Setup, limit: int | None, form: str, timeout: float | None, consistency: str | None
-) -> None:
+def history(setup: Setup, limit: int | None) -> None:
     """Show failovers, switchovers and other events.
 
     They include membership changes and recoveries. The oldest comes first.
     """
-    result = setup.read("history", limit=limit, consistency=consistency, timeout=timeout)
-    if form in STRUCTURED:
-        STRUCTURED[form](result)
+    answer = setup.answer(GetHistory() if limit is None else GetHistory(limit=limit))
+    if show_data(answer):
         return
-    events = result["events"]
-    if form == "wide":
-        show_objects(events, _with_others(EVENT_COLUMNS, events))
+    if output.form() == "wide":
+        sent = answer.json["events"]
+        keys = dict.fromkeys(chain(EVENT_COLUMNS, *sent))
+        output.show_objects(sent, [key for key in keys if key not in NOT_IN_WIDE])
         return
     # The description comes last and is never cut, since it may end with the cause of a failure.
     rows = (
-        [*(event.get(key) or None for key in EVENT_COLUMNS), describe(event)] for event in events
+        [
+            each.at,
+            each.kind,
+            each.node_id or None,
+            each.term or None,
+            each.asked_by or None,
+            each.sentence,
+        ]
+        for each in answer.result.events
     )
     show_table([*map(header_of, EVENT_COLUMNS), "DESCRIPTION"], rows)

@@ -22,6 +22,7 @@ from nefia.base.errors import InvalidArgument
 from nefia.cli.dev.nodes import cluster_directory, lay_out
 from nefia.cli.dev.supervisor import Supervisor, has_keyboard
 from nefia.cli.dev.web_client import WebClient
+from nefia.cli.output import show_event
 
 MAX_NODES = 9
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
@@ -43,7 +44,8 @@ def main(nodes: int, directory: str | None, *, tls: bool = False) -> int:
         with suppress(KeyboardInterrupt):
             try:
                 cluster.start()
-                print("\n".join(_introduction(cluster, root, directory is not None)), flush=True)
+                screen = "\n".join(_introduction(cluster, root, directory is not None))
+                show_event(_started(cluster), screen)
                 cluster.run()
             finally:
                 cluster.stop()
@@ -64,6 +66,22 @@ def _stop_signals() -> Iterator[Callable[[], bool]]:
     finally:
         for number, handler in before.items():
             signal.signal(number, handler)
+
+
+def _started(cluster: Supervisor) -> dict[str, object]:
+    """Return the first screen's facts, for `-o json`."""
+    nodes = [
+        {
+            "id": node.id,
+            "address": node.address,
+            "pid": node.pid,
+            "is_leader": node is cluster.leader,
+            "state_dir": str(node.directory),
+            "page_url": node.page_address and f"http://{node.page_address}/",
+        }
+        for node in cluster.nodes
+    ]
+    return {"event": "started", "nodes": nodes, "web_url": cluster.web and cluster.web.url}
 
 
 def _introduction(cluster: Supervisor, root: Path, is_kept: bool) -> Iterator[str]:

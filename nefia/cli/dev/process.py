@@ -14,6 +14,9 @@ from typing import Any
 from attrs import define, field
 
 from nefia.admin import SOCKET_NAME
+from nefia.api.cluster import GetStatus
+from nefia.api.queue import QueueStats
+from nefia.api.status import Status
 from nefia.base.errors import AddressUnavailable, NefiaError, OutcomeUnknown
 from nefia.base.linux import pidfd_open
 from nefia.base.system import module_command
@@ -46,10 +49,10 @@ class DevNode:
     """The daemon's answer while it waits for a port that is in use."""
     _process: subprocess.Popen[bytes] | None = None
     _silent_until: float = 0.0
-    _client: NodeClient = field(init=False)
+    client: NodeClient = field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._client = NodeClient(self.id, str(self.directory / SOCKET_NAME), None)
+        self.client = NodeClient(self.id, str(self.directory / SOCKET_NAME), None)
 
     @property
     def pid(self) -> int:
@@ -86,7 +89,7 @@ class DevNode:
             self._process = None
             os.close(self.pidfd)
             self.pidfd = -1
-            self._client.close()
+            self.client.close()
         return code
 
     def signal(self, *numbers: signal.Signals) -> None:
@@ -95,17 +98,13 @@ class DevNode:
             if self._process:
                 os.killpg(self.pid, number)
 
-    def ask(self, action: str, timeout: float, **params: Any) -> dict[str, Any]:
-        """Return the result of an admin action. Raises NefiaError."""
-        return self._client.ask(action, timeout, **params)
-
-    def status(self) -> dict[str, Any] | None:
+    def status(self) -> Status | None:
         """Return the daemon's status, or None if it does not answer."""
         now = time.monotonic()
         if self._process is None or now < self._silent_until:
             return None
         try:
-            return self.ask("status", ANSWER_SECONDS)
+            return self.client.call(GetStatus(), ANSWER_SECONDS)
         except OutcomeUnknown:
             self._silent_until = now + SILENCE_SECONDS
         except AddressUnavailable as error:
@@ -121,7 +120,7 @@ class DevNode:
         majority since.
         """
         try:
-            self.ask("queue_stats", ANSWER_SECONDS, limit=1)
+            self.client.call(QueueStats(limit=1), ANSWER_SECONDS)
         except NefiaError:
             return False
         return True

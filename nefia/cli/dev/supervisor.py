@@ -14,14 +14,16 @@ import subprocess
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Any
 
 from attrs import Factory, define
 
+from nefia.api.cluster import AddPeer, GetMembers
+from nefia.api.status import Status
 from nefia.base.errors import NefiaError, NoDaemon, NoLeader, ServiceFailed
 from nefia.base.system import signal_name
 from nefia.cli.dev.process import DevNode
 from nefia.cli.dev.web_client import WebClient
+from nefia.cli.output import show_event
 
 INIT_SECONDS = 20.0
 START_SECONDS = 30.0
@@ -41,7 +43,7 @@ STOP_SECONDS = 12.0
 STDIN = 0
 MAX_TYPED_BYTES = 4096
 
-Statuses = dict[DevNode, dict[str, Any]]
+Statuses = dict[DevNode, Status]
 
 
 @define
@@ -90,7 +92,10 @@ class Supervisor:
                 errors = process.communicate(timeout=INIT_SECONDS)[1].decode(errors="replace")
             except subprocess.TimeoutExpired:
                 process.kill()
-                raise NoDaemon(f"cluster init did not finish within {INIT_SECONDS:g} s") from None
+                raise NoDaemon(
+                    f"the demo did not start within {INIT_SECONDS:g} s",
+                    hint="this machine may be too busy; try again",
+                ) from None
         if process.returncode:
             raise NoDaemon(f"the cluster could not be initialized: {errors.strip()}")
 
@@ -120,16 +125,18 @@ class Supervisor:
         if not self._has_leader() or self.leader is None:
             return False
         try:
-            members = {m["id"]: m for m in self.leader.ask("members", ADMIN_SECONDS)["members"]}
+            members = {
+                m.id: m for m in self.leader.client.call(GetMembers(), ADMIN_SECONDS).members
+            }
             for node in self.nodes:
                 if node.id not in members:
-                    peer = {"id": node.id, "addr": node.address, "wait": False}
-                    self.leader.ask("add_peer", ADMIN_SECONDS, **peer)
+                    add = AddPeer(id=node.id, addr=node.address, wait=False)
+                    self.leader.client.call(add, ADMIN_SECONDS)
                     return False
         except NefiaError as error:
             self._last_error = error.message
             return False
-        return all(members[n.id]["voter"] and members[n.id]["reachable"] for n in self.nodes)
+        return all(members[n.id].voter and members[n.id].reachable for n in self.nodes)
 
     def run(self) -> None:
         """Report events and restart dead daemons until a signal raises KeyboardInterrupt."""
@@ -163,11 +170,12 @@ class Supervisor:
             self._leader_died_at = now
         failures = self._restarts[node].failures + 1 if node in self._restarts else 0
         delay = min(RESTART_SECONDS * 2**failures, MAX_RESTART_SECONDS)
-        index = max((status["applied_index"] for status in self._statuses().values()), default=0)
+        index = max((status.applied_index for status in self._statuses().values()), default=0)
         self._restarts[node] = _Restart(now + delay, index, failures)
         name = f"{node.id} (leader)" if was_leader else node.id
         log = f", see {node.log}" if code >= 0 or failures else ""
-        _say(f"{name} died ({_cause(code)}{log}); restarting it in {delay:g} s")
+        sentence = f"{name} died ({_cause(code)}{log}); restarting it in {delay:g} s"
+        _say("died", sentence, node_id=node.id, was_leader=was_leader)
 
     def _report_new_leader(self, statuses: Statuses) -> None:
         term, leader = self._find_leader(statuses)
@@ -175,7 +183,8 @@ class Supervisor:
             return
         died_at = self._leader_died_at
         after = "" if died_at is None else f" after {time.monotonic() - died_at:.3f} s"
-        _say(f"{leader.id} is the leader{after} (term {term}, pid {leader.pid})")
+        sentence = f"{leader.id} is the leader{after} (term {term}, pid {leader.pid})"
+        _say("leader", sentence, node_id=leader.id, term=term, pid=leader.pid)
         self.term, self.leader = term, leader
         self._leader_died_at = None
 
@@ -187,23 +196,25 @@ class Supervisor:
         if web.connect():
             seconds = time.monotonic() - web.down_since
             moved = f"moved from {before} to" if web.node_id != before else "restarted on"
-            _say(f"the web service {moved} {web.node_id}; it was down for {seconds:.3f} s")
+            sentence = f"the web service {moved} {web.node_id}; it was down for {seconds:.3f} s"
+            _say("web_service", sentence, node_id=web.node_id, downtime_ms=round(seconds * 1000))
 
     def _report_rejoined(self, statuses: Statuses) -> None:
         leader_id = self.leader.id if self.leader else None
         for node, status in statuses.items():
             restart = self._restarts.get(node)
-            follows_leader = status["leader_id"] == leader_id
-            if restart and follows_leader and status["applied_index"] >= restart.index:
+            follows_leader = status.leader_id == leader_id
+            if restart and follows_leader and status.applied_index >= restart.index:
                 del self._restarts[node]
-                _say(f"{node.id} has rejoined as {status['state']} (pid {node.pid})")
+                sentence = f"{node.id} has rejoined as {status.state} (pid {node.pid})"
+                _say("rejoined", sentence, node_id=node.id, pid=node.pid)
 
     def _statuses(self) -> Statuses:
         return {node: status for node in self.nodes if (status := node.status()) is not None}
 
     def _find_leader(self, statuses: Statuses) -> tuple[int, DevNode | None]:
         """Return the newest term with a leader, and that leader if a majority confirms it."""
-        claims = [(s["term"], node) for node, s in statuses.items() if s["is_leader"]]
+        claims = [(s.term, node) for node, s in statuses.items() if s.is_leader]
         if not claims:
             return 0, None
         term, node = max(claims, key=lambda claim: claim[0])
@@ -227,7 +238,7 @@ class Supervisor:
     def stop(self) -> None:
         """Stop all daemons, frozen ones too, and wait for them."""
         with suppress(OSError):  # The reader of our output may be gone.
-            _say("stopping")
+            _say("stopping", "stopping")
         if self.web:
             self.web.close()
         for node in self.nodes:
@@ -248,8 +259,9 @@ def has_keyboard() -> bool:
         return False
 
 
-def _say(sentence: str) -> None:
-    print(f"{time.strftime('%H:%M:%S')}  {sentence}", flush=True)
+def _say(event: str, sentence: str, **data: object) -> None:
+    text = f"{time.strftime('%H:%M:%S')}  {sentence}"
+    show_event({"event": event, **data, "message": sentence}, text)
 
 
 def _cause(code: int) -> str:

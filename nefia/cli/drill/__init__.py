@@ -7,15 +7,15 @@ evaluates the evidence without any I/O.
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
 from nefia.admin.client import connect
 from nefia.base.errors import EXIT_FAILED, DrillRefused, InvalidArgument
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
-from nefia.cli.options import duration, output_option
-from nefia.cli.output import STRUCTURED, cell, line, note, show_fields
+from nefia.cli.options import duration
+from nefia.cli.output import cell, line, note, show_data, show_fields
 from nefia.cli.processes import server_of
 from nefia.cli.trial_tasks import note_leftovers
 
@@ -56,9 +56,8 @@ MANUAL_ANNOUNCEMENT = (
     callback=duration,
     help="How long to wait for another leader, and for its services.",
 )
-@output_option
 @pass_setup
-def drill(setup: Setup, /, kind: str, yes: bool, patience: float, form: str) -> int:
+def drill(setup: Setup, /, kind: str, yes: bool, patience: float) -> int:
     """Test a failover: measure the downtime, and check for data loss.
 
     Meanwhile the drill pushes tasks that no worker can claim, and removes them afterwards. It exits
@@ -78,9 +77,7 @@ def drill(setup: Setup, /, kind: str, yes: bool, patience: float, form: str) -> 
     evidence, left = runner.run()
     report = judge(evidence)
     note_leftovers(left, runner.queue)
-    if form in STRUCTURED:
-        STRUCTURED[form](report.to_json())
-    else:
+    if not show_data(report.to_json()):
         _show(report)
     return 0 if report.passed else EXIT_FAILED
 
@@ -122,5 +119,5 @@ def _show(report: DrillReport) -> None:
         line(f"{VERDICTS[finding.holds]:7}  {finding.promise} ({finding.detail})")
 
 
-def _ms(value: Any) -> str:
+def _ms(value: float | None) -> str:
     return cell(None) if value is None else f"{value:.0f} ms"

@@ -6,8 +6,14 @@ import threading
 import time
 from collections.abc import Iterable, Sequence
 from functools import partial
-from typing import Any
 
+from nefia.api.cluster import GetHistory, GetStatus
+from nefia.api.history import Elected
+from nefia.api.legacy.history import happening_of
+from nefia.api.queue import QueueList, QueuePush
+from nefia.api.remarks import Cause
+from nefia.api.status import Status
+from nefia.api.values import Duration, Json
 from nefia.base.errors import NefiaError
 from nefia.cli.drill.verdict import Acknowledged, NodeState, TermLeader
 from nefia.cli.node_client import NodeClient
@@ -28,7 +34,6 @@ ANSWER_SECONDS = 0.5
 READ_SECONDS = 10.0
 PAGE_RECORDS = 500
 EVENTS = 100
-ELECTED = "elected"
 
 
 class Pusher(threading.Thread):
@@ -64,23 +69,17 @@ class Pusher(threading.Thread):
             self.acknowledged.append(Acknowledged(number, time.monotonic()))
 
     def _push(self, number: int) -> bool:
+        push = QueuePush(Json.of(number), self._queue, delay=Duration(DELAY))
+        request_id = f"{self._queue}-{number}"
         for client in list(self._clients):
             try:
-                result = client.ask(
-                    "queue_push",
-                    TRY_SECONDS,
-                    queue=self._queue,
-                    payload=number,
-                    delay=DELAY,
-                    forward=True,
-                    request_id=f"{self._queue}-{number}",
-                )
+                result = client.call(push, TRY_SECONDS, forward=True, request_id=request_id)
             except NefiaError as error:
                 self.error = error
                 # Ask the node that failed last from now on.
                 self._clients.append(self._clients.pop(self._clients.index(client)))
             else:
-                self.tasks.append(result["task"]["id"])
+                self.tasks.append(result.task.id)
                 return True
         return False
 
@@ -105,10 +104,10 @@ class Observer:
         """Each term with a node that claimed to be its leader."""
         self.digests: dict[int, dict[str, str]] = {}
         """For each applied index, the digests that were seen, each with a node that reported it."""
-        self.causes: dict[int, str] = {}
+        self.causes: dict[int, Cause] = {}
         """The reason for the election in each term."""
 
-    def poll(self, without: str | None = None) -> dict[str, dict[str, Any]]:
+    def poll(self, without: str | None = None) -> dict[str, Status]:
         """Return the status of every node that answers, except `without`, by node id."""
         found = {}
         for client in self.clients:
@@ -118,44 +117,38 @@ class Observer:
                 self._keep(status)
         return found
 
-    def _keep(self, status: dict[str, Any]) -> None:
-        if status["is_leader"]:
-            self.claims.add((status["term"], status["node_id"]))
-        holders = self.digests.setdefault(status["applied_index"], {})
-        holders.setdefault(status["digest"], status["node_id"])
+    def _keep(self, status: Status) -> None:
+        if status.is_leader:
+            self.claims.add((status.term, status.node_id))
+        holders = self.digests.setdefault(status.applied_index, {})
+        holders.setdefault(status.digest, status.node_id)
 
     def remember_history(self, client: NodeClient) -> None:
         """Record the elections in this node's history. Raises NefiaError."""
-        result = client.ask("history", READ_SECONDS, limit=EVENTS, consistency="local")
-        for event in result["events"]:
-            if event["kind"] == ELECTED:
-                self.claims.add((event["term"], event["node_id"]))
-                self.causes[event["term"]] = event["detail"]
+        history = client.call(GetHistory(limit=EVENTS), READ_SECONDS, consistency="local")
+        for event in history.events:
+            if event.kind == Elected.kind():
+                self.claims.add((event.term, event.node_id))
+            if isinstance(what := happening_of(event), Elected):
+                self.causes[event.term] = what.cause
 
 
-def leader_of(statuses: dict[str, dict[str, Any]]) -> TermLeader | None:
+def leader_of(statuses: dict[str, Status]) -> TermLeader | None:
     """Return the leader according to the node with the newest term, or None if it knows none."""
-    newest = max(statuses.values(), key=lambda status: int(status["term"]), default=None)
-    if newest is None or newest["leader_id"] is None:
+    newest = max(statuses.values(), key=lambda status: status.term, default=None)
+    if newest is None or newest.leader_id is None:
         return None
-    return TermLeader(newest["leader_id"], newest["term"])
+    return TermLeader(newest.leader_id, newest.term)
 
 
 def read_node_state(client: NodeClient, queue: str) -> NodeState:
     """Read the node's own copy of the drill's queue. Raises NefiaError."""
-    status = client.ask("status", READ_SECONDS)
+    status = client.call(GetStatus(), READ_SECONDS)
     numbers: list[int] = []
-    position: dict[str, str] = {}
-    while True:
-        page = client.ask(
-            "queue_list",
-            READ_SECONDS,
-            queue=queue,
-            consistency="local",
-            limit=PAGE_RECORDS,
-            **position,
-        )
-        numbers += [task["payload"] for task in page["tasks"]]
-        if page["cursor"] is None:
-            return NodeState(status["applied_index"], status["digest"], tuple(numbers))
-        position = {"cursor": page["cursor"]}
+    cursor: str | None = ""
+    while cursor is not None:
+        request = QueueList(queue=queue, limit=PAGE_RECORDS, cursor=cursor)
+        page = client.call(request, READ_SECONDS, consistency="local")
+        numbers += [task.payload for task in page.tasks]
+        cursor = page.cursor
+    return NodeState(status.applied_index, status.digest, tuple(numbers))

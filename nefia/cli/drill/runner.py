@@ -8,10 +8,13 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from enum import StrEnum
-from typing import Any
 
 from attrs import frozen
 
+from nefia.api.cluster import GetMembers, GetStatus, TransferLeader
+from nefia.api.members import Members
+from nefia.api.services import ServiceStatus
+from nefia.api.status import Status
 from nefia.base.errors import DrillRefused, NefiaError, OutcomeUnknown, Permission
 from nefia.cli.drill.observers import Observer, Pusher, leader_of, read_node_state
 from nefia.cli.drill.verdict import Acknowledged, Evidence, NodeState, TermLeader
@@ -62,12 +65,13 @@ def prepare(kind: DrillKind, path: str, pid: int | None) -> Drill:
     NefiaErrors.
     """
     own = NodeClient("", path, pid)
-    status = own.ask("status", STATUS_SECONDS)
-    own.node_id = status["node_id"]
-    view = own.ask("members", STATUS_SECONDS)
+    status = own.call(GetStatus(), STATUS_SECONDS)
+    own.node_id = status.node_id
+    view = own.call(GetMembers(), STATUS_SECONDS)
     _check_health(kind, status, view)
-    before = TermLeader(status["leader_id"], status["term"])
-    clients = find_clients(own, status["cluster_id"], view["members"])
+    assert status.leader_id is not None
+    before = TermLeader(status.leader_id, status.term)
+    clients = find_clients(own, status.cluster_id, view.members)
     others = tuple(client for client in clients if client.node_id != before.node_id)
     local = None
     if kind is not DrillKind.TRANSFER:
@@ -81,21 +85,21 @@ def prepare(kind: DrillKind, path: str, pid: int | None) -> Drill:
         clients=tuple(clients),
         watchers=others or tuple(clients),
         before=before,
-        address=status["leader_addr"],
+        address=status.leader_addr or "",
         local=local,
-        services=tuple(service["name"] for service in _wanted(view)),
+        services=tuple(service.name for service in _wanted(view)),
     )
 
 
-def _check_health(kind: DrillKind, status: dict[str, Any], view: dict[str, Any]) -> None:
+def _check_health(kind: DrillKind, status: Status, view: Members) -> None:
     """Raise DrillRefused unless the cluster is healthy enough to survive the drill."""
-    if status["leader_id"] is None or view.get("note"):
+    if status.leader_id is None or view.note:
         raise DrillRefused(
-            f"{status['node_id']} knows no leader that answers",
+            f"{status.node_id} knows no leader that answers",
             hint="see nefia cluster why; a drill needs a healthy cluster",
         )
-    voters = [member for member in view["members"] if member["voter"]]
-    if silent := [member["id"] for member in voters if not member["reachable"]]:
+    voters = [member for member in view.members if member.voter]
+    if silent := [member.id for member in voters if not member.reachable]:
         raise DrillRefused(
             f"{', '.join(silent)} does not answer: a drill now could stop the cluster",
             hint="start a drill when nefia cluster members shows every voter reachable",
@@ -106,7 +110,7 @@ def _check_health(kind: DrillKind, status: dict[str, Any], view: dict[str, Any])
             f"the cluster has {len(voters)} voters, but a {kind} drill needs at least {least}",
             hint="add nodes with nefia cluster add-peer",
         )
-    down = [service["name"] for service in _wanted(view) if not _runs(service)]
+    down = [service.name for service in _wanted(view) if service.state != "running"]
     if down:
         raise DrillRefused(
             f"not running on the leader: {', '.join(down)}",
@@ -133,13 +137,9 @@ def _check_signals(local: NodeClient | None, others: tuple[NodeClient, ...]) -> 
         ) from None
 
 
-def _wanted(view: dict[str, Any]) -> list[dict[str, Any]]:
+def _wanted(view: Members) -> list[ServiceStatus]:
     """Return the leader's services, without those that an operator has stopped."""
-    return [service for service in view.get("services", []) if service["wanted"]]
-
-
-def _runs(service: dict[str, Any]) -> bool:
-    return bool(service["state"] == "running")
+    return [service for service in view.services if service.wanted]
 
 
 class DrillRunner:
@@ -203,7 +203,7 @@ class DrillRunner:
         if drill.kind is DrillKind.TRANSFER:
             # The switchover may have happened despite a timeout. The next steps will show.
             with suppress(OutcomeUnknown):
-                drill.own.ask("transfer_leader", TRANSFER_SECONDS, forward=True, reason=REASON)
+                drill.own.call(TransferLeader(reason=REASON), TRANSFER_SECONDS, forward=True)
             yield
             return
         assert drill.local is not None
@@ -246,13 +246,13 @@ class DrillRunner:
         """Return whether the new leader runs all services, and record when the last one started."""
         for client in self._drill.watchers:
             try:
-                view = client.ask("members", STATUS_SECONDS)
+                view = client.call(GetMembers(), STATUS_SECONDS)
             except NefiaError:
                 continue
             services = _wanted(view)
-            names = {service["name"] for service in services if _runs(service)}
-            if view["note"] is None and names >= set(self._drill.services):
-                newest_ms = min(service["since_ms"] for service in services)
+            names = {service.name for service in services if service.state == "running"}
+            if view.note is None and names >= set(self._drill.services):
+                newest_ms = min(service.since_ms for service in services)
                 self._ran_at = time.monotonic() - newest_ms / 1000
                 return True
         return False
@@ -270,12 +270,12 @@ class DrillRunner:
             statuses = self._observer.poll()
             for client in self._drill.clients:
                 try:
-                    view = client.ask("members", STATUS_SECONDS)
+                    view = client.call(GetMembers(), STATUS_SECONDS)
                 except NefiaError:
                     continue
                 found = _absent(view), _last_index(view)
                 absent, index = found
-                applied = [status["applied_index"] for status in statuses.values()]
+                applied = [status.applied_index for status in statuses.values()]
                 expected = {client.node_id for client in self._drill.clients} - set(absent)
                 return not absent and statuses.keys() >= expected and min(applied) >= index
             return False
@@ -322,14 +322,14 @@ class DrillRunner:
         return self._queue
 
 
-def _absent(view: dict[str, Any]) -> tuple[str, ...]:
-    return tuple(each["id"] for each in view["members"] if each["voter"] and not each["reachable"])
+def _absent(view: Members) -> tuple[str, ...]:
+    return tuple(each.id for each in view.members if each.voter and not each.reachable)
 
 
-def _last_index(view: dict[str, Any]) -> int:
+def _last_index(view: Members) -> int:
     """Return the last index of the node that reported `view`, which is the leader."""
-    source = next(each for each in view["members"] if each["id"] == view["source"])
-    return int(source["match_index"] or 0)
+    source = next(each for each in view.members if each.id == view.source)
+    return source.match_index or 0
 
 
 def _instructions(drill: Drill) -> str:

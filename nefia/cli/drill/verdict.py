@@ -10,9 +10,11 @@ from typing import Any
 
 from attrs import asdict, frozen
 
-BY_HAND = {"kill": ("killed", "has ended"), "freeze": ("frozen", "nothing heard")}
-"""For each manual drill: the operator's action, and the text of `raft.election` that shows it in
-the history."""
+from nefia.api.remarks import Cause
+from nefia.api.remarks.causes import LeaderEnded, LeaderSilent
+
+BY_HAND = {"kill": ("killed", LeaderEnded), "freeze": ("frozen", LeaderSilent)}
+"""For each manual drill: the operator's action, and the cause of the election that proves it."""
 SHOWN_NUMBERS = 5
 """The most missing or duplicated writes that a finding lists."""
 
@@ -75,7 +77,7 @@ class Evidence:
     leader_index: int
     """The leader's last index at the end."""
     missing: tuple[str, ...]
-    causes: Mapping[int, str]
+    causes: Mapping[int, Cause]
     """The reason for the election in each term, from the history."""
 
 
@@ -180,7 +182,7 @@ def _check_manual_step(seen: Evidence) -> DrillFinding:
     newer = [term for term in seen.causes if term > seen.before.term]
     cause = seen.causes[min(newer)] if newer else "nobody else was elected"
     return DrillFinding(
-        f"{seen.before.node_id} was {done}, as you were told", proof in cause, cause
+        f"{seen.before.node_id} was {done}, as you were told", isinstance(cause, proof), str(cause)
     )
 
 

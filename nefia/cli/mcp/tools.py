@@ -98,11 +98,11 @@ async def _init(gateway: DaemonGateway) -> models.NewCluster:
 async def _status(gateway: DaemonGateway) -> Any:
     status = await gateway.ask(cluster.GetStatus())
     leader_services = None
-    if needs_leader_services(status.json):
+    if needs_leader_services(status.result):
         with suppress(NefiaError):  # `why` then says that the leader did not report them.
             listed = await gateway.ask(cluster.ServiceList(), timeout=LEADER_SECONDS)
-            leader_services = listed.json["services"]
-    return models.Status(**status.json, why=explain(status.json, leader_services))
+            leader_services = listed.result.services
+    return models.Status(**status.json, why=explain(status.result, leader_services))
 
 
 _Limit: TypeAlias = Annotated[int, Field(ge=1, le=200, description="The most records to return.")]

@@ -8,21 +8,21 @@ import re
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from importlib.resources import files
-from typing import Any
 
-from attrs import asdict
+from msgspec import to_builtins
 from prometheus_client import CONTENT_TYPE_LATEST
 from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
+from nefia.api.cluster import GetMembers, GetStatus
+from nefia.api.status import Status
 from nefia.base.errors import NefiaError
 from nefia.base.fairness import YieldBudget
 from nefia.daemon.http import probes
 from nefia.daemon.http.metrics import Meters
-from nefia.daemon.http.source import Source
-from nefia.state.limits import MAX_PAGE_QUEUES
+from nefia.daemon.http.source import QUEUES, Source
 
 UNAVAILABLE = 503
 UNCACHED = {"Cache-Control": "no-store"}
@@ -50,19 +50,25 @@ async def livez(_: Request) -> Response:
     return JSONResponse({"ok": True}, headers=UNCACHED)
 
 
-def _probe(source: Source, check: Callable[[dict[str, Any]], list[str]]) -> Endpoint:
+def _probe(source: Source, check: Callable[[Status], list[str]]) -> Endpoint:
     """Answer 200, or 503 with the reasons. Both name the leader, if one is known."""
 
     async def probe(_: Request) -> Response:
+        known = {}
         try:
-            status = await source.status()
+            status = await source.ask(GetStatus())
         except NefiaError as error:
-            shown: dict[str, Any] = {"ok": False, "reasons": [f"{error.code}: {error.message}"]}
+            reasons = [f"{error.code}: {error.message}"]
         else:
             reasons = check(status)
-            shown = {"ok": not reasons, "reasons": reasons}
-            shown |= {key: status[key] for key in ("node_id", "leader_id", "leader_addr", "term")}
-        return JSONResponse(shown, 200 if shown["ok"] else UNAVAILABLE, headers=UNCACHED)
+            known = {
+                "node_id": status.node_id,
+                "leader_id": status.leader_id,
+                "leader_addr": status.leader_addr,
+                "term": status.term,
+            }
+        shown = {"ok": not reasons, "reasons": reasons, **known}
+        return JSONResponse(shown, UNAVAILABLE if reasons else 200, headers=UNCACHED)
 
     return probe
 
@@ -71,15 +77,14 @@ def _metrics(source: Source, meters: Meters) -> Endpoint:
     scrapes = YieldBudget(0)  # With many queues, one scrape takes tens of milliseconds.
 
     async def metrics(_: Request) -> Response:
-        status, members = None, ()
-        stats: dict[str, Any] = {"queues": {}, "cursor": None}
+        status = queues = members = None
         with suppress(NefiaError):  # Metrics that are unavailable are left out.
-            status = await source.status()
-            stats = await source.ask("queue_stats", consistency="local", limit=MAX_PAGE_QUEUES)
-            if status["is_leader"]:  # A follower would have to ask the leader.
-                members = (await source.ask("members"))["members"]
+            status = await source.ask(GetStatus())
+            queues = await source.ask(QUEUES)
+            if status.is_leader:  # A follower would have to ask the leader.
+                members = (await source.ask(GetMembers())).members
         await scrapes.renewed()
-        text = meters.exposition(status, members, stats["queues"], stats["cursor"])
+        text = meters.exposition(status, members or (), queues)
         return Response(text, media_type=CONTENT_TYPE_LATEST, headers=UNCACHED)
 
     return metrics
@@ -87,7 +92,7 @@ def _metrics(source: Source, meters: Meters) -> Endpoint:
 
 def _overview(source: Source) -> Endpoint:
     async def overview(_: Request) -> Response:
-        return JSONResponse(asdict(await source.overview()), headers=UNCACHED)
+        return JSONResponse(to_builtins(await source.overview()), headers=UNCACHED)
 
     return overview
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+import collections
+from collections.abc import Iterable, Iterator
 from datetime import datetime
-from typing import Any
 
 import trio
 from prometheus_client import CollectorRegistry, Counter, Histogram, generate_latest
@@ -13,7 +13,10 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
 from nefia import __version__
-from nefia.base.status_warnings import notices_of, warnings_of
+from nefia.api.members import Member
+from nefia.api.queue import QueuePage
+from nefia.api.services import ServiceStatus
+from nefia.api.status import PeerLink, Status
 from nefia.node.replication.replica import Replica
 from nefia.raft.effects import Notice, Role, RoleChanged
 
@@ -36,7 +39,6 @@ LATENCY_BUCKETS_SECONDS = (
 )
 APPLY_BUCKETS_SECONDS = (0.00005, 0.0001, 0.0002, *LATENCY_BUCKETS_SECONDS)
 STATES = ("Leader", "Follower", "Candidate", "Learner", "Uninitialized", "Removed")
-TASK_STATES = ("pending", "leased", "done", "dead", "cancelled", "ready")
 
 
 class Meters:
@@ -91,19 +93,11 @@ class Meters:
             self.stall_seconds.observe(max(0.0, trio.current_time() - due))
 
     def exposition(
-        self,
-        status: Mapping[str, Any] | None,
-        members: Iterable[Mapping[str, Any]],
-        queues: Mapping[str, Mapping[str, Any]],
-        last_queue: str | None = None,
+        self, status: Status | None, members: Iterable[Member] = (), page: QueuePage | None = None
     ) -> bytes:
-        """Return the text of one scrape.
-
-        `members` is empty unless this node leads. `last_queue` is set if more queues follow
-        `queues`.
-        """
+        """Return the text of one scrape. `members` is empty unless this node leads."""
         now = CollectorRegistry()
-        now.register(_Now([*_node(status), *_members(members), *_queues(queues, last_queue)]))
+        now.register(_Now([*_node(status), *_members(members), *_queues(page)]))
         return generate_latest(self.registry) + generate_latest(now)
 
 
@@ -119,94 +113,94 @@ def _gauge(name: str, doc: str, value: float) -> Metric:
     return GaugeMetricFamily(f"nefia_{name}", doc, value)
 
 
-def _node(status: Mapping[str, Any] | None) -> Iterator[Metric]:
+def _node(status: Status | None) -> Iterator[Metric]:
     yield _gauge("up", "Whether the node answers.", status is not None)
     if status is None:
         return
-    labels = {"version": __version__, "node_id": status["node_id"]}
-    labels["cluster_id"] = status["cluster_id"] or ""
+    labels = {"version": __version__, "node_id": status.node_id}
+    labels["cluster_id"] = status.cluster_id or ""
     yield InfoMetricFamily("nefia_node", "The version and the ids of this node.", labels)
     state = GaugeMetricFamily("nefia_state", "1 for the state of this node.", labels=["state"])
     for name in STATES:
-        state.add_metric([name], status["state"] == name)
+        state.add_metric([name], status.state == name)
     yield state
-    yield _gauge("is_leader", "Whether this node leads.", status["is_leader"])
-    yield _gauge("has_leader", "Whether a leader is known.", status["leader_id"] is not None)
-    yield _gauge("healthy", "A leader is known and all voters answer.", status["healthy"])
-    yield _gauge("warnings", "Warnings in this node's status.", len(warnings_of(status)))
-    yield _gauge("notices", "Notices in this node's status.", len(notices_of(status)))
-    fit = status["evidence"]["fitness"]["fitness"] in ("fit", "suspect")
+    yield _gauge("is_leader", "Whether this node leads.", status.is_leader)
+    yield _gauge("has_leader", "Whether a leader is known.", status.leader_id is not None)
+    yield _gauge("healthy", "A leader is known and all voters answer.", status.healthy)
+    yield _gauge("warnings", "Warnings in this node's status.", len(status.warnings))
+    yield _gauge("notices", "Notices in this node's status.", len(status.notices))
+    fit = status.evidence.fitness.fitness in ("fit", "suspect")
     yield _gauge("fit", "Whether this node is eligible to lead.", fit)
-    yield _gauge("failure_tolerance", "Voters that may still fail.", status["failure_tolerance"])
-    yield _gauge("term", "The Raft term; each election raises it.", status["term"])
-    for name in ("commit_index", "applied_index", "last_index"):
-        yield _gauge(name, f"The {name.replace('_', ' ')} of the log.", status[name])
-    behind = status["commit_index"] - status["applied_index"]
+    yield _gauge("failure_tolerance", "Voters that may still fail.", status.failure_tolerance)
+    yield _gauge("term", "The Raft term; each election raises it.", status.term)
+    yield _gauge("commit_index", "The commit index of the log.", status.commit_index)
+    yield _gauge("applied_index", "The applied index of the log.", status.applied_index)
+    yield _gauge("last_index", "The last index of the log.", status.last_index)
+    behind = status.commit_index - status.applied_index
     yield _gauge("apply_lag_entries", "Committed entries that this node has not applied.", behind)
-    is_corrupt = status["evidence"]["healing"] is not None
+    is_corrupt = status.evidence.healing is not None
     yield _gauge("log_heals", "Whether the log is corrupt and not yet repaired.", is_corrupt)
-    disk = status["disk"]
-    yield _gauge("disk_free_bytes", "Free space for the data directory.", disk["free_bytes"])
-    yield _gauge("disk_size_bytes", "Size of the data directory's file system.", disk["size_bytes"])
-    yield _gauge(
-        "garbage_connections",
-        "Connections to the Raft port that were closed for invalid data.",
-        status["garbage"]["connections"],
-    )
-    yield from _state_size(status["state_size"])
-    yield from _timing(status)
-    yield from _failover(status.get("last_failover"))
-    yield from _peers(status["evidence"]["peers"])
-    yield from _services(status["services"], status.get("services_left_out", ()))
-    yield from _tunnels(status["services"])
-
-
-def _state_size(size: Mapping[str, Any] | None) -> Iterator[Metric]:
-    for name, key, doc in (
-        ("state_used_bytes", "used_bytes", "The size of the state, as counted for its limit."),
-        ("state_limit_bytes", "limit_bytes", "The state_limit in force."),
-        ("state_used_ratio", "ratio", "How full the state is; new work is refused at 1."),
-        ("memory_usable_bytes", "memory_bytes", "The memory that this daemon may use."),
-    ):
-        if size is not None and size[key] is not None:
-            yield _gauge(name, doc, size[key])
-
-
-def _timing(status: Mapping[str, Any]) -> Iterator[Metric]:
-    evidence = status["evidence"]
-    for name, doc, value_ms in (
-        (
-            "leader_contact_age_seconds",
-            "Time since the leader was heard.",
-            status["last_contact_ms"],
-        ),
-        ("lease_left_seconds", "Time until the leader's lease ends.", evidence["lease_left_ms"]),
-        ("log_write_age_seconds", "Age of the pending log write.", evidence["write_out_ms"] or 0),
-    ):
-        if value_ms is not None:
-            yield _gauge(name, doc, value_ms / 1000)
-    if expires := status.get("certificate_expires_at"):
+    if disk := status.disk:
+        yield _gauge("disk_free_bytes", "Free space for the data directory.", disk.free_bytes)
         yield _gauge(
-            "certificate_expiry_timestamp_seconds",
-            "When this node's certificate expires, in seconds since 1970.",
-            datetime.fromisoformat(expires).timestamp(),
+            "disk_size_bytes", "Size of the data directory's file system.", disk.size_bytes
         )
-
-
-def _failover(last: Mapping[str, Any] | None) -> Iterator[Metric]:
-    if last is None:
-        return
-    yield _gauge(
-        "last_failover_timestamp_seconds",
-        "When the last failover or switchover was recorded, in seconds since 1970.",
-        datetime.fromisoformat(last["at"]).timestamp(),
+    if status.garbage:
+        doc = "Connections to the Raft port that were closed for invalid data."
+        yield _gauge("garbage_connections", doc, status.garbage.connections)
+    yield _remarks(status)
+    yield from (
+        _gauge(name, doc, value) for name, doc, value in _optional(status) if value is not None
     )
-    if last["downtime_ms"] is not None:
+    yield from _peers(status.evidence.peers)
+    yield from _services(status.services, status.services_left_out)
+    yield from _tunnels(status.services)
+
+
+def _remarks(status: Status) -> Metric:
+    remarks = GaugeMetricFamily(
+        "nefia_remarks", "Warnings and notices in this node's status.", labels=["code", "level"]
+    )
+    counts = collections.Counter((each.code, each.level) for each in status.remarks)
+    for labels, count in counts.items():
+        remarks.add_metric(labels, count)
+    return remarks
+
+
+def _optional(status: Status) -> Iterator[tuple[str, str, float | None]]:
+    """Yield the name, help text and value of the gauges that a node may have no value for."""
+    if size := status.state_size:
+        yield (
+            "state_used_bytes",
+            "The size of the state, as counted for its limit.",
+            size.used_bytes,
+        )
+        yield "state_limit_bytes", "The state_limit in force.", size.limit_bytes
+        yield "state_used_ratio", "How full the state is; new work is refused at 1.", size.ratio
+        yield "memory_usable_bytes", "The memory that this daemon may use.", size.memory_bytes
+    heard, lease = _seconds(status.last_contact_ms), _seconds(status.evidence.lease_left_ms)
+    yield "leader_contact_age_seconds", "Time since the leader was heard.", heard
+    yield "lease_left_seconds", "Time until the leader's lease ends.", lease
+    pending = _seconds(status.evidence.write_out_ms or 0)
+    yield "log_write_age_seconds", "Age of the pending log write.", pending
+    doc = "When this node's certificate expires, in seconds since 1970."
+    yield "certificate_expiry_timestamp_seconds", doc, _timestamp(status.certificate_expires_at)
+    if last := status.last_failover:
+        doc = "When the last failover or switchover was recorded, in seconds since 1970."
+        yield "last_failover_timestamp_seconds", doc, _timestamp(last.at)
         doc = "How long the services were down in the last failover or switchover."
-        yield _gauge("last_failover_downtime_seconds", doc, last["downtime_ms"] / 1000)
+        yield "last_failover_downtime_seconds", doc, _seconds(last.downtime_ms)
 
 
-def _peers(peers: Iterable[Mapping[str, Any]]) -> Iterator[Metric]:
+def _seconds(ms: int | None) -> float | None:
+    return None if ms is None else ms / 1000
+
+
+def _timestamp(instant: str | None) -> float | None:
+    return datetime.fromisoformat(instant).timestamp() if instant else None
+
+
+def _peers(peers: Iterable[PeerLink]) -> Iterator[Metric]:
     connected = GaugeMetricFamily(
         "nefia_peer_connected", "Whether this node is connected to the peer.", labels=["peer"]
     )
@@ -216,14 +210,14 @@ def _peers(peers: Iterable[Mapping[str, Any]]) -> Iterator[Metric]:
         labels=["peer"],
     )
     for peer in peers:
-        connected.add_metric([peer["id"]], peer["connected"])
-        if peer["heard_ms"] is not None:
-            heard.add_metric([peer["id"]], peer["heard_ms"] / 1000)
+        connected.add_metric([peer.id], peer.connected)
+        if peer.heard_ms is not None:
+            heard.add_metric([peer.id], peer.heard_ms / 1000)
     yield connected
     yield heard
 
 
-def _services(services: Iterable[Mapping[str, Any]], left_out: Iterable[str]) -> Iterator[Metric]:
+def _services(services: Iterable[ServiceStatus], left_out: Iterable[str]) -> Iterator[Metric]:
     running = GaugeMetricFamily(
         "nefia_service_running", "Whether this node runs the service.", labels=["service"]
     )
@@ -234,10 +228,10 @@ def _services(services: Iterable[Mapping[str, Any]], left_out: Iterable[str]) ->
         "nefia_service_failures", "Consecutive failures of the service.", labels=["service"]
     )
     for service in services:
-        running.add_metric([service["name"]], service["state"] == "running")
-        failures.add_metric([service["name"]], service["failures"])
-        wanted.add_metric([service["name"]], service.get("wanted", True))
-    for name in {*left_out} - {service["name"] for service in services}:
+        running.add_metric([service.name], service.state == "running")
+        failures.add_metric([service.name], service.failures)
+        wanted.add_metric([service.name], service.wanted)
+    for name in {*left_out} - {service.name for service in services}:
         running.add_metric([name], False)
         wanted.add_metric([name], True)
     yield running
@@ -245,7 +239,7 @@ def _services(services: Iterable[Mapping[str, Any]], left_out: Iterable[str]) ->
     yield failures
 
 
-def _tunnels(services: Iterable[Mapping[str, Any]]) -> list[Metric]:
+def _tunnels(services: Iterable[ServiceStatus]) -> list[Metric]:
     """Return the metrics of the tunnels that run on this node."""
     hub, peer = ["service"], ["service", "peer"]
     count = GaugeMetricFamily("nefia_tunnel_peers", "Peers that the hub admits.", labels=hub)
@@ -260,39 +254,43 @@ def _tunnels(services: Iterable[Mapping[str, Any]]) -> list[Metric]:
     )
     sent = CounterMetricFamily("nefia_tunnel_sent_bytes", "Bytes to the peer.", labels=peer)
     for service in services:
-        name, detail = service["name"], service.get("detail", {})
-        if "peer_count" not in detail:
+        name, detail = service.name, service.detail
+        if detail is None or detail.peers is None:
             continue
-        count.add_metric([name], detail["peer_count"])
-        connected.add_metric([name], detail["connected_count"])
+        count.add_metric([name], detail.peer_count or 0)
+        connected.add_metric([name], detail.connected_count or 0)
         # A tunnel's file may give two peers one name, and Prometheus rejects duplicate series.
-        for each in {each["name"]: each for each in detail["peers"]}.values():
-            labels, at = [name, each["name"]], each["latest_handshake"]
-            handshake.add_metric(labels, datetime.fromisoformat(at).timestamp() if at else 0)
-            received.add_metric(labels, each["received_bytes"])
-            sent.add_metric(labels, each["sent_bytes"])
+        for each in {each.name: each for each in detail.peers}.values():
+            labels = [name, each.name]
+            handshake.add_metric(labels, _timestamp(each.latest_handshake) or 0)
+            received.add_metric(labels, each.received_bytes)
+            sent.add_metric(labels, each.sent_bytes)
     return [count, connected, handshake, received, sent]
 
 
-def _members(members: Iterable[Mapping[str, Any]]) -> Iterator[Metric]:
+def _members(members: Iterable[Member]) -> Iterator[Metric]:
     lag = GaugeMetricFamily(
         "nefia_peer_lag_entries",
         "Replication lag of the peer; on the leader only.",
         labels=["peer"],
     )
     for member in members:
-        if not member["local"] and member.get("lag") is not None:
-            lag.add_metric([member["id"]], member["lag"])
+        if not member.local and member.lag is not None:
+            lag.add_metric([member.id], member.lag)
     yield lag
 
 
-def _queues(queues: Mapping[str, Mapping[str, Any]], last_queue: str | None) -> Iterator[Metric]:
+def _queues(page: QueuePage | None) -> Iterator[Metric]:
     tasks = GaugeMetricFamily(
         "nefia_queue_tasks", "Tasks in this node's state.", labels=["queue", "state"]
     )
-    for queue, stats in sorted(queues.items()):
-        for state in TASK_STATES:
-            tasks.add_metric([queue, state], stats[state])
+    for queue, counts in sorted(page.queues.items()) if page else ():
+        tasks.add_metric([queue, "pending"], counts.pending)
+        tasks.add_metric([queue, "leased"], counts.leased)
+        tasks.add_metric([queue, "done"], counts.done)
+        tasks.add_metric([queue, "dead"], counts.dead)
+        tasks.add_metric([queue, "cancelled"], counts.cancelled)
+        tasks.add_metric([queue, "ready"], counts.ready)
     yield tasks
-    more = last_queue is not None
+    more = page is not None and page.cursor is not None
     yield _gauge("queues_left_out", "Whether there are more queues than are exported.", more)

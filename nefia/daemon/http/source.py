@@ -3,43 +3,57 @@
 from __future__ import annotations
 
 import json
-from typing import Any
+from typing import TypeVar
 
 import trio
-from attrs import field, frozen
+from msgspec import Struct
+from msgspec.structs import asdict
 
-from nefia.admin.history import describe
 from nefia.admin.parameters import json_bytes
 from nefia.admin.protocol import AnswerLine
-from nefia.admin.why import degradations, explain, services_in
+from nefia.admin.why import Sentence, degradations, explanation, services_in
+from nefia.api.action import Read, Request
+from nefia.api.cluster import GetHistory, GetMembers, GetStatus
+from nefia.api.history import HistoryEvent
+from nefia.api.members import Member
+from nefia.api.queue import MAX_PAGE_QUEUES, QueueCounts, QueueStats
+from nefia.api.services import ServiceStatus
+from nefia.api.status import Status
 from nefia.base.errors import NefiaError, OutcomeUnknown
-from nefia.state.limits import MAX_PAGE_QUEUES
+
+R = TypeVar("R")
 
 ANSWER_SECONDS = 3.0
 """The timeout of one request. A follower waits up to a second for a silent leader's members."""
 CACHE_SECONDS = 0.5
 """How long an overview is reused, so that many viewers cost no more than one."""
 SHOWN_EVENTS = 50
+QUEUES = QueueStats(limit=MAX_PAGE_QUEUES)
 
 
-@frozen
-class Overview:
+class DescribedEvent(HistoryEvent, kw_only=True):
+    description: str
+
+
+class Overview(Struct):
     """Everything that the status page shows."""
 
-    status: dict[str, Any] | None = None
+    status: Status | None = None
     """None if even this node does not answer."""
-    why: tuple[str, ...] = ()
+    why: list[str] = []
     """The sentences of `nefia cluster why`."""
-    degraded: tuple[str, ...] = ()
+    explanation: list[Sentence] = []
+    """The same, with their levels and codes."""
+    degraded: list[str] = []
     """The findings of `nefia cluster status --check`."""
-    queues: dict[str, Any] = field(factory=dict)
-    members: tuple[dict[str, Any], ...] = ()
-    services: tuple[dict[str, Any], ...] = ()
+    queues: dict[str, QueueCounts] = {}
+    members: list[Member] = []
+    services: list[ServiceStatus] = []
     services_of: str = ""
     """The node whose `services` these are: the leader, if it answers."""
-    events: tuple[dict[str, Any], ...] = ()
-    """The newest events of the history, each with a `description`."""
-    problems: tuple[str, ...] = ()
+    events: list[DescribedEvent] = []
+    """The newest events of the history."""
+    problems: list[str] = []
     """Why parts of the overview are missing."""
 
 
@@ -52,19 +66,16 @@ class Source:
         self._overview = Overview()
         self._fetched_at = -CACHE_SECONDS
 
-    async def ask(self, action: str, **params: object) -> dict[str, Any]:
-        """Return the result of an admin action. Raises its error, or OutcomeUnknown."""
+    async def ask(self, request: Request[R]) -> R:
+        """Return the result; a read is of this node's own state. Raises NefiaError."""
+        local = {"consistency": "local"} if isinstance(request, Read) else {}
+        line = json_bytes({"action": request.action} | request.params() | local)
         with trio.move_on_after(ANSWER_SECONDS):
-            answer = json.loads(await self._answer(json_bytes({"action": action} | params)))
+            answer = json.loads(await self._answer(line))
             if answer["ok"]:
-                result: dict[str, Any] = answer["result"]
-                return result
+                return request.result_of(answer["result"])
             raise NefiaError.from_json(answer["error"])
         raise OutcomeUnknown(f"no answer within {ANSWER_SECONDS:g} s", changed=False)
-
-    async def status(self) -> dict[str, Any]:
-        """Return this node's current status, which needs no other node."""
-        return await self.ask("status")
 
     async def overview(self) -> Overview:
         """Return an overview that is at most `CACHE_SECONDS` old."""
@@ -77,34 +88,36 @@ class Source:
     async def _fetch(self) -> Overview:
         problems: list[str] = []
 
-        async def part(action: str, **params: object) -> dict[str, Any]:
+        async def part(request: Request[R]) -> R | None:
             try:
-                return await self.ask(action, **params)
+                return await self.ask(request)
             except NefiaError as error:
-                problems.append(f"{action}: {error.code}: {error.message}")
-                return {}
+                problems.append(f"{request.action}: {error.code}: {error.message}")
+                return None
 
         try:
-            status = await self.status()
+            status = await self.ask(GetStatus())
         except NefiaError as error:
-            return Overview(problems=(f"{error.code}: {error.message}",))
-        local = {"consistency": "local"}
-        view = await part("members") if status["state"] != "Uninitialized" else {}
-        queues = await part("queue_stats", limit=MAX_PAGE_QUEUES, **local)
-        if last := queues.get("cursor"):
-            problems.append(f'the queues after "{last}" are not shown')
-        history = await part("history", limit=SHOWN_EVENTS, **local)
+            return Overview(problems=[f"{error.code}: {error.message}"])
+        view = await part(GetMembers()) if status.state != "Uninitialized" else None
+        page = await part(QUEUES)
+        if page and page.cursor:
+            problems.append(f'the queues after "{page.cursor}" are not shown')
+        history = await part(GetHistory(limit=SHOWN_EVENTS))
         leader_services = services_in(view, status)
+        sentences = explanation(status, leader_services)
         return Overview(
             status=status,
-            why=tuple(explain(status, leader_services)),
-            degraded=tuple(degradations(status, leader_services)),
-            queues=queues.get("queues", {}),
-            members=tuple(view.get("members", ())),
-            services=tuple(view.get("services", status["services"])),
-            services_of=view.get("source", status["node_id"]),
-            events=tuple(
-                each | {"description": describe(each)} for each in history.get("events", ())
-            ),
-            problems=tuple(problems),
+            why=[each.text for each in sentences],
+            explanation=sentences,
+            degraded=degradations(status, leader_services),
+            queues=page.queues if page else {},
+            members=view.members if view else [],
+            services=view.services if view else status.services,
+            services_of=view.source if view else status.node_id,
+            events=[
+                DescribedEvent(**asdict(each), description=each.sentence)
+                for each in (history.events if history else ())
+            ],
+            problems=problems,
         )

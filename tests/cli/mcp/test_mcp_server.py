@@ -27,7 +27,7 @@ from nefia.base.errors import (
 from nefia.cli.mcp.models import NOTICE
 from nefia.cli.mcp.server import Server, build
 from nefia.cli.mcp.tools import TOOLS, DaemonGateway, ToolNames
-from tests.admin.statuses import BOTH, FAILED, LEADING, status
+from tests.admin.statuses import BOTH, FAILED, LEADING, sent, status
 
 CHANGING = {"nefia.cluster.init", "nefia.cluster.add_peer", "nefia.cluster.remove_peer"}
 READING = {
@@ -44,9 +44,8 @@ ARGUMENTS: dict[str, dict[str, Any]] = {
     "add_peer": {"id": "node-2", "addr": "10.99.0.2:9700"},
     "remove_peer": {"id": "node-2"},
 }
-REST = {"digest": "d", "feature_level": 4, "lineage": "l", "state_size": None}
-STATUS = status(BOTH, **LEADING, **REST, of_a_later_version=[1])
-SERVICE = {**FAILED, "kind": "wireguard", "since_ms": 1, "term": 7, "failures": 1}
+STATUS = sent(status(BOTH, **LEADING)) | {"of_a_later_version": [1]}
+SERVICE = sent(FAILED)
 MEMBER = {
     "id": "node-1",
     "address": "10.99.0.1:9700",
@@ -134,13 +133,13 @@ async def test_a_structured_answer_keeps_fields_of_later_versions() -> None:
 
 
 async def test_the_status_in_words() -> None:
-    shown = status(BOTH) | REST
+    shown = sent(status(BOTH))
     admin = FakeAdmin(
         {"status": shown, "service_list": {"node_id": "node-2", "services": [SERVICE]}}
     )
     result = await call(server_of(admin), "status")
     assert result.structured_content is not None
-    assert result.structured_content["why"] == explain(shown, [SERVICE])
+    assert result.structured_content["why"] == explain(status(BOTH), [FAILED])
     assert result.structured_content["evidence"] == shown["evidence"]
 
 

@@ -6,32 +6,34 @@ import json
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
-from typing import Any
 
 import pytest
 import trio
 import trio.testing
+from msgspec import Struct, to_builtins
 
 from nefia.admin import MAX_LINE_BYTES
 from nefia.admin.parser import parse_request
 from nefia.admin.protocol import AdminRequest, encode_answer, encode_error
+from nefia.api.cluster import History
+from nefia.api.members import Members
 from nefia.base.errors import AddressUnavailable, NefiaError, NoLeader, ShuttingDown
 from nefia.daemon import ports
 from nefia.daemon.http import server, source
 from nefia.daemon.http.server import HttpListener
-from tests.admin.statuses import BOTH, NONE, status
+from tests.admin.statuses import BOTH, NONE, QUEUE, RUNNING, status
 from tests.daemon.http.client import get
-from tests.daemon.http.test_http_pure import LEADER, MEMBERS, QUEUE, VPN
+from tests.daemon.http.test_http_pure import LEADER, MEMBERS, QUEUES
 from tests.processes import free_ports
 
 pytestmark = pytest.mark.timeout(30)
 
-Answers = dict[str, dict[str, Any] | NefiaError]
+Answers = dict[str, Struct | NefiaError]
 WELL: Answers = {
     "status": LEADER,
-    "members": {"members": MEMBERS, "services": [VPN], "source": "node-2"},
-    "queue_stats": {"queues": {"mail": QUEUE}, "cursor": None},
-    "history": {"events": []},
+    "members": Members(members=MEMBERS, services=[RUNNING], source="node-2"),
+    "queue_stats": QUEUES,
+    "history": History([]),
 }
 
 
@@ -135,8 +137,8 @@ async def test_the_overview_is_made_once_for_many() -> None:
     assert canned.asked.count("status") == 1
     assert overview["why"][0].startswith("node-1 is the leader.")
     assert overview["degraded"] == []
-    assert overview["queues"] == {"mail": QUEUE}
-    assert (overview["services_of"], overview["services"]) == ("node-2", [VPN])
+    assert overview["queues"] == {"mail": to_builtins(QUEUE)}
+    assert (overview["services_of"], overview["services"]) == ("node-2", [to_builtins(RUNNING)])
 
 
 async def test_the_overview_names_missing_data() -> None:

@@ -6,17 +6,35 @@ import json
 import re
 from collections.abc import Callable
 from itertools import pairwise
-from typing import Any
 
 import pytest
+from msgspec.structs import replace
 from prometheus_client.parser import text_string_to_metric_families
 from ruamel.yaml import YAML
 
+from nefia.api.history import LastFailover
+from nefia.api.queue import QueuePage
+from nefia.api.status import Status
 from nefia.daemon.http.metrics import Meters
 from nefia.daemon.http.probes import not_following, not_leading, not_ready
 from nefia.raft.effects import LeaderChanged, Role, RoleChanged
 from tests import ROOT
-from tests.admin.statuses import BOTH, LEADING, NONE, TUNNEL, gone, peer, status
+from tests.admin.statuses import (
+    BOTH,
+    LEADING,
+    NONE,
+    NOTICE,
+    QUEUE,
+    RUNNING,
+    TUNNEL,
+    WARNING,
+    failed,
+    gone,
+    ignoring,
+    member,
+    peer,
+    status,
+)
 
 HEARD = [peer("node-2", heard_ms=40), peer("node-3", heard_ms=35)]
 LEADER = status(HEARD, **LEADING)
@@ -40,9 +58,7 @@ REMOVED = status([], state="Removed")
         (not_ready, [LEADER, FOLLOWER, LEARNER]),
     ],
 )
-def test_the_probes_for_each_role(
-    judge: Callable[[dict[str, Any]], list[str]], yes: list[dict[str, Any]]
-) -> None:
+def test_the_probes_for_each_role(judge: Callable[[Status], list[str]], yes: list[Status]) -> None:
     for each in (
         LEADER,
         FOLLOWER,
@@ -71,24 +87,14 @@ def shown(text: bytes, name: str, **labels: str) -> float | None:
     return samples(text).get((f"nefia_{name}", tuple(sorted(labels.items()))))
 
 
-VPN = {
-    "name": "vpn",
-    "kind": "wireguard",
-    "state": "running",
-    "wanted": True,
-    "failures": 0,
-    "error": None,
-}
-QUEUE = {"pending": 3, "leased": 2, "done": 1, "dead": 4, "cancelled": 0, "ready": 2}
-MEMBERS = [{"id": "node-1", "local": True, "lag": 0}, {"id": "node-2", "local": False, "lag": 12}]
+QUEUES = QueuePage({"mail": QUEUE}, None)
+MEMBERS = [member("node-1", "Leader", local=True, lag=0), member("node-2", lag=12)]
 
 
 def test_metrics_of_a_leader() -> None:
-    known = LEADER | {
-        "certificate_expires_at": "2026-01-02T00:00:00Z",
-        "services": [VPN, VPN | {"name": "hub", "state": "starting", "failures": 2}],
-    }
-    text = Meters().exposition(known, MEMBERS, {"mail": QUEUE})
+    services = [RUNNING, failed(name="hub", state="starting", failures=2, wanted=False)]
+    known = replace(LEADER, certificate_expires_at="2026-01-02T00:00:00Z", services=services)
+    text = Meters().exposition(known, MEMBERS, QUEUES)
     assert shown(text, "up") == 1
     assert shown(text, "is_leader") == 1
     assert shown(text, "state", state="Leader") == 1
@@ -103,16 +109,23 @@ def test_metrics_of_a_leader() -> None:
     assert shown(text, "certificate_expiry_timestamp_seconds") == 1767312000
     assert shown(text, "service_running", service="vpn") == 1
     assert shown(text, "service_running", service="hub") == 0
+    assert shown(text, "service_wanted", service="hub") == 0
     assert shown(text, "service_failures", service="hub") == 2
 
 
 def test_metrics_count_warnings_and_notices() -> None:
-    text = Meters().exposition(status(BOTH, warning="one", notices=["two", "three"]), (), {})
-    assert (shown(text, "warnings"), shown(text, "notices")) == (1, 2)
+    known = status(BOTH, WARNING, replace(WARNING, free_bytes=0), NOTICE)
+    text = Meters().exposition(known)
+    assert (shown(text, "warnings"), shown(text, "notices")) == (2, 1)
+    assert shown(text, "remarks", code="low_disk", level="warning") == 2
+    assert shown(text, "remarks", code=NOTICE.code(), level="notice") == 1
+    text = Meters().exposition(ignoring(known, WARNING))
+    assert shown(text, "warnings") == 0
+    assert shown(text, "remarks", code="low_disk", level="ignored") == 2
 
 
 def test_metrics_of_a_tunnel() -> None:
-    text = Meters().exposition(status(BOTH, **LEADING) | {"services": [TUNNEL]}, (), {})
+    text = Meters().exposition(status(BOTH, **LEADING, services=[TUNNEL]))
     laptop = {"peer": "laptop", "service": "wg0"}
     assert b'nefia_tunnel_peers_connected{service="wg0"} 1.0' in text
     assert shown(text, "tunnel_handshake_timestamp_seconds", **laptop) == 60
@@ -120,7 +133,7 @@ def test_metrics_of_a_tunnel() -> None:
 
 
 def test_metrics_without_a_leader() -> None:
-    text = Meters().exposition(LEADERLESS, [], {})
+    text = Meters().exposition(LEADERLESS)
     assert shown(text, "has_leader") == 0
     assert shown(text, "healthy") == 0
     assert shown(text, "leader_contact_age_seconds") == 12.34
@@ -128,7 +141,7 @@ def test_metrics_without_a_leader() -> None:
 
 
 def test_metrics_without_an_answer() -> None:
-    text = Meters().exposition(None, [], {})
+    text = Meters().exposition(None)
     assert shown(text, "up") == 0
     assert shown(text, "term") is None
 
@@ -137,7 +150,7 @@ def test_writes_are_counted() -> None:
     meters = Meters()
     meters.write_seconds.observe(0.003)
     meters.write_seconds.observe(7)
-    text = meters.exposition(None, [], {})
+    text = meters.exposition(None)
     assert shown(text, "log_write_seconds_bucket", le="0.002") == 0
     assert shown(text, "log_write_seconds_bucket", le="0.005") == 1
     assert shown(text, "log_write_seconds_count") == 2
@@ -152,7 +165,7 @@ def test_elections_are_counted() -> None:
     meters.on_notice(RoleChanged(Role.CANDIDATE, Role.LEADER, 2, "node-1", ""))
     meters.on_notice(LeaderChanged(2, "node-1"))
     meters.on_notice(RoleChanged(Role.FOLLOWER, Role.LEADER, 2, "node-1", "it resumes its term"))
-    text = meters.exposition(None, [], {})
+    text = meters.exposition(None)
     assert shown(text, "elections_begun_total") == 2
     assert shown(text, "elections_won_total") == 1
 
@@ -167,13 +180,16 @@ def test_elections_are_counted() -> None:
 )
 def test_metrics_named_elsewhere_exist(file: str) -> None:
     """Alerts and dashboards with a wrong metric name would stay silent forever."""
-    known = LEADER | {
-        "certificate_expires_at": "2026-01-02T00:00:00Z",
-        "services": [VPN, TUNNEL],
-        "last_contact_ms": 1,
-        "last_failover": {"at": "2026-01-01T00:00:00Z", "downtime_ms": 1500},
-    }
-    exposed = samples(Meters().exposition(known, MEMBERS, {"mail": QUEUE}))
+    known = replace(
+        status(HEARD, WARNING, **LEADING),
+        certificate_expires_at="2026-01-02T00:00:00Z",
+        services=[RUNNING, TUNNEL],
+        last_contact_ms=1,
+        last_failover=LastFailover(
+            at="2026-01-01T00:00:00Z", old="node-2", new="node-1", downtime_ms=1500, detail=""
+        ),
+    )
+    exposed = samples(Meters().exposition(known, MEMBERS, QUEUES))
     names = {name for name, _ in exposed} | {
         name.removesuffix("_count") for name, _ in exposed if name.endswith("_count")
     }

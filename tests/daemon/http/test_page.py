@@ -10,23 +10,29 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec import to_builtins
+from msgspec.structs import replace
 
-from nefia.admin.why import degradations, explain
-from tests.admin.statuses import BOTH, FAILED, LEADING, TUNNEL, gone, peer, status
+from nefia.admin.why import Sentence, degradations, explanation
+from nefia.daemon.http.source import DescribedEvent, Overview
+from tests.admin.statuses import (
+    BOTH,
+    FAILED,
+    LEADING,
+    QUEUE,
+    TUNNEL,
+    WARNING,
+    gone,
+    member,
+    peer,
+    status,
+)
+from tests.cli.fake_daemon import EVENT
 from tests.daemon.http.browser import BROWSER, browse
 
 pytestmark = pytest.mark.skipif(BROWSER is None, reason="needs chromium")
 
 LONG = "a-queue-with-a-name-as-long-as-a-name-may-be-" * 3
-COUNTS = {"ready": 7, "pending": 7, "leased": 0, "done": 123456, "dead": 0, "cancelled": 0}
-MEMBER = {
-    "id": "node-2",
-    "address": "10.99.0.2:9700",
-    "state": "Follower",
-    "local": False,
-    "voter": True,
-    "lag": 0,
-}
 STEPS = """
 const chosen = document.createRange();
 show(FIRST);
@@ -51,18 +57,16 @@ top.document.title = JSON.stringify({selected, told, drawn,
 """
 
 
-def overview(last_contact_ms: int) -> dict[str, Any]:
-    return {
-        "status": status(BOTH, **LEADING),
-        "why": [f"node-2 was heard {last_contact_ms}ms ago."],
-        "degraded": [],
-        "queues": {LONG: COUNTS},
-        "members": [MEMBER | {"last_contact_ms": last_contact_ms}],
-        "services": [TUNNEL],
-        "services_of": "node-1",
-        "events": [],
-        "problems": [],
-    }
+def overview(last_contact_ms: int, **changes: Any) -> str:
+    shown = Overview(
+        status=status(BOTH, **LEADING),
+        explanation=[Sentence(f"node-2 was heard {last_contact_ms}ms ago.")],
+        queues={LONG: QUEUE},
+        members=[member("node-2", last_contact_ms=last_contact_ms)],
+        services=[TUNNEL],
+        services_of="node-1",
+    )
+    return json.dumps(to_builtins(replace(shown, **changes)))
 
 
 def measured(directory: Path, steps: str, width: int) -> Any:
@@ -85,9 +89,7 @@ def measured(directory: Path, steps: str, width: int) -> Any:
 def test_it_can_be_read_while_it_changes(tmp_path: Path) -> None:
     """Selected text stays selected, screen readers announce only changes, and counts stay in view
     beside a long name."""
-    steps = STEPS.replace("FIRST", json.dumps(overview(12))).replace(
-        "SECOND", json.dumps(overview(731))
-    )
+    steps = STEPS.replace("FIRST", overview(12)).replace("SECOND", overview(731))
     assert measured(tmp_path, steps, 900) == {
         "selected": "node-2",
         "sentence": "node-2 was heard 12ms ago.",
@@ -101,19 +103,23 @@ def test_it_can_be_read_while_it_changes(tmp_path: Path) -> None:
 
 def test_a_failure_comes_first_and_fits_a_phone(tmp_path: Path) -> None:
     """The page is a follower's, with a 13-digit term, a warning and long names."""
-    term, warning = 1_798_000_000_123, "the disk is nearly full"
-    shown = status([peer("node-2"), gone("node-3")], term=term, warning=warning, healthy=False)
-    services = [TUNNEL, FAILED | {"kind": "command", "failures": 3}]
-    now = overview(12) | {
-        "status": shown,
-        "why": explain(shown, services),
-        "degraded": degradations(shown, services),
-        "services": services,
-        "services_of": "node-2",
-        "events": [{"at": "2026-01-02T03:04:05.006Z", "description": "x" * 200}],
-    }
+    term = 1_798_000_000_123
+    shown = status([peer("node-2"), gone("node-3")], WARNING, term=term, healthy=False)
+    services = [TUNNEL, FAILED]
+    sentences = explanation(shown, services)
+    event = DescribedEvent(**EVENT, description="x" * 200)
+    now = overview(
+        12,
+        status=shown,
+        why=[each.text for each in sentences],
+        explanation=sentences,
+        degraded=degradations(shown, services),
+        services=services,
+        services_of="node-2",
+        events=[event],
+    )
     steps = f"""
-    show({json.dumps(now)});
+    show({now});
     const all = [document.documentElement, ...document.querySelectorAll("section")];
     const term = [...document.querySelectorAll("b")].find((each) => each.textContent == {term});
     top.document.title = JSON.stringify({{
@@ -125,7 +131,7 @@ def test_a_failure_comes_first_and_fits_a_phone(tmp_path: Path) -> None:
     """
     found = measured(tmp_path, steps, 320)
     text = found.pop("text")
-    assert (text.count(warning), text.count(FAILED["error"])) == (1, 1)
+    assert (text.count(f"{WARNING}. low_disk"), text.count(FAILED.error)) == (1, 1)
     assert found == {
         "cut": 0,
         "termLines": 1,
