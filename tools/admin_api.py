@@ -33,7 +33,6 @@ from nefia.api.values import MAX_REQUEST_ID_CHARACTERS
 from nefia.api.watch import NodeEvent
 from nefia.base.errors import BY_CODE, EXIT_CODES, EXIT_FAILED
 from nefia.base.text import format_duration
-from nefia.net.link import MAX_CONCURRENT_ASKS
 from nefia.node.watchers import MAX_UNREAD_EVENTS, MAX_WATCHERS
 from nefia.state import limits
 from nefia.state.records import MAX_JSON_BYTES_PER_CHARACTER, RECORD_OVERHEAD_BYTES
@@ -59,10 +58,9 @@ These are a request, its answer, and an error:
 * `seq` is an optional number, or a string of up to {MAX_SEQ_CHARACTERS} characters. Answers repeat
   it, and arrive in any order. It is null in the answer to a line that is too long or unreadable.
 * The leader makes one connection's changes of tasks and sessions in the order of their lines,
-  and a failed change does not stop later ones. Reads, waiting claims and the requests that a
-  follower forwards keep no order.
-* A follower opens a connection to the leader for each request that it forwards. All its clients
-  share {MAX_CONCURRENT_ASKS} of these, besides waiting claims. Send a large load to the leader.
+  also if a follower forwards them, and a failed change does not stop later ones. Reads and waiting
+  claims keep no order.
+* A follower forwards changes in batches, over a standing connection.
 * A client that closes only its sending side gets answers for {LAST_ANSWERS_SECONDS:g} s.
   After a full close, some of its unanswered requests may have been performed.
 * An error's `changed` is `false`, `true` or `"unknown"`, and a `hint` may say what to do.
@@ -284,8 +282,6 @@ def _result(declared: type[Request[Any]], objects: Objects) -> str:
     result = declared.result_type()
     if declared is Watch:
         return "a [stream of events](#watching), until the client closes"
-    if result is Any:
-        return "an object"
     return "`{}`" if result is Done else objects.link(result)
 
 

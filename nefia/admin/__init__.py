@@ -2,7 +2,8 @@
 
 - `server` and `socket_file` are the daemon's end, and `actions` performs the requests.
 - `client`, `typed_client` and `worker` are the clients.
-- `protocol`, `parser` and `parameters` decode and check requests, and `views` builds results.
+- `protocol`, `parser` and `parameters` check requests against `nefia.api`, and `views` builds
+  results.
 - `why` and `history` explain a status and the history in plain words.
 
 The constants that both ends share are here, since the client must import nothing heavy.
@@ -13,6 +14,3 @@ SOCKET_NAME = "admin.sock"
 
 MAX_LINE_BYTES = 1 << 20
 """The longest request (without its newline) and the longest answer (with it)."""
-
-MAX_IMPORTED_PEERS = 1_000
-"""The most peers in one `tunnel_import`."""

@@ -10,16 +10,13 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterable
 from difflib import get_close_matches
-from enum import Enum
 from functools import cache, lru_cache
-from operator import attrgetter
 from types import NoneType, UnionType
 from typing import Annotated, Any, TypeAlias, TypeVar, Union, get_args, get_origin
 
 import msgspec
-from attrs import Factory, field, frozen
 from msgspec import Meta, defstruct, inspect
-from msgspec.structs import asdict, fields
+from msgspec.structs import fields
 
 from nefia.api.action import Params, Request
 from nefia.api.values import Duration, Json
@@ -38,7 +35,6 @@ MAX_SHOWN_CHARACTERS = 60
 """How much of a wrong value or unknown name an error message repeats."""
 
 MAX_SEQ_CHARACTERS = 256
-MAX_REQUEST_ID_CHARACTERS = 128
 
 P = TypeVar("P", bound=Params)
 
@@ -229,7 +225,8 @@ def _labels(name: str, value: Any) -> Any:
 
 def _list(name: str, kind: inspect.VarTupleType | inspect.ListType, value: Any) -> Any:
     _require(isinstance(value, list), name, "a list", value)
-    _require(len(value) >= (kind.min_length or 0), name, "a list of at least one", value)
+    choices = _one(kind.item_type) if isinstance(kind.item_type, inspect.LiteralType) else "one"
+    _require(len(value) >= (kind.min_length or 0), name, f"a list of at least {choices}", value)
     if kind.max_length is not None and len(value) > kind.max_length:
         raise InvalidArgument(f'"{name}" must be a list of at most {kind.max_length}')
     items = [_value(f"{name}[{place}]", kind.item_type, item) for place, item in enumerate(value)]
@@ -252,81 +249,3 @@ def _custom(name: str, kind: type, value: Any) -> Json | Duration:
         return _duration(value)
     except ValueError as error:
         raise InvalidArgument(f'"{name}": {error}') from None
-
-
-# The older way to declare parameters.
-
-
-@frozen
-class ParameterKind:
-    label: str
-    check: Callable[[str, Any], Any]
-    decoded: Any = Any
-
-
-def _kind(decoded: Any) -> ParameterKind:
-    info = inspect.type_info(decoded)
-    return ParameterKind("", lambda name, value: _value(name, info, value), decoded)
-
-
-TEXT = _kind(str)
-NAME = _kind(Annotated[str, Meta(min_length=1)])
-BOOLEAN = _kind(bool)
-
-
-def whole_number(lowest: int, highest: int) -> ParameterKind:
-    return _kind(Annotated[int, Meta(ge=lowest, le=highest)])
-
-
-def text_up_to(most_characters: int) -> ParameterKind:
-    return _kind(Annotated[str, Meta(min_length=1, max_length=most_characters)])
-
-
-def duration(most_ms: int) -> ParameterKind:
-    def check(name: str, value: Duration) -> int:
-        value.at_most(name, most_ms)
-        return value.ms
-
-    return ParameterKind("", check, Duration)
-
-
-class Default(Enum):
-    REQUIRED = "an error"
-
-
-@frozen
-class Parameter:
-    name: str
-    kind: ParameterKind
-    doc: str
-    default: Any = Default.REQUIRED
-    key: str = field(default=Factory(lambda self: self.name, takes_self=True))
-
-
-def declare(name: str, base: Any, parameters: Iterable[Parameter], **attributes: Any) -> Any:
-    given = sorted(parameters, key=lambda each: each.default is not Default.REQUIRED)
-
-    def check(self: Any) -> Any:
-        for each in given:
-            if (value := getattr(self, each.name)) is not each.default:
-                setattr(self, each.name, each.kind.check(each.name, value))
-        return self
-
-    def declared(each: Parameter) -> Any:
-        kind = list[Any] if each.name == "peers" else each.kind.decoded
-        default = () if each.default is Default.REQUIRED else (each.default,)
-        return each.name, Annotated[kind, Meta(description=each.doc)], *default
-
-    attributes |= {
-        each.key: property(attrgetter(each.name)) for each in given if each.key != each.name
-    }
-    namespace = attributes | {"check": check}
-    return defstruct(name, map(declared, given), bases=(base,), namespace=namespace)
-
-
-class Shape:
-    def __init__(self, parameters: Iterable[Parameter]) -> None:
-        self._kind = declare("Shape", Params, parameters)
-
-    def check(self, raw: dict[str, Any]) -> dict[str, Any]:
-        return asdict(checked(self._kind, raw))

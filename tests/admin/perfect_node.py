@@ -54,6 +54,8 @@ class Node:
 
     applier = history = membership = placement = bootstrapper = snapshotter = replica
     waiters = watchers = raft = repair = replica
+    calls = forwarder = replica
+    takes_batches = False
     node_id = "n1"
     lacks_snapshot = False
     feature_level = FEATURES
@@ -78,6 +80,9 @@ class Node:
             except NefiaError as error:
                 ended.append((position, error))
         settle(ended)
+
+    def serve_without_task(self, call, handler):
+        pass
 
     def proceed(self):
         pass

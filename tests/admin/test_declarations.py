@@ -64,6 +64,10 @@ def test_an_unreadable_answer_says_whether_anything_has_changed(kind, changed):
     assert raised.value.changed == changed
 
 
+def test_an_empty_list_of_topics_is_answered_with_the_choices():
+    assert "membership" in parse_request(b'{"action": "watch", "events": []}').error.message
+
+
 def test_a_parameter_that_may_be_left_out_may_not_be_null():
     refused = parse_request(b'{"action": "transfer_leader", "to": null}')
     assert refused.error.message == '"to" must be a string, not null'

@@ -1,7 +1,7 @@
-"""The actions of the admin API: what each one takes, and how the node performs it.
+"""How the node performs the actions of the admin API.
 
-`cluster`, `service`, `queue`, `session` and `tunnel` each define the actions of one subject, with
-their descriptions, parameters and handlers. `action` has the types for such definitions, `context`
-what the handlers share, and `table` collects all definitions. `dispatcher` routes a request to its
+`cluster`, `service`, `queue`, `session` and `tunnel` each have the handlers of one subject, whose
+actions `nefia.api` declares. `action` binds a declaration to its handler, `context` has what the
+handlers share, and `table` collects all of them. `dispatcher` routes a request to its
 handler or forwards it to the leader. `requeue` returns the tasks of claims whose client has gone.
 """

@@ -8,12 +8,10 @@ from typing import Any, Protocol, TypeAlias, TypeVar
 from attrs import frozen
 from msgspec import Struct
 
-from nefia.admin.parameters import TEXT, Parameter, declare, whole_number
 from nefia.admin.protocol import AdminRequest, JsonObject
 from nefia.admin.views import Views
 from nefia.api.action import Access as Access
-from nefia.api.action import Change, Local, Read, ReadResult, Request
-from nefia.api.values import DEFAULT_PAGE_RECORDS, MAX_PAGE_RECORDS
+from nefia.api.action import ReadResult, Request
 from nefia.state.commands import Command
 
 Q = TypeVar("Q")
@@ -98,25 +96,3 @@ def _request_type(declared: type) -> type[Request[Any]]:
 def actions_of(handlers: type) -> tuple[Action, ...]:
     """Return the actions that a class binds, in order."""
     return tuple(each for each in vars(handlers).values() if isinstance(each, Action))
-
-
-# The older way to declare an action.
-
-
-def paging(records: str) -> tuple[Parameter, ...]:
-    limit = whole_number(1, MAX_PAGE_RECORDS)
-    return (
-        Parameter("limit", limit, f"The most {records} in a page.", default=DEFAULT_PAGE_RECORDS),
-        Parameter("cursor", TEXT, "The `cursor` of the previous answer.", default=""),
-    )
-
-
-def action(access: Access, *parameters: Parameter, result: str) -> Callable[[Any], Action]:
-    def define(method: Any) -> Action:
-        name = method.__name__
-        base = {Access.NODE: Local, Access.READ: Read, Access.CHANGE: Change}[access]
-        asks = access is not Access.NODE or name in ("certificate_report", "renew_certificate")
-        given = {"__doc__": method.__doc__, "result_type": lambda: Any, "members_may_ask": asks}
-        return Action(declare(name, base, parameters, action=name, **given), method)
-
-    return define

@@ -15,8 +15,9 @@ from nefia.admin.actions.context import Context, log_request
 from nefia.admin.protocol import AdminRequest, Stream
 from nefia.admin.views import Views
 from nefia.api import cluster as api
-from nefia.api.action import Done, Request
-from nefia.api.members import SnapshotTaken
+from nefia.api.action import Done
+from nefia.api.certificates import Invited
+from nefia.api.members import Changed, SnapshotTaken, Transferred
 from nefia.api.status import Status
 from nefia.base.errors import InvalidArgument, TLSFailed
 from nefia.base.fairness import turn
@@ -30,7 +31,7 @@ STATUSES_PER_ROUND = 16
 """The most `status` and `members` requests that are answered in one round of the event loop. They
 have their own queue, so that a load balancer's probe never waits behind lists."""
 
-Invite: TypeAlias = Callable[[str, bool, str], Awaitable[Any]]
+Invite: TypeAlias = Callable[[str, bool, str], Awaitable[Invited]]
 """Takes the parameters of the action `invite`, and returns its result."""
 
 
@@ -101,7 +102,7 @@ class ClusterActions:
         )
 
     @performs(api.Invite)
-    async def invite(self, request: api.Invite) -> Any:
+    async def invite(self, request: api.Invite) -> Invited:
         if self._invite is None:
             raise TLSFailed(
                 "invitations need TLS, which is not enabled on this node",
@@ -136,17 +137,17 @@ class ClusterActions:
     # Leadership.
 
     @performs(api.TransferLeader)
-    async def transfer_leader(self, request: api.TransferLeader) -> Any:
+    async def transfer_leader(self, request: api.TransferLeader) -> Transferred:
         log_request(request)
         return await self._node.placement.transfer(request.to, request.reason)
 
     @performs(api.Drain)
-    async def drain(self, request: api.Drain) -> Any:
+    async def drain(self, request: api.Drain) -> Changed:
         log_request(request)
         return await self._node.placement.drain(request.id, request.reason, force=request.force)
 
     @performs(api.Resume)
-    async def resume(self, request: api.Resume) -> Any:
+    async def resume(self, request: api.Resume) -> Changed:
         log_request(request)
         return await self._node.placement.resume(request.id, request.reason)
 
@@ -177,7 +178,3 @@ class ClusterActions:
 
 
 ACTIONS = actions_of(ClusterActions)
-
-
-def overrides_checks(name: str, params: Request[Any]) -> bool:
-    return params.overrides_checks

@@ -43,7 +43,7 @@ class Context:
             raise outcome.to_error()
         return outcome
 
-    async def machine(self, request: Read[Any] | AdminRequest) -> Machine:
+    async def machine(self, request: Read[Any]) -> Machine:
         """Wait for this read's turn, and return the state machine.
 
         For a linearizable read, the state is at least as new as `Replica.read` has confirmed.
@@ -65,11 +65,6 @@ class Context:
         if offset_ms != self._views.offset_ms:
             self._views = Views(offset_ms)
         return self._views
-
-
-def read_result(request: Read[Any] | AdminRequest, result: dict[str, Any]) -> dict[str, Any]:
-    """Mark the result of a local read, which may be stale."""
-    return result | {"consistency": "local"} if request.consistency == "local" else result
 
 
 def to_forward(request: AdminRequest, **changed: str) -> dict[str, Any]:

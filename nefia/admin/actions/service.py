@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from msgspec.structs import replace
 
 from nefia.admin.actions.action import Action, actions_of, performs
@@ -36,13 +34,13 @@ class ServiceActions:
     service_list = Action(api.ServiceList, _list)
 
     @performs(api.ServiceStop)
-    async def stop(self, request: api.ServiceStop) -> Any:
+    async def stop(self, request: api.ServiceStop) -> api.ServiceChanged:
         log_request(request)
         placement = self._node.placement
         return await placement.set_service_running(request.name, runs=False, reason=request.reason)
 
     @performs(api.ServiceStart)
-    async def start(self, request: api.ServiceStart) -> Any:
+    async def start(self, request: api.ServiceStart) -> api.ServiceChanged:
         log_request(request)
         placement = self._node.placement
         return await placement.set_service_running(request.name, runs=True, reason=request.reason)

@@ -19,5 +19,3 @@ ACTIONS: dict[str, Action] = {
     for subject in (cluster, service, session, queue, tunnel, statement, config, certificate)
     for action in subject.ACTIONS
 }
-
-PEER_ACTIONS = frozenset(name for name in ACTIONS if ACTIONS[name].declared.members_may_ask)
