@@ -23,6 +23,7 @@ from nefia.services.guard_client.client import open_guard
 from tests.guard.guard_driver import GuardProcess, guard, hook, shell
 from tests.guard.test_loop import NO_WATCHDOG, without
 from tests.processes import lives, pid_in
+from tests.services.remarks import warning_of
 from tests.services.test_guard_client import CLOCK, TENURE, begin, guard_of, lost, over
 from tests.waiting import until
 
@@ -115,11 +116,11 @@ async def test_an_on_demote_that_fails_after_a_crash_is_a_warning(
         os.kill(guard_of(tmp_path), signal.SIGKILL)
         await lost(client)
         await over(client)
-        assert "dhcp may still be on here" in client.promotions.warning
-        assert said in client.promotions.warning
+        assert "dhcp may still be on here" in warning_of(client.promotions)
+        assert said in warning_of(client.promotions)
         await begin(client, 2)
         await client.service(config).start(TENURE)
-        assert "may still be on" not in client.promotions.warning
+        assert "may still be on" not in warning_of(client.promotions)
 
 
 @pytest.mark.parametrize(

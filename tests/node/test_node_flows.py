@@ -18,6 +18,7 @@ from nefia.services.conntrack.conntrackd import CacheStats, Control, SyncLink
 from nefia.services.conntrack.sync import POLL_SECONDS, ConntrackSync
 from nefia.state.commands import AcquireTenure
 from tests.node.cluster import Cluster
+from tests.services.remarks import warning_of
 
 ADDRESS = AddressConfig(
     name="a", address="192.0.2.10/24", interface="eth0", flows=True, flows_interface="eth0"
@@ -105,10 +106,10 @@ async def test_a_failure_blocks_nothing_and_is_reported_while_it_lasts(
 ) -> None:
     gateway.failure = failure
     await serve(gateway, flows.TIMEOUT_SECONDS + 3 * POLL_SECONDS)
-    assert f"may not survive a failover, since conntrackd {failure}" in gateway.flows.warning
+    assert f"may not survive a failover, since conntrackd {failure}" in warning_of(gateway.flows)
     gateway.failure = ""
     await trio.sleep(flows.TIMEOUT_SECONDS + POLL_SECONDS + 0.001)  # A check may just have begun.
-    assert not gateway.flows.warning
+    assert not warning_of(gateway.flows)
 
 
 @pytest.mark.parametrize(("has_served", "another_serves"), [(1, 1), (1, 0), (0, 1)])
@@ -149,4 +150,4 @@ async def test_a_reload_takes_effect_within_a_tenure(
     gateway.flows.take([evolve(ADDRESS, flows_interface="eth9")])
     await trio.sleep(POLL_SECONDS)
     assert gateway.asked == RESEND
-    assert "no address of its own on eth9" in gateway.flows.warning
+    assert "no address of its own on eth9" in warning_of(gateway.flows)

@@ -12,6 +12,7 @@ from nefia.services.checks.links import Links
 from nefia.services.virtual_ip import conflict_monitor
 from nefia.services.virtual_ip.claims import Claim
 from nefia.services.virtual_ip.conflict_monitor import AddressMonitor
+from tests.services.remarks import warning_of
 
 VIP = Address(packed("192.0.2.10"), 24, 7, 3)
 CONFIG = AddressConfig(name="ip", address=str(VIP))
@@ -48,7 +49,7 @@ async def test_a_claim_is_answered_once_and_only_under_the_lease(
         monitor._on_claim(CLAIM)
         await wait_all_tasks_blocked()
         nursery.cancel_scope.cancel()
-    assert (len(sent), "has claimed" in monitor.warning) == (answers, bool(answers))
+    assert (len(sent), "has claimed" in warning_of(monitor)) == (answers, bool(answers))
 
 
 def test_an_own_address_that_is_about_to_expire_still_names_the_interface() -> None:

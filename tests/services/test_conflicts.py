@@ -16,6 +16,7 @@ from nefia.services.virtual_ip.claims import Claim
 from nefia.services.virtual_ip.conflict_monitor import AddressMonitor
 from nefia.services.virtual_ip.conflicts import MAX_CONFLICTS, WARNING_SECONDS
 from tests.node.simulated import run_simulated
+from tests.services.remarks import warning_of
 from tests.services.test_conflict_monitor import at_once
 
 simulated = pytest.mark.trio(run=run_simulated)
@@ -92,12 +93,12 @@ async def test_the_owner_has_the_last_word_for_all_addresses(segment, seconds, i
     segment.owners.add(MEMBER)
     segment.claim(MEMBER, ip)
     await trio.sleep(seconds + 0.01)
-    assert "has claimed" in segment.monitor.warning
+    assert "has claimed" in warning_of(segment.monitor)
     segment.owners.clear()
     segment.claim(MEMBER, ip)
     await trio.sleep(0.5)
     assert set(segment.announced_since(segment.claimed_at)) == {V4, V6}
-    assert segment.monitor.warning == ""
+    assert warning_of(segment.monitor) == ""
 
 
 @simulated
@@ -114,7 +115,7 @@ async def test_a_second_owner_is_reported_and_answered_rarely(segment) -> None:
     segment.owners.add(STRANGER)
     segment.claim(STRANGER)
     await trio.sleep(2 * WARNING_SECONDS)
-    assert STRANGER.hex(":") in segment.monitor.warning
+    assert STRANGER.hex(":") in warning_of(segment.monitor)
     assert segment.announced_since(0).count(V4) <= 2 * WARNING_SECONDS / 10 + 1
 
 
@@ -126,7 +127,7 @@ async def test_a_second_owner_does_not_hold_up_the_last_word_after_a_member(segm
     claimed_at = trio.current_time()
     await trio.sleep(1)
     assert V6 in segment.announced_since(claimed_at)
-    assert segment.monitor.warning.count("has claimed") == 1
+    assert warning_of(segment.monitor).count("has claimed") == 1
 
 
 @simulated
@@ -143,9 +144,9 @@ async def test_a_machine_that_contradicts_each_announcement_starts_no_endless_fi
 async def test_the_warning_about_a_stranger_outlasts_the_conflict(segment) -> None:
     segment.claim(STRANGER)
     await trio.sleep(WARNING_SECONDS - 1)
-    assert STRANGER.hex(":") in segment.monitor.warning
+    assert STRANGER.hex(":") in warning_of(segment.monitor)
     await trio.sleep(2)
-    assert segment.monitor.warning == ""
+    assert warning_of(segment.monitor) == ""
 
 
 @simulated
@@ -156,10 +157,10 @@ async def test_the_warning_of_a_deposed_leader_ends_once_it_can_ask(segment) -> 
     await trio.sleep(0.05)
     segment.tenure.cancel()
     await trio.sleep(5)
-    assert "has claimed" in segment.monitor.warning
+    assert "has claimed" in warning_of(segment.monitor)
     segment.member_answers = True
     await trio.sleep(1.1)
-    assert segment.monitor.warning == ""
+    assert warning_of(segment.monitor) == ""
     assert len(segment.announced) == 1
 
 
@@ -168,4 +169,4 @@ async def test_the_number_of_conflicts_is_bounded(segment) -> None:
     for number in range(100):
         segment.claim(number.to_bytes(6))
     await trio.sleep(1)
-    assert segment.monitor.warning.count("has claimed") == MAX_CONFLICTS
+    assert warning_of(segment.monitor).count("has claimed") == MAX_CONFLICTS

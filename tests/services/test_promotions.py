@@ -25,6 +25,7 @@ from nefia.services.guard_client.client import GuardClient, open_guard
 from nefia.services.guard_client.promotions import Promotions
 from nefia.storage import files
 from tests.guard.guard_driver import shell
+from tests.services.remarks import warning_of
 from tests.services.test_guard_client import CLOCK, TENURE, begin, guard_of, over
 from tests.waiting import LIMIT_SECONDS, eventually
 
@@ -228,9 +229,9 @@ async def test_a_read_only_disk_is_a_warning_until_the_hook_is_recorded(
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(files, "open_new", failing(errno.EROFS))
             await guard.service(config).start(TENURE)
-            assert "on_promote of dhcp is not recorded" in guard.promotions.warning
-            assert "Read-only file system" in guard.promotions.warning
-        await eventually(lambda: not guard.promotions.warning)
+            assert "on_promote of dhcp is not recorded" in warning_of(guard.promotions)
+            assert "Read-only file system" in warning_of(guard.promotions)
+        await eventually(lambda: not warning_of(guard.promotions))
     await boot(tmp_path)
     assert said(tmp_path) == ["on dhcp", "off dhcp 1"]
 
@@ -252,8 +253,8 @@ async def test_only_the_first_hook_waits_for_a_hung_disk(
             for config, seconds in ((first, 0.05), (second, 2 * LIMIT_SECONDS)):
                 monkeypatch.setattr(promotions, "WRITE_SECONDS", seconds)
                 await guard.service(config).start(TENURE)
-        assert "first, second is not recorded" in guard.promotions.warning
+        assert "first, second is not recorded" in warning_of(guard.promotions)
         disk_answers.set()
-        await eventually(lambda: not guard.promotions.warning)
+        await eventually(lambda: not warning_of(guard.promotions))
     await boot(tmp_path)
     assert sorted(said(tmp_path)) == ["off first 1", "off second 1", "on first", "on second"]

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import re
 import shutil
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from itertools import dropwhile
 
 from nefia.config.kinds import kind_of
@@ -53,16 +53,21 @@ _DECISIVE = frozenset(
 """After one of these words, later commands may not run, or may be found elsewhere."""
 
 
-def missing_programs(services: Iterable[ServiceConfig]) -> list[str]:
-    """Return a clause for each needed program or script that this machine lacks. Blocks."""
+def missing_programs(services: Iterable[ServiceConfig], arriving: Container[str] = ()) -> list[str]:
+    """Return a clause for each needed program or script that this machine lacks. Blocks.
+
+    The paths in `arriving` count as present.
+    """
     found = []
     for service in services:
         for key, line in _needed_lines(service):
             needs = f"which {key} of {service.name} needs"
-            if not shutil.which(line[0]):
+            if line[0] not in arriving and not shutil.which(line[0]):
                 why = " without chmod +x" if os.path.isfile(line[0]) and "/" in line[0] else ""
                 found.append(f"{line[0]}, {needs}, cannot be run{why}")
-            elif (script := _script_of(line)) and not os.path.exists(script):
+            elif (script := _script_of(line)) and not (
+                script in arriving or os.path.exists(script)
+            ):
                 found.append(f"{script}, {needs}, does not exist")
     return list(dict.fromkeys(found))
 

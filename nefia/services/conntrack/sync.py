@@ -82,10 +82,6 @@ class ConntrackSync:
             error=self._error or None,
         )
 
-    @property
-    def warning(self) -> str:
-        return "; ".join(map(str, self.remarks()))
-
     def remarks(self) -> list[FlowsAtRisk]:
         return [FlowsAtRisk(self._error)] if self._error and with_flows(self._configs) else []
 

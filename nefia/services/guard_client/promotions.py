@@ -107,10 +107,6 @@ class Promotions:
         orphans = [each for each in self._hooks if each.guard != self._guard]
         self._keep([] if has_demoted_orphans else orphans)
 
-    @property
-    def warning(self) -> str:
-        return "; ".join(map(str, self.remarks()))
-
     def remarks(self) -> Iterator[Remark]:
         """Yield the warnings about hooks that are not demoted or not recorded."""
         yield from (DemotionFailed(name, error) for name, error in self._undemoted.items())

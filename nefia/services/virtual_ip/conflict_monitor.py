@@ -109,10 +109,6 @@ class AddressMonitor:
         self._on_tunnels = on_tunnels(configs)
         self._reconfigured.set()
 
-    @property
-    def warning(self) -> str:
-        return "; ".join(map(str, self.remarks()))
-
     def remarks(self) -> list[Remark]:
         """Return the recent findings, for the status."""
         return [*self._findings.remarks(), *self._conflicts.remarks()]
