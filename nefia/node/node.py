@@ -15,11 +15,15 @@ import structlog
 import trio
 
 import nefia
+from nefia.api.cluster import GetMembers
 from nefia.api.history import Resumed
+from nefia.api.legacy.history import read_unfitness
+from nefia.api.members import Members
 from nefia.api.remarks import Remark
 from nefia.api.remarks.causes import DaemonStopping
 from nefia.api.remarks.node import LowDisk
 from nefia.api.status import Disk, Garbage, Status
+from nefia.api.watch import FitnessEvent
 from nefia.base.build import build_id
 from nefia.base.caller import set_caller
 from nefia.base.clock import NodeClock
@@ -41,7 +45,7 @@ from nefia.node import status as report
 from nefia.node.claim_waiters import Waiters
 from nefia.node.cluster import followers
 from nefia.node.cluster.address_book import AddressBook
-from nefia.node.cluster.address_changes import REPORT, AddressRecorder
+from nefia.node.cluster.address_changes import AddressRecorder
 from nefia.node.cluster.bootstrap import Bootstrapper, assign_cluster_id
 from nefia.node.cluster.discovery import PeerProber
 from nefia.node.cluster.duplicate_cluster import DuplicateClusterResolver
@@ -72,7 +76,6 @@ from nefia.node.replication.applier import Applier
 from nefia.node.replication.forwarding import (
     encode_request,
     forward,
-    part_of,
     received_from,
     refusal_to,
     result_of,
@@ -92,6 +95,7 @@ from nefia.raft.core import Raft
 from nefia.raft.effects import ConfigurationChanged, Notice, Superseded
 from nefia.raft.leader_preference import Eligibility
 from nefia.raft.messages import Message
+from nefia.raft.timing import Options
 from nefia.raft.validation import ProtocolViolation
 from nefia.state.application import Host
 from nefia.state.cluster.clock import ClusterClock
@@ -105,13 +109,6 @@ RELAY_SECONDS = 1.0
 
 Responder: TypeAlias = Callable[[str, bytes], Awaitable[bytes]]
 """Takes a member's id and its request, and returns the answer."""
-
-
-def _at_once(answer: Callable[[str, bytes], bytes]) -> Responder:
-    async def respond(peer: str, request: bytes) -> bytes:
-        return answer(peer, request)
-
-    return respond
 
 
 _log = structlog.get_logger("nefia.node")
@@ -161,8 +158,8 @@ async def open_node(
 class Node:
     """One running node. `open_node` creates it, and all calls must come from the loop of `run`.
 
-    Callers use its public parts: `replica` for changes and reads, `membership`, `placement`,
-    `bootstrapper`, `snapshotter`, `waiters`, `watchers` and so on.
+    Callers use its queries, such as `leader_id` and `machine`, and its public parts: `replica` for
+    changes and linearizable reads, `membership`, `placement`, `history`, `calls` and so on.
 
     The parts get their dependencies as constructor arguments, in the `_wire_...` methods. Where two
     parts need each other, the earlier one is given a function that looks up the later one. The
@@ -210,7 +207,7 @@ class Node:
         self._wire_cluster()
         self._wire_placement()
         self._wire_monitors()
-        self._wire_requests()
+        self.responders: dict[bytes, Responder] = {}
 
     def _wire_network(self, network: Network, random: Random, machine_name: str) -> None:
         # This monitor comes first, because its digest is part of the identity in each handshake.
@@ -263,7 +260,7 @@ class Node:
         self.waiters = Waiters(replica, clock)
         self.history = EventRecorder(replica, clock, _utc_ms)
         self._housekeeping = Housekeeping(replica, clock, settings.retention)
-        self._log_repair = LogRepair(replica, store, clock, mesh.ask, mesh.status)
+        self._log_repair = LogRepair(replica, store, clock, mesh.calls, mesh.status)
         self._tail_check = TailCheck(replica, store, clock, mesh)
         replica.notice_observers.append(self._on_notice)
 
@@ -320,7 +317,7 @@ class Node:
         clock, mesh, replica = self._clock, self._mesh, self.replica
         own = HealthReport(priority=self._settings.priority, may_lead=self.may_lead)
         self.member_health = MemberHealth(
-            replica, clock, mesh.ask, mesh.met, own, on_change=self._on_eligibility
+            replica, clock, mesh.calls, mesh.met, own, on_change=self._on_eligibility
         )
         self.drift_monitor.attach(self.member_health, mesh.met, mesh.ask)
         self.failovers = FailoverRecorder(
@@ -332,18 +329,18 @@ class Node:
         self._resignations = Resignations(self.history, self.calls, survey.why_no_commit)
         replica.why_stuck = survey.why_stuck
         self._stuck_leader = StuckLeader(replica, survey, clock)
-        self.transfers = LeadershipTransfer(
+        self._transfers = LeadershipTransfer(
             replica, clock, self.history, lambda: self.services, self._resignations.note, survey
         )
-        self._detours = Detours(self.member_health, clock, mesh.ask)
-        self.placement = LeaderPlacement(self.transfers, self.member_health, self._detours)
+        detours = Detours(self.member_health, clock, mesh.calls)
+        self.placement = LeaderPlacement(self._transfers, self.member_health, detours)
         self.fence_proofs = FenceProofs(replica, clock, self.udp_port)
         self.returning_members = ReturningMembers(self._raft)
 
     def _wire_monitors(self) -> None:
         settings, history, health = self._settings, self.history, self.member_health
         self._clock_skew = ClockSkewMonitor()
-        self._digest_checker = DigestChecker(history, self._store.snapshots, self._mesh.ask)
+        self._digest_checker = DigestChecker(history, self._store.snapshots, self.calls)
         self.limiter = StateLimiter(history, health, settings.state_limit, settings.memory)
         self._standbys = StandbyMonitor(
             self._raft, health, self._clock, is_clustered=bool(settings.address)
@@ -351,23 +348,6 @@ class Node:
         self.health_events = HealthEvents(
             history, health, self.limiter, self._store, lambda late: self.services.unfenced(late)
         )
-
-    def _wire_requests(self) -> None:
-        self.responders: dict[bytes, Responder] = {
-            b"\x01": lambda _, request: self._log_repair.answer(request),
-            b"\x02": self._digest_checker.answer,
-            b"\x03": _at_once(self.member_health.answer),
-            b"\x04": _at_once(self._snapshot_repair.answer),
-            b"\x05": lambda _, request: self._tail_check.answer(request),
-            REPORT: self._address_recorder.answer,
-            b"\x0e": _at_once(lambda _, request: self._survey.answer(request)),
-            b"\x10": _at_once(self.member_health.answer),
-            b"\x1c": _at_once(self.member_health.answer),
-            b"\x1d": self._detours.answer,
-        }
-        """The protocols between members, by the first byte of their requests, which is the tag in
-        their codec. The daemon adds those of a push, and the services one for hardware addresses.
-        Any other request is a forwarded one."""
 
     # Tasks.
 
@@ -443,11 +423,11 @@ class Node:
         self.duplicates.leaving = True
         if self.leads and len(self._raft.log.configuration.voters) > 1:
             try:
-                await self.transfers.transfer(None, cause, leaves=True)
+                await self._transfers.transfer(None, cause, leaves=True)
             except NefiaError as error:
                 _log.warning("hand_over_failed", reason=error.message)
             else:
-                await self.transfers.see_services_acquired()
+                await self._transfers.see_services_acquired()
         if self.leads:
             await self.services.stand_down(str(cause))
         await self._mesh.goodbye()
@@ -457,6 +437,28 @@ class Node:
         await self._mesh.renew()
 
     # Queries.
+
+    @property
+    def node_id(self) -> str:
+        return self._raft.node_id
+
+    @property
+    def leader_id(self) -> str | None:
+        return self._raft.leader_id
+
+    @property
+    def configuration(self) -> Configuration:
+        """The newest members in the log, which may not be committed yet."""
+        return self._raft.log.configuration
+
+    @property
+    def options(self) -> Options:
+        return self._raft.options
+
+    @property
+    def machine(self) -> Machine:
+        """This node's copy of the state. A snapshot may replace it at any checkpoint."""
+        return self.replica.applier.machine
 
     @property
     def cluster_id(self) -> str:
@@ -539,23 +541,18 @@ class Node:
         )
 
     async def members(self) -> dict[str, Any]:
-        """Return the leader's view of the members, or this node's if the leader does not answer.
+        return dict(msgspec.to_builtins(await self.list_members()))
 
-        "source" names the node whose view it is, and "services" are that node's.
-        """
+    async def list_members(self) -> Members:
+        """Return the leader's view of the members, or this node's if the leader does not answer."""
         self.replica.require_member()
         note = None
         if not self.leads:
             try:
-                relayed = await self.forward({"action": "members"}, RELAY_SECONDS)
-                members = part_of(relayed, "members", list[dict[str, Any]])
+                return await self._leaders_members()
             except NefiaError as error:
                 note = f"this is {self._raft.node_id}'s own view: {error.message}"
-            else:
-                for member in members:
-                    member["local"] = member.get("id") == self._raft.node_id
-                return relayed | {"members": members}
-        now = self._clock.now()
+        now, drift = self._clock.now(), self.drift_monitor.warning
         shown = report.members(
             self._raft,
             now=now,
@@ -565,14 +562,23 @@ class Node:
         )
         own = {"version": nefia.__version__, "build": self._build}
         for member in shown:
-            member |= own if member["local"] else program_of(self._mesh.met(member["id"]))
-        return {
-            "members": shown,
-            "source": self._raft.node_id,
-            "note": note,
-            "warning": str(drift) if (drift := self.drift_monitor.warning) else None,
-            "services": self.services.status(),
-        }
+            program = own if member.local else program_of(self._mesh.met(member.id))
+            member.version, member.build = program["version"], program["build"]
+        return Members(
+            members=shown,
+            source=self._raft.node_id,
+            note=note,
+            warning=str(drift) if drift else None,
+            services=self.services.status(),
+        )
+
+    async def _leaders_members(self) -> Members:
+        relayed = GetMembers.result_of(await self.forward({"action": "members"}, RELAY_SECONDS))
+        for member in relayed.members:
+            member.local = member.id == self._raft.node_id
+            if member.unfit_because and not member.cause:  # The leader runs an earlier version.
+                member.cause = read_unfitness(member.unfit_because).coded()
+        return relayed
 
     def _connected(self) -> frozenset[str]:
         """Return the connected peers, and this node unless it has amnesia."""
@@ -743,7 +749,7 @@ class Node:
 
     def _on_eligibility(self, node_id: str, eligibility: Eligibility) -> None:
         fitness = msgspec.structs.asdict(report.fitness_of(eligibility))
-        self.watchers.publish("membership", {"event": "fitness", "id": node_id, **fitness})
+        self.watchers.publish("membership", FitnessEvent(id=node_id, **fitness))
 
     def _on_notice(self, notice: Notice) -> None:
         if isinstance(notice, ConfigurationChanged) and notice.committed:

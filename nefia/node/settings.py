@@ -14,8 +14,9 @@ from attrs import field, frozen
 
 from nefia.base.memory import usable_bytes
 from nefia.config import Config, PeerConfig, RaftConfig, ServiceConfig
+from nefia.config.kinds import kind_of
 from nefia.config.schema.keys import values_of
-from nefia.config.schema.services import AUTO, RETRY, WireguardConfig
+from nefia.config.schema.service_base import AUTO, RETRY
 from nefia.config.schema.top_level import SNAPSHOT_THRESHOLD
 from nefia.config.tunnel.wg_quick import MAX_FILE_BYTES
 from nefia.config.validation.programs import programs_run_by
@@ -29,8 +30,6 @@ MAX_LOG_BYTES = 64 * 1024 * 1024
 """The limit on the trailing log kept before a snapshot, and on the log after it unless the state is
 larger."""
 
-_PER_NODE = ("].interface", "].flows_interface")
-"""Interface names may differ between machines, so these keys are not compared."""
 _COMPILED = b"\x7fELF"
 _OPERATORS = re.compile(r"/usr/local/|/(?!(usr|bin|sbin|lib)/)")
 """Matches the paths that the operator maintains, as opposed to the distribution."""
@@ -120,7 +119,8 @@ def config_digests(config: Config) -> dict[str, str]:
     values = dict(values_of(config.cluster.raft, "cluster.raft."))
     for number, service in enumerate(config.services):
         found = values_of(service, f"services[{number}].")
-        values |= {key: value for key, value in found if not key.endswith(_PER_NODE)}
+        per_node = tuple(f"].{key}" for key in service.per_node)
+        values |= {key: value for key, value in found if not key.endswith(per_node)}
         # Earlier versions have the default `retry`, and a rolling upgrade must show no drift.
         is_auto = values[f"services[{number}].on_failure is auto"] = service.on_failure == AUTO
         if is_auto:
@@ -135,7 +135,8 @@ def file_digests(config: Config) -> dict[str, str]:
     rolling upgrade. Token files are omitted, because a digest would let tokens be guessed. This
     blocks for as long as the disk stalls.
     """
-    paths = [os.path.abspath(s.config) for s in config.services if isinstance(s, WireguardConfig)]
+    files = (path for each in config.services for path in kind_of(each).script_files.values())
+    paths = [os.path.abspath(path) for path in files]
     digests = {path: digest_of(_content(Path(path))) for path in paths}
     for service in config.services:
         digests |= script_digests(service)

@@ -8,10 +8,10 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
-from typing import Any
 
 from msgspec.structs import asdict
 
+from nefia.api import members as api
 from nefia.api.eligibility import Fitness
 from nefia.api.remarks.node import SlowVoters, WeightedCheckFails
 from nefia.api.status import Election, Evidence, Healing, PeerLink, Status
@@ -161,7 +161,7 @@ def members(
     reachable: AbstractSet[str],
     stalled: AbstractSet[str],
     estimate_ms: Callable[[str], int | None],
-) -> list[dict[str, Any]]:
+) -> list[api.Member]:
     """Return one object for each member, reachable or not, sorted by id.
 
     `estimate_ms` estimates when a learner will have caught up.
@@ -171,36 +171,36 @@ def members(
         for member in raft.log.configuration.members
     ]
     for member in shown:
-        if member["id"] in stalled:
-            member["disk_stalled"] = True
-        if not member["voter"]:
-            member["estimate_ms"] = estimate_ms(member["id"])
+        if member.id in stalled:
+            member.disk_stalled = True
+        if not member.voter:
+            member.estimate_ms = estimate_ms(member.id)
     return shown
 
 
-def _member(raft: Raft, member: Member, now: float, reachable: bool) -> dict[str, Any]:
+def _member(raft: Raft, member: Member, now: float, reachable: bool) -> api.Member:
     local = member.id == raft.node_id
-    shown: dict[str, Any] = {
-        "id": member.id,
-        "address": member.address,
-        "state": _state(raft, member, reachable),
-        "local": local,
-        "voter": member.voter,
-        "reachable": reachable,
-        "last_contact_ms": 0 if local else None,
-        "match_index": raft.log.last_index if local else None,
-        "lag": 0 if local and raft.leader else None,
-        "feature_level": member.features,
+    shown = api.Member(
+        id=member.id,
+        address=member.address,
+        state=_state(raft, member, reachable),
+        local=local,
+        voter=member.voter,
+        reachable=reachable,
+        last_contact_ms=0 if local else None,
+        match_index=raft.log.last_index if local else None,
+        lag=0 if local and raft.leader else None,
+        feature_level=member.features,
         **asdict(fitness_of(raft.eligibility.get(member.id, UNKNOWN))),
-    }
+    )
     if member.keys:
-        shown["key"] = member.keys[-1]
+        shown.key = member.keys[-1]
     progress = raft.leader.progress.get(member.id) if raft.leader else None
     if progress is not None:
-        shown["match_index"] = progress.match_index
-        shown["lag"] = raft.log.last_index - progress.match_index
+        shown.match_index = progress.match_index
+        shown.lag = raft.log.last_index - progress.match_index
         if progress.heard_at is not None:
-            shown["last_contact_ms"] = round((now - progress.heard_at) * 1000)
+            shown.last_contact_ms = round((now - progress.heard_at) * 1000)
     return shown
 
 

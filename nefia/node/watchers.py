@@ -7,10 +7,14 @@ from collections import deque
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import accumulate, groupby
-from typing import Any, TypeAlias
+from typing import TypeAlias
 
 import trio
 
+from nefia.api.members import MemberAddress
+from nefia.api.remarks import Cause
+from nefia.api.remarks.causes import WasRemoved
+from nefia.api.watch import LeaderEvent, MembershipEvent, MissedEvent, NodeEvent, RoleEvent
 from nefia.base.errors import Overloaded, ShuttingDown
 from nefia.node.replication.replica import Replica
 from nefia.raft.effects import ConfigurationChanged, LeaderChanged, Notice, Removed, RoleChanged
@@ -25,8 +29,8 @@ MAX_EVENTS_BYTES = MAX_UNREAD_EVENTS * RECORD_OVERHEAD_BYTES
 TAKEN_BYTES = 128 * RECORD_OVERHEAD_BYTES
 """The size of one batch, give or take an event. Encoding it as JSON takes a millisecond or two."""
 
-WatchedEvent: TypeAlias = WatchEvent | dict[str, Any]
-"""A change of a session or task, or the JSON object of another event."""
+WatchedEvent: TypeAlias = WatchEvent | NodeEvent
+"""A change of a session or task, or another event."""
 
 
 class Watcher:
@@ -74,7 +78,7 @@ class Watcher:
             self._unread_bytes -= size_bytes
             events.append(event)
         if self._missed and not self._unread:
-            events.append({"event": "missed", "count": self._missed})
+            events.append(MissedEvent(self._missed))
             self._missed = 0
         return events
 
@@ -137,7 +141,7 @@ class Watchers:
             return
         self._attach()
         for topic in ("queue", "session"):
-            self.publish(topic, {"event": "missed", "count": None})
+            self.publish(topic, MissedEvent(None))
 
     def _publish_changes(self) -> None:
         for kind, run in groupby(self._changes, lambda each: type(each.record)):
@@ -153,27 +157,18 @@ class Watchers:
         raft = self._replica.raft
         match notice:
             case RoleChanged():
-                self._publish_event(
-                    "role", state=raft.state_name, term=raft.term, reason=str(notice.reason)
-                )
+                self._publish_role(notice.reason)
             case Removed():
-                self._publish_event(
-                    "role", state=raft.state_name, term=raft.term, reason="it was removed"
-                )
+                self._publish_role(WasRemoved())
             case LeaderChanged():
                 member = raft.log.configuration.get(notice.leader or "")
-                self._publish_event(
-                    "leader",
-                    leader_id=notice.leader,
-                    leader_addr=member.address if member else None,
-                    term=notice.term,
-                )
+                address = member.address if member else None
+                self.publish("leader", LeaderEvent(notice.leader, address, notice.term))
             case ConfigurationChanged():
-                members = [
-                    {"id": member.id, "address": member.address, "voter": member.voter}
-                    for member in notice.configuration.members
-                ]
-                self._publish_event("membership", members=members, committed=notice.committed)
+                members = notice.configuration.members
+                shown = [MemberAddress(each.id, each.address, each.voter) for each in members]
+                self.publish("membership", MembershipEvent(shown, notice.committed))
 
-    def _publish_event(self, topic: str, **details: object) -> None:
-        self.publish(topic, {"event": topic} | details)
+    def _publish_role(self, cause: Cause) -> None:
+        raft = self._replica.raft
+        self.publish("role", RoleEvent(raft.state_name, raft.term, str(cause), cause.coded()))

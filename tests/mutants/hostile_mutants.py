@@ -73,8 +73,8 @@ HOSTILE_MUTANTS = (
     _mutant(
         "a digest question of any length is answered",
         "nefia/node/monitors/state_digest.py",
-        "Codec({2: Digests}, MAX_DIGESTS_BYTES)",
-        "Codec({2: Digests})",
+        "max_bytes=MAX_DIGESTS_BYTES)",
+        "max_bytes=2**23)",
         ("tests/node/test_node_digests.py",),
     ),
     _mutant(

@@ -68,7 +68,7 @@ REPAIR_MUTANTS = (
     tested(
         "a member of the previous release is asked for a snapshot",
         SNAPSHOT_REPAIR,
-        "        if welcome.features < FEATURE_LEVEL:\n",
+        "        if welcome.features < SNAPSHOT_WANTED.level:\n",
         "        if False:\n",
         f"{NODES}::test_a_node_without_its_snapshot_votes_and_stores_but_never_leads",
     ),

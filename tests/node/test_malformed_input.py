@@ -5,7 +5,8 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from nefia.base.errors import OutcomeUnknown
+from nefia.base.errors import NefiaError, OutcomeUnknown
+from nefia.net.call import RAW, Call
 from nefia.net.handshake import ClusterView, Welcome, decode, encode
 from nefia.node.placement.member_health import (
     MAX_NAME_CHARACTERS,
@@ -13,7 +14,9 @@ from nefia.node.placement.member_health import (
     MAX_REASON_CHARACTERS,
     MAX_REPORT_BYTES,
     MAX_SERVICES,
+    REPORTS,
     Attachment,
+    BasicReport,
 )
 from nefia.node.replication.decoding import PayloadDecoder
 from nefia.node.replication.forwarding import part_of, result_of
@@ -75,10 +78,14 @@ def test_absurd_fault_records_are_ignored(name: str, number: int) -> None:
     assert PlacementState.of(driver.restored().service_lease).faults == {"n": Faults()}
 
 
-async def test_a_long_readiness_is_not_decoded(cluster: Cluster) -> None:
-    said = b"\x03" + msgspec.msgpack.encode(["", 1, True, [""] * MAX_REPORT_BYTES])
-    with pytest.raises(Malformed, match=r"more than \d+ bytes"):
-        await cluster.up["n1"].node.answer("n2", said)
+async def test_a_long_readiness_is_not_decoded(cluster: Cluster, monkeypatch) -> None:
+    decoded = []
+    monkeypatch.setattr(BasicReport, "__attrs_post_init__", lambda it: decoded.append(it.services))
+    said = msgspec.msgpack.encode(["", True, 1, True, [""] * MAX_REPORT_BYTES])
+    unbounded = Call(REPORTS[BasicReport].number, RAW, RAW, level=0, max_bytes=len(said))
+    with pytest.raises(NefiaError):
+        await cluster.up["n2"].node.calls.ask("n1", unbounded, said, 1)
+    assert not any(decoded)
 
 
 async def test_the_report_of_the_largest_configuration_is_not_too_long(cluster: Cluster) -> None:

@@ -325,14 +325,14 @@ async def test_a_late_answer_does_not_hide_that_a_node_has_lost_its_guard(servic
     await run_on(services, "n2")
     repair(services, "a")
     health = services.cluster.up["n1"].node.member_health
-    ask, may_arrive = health._ask, trio.Event()
+    ask, may_arrive = health._calls.ask, trio.Event()
 
     async def ask_slowly(*args):
         answer = await ask(*args)
         await may_arrive.wait()
         return answer
 
-    health._ask = ask_slowly
+    health._calls.ask = ask_slowly
     health.peer_connected("n2")
     await trio.sleep(0.1)
     services.guards["n2"].vanish()

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-import time
-
-import msgspec
 import pytest
 
-from nefia.base.errors import DataDamaged
+from nefia.base.errors import DataDamaged, NefiaError
+from nefia.net.call import Call
 from nefia.node.monitors import state_digest as comparing
-from nefia.node.monitors.state_digest import VERSION, Digests, StateDigest, differing
+from nefia.node.monitors.state_digest import (
+    COMPARE_DIGESTS,
+    VERSION,
+    Digests,
+    StateDigest,
+    differing,
+)
 from nefia.node.replication.applier import MAX_DIGESTS
-from nefia.state.codec import Malformed
 from tests.node.cluster import Cluster, Process
 
 OFTEN_SECONDS = 2.0
@@ -86,13 +89,11 @@ def test_only_equal_indices_of_equal_versions_count() -> None:
     assert differing(own, [digests((1024, "y"), version="2")] * 2, 2) is None
 
 
-async def test_a_query_of_any_length_is_cheap(cluster: Cluster) -> None:
-    """An honest query has about 30 digests. Without a bound, this one takes 3 s to answer."""
-    question = b"\x02" + msgspec.msgpack.encode([VERSION, [[1, "x"]] * 2_000_000])
-    began = time.process_time()
-    with pytest.raises(Malformed):
-        await cluster.up["n1"].node.answer("n2", question)
-    assert time.process_time() - began < 0.1
-    known = tuple(StateDigest(2**53 - n, "f" * 64) for n in range(MAX_DIGESTS + 1))
-    honest = b"\x02" + msgspec.msgpack.encode([VERSION, [[d.index, d.digest] for d in known]])
-    assert await cluster.up["n1"].node.answer("n2", honest)
+async def test_a_long_query_is_refused(cluster: Cluster) -> None:
+    """An honest query has about 30 digests. One with millions would take seconds to answer."""
+    calls = cluster.up["n2"].node.calls
+    honest = tuple(StateDigest(2**53 - n, "f" * 64) for n in range(MAX_DIGESTS + 1))
+    assert (await calls.ask("n1", COMPARE_DIGESTS, Digests(VERSION, honest), 1)).known
+    unbounded = Call(COMPARE_DIGESTS.number, Digests, Digests, level=1, max_bytes=2**20)
+    with pytest.raises(NefiaError):
+        await calls.ask("n1", unbounded, Digests(VERSION, 4 * honest), 1)

@@ -5,8 +5,9 @@ import trio
 from attrs import evolve
 
 from nefia.admin.why import degradations
+from nefia.api.remarks.causes import DaemonStopping
 from nefia.base.errors import CannotServe
-from nefia.node.placement.member_health import MemberHealth
+from nefia.node.placement.member_health import REPORTS, MemberHealth
 from tests.node.service_stubs import ServiceCluster
 from tests.node.test_node_placement import run_on
 
@@ -116,7 +117,7 @@ async def test_a_witness_that_has_to_lead_passes_it_over_too(nodes, nursery):
     services.prefer("n2", 90)
     for name in ("n1", "n3"):  # The drifting node is the first to catch up with the witness.
         nodes.disks[name].write_latency = lambda: 0.05
-    await nodes.up["n1"].node.transfers.transfer("n4", leaves=True)
+    await nodes.up["n1"].node._transfers.transfer("n4", DaemonStopping(), leaves=True)
     await nodes.until(services.lives.running)
     assert "n2" not in [each.node_id for each in nodes.leaderships]
 
@@ -125,22 +126,25 @@ async def test_a_witness_differs_only_by_its_timeouts(nodes):
     nodes.witnesses = {"n3"}
     await nodes.form("n1", "n2", "n3")
     await configure(nodes, n1=NEW, n2=NEW, n3={"cluster.raft.max_pool": "3"})
-    assert [each.node.drift_monitor.warning for each in nodes.up.values()] == ["", "", ""]
+    assert [each.node.drift_monitor.warning for each in nodes.up.values()] == [None] * 3
     await configure(nodes, n3={"cluster.raft.max_pool": "4"})
-    assert "n3 differs from leader n1: cluster.raft" in nodes.up["n1"].node.drift_monitor.warning
-    assert "A push does not copy these keys" in nodes.up["n1"].node.drift_monitor.warning
+    assert "n3 differs from leader n1: cluster.raft" in str(
+        nodes.up["n1"].node.drift_monitor.warning
+    )
+    assert "A push does not copy these keys" in str(nodes.up["n1"].node.drift_monitor.warning)
 
 
 async def test_a_member_of_an_earlier_version_gets_only_the_report_that_it_knows(
     nodes, monkeypatch
 ):
-    exchanged, answer = set(), MemberHealth.answer
+    exchanged, answer = set(), MemberHealth._answer
 
     def noting(self, peer, request):
-        exchanged.add((self.node_id, request[0], (answered := answer(self, peer, request))[0]))
+        answered = answer(self, peer, request)
+        exchanged.add((self.node_id, REPORTS[type(request)].number, REPORTS[type(answered)].number))
         return answered
 
-    monkeypatch.setattr(MemberHealth, "answer", noting)
+    monkeypatch.setattr(MemberHealth, "_answer", noting)
     current, nodes.settings = nodes.settings, evolve(nodes.settings, features=2)
     await nodes.form("n1", "n2", "n3")
     nodes.settings = current

@@ -8,6 +8,8 @@ import pytest
 import trio
 from attrs import evolve
 
+from nefia.api.history import Unfit
+from nefia.api.remarks.causes import ChecksFail, FailedCheck
 from nefia.base.caller import set_caller
 from nefia.base.errors import (
     InvalidArgument,
@@ -16,8 +18,11 @@ from nefia.base.errors import (
     WouldLoseQuorum,
 )
 from nefia.node.cluster.member_reconciler import MIN_VOTERS_AFTER_CLEANUP
+from nefia.node.monitors.health_events import QUIET_MS
+from nefia.state.cluster.events import shown, what_happened
 from nefia.state.codec import FEATURES
 from nefia.state.commands import RemoveTasks
+from nefia.state.limits import CODED_PREFIX
 from tests.node.cluster import SETTINGS, Cluster
 from tests.node.snapshots import FEW, base_index, fill, held
 
@@ -362,3 +367,68 @@ async def test_the_history_records_the_calling_user_and_member(cluster: Cluster)
     assert by["removed", "n3"] == "uid 7 on n1"
     assert by["transfer", "n2"] == "uid 7 on n2"
     assert by["elected", "n2"] == by["elected", "n1"] == by["founded", "n1"] == ""
+
+
+def said_about(cluster, node_id, *kinds):
+    events = cluster.up[cluster.leader].machine.history_after(0)
+    return [each.kind for each in events if each.node_id == node_id and each.kind in kinds]
+
+
+async def test_only_the_first_election_says_that_it_is_the_first(nodes):
+    await nodes.form("n1")
+    await nodes.restart("n1")
+    await trio.sleep(2)
+    events = map(shown, nodes.up["n1"].machine.history_after(0))
+    assert [each.sentence for each in events if each.kind == "elected"] == [
+        "n1 was elected leader (it is the first leader)",
+        "n1 was elected leader (no leader is known)",
+    ]
+
+
+async def test_a_return_is_recorded_by_any_leader_and_never_outlasts_the_member(cluster):
+    kinds = "unreachable", "returned"
+    cluster.crash("n3")
+    await trio.sleep(8)
+    await cluster.ask("n1", "transfer_leader", to="n2")
+    await trio.sleep(3)
+    assert said_about(cluster, "n3", *kinds) == ["unreachable"]
+    await cluster.start("n3")
+    await trio.sleep(4)
+    assert said_about(cluster, "n3", *kinds) == [*kinds]
+    cluster.crash("n3")
+    await trio.sleep(8)
+    await cluster.start("n3")
+    await trio.sleep(4)
+    assert said_about(cluster, "n3", *kinds) == [*kinds, "unreachable"], "it flaps"
+    await trio.sleep(QUIET_MS / 1000)
+    assert said_about(cluster, "n3", *kinds) == [*kinds, *kinds]
+
+
+async def test_an_unfit_member_has_a_cause_and_its_recovery_is_recorded(cluster):
+    health, failing = cluster.up["n3"].node.member_health, (FailedCheck("can_run", "a"),)
+    health.update(reason="a cannot run", failing=failing)
+    await trio.sleep(1)
+    last = cluster.up["n1"].machine.history_after(0)[-1]
+    assert what_happened(last) == Unfit(ChecksFail("a cannot run", failing))
+    member = (await cluster.ask("n2", "members"))["members"][-1]
+    assert (member["unfit_because"], member["cause"]["code"]) == ("a cannot run", "checks_fail")
+    health.update(reason="", failing=())
+    await trio.sleep(3)
+    assert said_about(cluster, "n3", "unfit", "fit") == ["unfit", "fit"]
+
+
+async def test_codes_are_stored_only_once_every_voter_reads_them(nodes):
+    current, nodes.settings = nodes.settings, evolve(nodes.settings, features=3)
+    await nodes.form("n1", "n2", "n3")
+    nodes.settings = current
+    for name, is_coded in (("n1", False), ("n2", False), ("n3", True)):
+        await nodes.restart(name)
+        await trio.sleep(5)
+        await nodes.ask(nodes.leader, "drain", id=name)
+        await trio.sleep(3)
+        events = nodes.up[nodes.leader].machine.history_after(0)
+        [drained] = [each for each in events if (each.kind, each.node_id) == ("maintenance", name)]
+        assert any(each.detail.startswith(CODED_PREFIX) for each in events) is is_coded
+        assert (shown(drained).code, shown(drained).detail) == ("drained", f"{name} is drained")
+        assert len(nodes.digests()) == 1
+        await nodes.ask(nodes.leader, "resume", id=name)

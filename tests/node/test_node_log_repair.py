@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from nefia.base.clock import TrioNodeClock
-from nefia.node.replication.log_repair import _REQUESTS, LogRepair, MissingEntries
+from nefia.node.replication.log_repair import LogRepair, MissingEntries
 from nefia.node.replication.replica import Replica
 from nefia.raft.configuration import Configuration, Member
 from nefia.raft.core import Raft
@@ -19,7 +19,6 @@ from nefia.raft.effects import Write
 from nefia.raft.entries import Entry, HardState, RepairState
 from nefia.raft.messages import AppendEntries
 from nefia.raft.timing import Options
-from nefia.state.codec import decode_entries, encode_entries
 from nefia.storage.startup import log_of
 from tests.storage.memory_store import Disk, MemoryStore, open_memory
 
@@ -43,12 +42,13 @@ async def opened(disk: Disk) -> tuple[Raft, MemoryStore]:
     return raft, store
 
 
-def gaps_of(raft: Raft, store: MemoryStore, ask: Callable[..., Awaitable[bytes]]) -> LogRepair:
+def gaps_of(raft: Raft, store: MemoryStore, ask: Callable[..., Awaitable[Any]]) -> LogRepair:
     async def perform(action: Callable[[float], Any]) -> Any:
         return action(trio.current_time())
 
     replica = SimpleNamespace(raft=raft, ask=perform, end=lambda error: None)
-    return LogRepair(cast(Replica, replica), store, TrioNodeClock(), ask)
+    calls: Any = SimpleNamespace(ask=ask, serve=lambda *_: None)
+    return LogRepair(cast(Replica, replica), store, TrioNodeClock(), calls)
 
 
 def hear_leader(raft: Raft) -> Write:
@@ -78,13 +78,13 @@ async def test_fetched_entries_are_not_mixed_with_newer_ones_from_a_leader(
     disk.spoil(4, 5)
     raft, store = await opened(disk)
 
-    async def ask(*_: object) -> bytes:
+    async def ask(*_: object) -> tuple[Entry, ...]:
         if raft.term == 1:
             write = hear_leader(raft)
             if is_durable:
                 await store.write(write)
                 raft.persisted(trio.current_time(), write.sequence)
-        return encode_entries(OLD[3:6])
+        return tuple(OLD[3:6])
 
     with trio.move_on_after(4):
         await gaps_of(raft, store, ask).run()
@@ -104,7 +104,7 @@ async def test_entries_that_were_just_replaced_are_not_served() -> None:
         raise AssertionError("nothing is missing here")
 
     gaps = gaps_of(raft, store, ask)
-    question = _REQUESTS.encode(MissingEntries(4, 9, 3))
-    assert decode_entries(await gaps.answer(question)) == ()
+    question = MissingEntries(4, 9, 3)
+    assert await gaps._answer("n2", question) == ()
     await store.write(write)
-    assert decode_entries(await gaps.answer(question)) == NEW
+    assert await gaps._answer("n2", question) == NEW

@@ -12,7 +12,9 @@ from attrs import evolve
 from nefia.base.errors import (
     AlreadyInitialized,
     ChangeInProgress,
+    Conflict,
     InvalidArgument,
+    NoLeader,
     NotInitialized,
     NotLeader,
     NotMember,
@@ -111,6 +113,58 @@ async def test_another_address_changes_the_address(cluster: Cluster) -> None:
     await cluster.push("n1", "after the move")
     await cluster.until(cluster.is_calm)
     assert len(cluster.digests()) == 1
+
+
+async def test_an_addition_if_needed_moves_no_member(cluster: Cluster) -> None:
+    membership, raft = cluster.up["n1"].node.membership, cluster.up["n1"].raft
+    before = raft.log.configuration
+    assert not (await membership.add("n3", "n3:9700", if_needed=True)).changed
+    with pytest.raises(Conflict, match="n3 is a member at n3:9700, not at n3:9800"):
+        await membership.add("n3", "n3:9800", if_needed=True, preflight=False)
+    assert raft.log.configuration == before
+
+
+async def test_of_two_equal_changes_at_once_only_one_changes_anything(cluster: Cluster) -> None:
+    await cluster.start("n4")
+    membership, changed = cluster.up["n1"].node.membership, []
+
+    async def note(change, *args):
+        changed.append((await change("n4", *args, if_needed=True)).changed)
+
+    for arguments in ((membership.add, "n4:9700"), (membership.remove,)):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(note, *arguments)
+            nursery.start_soon(note, *arguments)
+        assert sorted(changed) == [False, True]
+        changed.clear()
+    history = cluster.up["n1"].machine.history_after(0)
+    assert [each.kind for each in history if each.node_id == "n4"] == [
+        "added",
+        "promoted",
+        "removed",
+    ]
+
+
+async def test_a_removal_if_needed_does_not_pretend_to_revoke(cluster: Cluster) -> None:
+    membership = cluster.up["n1"].node.membership
+    await membership.add("n4", "n4:9700", wait=False, preflight=False, first_second=5)
+    await membership.remove("n4")
+    assert not (await membership.remove("n4", if_needed=True)).changed
+    for node_id in ("n4", "n5"):
+        with pytest.raises(Conflict, match="nothing shows that its keys were revoked"):
+            await membership.remove(node_id, if_needed=True, revoke=True)
+
+
+async def test_a_removal_if_needed_finds_an_earlier_revocation(cluster: Cluster) -> None:
+    membership = evolve(cluster.up["n1"].node.membership, shown_by=lambda _: "a certificate")
+    assert (await membership.remove("n3", revoke=True)).changed
+    assert not (await membership.remove("n3", revoke=True, if_needed=True)).changed
+
+
+async def test_a_cut_off_leader_does_not_say_that_nothing_is_needed(cluster: Cluster) -> None:
+    cluster.isolate("n1")
+    with pytest.raises((NoLeader, NotLeader)):
+        await cluster.up["n1"].node.membership.remove("n9", if_needed=True)
 
 
 async def test_a_member_at_an_unexpected_address_is_answered_there(cluster: Cluster) -> None:

@@ -75,9 +75,9 @@ async def test_a_node_that_receives_no_greeting_reports_it(proofs: FenceProofs) 
     for _ in range(5):
         await trio.sleep(GREETING_SECONDS)
         proofs.on_datagram(COMMITMENT.encode())
-    assert proofs.warning == ""
+    assert proofs.warning is None
     await trio.sleep(SILENCE_SECONDS + 1)
-    assert "UDP from n1" in proofs.warning
+    assert "UDP from n1" in str(proofs.warning)
 
 
 async def test_a_port_that_is_taken_is_reported_and_waited_for(
@@ -89,12 +89,12 @@ async def test_a_port_that_is_taken_is_reported_and_waited_for(
             address = other.getsockname()
             nursery.start_soon(cluster.up["n2"].node.udp_port.listen, f"127.0.0.1:{address[1]}")
             await trio.sleep(GREETING_SECONDS / 4)
-            assert "in use" in proofs.warning
+            assert "in use" in str(proofs.warning)
         await trio.sleep(GREETING_SECONDS)
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as guard:
             guard.sendto(SECRET, address)
         assert await proves(proofs, COMMITMENT)
-        assert proofs.warning == ""
+        assert proofs.warning is None
         nursery.cancel_scope.cancel()
 
 
@@ -102,13 +102,13 @@ async def test_a_port_that_is_taken_is_reported_and_waited_for(
 async def test_the_leader_has_nothing_to_warn_of(cluster: Cluster, proofs: FenceProofs) -> None:
     await trio.sleep(2 * SILENCE_SECONDS)
     assert proofs.warning
-    assert cluster.up["n1"].node.fence_proofs.warning == ""
+    assert cluster.up["n1"].node.fence_proofs.warning is None
 
 
 async def test_no_greeting_is_expected_from_a_leader_without_a_commitment(
     cluster: Cluster, proofs: FenceProofs
 ) -> None:
     """This happens when `services:` is emptied: the last commitment stays in the state."""
-    await cluster.up["n1"].node.transfers.transfer("n3")
+    await cluster.up["n1"].node.placement.transfer("n3", "")
     await trio.sleep(2 * SILENCE_SECONDS)
-    assert proofs.warning == ""
+    assert proofs.warning is None

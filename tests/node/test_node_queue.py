@@ -13,6 +13,7 @@ from attrs import evolve
 from nefia.admin.parameters import json_bytes
 from nefia.admin.parser import parse_request
 from nefia.admin.protocol import AdminRequest
+from nefia.api.watch import MissedEvent
 from nefia.base.errors import NefiaError, ShuttingDown
 from nefia.node import watchers
 from nefia.node.claim_waiters import NEXT_CLAIM_SECONDS
@@ -279,7 +280,7 @@ async def test_a_slow_watcher_is_told_how_much_it_missed(
             await cluster.push("n1", number)
         *events, missed = await watcher.take()
         assert len(events) == 3
-        assert missed == {"event": "missed", "count": 2}
+        assert missed == MissedEvent(2)
         await cluster.push("n1", 6)
         assert len(await watcher.take()) == 1
 

@@ -150,7 +150,7 @@ async def test_a_node_without_its_snapshot_votes_and_stores_but_never_leads(
     await fill(cluster, 10)
     await compact(cluster, *ALL)
     await stop_all(cluster, "n1")
-    monkeypatch.setattr(SnapshotRepair, "answer", lambda *_: pytest.fail("n2 was asked"))
+    monkeypatch.setattr(SnapshotRepair, "_answer", lambda *_: pytest.fail("n2 was asked"))
     await cluster.start("n1")
     await cluster.start("n2")
     assert await cluster.new_leader() == "n2"

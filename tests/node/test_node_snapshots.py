@@ -11,6 +11,7 @@ import pytest
 import trio
 from attrs import evolve
 
+from nefia.api.watch import MissedEvent
 from nefia.base.errors import ChangeInProgress, Conflict, NefiaError, NotInitialized
 from nefia.config import load
 from nefia.node.settings import SnapshotSettings
@@ -319,7 +320,7 @@ async def test_a_watcher_is_told_that_everything_has_changed(nursery: trio.Nurse
     made = await saved(cluster, "n1")
     await fill(cluster, 1)
     await cluster.until(cluster.is_calm)
-    missed = {"event": "missed", "count": None}
+    missed = MissedEvent(None)
     with ExitStack() as stack:
         watchers = {
             name: stack.enter_context(cluster.up[name].node.watchers.watch(["queue"]))

@@ -9,6 +9,7 @@ import trio
 
 from nefia.admin.parser import parse_request
 from nefia.admin.protocol import AdminRequest
+from nefia.api.watch import MissedEvent
 from nefia.node import watchers
 from nefia.node.claim_waiters import MAX_WAKEUPS_PER_TICK
 from nefia.state.records import RECORD_OVERHEAD_BYTES
@@ -122,7 +123,7 @@ async def test_unread_events_of_a_watcher_are_bounded_in_bytes(
         await cluster.push("n1", 1)
         last, missed = await watcher.take()
         assert not isinstance(last, dict)
-        assert missed == {"event": "missed", "count": 3}
+        assert missed == MissedEvent(3)
         await cluster.push("n1", 2)
         assert len(await watcher.take()) == 1
 

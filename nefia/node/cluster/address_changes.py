@@ -15,14 +15,13 @@ from attrs import frozen
 from nefia.base.clock import NodeClock, tick
 from nefia.base.errors import NefiaError
 from nefia.config import PeerConfig
+from nefia.net.call import RAW, Call
 from nefia.net.mesh import Mesh
 from nefia.node.replication.replica import Replica
 from nefia.node.settings import Settings
 
-FEATURE_LEVEL = 3
-"""A leader of a lower level does not know the report."""
-REPORT = b"\x06"
-"""The first byte of the report. The address at which the leader was reached follows."""
+REACHED_AT = Call(6, RAW, RAW, level=3)
+"""Tells the leader the address at which it was reached."""
 CHECK_SECONDS = 2.0
 
 
@@ -35,6 +34,9 @@ class AddressRecorder:
     mesh: Mesh
     settings: Settings
     record: Callable[[str, str, float], None]
+
+    def __attrs_post_init__(self) -> None:
+        self.mesh.calls.serve(REACHED_AT, self._answer)
 
     async def run(self) -> None:
         """Check until cancelled. A change that is refused is retried next time."""
@@ -57,14 +59,14 @@ class AddressRecorder:
             self.replica.post(partial(self.record, own.id, own.address))
 
     async def _check_leader(self, leader: str) -> None:
-        address, welcome = await self.mesh.new_address(leader), self.mesh.met(leader)
-        if address and welcome and welcome.features >= FEATURE_LEVEL:
+        address = await self.mesh.new_address(leader)
+        if address and self.mesh.calls.knows(leader, REACHED_AT):
             with suppress(NefiaError):
-                await self.mesh.ask(leader, REPORT + address.encode(), CHECK_SECONDS)
+                await self.mesh.calls.ask(leader, REACHED_AT, address.encode(), CHECK_SECONDS)
 
-    async def answer(self, peer: str, request: bytes) -> bytes:
+    def _answer(self, peer: str, request: bytes) -> bytes:
         """Record this node's own address, if that is the one that `peer` reports."""
         address = self.settings.address
-        if request == REPORT + address.encode():
+        if request == address.encode():
             self.replica.post(partial(self.record, self.replica.raft.node_id, address))
         return b""

@@ -7,13 +7,15 @@ than the log, and waits for the result.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Any
 
 from attrs import evolve, frozen
 
+from nefia.api.members import MemberAddress, PeerAdded, PeerRemoved, Quorum
 from nefia.base.caller import describe_caller
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import (
+    ChangeInProgress,
+    Conflict,
     InvalidArgument,
     NewerFormat,
     NotMember,
@@ -82,10 +84,11 @@ class Membership:
         first_second: int = 0,
         reason: str = "",
         dry_run: bool = False,
-    ) -> dict[str, Any]:
+        if_needed: bool = False,
+    ) -> PeerAdded:
         """Add a learner that is promoted once it has caught up, or change a member's address.
 
-        Returns {"changed": bool, "member": {...}}, or with `dry_run` the result of `_preview`.
+        With `if_needed`, a member at another address is a Conflict instead.
 
         `first_second` is the start of validity of the new node's certificate (UTC). The change
         revokes earlier certificates for the same id, because nobody knows who holds them.
@@ -98,21 +101,23 @@ class Membership:
             parse_address(address)
         except ValueError as error:
             raise InvalidArgument(f"the address {error}") from None
+        if if_needed:
+            await self._confirm_members()
+
+        def is_there() -> bool:
+            return _has_member_at(self._configuration, node_id, address, may_move=not if_needed)
+
         old = self._configuration.get(node_id)
-        if old is not None and old.address == address:
-            if dry_run:
-                return self._preview(self._configuration)
-            if wait and old.promote:
-                await self._await_promotion(node_id)
-            return self._added(node_id, changed=False)
         learner = old or Member(node_id, address, voter=False, promote=True)
-        if preflight:
+        if not is_there() and preflight:
             learner = await self._preflight(evolve(learner, address=address))
 
         raft, note = self.replica.raft, self._note(node_id, reason)
 
-        def with_member(now: float) -> Configuration:
-            there = self._configuration.get(node_id)  # It may have been added during the preflight.
+        def with_member(now: float) -> Configuration | None:
+            if is_there():  # It may have been added during the preflight.
+                return None
+            there = self._configuration.get(node_id)
             if there is None:
                 new = self._configuration.with_member(learner, evolve(note, kind=ADDED))
                 if first_second:
@@ -123,12 +128,14 @@ class Membership:
             return self._configuration.with_member(moved, evolve(note, kind=MOVED))
 
         if dry_run:
-            voter = evolve(learner, voter=True, promote=False)
-            return self._preview(self._configuration.with_member(voter))
-        await self._change(with_member)
-        if wait:
+            voter = learner if is_there() else evolve(learner, voter=True, promote=False)
+            before, after = self._preview(self._configuration.with_member(voter))
+            return PeerAdded(False, before=before, after=after)
+        changed = not is_there() and await self._change(with_member)
+        if wait and (changed or not old or old.promote):
             await self._await_promotion(node_id)
-        return self._added(node_id, changed=True)
+        it = self._configuration.get(node_id)
+        return PeerAdded(changed, member=MemberAddress(it.id, it.address, it.voter) if it else None)
 
     async def _preflight(self, member: Member) -> Member:
         """Probe the node before anything changes. Return `member` with its instance and level."""
@@ -182,13 +189,6 @@ class Membership:
             hint="see nefia cluster members; nefia cluster remove-peer cancels it",
         )
 
-    def _added(self, node_id: str, *, changed: bool) -> dict[str, Any]:
-        member = self._configuration.get(node_id)
-        shown = None
-        if member is not None:
-            shown = {"id": member.id, "address": member.address, "voter": member.voter}
-        return {"changed": changed, "member": shown}
-
     # Removing.
 
     async def remove(
@@ -199,23 +199,22 @@ class Membership:
         revoke: bool = False,
         reason: str = "",
         dry_run: bool = False,
-    ) -> dict[str, Any]:
-        """Remove a member. Return {"changed": True}, or with `dry_run` the result of `_preview`.
+        if_needed: bool = False,
+    ) -> PeerRemoved:
+        """Remove a member. With `if_needed`, it is no error if the node is none.
 
         `revoke` also revokes the keys that only this member has presented, and all certificates for
-        its id that are valid by now. The result then counts the revoked keys in "locked_keys", and
-        in "shared_keys" those that stay valid because another member uses them.
+        its id that are valid by now.
 
         Raises NotMember, WouldLoseQuorum, CannotServe, ChangeInProgress, OutcomeUnknown, NotLeader
         if the change was dropped, and InvalidArgument if `revoke` is impossible.
         """
         self.replica.require_leader()
+        if if_needed:
+            await self._confirm_members()
         member = self._configuration.get(node_id)
         if member is None:
-            raise NotMember(
-                f"{node_id} is not a member of this cluster",
-                hint="see nefia cluster members",
-            )
+            return self._not_removed(node_id, if_needed=if_needed, revoke=revoke)
         keys = self._configuration.exclusive_keys(node_id)
         if revoke:
             has_tls = self.shown_by(self.replica.raft.node_id) is not None
@@ -223,7 +222,9 @@ class Membership:
 
         raft, note = self.replica.raft, evolve(self._note(node_id, reason), kind=REMOVED)
 
-        def without_member(now: float) -> Configuration:
+        def without_member(now: float) -> Configuration | None:
+            if node_id not in self._configuration.ids:  # Another request has removed it.
+                return None
             require_quorum_without(raft, node_id, now, force=force)
             new = self._configuration.without(node_id, note)
             if not revoke:
@@ -236,35 +237,54 @@ class Membership:
         if self.services().is_serving and not force:
             followers.require_other_eligible(raft, self.clock.now(), node_id)
         if dry_run:
-            return self._preview(without_member(self.clock.now()))
-        if node_id != self.replica.raft.node_id:
-            await self._change(without_member)
-        else:
-            if self.services().is_serving:
-                await require_commit(self.replica, self.clock)
-            async with services_stopped(self.replica, self.services(), "this node is removed"):
-                await self._change(without_member)
-        shown = {"locked_keys": len(keys), "shared_keys": len(member.keys) - len(keys)}
-        return {"changed": True} | (shown if revoke else {})
+            before, after = self._preview(self._configuration.without(node_id))
+            return PeerRemoved(False, before=before, after=after)
+        change = self._remove_self if node_id == raft.node_id else self._change
+        if not await change(without_member):
+            return self._not_removed(node_id, if_needed=if_needed, revoke=revoke)
+        if not revoke:
+            return PeerRemoved(True)
+        return PeerRemoved(True, locked_keys=len(keys), shared_keys=len(member.keys) - len(keys))
 
-    def _preview(self, new: Configuration) -> dict[str, Any]:
-        """Return the effect of a change: {"changed": False, "before": {...}, "after": {...}}."""
+    async def _remove_self(self, make: Callable[[float], Configuration | None]) -> bool:
+        """Like `_change`, with the services stopped first."""
+        if self.services().is_serving:
+            await require_commit(self.replica, self.clock)
+        async with services_stopped(self.replica, self.services(), "this node is removed"):
+            return await self._change(make)
+
+    def _not_removed(self, node_id: str, *, if_needed: bool, revoke: bool) -> PeerRemoved:
+        """Answer a request to remove a node that is no member. Raises NotMember and Conflict."""
+        if not if_needed:
+            raise NotMember(
+                f"{node_id} is not a member of this cluster", hint="see nefia cluster members"
+            )
+        history = self.replica.applier.machine.history_after(0)
+        if revoke and not revocation.was_revoked(self._configuration, history, node_id):
+            raise Conflict(
+                f"{node_id} is not a member, and nothing shows that its keys were revoked",
+                hint="if its machine is lost or stolen, run nefia cert rotate-ca",
+            )
+        return PeerRemoved(False)
+
+    def _preview(self, new: Configuration) -> tuple[Quorum, Quorum]:
+        """Return the cluster before and after a change."""
         answering = followers.storing(self.replica.raft, self.clock.now())
 
-        def shown(configuration: Configuration) -> dict[str, Any]:
+        def shown(configuration: Configuration) -> Quorum:
             voters = configuration.voters
             needed = majority(voters)
-            return {
-                "voters": sorted(voters),
-                "learners": sorted(configuration.ids - voters),
-                "quorum": needed,
-                "answering": sorted(voters & answering),
-                "failure_tolerance": len(voters & answering) - needed,
-            }
+            return Quorum(
+                voters=sorted(voters),
+                learners=sorted(configuration.ids - voters),
+                quorum=needed,
+                answering=sorted(voters & answering),
+                failure_tolerance=len(voters & answering) - needed,
+            )
 
         old = self._configuration
         answering |= new.ids - old.ids  # A new node counts as reachable.
-        return {"changed": False, "before": shown(old), "after": shown(new)}
+        return shown(old), shown(new)
 
     # Embedded state machines (docs/embedding.md).
 
@@ -307,13 +327,41 @@ class Membership:
         records = raft.leader.changing and self._configuration.note.kind in ("", MET)
         return raft.commit_index >= raft.leader.term_start and not records
 
-    async def _change(self, make: Callable[[float], Configuration]) -> None:
-        """Propose and commit one change. Raises like `Raft.change`, and OutcomeUnknown."""
+    async def _confirm_members(self) -> None:
+        """Return once the newest configuration is applied, and this node is known to lead.
+
+        Only then may an answer say that nothing is left to do. Raises ChangeInProgress, and like
+        `Replica.read`.
+        """
         raft = self.replica.raft
+
+        def is_applied() -> bool:
+            return raft.log.configuration_index <= self.replica.applier.machine.applied_index
+
+        timeout = self.replica.apply_timeout
+        with self.clock.deadline_scope(self.clock.now() + 2 * timeout):
+            while await self.replica.until(lambda: is_applied() or not raft.leader, timeout):
+                await self.replica.read()
+                if is_applied():  # Otherwise another change has begun meanwhile.
+                    return
+        raise ChangeInProgress("another change of the members is not committed yet")
+
+    async def _change(self, make: Callable[[float], Configuration | None]) -> bool:
+        """Propose and commit one change, or return False if `make` finds it made already.
+
+        Raises like `Raft.change`, and OutcomeUnknown.
+        """
+        raft = self.replica.raft
+
+        def propose(now: float) -> tuple[bool, int, int | None]:
+            new = make(now)
+            index = raft.change(now, new) if new else raft.log.configuration_index
+            return new is not None, index, raft.log.term_at(index)
+
         # The leader's own changes and its first entry commit in a moment, so wait for them.
         await self.replica.until(lambda: self._may_change, self.replica.apply_timeout)
         self.replica.require_leader()
-        index, term = await self.replica.ask(lambda now: (raft.change(now, make(now)), raft.term))
+        is_own, index, term = await self.replica.ask(propose)
 
         if not await self.replica.until(
             lambda: raft.commit_index >= index, self.replica.apply_timeout
@@ -324,6 +372,18 @@ class Membership:
             )
         if raft.log.term_at(index) != term:
             raise entry_replaced()
+        return is_own
+
+
+def _has_member_at(members: Configuration, node_id: str, address: str, *, may_move: bool) -> bool:
+    """Return whether the node is a member with this address. Raises Conflict unless `may_move`."""
+    member = members.get(node_id)
+    if member is not None and member.address != address and not may_move:
+        raise Conflict(
+            f"{node_id} is a member at {member.address}, not at {address}",
+            hint="to change its address, leave out --if-needed",
+        )
+    return member is not None and member.address == address
 
 
 def require_quorum_without(raft: Raft, node_id: str, now: float, *, force: bool) -> None:

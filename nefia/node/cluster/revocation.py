@@ -6,9 +6,12 @@ A revocation is part of the configuration, so it takes effect on every node once
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from nefia.base.errors import InvalidArgument
-from nefia.raft.configuration import MAX_REVOCATIONS, Configuration, Member
+from nefia.raft.configuration import MAX_REVOCATIONS, REMOVED, Configuration, Member
 from nefia.raft.core import Raft
+from nefia.state.records import Event
 
 
 def require_revocable(
@@ -37,3 +40,10 @@ def revoke_certificates(
 ) -> Configuration:
     """Revoke the certificates for `node_id` whose validity began before `before_s` (UTC)."""
     return new.revoking_name(node_id, before_s, raft.log.last_index + 1, raft.term)
+
+
+def was_revoked(configuration: Configuration, history: Iterable[Event], node_id: str) -> bool:
+    """Return whether the node's last removal revoked it. An invitation revokes certificates too."""
+    removals = [each.index for each in history if (each.kind, each.node_id) == (REMOVED, node_id)]
+    revoked = [each.index for each in configuration.revoked_names if each.node_id == node_id]
+    return bool(removals and revoked) and revoked[-1] >= removals[-1]

@@ -16,8 +16,8 @@ import trio
 from nefia.api.remarks.node import ConfigDrift
 from nefia.base.clock import NodeClock, next_tick, sleep
 from nefia.base.errors import NefiaError
-from nefia.base.text import printable
-from nefia.config.diff import differing, listed
+from nefia.base.text import listed, printable
+from nefia.config.diff import differing
 from nefia.net.handshake import Welcome
 from nefia.node.placement.member_health import MAX_REASON_CHARACTERS, MemberHealth
 from nefia.node.replication.forwarding import encode_request, part_of, result_of

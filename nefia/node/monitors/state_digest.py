@@ -13,7 +13,7 @@ restarts. It then fetches another member's snapshot (`node.snapshot.repair`).
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 
 import structlog
 from attrs import frozen
@@ -23,9 +23,11 @@ from nefia.api.history import StateDiffers
 from nefia.api.remarks.node import StateDiverged
 from nefia.base.clock import sleep
 from nefia.base.errors import DataDamaged, NefiaError
+from nefia.net.call import Call
+from nefia.net.calls import Calls
 from nefia.node.history import EventRecorder
 from nefia.raft.quorum import majority
-from nefia.state.codec import FEATURES, Codec, Malformed
+from nefia.state.codec import FEATURES
 from nefia.storage.snapshot.interface import SnapshotStore
 
 COMPARE_SECONDS = 60.0
@@ -54,7 +56,7 @@ class Digests:
 MAX_DIGESTS_BYTES = 4 * 1024
 """All digests of a node (`applier.MAX_DIGESTS` and the current one) take less than 3 KiB."""
 
-_DIGESTS: Codec[Digests] = Codec({2: Digests}, MAX_DIGESTS_BYTES)
+COMPARE_DIGESTS = Call(2, Digests, Digests, level=1, max_bytes=MAX_DIGESTS_BYTES)
 VERSION = f"{nefia.__version__}/{FEATURES}"
 
 
@@ -77,17 +79,18 @@ class DigestChecker:
         self,
         history: EventRecorder,
         snapshots: SnapshotStore,
-        ask: Callable[[str, bytes, float], Awaitable[bytes]],
+        calls: Calls,
     ) -> None:
         self.warning: StateDiverged | None = None
         """Names the voters that differ from this node, for the status."""
         self._replica = history.replica
         self._snapshots = snapshots
         self._clock = history.clock
-        self._ask = ask
+        self._calls = calls
         self._history = history
         self._others: dict[str, int] = {}
         """The members that have sent another digest, each with the index. A leader records them."""
+        calls.serve(COMPARE_DIGESTS, self._answer)
 
     async def run(self) -> None:
         """Compare until this node's state proves wrong, and then make `Replica.run` fail."""
@@ -120,9 +123,8 @@ class DigestChecker:
         answers: dict[str, Digests] = {}
         for peer in voters:
             try:
-                answer = await self._ask(peer, _DIGESTS.encode(own), ASK_SECONDS)
-                answers[peer] = _DIGESTS.decode(answer)
-            except (NefiaError, Malformed) as error:
+                answers[peer] = await self._calls.ask(peer, COMPARE_DIGESTS, own, ASK_SECONDS)
+            except NefiaError as error:
                 _log.debug("state_not_compared", peer=peer, reason=str(error))
         return answers
 
@@ -144,13 +146,13 @@ class DigestChecker:
             for node_id, index in sorted(differ.items()):
                 await self._history.record(StateDiffers(index), node_id)
 
-    async def answer(self, peer: str, request: bytes) -> bytes:
+    def _answer(self, peer: str, theirs: Digests) -> Digests:
         """Compare the digests that `peer` has sent, and return this node's."""
-        own, theirs = self._own(), _DIGESTS.decode(request)
+        own = self._own()
         index = differing(own, [theirs], 1)
         if index is not None:
             self._others[peer] = index
-        return _DIGESTS.encode(own)
+        return own
 
 
 def _warning(own: Digests, others: Mapping[str, Digests]) -> StateDiverged | None:

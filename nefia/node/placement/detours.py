@@ -9,7 +9,7 @@ The leader then transfers to the voter in between, and tells it to whom to pass 
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Collection
 from contextlib import suppress
 from itertools import product
 
@@ -18,11 +18,11 @@ from attrs import frozen
 
 from nefia.base.clock import NodeClock
 from nefia.base.errors import NefiaError
+from nefia.net.call import Call
+from nefia.net.calls import Calls
 from nefia.node.placement.member_health import MAX_REPORT_BYTES, HealthReport, MemberHealth
 from nefia.raft.leader_preference import Eligibility
-from nefia.state.codec import Codec, Malformed
 
-FEATURE_LEVEL = 4
 HOP_SECONDS = 1.0
 """The time allowed for each of the two hops of a request, which includes a handshake."""
 SEARCH_SECONDS = 1.0
@@ -31,7 +31,6 @@ FIRST_BACK_OFF_SECONDS, MAX_BACK_OFF_SECONDS = 15.0, 600.0
 """The pause after a detour doubles, because each stops the services that still run here."""
 FORGET_SECONDS = 3600.0
 """After this long without a detour, the back-off begins again."""
-MAX_REQUEST_BYTES = 1024
 
 
 @frozen
@@ -48,8 +47,7 @@ class FetchedReport:
     report: HealthReport | None = None
 
 
-_REQUESTS: Codec[ReportWanted] = Codec({29: ReportWanted}, MAX_REQUEST_BYTES)
-_ANSWERS: Codec[FetchedReport] = Codec({30: FetchedReport}, MAX_REPORT_BYTES)
+FETCH_REPORT = Call(29, ReportWanted, FetchedReport, level=4, max_answer_bytes=MAX_REPORT_BYTES)
 
 
 @frozen
@@ -61,26 +59,27 @@ class Detour:
 
 
 class Detours:
-    """One node's side of it, as the leader and as a member that is asked. `ask` is `Mesh.ask`."""
+    """One node's side of it, as the leader and as a member that is asked."""
 
     def __init__(
         self,
         member_health: MemberHealth,
         clock: NodeClock,
-        ask: Callable[[str, bytes, float], Awaitable[bytes]],
+        calls: Calls,
     ) -> None:
         self._member_health = member_health
         self._clock = clock
-        self._ask = ask
+        self._calls = calls
         self._next_search_at = -math.inf
         self._taken_at = -math.inf
         self._back_off_seconds = 0.0
+        calls.serve(FETCH_REPORT, self._answer)
 
     async def search(self, heard: Collection[str], silent: Collection[str]) -> dict[str, Detour]:
         """Return a detour to each of `silent` that one of `heard` reaches, if a search is due."""
         found: dict[str, Detour] = {}
         health = self._member_health
-        able = [each for each in health.connected(FEATURE_LEVEL) if each in heard]
+        able = [each for each in health.connected(FETCH_REPORT.level) if each in heard]
         if not (able and silent) or self._clock.now() < self._next_search_at:
             return found
 
@@ -102,17 +101,17 @@ class Detours:
         self._back_off_seconds = min(max(doubled, FIRST_BACK_OFF_SECONDS), MAX_BACK_OFF_SECONDS)
         self._taken_at, self._next_search_at = now, now + self._back_off_seconds
 
-    async def answer(self, peer: str, request: bytes) -> bytes:
-        """Raises Malformed. A request is passed only to the node it names, so it cannot loop."""
-        node_id, health = _REQUESTS.decode(request).node_id, self._member_health
+    async def _answer(self, peer: str, request: ReportWanted) -> FetchedReport:
+        """A request is passed only to the node it names, so it cannot loop."""
+        node_id, health = request.node_id, self._member_health
         report = health.own if node_id == health.node_id else None
-        if node_id in health.connected(FEATURE_LEVEL):
+        if node_id in health.connected(FETCH_REPORT.level):
             report = await self._fetch(node_id, node_id, HOP_SECONDS)
-        return _ANSWERS.encode(FetchedReport(report))
+        return FetchedReport(report)
 
     async def _fetch(self, peer: str, node_id: str, seconds: float) -> HealthReport | None:
-        request = _REQUESTS.encode(ReportWanted(node_id))
+        request = ReportWanted(node_id)
         deadline = self._clock.now() + seconds
-        with self._clock.deadline_scope(deadline), suppress(NefiaError, Malformed):
-            return _ANSWERS.decode(await self._ask(peer, request, seconds)).report
+        with self._clock.deadline_scope(deadline), suppress(NefiaError):
+            return (await self._calls.ask(peer, FETCH_REPORT, request, seconds)).report
         return None

@@ -11,7 +11,7 @@ from __future__ import annotations
 import math
 import operator
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Any, TypeVar
 
 import structlog
@@ -23,6 +23,8 @@ from nefia.api.remarks import Cause, causes
 from nefia.api.remarks.causes import FailedCheck
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NefiaError
+from nefia.net.call import Call
+from nefia.net.calls import Calls
 from nefia.net.handshake import Welcome
 from nefia.node.cluster import followers
 from nefia.node.replication.replica import Replica
@@ -38,7 +40,6 @@ from nefia.raft.leader_preference import (
 )
 from nefia.state.cluster.placement import AUTO_FAILURES, PlacementState
 from nefia.state.cluster.service_lease import ServiceLease
-from nefia.state.codec import Codec, Malformed
 
 SEND_SECONDS = 2.0
 RETRY_SECONDS = 0.5
@@ -47,7 +48,6 @@ MAX_SERVICES, MAX_NAME_CHARACTERS = 128, 32
 MAX_REPORT_BYTES = 128 * 1024
 """This leaves room for `MAX_SERVICES` virtual IPs, each with `MAX_NETWORKS` IPv6 networks."""
 MAX_PROBLEMS = MAX_NETWORKS = MAX_FAILING = 8
-REPORT_LEVEL, CHECKS_LEVEL = 3, 4
 
 R = TypeVar("R", bound="BasicReport")
 
@@ -105,7 +105,7 @@ class BasicReport:
 
 @frozen(kw_only=True)
 class Level3Report(BasicReport):
-    """The report that members of `REPORT_LEVEL` read and send."""
+    """The report that members of feature level 3 read and send."""
 
     settings: str = field(default="", validator=max_len(MAX_REASON_CHARACTERS))
     """The digest of its configuration (`node.monitors.config_drift`)."""
@@ -115,7 +115,7 @@ class Level3Report(BasicReport):
 
 @frozen(kw_only=True)
 class HealthReport(Level3Report):
-    """The whole report, which members below `CHECKS_LEVEL` cannot read and do not send."""
+    """The whole report, which members below feature level 4 cannot read and do not send."""
 
     failed: FailedChecks = field(factory=FailedChecks)
     weight: int = 0
@@ -149,9 +149,11 @@ class HealthReport(Level3Report):
         return max(MIN_PRIORITY, min(self.priority + self.weight, MAX_PRIORITY))
 
 
-_CODEC: Codec[BasicReport] = Codec(
-    {3: BasicReport, 16: Level3Report, 28: HealthReport}, MAX_REPORT_BYTES
-)
+REPORTS: dict[type[BasicReport], Call[Any, Any]] = {
+    kind: Call(number, kind, kind, level=level, max_bytes=MAX_REPORT_BYTES)
+    for number, kind, level in ((28, HealthReport, 4), (16, Level3Report, 3), (3, BasicReport, 0))
+}
+"""The call that exchanges each kind of report, the newest first."""
 
 
 def _as(kind: type[R], report: BasicReport) -> R:
@@ -166,13 +168,13 @@ def _as(kind: type[R], report: BasicReport) -> R:
 
 
 class MemberHealth:
-    """This node's view of all members' health. `ask` and `met` are those of `Mesh`."""
+    """This node's view of all members' health. `met` is that of `Mesh`."""
 
     def __init__(
         self,
         replica: Replica,
         clock: NodeClock,
-        ask: Callable[[str, bytes, float], Awaitable[bytes]],
+        calls: Calls,
         met: Callable[[str], Welcome | None],
         own: HealthReport,
         on_change: Callable[[str, Eligibility], None],
@@ -194,7 +196,7 @@ class MemberHealth:
         """Returns why the member's links make it a bad leader. `reach` sets it."""
         self._replica = replica
         self._clock = clock
-        self._ask = ask
+        self._calls = calls
         self._met = met
         self._on_change = on_change
         """Called with each member whose eligibility has changed."""
@@ -207,6 +209,8 @@ class MemberHealth:
         self._sending: set[str] = set()
         self._wake = trio.Event()
         self._seen: tuple[ServiceLease, int, Configuration] | None = None
+        for call in REPORTS.values():
+            calls.serve(call, self._answer)
 
     # Inputs and queries.
 
@@ -350,16 +354,14 @@ class MemberHealth:
         return [peer for peer in idle if self._sent.get(peer) != self.own]
 
     async def _send(self, peer: str, report: HealthReport) -> None:
-        readable: BasicReport = report
-        if peer not in self.connected(CHECKS_LEVEL):
-            is_level_3 = peer in self.connected(REPORT_LEVEL)
-            readable = _as(Level3Report if is_level_3 else BasicReport, report)
+        known = (kind for kind, call in REPORTS.items() if self._calls.knows(peer, call))
+        kind = next(known, BasicReport)
         self._sent[peer], requests = report, self._requests[peer]
         try:
-            answer = _CODEC.decode(await self._ask(peer, _CODEC.encode(readable), SEND_SECONDS))
+            answer = await self._calls.ask(peer, REPORTS[kind], _as(kind, report), SEND_SECONDS)
             if requests == self._requests[peer]:  # Otherwise a newer report may have overtaken it.
                 self._store(peer, answer)
-        except (NefiaError, Malformed) as error:
+        except NefiaError as error:
             self._sent.pop(peer, None)
             _log.debug("fitness_not_told", peer=peer, reason=str(error))
             await sleep(self._clock, RETRY_SECONDS)
@@ -367,14 +369,13 @@ class MemberHealth:
             self._sending.discard(peer)
             self._wake.set()
 
-    def answer(self, peer: str, request: bytes) -> bytes:
-        """Store the report of `peer` and return this node's. Raises Malformed."""
-        received = _CODEC.decode(request)
+    def _answer(self, peer: str, received: BasicReport) -> BasicReport:
+        """Store the report of `peer` and return this node's."""
         self._requests[peer] += 1
         if self._sent.get(peer, self.own) != self.own:  # It now gets another than the one sent.
             del self._sent[peer]
         self._store(peer, received)
-        return _CODEC.encode(_as(type(received), self.own))
+        return _as(type(received), self.own)
 
     def _store(self, peer: str, received: BasicReport) -> None:
         report = _as(HealthReport, received)

@@ -27,12 +27,13 @@ from nefia.api.remarks.causes import EntriesNotStored, NoWorkingMajority
 from nefia.api.remarks.node import LargeMessagesLost, LeaderStuck
 from nefia.base.clock import NodeClock
 from nefia.base.errors import NefiaError
+from nefia.net.call import Call, UnknownCall
 from nefia.net.mesh import Mesh
 from nefia.node.placement.member_health import MemberHealth
 from nefia.raft.core import Raft
 from nefia.raft.leader_preference import UNKNOWN
 from nefia.raft.quorum import majority
-from nefia.state.codec import Codec, Malformed
+from nefia.state.codec import Codec
 from nefia.storage.interface import LogStore
 
 FEATURE_LEVEL = 4
@@ -113,8 +114,15 @@ class Heard:
     at: float
 
 
-_PROBES: Codec[Probe] = Codec({14: Probe}, PADDING_BYTES + MAX_MESSAGE_BYTES)
-_ANSWERS: Codec[VoterState] = Codec({14: VoterState}, MAX_MESSAGE_BYTES)
+PROBE = Call(
+    14,
+    Probe,
+    VoterState,
+    level=FEATURE_LEVEL,
+    max_bytes=PADDING_BYTES + MAX_MESSAGE_BYTES,
+    max_answer_bytes=MAX_MESSAGE_BYTES,
+    alone=True,
+)
 _NOTES: Codec[Reach] = Codec({1: Reach}, MAX_MESSAGE_BYTES)
 
 
@@ -145,6 +153,7 @@ class ReachSurvey:
         self._write_wanted = trio.Event()
         self._writing_since = math.inf
         """When the pending test write began."""
+        mesh.calls.serve(PROBE, lambda peer, probe: self._own_state())
         health.handicap_of = self._handicap_of
         mesh.on_connect_failed = self._on_connect_failed
 
@@ -175,11 +184,6 @@ class ReachSurvey:
             self._health.refresh()
         if self._is_needed > was_needed or self._is_urgent != was_urgent:
             self._wake.set()
-
-    def answer(self, request: bytes) -> bytes:
-        """Answer a probe. Raises Malformed."""
-        _PROBES.decode(request)
-        return _ANSWERS.encode(self._own_state())
 
     # Queries.
 
@@ -266,12 +270,13 @@ class ReachSurvey:
         states, unanswered = {own_id: self._own_state()}, set[str]()
 
         async def probe(peer: str) -> None:
-            request, seconds = _PROBES.encode(Probe(bytes(PADDING_BYTES))), self._probe_seconds
-            is_old = peer not in self._health.connected(FEATURE_LEVEL)
+            request, seconds = Probe(bytes(PADDING_BYTES)), self._probe_seconds
             timeout = self._clock.deadline_scope(began_at + seconds)
-            with timeout, suppress(NefiaError, Malformed):
-                answer = await self._mesh.ask(peer, request, 2 * seconds, queues=False)
-                states[peer] = VoterState() if is_old else _ANSWERS.decode(answer)
+            with timeout, suppress(NefiaError):
+                state = VoterState()
+                with suppress(UnknownCall):
+                    state = await self._mesh.calls.ask(peer, PROBE, request, 2 * seconds)
+                states[peer] = state
                 return
             # A quick refusal says nothing new about large messages.
             is_lost = timeout.cancelled_caught or peer in self._unanswered

@@ -8,18 +8,21 @@ that all members have compacted come as a snapshot instead (`node.snapshot.repai
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Callable, Iterable
 
 import structlog
 from attrs import frozen
 
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import DataDamaged, DiskFailed, NefiaError
+from nefia.net.call import Call, Form
+from nefia.net.calls import Calls
+from nefia.net.channel import MAX_FRAME_BYTES
 from nefia.node.replication.replica import FETCH_BYTES, Replica
 from nefia.raft.entries import Entry, Gap
 from nefia.raft.repair import tail_gap
 from nefia.raft.validation import why_unsupported
-from nefia.state.codec import Codec, Malformed, decode_entries, encode_entries
+from nefia.state.codec import decode_entries, encode_entries
 from nefia.storage.interface import LogStore
 
 LEADER_WAIT_SECONDS = 3.0
@@ -40,9 +43,11 @@ class MissingEntries:
     term: int
 
 
-MAX_REQUEST_BYTES = 64
-
-_REQUESTS: Codec[MissingEntries] = Codec({1: MissingEntries}, MAX_REQUEST_BYTES)
+ENTRIES: Form[tuple[Entry, ...]] = Form(encode_entries, decode_entries)
+MAX_ENTRIES_BYTES = MAX_FRAME_BYTES - 1
+MISSING_ENTRIES = Call(
+    1, MissingEntries, ENTRIES, level=1, max_bytes=64, max_answer_bytes=MAX_ENTRIES_BYTES
+)
 
 
 class LogRepair:
@@ -56,7 +61,7 @@ class LogRepair:
         replica: Replica,
         store: LogStore,
         clock: NodeClock,
-        ask: Callable[[str, bytes, float], Awaitable[bytes]],
+        calls: Calls,
         linked: Callable[[], Iterable[str]] = tuple,
     ) -> None:
         self.unfilled_index = 0
@@ -65,7 +70,8 @@ class LogRepair:
         self._replica = replica
         self._store = store
         self._clock = clock
-        self._ask = ask
+        self._calls = calls
+        calls.serve(MISSING_ENTRIES, self._answer)
 
     async def run(self) -> None:
         """Run until the log is repaired. After filling a gap, end `Replica.run` to reload the
@@ -114,10 +120,10 @@ class LogRepair:
         found: list[Entry] = []
         size_bytes = 0
         while size_bytes < MAX_FILL_BYTES and (first := begin + len(found)) <= last:
-            request = _REQUESTS.encode(MissingEntries(first, last, term))
+            request = MissingEntries(first, last, term)
             try:
-                entries = decode_entries(await self._ask(peer, request, ASK_SECONDS))
-            except (NefiaError, Malformed) as error:
+                entries = await self._calls.ask(peer, MISSING_ENTRIES, request, ASK_SECONDS)
+            except NefiaError as error:
                 _log.info("gap_not_filled", peer=peer, reason=str(error))
                 break
             if not entries or entries[0].index != first:
@@ -152,9 +158,9 @@ class LogRepair:
             DataDamaged(f"{peer} has supplied the missing entries; reloading the log")
         )
 
-    async def answer(self, request: bytes) -> bytes:
+    async def _answer(self, peer: str, wanted: MissingEntries) -> tuple[Entry, ...]:
         """Return the first requested entries, or none if this log does not have the anchor."""
-        wanted, log = _REQUESTS.decode(request), self._replica.raft.log
+        log = self._replica.raft.log
         entries: tuple[Entry, ...] = ()
         try:
             entries = await self._store.read(wanted.first, wanted.last, FETCH_BYTES)
@@ -165,4 +171,4 @@ class LogRepair:
         # The disk may still hold entries that have just been replaced.
         positions = [(wanted.last, wanted.term), *[(each.index, each.term) for each in entries]]
         is_same = all(log.term_at(index) == term for index, term in positions)
-        return encode_entries(entries if is_same else ())
+        return entries if is_same else ()

@@ -23,22 +23,20 @@ import trio
 from attrs import frozen
 
 from nefia.base.clock import NodeClock, sleep
-from nefia.base.errors import DataDamaged, DiskFailed, NefiaError
+from nefia.base.errors import DataDamaged, DiskFailed, NefiaError, NotMember
+from nefia.net.call import Call
 from nefia.net.mesh import Mesh
+from nefia.node.replication.log_repair import ENTRIES, MAX_ENTRIES_BYTES
 from nefia.node.replication.replica import FETCH_BYTES, Replica
 from nefia.raft.entries import Entry
 from nefia.raft.validation import why_unsupported
-from nefia.state.codec import Codec, Malformed, decode_entries, encode_entries
 from nefia.storage.interface import LogStore
 
-FEATURE_LEVEL = 3
-"""Members of a lower level do not know the request, and are not asked."""
 POLL_SECONDS = 0.01
 MAX_PAUSE_SECONDS = 0.2
 """The longest wait for a leader before entries are copied."""
 MAX_CHECK_SECONDS = 10.0
 """The check ends after this long, even if a reachable voter has not sent all its entries."""
-MAX_REQUEST_BYTES = 64
 
 _log = structlog.get_logger("nefia.node")
 
@@ -51,7 +49,9 @@ class EntriesAfter:
     term: int
 
 
-_REQUESTS: Codec[EntriesAfter] = Codec({5: EntriesAfter}, MAX_REQUEST_BYTES)
+ENTRIES_AFTER = Call(
+    5, EntriesAfter, ENTRIES, level=3, max_bytes=64, max_answer_bytes=MAX_ENTRIES_BYTES
+)
 
 
 class TailCheck:
@@ -65,6 +65,7 @@ class TailCheck:
         self._mesh = mesh
         self._voters = sorted(raft.log.configuration.voters - {raft.node_id})
         raft.repair.tail_unchecked = bool(self._voters) and not raft.repair.has_amnesia
+        mesh.calls.serve(ENTRIES_AFTER, self._answer)
 
     async def run(self) -> None:
         """Check the end of the log once. Hearing from a leader ends the check early."""
@@ -105,24 +106,23 @@ class TailCheck:
         welcome = self._mesh.met(voter)
         if welcome is None:
             return None
-        if welcome.features < FEATURE_LEVEL:
+        if welcome.features < ENTRIES_AFTER.level:
             return ()
-        request = _REQUESTS.encode(EntriesAfter(*end))
+        request = EntriesAfter(*end)
         try:
-            entries = decode_entries(await self._mesh.ask(voter, request, MAX_CHECK_SECONDS))
+            entries = await self._mesh.calls.ask(voter, ENTRIES_AFTER, request, MAX_CHECK_SECONDS)
+        except NotMember:
+            return ()
         except NefiaError:
             return None
-        except Malformed:  # The voter does not know this node as a member.
-            return ()
         if not entries or entries[0].index != end[0] + 1 or entries[0].term < end[1]:
             return ()
         # A term is durable before its entries are written, so no entry of a later term was lost.
         entries = tuple(takewhile(lambda entry: entry.term <= self._raft.term, entries))
         return () if why_unsupported(entries, self._raft) else entries
 
-    async def answer(self, request: bytes) -> bytes:
-        """Return the first entries after the requested one, if there are any. Raises Malformed."""
-        after = _REQUESTS.decode(request)
+    async def _answer(self, peer: str, after: EntriesAfter) -> tuple[Entry, ...]:
+        """Return the first entries after the requested one, if there are any."""
         entries: tuple[Entry, ...] = ()
         try:
             entries = await self._read_after(after.index, after.term)
@@ -130,7 +130,7 @@ class TailCheck:
             pass  # They are compacted, or not written yet.
         except (DiskFailed, DataDamaged) as error:
             self._replica.fail(error)
-        return encode_entries(entries)
+        return entries
 
     async def _read_after(self, index: int, term: int) -> tuple[Entry, ...]:
         log, durable = self._raft.log, self._raft.durability.durable_index

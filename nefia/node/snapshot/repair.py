@@ -23,17 +23,15 @@ from attrs import asdict, frozen
 
 from nefia.api.status import Healing, Repair, SnapshotOffer, Status
 from nefia.base.clock import NodeClock, sleep
-from nefia.base.errors import DataDamaged, NefiaError
+from nefia.base.errors import DataDamaged, NefiaError, NotMember
+from nefia.net.call import Call
 from nefia.net.mesh import Mesh
 from nefia.node.replication.replica import Replica
 from nefia.node.snapshot.installer import Installer
 from nefia.node.snapshot.sender import SnapshotSender
 from nefia.raft.entries import SnapshotMeta
-from nefia.state.codec import Codec, Malformed
 from nefia.storage.interface import LogStore
 
-FEATURE_LEVEL = 3
-"""Members of a lower level do not know the request, and are not asked."""
 POLL_SECONDS = 0.5
 ASK_SECONDS = 5.0
 STALLED_SECONDS = 3.0
@@ -43,7 +41,6 @@ RECHECK_SECONDS = 30.0
 WAITING_SECONDS = 20.0
 """For this long after its last request, a member counts as waiting for a repair."""
 MAX_PROBLEM_CHARACTERS = 200
-MAX_MESSAGE_BYTES = 1024
 
 _log = structlog.get_logger("nefia.node")
 
@@ -68,8 +65,7 @@ class SnapshotAvailability:
     problem: str
 
 
-_REQUESTS: Codec[SnapshotWanted] = Codec({4: SnapshotWanted}, MAX_MESSAGE_BYTES)
-_ANSWERS: Codec[SnapshotAvailability] = Codec({4: SnapshotAvailability}, MAX_MESSAGE_BYTES)
+SNAPSHOT_WANTED = Call(4, SnapshotWanted, SnapshotAvailability, level=3)
 
 
 def _fields(answer: SnapshotAvailability | str) -> dict[str, Any]:
@@ -108,6 +104,7 @@ class SnapshotRepair:
         self._sending: set[str] = set()
         self._problems: dict[str, str] = {}
         """Why the last transfer to a member failed, until that member has been told."""
+        mesh.calls.serve(SNAPSHOT_WANTED, self._answer)
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -157,16 +154,14 @@ class SnapshotRepair:
         welcome = self._mesh.met(peer)
         if welcome is None:
             return "it is unreachable"
-        if welcome.features < FEATURE_LEVEL:
+        if welcome.features < SNAPSHOT_WANTED.level:
             return "it runs an older nefia, which cannot send one; upgrade it"
         try:
-            return _ANSWERS.decode(
-                await self._mesh.ask(peer, _REQUESTS.encode(wanted), ASK_SECONDS)
-            )
+            return await self._mesh.calls.ask(peer, SNAPSHOT_WANTED, wanted, ASK_SECONDS)
+        except NotMember:
+            return "it does not know this node as a member"
         except NefiaError as error:
             return error.message
-        except Malformed:
-            return "it does not know this node as a member"
 
     def on_snapshot_ready(self, place: SnapshotMeta) -> None:
         """Give a snapshot that the installer has loaded to the core, in the next pass."""
@@ -189,9 +184,9 @@ class SnapshotRepair:
 
     # Answering.
 
-    def answer(self, peer: str, request: bytes) -> bytes:
-        """Say what this node has, and start to send a snapshot if it can. Raises Malformed."""
-        wanted, log = _REQUESTS.decode(request), self._raft.log
+    def _answer(self, peer: str, wanted: SnapshotWanted) -> SnapshotAvailability:
+        """Say what this node has, and start to send a snapshot if it can."""
+        log = self._raft.log
         self._asked_at[peer] = self._clock.now()
         # After a failure the member is told once, so that it tries another.
         problem = self._problems.pop(peer, "")
@@ -210,9 +205,7 @@ class SnapshotRepair:
                 learn = partial(self._raft.learn_committed, index=wanted.index, term=wanted.term)
                 self._replica.post(learn)
         state_index = log.last_index if has_state else snapshot_index
-        return _ANSWERS.encode(
-            SnapshotAvailability(state_index, log.first_index, log.last_index, sending, problem)
-        )
+        return SnapshotAvailability(state_index, log.first_index, log.last_index, sending, problem)
 
     async def _send(self, peer: str, minimum_index: int) -> None:
         try:
