@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Literal
 
 import structlog
 from attrs import frozen
@@ -18,10 +19,6 @@ from nefia.raft.configuration import BOOTSTRAPPED, RECOVERED
 from nefia.state.cluster.events import encode_detail
 from nefia.state.commands import RecordEvent
 from nefia.state.limits import MAX_REASON_CHARACTERS
-
-ELECTED, SERVICE, SERVICES_RUNNING = "elected", "service", "services_running"
-SERVICE_FAILED, UNFIT, UNREACHABLE = "service_failed", "unfit", "unreachable"
-DISK_LOW, CERTIFICATE_EXPIRING, LOG_CORRUPTED = "disk_low", "certificate_expiring", "log_damaged"
 
 RETRY_SECONDS = 1.0
 """The longest wait before a change that a busy leader has refused is retried."""
@@ -52,11 +49,9 @@ class EventRecorder:
         found = (await self.replica.inherited_state()).history_after(0)
         return any(each.kind == events.Elected.kind() and each.term == term for each in found)
 
-    async def record_with_retry(
-        self, what: Happening | str, node_id: str | None = None, detail: str = ""
-    ) -> None:
+    async def record_with_retry(self, what: Happening, node_id: str | None = None) -> None:
         """Retry until the event is recorded or the task is cancelled. It may be recorded twice."""
-        while not await self.record(what, node_id, detail):
+        while not await self.record(what, node_id):
             with self.clock.deadline_scope(self.clock.now() + RETRY_SECONDS):
                 await self.replica.changed.wait()
 
@@ -73,13 +68,12 @@ class EventRecorder:
             known = repairing
             await noticed.wait()
 
-    async def record_service_action(self, name: str, what: str) -> None:
-        """Record an operator's action on a service. `what` is a participle such as "restarted"."""
-        await self.record(SERVICE, self.replica.raft.node_id, f"{name} is {what}")
+    async def record_service_action(
+        self, name: str, what: Literal["restarted", "reloaded"]
+    ) -> None:
+        await self.record(events.ServiceRefreshed(name, what))
 
-    async def record(
-        self, what: Happening | str, node_id: str | None = None, reason: str = ""
-    ) -> bool:
+    async def record(self, what: Happening, node_id: str | None = None, reason: str = "") -> bool:
         """Propose an event, by default about this node. `reason` is that of an operator.
 
         Return True if it is committed; otherwise it may still be.
@@ -87,8 +81,6 @@ class EventRecorder:
         raft = self.replica.raft
         # The newest configuration counts, since this entry cannot be committed without it.
         level = raft.log.configuration.features
-        if isinstance(what, str):
-            what, reason, level = events.Undescribed(what, reason), "", 0
         event = RecordEvent(
             kind=what.stored_kind,
             node_id=raft.node_id if node_id is None else node_id,

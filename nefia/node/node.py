@@ -6,9 +6,8 @@ import math
 import secrets
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from functools import partial
 from random import Random
-from typing import Any, TypeAlias
+from typing import Any
 
 import msgspec
 import structlog
@@ -74,11 +73,10 @@ from nefia.node.placement.services import LeaderServices
 from nefia.node.placement.stuck_leader import StuckLeader
 from nefia.node.replication.applier import Applier
 from nefia.node.replication.forwarding import (
-    encode_request,
-    forward,
+    RELAY_SECONDS,
+    Forwarder,
     received_from,
     refusal_to,
-    result_of,
 )
 from nefia.node.replication.log_repair import LogRepair
 from nefia.node.replication.replica import Replica
@@ -103,13 +101,6 @@ from nefia.state.codec import Malformed
 from nefia.state.machine import Machine
 from nefia.storage.interface import LogStore
 from nefia.storage.startup import restore
-
-RELAY_SECONDS = 1.0
-"""How long a follower waits for the leader's view before it shows its own."""
-
-Responder: TypeAlias = Callable[[str, bytes], Awaitable[bytes]]
-"""Takes a member's id and its request, and returns the answer."""
-
 
 _log = structlog.get_logger("nefia.node")
 
@@ -190,7 +181,6 @@ class Node:
         self._raft = raft
         self._clock = clock
         self._answer = answer
-        """Performs a forwarded request. Request and answer are lines of the admin protocol."""
         self._build = build_id()
         self._incarnation = secrets.token_hex(8)
         self._untried: frozenset[str] = frozenset()
@@ -207,7 +197,6 @@ class Node:
         self._wire_cluster()
         self._wire_placement()
         self._wire_monitors()
-        self.responders: dict[bytes, Responder] = {}
 
     def _wire_network(self, network: Network, random: Random, machine_name: str) -> None:
         # This monitor comes first, because its digest is part of the identity in each handshake.
@@ -226,8 +215,6 @@ class Node:
         """The daemon lets it listen beside `run`."""
         self.calls = self._mesh.calls
         """Serves and makes the calls between members."""
-        self.ask = self._mesh.ask
-        """Sends a request to one of a member's `responders`."""
         self._addresses = AddressBook(
             self._raft.node_id, self._mesh.set_peers, self._settings.peers
         )
@@ -256,6 +243,7 @@ class Node:
             on_lease_renewed=lambda lease_end: self.services.renewed(lease_end),
             on_configuration=self._on_configuration,
         )
+        self.forwarder = Forwarder(replica, clock, self.calls, self._answer)
         self.watchers = Watchers(replica)
         self.waiters = Waiters(replica, clock)
         self.history = EventRecorder(replica, clock, _utc_ms)
@@ -319,7 +307,7 @@ class Node:
         self.member_health = MemberHealth(
             replica, clock, mesh.calls, mesh.met, own, on_change=self._on_eligibility
         )
-        self.drift_monitor.attach(self.member_health, mesh.met, mesh.ask)
+        self.drift_monitor.attach(self.member_health, mesh.met, self.forwarder.ask_member)
         self.failovers = FailoverRecorder(
             self.history, self.member_health, lambda: self.services, self.calls
         )
@@ -361,6 +349,7 @@ class Node:
             await nursery.start(self._mesh.run, listeners)
             self._untried = self._raft.log.configuration.ids - {self._raft.node_id}
             nursery.start_soon(self.replica.run)
+            nursery.start_soon(self.forwarder.run)
             nursery.start_soon(self.waiters.run)
             nursery.start_soon(self.watchers.run)
             nursery.start_soon(self.snapshotter.run)
@@ -589,24 +578,14 @@ class Node:
     async def forward(
         self, request: dict[str, Any], timeout_seconds: float | None = None, *, waits: bool = False
     ) -> dict[str, Any]:
-        """Forward `request` to the leader and return its result.
-
-        `request` is as a client would send it, without `seq` and `forward`. The default timeout is
-        as long as a change may take. `waits` marks a long poll, which the leader cancels if it is
-        cancelled here. Raises the leader's error, NoLeader or OutcomeUnknown.
-        """
-        timeout = timeout_seconds or self._settings.apply_timeout + RELAY_SECONDS
-        ask = partial(self._mesh.ask, waits=waits)
-        return await forward(self.replica, self._clock, ask, request, timeout)
+        """Return the leader's result (`Forwarder.forward`)."""
+        return await self.forwarder.forward(request, timeout_seconds, waits=waits)
 
     async def ask_member(
         self, node_id: str, request: dict[str, Any], timeout_seconds: float
     ) -> dict[str, Any]:
-        """Send one of `admin.actions.table.PEER_ACTIONS` to another member, and return its result.
-
-        Raises that member's error, and like `Mesh.ask`.
-        """
-        return result_of(await self._mesh.ask(node_id, encode_request(request), timeout_seconds))
+        """Return another member's result (`Forwarder.ask_member`)."""
+        return await self.forwarder.ask_member(node_id, request, timeout_seconds)
 
     def certificate_of(self, node_id: str) -> PeerCertificate | None:
         """Return the certificate that a connected member has presented (`Mesh.shown_by`)."""
@@ -682,8 +661,6 @@ class Node:
     async def answer(self, peer: str, request: bytes) -> bytes:
         if refusal := refusal_to(peer, self._raft.log.configuration):
             return refusal
-        if respond := self.responders.get(request[:1]):
-            return await respond(peer, request)
         return await self._answer(received_from(peer, request))
 
     def on_note(self, peer: str, note: bytes) -> None:

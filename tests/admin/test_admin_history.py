@@ -2,9 +2,13 @@
 
 import pytest
 
-from nefia.admin.history import SENTENCES, describe
+from nefia.api.history import SENTENCES, HistoryEvent
 
 EVENT = {"node_id": "node-2", "detail": "", "reason": ""}
+
+
+def describe(fields):
+    return HistoryEvent(number=1, at="", term=1, index=1, **fields).sentence
 
 
 @pytest.mark.parametrize(

@@ -52,8 +52,8 @@ class AdvanceTime(""",
     ),
     Patch(
         "nefia/node/history.py",
-        "raft.campaign_reason)\n",
-        f"""raft.campaign_reason)
+        "events.Elected(cause))\n",
+        f"""events.Elected(cause))
         from nefia.state.commands import Greet
         from nefia.state.codec import GREETING
         {GATE}

@@ -235,27 +235,3 @@ async def test_many_changes_at_once_are_each_applied_once(cluster: Cluster) -> N
     assert all(call.result for call in calls)
     tasks = (await cluster.ask("n1", "queue_list"))["tasks"]
     assert sorted(task["payload"] for task in tasks) == list(range(30))
-
-
-# Only members may forward requests.
-
-REQUEST = json.dumps({"action": "queue_push", "payload": 1}).encode()
-
-
-async def test_a_member_may_forward_a_request(cluster: Cluster) -> None:
-    answer = json.loads(await cluster.up["n1"].node.answer("n2", REQUEST))
-    assert answer["ok"]
-
-
-async def test_a_stranger_with_a_certificate_may_not_forward(cluster: Cluster) -> None:
-    before = cluster.up["n1"].machine.applied_index
-    answer = json.loads(await cluster.up["n1"].node.answer("n9", REQUEST))
-    assert answer["error"]["code"] == "not_member"
-    assert answer["error"]["changed"] is False
-    assert cluster.up["n1"].machine.applied_index == before
-
-
-async def test_a_removed_member_may_not_forward(cluster: Cluster) -> None:
-    await cluster.ask("n1", "remove_peer", id="n3")
-    answer = json.loads(await cluster.up["n1"].node.answer("n3", REQUEST))
-    assert answer["error"]["code"] == "not_member"

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import time
 
+import msgspec
 import pytest
 import trio
 
-from nefia.admin.history import describe
+from nefia.api.history import HistoryEvent
 from nefia.node.cluster.from_backup import restore_cluster
 from nefia.raft.timing import epoch_of
 from nefia.state.cluster import placement
@@ -53,7 +54,11 @@ async def test_it_leads_in_a_new_epoch_and_takes_the_old_ids(cluster: Cluster) -
     claimed = (await cluster.ask("n1", "queue_claim", worker="w"))["task"]
     assert (claimed["payload"], epoch_of(claimed["token"])) == (1, epoch_of(token) + 1)
     events = (await cluster.ask("n1", "history"))["events"]
-    [told] = [describe(event) for event in events if event["kind"] == "recovered"]
+    [told] = [
+        msgspec.convert(event, HistoryEvent).sentence
+        for event in events
+        if event["kind"] == "recovered"
+    ]
     assert "from a backup of the cluster" in told
     assert "quorum" not in told
 

@@ -10,7 +10,6 @@ import trio
 
 from nefia.api.remarks.causes import NewerTerm, WriteFailed
 from nefia.base.errors import DiskFailed, NefiaError, NoLeader
-from nefia.node.history import ELECTED, RESUMED
 from nefia.raft.messages import HeartbeatReply
 from nefia.services.tunnel.replicated_state import ReplicaTunnelStore
 from tests.node.cluster import Cluster
@@ -122,7 +121,7 @@ def campaigns(nodes: Cluster, name: str) -> list[str]:
     kinds = (
         each.kind for each in process.machine.history_after(0) if each.term == process.raft.term
     )
-    return [kind for kind in kinds if kind in (ELECTED, RESUMED)]
+    return [kind for kind in kinds if kind in ("elected", "resumed")]
 
 
 async def test_a_lapse_just_after_an_election_records_no_second_election(nodes) -> None:
@@ -140,7 +139,7 @@ async def test_a_lapse_just_after_an_election_records_no_second_election(nodes) 
     await nodes.until(lambda: replica.raft.lapse is not None)
     nodes.heal()
     await trio.sleep(3)
-    assert campaigns(nodes, "n2") == [ELECTED, RESUMED]
+    assert campaigns(nodes, "n2") == ["elected", "resumed"]
 
 
 async def test_a_sole_voter_that_was_frozen_has_never_lost_its_majority(nodes) -> None:
@@ -150,7 +149,7 @@ async def test_a_sole_voter_that_was_frozen_has_never_lost_its_majority(nodes) -
     await trio.sleep(2)
     nodes.resume("n1")
     await trio.sleep(2)
-    assert campaigns(nodes, "n1") == [ELECTED]
+    assert campaigns(nodes, "n1") == ["elected"]
 
 
 async def test_after_the_extension_all_restart_in_the_same_term(services) -> None:

@@ -9,10 +9,12 @@ decides who campaigns first.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
+from typing import Any
 
 import structlog
 import trio
 
+from nefia.api.cluster import GetSettings
 from nefia.api.remarks.node import ConfigDrift
 from nefia.base.clock import NodeClock, next_tick, sleep
 from nefia.base.errors import NefiaError
@@ -20,7 +22,6 @@ from nefia.base.text import listed, printable
 from nefia.config.diff import differing
 from nefia.net.handshake import Welcome
 from nefia.node.placement.member_health import MAX_REASON_CHARACTERS, MemberHealth
-from nefia.node.replication.forwarding import encode_request, part_of, result_of
 from nefia.node.settings import digest_of
 
 CHECK_SECONDS = 5.0
@@ -52,7 +53,7 @@ class DriftMonitor:
         self,
         member_health: MemberHealth,
         met: Callable[[str], Welcome | None],
-        ask: Callable[[str, bytes, float], Awaitable[bytes]],
+        ask: Callable[[str, dict[str, Any], float], Awaitable[dict[str, Any]]],
     ) -> None:
         """Take the parts that are built later, because the mesh needs `digest`."""
         self._health, self._met, self._ask = member_health, met, ask
@@ -108,8 +109,8 @@ class DriftMonitor:
 
     async def _fetch(self, peer: str, digest: str) -> None:
         try:
-            answer = await self._ask(peer, encode_request({"action": "settings"}), ASK_SECONDS)
-            self._known[peer] = digest, part_of(result_of(answer), "settings", dict[str, str])
+            answer = await self._ask(peer, {"action": GetSettings.action}, ASK_SECONDS)
+            self._known[peer] = digest, GetSettings.result_of(answer).settings
         except NefiaError as error:
             _log.debug("settings_not_compared", peer=peer, reason=error.message)
 

@@ -39,8 +39,6 @@ LOG_DIVISOR = 16
 MEMORY_SECONDS = 10.0
 """How often the memory is read again, since the limit of a cgroup can change."""
 
-STATE_FULL, MEMORY_LOW = "state_full", "memory_low"
-"""Kinds of events in the history."""
 LIMIT_DIFFERS = "state_limit_differs"
 """The problem by which a member reports another value in its nefia.yaml (`HealthReport`)."""
 

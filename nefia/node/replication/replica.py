@@ -16,7 +16,6 @@ import structlog
 import trio
 
 from nefia.api.remarks import Cause
-from nefia.api.remarks.causes import Unrecognized
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import (
     DataDamaged,
@@ -170,10 +169,9 @@ class Replica:
             self._inputs.append(lambda now: self.raft.learn_term(now, node_id, term))
             self._run_pass()
 
-    def resign(self, reason: Cause | str, successor: str | None = None) -> None:
+    def resign(self, reason: Cause, successor: str | None = None) -> None:
         """Step down in the next pass, if this node leads. By default the best voter follows."""
-        cause = Unrecognized(reason) if isinstance(reason, str) else reason
-        self.post(lambda now: self.raft.resign(now, cause, successor))
+        self.post(lambda now: self.raft.resign(now, reason, successor))
 
     async def ask(self, action: Callable[[float], T]) -> T:
         """Like `post`, but wait for the action and return its result or raise its error."""
