@@ -28,8 +28,6 @@ from nefia.config.schema.keys import (
 )
 from nefia.config.schema.reactor import ReactorConfig
 from nefia.config.schema.service_base import ARGUMENTS, kind_of
-from nefia.config.schema.service_base import AUTO as AUTO
-from nefia.config.schema.service_base import RETRY as RETRY
 from nefia.config.schema.service_base import ServiceBase as ServiceBase
 from nefia.config.schema.systemd import SystemdConfig
 
