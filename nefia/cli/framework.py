@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, Unpack
 import click
 
 from nefia.admin import SOCKET_NAME
-from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS, AdminClient, Answer, CallOptions
+from nefia.admin.client import AdminClient, Answer, CallOptions
 from nefia.api.action import Access, Request
 from nefia.api.cluster import Init
 from nefia.base.errors import (
@@ -152,19 +152,6 @@ class Setup:
                 )
             raise
 
-    def ask(self, action: str, *, timeout: float | None, **params: object) -> dict[str, Any]:
-        """Call an admin action and return its result. Parameters that are None are not sent."""
-        seconds = DEFAULT_TIMEOUT_SECONDS if timeout is None else timeout
-        with AdminClient(self.socket_path()) as client:
-            return client.call(action, timeout=seconds, **given(params))
-
-    def read(self, action: str, *, consistency: str | None, **params: Any) -> dict[str, Any]:
-        """Read the replicated state from the leader, or from this node if `consistency` is
-        "local".
-        """
-        forward = None if consistency == "local" else True
-        return self.ask(action, consistency=consistency, forward=forward, **params)
-
     def initialize(self, timeout: float | None, *, force: bool = False) -> str:
         """Bootstrap a cluster and return its id. Raises AlreadyInitialized, among other errors.
 
@@ -177,30 +164,6 @@ class Setup:
             from nefia.daemon import daemon
 
             return daemon.initialize(config, force=force)
-
-    def change(
-        self,
-        action: str,
-        *,
-        timeout: float | None,
-        request_id: str | None,
-        forward: bool = True,
-        **params: object,
-    ) -> dict[str, Any]:
-        """Like `ask`, for a write. It carries a request id, which makes a retry safe.
-
-        A follower forwards the write to the leader, unless `forward` is False.
-        """
-        request_id = request_id or new_request_id()
-        params |= {"request_id": request_id, "forward": forward or None}
-        try:
-            return self.ask(action, timeout=timeout, **params)
-        except KeyboardInterrupt:
-            output.note(
-                "\nInterrupted. The change may or may not have been made. To repeat it safely, "
-                f"add --request-id {request_id}."
-            )
-            raise
 
 
 pass_setup = click.make_pass_decorator(Setup, ensure=True)

@@ -16,7 +16,6 @@ from nefia.admin import MAX_LINE_BYTES
 from nefia.api.values import Duration, Json
 from nefia.base.encodings import TYPOGRAPHIC_QUOTES, NotText, decode_text, invisible_character
 from nefia.base.errors import InvalidArgument, TooLarge
-from nefia.cli import output
 from nefia.cli.framework import new_request_id, remember, remember_form
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -110,17 +109,6 @@ timeout_option = click.option(
     ),
     expose_value=False,
     help="How long to wait for the daemon's answer, such as 10s.",
-)
-
-output_option = click.option(
-    "-o",
-    "--output",
-    "form",
-    type=click.Choice(output.FORMATS),
-    default="table",
-    help="The output format.",
-    callback=remember_form,
-    expose_value=False,
 )
 
 streaming = click.option(

@@ -176,9 +176,6 @@ def _builtins(value: object) -> Any:
     return value.json if isinstance(value, Answer) else to_builtins(value, enc_hook=os.fspath)
 
 
-STRUCTURED: dict[str, Callable[[object], object]] = {"json": show_data, "yaml": show_data}
-
-
 def show_qr_code(text: str) -> None:
     """Raises ValueError if `text` is too long. The code is drawn with escape sequences."""
     import segno

@@ -1,0 +1,174 @@
+"""Drives real daemons as a playbook does: with `-o json`, and with `--if-needed` twice at once."""
+
+from __future__ import annotations
+
+import json
+import shlex
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+
+import pytest
+from pyrage.x25519 import Identity
+
+from nefia.config.tunnel.wg_quick import read_tunnel_file
+from nefia.tls.tunnel_keys import new_private_key, public_key_of
+from tests.cli.test_output import leaves
+from tests.hosts import TOOLS, needs
+from tests.manual.machines import Machine, Site
+from tests.waiting import until
+
+pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, needs(*TOOLS, "wg", "wireguard-go")]
+
+FIRST = """cluster:
+  enabled: true
+  node_id: "node-1"
+  bind_addr: "10.99.0.1:9700"
+  advertise_addr: "10.99.0.1:9700"
+services:
+  - {name: reactor, kind: reactor, listen: "0.0.0.0:9500"}
+"""
+TESTED_ELSEWHERE = {"bench", "drill", "dev", "watch", "daemon", "guard", "mcp serve"}
+"""These take long, or do not end."""
+
+
+class Script:
+    def __init__(self) -> None:
+        self.untried = leaves().keys() - TESTED_ELSEWHERE
+
+    def run(self, machine: Machine, command: str):
+        done = machine.cli(*shlex.split(command), "-o", "json")
+        assert done.returncode == 0, f"{command}: {done.stderr}"
+        self.untried -= {name for name in self.untried if f"{command} ".startswith(f"{name} ")}
+        return json.loads(done.stdout)
+
+    def race(self, machines: list[Machine], command: str):
+        """Run the command at once on each, and return the result of the one that made a change."""
+        run = partial(self.run, command=f"{command} --if-needed")
+        with ThreadPoolExecutor() as threads:
+            [made] = [each for each in threads.map(run, machines) if each["changed"]]
+        return made
+
+
+def conflict(machine: Machine, command: str) -> str:
+    done = machine.cli(*shlex.split(command), "--if-needed", "-o", "json")
+    assert (done.stdout, "error: conflict: " in done.stderr) == ("", True), done.stderr
+    return done.stderr
+
+
+def files_in(machine: Machine, directory: str):
+    return {
+        p.name: (p.stat().st_mtime_ns, p.read_bytes()) for p in machine.path(directory).iterdir()
+    }
+
+
+def set_up(script: Script, site: Site) -> None:
+    first, second, _ = site.nodes
+    site.configure(first, FIRST)
+    script.run(first, "tunnel init --virtual-ip 192.0.2.10/24")
+    cluster_id = script.run(first, "cluster init --tls --if-needed")["cluster_id"]
+    first.type("systemctl start nefia")
+    again = script.run(first, "cluster init --tls --if-needed")
+    assert again == {"cluster_id": cluster_id, "changed": False}
+    site.serving()
+
+    invited, other = (script.run(first, f"cluster invite node-{n}") for n in (2, 3))
+    join = f"cluster join {invited['address']} --token={invited['token']}"
+    assert script.race([second, second], join)["cluster_id"] == cluster_id
+    assert "another invitation" in conflict(second, join.replace(invited["token"], other["token"]))
+    second.type("systemctl start nefia")
+    until(lambda: second.status()["state"] == "Follower", "it votes")
+    before = files_in(second, "/etc/nefia")
+    assert script.run(second, f"{join} --if-needed")["changed"] is False
+    assert "is 10.99.0.2:9700, not 10.99.0.7:1" in conflict(second, f"{join} --addr 10.99.0.7:1")
+    assert "another CA" in conflict(second, join.replace(invited["token"], "A" * 64))
+    assert files_in(second, "/etc/nefia") == before
+
+    keys = script.run(first, "cert rotate-ca --without node-3 --dry-run")["members"]
+    confirmed = " ".join(f"--confirm {each['key']}" for each in keys)
+    assert script.run(first, f"cert rotate-ca --without node-3 {confirmed}")["changed"]
+    assert script.run(second, f"{join} --if-needed")["changed"] is False
+
+
+def add_clients(script: Script, first: Machine, second: Machine) -> None:
+    add = "tunnel add anna --preshared-key --dns 10.77.0.1 --output anna.conf"
+    peer = script.race([first, second, second], add)["peer"]
+    [holder] = [each for each in (first, second) if files_in(each, "/run/home")]
+    before = files_in(holder, "/run/home")
+    own_key = read_tunnel_file(holder.path("/run/home/anna.conf")).private_key
+    assert public_key_of(own_key) == peer["public_key"]
+    assert script.run(holder, f"{add} --if-needed")["peer"]["public_key"] == peer["public_key"]
+    assert "DNS" in conflict(holder, add.replace("10.77.0.1", "10.77.0.9"))
+    assert files_in(holder, "/run/home") == before
+
+    key = public_key_of(new_private_key())
+    branch = f"tunnel add branch --public-key {key} --preshared-key --allowed-ips"
+    assert "PresharedKey" in script.race([first, second], f"{branch} 10.77.0.50")["config"]
+    assert "10.77.0.50/32" in conflict(second, f"{branch} 10.77.0.51")
+    for verb in ("disable", "enable", "remove"):
+        assert script.run(second, f"tunnel {verb} branch")["changed"]
+    assert [each["name"] for each in script.run(second, "tunnel list")["peers"]] == ["anna"]
+    script.run(second, "tunnel import /etc/wireguard/wg0.conf")
+
+
+def use_the_state(run) -> None:
+    task = run("queue push 1")["task"]["id"]
+    token = run("queue claim")["task"]["token"]
+    for command in (f"extend {task} {token}", f"fail {task} {token}", f"cancel {task}"):
+        run(f"queue {command}")
+    run(f"queue retry {task}")
+    run(f"queue ack {task} {run('queue claim')['task']['token']}")
+    for command in (f"show {task}", "list", "stats", f"remove {task}"):
+        run(f"queue {command}")
+    session = run("session open --host web-1")["session"]["id"]
+    for verb in ("show", "update --cwd /", "touch", "close"):
+        run(f"session {verb} {session}")
+    run("session list")
+    assert run("event send --type a.b --id mine") == {"id": "mine"}
+
+
+def operate(run) -> None:
+    for command in (
+        *("version", "completion bash", "config check", "config push --dry-run"),
+        *("cert ca", "cert issue --node a", "cert inspect a/cluster-cert.pem", "cert operator-key"),
+        *(f"cluster {verb}" for verb in ("status", "members", "history", "why", "watch")),
+        *("cluster drain node-2", "cluster resume node-2", "cluster transfer-leader --to node-1"),
+        *(f"service {verb} reactor" for verb in ("reload", "stop", "start", "restart")),
+        *("service list", "cluster snapshot", "snapshot save s", "snapshot inspect s"),
+        "snapshot restore s --dry-run",
+    ):
+        run(command)
+
+
+def back_up(run, machine: Machine) -> None:
+    identity = Identity.generate()
+    machine.install("/run/home/identity", str(identity), 0o600)
+    digest = run(f"backup b --recipient {identity.to_public()}")["sha256"]
+    assert run("restore b --identity identity --dry-run")["sha256"] == digest
+
+
+def change_members(script: Script, first: Machine, second: Machine) -> None:
+    add = "cluster add-peer node-2 --addr"
+    assert script.run(second, f"{add} {second.address} --if-needed")["changed"] is False
+    assert second.address in conflict(second, f"{add} 10.99.0.7:9700")
+    script.race([first, first], "cluster remove-peer node-2")
+    until(lambda: second.status()["state"] == "Removed", "it knows of its removal")
+    assert script.run(second, "cluster remove-peer node-2 --if-needed")["changed"] is False
+    assert "revoked" in conflict(first, "cluster remove-peer node-2 --revoke")
+    script.race([first, first], f"{add} {second.address}")
+
+
+def test_every_command_prints_only_json(tmp_path) -> None:
+    script = Script()
+    with Site(tmp_path) as site:
+        first, second, _ = site.nodes
+        set_up(script, site)
+        site.lead_with(first)
+        add_clients(script, first, second)
+        use_the_state(partial(script.run, first))
+        operate(partial(script.run, first))
+        back_up(partial(script.run, first), first)
+        change_members(script, first, second)
+        second.kill()
+        first.kill()
+        assert script.run(first, "cluster recover --lost node-2")["voters"] == ["node-1"]
+    assert script.untried == set()
