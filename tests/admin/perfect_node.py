@@ -115,7 +115,7 @@ class Node:
     def status(self) -> dict[str, Any]:
         return {"node_id": "n1"}
 
-    async def members(self) -> dict[str, Any]:
+    async def list_members(self) -> dict[str, Any]:
         return {"members": []}
 
     async def bootstrap(self, *, force: bool) -> str:

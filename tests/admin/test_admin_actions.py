@@ -376,8 +376,8 @@ class TestMembership:
         assert await ask(node, "members") == {"members": []}
         assert await ask(node, "init") == {"cluster_id": "c0ffee"}
         await ask(node, "add_peer", id="n2", addr="h:1", preflight=False, reason="why")
-        await ask(node, "add_peer", id="n3", addr="h:2", wait=False)
-        await ask(node, "remove_peer", id="n2", force=True)
+        await ask(node, "add_peer", id="n3", addr="h:2", wait=False, if_needed=True)
+        await ask(node, "remove_peer", id="n2", force=True, if_needed=True)
         await ask(node, "remove_peer", id="n2", dry_run=True, reason="why")
         await ask(node, "transfer_leader")
         await ask(node, "transfer_leader", to="n3", reason="why")
@@ -387,12 +387,14 @@ class TestMembership:
             "first_second": 0,
             "reason": "",
             "dry_run": False,
+            "if_needed": False,
         }
         remove = {"force": False, "revoke": False, "reason": "", "dry_run": False}
+        remove |= {"if_needed": False}
         assert node.asked == [
             ("add", "n2", "h:1", add | {"preflight": False, "reason": "why"}),
-            ("add", "n3", "h:2", add | {"wait": False}),
-            ("remove", "n2", remove | {"force": True}),
+            ("add", "n3", "h:2", add | {"wait": False, "if_needed": True}),
+            ("remove", "n2", remove | {"force": True, "if_needed": True}),
             ("remove", "n2", remove | {"reason": "why", "dry_run": True}),
             ("transfer", None, ""),
             ("transfer", "n3", "why"),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from base64 import b64decode, b64encode
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeAlias
+from typing import TypeAlias
 
 import trio
 from msgspec import to_builtins
@@ -17,7 +17,7 @@ from nefia.admin.views import Views
 from nefia.api import cluster as api
 from nefia.api.action import Done
 from nefia.api.certificates import Invited
-from nefia.api.members import Changed, SnapshotTaken, Transferred
+from nefia.api.members import Changed, Members, PeerAdded, PeerRemoved, SnapshotTaken, Transferred
 from nefia.api.status import Status
 from nefia.base.errors import InvalidArgument, TLSFailed
 from nefia.base.fairness import turn
@@ -56,9 +56,9 @@ class ClusterActions:
         return self._node.status()
 
     @performs(api.GetMembers)
-    async def members(self, request: api.GetMembers) -> Any:
+    async def members(self, request: api.GetMembers) -> Members:
         await turn(self._statuses)
-        return await self._node.members()
+        return await self._node.list_members()
 
     @performs(api.GetSettings)
     async def settings(self, request: api.GetSettings) -> api.Settings:
@@ -111,7 +111,7 @@ class ClusterActions:
         return await self._invite(request.id, request.witness, request.sealed_key)
 
     @performs(api.AddPeer)
-    async def add_peer(self, request: api.AddPeer) -> Any:
+    async def add_peer(self, request: api.AddPeer) -> PeerAdded:
         log_request(request)
         return await self._node.membership.add(
             request.id,
@@ -121,10 +121,11 @@ class ClusterActions:
             first_second=request.first_second,
             reason=request.reason,
             dry_run=request.dry_run,
+            if_needed=request.if_needed,
         )
 
     @performs(api.RemovePeer)
-    async def remove_peer(self, request: api.RemovePeer) -> Any:
+    async def remove_peer(self, request: api.RemovePeer) -> PeerRemoved:
         log_request(request)
         return await self._node.membership.remove(
             request.id,
@@ -132,6 +133,7 @@ class ClusterActions:
             revoke=request.revoke,
             reason=request.reason,
             dry_run=request.dry_run,
+            if_needed=request.if_needed,
         )
 
     # Leadership.
