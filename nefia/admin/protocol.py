@@ -13,7 +13,7 @@ from typing import Any, Literal, NoReturn, TypeAlias
 
 import msgspec
 from attrs import frozen
-from msgspec import Struct
+from msgspec import Raw, Struct
 
 from nefia.admin import MAX_LINE_BYTES
 from nefia.admin.parameters import (
@@ -24,7 +24,7 @@ from nefia.admin.parameters import (
     json_lines,
     shown,
 )
-from nefia.base.errors import InvalidArgument, NefiaError, TooLarge
+from nefia.base.errors import InvalidArgument, NefiaError, NotLeader, TooLarge
 from nefia.base.text import nesting
 
 MAX_SEQ_CHARACTERS = 256
@@ -38,8 +38,8 @@ Seq: TypeAlias = int | float | str | None
 JsonObject: TypeAlias = dict[str, Any] | Struct
 """An object that can be encoded as JSON."""
 
-Result: TypeAlias = JsonObject | NefiaError
-"""The result of an action, or its error."""
+Result: TypeAlias = JsonObject | Raw | NefiaError
+"""The result of an action, or its error. It is `Raw` if the leader has encoded it."""
 
 Reply: TypeAlias = Callable[[Result], None]
 
@@ -69,6 +69,14 @@ class AdminRequest(Struct, frozen=True, gc=False):
     def raw(self) -> dict[str, Any]:
         """The request as the client sent it, for forwarding."""
         return decode_object(self.line)
+
+
+class NotForwarded(NotLeader):
+    """A final answer even with `forward`, since another try could overtake later changes."""
+
+    @classmethod
+    def of(cls, error: NotLeader) -> NotForwarded:
+        return cls(error.message, changed=error.changed, hint=error.hint, **error.details)
 
 
 @frozen
@@ -151,7 +159,7 @@ def _whole(line: bytes) -> bytes | None:
 class _Answer(Struct, gc=False):
     seq: Seq
     ok: bool
-    result: JsonObject
+    result: JsonObject | Raw
 
 
 def encode_answer(seq: Seq, result: Result) -> bytes:

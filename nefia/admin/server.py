@@ -1,9 +1,9 @@
 """The admin server: many clients on one Unix socket, each with many requests in flight.
 
 Answers are sent in the order in which they complete. The changes that arrive together are proposed
-and answered together, without a task. Any other request goes to the handler and gets a task, and so
-does a change that must be forwarded. One writer for each connection sends all completed answers at
-once.
+or forwarded together, and answered together, without a task. Any other request goes to the handler
+and gets a task, and so does a change for a leader below feature level 4. One writer for each
+connection sends all completed answers at once.
 
 The cost of a client is bounded. While too many of its requests are unanswered or its answers
 unread, the server stops reading from it. A client that does not read at all is disconnected.
@@ -262,7 +262,7 @@ class _Connection:
         self._forward_sender.close()
 
     async def _forward(self) -> None:
-        """Start the tasks of the changes that must be forwarded, as this connection's caller."""
+        """Start the tasks of the changes for an older leader, as this connection's caller."""
         async for request in self._forward_receiver:
             self._count(-TASK_BYTES)
             self._handle(request)
@@ -398,7 +398,7 @@ class _Connection:
         for answer in results:
             request, result = answer
             if request.forward:
-                if isinstance(result, NotLeader):
+                if type(result) is NotLeader:  # and not `NotForwarded`
                     self._forward_sender.send_nowait(request)
                     continue
                 self._count(-TASK_BYTES)

@@ -323,7 +323,7 @@ class Acceptor:
         await self._callee.serve(inbound.hello, inbound.channel, inbound.scope)
 
     async def _serve_old_call(self, inbound: Inbound) -> None:
-        await old_calls.serve(self._context, self._callee, inbound.hello, inbound.channel)
+        await old_calls.serve(self._callee, inbound.hello, inbound.channel)
 
     async def _serve_lane(self, inbound: Inbound) -> None:
         """Serve a lane until it ends. A new connection for the same lane replaces the old one."""

@@ -67,10 +67,6 @@ class MeshEvents(Protocol):
         """Accept the snapshot that `peer` offers. Raises NefiaError to refuse, or Malformed."""
         ...
 
-    async def answer(self, peer: str, request: bytes) -> bytes:
-        """Return the answer to a request sent with `Mesh.ask`. Errors are encoded as answers."""
-        ...
-
     def on_note(self, peer: str, note: bytes) -> None:
         """Take a note that was sent with `Mesh.send_note`. Raising Malformed closes the lane."""
 

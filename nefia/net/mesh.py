@@ -20,9 +20,8 @@ from nefia.api.remarks.net import ClonedNode
 from nefia.base.clock import NodeClock
 from nefia.base.errors import PeerUnreachable
 from nefia.base.streams import Network, PeerCertificate, certificate_of
-from nefia.net import dialer, old_calls
+from nefia.net import dialer
 from nefia.net.acceptor import Acceptor, BadFrameCounter
-from nefia.net.call import RAW, Call
 from nefia.net.callee import Callee
 from nefia.net.calls import Calls
 from nefia.net.channel import FrameKind
@@ -152,15 +151,6 @@ class Mesh:
             raise PeerUnreachable(f"no address of {peer} is known")
         target = evolve(link.target, address=link.reached_at)
         await send_snapshot(self._context, peer, target, offer, total_bytes, read)
-
-    async def ask(
-        self, peer: str, request: bytes, seconds: float, *, waits: bool = False, queues: bool = True
-    ) -> bytes:
-        """Send bytes that `MeshEvents.answer` answers. Use `calls` instead."""
-        if (link := self._links.get(peer)) is None:
-            raise PeerUnreachable(f"no address of {peer} is known")
-        call = Call(0, RAW, RAW, level=1, changes=True, waits=waits, alone=not queues)
-        return await old_calls.exchange(self._context, link, call, request, seconds)
 
     async def probe(self, address: str, expected_id: str | None, timeout_seconds: float) -> Welcome:
         """Return the welcome of the node at `address`, including its view of the cluster.

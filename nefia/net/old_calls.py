@@ -52,14 +52,14 @@ async def ask(
     """Return the encoded answer. Raises like `Calls.ask`."""
     is_tagged = call.number < FIRST_UNTAGGED
     tag = bytes([call.number]) if is_tagged else b""
-    answer = await exchange(context, link, call, tag + request, seconds)
+    answer = await _exchange(context, link, call, tag + request, seconds)
     try:
         return _answer_in(link.peer, call.number, answer) if is_tagged else answer
     except Malformed as error:
         raise call.unanswered(link.peer, f"a malformed one came instead: {error}") from None
 
 
-async def exchange(
+async def _exchange(
     context: MeshContext, link: Link, call: Call[Any, Any], request: bytes, seconds: float
 ) -> bytes:
     began = context.clock.now()
@@ -105,7 +105,7 @@ async def _send(
     raise call.unanswered(peer, end)
 
 
-async def serve(context: MeshContext, callee: Callee, hello: Hello, channel: Channel) -> None:
+async def serve(callee: Callee, hello: Hello, channel: Channel) -> None:
     """Answer the request of one connection. Raises Disconnected and Malformed.
 
     A long poll is cancelled if its caller disconnects, because a task leased to a worker that has
@@ -114,7 +114,7 @@ async def serve(context: MeshContext, callee: Callee, hello: Hello, channel: Cha
     request = await callee.first_request(channel)
 
     async def answer() -> None:
-        answer = await _perform(context, callee, hello.node_id, request)
+        answer = await _perform(callee, hello.node_id, request)
         await channel.send(FrameKind.ANSWER, answer)
 
     async def answer_and_close() -> None:
@@ -133,15 +133,14 @@ async def serve(context: MeshContext, callee: Callee, hello: Hello, channel: Cha
         raise Malformed(str(end))  # Raising `end` itself would make a reference cycle.
 
 
-async def _perform(context: MeshContext, callee: Callee, peer: str, request: bytes) -> bytes:
+async def _perform(callee: Callee, peer: str, request: bytes) -> bytes:
     number = FIRST_UNTAGGED
-    if request and request[0] < FIRST_UNTAGGED and request[0] in callee.handlers:
+    if request and request[0] < FIRST_UNTAGGED and not request.startswith(b"\n"):
         number, request = request[0], request[1:]
-    elif (request[:1] < b"\x20" and request[:1] != b"\n") or number not in callee.handlers:
-        await callee.budget.spend(FRAME_COST_BYTES + len(request))
-        return await context.events.answer(peer, request)
     try:
         callee.admitted(peer, number, len(request))
+    except UnknownCall as error:
+        return _refusal(InvalidArgument(error.message))
     except NefiaError as error:
         return _answer_for(number, error)
     await callee.budget.spend(FRAME_COST_BYTES + len(request))
@@ -151,6 +150,10 @@ async def _perform(context: MeshContext, callee: Callee, peer: str, request: byt
     return _answer_for(number, results[0])
 
 
+def _refusal(error: NefiaError) -> bytes:
+    return b'{"ok":false,"error":%b}' % encode_error(error)
+
+
 def _answer_tag(number: int) -> bytes:
     return _ANSWER_TAGS.get(number, bytes([number]))
 
@@ -158,7 +161,7 @@ def _answer_tag(number: int) -> bytes:
 def _answer_for(number: int, answer: bytes | NefiaError) -> bytes:
     if isinstance(answer, NefiaError):
         if number not in _PUSHES:
-            return b'{"ok":false,"error":%b}' % encode_error(answer)
+            return _refusal(answer)
         message = without_controls(answer.message)[:MAX_PUSH_ERROR_CHARACTERS]
         message = message.encode(errors="replace").decode()
         failed = _PushAnswer(code=answer.code, message=message, hint=answer.hint)

@@ -32,12 +32,13 @@ def test_the_leader_gives_way_behind_a_black_hole(workdir, mtu_with_tls):
         lan.cluster.wait_equal()
 
 
-def test_a_black_hole_that_only_forwarded_changes_meet_is_found(workdir):
+def test_a_black_hole_that_only_forwarded_requests_meet_is_found(workdir):
     with Lan(workdir, [SERVICE | {"interface": "eth0"}], raft={}, tls=True) as lan:
         old = lan.form()
         follower = next(node for node in lan.nodes if node is not old)
         lan.set_mtu(old, 576)
-        until(lambda: follower.cli("queue", "push", "1").returncode == 0, "changes work again")
+        assert follower.call("members")["note"], "the leader's answer is too large to arrive"
         until(lambda: suspects_the_mtu(follower), "it warns")
+        until(lambda: follower.cli("queue", "push", "1").returncode == 0, "changes work")
         until(lambda: any(lan.has(n, V4) for n in lan.nodes if n is not old), "the address moves")
         assert not lan.has(old, V4)

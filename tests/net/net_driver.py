@@ -77,9 +77,6 @@ class Recorder:
         assert self.accept is not None
         return await self.accept(peer, offer)
 
-    async def answer(self, peer: str, request: bytes) -> bytes:
-        return b'{"ok":false,"error":{"code":"invalid_argument","message":"","changed":false}}'
-
     async def perform(self, peer: str, request: bytes) -> bytes:
         self.requests.append((peer, request))
         if self.answering is not None:

@@ -92,9 +92,15 @@ async def test_the_leader_gives_way_behind_a_black_hole(services, nodes, kind):
     assert not services.lives.overlaps()
 
 
+def close_calls(nodes, name):
+    """Make the next call of a node to the leader need a handshake."""
+    nodes.up[name].node._mesh._links["n1"].caller.redial()
+
+
 async def lose_a_request(nodes, name):
     """Forward a request whose handshake meets a black hole."""
     nodes.net.handshake_bytes = 2 * MTU
+    close_calls(nodes, name)
     with pytest.raises(NoLeader, match="existing connections work; suspect the MTU"):
         await nodes.up[name].node.forward({"action": "queue_push", "payload": 1}, 2)
 
@@ -242,6 +248,7 @@ async def test_a_connected_member_is_not_suspected_of_lacking_tls(services, node
         raise OSError(errno.ECONNRESET, f"it ended the connection{ASK_FOR_TLS}")
 
     monkeypatch.setattr(nodes.net, "connect", reset)
+    close_calls(nodes, "n2")
     with pytest.raises(NoLeader, match=r"it ended the connection$"):
         await nodes.up["n2"].node.forward({"action": "members"})
 

@@ -2,38 +2,36 @@
 
 from __future__ import annotations
 
-import secrets
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
 from functools import partial
 from typing import Any
+from weakref import WeakKeyDictionary
 
 from nefia.admin.actions import cluster, queue, service, session, tunnel
 from nefia.admin.actions.action import Access, Action
 from nefia.admin.actions.context import Context, to_forward
+from nefia.admin.actions.relay import forward_all, new_request_id, perform_all
 from nefia.admin.actions.table import ACTIONS
 from nefia.admin.protocol import (
-    REQUEST_ID_BYTES,
     AdminRequest,
     Answers,
     JsonObject,
+    NotForwarded,
     Reply,
     Requeue,
     Result,
     Stream,
 )
-from nefia.base.caller import caller_key
+from nefia.base.caller import caller_key, caller_user
 from nefia.base.errors import NefiaError, NotLeader, OutcomeUnknown, TLSFailed
 from nefia.node.node import Node
+from nefia.node.replication.forwarding import CHANGES
 from nefia.node.replication.proposals import ChangeResult
 from nefia.state.commands import Command
 from nefia.state.records import Refusal
 
-SLOW_ACTIONS = frozenset(
-    {"add_peer", "remove_peer", "transfer_leader", "drain", "service_stop", "service_start"}
-)
-"""The actions that wait for a node to catch up, or for services to start or stop."""
 SLOW_ACTION_SECONDS = 120.0
-"""How long a follower waits for the leader's answer to one of `SLOW_ACTIONS`."""
+"""How long a follower waits for the leader's answer to an action that `is_slow`."""
 
 
 class Dispatcher:
@@ -68,6 +66,11 @@ class Dispatcher:
             action.name: handlers for actions, handlers in subjects for action in actions
         }
         """For each action, the object whose method it is."""
+        self._asked = 0
+        """Numbers the changes of local clients, in the order of their arrival."""
+        self._last_forwarded: WeakKeyDictionary[Hashable, int] = WeakKeyDictionary()
+        """For each client, the number of its newest change that has gone to another leader."""
+        node.calls.serve_without_task(CHANGES, partial(perform_all, self._propose_here))
 
     def handle(
         self, request: AdminRequest, reply: Reply
@@ -79,6 +82,61 @@ class Dispatcher:
 
     def propose(self, requests: Sequence[AdminRequest], reply: Callable[[Answers], None]) -> None:
         """Act as the admin server's `Proposer`."""
+        first, self._asked = self._asked, self._asked + len(requests)
+        forward = partial(
+            self._forward_in_order, requests, first, caller_user(), caller_key(), reply
+        )
+        if not self._node.forwarder.takes_batches:
+            self._propose_here(requests, partial(self._forward_refused, forward, reply))
+            return
+        if local := [request for request in requests if not request.forward]:
+            self._propose_here(local, reply)
+        forward([request for request in requests if request.forward])
+
+    def _forward_refused(
+        self,
+        forward: Callable[[list[AdminRequest]], bool],
+        reply: Callable[[Answers], None],
+        answers: Answers,
+    ) -> None:
+        """Forward the changes that this node has dropped with its leadership, and answer others."""
+        if self._node.forwarder.takes_batches:
+            dropped = [
+                (request, result)
+                for request, result in answers
+                if request.forward and isinstance(result, NotLeader)
+            ]
+            answers = [
+                (request, result)
+                for request, result in answers
+                if not (request.forward and isinstance(result, NotLeader))
+            ]
+            if not forward([request for request, _ in dropped]):
+                answers += [(request, NotForwarded.of(error)) for request, error in dropped]
+        reply(answers)
+
+    def _forward_in_order(
+        self,
+        batch: Sequence[AdminRequest],
+        first: int,
+        user: str,
+        client: Hashable,
+        reply: Callable[[Answers], None],
+        requests: list[AdminRequest],
+    ) -> bool:
+        """Forward some of `batch`, unless later changes of their client have gone ahead."""
+        if requests:
+            number = first + next(n for n, each in enumerate(batch) if each is requests[0])
+            if number < self._last_forwarded.get(client, 0):
+                return False
+            self._last_forwarded[client] = number
+            delivery_of = self._queue.delivery_of
+            forward_all(self._node.forwarder, requests, reply, user, client, delivery_of)
+        return True
+
+    def _propose_here(
+        self, requests: Sequence[AdminRequest], reply: Callable[[Answers], None]
+    ) -> None:
         handlers, replica = self._handlers, self._node.replica
         proposed: list[AdminRequest] = []
         changes: list[tuple[Command, str]] = []
@@ -155,12 +213,7 @@ class Dispatcher:
             raise OutcomeUnknown(error.message, changed=False, hint=hint) from error
 
     async def _forward_change(self, request: AdminRequest) -> dict[str, Any]:
-        """Forward a change once, under a request id, so that a retry is safe if the answer is lost.
-
-        Extending a lease is safe to repeat without an id, and then needs no room in a full state.
-        """
-        needs_id = not request.request_id and request.action != "queue_extend"
-        added = {"request_id": secrets.token_hex(REQUEST_ID_BYTES)} if needs_id else {}
-        added |= self._queue.delivery_of(request)
-        timeout_seconds = SLOW_ACTION_SECONDS if request.action in SLOW_ACTIONS else None
+        """Forward a change once, under a request id."""
+        added = new_request_id(request) | self._queue.delivery_of(request)
+        timeout_seconds = SLOW_ACTION_SECONDS if ACTIONS[request.action].declared.is_slow else None
         return await self._node.forward(to_forward(request, **added), timeout_seconds)

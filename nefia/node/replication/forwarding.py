@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Awaitable, Callable, Hashable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Hashable, Sequence
 from typing import Any, TypeVar
 
 import msgspec
@@ -243,37 +242,6 @@ def _results_in(answer: bytes, request_ids: Sequence[str]) -> list[Raw | NefiaEr
     return results
 
 
-async def forward(
-    replica: Replica,
-    clock: NodeClock,
-    ask: Callable[[str, bytes, float], Awaitable[bytes]],
-    request: dict[str, Any],
-    timeout_seconds: float,
-) -> dict[str, Any]:
-    """Send `request` to the leader and return its result. `ask` is `Mesh.ask`.
-
-    Raises the leader's error, NoLeader or OutcomeUnknown. The last also follows soon after a leader
-    change, because the old leader may never answer.
-    """
-    leader_id = replica.raft.leader_id
-    if leader_id is None or leader_id == replica.raft.node_id:
-        raise replica.not_leader()
-    request_id = request.get("request_id")
-    line = b""
-    try:
-        with _while_it_leads(replica, clock, leader_id) as scope:
-            line = await ask(leader_id, encode_request(request), timeout_seconds)
-    except OutcomeUnknown as error:
-        raise OutcomeUnknown(error.message, hint=error.hint, request_id=request_id) from error
-    except PeerUnreachable as error:
-        raise NoLeader(f"the leader {leader_id} does not answer: {error.message}") from error
-    if scope.cancelled_caught:
-        raise OutcomeUnknown(
-            f"{leader_id} lost the leadership before it answered", request_id=request_id
-        )
-    return result_of(line, request_id)
-
-
 def result_of(line: bytes, request_id: str | None = None) -> dict[str, Any]:
     """Decode the leader's answer to a result that is safe to encode as JSON again.
 
@@ -304,36 +272,11 @@ def _finite(digits: str) -> float:
     return number
 
 
-def encode_request(request: dict[str, Any]) -> bytes:
-    """Encode the caller's name and the request, whose values may be `Raw` JSON, as two lines."""
-    return f"{caller_user()}\n".encode() + msgspec.json.encode(request)
-
-
 def received_from(peer: str, request: bytes) -> bytes:
-    """Undo `encode_request`: return the request, and make its caller that of the current task."""
+    """Return the request, and make its caller that of the current task."""
     user, _, line = request.rpartition(b"\n")
     set_caller(user.decode(errors="replace"), peer)
     return line
-
-
-@contextmanager
-def _while_it_leads(
-    replica: Replica, clock: NodeClock, leader_id: str
-) -> Iterator[trio.CancelScope]:
-    with clock.deadline_scope(math.inf) as scope:
-        leads = True
-
-        def check_leader() -> None:
-            nonlocal leads
-            if leads and replica.raft.leader_id not in (leader_id, None):
-                leads = False
-                clock.move_deadline(scope, clock.now() + OLD_LEADER_GRACE_SECONDS)
-
-        replica.observers.append(check_leader)
-        try:
-            yield scope
-        finally:
-            replica.observers.remove(check_leader)
 
 
 def refusal_to(peer: str, configuration: Configuration) -> bytes:

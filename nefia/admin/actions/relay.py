@@ -1,0 +1,102 @@
+"""Passes the changes of a follower's clients to the leader in batches, and in their order.
+
+The lines travel as the client has sent them, and the results return as the leader has encoded them.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable, Hashable, Sequence
+from functools import partial
+
+from msgspec import Raw
+
+from nefia.admin.actions.table import ACTIONS
+from nefia.admin.parameters import json_bytes
+from nefia.admin.parser import parse_request
+from nefia.admin.protocol import (
+    REQUEST_ID_BYTES,
+    AdminRequest,
+    Answers,
+    BadLine,
+    NotForwarded,
+    Proposer,
+    Result,
+    encode_answers,
+)
+from nefia.admin.server import CLAIM, is_one_command
+from nefia.base.caller import set_caller
+from nefia.base.errors import NefiaError, NotLeader, Permission
+from nefia.net.call import Reply
+from nefia.node.replication.forwarding import MAX_BATCH_LINES, Forwarded, Forwarder
+
+CLAIM_LINES = 8
+"""A claim counts as this many lines of a batch, because its answer can be large."""
+
+
+def new_request_id(request: AdminRequest) -> dict[str, str]:
+    """Return the field that makes a retry safe if the answer to a forwarded change is lost.
+
+    Extending a lease is safe to repeat without an id, and then needs no room in a full state.
+    """
+    needs_id = not request.request_id and request.action != "queue_extend"
+    return {"request_id": secrets.token_hex(REQUEST_ID_BYTES)} if needs_id else {}
+
+
+def forward_all(
+    forwarder: Forwarder,
+    requests: Sequence[AdminRequest],
+    reply: Callable[[Answers], None],
+    user: str,
+    client: Hashable,
+    delivery_of: Callable[[AdminRequest], dict[str, str]],
+) -> None:
+    """Forward requests that are one command each. The leader must take batches."""
+    lines: list[bytes] = []
+    request_ids: list[str] = []
+    first = weight = 0
+    for end, request in enumerate(requests, 1):
+        line, added = request.line, new_request_id(request)
+        if request.delivery:
+            added |= delivery_of(request)
+        if added:  # Of two fields with one name, the later counts.
+            line = b"%b,%b" % (line.rstrip()[:-1], json_bytes(added)[1:])
+        lines.append(line)
+        request_ids.append(added.get("request_id", request.request_id))
+        weight += CLAIM_LINES if request.action == CLAIM else 1
+        if weight >= MAX_BATCH_LINES or end == len(requests):
+            answer = partial(_answer, requests[first:end], reply)
+            forwarder.forward_changes(Forwarded(user, lines), request_ids, client, answer)
+            lines, request_ids, first, weight = [], [], end, 0
+
+
+def _answer(
+    requests: Sequence[AdminRequest],
+    reply: Callable[[Answers], None],
+    results: Sequence[Raw | NefiaError],
+) -> None:
+    final = [NotForwarded.of(each) if isinstance(each, NotLeader) else each for each in results]
+    reply([*zip(requests, final, strict=True)])
+
+
+def perform_all(propose: Proposer, peer: str, changes: Forwarded, reply: Reply[bytes]) -> None:
+    """Propose the changes that a follower has forwarded, and answer when all have a result."""
+    set_caller(changes.user, peer)
+    requests: list[AdminRequest] = []
+    for line in changes.lines:
+        request = parse_request(line)
+        # The follower has checked each line, so only a liar or another version gets an error.
+        if isinstance(request, BadLine):
+            return reply(request.error)
+        if not (is_one_command(request) and ACTIONS[request.action].declared.members_may_ask):
+            return reply(Permission(f"no member can ask for {request.action} in a batch"))
+        requests.append(request)
+    results: dict[int, Result] = {}
+
+    def collect(answers: Answers) -> None:
+        for request, result in answers:
+            results[id(request)] = result
+        if len(results) == len(requests):
+            reply(encode_answers([(request, results[id(request)]) for request in requests]))
+
+    return propose(requests, collect)

@@ -1,0 +1,144 @@
+"""A follower forwards its clients' changes in batches and in order, and tells the truth."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+import trio
+from msgspec import Raw
+
+from nefia.admin.parser import parse_request
+from nefia.admin.protocol import NotForwarded, encode_answer
+from nefia.base.errors import InvalidArgument, NotLeader, OutcomeUnknown, Permission
+from nefia.node.replication.forwarding import CHANGES, MAX_BATCH_LINES, Forwarded
+
+
+def send(process, *requests):
+    """Propose as the admin server does, and return the list that gets the answers."""
+    lines = [
+        json.dumps({"seq": seq, "forward": True} | each) + " \r"
+        for seq, each in enumerate(requests)
+    ]
+    answers = []
+    process.actions.propose([parse_request(line.encode()) for line in lines], answers.extend)
+    return answers
+
+
+def push(payload, **more):
+    return {"action": "queue_push", "payload": payload} | more
+
+
+def shown(answers):
+    lines = [json.loads(encode_answer(request.seq, result)) for request, result in answers]
+    return sorted(lines, key=lambda line: line["seq"])
+
+
+def payloads(cluster, name, count):
+    machine = cluster.up[name].machine
+    return [json.loads(machine.get_task(str(n + 1)).payload) for n in range(count)]
+
+
+async def test_changes_keep_their_order_and_share_entries_and_a_connection(cluster):
+    await cluster.push("n2", "first", forward=True)
+    cluster.net.jitter_seconds = 0.01
+    dials, index = len(cluster.net.dials), cluster.up["n1"].raft.log.last_index
+    sent = [f"{n}" + "x" * (n % 5 == 0) * 30_000 for n in range(2 * MAX_BATCH_LINES + 9)]
+    large = send(cluster.up["n2"], *map(push, sent[:-1]))
+    small = send(cluster.up["n2"], push(sent[-1]))
+    await cluster.until(lambda: len(large + small) == len(sent))
+    assert payloads(cluster, "n1", len(sent) + 1) == ["first", *sent]
+    assert [line["result"]["task"]["payload"] for line in shown(large)] == sent[:-1]
+    assert cluster.up["n1"].raft.log.last_index - index < 10
+    assert len(cluster.net.dials) == dials
+
+
+async def test_each_change_gets_its_own_result(cluster):
+    answers = send(
+        cluster.up["n2"],
+        push("a", request_id="once"),
+        push("a", request_id="once"),
+        {"action": "queue_cancel", "id": "99"},
+        push("stays", forward=False),
+        push("\ud800"),
+        {"action": "queue_claim", "worker": "w"},
+    )
+    await cluster.until(lambda: len(answers) == 6)
+    first, repeated, missing, local, surrogate, claim = shown(answers)
+    assert first["result"]["task"]["id"] == repeated["result"]["task"]["id"] == "1"
+    assert [each["error"]["code"] for each in (missing, local)] == ["not_found", "not_leader"]
+    assert surrogate["result"]["task"]["payload"] == "\ud800"
+    assert claim["result"]["task"]["id"] == "1"
+
+
+async def test_a_lost_answer_names_the_request_id_soon_after_the_next_election(cluster):
+    await cluster.push("n2", 0, forward=True)
+    cluster.isolate("n1")
+    answers, began = (
+        send(cluster.up["n2"], push(1), push(2, request_id="mine")),
+        trio.current_time(),
+    )
+    await cluster.until(lambda: answers)
+    assert trio.current_time() - began < 5
+    (_, generated), (_, given) = answers
+    assert (type(generated), generated.changed) == (OutcomeUnknown, "unknown")
+    assert (len(generated.details["request_id"]), given.details["request_id"]) == (32, "mine")
+
+
+@pytest.mark.parametrize("is_overtaken", [False, True])
+async def test_a_change_that_a_deposed_leader_drops_overtakes_none(
+    cluster, monkeypatch, is_overtaken
+):
+    old, settles = cluster.up["n1"], []
+    with monkeypatch.context() as patch:
+        patch.setattr(old.node.replica, "propose", lambda _, settle, __: settles.append(settle))
+        dropped = send(old, push("dropped"))
+    await cluster.ask("n1", "transfer_leader", to="n2")
+    await cluster.until(lambda: old.raft.leader_id == "n2")
+    if is_overtaken:
+        send(old, push("later"))
+    settles[0]([(0, NotLeader("dropped"))])
+    await cluster.until(lambda: dropped)
+    await trio.sleep(0.1)
+    assert type(dropped[0][1]) is (NotForwarded if is_overtaken else Raw)
+    assert payloads(cluster, "n2", 1) == ["later" if is_overtaken else "dropped"]
+
+
+async def test_a_follower_passes_no_batch_on(cluster):
+    line = json.dumps(push(1, forward=True)).encode()
+    answer = await cluster.up["n2"].node.calls.ask("n3", CHANGES, Forwarded("", [line]), 1)
+    assert json.loads(answer)["error"]["code"] == "not_leader"
+
+
+@pytest.mark.parametrize(
+    ("line", "error"),
+    [
+        (b"{", InvalidArgument),
+        (b'{"action": "snapshot"}', Permission),
+        (b'{"action": "remove_peer", "id": "n3", "force": true}', Permission),
+    ],
+)
+async def test_a_batch_with_anything_but_changes_is_refused_whole(cluster, line, error):
+    lines, index = [json.dumps(push(1)).encode(), line], cluster.up["n1"].raft.log.last_index
+    with pytest.raises(error):
+        await cluster.up["n2"].node.calls.ask("n1", CHANGES, Forwarded("", lines), 1)
+    assert cluster.up["n1"].raft.log.last_index == index
+
+
+@pytest.mark.parametrize(
+    "answer",
+    [
+        b"",
+        b"\n\n",
+        b'{"ok":true,"result":7}\n',
+        b'{"ok":true,"result":{"a":"\xff"}}\n',
+        b'{"ok":false,"error":{"hint":[]},\n',
+        b'{"ok":true,"result":{"a":%b}}\n' % (b"[" * 99_999 + b"]" * 99_999),
+    ],
+    ids=range(6),
+)
+async def test_a_lying_leader_gives_an_unknown_outcome(cluster, answer):
+    cluster.up["n1"].node.calls.serve(CHANGES, lambda peer, changes: answer)
+    answers = send(cluster.up["n2"], push(1))
+    await cluster.until(lambda: answers)
+    assert shown(answers)[0]["error"]["code"] == "timeout"
