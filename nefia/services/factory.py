@@ -59,7 +59,7 @@ class ServiceFactory:
         self._nursery = nursery
         self._configs = services if node.may_lead else ()
         self._own = own if node.may_lead else ()
-        self._health = Health(node.replica.raft.node_id, clock, hold)
+        self._health = Health(node.node_id, clock, hold)
         self.addresses = self._health.addresses
         self.addresses.configure(services)  # A witness must not have a virtual IP either.
         self.flows = ConntrackSync(node, clock, self._configs)
@@ -72,7 +72,7 @@ class ServiceFactory:
             health=self._health,
             before_services=self.flows.serve,
         )
-        stop_budget = node.replica.raft.options.stop_budget
+        stop_budget = node.options.stop_budget
         self._eligibility = EligibilityCheck(
             node.member_health, clock, self._configs, guard, self._health, stop_budget
         )

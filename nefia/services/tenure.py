@@ -386,7 +386,7 @@ class TenureManager(LeaderServices):
 
     async def _tenure(self, term: int) -> _End:
         raft = self._replica.raft
-        reason = raft.campaign_reason or "it was elected"
+        reason = str(raft.campaign_cause or "it was elected")
         tenure = Tenure(raft.node_id, self._node.cluster_id, term, reason)
         self._stopped = trio.Event()
         self._inner_stop, self._inner_stop_due = trio.CancelScope(shield=True), math.inf

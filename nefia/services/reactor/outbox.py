@@ -102,7 +102,7 @@ class Outbox:
     def _pages(self, state: TaskState) -> Iterator[tuple[Task, ...]]:
         cursor: str | None = ""
         while cursor is not None:
-            page, cursor = self._node.replica.applier.machine.list_tasks(
+            page, cursor = self._node.machine.list_tasks(
                 OUTBOX_QUEUE, state, limit=MAX_PAGE_RECORDS, cursor=cursor
             )
             yield page

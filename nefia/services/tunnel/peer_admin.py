@@ -111,7 +111,7 @@ class PeerAdmin:
     ) -> PeerResult | None:
         """Return the answer for a peer that has the name or the key already, if there is one."""
         # A retry gets the first answer, since only the client that added the peer has its keys.
-        if self._node.replica.applier.machine.remembers(request.request_id):
+        if self._node.machine.remembers(request.request_id):
             return None
         peer = await self._in_thread(lambda: directory.existing(request))
         if peer is None:
@@ -263,7 +263,7 @@ class PeerAdmin:
         return await self._find(name)
 
     async def _find(self, name: str) -> tuple[Tunnel, PeerDirectory]:
-        services, node_id = self._node.services, self._node.replica.raft.node_id
+        services, node_id = self._node.services, self._node.node_id
         supervised = services.supervisor.all if isinstance(services, TenureManager) else []
         tunnels = tunnels_among(each.service for each in supervised)
         if not tunnels:
@@ -293,7 +293,7 @@ class PeerAdmin:
         """Map the members' last addresses to their ids. One without any is unreachable anyway."""
         return {
             ip.partition("%")[0]: member.id
-            for member in self._node.replica.raft.log.configuration.members
+            for member in self._node.configuration.members
             for host in hosts_of([member.address])
             for ip in self._node.resolver.known(host)
         }
@@ -318,7 +318,7 @@ class PeerAdmin:
         key = peer.public_key
         status = tunnel.peer_status.get(key) if tunnel.is_up else None
         heard = status.traffic(peer.name) if status else Traffic(name=peer.name, public_key=key)
-        sightings = self._node.replica.applier.machine.tunnels.sightings.records
+        sightings = self._node.machine.tunnels.sightings.records
         last = sightings.get((tunnel.config.name, key))
         if heard.latest_handshake or last is None:
             return heard
