@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import os
 import sys
 import time
@@ -219,14 +218,6 @@ class NefiaCommand(click.Command):
             )
             self.params.append(form)
         self.params += _global_options()
-
-    def invoke(self, ctx: click.Context) -> Any:
-        """Pass a shared option only to a function that names it."""
-        setup = ctx.ensure_object(Setup)
-        shared = {"form": output.form(), "timeout": setup.timeout, "consistency": setup.consistency}
-        named = inspect.signature(self.callback).parameters if self.callback else ()
-        ctx.params = {name: shared[name] for name in shared if name in named} | ctx.params
-        return super().invoke(ctx)
 
 
 class Group(click.Group):

@@ -28,7 +28,6 @@ from nefia.cli import bench, trial_tasks
 from nefia.cli.bench import Calls
 from nefia.cli.bench.load import Load, LoadPlan, percentile
 from nefia.cli.processes import cpu_seconds, listeners_at, server_of
-from nefia.net import acceptor
 from nefia.state import limits
 from nefia.state.records import TaskState
 from tests.cli.fake_daemon import TASK, Answer, FakeDaemon, run
@@ -182,7 +181,6 @@ class TestPushedTasks:
         assert bench.MAX_BATCH == trial_tasks.MAX_REMOVED_TASKS == limits.MAX_PUSH_TASKS
         assert bench.MAX_PAYLOAD_BYTES + len('""') == limits.MAX_PAYLOAD_BYTES
         assert parse_duration(trial_tasks.DELAY) * 1000 == limits.MAX_DELAY_MS
-        assert bench.FORWARDED_IN_FLIGHT < acceptor.MAX_ASKS_PER_PEER
 
 
 class TestErrors:

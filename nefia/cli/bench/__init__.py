@@ -52,8 +52,6 @@ MAX_STATE_BYTES = 256 << 20
 """The most memory that one run may take on each node."""
 
 IN_FLIGHT = 64
-FORWARDED_IN_FLIGHT = 8
-"""The leader accepts only a few forwarded requests at a time, and refuses more."""
 
 
 _DONE = re.compile(rb'\{"seq":\s*(\d+),\s*"ok":\s*true')
@@ -135,7 +133,7 @@ def _line_of(action: str, params: dict[str, Any], forward: bool) -> Callable[[in
     "--in-flight",
     type=click.IntRange(1, MAX_IN_FLIGHT),
     metavar="N",
-    help=f"Concurrent requests. By default {IN_FLIGHT}, or {FORWARDED_IN_FLIGHT} on a follower.",
+    help=f"Concurrent requests. By default {IN_FLIGHT}.",
 )
 @click.option(
     "--payload",
@@ -180,7 +178,6 @@ def _line_of(action: str, params: dict[str, Any], forward: bool) -> Callable[[in
 def bench(
     setup: Setup,
     /,
-    timeout: float | None,
     in_flight: int | None,
     count: int | None,
     seconds: float | None,
@@ -195,14 +192,14 @@ def bench(
     line = pushes.line()
     tasks = _tasks(pushes, count, seconds)
     path = str(setup.socket_path())
-    timeout_seconds = DEFAULT_TIMEOUT_SECONDS if timeout is None else timeout
+    timeout_seconds = DEFAULT_TIMEOUT_SECONDS if setup.timeout is None else setup.timeout
     with AdminClient(path) as client:
         members = client.ask(GetMembers(), timeout=timeout_seconds).members
     if any(member.local and member.state == "Leader" for member in members):
         pushes = evolve(pushes, forward=False)
         line = pushes.line()
     plan = LoadPlan(
-        in_flight=in_flight or (FORWARDED_IN_FLIGHT if pushes.forward else IN_FLIGHT),
+        in_flight=in_flight or IN_FLIGHT,
         count=math.ceil(tasks / pushes.batch),
         seconds=math.inf if seconds is None else seconds,
         timeout_seconds=timeout_seconds,
