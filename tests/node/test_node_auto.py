@@ -9,6 +9,7 @@ from nefia.base.errors import GuardLost
 from nefia.node.placement import leader_placement
 from nefia.raft.effects import Role
 from nefia.state.cluster.events import shown
+from tests.admin.statuses import received
 from tests.node.service_stubs import ServiceCluster
 from tests.node.test_node_placement import known, run_on
 from tests.node.test_node_reload import A, B, C, D
@@ -62,7 +63,7 @@ async def test_a_node_that_cannot_start_a_service_makes_way(services):
     members = (await services.cluster.ask("n3", "members"))["members"]
     assert members[1]["unfit_because"] == "a has failed on it 3 times in a row"
     assert "transfer-leader --to n2 or" in " ".join(
-        explain(await services.cluster.ask("n2", "status"))
+        explain(received(await services.cluster.ask("n2", "status")))
     )
     assert not services.lives.overlaps()
 

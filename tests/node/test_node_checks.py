@@ -10,6 +10,7 @@ from nefia.node.placement.member_health import HealthReport
 from nefia.state.cluster.placement import FAULTS, Faults, text_of
 from nefia.state.codec import Codec
 from nefia.state.commands import Remember
+from tests.admin.statuses import received
 from tests.node.service_stubs import NEEDS_LINK, ServiceCluster
 from tests.node.test_node_auto import leaders
 from tests.node.test_node_placement import known, run_on
@@ -217,7 +218,7 @@ async def test_the_status_and_the_history_name_a_failing_weighted_check(nodes, n
     await trio.sleep(1)
     status = await nodes.ask(nodes.leader, "status")
     assert "can_run of proxy fails on n1, which lowers its priority to 30" in status["notices"]
-    assert not degradations(status)
+    assert not degradations(received(status))
     assert "can_run of proxy fails on n1" in status["last_failover"]["detail"]
     services.failing["n1"].clear()
     await trio.sleep(1)

@@ -8,6 +8,7 @@ import trio
 from nefia.admin.why import explain
 from nefia.base.errors import DataDamaged, NoLeader
 from nefia.raft.entries import HardState
+from tests.admin.statuses import received
 from tests.node.cluster import Cluster, Process
 from tests.node.snapshots import BY_HAND, fill, tasks, with_snapshots
 
@@ -103,7 +104,7 @@ async def test_a_node_with_amnesia_waits_for_a_majority_without_it(nursery: trio
     status = await cluster.ask("n1", "status")
     assert not status["healthy"]
     assert status["failure_tolerance"] < 0
-    assert any("wait until n3 can be reached" in sentence for sentence in explain(status))
+    assert any("wait until n3 can be reached" in sentence for sentence in explain(received(status)))
     await cluster.restart("n1")
     await cluster.start("n3")
     assert await cluster.new_leader() in ("n2", "n3")

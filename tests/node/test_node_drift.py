@@ -8,6 +8,7 @@ from nefia.admin.why import degradations
 from nefia.api.remarks.causes import DaemonStopping
 from nefia.base.errors import CannotServe
 from nefia.node.placement.member_health import REPORTS, MemberHealth
+from tests.admin.statuses import received
 from tests.node.service_stubs import ServiceCluster
 from tests.node.test_node_placement import run_on
 
@@ -33,7 +34,7 @@ async def services(nodes, nursery):
 
 async def test_the_leader_and_members_name_the_forgotten_node(services):
     cluster = services.cluster
-    [problem] = degradations(await cluster.ask("n1", "status"))
+    [problem] = degradations(received(await cluster.ask("n1", "status")))
     assert problem.startswith("configuration of n2 differs from leader n1: services[0].address.")
     answer = await cluster.ask("n3", "members")
     assert [each["config_drift"] for each in answer["members"]] == [
@@ -43,7 +44,7 @@ async def test_the_leader_and_members_name_the_forgotten_node(services):
     ]
     assert answer["warning"] == problem
     await configure(cluster, n2=NEW)
-    assert degradations(await cluster.ask("n1", "status")) == []
+    assert degradations(received(await cluster.ask("n1", "status"))) == []
 
 
 @pytest.mark.parametrize("cause", ["operator", "sigterm", "link", "failure", "crash"])

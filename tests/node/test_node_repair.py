@@ -15,6 +15,7 @@ from nefia.node.snapshot.repair import SnapshotRepair
 from nefia.raft.effects import Write
 from nefia.raft.entries import Entry
 from nefia.state.codec import RECORDS
+from tests.admin.statuses import received
 from tests.node.cluster import Cluster
 from tests.node.snapshots import fill, held, tasks, with_snapshots
 from tests.simulation.copies import failing_allocations
@@ -61,7 +62,7 @@ async def repaired(cluster: Cluster, count: int, *names: str) -> None:
 
 
 async def why(cluster: Cluster, name: str) -> str:
-    return " ".join(explain(await cluster.ask(name, "status")))
+    return " ".join(explain(received(await cluster.ask(name, "status"))))
 
 
 async def test_two_corrupt_snapshots_and_a_third_node_that_lags(nursery: trio.Nursery) -> None:
@@ -210,7 +211,8 @@ async def test_why_names_the_missing_entries_and_where_they_are(nursery: trio.Nu
     assert f"n3 has everything up to entry {reach}." in said
     assert f"No member that answers has entries {reach + 1} to {base}" in said
     assert any(
-        "n1 is repairing" in each for each in degradations(await cluster.ask("n1", "status"))
+        "n1 is repairing" in each
+        for each in degradations(received(await cluster.ask("n1", "status")))
     )
     for name in ALL:
         assert "only nefia cluster recover helps" in await why(cluster, name)

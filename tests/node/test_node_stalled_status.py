@@ -7,6 +7,7 @@ from attrs import evolve
 from nefia.admin.why import degradations, explain
 from nefia.base.errors import WouldLoseQuorum
 from nefia.node.monitors.standbys import CHECK_SECONDS, LASTING_SECONDS
+from tests.admin.statuses import received
 from tests.node.cluster import SETTINGS, Cluster
 
 
@@ -24,7 +25,7 @@ async def test_every_node_says_why_changes_fail(cluster, stalled):
         status = await cluster.ask(name, "status")
         assert (status["leader_id"], status["healthy"]) == ("n1", False)
         assert status["failure_tolerance"] < 0
-        for said in (" ".join(explain(status)), " ".join(degradations(status))):
+        for said in (" ".join(explain(received(status))), " ".join(degradations(received(status)))):
             cause = f"changes fail, because the disk has stalled on {', '.join(stalled)}"
             assert said.count(cause) == 1
             assert not any(it in said for it in ("unreachable", "not answer", "step down"))
@@ -39,14 +40,14 @@ async def test_a_stalled_follower_beside_a_dead_one_is_blamed_once(cluster):
     await stall(cluster, "n2")
     await trio.sleep(3)
     for name in cluster.up:
-        said = " ".join(explain(await cluster.ask(name, "status")))
+        said = " ".join(explain(received(await cluster.ask(name, "status"))))
         assert said.count("changes fail, because the disk has stalled on n2") == 1
         assert "step down" not in said
 
 
 async def test_one_stalled_follower_leaves_no_standby_and_no_voter_to_spare(cluster):
     await stall(cluster, "n2")
-    [said] = degradations(await cluster.ask("n1", "status"))
+    [said] = degradations(received(await cluster.ask("n1", "status")))
     assert said.startswith("the disk has stalled on n2;")
     with pytest.raises(WouldLoseQuorum):
         await cluster.ask("n1", "remove_peer", id="n3")
@@ -71,7 +72,7 @@ async def test_a_stalled_follower_is_not_cleaned_up(nursery, has_stored_the_term
     await trio.sleep(7)
     member = (await cluster.ask("n1", "members"))["members"][-1]
     assert (member["id"], member["state"], member["disk_stalled"]) == ("n5", "Follower", True)
-    [said] = degradations(await cluster.ask(cluster.leader, "status"))
+    [said] = degradations(received(await cluster.ask(cluster.leader, "status")))
     assert said.startswith("the disk has stalled on n5")
     events = (await cluster.ask(cluster.leader, "history"))["events"]
     assert "unreachable" not in [each["kind"] for each in events]
