@@ -20,7 +20,6 @@ from nefia.config.loader import (
     state_dir_for_client,
 )
 from nefia.config.schema.top_level import (
-    EXTERNAL_KINDS,
     ClusterConfig,
     Config,
     PeerConfig,
@@ -29,7 +28,6 @@ from nefia.config.schema.top_level import (
 )
 
 __all__ = [
-    "EXTERNAL_KINDS",
     "ClusterConfig",
     "Config",
     "PeerConfig",

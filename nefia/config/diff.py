@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from nefia.base.text import listed as listed
-
 
 def differing(one: Mapping[str, object], other: Mapping[str, object]) -> list[str]:
     """Return the keys that differ between two results of `values_of`.

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, TypeAlias, TypeVar
 from nefia.base.errors import InvalidConfiguration, Permission
 from nefia.config.report import Report
 from nefia.config.schema.keys import Items, Section, Variants, settings_of
-from nefia.config.schema.services import ServiceBase
+from nefia.config.schema.service_base import ServiceBase
 from nefia.config.schema.top_level import (
     KINDS,
     ClusterConfig,

@@ -452,8 +452,7 @@ class Daemon:
                 self._http.meters.attach(node.replica)
             node.annotate, node.resolver = self._annotate, self._resolver
             if self._credentials is not None:
-                due = self._credentials.due
-                node.health_events.certificate_due = lambda: str(due() or "")
+                node.health_events.certificate_due = self._credentials.due
             freeze_objects()
             listeners = await self._listen()
             first_run, self._node = self._node is None, node

@@ -152,7 +152,7 @@ class CertificateManager:
 
     @property
     def _configuration(self) -> Configuration:
-        return self._node().replica.raft.log.configuration
+        return self._node().configuration
 
     @property
     def _may_ask(self) -> bool:
@@ -187,7 +187,7 @@ class CertificateManager:
                 reports[node_id] = error
 
         async with trio.open_nursery() as nursery:
-            for node_id in node_ids:
+            for node_id in sorted(node_ids):
                 nursery.start_soon(ask, node_id)
         return reports
 
@@ -280,10 +280,10 @@ class CertificateManager:
         node, node_id = self._node(), min(certificate.node_ids, default="")
         if node_id != self._node_id:
             # This node's log may lack a removal, so the leader is asked too.
-            view = await node.members()
-            if view.get("note") is not None:
+            view = await node.list_members()
+            if view.note is not None:
                 raise NoLeader("no leader has confirmed that the node is a member")
-            if not any(each.get("id") == node_id for each in view["members"]):
+            if not any(each.id == node_id for each in view.members):
                 raise NotMember(f"{printable(node_id)} is not a member of this cluster")
         configuration = self._configuration
         if node_id not in configuration.ids:
@@ -395,7 +395,7 @@ class CertificateManager:
             )
         return Survey(
             cluster_id=node.cluster_id,
-            leader_id=node.replica.raft.leader_id,
+            leader_id=node.leader_id,
             next_version=self._statements.next_version(ca_rotation.KIND),
             earlier_cas=[*plan.replaces, plan.ca_key] if plan else [],
             members=members,

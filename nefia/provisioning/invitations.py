@@ -268,7 +268,7 @@ class Inviter:
     def _require_non_member(self, node_id: str) -> None:
         node = self._node()
         node.replica.require_member()
-        if node.replica.raft.log.configuration.get(node_id) is not None:
+        if node.configuration.get(node_id) is not None:
             raise AlreadyMember(
                 f"{node_id} is a member of this cluster",
                 hint=f"choose another id, or remove {node_id} first if its machine is replaced",
@@ -388,7 +388,7 @@ class Inviter:
         # Bind the token to this key before the first checkpoint, so that no second key can use it.
         invitation.key, invitation.address = fingerprint_of(key), question.address
         if not invitation.began:
-            first_second = self._node().replica.raft.log.configuration.not_before
+            first_second = self._node().configuration.not_before
             invitation.began = max(int(self._now()), first_second(invitation.node_id))
         await self._save()
         text = await self._outside.in_thread(self._join_bundle, invitation, key)
@@ -435,8 +435,7 @@ class Inviter:
                 "authority": read_file(self._files.ca).decode(),
                 "bind_host": parse_address(self._config.cluster.bind_addr)[0],
                 "peers": [
-                    {"id": each.id, "address": each.address}
-                    for each in node.replica.raft.log.configuration.members
+                    {"id": each.id, "address": each.address} for each in node.configuration.members
                 ],
                 "shared": shared,
                 "shared_mode": 0o644 if File.read(path).mode & stat.S_IROTH else 0o600,
@@ -452,7 +451,7 @@ class Inviter:
         """Add the machines whose daemons run, and drop the invitations that are used or expired."""
         for each in [*self._invitations]:
             try:
-                members = self._node().replica.raft.log.configuration
+                members = self._node().configuration
                 if each.node_id not in self.pending() or members.get(each.node_id) is not None:
                     await self._forget(each)
                 elif each.key:

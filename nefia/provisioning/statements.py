@@ -53,7 +53,7 @@ class Statements:
 
     def committed(self, kind: str) -> Statement | None:
         """Return the log's statement, which is not verified. Raises like `node`."""
-        return self._node().replica.applier.machine.statements.records.get(kind)
+        return self._node().machine.statements.records.get(kind)
 
     def next_version(self, kind: str) -> int:
         known = self.accepted(kind), self.committed(kind)

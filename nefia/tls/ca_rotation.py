@@ -19,7 +19,7 @@ from pathlib import Path
 
 import msgspec
 
-from nefia.api.certificates import Progress as Progress
+from nefia.api.certificates import Progress
 from nefia.base.errors import NewerFormat, Permission, TLSFailed
 from nefia.tls import own_ca
 from nefia.tls.certificates import parse_certificates, private_key

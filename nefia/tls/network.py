@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable, Sequence
-from weakref import WeakSet
+from weakref import WeakKeyDictionary
 
 import trio
 from attrs import frozen
@@ -35,7 +35,8 @@ class TlsNetwork:
         self.inner = inner
         self._setup = setup
         self._to_plaintext = to_plaintext
-        self._streams: WeakSet[TlsStream] = WeakSet()
+        self._streams: WeakKeyDictionary[TlsStream, None] = WeakKeyDictionary()
+        """A set that keeps its order, so that a simulation can be repeated."""
 
     @property
     def certificate(self) -> PeerCertificate:
@@ -73,7 +74,7 @@ class TlsNetwork:
             server_side=server_side,
             to_plaintext=self._to_plaintext,
         )
-        self._streams.add(stream)
+        self._streams[stream] = None
         return stream
 
     async def replace(self, setup: TlsSetup) -> int:

@@ -63,6 +63,7 @@ class TlsStream(Stream):
             cast(ssl.SSLContext, self._tls),
             server_side=server_side,
         )
+        self._is_closed = False
         self._may_send_now = False
         """True if trio's stream has completed a send, and has not been used for another since."""
 
@@ -84,7 +85,7 @@ class TlsStream(Stream):
 
     @property
     def is_up(self) -> bool:
-        return bool(self._tls.verdict.chain)
+        return bool(self._tls.verdict.chain) and not self._is_closed
 
     async def do_handshake(self) -> None:
         """Perform the handshake. Raises trio.BrokenResourceError, whose cause gives the reason."""
@@ -128,5 +129,5 @@ class TlsStream(Stream):
         return await self._stream.receive_some(max_bytes)
 
     async def aclose(self) -> None:
-        self._may_send_now = False
+        self._may_send_now, self._is_closed = False, True
         await self._stream.aclose()

@@ -63,9 +63,12 @@ class Member1:
 
     @property
     def replica(self) -> SimpleNamespace:
+        return SimpleNamespace(require_member=lambda: None)
+
+    @property
+    def configuration(self) -> Configuration:
         members = (Member(each, f"{each}:9700", voter=True) for each in self.members)
-        log = SimpleNamespace(configuration=Configuration(members, revoked_names=self.locks))
-        return SimpleNamespace(raft=SimpleNamespace(log=log), require_member=lambda: None)
+        return Configuration(members, revoked_names=self.locks)
 
     @property
     def prober(self) -> Member1:

@@ -36,6 +36,7 @@ MISTAKES = {
     25: "sound data are erased, or a repair that is possible does not happen",
     26: "entries that are sent in batches delay a commit or a failover",
     27: "services stop although no other node would do better, or stay although one would",
+    28: "a push, a CA rotation or an invitation leaves the wrong files or members",
 }
 
 

@@ -43,6 +43,7 @@ SIMULATORS = {
     "core": ("tests.simulation.core_simulator", "simulate(seed, float(sys.argv[2])).violation"),
     "proof": ("tests.simulation.proof_simulator", "simulate(seed).violation"),
     "corruptions": ("tests.simulation.corruptions", "simulate(seed).violation"),
+    "provisioning": ("tests.simulation.provisioning", "simulate(seed, 30.0).violation"),
     "guard": ("tests.guard.guard_world", "simulate(seed, 200) and ''"),
 }
 """Each simulator's module, and an expression that returns or raises a seed's violation."""

@@ -18,7 +18,6 @@ from tests.storage.memory_store import Disk
 
 BUSY_STEPS = 30
 """A fault strikes up to this many scheduler rounds after its time has come."""
-HOUR_MS = 3_600_000
 SLOW_LOSS = 0.05
 SLOW_FACTOR = 20.0
 CALM_DELAY = 0.005
@@ -205,7 +204,8 @@ class Faults:
             self.world.revive_later(process.name)
 
     def _wall_jump(self) -> None:
-        name, jump = self.random.choice(self.world.names), self.random.randint(-HOUR_MS, HOUR_MS)
+        most = self.world.scenario.wall_error_ms
+        name, jump = self.random.choice(self.world.names), self.random.randint(-most, most)
         if self.world.scenario.wall_jumps:
             self.world.journal.wall_offsets_ms[name] = jump
 

@@ -32,6 +32,10 @@ class Journal:
         self.counts: Counter[str] = Counter()
         self.transcript: list[str] | None = [] if transcript else None
         self.wall_offsets_ms: dict[str, int] = {}
+        self.wall_shift_ms = 0
+        """How far all wall clocks have jumped ahead."""
+        self.unhashed = ""
+        """A text that differs between two runs of a seed, although it changes no behaviour."""
         self._secrets = Random(f"secrets {seed}")
         self._hash = hashlib.blake2b(digest_size=16)
 
@@ -40,7 +44,7 @@ class Journal:
 
     def record(self, who: str, what: str) -> None:
         now = trio.current_time()
-        self._hash.update(f"{now!r} {who} {what}\n".encode())
+        self._hash.update(f"{now!r} {who} {what.replace(self.unhashed, '')}\n".encode())
         if self.transcript is not None:
             self.transcript.append(f"{now:10.4f} {who:5} {what}")
 
@@ -59,7 +63,7 @@ class Journal:
         try:
             with (
                 patch("secrets.token_hex", self._token_hex),
-                patch("nefia.node.node.time", SimpleNamespace(time_ns=self._wall_ns)),
+                patch("nefia.node.node.time", SimpleNamespace(time_ns=self.wall_ns)),
             ):
                 yield
         finally:
@@ -74,6 +78,6 @@ class Journal:
     def _token_hex(self, size: int = 32) -> str:
         return self._secrets.randbytes(size).hex()
 
-    def _wall_ns(self) -> int:
-        wall_ms = WALL_EPOCH_MS + int(trio.current_time() * 1000)
+    def wall_ns(self) -> int:
+        wall_ms = WALL_EPOCH_MS + self.wall_shift_ms + int(trio.current_time() * 1000)
         return (wall_ms + self.wall_offsets_ms.get(NODE.get(), 0)) * 1_000_000

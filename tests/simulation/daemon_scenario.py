@@ -84,6 +84,7 @@ class Scenario:
     block_bytes: int
     stall_chance: float
     wall_jumps: bool = True
+    wall_error_ms: int = 3_600_000
     backs_off: bool = False
     blocks_udp: bool = False
 

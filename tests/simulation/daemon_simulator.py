@@ -61,7 +61,7 @@ class Simulation:
         try:
             with trio.fail_after(self.scenario.seconds + LIMIT_SECONDS):
                 async with trio.open_nursery() as nursery:
-                    world = World(nursery, self.scenario, self.journal)
+                    world = self._new_world(nursery)
                     try:
                         with (
                             failing_allocations(world.allocation_fails),
@@ -75,6 +75,9 @@ class Simulation:
             self.report.violation = f"at {trio.current_time():.4f} s: {_explain(error)}"
         self.report.simulated_seconds = trio.current_time()
         self.report.history = world.recorder.history if world else ()
+
+    def _new_world(self, nursery: trio.Nursery) -> World:
+        return World(nursery, self.scenario, self.journal)
 
     async def _phases(self, world: World) -> None:
         await self._form(world)

@@ -9,7 +9,7 @@ from pathlib import Path
 from attrs import frozen
 
 from tests.hash_seeds import printed_under_hash_seeds
-from tests.simulation import core_simulator, daemon_simulator, hostile
+from tests.simulation import core_simulator, daemon_simulator, hostile, provisioning
 from tests.simulation.availability import Availability
 from tests.simulation.history import to_lines
 from tests.simulation.hostile_client import HostileSimulation
@@ -21,6 +21,7 @@ SIMULATORS: dict[str, Callable[..., Report]] = {
     "hostile": hostile.simulate_hostile,
     "daemon": daemon_simulator.simulate,
     "availability": partial(daemon_simulator.simulate, of=Availability),
+    "provisioning": provisioning.simulate,
     "hostile-clients": partial(daemon_simulator.simulate, of=HostileSimulation),
     "hostile-member": partial(daemon_simulator.simulate, of=LyingMember),
 }

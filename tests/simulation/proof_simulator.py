@@ -20,6 +20,7 @@ import trio
 from attrs import define, evolve, field
 from structlog.testing import capture_logs
 
+from nefia.api.remarks.causes import WriteFailed
 from nefia.base.clock import NodeClock
 from nefia.base.commitment import SECRET_BYTES
 from nefia.base.errors import NefiaError
@@ -204,7 +205,7 @@ class ProofSimulation:
         here.
         """
         self._lose_guard(name)
-        self._cluster.up[name].node.replica.resign("as if its disk had failed")
+        self._cluster.up[name].node.replica.resign(WriteFailed())
 
     async def _guard_returns(self, name: str) -> None:
         await trio.sleep(self._random.uniform(0.26, 0.4))
@@ -232,7 +233,7 @@ class ProofSimulation:
 
     def _resign(self, name: str) -> None:
         self._say(f"{name} resigns")
-        self._cluster.up[name].node.replica.resign("as if its disk had failed")
+        self._cluster.up[name].node.replica.resign(WriteFailed())
 
     def _switch_over(self, name: str) -> None:
         self._say(f"{name} is asked for a switchover")

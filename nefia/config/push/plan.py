@@ -6,6 +6,7 @@ import os
 import re
 import shutil
 import stat
+from collections.abc import Container
 from contextlib import suppress
 from pathlib import Path
 
@@ -110,8 +111,8 @@ class PushPlan:
                 copy_of(path).write_bytes(file.content)
                 copy_of(path).chmod(file.mode)
             loaded = _load(config, copy_of(draft))
-            arriving = tuple(f"{path}, " for path in self.files if not path.exists())
-            return loaded, [each for each in lacking(loaded) if not each.startswith(arriving)]
+            arriving = {str(path) for path in self.files if not path.exists()}
+            return loaded, lacking(loaded, arriving)
         except InvalidConfiguration as error:
             raise InvalidConfiguration(error.message.replace(str(trial), "")) from None
         except OSError as error:
@@ -120,10 +121,11 @@ class PushPlan:
             shutil.rmtree(trial, ignore_errors=True)
 
 
-def lacking(config: Config) -> list[str]:
-    """Return a clause for each needed program or file that is missing. It begins with the name."""
-    files = [f"{path}, which a hook reads, does not exist" for path in missing_hook_files(config)]
-    return missing_programs(config.services) + files
+def lacking(config: Config, arriving: Container[str] = ()) -> list[str]:
+    """Return a clause for each needed program or file that is missing, and not `arriving`."""
+    paths = [path for path in missing_hook_files(config) if str(path) not in arriving]
+    files = [f"{path}, which a hook reads, does not exist" for path in paths]
+    return missing_programs(config.services, arriving) + files
 
 
 def current(path: Path, wanted: File) -> File | None:

@@ -39,9 +39,6 @@ from nefia.config.schema.services import ServiceConfig as ServiceConfig
 from nefia.raft.leader_preference import DEFAULT_PRIORITY, MAX_PRIORITY, MIN_PRIORITY
 from nefia.tls.keystore import TlsFiles
 
-EXTERNAL_KINDS = frozenset(KINDS) - {"reactor"}
-"""The kinds of services that the guard starts and stops."""
-
 MAX_SERVICES = 128
 MAX_PEERS = 100
 SHORTEST = "10ms"

@@ -34,7 +34,7 @@ class Bundles:
     def connected(self) -> list[str]:
         """Return the members to which this node has a connection."""
         node = self._node()
-        others = node.replica.raft.log.configuration.ids - {node.replica.raft.node_id}
+        others = node.configuration.ids - {node.node_id}
         return [peer for peer in sorted(others) if node.certificate_of(peer)]
 
     def may_lead(self, node_id: str) -> bool:

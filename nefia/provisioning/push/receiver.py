@@ -183,7 +183,7 @@ class Receiver:
 
     async def _check(self, peer: str, version: Version) -> Answer:
         data = await self.bundles.fetch(version, [peer])
-        is_sender = peer == self._node().replica.raft.node_id
+        is_sender = peer == self._node().node_id
         config = self._config()
         pushed, lines = await self.bundles.on_disk(self._review, config, data, is_sender)
         if why := await why_new_units_cannot_run(config, pushed):

@@ -191,7 +191,7 @@ class Sender:
                 "this node is a witness, which has no services to push",
                 hint="run the command on a node that may lead",
             )
-        if not await node.replica.until(lambda: bool(node.replica.raft.leader_id), LEADER_SECONDS):
+        if not await node.replica.until(lambda: bool(node.leader_id), LEADER_SECONDS):
             raise node.replica.not_leader()
         self._require_level()
 
@@ -208,7 +208,7 @@ class Sender:
         A member that has not said whether it is a witness counts as none.
         """
         node = self._node()
-        voters = node.replica.raft.log.configuration.voters
+        voters = node.configuration.voters
         reports = {name: node.member_health.report_of(name) for name in voters}
         holders = {name for name, report in reports.items() if report is None or report.may_lead}
         if 2 * len(holders & _with_files(answers).keys()) <= len(holders):
@@ -222,7 +222,7 @@ class Sender:
     async def _ask_all(self, request: Request) -> Answers:
         """Send `request` to all members at once, including this node."""
         node = self._node()
-        own_id = node.replica.raft.node_id
+        own_id = node.node_id
         answers: dict[str, Answer | NefiaError] = {}
 
         async def ask(name: str) -> None:
@@ -235,7 +235,7 @@ class Sender:
                 answers[name] = error
 
         async with trio.open_nursery() as nursery:
-            for name in node.replica.raft.log.configuration.ids:
+            for name in sorted(node.configuration.ids):
                 nursery.start_soon(ask, name)
         return dict(sorted(answers.items()))
 

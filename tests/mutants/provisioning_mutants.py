@@ -1,0 +1,44 @@
+"""Mistakes in pushes, renewals, CA rotations and invitations."""
+
+from __future__ import annotations
+
+from tests.mutants.mistakes import Mutant
+
+PUSHES = "tests/node/push/test_push.py"
+
+
+def _mutant(name: str, file: str, old: str, new: str, test: str) -> Mutant:
+    return Mutant(28, f"provisioning: {name}", file, old, new, (test,), simulator="provisioning")
+
+
+PROVISIONING_MUTANTS = (
+    _mutant(
+        "an installation leaves a file out",
+        "nefia/config/push/store.py",
+        '{"paths": [*map(str, files)]}',
+        '{"paths": [*map(str, files)][1:]}',
+        PUSHES,
+    ),
+    _mutant(
+        "a push is committed before any member has stored it",
+        "nefia/provisioning/push/sender.py",
+        "        answers = await self._ask_all(Store(statement))\n",
+        "        await self._statements.submit(statement)\n"
+        "        answers = await self._ask_all(Store(statement))\n",
+        PUSHES,
+    ),
+    _mutant(
+        "a step of a CA rotation waits for nobody",
+        "nefia/provisioning/certificates.py",
+        "plan.blockers(step, others)",
+        "[]",
+        "tests/tls/test_ca_rotation.py",
+    ),
+    _mutant(
+        "a token certifies any number of keys",
+        "nefia/provisioning/invitations.py",
+        'if invitation.key not in ("", fingerprint_of(key)):',
+        "if False:",
+        "tests/daemon/test_invitations.py",
+    ),
+)

@@ -1,0 +1,24 @@
+"""Runs a few seeds of the daemon simulator with pushes, certificates and invitations."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from tests.simulation.provisioning import simulate
+
+SEEDS, SECONDS = (1, 3), 30.0
+
+
+def test_all_properties_hold() -> None:
+    counts: Counter[str] = Counter()
+    for seed in SEEDS:
+        report = simulate(seed, SECONDS)
+        counts += report.counts
+        replay = f"--kind provisioning --seed {seed} --seconds {SECONDS:g} --transcript"
+        assert not report.violation, (
+            f"{report.violation}\nreplay: python -m tests.simulation.run {replay}"
+        )
+    # A cluster in which nothing happens would pass trivially.
+    assert counts["pushes acknowledged"] >= len(SEEDS)
+    assert counts["pushes installed"] > counts["pushes acknowledged"]
+    assert counts["cluster join: done"] + counts["rotations committed"] > 0
