@@ -18,7 +18,7 @@ from nefia.admin import SOCKET_NAME
 from nefia.admin.why import degradations
 from nefia.cli.drill.observers import Observer, Pusher, read_node_state
 from nefia.cli.node_client import NodeClient
-from tests.admin.statuses import received
+from tests.admin.statuses import received, sent
 from tests.end_to_end.nspawn import LOOK_SECONDS, Machine
 from tests.end_to_end.tunnels import HUB_IN_TUNNEL, PORT, Ping, longest_gap, new_pair, write_tunnel
 from tests.end_to_end.virtual_ip_watch import on_one_host
@@ -154,7 +154,7 @@ def status_of(machine: Machine) -> dict:
     """Return the daemon's status, which is empty if the daemon does not answer."""
     client = client_of(machine)
     try:
-        return client.status(1.0) or {}
+        return sent(status) if (status := client.status(1.0)) else {}
     finally:
         client.close()
 
@@ -242,7 +242,7 @@ def elections(hub: Hub) -> dict[int, str]:
     for client in observer.clients:
         observer.remember_history(client)
         client.close()
-    return observer.causes
+    return {term: str(cause) for term, cause in observer.causes.items()}
 
 
 @contextmanager
@@ -258,7 +258,7 @@ def changes_go_on(hub: Hub) -> Iterator[None]:
     acknowledged = {each.number for each in pusher.acknowledged}
 
     def same() -> bool:
-        applied = [status["applied_index"] for client in clients if (status := client.status(1.0))]
+        applied = [status.applied_index for client in clients if (status := client.status(1.0))]
         return len(applied) == len(clients) and len(set(applied)) == 1
 
     clients = hub.clients()
