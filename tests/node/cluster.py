@@ -395,7 +395,8 @@ class Cluster:
         with trio.CancelScope() as call:
             process.calls.add(call)
             try:
-                await process.clock.running.wait()
+                if not process.clock.running.is_set():  # The daemon has no checkpoint here.
+                    await process.clock.running.wait()
                 if isinstance(request, BadLine):
                     return encode_error(request.seq, request.error)
                 return encode_answer(request.seq, await process.actions(request))

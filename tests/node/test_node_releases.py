@@ -177,3 +177,17 @@ async def test_a_claim_is_repeated_across_the_upgrade(mixed: Cluster) -> None:
     await mixed.restart("n3")
     await mixed.until(lambda: mixed.up["n2"].node.replica.feature_level >= 4)
     assert (await task_of(claim(mixed, "n2")))["token"] == task["token"]
+
+
+async def test_a_release_that_arrives_with_its_claim_does_not_overtake_it(cluster: Cluster) -> None:
+    """The leader starts a task for each in one tick, and Trio runs those in either order."""
+    await cluster.push("n2", 1, forward=True)
+    for number in range(12):
+        cluster.pause("n1")
+        with claim(cluster, "n2", request_id=f"r{number}"):
+            await trio.sleep(0.02)
+        await trio.sleep(0.02)
+        cluster.resume("n1")
+        await trio.sleep(0.5)
+        task = (await cluster.ask("n1", "queue_get", id="1"))["task"]
+        assert (number, task["state"]) == (number, "pending")

@@ -176,6 +176,8 @@ class QueueActions:
 
     async def _claim_here(self, request: AdminRequest, deadline: float) -> api.Claimed:
         while True:
+            # A follower cancels a claim before it releases it, and no claim may follow its release.
+            await trio.lowlevel.checkpoint_if_cancelled()
             remaining = max(deadline - trio.current_time(), 0.0)
             claim = replace(self._claim_command(request), wait=remaining > 0)
             with self._requeued_if_cancelled(request):
