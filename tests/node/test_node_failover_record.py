@@ -156,6 +156,25 @@ async def test_a_resignation_is_recorded_although_the_node_does_not_answer(servi
     assert f"n1 resigned as leader: {NotTold()}" in await history_of(services)
 
 
+@pytest.mark.parametrize(
+    "detail",
+    [
+        "switchover" * 200,
+        '{"code":"resigned",'
+        + '"cause":{"code":"switchover",' * 320
+        + '"cause":{"code":"drained"}'
+        + "}" * 321,
+    ],
+    ids=["sentence", "coded"],
+)
+async def test_a_deeply_nested_cause_does_not_end_the_successor(services, detail):
+    old = services.cluster.up["n1"].node
+    old.calls.serve(resignations.WHY_RESIGNED, lambda *_: resignations.Resignation(detail))
+    old.replica.resign(WriteFailed())
+    await trio.sleep(3)
+    assert any(f"as leader: {detail[:50]}" in each for each in await history_of(services))
+
+
 async def test_a_failing_service_counts_from_its_first_failure_over_all_attempts(services):
     for name in ("n1", "n2"):
         services.guards[name].services[0].broken = "it cannot"

@@ -45,6 +45,8 @@ _RELEASED: dict[type[Worded], tuple[str, ...]] = {
     ),
 }
 """The templates of those that have no `says`, or had another. `{}` stands for any text."""
+_MAX_CHARACTERS = 500
+"""No version stores a longer sentence. In one from a faulty member, causes may nest too deeply."""
 _WORDS = ("node", "leader", "via", "service", "peer")
 _LISTS = ("services", "voters", "learners", "networks")
 
@@ -139,6 +141,8 @@ def _failover_in(to: str, sentence: str) -> _StoredFailover:
 
 
 def _read(kinds: Iterable[type[W]], text: str) -> W | None:
+    if len(text) > _MAX_CHARACTERS:
+        return None
     for kind in kinds:
         for pattern in _patterns(kind):
             if found := pattern.fullmatch(text):

@@ -35,6 +35,8 @@ def decode_detail(
     """Undo `encode_detail`. An invalid detail, from a faulty member, is taken for a sentence."""
     if not detail.startswith(CODED_PREFIX):
         return read_detail(kind, node_id, detail, reason, asked_by)
+    if len(detail) > MAX_CODED_CHARACTERS:  # Its causes may nest too deeply to be put into words.
+        return Undescribed(kind, detail)
     try:
         what = _decoder().decode(detail)
     except (msgspec.MsgspecError, RecursionError):
