@@ -142,3 +142,12 @@ async def test_a_lying_leader_gives_an_unknown_outcome(cluster, answer):
     answers = send(cluster.up["n2"], push(1))
     await cluster.until(lambda: answers)
     assert shown(answers)[0]["error"]["code"] == "timeout"
+
+
+async def test_large_answers_to_small_changes_fit_their_batches(cluster):
+    await cluster.push("n1", "x" * 262_000)
+    token = (await cluster.ask("n1", "queue_claim", worker="w"))["task"]["token"]
+    extend = {"action": "queue_extend", "id": "1", "token": token, "lease": "5m"}
+    answers = send(cluster.up["n2"], *[extend] * MAX_BATCH_LINES)
+    await cluster.until(lambda: len(answers) == MAX_BATCH_LINES)
+    assert {type(result) for _, result in answers} == {Raw}

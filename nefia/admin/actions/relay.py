@@ -11,6 +11,7 @@ from functools import partial
 
 from msgspec import Raw
 
+from nefia.admin import MAX_LINE_BYTES
 from nefia.admin.actions.table import ACTIONS
 from nefia.admin.parameters import json_bytes
 from nefia.admin.parser import parse_request
@@ -24,14 +25,20 @@ from nefia.admin.protocol import (
     Result,
     encode_answers,
 )
-from nefia.admin.server import CLAIM, is_one_command
+from nefia.admin.server import is_one_command
+from nefia.api.queue import QueuePush
 from nefia.base.caller import set_caller
 from nefia.base.errors import NefiaError, NotLeader, Permission
 from nefia.net.call import Reply
-from nefia.node.replication.forwarding import MAX_BATCH_LINES, Forwarded, Forwarder
+from nefia.node.replication.forwarding import (
+    MAX_BATCH_ANSWER_BYTES,
+    MAX_BATCH_LINES,
+    Forwarded,
+    Forwarder,
+)
 
-CLAIM_LINES = 8
-"""A claim counts as this many lines of a batch, because its answer can be large."""
+LARGE_LINES = MAX_BATCH_LINES * MAX_LINE_BYTES // MAX_BATCH_ANSWER_BYTES
+"""Any change but a push counts as this many lines of a batch, because its answer can be large."""
 
 
 def new_request_id(request: AdminRequest) -> dict[str, str]:
@@ -63,7 +70,7 @@ def forward_all(
             line = b"%b,%b" % (line.rstrip()[:-1], json_bytes(added)[1:])
         lines.append(line)
         request_ids.append(added.get("request_id", request.request_id))
-        weight += CLAIM_LINES if request.action == CLAIM else 1
+        weight += 1 if request.action == QueuePush.action else LARGE_LINES
         if weight >= MAX_BATCH_LINES or end == len(requests):
             answer = partial(_answer, requests[first:end], reply)
             forwarder.forward_changes(Forwarded(user, lines), request_ids, client, answer)
