@@ -38,7 +38,7 @@ def test_a_black_hole_that_only_forwarded_requests_meet_is_found(workdir):
         follower = next(node for node in lan.nodes if node is not old)
         lan.set_mtu(old, 576)
         assert follower.call("members")["note"], "the leader's answer is too large to arrive"
-        until(lambda: suspects_the_mtu(follower), "it warns")
+        until(lambda: follower.call("members") and suspects_the_mtu(follower), "it warns")
         until(lambda: follower.cli("queue", "push", "1").returncode == 0, "changes work")
         until(lambda: any(lan.has(n, V4) for n in lan.nodes if n is not old), "the address moves")
         assert not lan.has(old, V4)
