@@ -75,8 +75,6 @@ from nefia.node.replication.applier import Applier
 from nefia.node.replication.forwarding import (
     RELAY_SECONDS,
     Forwarder,
-    received_from,
-    refusal_to,
 )
 from nefia.node.replication.log_repair import LogRepair
 from nefia.node.replication.replica import Replica
@@ -180,7 +178,6 @@ class Node:
         self._store = store
         self._raft = raft
         self._clock = clock
-        self._answer = answer
         self._build = build_id()
         self._incarnation = secrets.token_hex(8)
         self._untried: frozenset[str] = frozenset()
@@ -192,7 +189,7 @@ class Node:
         self._offset_ms, self._offset_read_at = 0, -math.inf
         """The cached result of `wall_offset_ms`, and the pass in which it was read."""
         self._wire_network(network, random, machine.machine_name)
-        self._wire_replication(machine)
+        self._wire_replication(machine, answer)
         self._wire_snapshots()
         self._wire_cluster()
         self._wire_placement()
@@ -219,7 +216,9 @@ class Node:
             self._raft.node_id, self._mesh.set_peers, self._settings.peers
         )
 
-    def _wire_replication(self, machine: Machine) -> None:
+    def _wire_replication(
+        self, machine: Machine, answer: Callable[[bytes], Awaitable[bytes]]
+    ) -> None:
         settings, store, clock, mesh = self._settings, self._store, self._clock, self._mesh
         self._installer = Installer(
             self._raft,
@@ -243,7 +242,7 @@ class Node:
             on_lease_renewed=lambda lease_end: self.services.renewed(lease_end),
             on_configuration=self._on_configuration,
         )
-        self.forwarder = Forwarder(replica, clock, self.calls, self._answer)
+        self.forwarder = Forwarder(replica, clock, self.calls, answer)
         self.watchers = Watchers(replica)
         self.waiters = Waiters(replica, clock)
         self.history = EventRecorder(replica, clock, _utc_ms)
@@ -529,9 +528,6 @@ class Node:
             *self.health_events.warnings(),
         )
 
-    async def members(self) -> dict[str, Any]:
-        return dict(msgspec.to_builtins(await self.list_members()))
-
     async def list_members(self) -> Members:
         """Return the leader's view of the members, or this node's if the leader does not answer."""
         self.replica.require_member()
@@ -657,11 +653,6 @@ class Node:
 
     async def adopt(self, cluster_id: str, lineage: str) -> None:
         await self.bootstrapper.adopt(cluster_id, lineage)
-
-    async def answer(self, peer: str, request: bytes) -> bytes:
-        if refusal := refusal_to(peer, self._raft.log.configuration):
-            return refusal
-        return await self._answer(received_from(peer, request))
 
     def on_note(self, peer: str, note: bytes) -> None:
         self._survey.receive(peer, note)

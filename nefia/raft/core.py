@@ -286,10 +286,6 @@ class Raft:
             self.leader.resign(reason, successor)
         self.forbid_resumption()
 
-    @property
-    def campaign_reason(self) -> str:
-        return str(self.campaign_cause or "")
-
     def forbid_resumption(self) -> None:
         """Make the current or next lapse of this leader's lease final."""
         if self.leader:

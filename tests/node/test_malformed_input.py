@@ -19,7 +19,7 @@ from nefia.node.placement.member_health import (
     BasicReport,
 )
 from nefia.node.replication.decoding import PayloadDecoder
-from nefia.node.replication.forwarding import part_of, result_of
+from nefia.node.replication.forwarding import result_of
 from nefia.state.cluster.placement import FAULTS, Faults, PlacementState
 from nefia.state.codec import Malformed, batch_of, encode_change
 from nefia.state.commands import AdvanceTime, Change, NewTask, PushTasks, Remember
@@ -54,11 +54,6 @@ def test_a_view_that_yields_no_valid_claim_is_refused() -> None:
 def test_nonsense_from_the_leader_is_an_unknown_outcome(line: bytes) -> None:
     with pytest.raises(OutcomeUnknown):
         result_of(line)
-
-
-def test_a_result_without_the_requested_fields_is_an_unknown_outcome() -> None:
-    with pytest.raises(OutcomeUnknown):
-        part_of({"settings": [1]}, "settings", dict[str, str])
 
 
 @pytest.mark.parametrize(

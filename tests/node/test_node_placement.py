@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from itertools import pairwise
 
+import msgspec
 import pytest
 import trio
 from attrs import evolve
 
+from nefia.api.status import Status
 from nefia.base.errors import CannotServe, NotLeader, NotMember, PeerUnreachable
 from nefia.daemon.http.probes import not_serving
 from nefia.raft.timing import Options
@@ -364,7 +366,9 @@ async def test_a_service_that_the_leader_adds_is_missed_on_others(services: Serv
     cluster.crash("n1")
     await trio.sleep(5)
     status = await cluster.ask(str(cluster.leader), "status")
-    assert not_serving(status) == [f"service c is down: leader {cluster.leader} does not have it"]
+    assert not_serving(msgspec.convert(status, Status)) == [
+        f"service c is down: leader {cluster.leader} does not have it"
+    ]
 
 
 @pytest.mark.parametrize(

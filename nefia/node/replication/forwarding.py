@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import math
 from collections.abc import Awaitable, Callable, Hashable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 import trio
@@ -14,14 +14,13 @@ from msgspec import Raw
 
 from nefia.base.caller import caller_user, set_caller
 from nefia.base.clock import NodeClock, sleep
-from nefia.base.errors import NefiaError, NoLeader, NotMember, OutcomeUnknown, PeerUnreachable
+from nefia.base.errors import NefiaError, NoLeader, OutcomeUnknown, PeerUnreachable
 from nefia.base.text import nesting
 from nefia.net.call import RAW, Call, Form, UnknownCall
 from nefia.net.calls import Calls
 from nefia.net.channel import MAX_ASK_BYTES
 from nefia.net.old_calls import FIRST_UNTAGGED
 from nefia.node.replication.replica import Replica
-from nefia.raft.configuration import Configuration
 from nefia.state.codec import Malformed
 from nefia.state.limits import MAX_LEVELS
 
@@ -29,7 +28,6 @@ OLD_LEADER_GRACE_SECONDS = 0.5
 """How long to wait for the old leader's answer after a new leader is known. The old leader of a
 transfer has yet to report its result."""
 _UNREADABLE = "the leader's answer is malformed"
-T = TypeVar("T")
 
 RELAY_SECONDS = 1.0
 """What forwarding may add to the time that the leader has for a change."""
@@ -258,33 +256,7 @@ def result_of(line: bytes, request_id: str | None = None) -> dict[str, Any]:
         raise OutcomeUnknown(f"{_UNREADABLE}: {error}", request_id=request_id) from None
 
 
-def part_of(result: dict[str, Any], name: str, kind: type[T]) -> T:
-    """Return a field of the leader's result, checked against `kind`. Raises OutcomeUnknown."""
-    try:
-        return msgspec.convert(result.get(name), kind)
-    except (msgspec.ValidationError, UnicodeError) as error:
-        raise OutcomeUnknown(f"{_UNREADABLE}: {error}", changed=False) from None
-
-
 def _finite(digits: str) -> float:
     if not math.isfinite(number := float(digits)):
         raise ValueError("JSON has no such number")
     return number
-
-
-def received_from(peer: str, request: bytes) -> bytes:
-    """Return the request, and make its caller that of the current task."""
-    user, _, line = request.rpartition(b"\n")
-    set_caller(user.decode(errors="replace"), peer)
-    return line
-
-
-def refusal_to(peer: str, configuration: Configuration) -> bytes:
-    """Return an encoded refusal if `peer` is not a member, and b"" if it is.
-
-    A certificate outlives its node's membership, so it must not be enough to request a change.
-    """
-    if peer in configuration.ids:
-        return b""
-    error = NotMember(f"{peer} is not a member of this cluster, so its request is refused")
-    return json.dumps({"ok": False, "error": error.to_json()}).encode()
