@@ -246,13 +246,9 @@ class Status(Struct, kw_only=True, omit_defaults=True):
     note: str = ""
     """The notices of the services in one line."""
 
-    def add(self, *remarks: Remark | Coded | str | None) -> None:
+    def add(self, *remarks: Remark | Coded | None) -> None:
         """Add the warnings and notices that are not there already."""
-        for remark in remarks:
-            if not remark:
-                continue
-            if isinstance(remark, str):
-                remark = Coded("", "warning", remark)
+        for remark in filter(None, remarks):
             coded = remark.coded() if isinstance(remark, Remark) else remark
             if all(coded.message != each.message for each in self.remarks):
                 self.remarks.append(coded)
