@@ -510,7 +510,7 @@ class Node:
         self.annotate(shown)
         return shown
 
-    def _warnings(self, now: float) -> tuple[Remark | str | None, ...]:
+    def _warnings(self, now: float) -> tuple[Remark | None, ...]:
         """Return the warnings of all parts. Most are empty."""
         room = self._store.space
         return (
