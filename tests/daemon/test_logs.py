@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import subprocess
 import sys
@@ -63,6 +64,9 @@ def test_a_full_disk_under_the_log_does_not_end_the_process() -> None:
 def test_a_blocked_log_loses_the_newest_lines_and_counts_them() -> None:
     lines = [f"{number:0999}\n" for number in range(2 * MAX_WAITING_BYTES // 1000)]
     read_end, write_end = os.pipe()
+    # The pipe is full from the start, so that the thread makes no room among the lost lines.
+    filler = "\n".rjust(fcntl.fcntl(write_end, fcntl.F_GETPIPE_SZ))
+    os.write(write_end, filler.encode())
     writer = LogWriter(write_end)
     for line in lines:
         writer.write(line)
@@ -73,7 +77,7 @@ def test_a_blocked_log_loses_the_newest_lines_and_counts_them() -> None:
         writer.write("later\n")
         writer.drain(LIMIT_SECONDS)
         os.close(write_end)
-        assert read.result() == [*lines[:-lost], "later\n"]
+        assert read.result() == [filler, *lines[:-lost], "later\n"]
     assert writer.note_event(None, "", {}) == {}
 
 

@@ -225,7 +225,7 @@ def test_a_forged_message_costs_only_its_connection(cluster: Cluster, lie: str) 
         garbage = daemon.status()["garbage"]
         assert garbage["connections"] == before + 1
         assert garbage["last"].startswith("liar sends AppendEntries")
-        assert garbage["last"] in daemon.log_text
+        until(lambda why=garbage["last"], it=daemon: why in it.log_text, "the log has it")
     assert leader.status()["is_leader"]
     assert leader.status()["term"] == term
 

@@ -204,6 +204,6 @@ def test_a_leader_whose_disk_hangs_resigns_and_recovers(cluster: Cluster) -> Non
     with hung_disk(leader, *SLOW):
         until(has_resigned, "it leads no more")
         next_change(cluster, without=leader)
-        assert "a disk write has stalled" in leader.log_text
+        until(lambda: "a disk write has stalled" in leader.log_text, "the log has it")
     cluster.wait_healthy()
     cluster.wait_equal()

@@ -56,4 +56,4 @@ def test_the_address_leaves_a_leader_that_reaches_only_the_witness(workdir: Path
         lan.ip(first, "link set eth0 down")
         until(lambda: lan.has(second, V4), "the other server has the address")
         assert not lan.has(first, V4)
-        assert "n2 is reachable only through n3" in first.log_text
+        until(lambda: "n2 is reachable only through n3" in first.log_text, "the log has it")

@@ -49,7 +49,7 @@ def test_a_woken_leader_fences_at_once_and_no_warning_stays(tmp_path) -> None:
         lan.capture_client()
         lan.connect(old, clients=True, members=True)
         until(lambda: not serves(), "the old leader has fenced", LIMIT_SECONDS)
-        assert "tenure_superseded" in old.log_text
+        until(lambda: "tenure_superseded" in old.log_text, "the log has it")
         for ip in (V4, V6):
             until(lambda ip=ip: known_mac(lan.client, ip) == lan.mac(new), "the client is back")
         host.run("nft", "delete table inet deaf")

@@ -140,7 +140,7 @@ def test_actions_run_and_continue_on_the_next_leader(workdir: Path) -> None:
         assert send(first, "--id", "one").returncode == 0
         assert send(first, used=5).returncode == 0, "acknowledged, though no rule wants it"
         until(lambda: [t["state"] for t in outbox(first)] == ["done", "done"], "both are done")
-        assert "event=alert rule=disk" in first.log_text
+        until(lambda: "event=alert rule=disk" in first.log_text, "the log has it")
         assert [task["payload"] for task in all_tasks(first)] == [{"used": 95}]
 
         first.kill()

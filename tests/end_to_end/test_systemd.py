@@ -114,7 +114,7 @@ def test_a_port_that_is_taken_is_waited_for(workdir: Path, monkeypatch: pytest.M
         assert manager.next() == f"STATUS=Waiting: {why}"
         with pytest.raises(AddressUnavailable, match=why):
             daemon.call("status")
-        assert "address_awaited" in daemon.log_text
+        until(lambda: "address_awaited" in daemon.log_text, "the log has it")
         taken.close()
         assert [manager.next(), manager.next()] == ["STATUS=", "READY=1"]
         assert daemon.status()["state"] == "Uninitialized"

@@ -168,7 +168,7 @@ def test_without_the_level_an_older_node_cannot_go_on(workdir: Path) -> None:
             return "holds no command that this version knows" in leader.log_text
 
         until(refuses, "the older node refuses what it does not know")
-        assert "run the newest version of nefia" in leader.log_text
+        until(lambda: "run the newest version of nefia" in leader.log_text, "the log has it")
         assert leader.status()["garbage"]["connections"]
         run_from(new, leader)
         until(lambda: all(map(greeted_by, cluster.daemons)), "the new command is applied")
