@@ -255,7 +255,8 @@ def http() -> Iterator[str]:
     yield from (f"route {path}" for path in re.findall(r'Route\(\s*"(.*?)"', source))
     for kind, name in re.findall(r'(\w+)\(\s*"(nefia_\w+)"', source):
         yield f"metric {name}{METRIC_SUFFIXES.get(kind, '')}"
-    yield from (f"metric nefia_{name}" for name in re.findall(r'_gauge\(\s*"(\w+)"', source))
+    gauges = re.findall(r'(?:_gauge\(\s*|yield )"(\w+)",', source)
+    yield from (f"metric nefia_{name}" for name in gauges)
 
 
 # Answers, from running daemons.

@@ -128,7 +128,7 @@ class TestOnARealDaemon:
             child.send_signal(signal.SIGINT)
             _, stderr = child.communicate(timeout=30)
         assert child.returncode == 130
-        assert "note: up to 8 tasks are left" in stderr
+        assert "note: up to 64 tasks are left" in stderr
 
     def test_a_terminal_gets_a_progress_bar(self, daemon: Daemon) -> None:
         ours, theirs = pty.openpty()

@@ -147,9 +147,8 @@ def test_voters_that_always_answer_late_are_reported() -> None:
         progress.asked(round_ + 1, 10.1)  # The first round is still in flight.
         progress.heard(round_, 10.3)
     assert leader.leader.slow_voters == {"b": pytest.approx(0.3)}
-    (warning,) = slow_voters_warning(leader)
-    assert "b after 300 ms" in warning
+    assert "b after 300 ms" in str(slow_voters_warning(leader))
     progress.asked(105, 11.0)
     progress.heard(105, 11.1)
     assert not leader.leader.slow_voters
-    assert not list(slow_voters_warning(leader))
+    assert slow_voters_warning(leader) is None

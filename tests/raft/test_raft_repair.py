@@ -123,7 +123,8 @@ def test_a_leader_fills_the_gap_of_a_follower_that_was_caught_up() -> None:
     assert raft.log.last_index == last
     assert raft.hard_state.repair is None
     assert RepairFinished("b") in cluster.notices["b"]
-    assert {RepairStarted("b"), RepairFinished("b")} <= {*cluster.notices["a"]}
+    assert RepairStarted("b") in cluster.notices["a"]
+    assert RepairFinished("b") in cluster.notices["a"]
 
 
 def test_with_a_gap_a_node_forms_a_majority_with_one_that_has_the_entries() -> None:

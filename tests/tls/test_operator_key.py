@@ -128,7 +128,7 @@ async def test_nodes_accept_only_signed_statements_and_never_go_back():
             )
 
         def accepted():
-            return [each.daemon._statements.accepted("ca") for each in cluster.members]
+            return [each.daemon._provisioner.statements.accepted("ca") for each in cluster.members]
 
         first, second = signed(1), signed(2)
         await put(first)
@@ -147,13 +147,13 @@ async def test_nodes_accept_only_signed_statements_and_never_go_back():
 
         # A recovery has cut a statement from the log, and only one node had accepted it.
         lost = signed(4)
-        await third.daemon._statements._accept(lost)
+        await third.daemon._provisioner.statements._accept(lost)
         await third.kill()
         await third.start()
         await soon(lambda: accepted() == [lost] * 3)
 
         # A node that a recovery left out does not undo what was signed after it.
-        await third.daemon._statements._accept(signed_at(leader, version=9, signed_s=1))
+        await third.daemon._provisioner.statements._accept(signed_at(leader, version=9, signed_s=1))
         await third.kill()
         await third.start()
         await soon(lambda: "from before a recovery" in third.warning)
