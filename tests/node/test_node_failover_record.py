@@ -11,6 +11,7 @@ from structlog.testing import capture_logs
 
 from nefia.api.history import HistoryEvent
 from nefia.api.remarks.causes import NotTold, WriteFailed
+from nefia.api.status import Status
 from nefia.base.errors import Overloaded
 from nefia.daemon.http.metrics import Meters
 from nefia.node import node
@@ -97,7 +98,7 @@ async def test_a_power_loss_shows_everywhere(services):
     assert event.data["detail"].endswith(f"; services down {seconds:.1f} s")
     status = await services.cluster.ask(services.cluster.follower(), "status")
     assert status["last_failover"]["detail"] == shown(record).detail
-    metrics = Meters().exposition(status, [], {}).decode()
+    metrics = Meters().exposition(msgspec.convert(status, Status)).decode()
     assert f"\nnefia_last_failover_downtime_seconds {seconds}\n" in metrics
 
 
