@@ -85,7 +85,11 @@ class LeadershipTransfer:
         """Stay until the successor may start the services.
 
         It may count on this node for that commit, and hold the entry back from others (`pacing`).
+        A successor of another rank is left at once, since it might wait for this node to lead.
         """
+        raft = self.replica.raft
+        if rank(raft.leader_id or "", raft.eligibility) != rank(raft.node_id, raft.eligibility):
+            return
 
         def is_acquired() -> bool:
             lease = self.replica.applier.machine.service_lease
