@@ -11,6 +11,7 @@ import math
 from typing import TYPE_CHECKING
 
 from nefia.raft.leader_preference import UNKNOWN
+from nefia.raft.progress import Mode
 from nefia.raft.quorum import majority
 
 if TYPE_CHECKING:
@@ -48,15 +49,21 @@ class StallWatch:
         return False
 
     def _others_could_take_over(self) -> bool:
-        """Return whether a majority without this node has every entry, and a fit leader."""
+        """Return whether a majority without this node keeps up, and has a fit leader."""
         leader, raft = self._leader, self._leader.raft
         voters = raft.log.configuration.voters
-        complete = [
-            raft.eligibility.get(voter, UNKNOWN)
-            for voter in voters - leader.repairs.repairing - {raft.node_id}
-            if leader.progress[voter].match_index == raft.log.last_index
-        ]
+        others = voters - leader.repairs.repairing - {raft.node_id}
+        complete = {it for it in others if leader.progress[it].match_index == raft.log.last_index}
+        if len(complete | {*filter(self._waits_for_this_disk, others)}) < majority(voters):
+            return False
         own = raft.eligibility.get(raft.node_id, UNKNOWN)
-        return len(complete) >= majority(voters) and any(
-            each.ability.is_eligible or each.fitness >= own.fitness for each in complete
-        )
+        successors = (raft.eligibility.get(it, UNKNOWN) for it in complete)
+        return any(it.ability.is_eligible or it.fitness >= own.fitness for it in successors)
+
+    def _waits_for_this_disk(self, voter: str) -> bool:
+        """Such a voter gets nothing to write until another node leads, so it is presumed able."""
+        raft, progress = self._leader.raft, self._leader.progress[voter]
+        if progress.is_stalled or progress.heard_at is None:
+            return False
+        answers = raft.now - progress.heard_at < raft.options.leader_lease
+        return answers and (progress.mode is Mode.SNAPSHOT or progress.fetching)

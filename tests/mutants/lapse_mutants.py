@@ -119,7 +119,7 @@ LAPSE_MUTANTS = (
         27,
         "a stalled leader resigns although the others are stalled too",
         STALL,
-        "            if leader.progress[voter].match_index == raft.log.last_index\n",
+        " if leader.progress[it].match_index == raft.log.last_index",
         "",
     ),
     _mutant(
@@ -133,7 +133,7 @@ LAPSE_MUTANTS = (
         27,
         "a stalled leader resigns in favour of witnesses",
         STALL,
-        "each.ability.is_eligible or each.fitness >= own.fitness for",
+        "it.ability.is_eligible or it.fitness >= own.fitness for",
         "own for",
     ),
 )

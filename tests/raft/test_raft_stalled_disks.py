@@ -7,6 +7,7 @@ import pytest
 from nefia.raft.core import Raft
 from nefia.raft.leader_preference import Ability, Eligibility
 from nefia.raft.messages import Heartbeat, HeartbeatReply
+from nefia.raft.progress import Mode
 from tests.raft.raft_cluster import Cluster, members
 
 
@@ -75,6 +76,21 @@ def test_it_stays_if_no_other_server_is_eligible(ability: Ability) -> None:
     cluster.pass_time(10.0)
     assert raft.leader
     assert raft.log.last_index == last_index, "it has no reason to test their disks"
+
+
+@pytest.mark.parametrize("needs", [{"fetching": True}, {"mode": Mode.SNAPSHOT}])
+@pytest.mark.parametrize(("stalled", "stays"), [("a", False), ("ab", True)])
+def test_a_voter_that_waits_for_the_stalled_disk_does_not_keep_the_leader(needs, stalled, stays):
+    cluster = Cluster(members("abc"))
+    raft = cluster.elect("a")
+    cluster.pass_time(2.0)
+    for name, value in needs.items():
+        setattr(raft.leader.progress["c"], name, value)
+    cluster.slow_disks |= set(stalled)
+    raft.propose(cluster.now, [b"x"])
+    cluster.pass_time(10.0)
+    assert bool(raft.leader) is stays
+    assert cluster.commands("c") == ([] if stays else [b"x"])
 
 
 def test_it_resigns_if_every_write_is_that_slow() -> None:
