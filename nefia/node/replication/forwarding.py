@@ -47,6 +47,8 @@ class Forwarded:
 
     @classmethod
     def decode(cls, data: bytes) -> Forwarded:
+        if b"\n" not in data:  # Before 0.2.0, a member named no user.
+            return cls("", [data])
         user, *lines = data.split(b"\n", MAX_BATCH_LINES + 1)
         if not 1 <= len(lines) <= MAX_BATCH_LINES:
             raise Malformed(f"a forwarded request must have 1 to {MAX_BATCH_LINES} lines")
