@@ -68,14 +68,15 @@ def asking(stack: ExitStack, daemon: Daemon, **request: Any) -> socket.socket:
 def test_waiting_workers_hold_no_slot_and_get_nothing_once_gone(cluster: Cluster) -> None:
     leader = cluster.wait_leader()
     follower = next(daemon for daemon in cluster.daemons if daemon is not leader)
-    before = open_files(leader.pid)
+    before, on_leader = open_files(follower.pid), open_files(leader.pid)
     claim = {"action": "queue_claim", "forward": True, "queue": "waits", "wait": "30s"}
     with ExitStack() as stack:
         for number in range(WAITING):
             asking(stack, follower, worker=f"gone-{number}", **claim)
-        until(lambda: open_files(leader.pid) >= before + WAITING - SLACK, "all wait on the leader")
+        until(lambda: open_files(follower.pid) >= before + WAITING - SLACK, "all are accepted")
         follower.call("queue_push", forward=True, queue="other", payload=1, timeout=3.0)
-    until(lambda: open_files(leader.pid) < before + SLACK, "they have gone")
+        assert open_files(leader.pid) < on_leader + SLACK, "they share one connection"
+    until(lambda: open_files(follower.pid) < before + SLACK, "they have gone")
     pushed = follower.call("queue_push", forward=True, queue="waits", payload=2)["task"]
     claimed = follower.call("queue_claim", forward=True, queue="waits", worker="there", wait="5s")
     assert claimed["task"]["id"] == pushed["id"]
