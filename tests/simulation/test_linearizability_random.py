@@ -43,6 +43,7 @@ class SingleNode:
     now: float = 0.0
     state: Machine = field(factory=Machine)
     raft = SimpleNamespace(repair=SimpleNamespace(lacks_snapshot=False))
+    calls = SimpleNamespace(serve_without_task=lambda call, handler: None)
 
     async def change(self, command: Command, request_id: str, client: object) -> Outcome:
         change = Change(round(self.now * 1000), request_id, command)
