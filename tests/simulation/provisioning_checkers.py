@@ -30,7 +30,7 @@ from tests.simulation.tls_world import Edition, Machine, TlsWorld
 
 @define
 class _Seen:
-    """What was last seen of one machine. An empty machine that replaces it begins anew."""
+    """What was last seen of one machine. An empty machine that replaces it starts over."""
 
     machine: Machine
     installed: int = 0

@@ -169,7 +169,7 @@ def _show_joined(setup: Setup, config: Config, token: Token, addr: str | None) -
     from nefia.tls.credentials import load_credentials
 
     def differs(what: str) -> Conflict:
-        hint = "to join anew, remove the node, and move its nefia.yaml, *.pem files and data away"
+        hint = "to join again, remove the node, and move its nefia.yaml, *.pem files and data away"
         return Conflict(f"this machine is set up already, but {what}", hint=hint)
 
     cluster, cluster_id = config.cluster, _cluster_of(config.data_dir)
