@@ -414,8 +414,6 @@ class Node:
                 await self._transfers.transfer(None, cause, leaves=True)
             except NefiaError as error:
                 _log.warning("hand_over_failed", reason=error.message)
-            else:
-                await self._transfers.see_services_acquired()
         if self.leads:
             await self.services.stand_down(str(cause))
         await self._mesh.goodbye()

@@ -56,11 +56,6 @@ async def test_they_get_the_term_and_the_reason(services: ServiceCluster) -> Non
     assert environment["NEFIA_REASON"]
 
 
-async def test_a_leader_that_leaves_stays_until_its_successor_starts_them(services):
-    await services.cluster.up["n1"].node.leave()
-    assert {life.node for life in services.lives.running()} in ({"n2"}, {"n3"})
-
-
 async def test_after_a_crash_they_wait_for_lease_and_stop_budget(services: ServiceCluster) -> None:
     crashed = trio.current_time()
     services.cluster.crash("n1")

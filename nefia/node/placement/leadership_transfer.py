@@ -33,8 +33,6 @@ RECORD_SECONDS = 0.5
 TRANSFER_SECONDS = 10.0
 LEAVING_SECONDS = 2.0
 """Replaces `TRANSFER_SECONDS` for a node that is shutting down."""
-ACQUIRED_SECONDS = 0.25
-"""How long a node that is shutting down waits for its successor to commit `acquired`."""
 POLL_SECONDS = 0.01
 
 
@@ -80,22 +78,6 @@ class LeadershipTransfer:
             "stop_ms": _milliseconds(stopped - recorded),
         }
         return Transferred(raft.leader_id, raft.term, before | phases)
-
-    async def see_services_acquired(self) -> None:
-        """Stay until the successor may start the services.
-
-        It may count on this node for that commit, and hold the entry back from others (`pacing`).
-        A successor of another rank is left at once, since it might wait for this node to lead.
-        """
-        raft = self.replica.raft
-        if rank(raft.leader_id or "", raft.eligibility) != rank(raft.node_id, raft.eligibility):
-            return
-
-        def is_acquired() -> bool:
-            lease = self.replica.applier.machine.service_lease
-            return lease.held or not lease.term
-
-        await self.replica.until(is_acquired, ACQUIRED_SECONDS)
 
     async def require_successor(self, to: str | None, *, able: bool) -> tuple[str, int]:
         """Check that a transfer can succeed, before any service is stopped for it.
