@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from nefia.config.schema.top_level import MAX_SERVICES
-from nefia.guard.ipc import Ask, Statuses
+from nefia.guard.ipc import MAX_LEASE_SECONDS, Ask, Statuses
 from nefia.guard.linux import cgroups
 from nefia.guard.linux.processes import recorded_cgroup
 from nefia.services.guard_client.fallback_fencing import fence_without_guard
@@ -116,10 +116,11 @@ def test_a_process_that_moves_out_is_still_found(tmp_path: Path, other_cgroup: P
 def test_all_services_fit_and_leave_no_cgroup(tmp_path: Path) -> None:
     with guard(tmp_path) as process:
         group = recorded_cgroup(tmp_path)
-        assert process.begin(budget=30) == ""
+        # In the emulated guest, starting them all can take more than a minute.
+        assert process.begin(lease=MAX_LEASE_SECONDS, budget=30) == ""
         assert process.start(hook("true")) == ""
         for number in range(1, MAX_SERVICES):
-            process.begin_start(shell("exec sleep 100", name=f"cgroup.procs{number}"))
+            process.begin_start(shell("exec sleep 200", name=f"cgroup.procs{number}"))
         until(lambda: len(cgroups.members(group)) == MAX_SERVICES - 1, "all run")
         pids = cgroups.members(group)
         assert len(set(map(cgroups.path_of, pids))) == len(pids)
