@@ -412,6 +412,9 @@ class TunnelList(Read[PeerPage]):
     """Only the peers that have not expired yet, but will within this time."""
     connected: bool = False
     """Only the peers that have had a handshake with the running hub in the last 3 minutes."""
+    connected_first: bool = False
+    """List those peers before the others. One that comes or goes between two pages may be on both,
+    or on neither."""
 
 
 class PeerFile(ReadResult):

@@ -15,6 +15,7 @@ from nefia.services.tunnel.address_reuse import reusable_addresses
 from nefia.services.tunnel.admission import PeerRegistry, admit
 from nefia.services.tunnel.hook_overrides import HookOverrides
 from nefia.services.tunnel.peer_directory import FilePeers, PeerDirectory
+from nefia.services.tunnel.peer_search import HubState
 from nefia.state.commands import AddTunnelPeerV3, RemoveTunnelPeerV3, SetKeyDisabled
 from nefia.state.records import Refusal, TunnelPeer
 from tests.state.state_driver import DAY_MS, Driver
@@ -79,8 +80,8 @@ class Leader:
         return dict(admit("wg0", directory.hub, directory.registry, {}, HookOverrides()).peers)
 
     def listed(self, **filters: Any) -> list[str]:
-        request, now = api.TunnelList(**filters), self.driver.now_ms
-        return [each.name for each in self.directory.peers if each.passes(request, now)]
+        request, hub = api.TunnelList(**filters), HubState(self.driver.now_ms)
+        return [each.name for each in self.directory.search.page(request, hub)[0]]
 
 
 @pytest.fixture

@@ -8,6 +8,7 @@ replicated_state   the tunnel's access to the replicated state
 resolver           looks up the host names in `Endpoint`
 peer_admin         performs the admin API's requests about peers
 peer_directory     looks peers up, and converts between the API's peers and the stored ones
+peer_search        filters, orders and pages them
 hook_script        the bash script with which the guard creates the link and runs the hooks
 hook_overrides     keeps what the hooks have changed with wg
 quarantine         blocks new connections from peers while the hooks run

@@ -114,8 +114,12 @@ class KnownPeer:
             return False
         if filters.search in ("", self.public_key):
             return True
-        texts = composed(self.name), self.owner, self.group, *self.allowed_ips
-        return any(filters.search.casefold() in text.casefold() for text in texts)
+        return any(filters.search.casefold() in text.casefold() for text in self.searched)
+
+    @property
+    def searched(self) -> tuple[str, ...]:
+        """The texts in which a search looks."""
+        return composed(self.name), self.owner, self.group, *self.allowed_ips
 
     @property
     def cursor(self) -> str:

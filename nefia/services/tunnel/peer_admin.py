@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import time
-from bisect import bisect_right
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from itertools import islice
-from operator import attrgetter
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Literal, TypeAlias, TypeVar
 
 import structlog
@@ -47,7 +44,6 @@ from nefia.base.caller import caller_key, describe_caller
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NotFound, Overloaded, TooLarge
 from nefia.base.text import format_address, format_second, listed
 from nefia.config.tunnel.client_file import ClientFile, require_reachable
-from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.config.tunnel.references import competing_routes
 from nefia.net.resolver import hosts_of
 from nefia.node.node import Node
@@ -62,6 +58,7 @@ from nefia.services.tunnel.peer_directory import (
     command_for,
     protected_networks,
 )
+from nefia.services.tunnel.peer_search import LEFT_OUT, HubState
 from nefia.services.tunnel.service import Tunnel, tunnels_among
 from nefia.state.commands import (
     AddTunnelPeer,
@@ -72,11 +69,8 @@ from nefia.state.commands import (
     SetKeyDisabled,
 )
 from nefia.state.records import Outcome, Refusal, TunnelOutcome
-from nefia.state.tables import page_of
 from nefia.state.tunnels.peers import Tunnels
 
-LEFT_OUT = "left_out"
-"""Shown as the state of an active peer that the hub cannot serve."""
 THREAD_SECONDS = 10.0
 MAX_THREADS = 2
 IMPORTED_AT_ONCE = 100
@@ -292,12 +286,11 @@ class PeerAdmin:
             tunnel, directory = await self._find(request.service)
             now = self._now()
 
-            def look_up() -> tuple[tuple[KnownPeer, ...], bool, Hub]:
-                wanted = _filtered(tunnel, directory.peers, request, now)
-                return *page_of(wanted, request.limit), _hub(tunnel, directory, level)
+            def look_up() -> tuple[Sequence[KnownPeer], str | None, Hub]:
+                state = HubState(now, _connected(tunnel), tunnel.is_left_out)
+                return *directory.search.page(request, state), _hub(tunnel, directory, level)
 
-            page, more, hub = await self._in_thread(look_up)
-        cursor = page[-1].cursor if more else None
+            page, cursor, hub = await self._in_thread(look_up)
         return PeerPage([self._view(tunnel, each) for each in page], cursor, hub)
 
     async def show(self, request: TunnelShow) -> PeerFile:
@@ -419,20 +412,9 @@ def _trial_refusals(commands: Sequence[AddTunnelPeer], directory: PeerDirectory)
     return {key: outcome.message for key, outcome in outcomes if isinstance(outcome, Refusal)}
 
 
-def _filtered(
-    tunnel: Tunnel, peers: Sequence[KnownPeer], request: TunnelList, now: int
-) -> Iterator[KnownPeer]:
-    """Yield the peers after the request's cursor that pass its filters."""
-    texts = {name: composed(getattr(request, name)) for name in ("search", "owner")}
-    filters = replace(request, **texts, group=as_stored(request.group))
-    since = time.time() - CONNECTED_SECONDS
-    for peer in islice(peers, bisect_right(peers, request.cursor, key=attrgetter("cursor")), None):
-        state = LEFT_OUT if tunnel.is_left_out(peer.public_key) else peer.state.value
-        heard = tunnel.peer_status.get(peer.public_key) if tunnel.is_up else None
-        is_connected = heard is not None and heard.latest_handshake > since
-        is_wanted = request.state in (None, state) and (is_connected or not request.connected)
-        if is_wanted and peer.passes(filters, now):
-            yield peer
+def _connected(tunnel: Tunnel) -> set[str]:
+    since, heard = time.time() - CONNECTED_SECONDS, tunnel.peer_status if tunnel.is_up else {}
+    return {key for key, each in heard.items() if each.latest_handshake > since}
 
 
 def _hub(tunnel: Tunnel, directory: PeerDirectory, level: int) -> Hub:

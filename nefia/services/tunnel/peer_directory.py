@@ -28,6 +28,7 @@ from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer, name_for
 from nefia.services.tunnel.admission import PeerRegistry
 from nefia.services.tunnel.hook_overrides import HookOverrides
 from nefia.services.tunnel.known_peer import KnownPeer
+from nefia.services.tunnel.peer_search import PeerSearch
 from nefia.state.commands import (
     AddTunnelPeer,
     AddTunnelPeerV3,
@@ -170,6 +171,10 @@ class PeerDirectory:
         of_file = [self._shown(p) for p in self.file.known if p.public_key not in self.records]
         added = map(self.of_record, self.records.values())
         return sorted([*of_file, *added], key=attrgetter("cursor"))
+
+    @cached_property
+    def search(self) -> PeerSearch:
+        return PeerSearch(self.peers)
 
     def of_record(self, record: TunnelPeer) -> KnownPeer:
         """Describe a replicated peer, with the settings that hooks have changed."""
