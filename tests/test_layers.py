@@ -35,6 +35,7 @@ LAYERS = {
     "nefia.admin": 8,
     "nefia.provisioning": 8,
     "nefia.daemon": 9,
+    "nefia.portal": 9,
     "nefia.errors": 10,  # public module paths, which nefia itself does not import
     "nefia.logs": 10,
     "nefia.cli": 10,

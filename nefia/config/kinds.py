@@ -12,6 +12,7 @@ from typing import assert_never
 
 from attrs import field, frozen
 
+from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.reactor import ReactorConfig
 from nefia.config.schema.service_base import ServiceBase
 from nefia.config.schema.services import (
@@ -60,7 +61,7 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
     match service:
         case CommandConfig():
             return ConfigKind(checks=(services.check_commands,))
-        case HookConfig():
+        case HookConfig() | PortalConfig():
             return ConfigKind()
         case WireguardConfig():
             return ConfigKind(

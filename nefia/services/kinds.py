@@ -17,6 +17,7 @@ from attrs import frozen
 from nefia.base.clock import NodeClock
 from nefia.base.streams import Network
 from nefia.config import ServiceConfig
+from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.reactor import ReactorConfig
 from nefia.config.schema.services import AddressConfig, CommandConfig, HookConfig, WireguardConfig
 from nefia.config.schema.systemd import SystemdConfig
@@ -139,6 +140,8 @@ def kind_of(config: Supervisable) -> Kind:
                 make=partial(_reactor, config),
                 slow_module="nefia.services.reactor.service",
             )
+        case PortalConfig():
+            return Kind(fences=fencing_status.of_commands, guarded=partial(ExternalService, config))
         case _:
             assert_never(config)
 

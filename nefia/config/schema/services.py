@@ -26,6 +26,7 @@ from nefia.config.schema.keys import (
     shown,
     whole_number,
 )
+from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.reactor import ReactorConfig
 from nefia.config.schema.service_base import ARGUMENTS, kind_of
 from nefia.config.schema.service_base import ServiceBase as ServiceBase
@@ -339,7 +340,13 @@ class HookConfig(ProgramBase):
 
 
 ServiceConfig: TypeAlias = (
-    WireguardConfig | AddressConfig | CommandConfig | HookConfig | SystemdConfig | ReactorConfig
+    WireguardConfig
+    | AddressConfig
+    | CommandConfig
+    | HookConfig
+    | SystemdConfig
+    | ReactorConfig
+    | PortalConfig
 )
 """Every kind of service. mypy then asks for its case in `config.kinds`, `services.kinds` and
 `guard.kinds.factory`, and nothing else tells the kinds apart."""

@@ -12,6 +12,7 @@ import msgspec
 from attrs import evolve, fields, frozen
 
 from nefia.config import ServiceConfig
+from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.reactor import ReactorConfig
 from nefia.config.schema.services import (
     KINDS,
@@ -45,7 +46,7 @@ class GuardKind:
 def kind_of(config: ServiceConfig) -> GuardKind:
     """Return the declaration of a service's kind."""
     match config:
-        case CommandConfig():
+        case CommandConfig() | PortalConfig():
             return GuardKind(plan=lambda start: Plan(main=config.run, account=start.account))
         case HookConfig():
             hook = Plan(start=_runs(config.on_promote), after=_runs(config.on_demote))

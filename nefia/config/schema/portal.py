@@ -1,0 +1,226 @@
+"""The keys of `kind: portal`: the web pages on which people get and manage their VPN access."""
+
+from __future__ import annotations
+
+import re
+import sys
+from pathlib import Path
+from urllib.parse import SplitResult, urlsplit
+
+from attrs import field, frozen
+
+from nefia.base.text import InvalidValue, format_address, ip_of
+from nefia.config.schema.keys import (
+    BIND_ADDRESS,
+    PATH,
+    TEXT,
+    Kind,
+    Pairs,
+    Scalar,
+    Section,
+    Texts,
+    described,
+    duration,
+    name_of,
+    optional,
+    setting,
+    shown,
+    whole_number,
+)
+from nefia.config.schema.service_base import ServiceBase, kind_of
+
+ACCOUNT = "nefia-portal"
+"""The account that the package creates for the portal."""
+EVERYBODY = "*"
+"""In `staff`, it stands for everybody whom the provider signs in."""
+MAX_SCOPES = 20
+MAX_CLAIM_VALUES = 100
+MAX_DEVICES = 100
+DEFAULT_PORTS = {"http": 80, "https": 443}
+
+_ORIGIN = re.compile(r"https?://([a-z0-9_.-]+|\[[0-9a-f:.]+\])(:[0-9]{1,5})?/?")
+_ISSUER = re.compile(r"https?://[^/?#@\s]+[^?#\s]*", re.ASCII)
+# RFC 6749, section 3.3.
+_SCOPE = re.compile(r"[!#-\[\]-~]{1,128}")
+
+
+def is_loopback(host: str) -> bool:
+    """Return True if what is sent to this host never leaves the machine."""
+    ip = ip_of(host)
+    return host == "localhost" if ip is None else ip.is_loopback
+
+
+def _split(url: str, form: re.Pattern[str]) -> SplitResult | None:
+    """Return None if the URL lacks that form. Raises InvalidValue for plain HTTP on a network."""
+    try:
+        parts = urlsplit(url)
+        if not (url.isascii() and form.fullmatch(url)) or parts.port == 0:
+            return None
+    except ValueError:
+        return None
+    if parts.scheme == "http" and not is_loopback(parts.hostname or ""):
+        raise InvalidValue(f"{shown(url)} would carry secrets in the clear; write https://")
+    return parts
+
+
+def _origin(raw: Scalar) -> str:
+    """Return the URL as a browser writes it in `Origin`."""
+    if (parts := _split(raw.lower() if isinstance(raw, str) else "", _ORIGIN)) is None:
+        raise InvalidValue(
+            f"{shown(raw)} is not a portal's URL; write one in ASCII and without a path, such as "
+            '"https://vpn.example.com"'
+        )
+    host, usual = parts.hostname or "", DEFAULT_PORTS[parts.scheme]
+    address = format_address(str(ip_of(host) or host), parts.port or usual)
+    return f"{parts.scheme}://{address.removesuffix(f':{usual}')}"
+
+
+def _issuer(raw: Scalar) -> str:
+    """Return the URL as it is, since tokens must name exactly this issuer."""
+    if not isinstance(raw, str) or _split(raw, _ISSUER) is None:
+        raise InvalidValue(
+            f"{shown(raw)} is not an issuer's URL; write the one that your provider gives, such as "
+            '"https://id.example.com/realms/staff"'
+        )
+    return raw
+
+
+def _scope(raw: Scalar) -> str:
+    if not isinstance(raw, str) or not _SCOPE.fullmatch(raw):
+        raise InvalidValue(f'{shown(raw)} is not a scope; write one word, such as "groups"')
+    return raw
+
+
+URL = Kind("URL", _origin)
+_FILE = optional(PATH, absent=None)
+_VALUES = Texts(TEXT, MAX_CLAIM_VALUES)
+
+
+@frozen(kw_only=True)
+class OpenIdConfig:
+    """Sign-in through an OpenID Connect provider."""
+
+    issuer: str = field(
+        metadata=described(
+            Kind("URL", _issuer), None, "The provider's issuer, exactly as its tokens name it."
+        )
+    )
+    client_id: str = field(metadata=described(TEXT, None, "The portal's client id there."))
+    client_secret_file: Path | None = setting(
+        _FILE,
+        "",
+        "A file with the client secret. Other users must not be able to read it. Empty: the portal "
+        "is a public client.",
+    )
+    ca_file: Path | None = setting(
+        _FILE, "", "The CA certificates of a private provider, in PEM. Empty: the system's."
+    )
+    scopes: tuple[str, ...] = field(
+        default=(),
+        metadata=described(
+            Texts(Kind("scope", _scope), MAX_SCOPES),
+            "",
+            "The scopes to ask for besides `openid`, `profile` and `email`, such as `groups`.",
+        ),
+    )
+    claim: str = setting(
+        TEXT,
+        "groups",
+        "The claim whose values `admins`, `staff` and `groups` refer to. It may be a path such as "
+        "`realm_access.roles`.",
+    )
+    admins: tuple[str, ...] = field(
+        default=(),
+        metadata=described(_VALUES, "", "People with one of these values administer the peers."),
+    )
+    staff: tuple[str, ...] = field(
+        default=(),
+        metadata=described(
+            _VALUES,
+            "",
+            'People with one of these values manage their own devices. `"*"` admits everybody '
+            "whom the provider signs in.",
+        ),
+    )
+    groups: tuple[tuple[str, str], ...] = field(
+        default=(),
+        metadata=described(
+            Pairs(TEXT, MAX_CLAIM_VALUES),
+            "",
+            "Maps values to the group of a person's devices. The first that the person has "
+            "applies.",
+        ),
+    )
+    devices: int = setting(
+        whole_number(1, MAX_DEVICES), 3, "The most devices that one person may have."
+    )
+    lifetime: float = setting(
+        duration("1m", "8760h"),
+        "720h",
+        "A device that its owner has added expires this long after the owner's last sign-in.",
+    )
+
+
+@frozen(kw_only=True)
+class PortalConfig(ServiceBase):
+    """The [portal](portal.md) of a tunnel. Its failures never move or delay another service."""
+
+    kind: str = kind_of("portal")
+    url: str = field(
+        metadata=described(
+            URL,
+            None,
+            "What people type, such as `https://vpn.example.com`. The portal answers under no "
+            "other name.",
+        )
+    )
+    listen: str = setting(
+        optional(BIND_ADDRESS, absent=""),
+        "",
+        "The `host:port` on which the leader serves the portal. Without a certificate it must be "
+        "on loopback. Empty: the port of `url`, on all addresses.",
+    )
+    tls_cert_file: Path | None = setting(
+        _FILE,
+        "",
+        "The certificate for `url` in PEM, with any intermediate CA certificates. Empty: plain "
+        "HTTP, for a proxy on the same machine.",
+    )
+    tls_key_file: Path | None = setting(
+        _FILE, "", "The certificate's private key in PEM. Other users must not be able to read it."
+    )
+    tunnel: str = setting(
+        optional(name_of("a service"), absent=""),
+        "",
+        "The `wireguard` service whose peers it manages. Empty: the only one.",
+    )
+    user: str | None = setting(
+        optional(TEXT, absent=None),
+        "",
+        f"The unprivileged account that it runs as. Empty: `{ACCOUNT}`, or the daemon's user if "
+        "that is not root.",
+    )
+    openid: OpenIdConfig | None = field(
+        default=None,
+        metadata=described(
+            Section(OpenIdConfig),
+            "",
+            "Sign-in by OpenID Connect, with which staff manage their own devices.",
+        ),
+    )
+
+    @property
+    def host(self) -> str:
+        """The name or IP address in `url`."""
+        return urlsplit(self.url).hostname or ""
+
+    @property
+    def port(self) -> int:
+        """The port in `url`."""
+        parts = urlsplit(self.url)
+        return parts.port or DEFAULT_PORTS[parts.scheme]
+
+    @property
+    def run(self) -> tuple[str, ...]:
+        """The command that the guard runs. `-P` keeps its working directory out of the imports."""
+        return (sys.executable, "-P", "-m", "nefia.portal")

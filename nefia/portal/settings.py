@@ -1,0 +1,41 @@
+"""What the portal's application is told. The files have been read, since it cannot open them."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from attrs import field, frozen
+
+
+@frozen(kw_only=True)
+class OpenIdSettings:
+    """What is needed to talk to the provider. The daemon decides what the claim's values allow."""
+
+    issuer: str
+    client_id: str
+    client_secret: str | None = field(default=None, repr=False)
+    """None for a public client."""
+    ca: str | None = None
+    """The only CA certificates to trust, in PEM, or None for the system's."""
+    scopes: tuple[str, ...] = ("openid", "profile", "email")
+    """All scopes to ask for."""
+    claim: str = "groups"
+
+
+@frozen(kw_only=True)
+class Settings:
+    url: str
+    """The portal's origin as a browser writes it: in lower case, without a default port or "/"."""
+    socket: Path
+    """The daemon's socket for this portal."""
+    openid: OpenIdSettings | None = None
+
+    @property
+    def host(self) -> str:
+        """The value that `Host` must have."""
+        return self.url.partition("://")[2]
+
+    @property
+    def is_https(self) -> bool:
+        """False only for a `url` on loopback. Behind a proxy, the request's scheme may differ."""
+        return self.url.startswith("https:")
