@@ -13,7 +13,6 @@ from itertools import groupby
 from pathlib import Path
 from typing import Any
 
-from nefia.services.tunnel.service import POLL_SECONDS
 from tests.end_to_end.cluster import Cluster, Daemon
 from tests.end_to_end.gateways import signal_all
 from tests.end_to_end.vpn_network import (
@@ -113,19 +112,17 @@ class Vpn(Opened):
         self.cluster = stack.enter_context(Cluster(self.hubs)).form()
         self.active()
         self.network.connect_clients()
-        at_leisure(self._has_seen_all_clients, "the leader knows where the clients are")
-        time.sleep(POLL_SECONDS)  # Status can show them sooner than the poll that records them.
-        at_leisure(self._is_quiet, "all nodes know where the clients are")
+        at_leisure(self._know_all_clients, "all nodes know where the clients are")
 
-    def _has_seen_all_clients(self) -> bool:
-        details = [each.get("detail") or {} for each in self.active().status()["services"]]
-        seen = [peer for each in details for peer in each.get("peers", ()) if peer["endpoint"]]
-        return len(seen) == len(CLIENTS) * len(self.network.families)
-
-    def _is_quiet(self) -> bool:
-        before = self.cluster.wait_equal()
-        time.sleep(0.3 * SLOWDOWN)
-        return self.cluster.wait_equal() == before
+    def _know_all_clients(self) -> bool:
+        """The leader shows an endpoint before it has committed it, so ask every node."""
+        pages = [
+            hub.ask("tunnel_list", service=family.interface, consistency="local")
+            for hub in self.hubs
+            for family in self.network.families
+        ]
+        seen = [peer for page in pages if page for peer in page["peers"] if peer["endpoint"]]
+        return len(seen) == len(CLIENTS) * len(pages)
 
     def active(self, *, but: Hub | None = None) -> Hub:
         """Wait until a hub runs all services."""
