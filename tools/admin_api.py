@@ -75,6 +75,7 @@ _TITLES = {
     Access.READ: "Reads",
     Access.CHANGE: "Changes",
     Access.MEMBERS: "Membership changes",
+    Access.PORTAL: "Actions of the portal",
 }
 
 _FORWARDED_MEMBERS = """\

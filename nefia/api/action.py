@@ -33,6 +33,7 @@ class Access(Enum):
     READ = "read the replicated state or the leader's services"
     CHANGE = "change the replicated state, the services or the leader (leader only)"
     MEMBERS = "change the members (leader only)"
+    PORTAL = "act for a visitor of the portal (leader only)"
 
 
 class Params(Struct, forbid_unknown_fields=True, omit_defaults=True, gc=False):

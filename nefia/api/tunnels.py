@@ -124,7 +124,7 @@ class Client(Struct, frozen=True):
     """The seconds between its keepalives, or 0 for none. Null if not set."""
 
 
-def _check_change(
+def check_change(
     client: ClientParams | None, unset: tuple[str, ...], **others: str | Duration | None
 ) -> None:
     """Check the parameters that set and unset the settings of a peer or a tunnel."""
@@ -220,7 +220,7 @@ class TunnelAdd(NewPeer, Change[PeerResult]):
     def check(self) -> Self:
         if self.expires is not None and not self.expires.ms:
             raise InvalidArgument('"expires" must be more than 0', hint="omit it for no expiry")
-        _check_change(
+        check_change(
             self.client, self.unset, owner=self.owner, group=self.group, expires=self.expires
         )
         return super().check()
@@ -276,7 +276,7 @@ class TunnelSet(OnPeer):
 
     def check(self) -> Self:
         self.allowed_ips = tuple(map(_network, self.allowed_ips))
-        _check_change(
+        check_change(
             self.client, self.unset, owner=self.owner, group=self.group, expires=self.expires
         )
         return self
@@ -355,7 +355,7 @@ class TunnelSetDefaults(Change[DefaultsResult]):
 
     def check(self) -> Self:
         reuse = self.reuse_addresses_after
-        _check_change(self.client, self.unset, lifetime=self.lifetime, reuse_addresses_after=reuse)
+        check_change(self.client, self.unset, lifetime=self.lifetime, reuse_addresses_after=reuse)
         return self
 
 

@@ -374,6 +374,12 @@ class Permission(NefiaError):
     code = "permission"
 
 
+class NotSignedIn(NefiaError):
+    """The sign-in to the portal has expired or was revoked."""
+
+    code = "not_signed_in"
+
+
 class TLSFailed(NefiaError):
     """A certificate or key is missing or invalid, or a TLS handshake failed."""
 

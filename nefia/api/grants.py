@@ -1,0 +1,198 @@
+"""The actions with which an operator makes, lists and revokes invitations and sign-ins."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal, Self, TypeAlias
+
+from msgspec import Meta, Struct
+
+from nefia.api.action import Change, Params, Read, ReadResult
+from nefia.api.tunnels import Client, ClientParams, GroupName, Owner, TunnelName, check_change
+from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, Duration, Name, NextCursor, PageLimit
+from nefia.base.errors import InvalidArgument
+
+INVITATION_PATH, LOGIN_PATH = "/invite/", "/login/"
+"""A link is the portal's `url`, one of these, and a secret."""
+
+# The state enforces these too, so they may change only with a new feature level.
+MAX_VALID_MS = 30 * 24 * 3_600_000
+"""The longest life of a link or a sign-in."""
+MAX_PERSON_CHARACTERS = 255
+"""The length of a person's name, issuer and subject, and of a value of a claim."""
+
+PersonName: TypeAlias = Annotated[Name, Meta(max_length=MAX_PERSON_CHARACTERS)]
+
+
+class Invitation(Struct, kw_only=True):
+    """An invitation that was not used yet."""
+
+    name: str
+    """The name that the peer will have."""
+    owner: str | None
+    """Its owner."""
+    group: str | None
+    """Its group."""
+    client: Client
+    """Its own settings."""
+    lifetime_ms: int | None
+    """How long it will be admitted. Null if the tunnel's default applies."""
+    expires_at: str
+    """When the link stops working."""
+    invited_by: str
+    """Who has made it."""
+
+
+class Invited(Struct):
+    """A new invitation."""
+
+    url: str
+    """The link. It works once, and cannot be shown again."""
+    invitation: Invitation
+    """What it allows."""
+    replaced: bool
+    """An earlier link for this name no longer works."""
+
+
+class NewInvitation(Params):
+    name: Name
+    """The name that the peer will have: 1 to 40 letters, digits and `._@-`."""
+    valid: Duration | None = None
+    """How long the link works: a day by default, and 30 days at most."""
+    expires: Duration | None = None
+    """How long the peer is admitted, from the use of the link. By default the tunnel's
+    `lifetime`."""
+    owner: Owner = ""
+    group: GroupName = ""
+
+    def check(self) -> Self:
+        check_change(None, (), valid=self.valid, expires=self.expires)
+        if self.valid:
+            self.valid.at_most("valid", MAX_VALID_MS)
+        return self
+
+
+class TunnelInvite(NewInvitation, Change[Invited]):
+    """Make a link with which one person adds one peer in the portal. It replaces an open
+    invitation of this name. So does a retry, even with a `request_id`, since no link is stored."""
+
+    action = "tunnel_invite"
+
+    service: TunnelName = ""
+    client: ClientParams | None = None
+    """The peer's own settings, which take the place of the tunnel's defaults."""
+    unset: tuple[Literal["expires"], ...] = ()
+    """With `expires`, the peer never expires, even if the tunnel has a `lifetime`."""
+
+    def check(self) -> Self:
+        check_change(self.client, self.unset, expires=self.expires)
+        return super().check()
+
+
+class InvitationPage(ReadResult):
+    invitations: list[Invitation]
+    """The open invitations, sorted by name."""
+    cursor: NextCursor
+
+
+class TunnelInvitations(Read[InvitationPage]):
+    """List a tunnel's open invitations."""
+
+    action = "tunnel_invitations"
+
+    service: TunnelName = ""
+    limit: PageLimit = DEFAULT_PAGE_RECORDS
+    cursor: Cursor = ""
+
+
+class Revoked(Struct):
+    """The result of revoking links or sign-ins."""
+
+    revoked: int
+    """How many have ended."""
+
+
+class TunnelUninvite(Change[Revoked]):
+    """Revoke an open invitation."""
+
+    action = "tunnel_uninvite"
+
+    name: Name
+    """The name in the invitation."""
+    service: TunnelName = ""
+
+
+class SignIn(Struct, kw_only=True):
+    """A sign-in to the portal, or an unused link that makes one."""
+
+    id: str
+    """Identifies it. It is no secret."""
+    kind: Literal["unused_link", "link", "openid"]
+    """How the person has signed in, if at all."""
+    name: str
+    """The person's name, which need not be unique."""
+    person: str | None
+    """With OpenID Connect, an id made of the issuer and the subject."""
+    is_admin: bool
+    """Whether the person administers the peers."""
+    created_at: str
+    """When it was made."""
+    expires_at: str
+    """When it ends."""
+
+
+class LoginLink(Struct):
+    """A link that signs an administrator in."""
+
+    url: str
+    """The link. It works once, and cannot be shown again."""
+    sign_in: SignIn
+    """How it is listed."""
+
+
+class SignInLink(Change[LoginLink]):
+    """Make a link that signs an administrator in to the portal once. A retry makes another, even
+    with a `request_id`, since no link is stored."""
+
+    action = "sign_in_link"
+
+    name: PersonName = "administrator"
+    """The name under which the history records the person's changes."""
+    valid: Duration | None = None
+    """How long the link works: 15 minutes by default, and 30 days at most."""
+
+    def check(self) -> Self:
+        check_change(None, (), valid=self.valid)
+        if self.valid:
+            self.valid.at_most("valid", MAX_VALID_MS)
+        return self
+
+
+class SignInPage(ReadResult):
+    sign_ins: list[SignIn]
+    """The sign-ins and unused links, sorted by name."""
+    cursor: NextCursor
+
+
+class SignInList(Read[SignInPage]):
+    """List the portal's sign-ins, and the links that would make one."""
+
+    action = "sign_in_list"
+
+    limit: PageLimit = DEFAULT_PAGE_RECORDS
+    cursor: Cursor = ""
+
+
+class SignInRevoke(Change[Revoked]):
+    """End sign-ins, and revoke the links that would make one. No device is affected."""
+
+    action = "sign_in_revoke"
+
+    who: str = ""
+    """The `id` of one, or a `person` or `name` for all that have it."""
+    all: bool = False
+    """End all of them instead."""
+
+    def check(self) -> Self:
+        if bool(self.who) == self.all:
+            raise InvalidArgument('give either "who" or "all"')
+        return self

@@ -1,0 +1,506 @@
+"""The actions that the portal's socket serves.
+
+The portal's process is not trusted. Each request carries the secret of a link or a sign-in, by
+which the daemon decides what is allowed. Only the leader answers, and only about the portal's
+tunnel. A refusal that a visitor can cause has a `Reason` in `details["reason"]`, and a message that
+the visitor may see. Other errors are for the log.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Annotated, Literal, Self, TypeAlias, TypeVar
+
+from msgspec import Meta, Struct
+
+from nefia.api.action import Access, Done, Request
+from nefia.api.grants import (
+    InvitationPage,
+    Invited,
+    NewInvitation,
+    PersonName,
+    Revoked,
+    SignIn,
+    SignInPage,
+)
+from nefia.api.history import LastFailover
+from nefia.api.tunnels import GroupName, NameOrKey, Owner, Peer, StateName, check_change
+from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, Duration, Name, NextCursor
+from nefia.base import errors
+
+R = TypeVar("R")
+
+MAX_CONNECTIONS = 32
+"""The most connections to the portal's socket. Each has one request in flight."""
+MAX_CLAIM_VALUES = 1_000
+MAX_DEVICE_NAME_CHARACTERS = 31
+NO_PRIVATE_KEY = "<its own>"
+"""Stands for the private key in a peer's file."""
+
+Secret: TypeAlias = Annotated[
+    str, Meta(max_length=128, description="The secret of the link or the sign-in.")
+]
+PublicKey: TypeAlias = Annotated[
+    Name, Meta(description="A public key that no tunnel knows, in base64. Never a private key.")
+]
+SmallPageLimit: TypeAlias = Annotated[int, Meta(ge=1, le=200, description="The most records.")]
+NewSecret: TypeAlias = Annotated[
+    str,
+    Meta(
+        description="The secret to use: 22 to 128 letters, digits and `_-`, with at least 128 "
+        "random bits. A retry with the same one succeeds. By default the daemon makes one."
+    ),
+]
+_SECRET = re.compile(r"[A-Za-z0-9_-]{22,128}")
+
+Reason: TypeAlias = Literal[
+    "signed_out",
+    "bad_link",
+    "used",
+    "not_admitted",
+    "not_allowed",
+    "no_such_peer",
+    "bad_name",
+    "bad_key",
+    "bad_owner",
+    "bad_group",
+    "name_taken",
+    "key_known",
+    "no_address",
+    "full",
+    "limit",
+    "too_often",
+    "disabled",
+    "routed",
+    "shared",
+    "in_file",
+]
+
+_NAMED = "begins with a letter or digit, and has only letters, digits and ._@-"
+REFUSALS: dict[Reason, tuple[type[errors.NefiaError], str]] = {
+    "signed_out": (errors.NotSignedIn, "This sign-in has ended."),
+    "bad_link": (errors.NotFound, "This link is wrong, has expired or was revoked."),
+    "used": (errors.NotFound, "This link was used already."),
+    "not_admitted": (errors.Permission, "This account may not use the VPN."),
+    "not_allowed": (errors.Permission, "This sign-in does not allow that."),
+    "no_such_peer": (errors.NotFound, "There is no such device."),
+    "bad_name": (errors.InvalidArgument, f"A name is short, {_NAMED}."),
+    "bad_key": (errors.InvalidArgument, "A public key is 44 characters of base64."),
+    "bad_owner": (errors.InvalidArgument, "An owner is one line of printable characters."),
+    "bad_group": (errors.InvalidArgument, f"A group's name is short, {_NAMED}."),
+    "name_taken": (errors.Conflict, "A device has this name already."),
+    "key_known": (errors.Conflict, "This key is or was in use. Make a new one."),
+    "no_address": (errors.Conflict, "The VPN has no free address left."),
+    "full": (errors.TooLarge, "The VPN has reached its limit of devices or links."),
+    "limit": (errors.Conflict, "You have as many devices as you may. Remove one first."),
+    "too_often": (errors.Conflict, "You have replaced too many keys. Try again tomorrow."),
+    "disabled": (errors.Permission, "An administrator has disabled a device of yours."),
+    "routed": (errors.Permission, "Networks are routed to this peer. Use the command line."),
+    "shared": (errors.Permission, "Another tunnel has this peer too. Use the command line."),
+    "in_file": (errors.Conflict, "This peer is in the tunnel's file, which holds no settings."),
+}
+
+
+def refusal(reason: Reason) -> errors.NefiaError:
+    kind, message = REFUSALS[reason]
+    return kind(message, reason=reason)
+
+
+def _check_secret(text: str) -> None:
+    if text and not _SECRET.fullmatch(text):
+        raise errors.InvalidArgument('"new_secret" must be 22 to 128 letters, digits and _-')
+
+
+class PortalRequest(Request[R]):
+    access = Access.PORTAL
+    members_may_ask = False
+
+
+class WithSecret(PortalRequest[R]):
+    """A request with the secret of a link, or else `not_found`, or with that of a sign-in, or else
+    `not_signed_in`. What is for administrators answers others with `permission`."""
+
+    secret: Secret
+
+
+class Handout(Struct, kw_only=True):
+    """What a device with a new key needs."""
+
+    name: str
+    """The peer's name."""
+    public_key: str
+    """Its public key."""
+    addresses: tuple[str, ...]
+    """Its addresses in the tunnel."""
+    expires_at: str | None
+    """When it is no longer admitted."""
+    config: str
+    """Its file for wg-quick, with a placeholder for the private key."""
+    in_effect: bool
+    """If false, the hub is down or has not applied the change yet."""
+
+    def file(self, private_key: str = "") -> str:
+        return self.config.replace(NO_PRIVATE_KEY, private_key or NO_PRIVATE_KEY, 1)
+
+
+# Invitations.
+
+
+class InvitationStatus(Struct):
+    """What the holder of an invitation may know."""
+
+    state: Literal["open", "used", "connected"]
+    """`connected` once the device has had a handshake. A used link is known for a day."""
+    name: str | None = None
+    """While it is open, the name that the peer will have."""
+    expires_at: str | None = None
+    """While it is open, when the link stops working."""
+
+
+class PortalInvitation(WithSecret[InvitationStatus]):
+    """Look up an invitation without using it."""
+
+    action = "portal_invitation"
+    reads_only = True
+
+
+class PortalUseInvitation(WithSecret[Handout]):
+    """Use an invitation, which adds its peer. A refusal leaves it open. A retry with the same key
+    gets the same answer, and one with another key gets `not_found`."""
+
+    action = "portal_use_invitation"
+
+    public_key: PublicKey
+
+
+# Signing in and out.
+
+
+class PortalLink(WithSecret[SignIn]):
+    """Look up an administrator's link without using it."""
+
+    action = "portal_link"
+    reads_only = True
+
+
+class Me(SignIn, kw_only=True):
+    """The person who is signed in."""
+
+    tunnel: str
+    """The portal's tunnel."""
+    group: str | None
+    """The group that the person's own devices get."""
+    device_limit: int
+    """How many own devices the person may have. It is 0 without OpenID Connect."""
+
+
+class SignedIn(Struct):
+    """A new sign-in."""
+
+    secret: str
+    """Its secret, for the cookie. It cannot be shown again."""
+    valid_seconds: int
+    """How long it lasts."""
+    me: Me
+    """The person."""
+
+
+class PortalUseLink(WithSecret[SignedIn]):
+    """Use an administrator's link, which becomes a sign-in."""
+
+    action = "portal_use_link"
+
+    new_secret: NewSecret = ""
+
+    def check(self) -> Self:
+        _check_secret(self.new_secret)
+        return self
+
+
+class PortalSignIn(PortalRequest[SignedIn]):
+    """Sign in a person whose ID token the portal has verified, and renew the person's devices.
+    The configuration decides what the `claims` allow; if nothing, the answer is `permission`."""
+
+    action = "portal_sign_in"
+
+    issuer: PersonName
+    """The token's `iss`, which must be the configured issuer."""
+    subject: PersonName
+    """The token's `sub`."""
+    name: str = ""
+    """A name to show. It is cleaned and shortened, and identifies nobody."""
+    claims: Annotated[tuple[str, ...], Meta(max_length=MAX_CLAIM_VALUES)] = ()
+    """The values of the configured claim."""
+
+
+class PortalMe(WithSecret[Me]):
+    """Return the person who is signed in."""
+
+    action = "portal_me"
+    reads_only = True
+
+
+class PortalSignOut(WithSecret[Done]):
+    """End this sign-in."""
+
+    action = "portal_sign_out"
+
+
+# What staff may do with their own devices, and administrators with any peer.
+
+
+class Device(Struct, kw_only=True):
+    """A peer, as the portal shows it."""
+
+    peer: Peer
+    """The peer."""
+    label: str
+    """The name that its owner has given to a self-made peer, or else the peer's name."""
+    person: str | None
+    """The `person` who has made it, if it is self-made."""
+    connected: bool
+    """It has had a handshake with the running hub in the last 3 minutes."""
+    renews: bool
+    """Its expiry moves whenever its owner signs in."""
+    locked: Literal["routed", "shared", "disabled"] | None
+    """Why the person who asks cannot change it: networks are routed to it, another tunnel has its
+    key too, or (for staff) it is disabled."""
+
+
+class OwnDevices(Struct):
+    """The devices that a person has made."""
+
+    devices: list[Device]
+    """The devices, sorted by name."""
+    cannot_add: Reason | None
+    """Why the person cannot add another."""
+
+
+class PortalDevices(WithSecret[OwnDevices]):
+    """List the person's own devices."""
+
+    action = "portal_devices"
+    reads_only = True
+
+
+class PortalAddDevice(WithSecret[Handout]):
+    """Add an own device. Its peer is named `NAME@PERSON`. A retry gets the same answer."""
+
+    action = "portal_add_device"
+
+    name: Annotated[Name, Meta(max_length=MAX_DEVICE_NAME_CHARACTERS)]
+    """Up to 31 letters, digits and `._@-`. Spaces become hyphens."""
+    public_key: PublicKey
+
+
+class OnDevice(WithSecret[R]):
+    """A request about one peer. For staff, a peer of somebody else is `not_found`. A change of a
+    `locked` one is `permission`."""
+
+    name: NameOrKey
+
+
+class DeviceFile(Struct):
+    """A peer with its configuration."""
+
+    device: Device
+    """The peer."""
+    config: str
+    """Its file for wg-quick, with placeholders for its private and preshared keys."""
+
+
+class PortalShow(OnDevice[DeviceFile]):
+    """Return a peer and its configuration, without secret keys."""
+
+    action = "portal_show"
+    reads_only = True
+
+
+class PortalRotate(OnDevice[Handout]):
+    """Give a peer a new key, and revoke its old one. If it has a preshared key, the file has a new
+    one. A retry that gives the peer's name succeeds again, but only the first has that key."""
+
+    action = "portal_rotate"
+
+    public_key: PublicKey
+
+
+class PortalRemove(OnDevice[Done]):
+    """Remove a peer and revoke its key permanently."""
+
+    action = "portal_remove"
+
+
+# What only administrators may do.
+
+
+class Overview(Struct, kw_only=True):
+    """The hub and its cluster."""
+
+    tunnel: str
+    """The portal's tunnel."""
+    node_id: str
+    """The node on which the hub runs."""
+    up: bool
+    """Whether the tunnel runs."""
+    endpoint: str | None
+    """The `host:port` at which clients reach it."""
+    failure_tolerance: int
+    """How many more voters may fail."""
+    last_failover: LastFailover | None
+    """The newest failover or switchover in the history."""
+    peers: int
+    """The number of peers that are not removed."""
+    connected: int
+    """How many of them are connected."""
+    disabled: int
+    """How many are disabled."""
+    expired: int
+    """How many have expired."""
+    invitations: int
+    """The number of open invitations."""
+
+
+class PortalOverview(WithSecret[Overview]):
+    """Say where the hub runs, and count its peers. For administrators."""
+
+    action = "portal_overview"
+    reads_only = True
+
+
+class DevicePage(Struct):
+    """Some of the tunnel's peers."""
+
+    devices: list[Device]
+    """The peers, the connected ones first."""
+    cursor: NextCursor
+
+
+class PortalList(WithSecret[DevicePage]):
+    """List the peers that pass all given filters, as `tunnel_list` does. For administrators."""
+
+    action = "portal_list"
+    reads_only = True
+
+    limit: SmallPageLimit = DEFAULT_PAGE_RECORDS
+    cursor: Cursor = ""
+    search: Annotated[str, Meta(max_length=255)] = ""
+    """Only peers with this text in their name, owner, group or networks, or with this key."""
+    group: str = ""
+    """Only the peers in this group."""
+    state: StateName | None = None
+    """Only the peers in this state."""
+    connected: bool = False
+    """Only the connected peers."""
+
+
+class Groups(Struct):
+    """The groups to offer."""
+
+    groups: list[str]
+    """Those that access rules, peers or the portal's configuration name, sorted."""
+
+
+class PortalGroups(WithSecret[Groups]):
+    """List the groups that exist. For administrators."""
+
+    action = "portal_groups"
+    reads_only = True
+
+
+class PortalAdd(WithSecret[Handout]):
+    """Add a peer with the next free addresses. A retry gets the same answer. For administrators."""
+
+    action = "portal_add"
+
+    name: Name
+    """1 to 40 letters, digits and `._@-`."""
+    public_key: PublicKey
+    expires: Duration | None = None
+    """How long it is admitted. By default the tunnel's `lifetime`."""
+    owner: Owner = ""
+    group: GroupName = ""
+
+    def check(self) -> Self:
+        check_change(None, (), expires=self.expires)
+        return self
+
+
+class PortalSet(OnDevice[Device]):
+    """Change settings of a peer. Those that are left out keep their values. For administrators."""
+
+    action = "portal_set"
+
+    expires: Duration | None = None
+    """How long from now it is admitted."""
+    owner: Owner = ""
+    group: GroupName = ""
+    unset: tuple[Literal["owner", "group", "expires"], ...] = ()
+    """Settings to delete. Without `expires`, the peer never expires."""
+
+    def check(self) -> Self:
+        check_change(None, self.unset, owner=self.owner, group=self.group, expires=self.expires)
+        return self
+
+
+class PortalDisable(OnDevice[Device]):
+    """Keep a peer out until `portal_enable`. For administrators."""
+
+    action = "portal_disable"
+
+
+class PortalEnable(OnDevice[Device]):
+    """Admit a disabled peer again. For administrators."""
+
+    action = "portal_enable"
+
+
+class PortalInvite(NewInvitation, PortalRequest[Invited], kw_only=True):
+    """Make an invitation, which replaces an open one of this name. For administrators."""
+
+    action = "portal_invite"
+
+    secret: Secret
+    new_secret: NewSecret = ""
+
+    def check(self) -> Self:
+        _check_secret(self.new_secret)
+        return super().check()
+
+
+class PortalInvitations(WithSecret[InvitationPage]):
+    """List the open invitations. For administrators."""
+
+    action = "portal_invitations"
+    reads_only = True
+
+    limit: SmallPageLimit = DEFAULT_PAGE_RECORDS
+    cursor: Cursor = ""
+
+
+class PortalUninvite(WithSecret[Revoked]):
+    """Revoke an open invitation. For administrators."""
+
+    action = "portal_uninvite"
+
+    name: Name
+    """The name in the invitation."""
+
+
+class PortalSignIns(WithSecret[SignInPage]):
+    """List the sign-ins and unused links. For administrators."""
+
+    action = "portal_sign_ins"
+    reads_only = True
+
+    limit: SmallPageLimit = DEFAULT_PAGE_RECORDS
+    cursor: Cursor = ""
+
+
+class PortalEndSignIns(WithSecret[Revoked]):
+    """End sign-ins, and revoke the links that would make one. For administrators."""
+
+    action = "portal_end_sign_ins"
+
+    who: Name
+    """The `id` of one, or a `person` or `name` for all that have it."""
