@@ -386,6 +386,28 @@ class TunnelDefaultsChanged(Happening, tag="tunnel_defaults_changed"):
     service: str
 
 
+class InvitationChanged(Happening, tag="peer_invitation"):
+    group, says = "tunnel", "the invitation of {peer} to {service} is {change}"
+    service: str
+    peer: str
+    change: Literal["made", "revoked"]
+
+
+class SignInLinkChanged(Happening, tag="sign_in_link"):
+    group, says = "portal", "a link that signs {name} in to the portal is {change}"
+    name: str
+    change: Literal["made", "used"]
+
+
+class SignInsEnded(Happening, tag="sign_ins_ended"):
+    """Sign-ins to the portal were ended, or their links revoked."""
+
+    group, says = "portal", "sign-ins to the portal are ended: {who} ({count})"
+    who: str
+    """An id, a person or a name, or `all`."""
+    count: int
+
+
 class PeersImported(Happening, tag="peers_imported"):
     group, says = "tunnel", "{count} peers are imported into {service}: {names}"
     service: str

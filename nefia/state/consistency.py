@@ -14,6 +14,7 @@ from nefia.state.records import (
     Counters,
     DisabledKey,
     Event,
+    Grant,
     Memory,
     PeerProfile,
     PeerSighting,
@@ -119,16 +120,20 @@ def _checked(
                 _check_keyed(record, names)
             case TunnelPeer():
                 check_new_peer(record, peers)
-            case Counters() | StateLimit() | Statement():
+            case Counters() | StateLimit() | Statement() | Grant():
                 _check_single(kind, record, names)
         yield kind, record
     _check_peer_conflicts(peers.values(), counters.time_ms)
 
 
-def _check_single(kind: str, record: Counters | StateLimit | Statement, seen: set[object]) -> None:
-    """A state has at most one record of this class, or one statement of each kind."""
+def _check_single(
+    kind: str, record: Counters | StateLimit | Statement | Grant, seen: set[object]
+) -> None:
+    """A state has at most one record of this class, statement of a kind, or grant with a hash."""
     record.check()
-    place = (Statement, record.kind) if isinstance(record, Statement) else type(record)
+    place: object = (Statement, record.kind) if isinstance(record, Statement) else type(record)
+    if isinstance(record, Grant):
+        place = Grant, record.hash
     if place in seen:
         raise InvalidArgument(f'The record "{kind}" is there twice.')
     seen.add(place)

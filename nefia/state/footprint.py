@@ -14,6 +14,8 @@ from collections.abc import Iterable
 from nefia.state.commands import NewTask, OpenSession
 from nefia.state.records import (
     ApplicationOutcome,
+    Grant,
+    Identity,
     Outcome,
     PeerProfile,
     Refusal,
@@ -39,6 +41,8 @@ NETWORK_BYTES = 3 * 1024
 PROFILE_BYTES = 1024
 CLIENT_TEXT_BYTES = 96
 """One route, name server or search domain in a peer's profile."""
+GRANT_BYTES = 2048
+IDENTITY_BYTES = 1024
 REQUEST_BYTES = 768
 ANSWERED_TASK_BYTES = 512
 """Each task in the remembered outcome of a request."""
@@ -91,7 +95,20 @@ def of_session(session: Session | OpenSession) -> int:
 def of_profile(profile: PeerProfile) -> int:
     texts = profile.client.texts
     text_bytes = sum(map(of_text, (profile.service, profile.owner, profile.group, *texts)))
-    return PROFILE_BYTES + CLIENT_TEXT_BYTES * len(texts) + weighted(text_bytes)
+    fixed_bytes = PROFILE_BYTES + CLIENT_TEXT_BYTES * len(texts)
+    return fixed_bytes + weighted(text_bytes) + _of_identity(profile.identity)
+
+
+def of_grant(grant: Grant) -> int:
+    texts = *grant.client.texts, *grant.claims
+    names = grant.service, grant.name, grant.invited_by, grant.owner, grant.group
+    text_bytes = sum(map(of_text, (*names, *texts)))
+    fixed_bytes = GRANT_BYTES + CLIENT_TEXT_BYTES * len(texts)
+    return fixed_bytes + weighted(text_bytes) + _of_identity(grant.identity)
+
+
+def _of_identity(who: Identity | None) -> int:
+    return IDENTITY_BYTES + weighted(of_text(who.issuer + who.subject)) if who else 0
 
 
 def of_outcome(outcome: Outcome) -> int:

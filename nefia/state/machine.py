@@ -19,7 +19,7 @@ from itertools import islice
 from typing import TypeVar
 
 from nefia.base.errors import InvalidArgument, OtherMachine
-from nefia.raft.configuration import Configuration
+from nefia.raft.configuration import RECOVERED, Configuration
 from nefia.raft.timing import MAX_EPOCHS_AHEAD, epoch_of, first_of_epoch
 from nefia.state import commands
 from nefia.state.application import Application, Host, hosted, other_machine
@@ -39,6 +39,7 @@ from nefia.state.records import (
     Counters,
     DisabledKey,
     Event,
+    Grant,
     Memory,
     Outcome,
     PeerProfile,
@@ -62,6 +63,7 @@ from nefia.state.restore import Part, PendingRestore
 from nefia.state.sessions import Sessions
 from nefia.state.tables import DIGEST_BYTES, DIGEST_MODULUS, hash_sum
 from nefia.state.tunnels.peers import Tunnels, find_conflict
+from nefia.state.tunnels.visitors import Visitors
 from nefia.state.validation import task_number
 from nefia.state.watch_events import WatchEvent, session_event, task_event
 
@@ -139,7 +141,7 @@ class Machine:
         self._connect(self.budget.limit)
 
     def _bound_handlers(self) -> dict[type[Command], Callable[..., Outcome]]:
-        queue = self._queue
+        queue, visitors = self._queue, Visitors(self.tunnels)
         return {
             commands.OpenSession: self._sessions.open,
             commands.TouchSession: self._sessions.touch,
@@ -183,6 +185,11 @@ class Machine:
             commands.SetTunnelDefaults: self.tunnels.set_defaults,
             commands.SetKeyDisabled: self.tunnels.set_disabled,
             commands.RecordSightings: self.tunnels.record_sightings,
+            commands.AddGrant: self.tunnels.grants.add,
+            commands.RevokeGrants: self.tunnels.grants.revoke,
+            commands.AddPeerByGrant: visitors.add,
+            commands.ChangePeerByGrant: visitors.change,
+            commands.RenewDevices: visitors.renew,
             commands.PutStatement: self.statements.store,
             commands.ApplicationCommand: self._apply_to_application,
         }
@@ -280,6 +287,7 @@ class Machine:
             self._sessions.expire(now - now % self._session_gc_ms),
             self._queue.expire(now),
             self._requests.expire(now),
+            self.tunnels.grants.expire(now),
         )
         return all(ended)
 
@@ -290,6 +298,8 @@ class Machine:
         self.skip(index)
         self._queue.last_token = max(self._queue.last_token, first_of_epoch(term))
         self._history.configured(index, term, self.time_ms, configuration)
+        if configuration.note.kind == RECOVERED:  # A restore from a backup begins like this too.
+            self.tunnels.grants.clear()
 
     def _set_retention(self, command: commands.SetRetention, _: int) -> Outcome:
         self._queue.retention_ms = max(command.task_retention_ms, 1)
@@ -419,13 +429,14 @@ class Machine:
 
         A result at or before `time_ms` means that something is overdue. The times are those of
         sessions and their periodic collection, task leases and delays, the retention of finished
-        tasks, request ids, tunnel peers, and an abandoned restore.
+        tasks, request ids, tunnel peers, grants, and an abandoned restore.
         """
         times = (
             self._sessions.next_expiry_ms(self.time_ms, self._session_gc_ms),
             self._queue.next_expiry_ms,
             self._requests.next_expiry_ms,
             self.tunnels.next_expiry_ms(self.time_ms),
+            self.tunnels.grants.next_expiry_ms,
             self._pending_restore.end_ms if self._pending_restore else None,
         )
         return min((time for time in times if time is not None), default=None)
@@ -624,6 +635,8 @@ class Machine:
                 case (
                     TunnelPeer() | DisabledKey() | PeerSighting() | PeerProfile() | TunnelDefaults()
                 ):
+                    peers.append(record)
+                case Grant():
                     peers.append(record)
                 case ApplicationState():
                     state = record

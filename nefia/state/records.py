@@ -11,7 +11,9 @@ runs on every record that comes from outside. `consistency` checks the relations
 
 from __future__ import annotations
 
+from base64 import b32encode
 from enum import StrEnum
+from hashlib import sha256
 from json.encoder import encode_basestring
 from typing import TypeAlias
 
@@ -19,6 +21,7 @@ from attrs import frozen
 from msgspec import Struct
 from msgspec.structs import force_setattr
 
+from nefia.api.portal import Reason
 from nefia.base.errors import BY_CODE, InvalidArgument, NefiaError
 from nefia.state import limits, validation
 from nefia.state.limits import DEFAULT_RETENTION_MS, DEFAULT_SESSION_GC_MS
@@ -326,6 +329,22 @@ class ClientSettings(_Value, frozen=True):
         return *(self.routes or ()), *(self.dns or ())
 
 
+class Identity(_Value, frozen=True):
+    """A person, as an OpenID provider identifies one."""
+
+    issuer: str
+    subject: str
+
+    def check(self) -> None:
+        tunnel_validation.check_person(self.issuer, self.subject)
+
+    @property
+    def id(self) -> str:
+        """Eight characters for names and lists. No permission depends on them."""
+        digest = sha256(f"{self.issuer}\n{self.subject}".encode(errors="replace")).digest()
+        return b32encode(digest[:5]).decode().lower()
+
+
 class PeerProfile(_Value, frozen=True):
     """What feature level 4 adds to the `TunnelPeer` with this service and key.
 
@@ -340,8 +359,15 @@ class PeerProfile(_Value, frozen=True):
     """The settings in which the peer does not follow its `TunnelDefaults`."""
     removed_ms: int = 0
     """When the peer was removed or undone. It is 0 if that happened below feature level 4."""
+    identity: Identity | None = None
+    """Who has made it in the portal, as an own device. That person's sign-ins renew it."""
+    is_expiry_fixed: bool = False
+    """True if an administrator has set the expiry of such a peer, so that no sign-in does."""
+    is_group_fixed: bool = False
 
     def check(self) -> None:
+        if self.identity:
+            self.identity.check()
         validation.not_empty("service", self.service)
         tunnel_validation.check_public_key(self.public_key)
         tunnel_validation.check_owner_and_group(self.owner, self.group)
@@ -369,7 +395,69 @@ class TunnelDefaults(_Value, frozen=True):
         between("reuse_since_ms", self.reuse_since_ms, 0, limits.MAX_TIME_MS)
 
 
-TunnelRecord: TypeAlias = TunnelPeer | DisabledKey | PeerSighting | PeerProfile | TunnelDefaults
+class GrantKind(StrEnum):
+    INVITATION = "invitation"
+    USED_INVITATION = "used_invitation"
+    LINK = "link"
+    """Its holder can sign in once, as an administrator."""
+    SIGN_IN = "sign_in"
+
+
+class Grant(_Value, frozen=True):
+    """What the holder of a secret may do in the portal of the tunnel `service`."""
+
+    hash: str
+    """The SHA-256 of the secret, in hex. With 128 random bits, it needs no salt."""
+    kind: GrantKind
+    service: str
+    name: str
+    """The name of the invited peer, or else of the person."""
+    created_ms: int = 0
+    expires_ms: int = 0
+    identity: Identity | None = None
+    """The person, after OpenID Connect. Any other sign-in is an administrator's."""
+    claims: tuple[str, ...] = ()
+    """Those of the person's claim values that the configuration named at the sign-in."""
+    public_key: str = ""
+    """The key with which an invitation was used."""
+    invited_by: str = ""
+    owner: str = ""
+    """This and the rest are the settings of an invited peer, as in `AddTunnelPeerV4`."""
+    group: str = ""
+    client: ClientSettings = ClientSettings()
+    lifetime_ms: int = 0
+    never_expires: bool = False
+
+    def check(self) -> None:
+        validation.not_empty("service", self.service)
+        tunnel_validation.check_grant(self.hash, self.name, self.claims)
+        if self.kind is GrantKind.INVITATION:
+            tunnel_validation.check_name(self.name)
+        for label in ("created_ms", "expires_ms"):
+            between(label, getattr(self, label), 0, limits.MAX_TIME_MS)
+        if self.identity:
+            self.identity.check()
+        if self.public_key:
+            tunnel_validation.check_public_key(self.public_key)
+        validation.printable("invited_by", self.invited_by)
+        tunnel_validation.check_owner_and_group(self.owner, self.group)
+        self.client.check()
+        validation.lasts("expires", self.lifetime_ms, 0, limits.MAX_LIFETIME_MS)
+
+    @property
+    def id(self) -> str:
+        return self.hash[:12]
+
+    @property
+    def person(self) -> str | None:
+        return self.identity.id if self.identity else None
+
+    @property
+    def answer_bytes(self) -> int:
+        return _answer_bytes(self.name, self.invited_by, self.owner, self.group, *self.client.texts)
+
+
+TunnelRecord: TypeAlias = Grant | TunnelPeer | DisabledKey | PeerSighting | PeerProfile | TunnelDefaults
 
 
 # The outcomes of changes. Each is encoded with its tag first, and a tag is never reused.
@@ -435,6 +523,12 @@ class TunnelOutcome(_Value, frozen=True, tag=6):
     changed: bool
 
 
+class Denial(_Value, frozen=True, tag=11):
+    """The outcome of a change that the holder of a `Grant` may not make. It had no effect."""
+
+    reason: Reason
+
+
 Outcome: TypeAlias = (
     SessionOutcome
     | TasksOutcome
@@ -443,6 +537,7 @@ Outcome: TypeAlias = (
     | Refusal
     | ApplicationOutcome
     | TunnelOutcome
+    | Denial
 )
 
 
@@ -674,5 +769,6 @@ KINDS: dict[str, type[Record]] = {
     "statement": Statement,
     "peer_profile": PeerProfile,
     "tunnel_defaults": TunnelDefaults,
+    "grant": Grant,
 }
 """The name of each kind of record in a snapshot."""

@@ -31,6 +31,7 @@ from nefia.state.commands import (
 )
 from nefia.state.records import (
     DisabledKey,
+    Grant,
     Outcome,
     PeerProfile,
     PeerSighting,
@@ -43,6 +44,7 @@ from nefia.state.records import (
     TunnelRecord,
 )
 from nefia.state.tables import Table
+from nefia.state.tunnels.grants import Grants
 from nefia.state.tunnels.profiles import Profiles, changed_profile
 from nefia.state.tunnels.validation import (
     MAX_ALL_KEYS,
@@ -111,6 +113,7 @@ class Tunnels:
         self.sightings: Table[tuple[str, str], PeerSighting] = Table()
         """Where and when each peer was last heard, by service and public key."""
         self.profiles = Profiles()
+        self.grants = Grants()
         self._expiries: SortedList[int] = SortedList()
         self._indexes: defaultdict[str, _Index] = defaultdict(_Index)
         self._networks = self._live_networks = 0
@@ -122,13 +125,15 @@ class Tunnels:
                     self.disabled.put(record.public_key, record)
                 case PeerSighting():
                     self.sightings.put((record.service, record.public_key), record)
+                case Grant():
+                    self.grants.put(record)
                 case PeerProfile():
                     self.profiles.put(record)
                 case TunnelDefaults():
                     self.profiles.defaults.put(record.service, record)
 
     def digest(self) -> int:
-        parts = self.table, self.disabled, self.sightings, self.profiles
+        parts = self.table, self.disabled, self.sightings, self.grants.table, self.profiles
         return sum([part.digest() for part in parts])
 
     def records(self) -> Iterator[tuple[str, TunnelRecord]]:
@@ -137,6 +142,7 @@ class Tunnels:
             "tunnel_peer": self.table.records,
             "disabled_key": self.disabled.records,
             "peer_sighting": self.sightings.records,
+            "grant": self.grants.table.records,
             "peer_profile": self.profiles.table.records,
             "tunnel_defaults": self.profiles.defaults.records,
         }
@@ -184,6 +190,27 @@ class Tunnels:
         others = [self.table.records[peer.service, key] for key in keys]
         if conflict := find_conflict([*others, peer], now):
             raise Conflict(conflict)
+
+    def knows(self, key: str) -> bool:
+        """Tell whether a key is disabled, or any tunnel has a record of it, in any state."""
+        return key in self.disabled.records or bool(self.tunnels_with(key))
+
+    def tunnels_with(self, key: str) -> set[str]:
+        return {service for service in self._indexes if (service, key) in self.table.records}
+
+    def has_active(self, service: str, name: str, now: int) -> bool:
+        index = self._indexes.get(service) or _Index()
+        keys = index.conflicting_keys(TunnelPeer(service, name, "", ()))
+        return any(self.table.records[service, k].state(now) is PeerState.ACTIVE for k in keys)
+
+    def set_expiry(self, peer: TunnelPeer, expires_ms: int, now: int) -> None:
+        """Move a peer's expiry, unless it has expired and another has its name or address."""
+        renewed = replace(peer, expires_ms=expires_ms)
+        try:
+            self._require_no_conflict(renewed, now)
+        except Conflict:
+            return
+        self._put(renewed)
 
     def rotate(self, command: RotateTunnelKey, now: int) -> Outcome:
         try:
@@ -270,7 +297,7 @@ class Tunnels:
         """Return the state that results from restoring a snapshot with these records.
 
         Keys that were removed or disabled since then stay so. Addresses that were assigned since
-        then stay reserved, as far as the limits allow.
+        then stay reserved, as far as the limits allow. All invitations and sign-ins are void.
         """
         present = self.table.records
         removed = [each for each in present.values() if each.is_removed]
@@ -292,7 +319,8 @@ class Tunnels:
     @property
     def footprint_bytes(self) -> int:
         """What the peers count against the state limit, removed ones too."""
-        return self._networks * footprint.NETWORK_BYTES + self.profiles.footprint_bytes
+        beside_bytes = self.profiles.footprint_bytes + self.grants.footprint_bytes
+        return self._networks * footprint.NETWORK_BYTES + beside_bytes
 
     def next_expiry_ms(self, now: int) -> int | None:
         return next(self._expiries.irange(max(now, 0), inclusive=(False, True)), None)

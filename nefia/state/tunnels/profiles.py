@@ -5,12 +5,14 @@ All of it needs feature level 4. A record that would say nothing is not stored.
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 from msgspec.structs import asdict, replace
 
 from nefia.base.errors import TooLarge
 from nefia.state import footprint
 from nefia.state.commands import AddTunnelPeerV4, SetTunnelDefaults
-from nefia.state.records import ClientSettings, PeerProfile, TunnelDefaults
+from nefia.state.records import ClientSettings, Identity, PeerProfile, TunnelDefaults
 from nefia.state.tables import Table
 from nefia.state.tunnels.validation import MAX_CLIENT_TEXTS, MAX_DEFAULTS
 
@@ -26,12 +28,17 @@ class Profiles:
         self.footprint_bytes = 0
         """What the profiles count against the state limit. The defaults are too few to count."""
         self._texts = 0
+        self._made_by: dict[tuple[str, Identity | None], set[str]] = {}
 
     def digest(self) -> int:
         return self.table.digest() + self.defaults.digest()
 
     def of(self, service: str, public_key: str) -> PeerProfile:
         return self.table.records.get((service, public_key)) or PeerProfile(service, public_key)
+
+    def made_by(self, service: str, identity: Identity | None) -> Collection[str]:
+        """Return the keys of a person's own devices, removed ones too, in no order."""
+        return self._made_by.get((service, identity), ())
 
     def require_room(self, profile: PeerProfile) -> None:
         """Raise TooLarge if `profile` cannot take the place of the present one."""
@@ -54,6 +61,9 @@ class Profiles:
     def _count(self, profile: PeerProfile, sign: int) -> None:
         self._texts += sign * len(profile.client.texts)
         self.footprint_bytes += sign * footprint.of_profile(profile)
+        if profile.identity:
+            keys = self._made_by.setdefault((profile.service, profile.identity), set())
+            (keys.add if sign > 0 else keys.remove)(profile.public_key)
 
     def retire(self, service: str, public_key: str, now: int) -> None:
         """Record that a peer has gone. Its owner and group stay, to tell whose it was."""
@@ -73,8 +83,13 @@ class Profiles:
 
 
 def changed_profile(old: PeerProfile, command: AddTunnelPeerV4) -> PeerProfile:
+    is_self_made, unset = old.identity is not None, command.unset
+    sets_expiry = bool(command.lifetime_ms) or "expires" in unset
+    sets_group = bool(command.group) or "group" in unset
     return replace(
         old,
+        is_expiry_fixed=is_self_made and (old.is_expiry_fixed or sets_expiry),
+        is_group_fixed=is_self_made and (old.is_group_fixed or sets_group),
         owner="" if "owner" in command.unset else command.owner or old.owner,
         group="" if "group" in command.unset else command.group or old.group,
         client=_changed_client(old.client, command),

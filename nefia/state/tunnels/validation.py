@@ -11,6 +11,7 @@ from functools import lru_cache
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Protocol, TypeAlias
 
+from nefia.api.grants import MAX_PERSON_CHARACTERS
 from nefia.api.tunnels import MAX_ALLOWED_IPS as MAX_ALLOWED_IPS
 from nefia.api.tunnels import MAX_DNS, MAX_MTU, MAX_OWNER_CHARACTERS, MAX_ROUTES, MIN_MTU
 from nefia.base.errors import InvalidArgument, TooLarge
@@ -38,12 +39,17 @@ MAX_CLIENT_TEXTS = 200_000
 """The most routes, name servers and search domains that all peers remember together."""
 MAX_DEFAULTS = 1_000
 """The most tunnels that have defaults."""
+MAX_DEVICES = 100
+"""The most devices that one person can be allowed to make."""
+MAX_CLAIMS = 300
+"""The most claim values that a sign-in keeps. A portal's configuration names no more."""
 
 Span: TypeAlias = tuple[int, int]
 """The first and last address of a network as numbers. IPv6 is offset to lie above IPv4."""
 
 _FIRST_OF_IPV6 = 1 << 128
 _KEY = re.compile(r"[A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]=")
+_HASH = re.compile(r"[0-9a-f]{64}")
 _NAME = re.compile(PEER_NAME)
 _NETWORK = re.compile(r"[0-9a-f:.]{2,39}/[0-9]{1,3}")
 _ENDPOINT = re.compile(r"(?:([0-9.]+)|\[([0-9a-f:.]+)\]):([0-9]{1,5})")
@@ -137,14 +143,18 @@ def check_public_key(text: str) -> None:
         raise InvalidArgument("A public key is 44 characters of base64, as wg pubkey prints it.")
 
 
-def check_peer(peer: PeerFields, level: int) -> None:
-    """Check a peer's name, key and networks. Names are ASCII below feature level 3."""
-    not_empty("service", peer.service)
-    if not _NAME.fullmatch(peer.name) or (level < 3 and not peer.name.isascii()):
+def check_name(name: str, level: int = 3) -> None:
+    if not _NAME.fullmatch(name) or (level < 3 and not name.isascii()):
         raise InvalidArgument(
             "A peer's name is 1 to 40 letters, digits and the characters ._@- that begin with a "
             "letter or digit."
         )
+
+
+def check_peer(peer: PeerFields, level: int) -> None:
+    """Check a peer's name, key and networks. Names are ASCII below feature level 3."""
+    not_empty("service", peer.service)
+    check_name(peer.name, level)
     check_public_key(peer.public_key)
     check_networks("allowed_ips", peer.allowed_ips)
     check_routable(peer.allowed_ips)
@@ -167,6 +177,22 @@ def check_owner_and_group(owner: str, group: str) -> None:
             "A group's name is 1 to 40 letters, digits and the characters ._@- that begin with a "
             "letter or digit."
         )
+
+
+def check_person(*texts: str) -> None:
+    if not all(0 < len(t) <= MAX_PERSON_CHARACTERS and not _NOT_IN_OWNER.search(t) for t in texts):
+        raise InvalidArgument(
+            f"A person's name, issuer and subject are 1 to {MAX_PERSON_CHARACTERS} printable "
+            "characters."
+        )
+
+
+def check_grant(hashed: str, name: str, claims: tuple[str, ...]) -> None:
+    if not _HASH.fullmatch(hashed):
+        raise InvalidArgument("The hash of a secret is 64 hex digits.")
+    check_person(name)
+    between("claims", len(claims), 0, MAX_CLAIMS)
+    between("a claim", max(map(len, claims), default=0), 0, MAX_PERSON_CHARACTERS)
 
 
 def check_client(

@@ -1,0 +1,106 @@
+"""Commands for invitations and sign-ins (`state.tunnels.grants`), and for what they allow."""
+
+from __future__ import annotations
+
+from nefia.api.grants import MAX_PERSON_CHARACTERS, MAX_VALID_MS
+from nefia.state import limits
+from nefia.state.commands.command import Command
+from nefia.state.commands.tunnels import (
+    AddTunnelPeerV4,
+    RemoveTunnelPeerV4,
+    RotateTunnelKey,
+    SetKeyDisabled,
+)
+from nefia.state.records import Grant
+from nefia.state.tunnels import validation
+from nefia.state.validation import between, lasts
+
+
+class AddGrant(Command, frozen=True, tag=90):
+    """Store an invitation, a link or a sign-in. The state sets the times of `grant`."""
+
+    action = "add_grant"
+    level = 4
+
+    grant: Grant
+    valid_ms: int
+    by: str = ""
+    """The hash of the sign-in that asks, or of the link that this uses up."""
+
+    def check(self) -> None:
+        self.grant.check()
+        lasts("valid", self.valid_ms, 1, MAX_VALID_MS)
+
+
+class RevokeGrants(Command, frozen=True, tag=91):
+    """Revoke the invitation `who` to the tunnel `service`, or without one, links and sign-ins."""
+
+    action = "revoke_grants"
+    level = 4
+
+    who: str
+    """For links and sign-ins, an id, a person or a name. "" means all of them."""
+    service: str = ""
+    by: str = ""
+    """The hash of the sign-in that asks."""
+
+    def check(self) -> None:
+        between("who", len(self.who), 0, MAX_PERSON_CHARACTERS)
+
+    @property
+    def weight(self) -> int:
+        return limits.MAX_PAGE_RECORDS
+
+
+class AddPeerByGrant(Command, frozen=True, tag=92):
+    """Add a peer with an unknown key for the holder of a sign-in, or use up an invitation."""
+
+    action = "add_peer_by_grant"
+    level = 4
+
+    by: str
+    addition: AddTunnelPeerV4
+    device_limit: int = 0
+    """If not 0, the peer is the person's own device, of which there may be this many."""
+
+    def check(self) -> None:
+        self.addition.check()
+        between("device_limit", self.device_limit, 0, validation.MAX_DEVICES)
+
+
+class ChangePeerByGrant(Command, frozen=True, tag=93):
+    """Change a peer for the holder of a sign-in, if what the leader has checked still holds."""
+
+    action = "change_peer_by_grant"
+    level = 4
+
+    by: str
+    change: AddTunnelPeerV4 | RemoveTunnelPeerV4 | RotateTunnelKey | SetKeyDisabled
+    allowed_ips: tuple[str, ...]
+    """Those of the peer's record, as the leader saw it. Empty if there was none."""
+    is_staff: bool
+    """The person may change only own devices that are not disabled."""
+
+    def check(self) -> None:
+        self.change.check()
+
+
+class RenewDevices(Command, frozen=True, tag=94):
+    """Give a new expiry and group to devices of the person who has signed in."""
+
+    action = "renew_devices"
+    level = 4
+
+    by: str
+    public_keys: tuple[str, ...]
+    lifetime_ms: int
+    group: str
+
+    def check(self) -> None:
+        between("public_keys", len(self.public_keys), 0, validation.MAX_DEVICES)
+        lasts("lifetime", self.lifetime_ms, 1, limits.MAX_LIFETIME_MS)
+        validation.check_owner_and_group("", self.group)
+
+    @property
+    def weight(self) -> int:
+        return max(len(self.public_keys), 1)

@@ -1,0 +1,151 @@
+"""The secrets that the portal accepts: invitations, administrators' links and sign-ins.
+
+Only their hashes are stored. No restore brings one back, and `Machine` voids them all at a
+recovery, since the entry that used or revoked one may have been lost.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Hashable
+from itertools import islice
+
+from msgspec.structs import replace
+from sortedcontainers import SortedList
+
+from nefia.state import footprint
+from nefia.state.commands import AddGrant, RevokeGrants
+from nefia.state.records import Denial, Grant, GrantKind, Outcome, SweepOutcome, TimeOutcome
+from nefia.state.tables import Table
+
+MAX_INVITATIONS = 1_000
+"""The most open invitations. Another is refused. As many used ones are remembered."""
+MAX_LINKS = 200
+"""The most unused links of administrators, and the most sign-ins that such links have made."""
+MAX_SIGN_INS = 2_000
+"""The most sign-ins by OpenID Connect."""
+MAX_PER_PERSON = 10
+"""The most links, and the most sign-ins, of one person."""
+EXPIRED_AT_ONCE = 100
+
+
+def _pools(grant: Grant) -> list[tuple[Hashable, int]]:
+    """Return the sets in which a grant counts, each with its limit. The narrowest comes first.
+
+    A new grant displaces the oldest of a full set, so a person displaces only their own.
+    """
+    kind = grant.kind
+    if kind is GrantKind.INVITATION:
+        return [((kind, grant.service, grant.name), 1), (kind, MAX_INVITATIONS)]
+    if kind is GrantKind.USED_INVITATION:
+        return [(kind, MAX_INVITATIONS)]
+    if grant.identity:
+        return [(grant.identity, MAX_PER_PERSON), ("openid", MAX_SIGN_INS)]
+    return [((kind, grant.name), MAX_PER_PERSON), (kind, MAX_LINKS)]
+
+
+class Grants:
+    """The grants of all tunnels. `now` is the cluster time."""
+
+    def __init__(self) -> None:
+        self.table: Table[str, Grant] = Table()
+        """The grants, by hash. Expired ones may linger."""
+        self.footprint_bytes = 0
+        self._expiries: SortedList[tuple[int, str]] = SortedList()
+        self._pools: defaultdict[Hashable, set[str]] = defaultdict(set)
+
+    def get(self, hashed: str, now: int, *kinds: GrantKind) -> Grant | None:
+        """Return the grant with this hash, if it is of one of these kinds and has not expired."""
+        grant = self.table.records.get(hashed)
+        return grant if grant and grant.kind in kinds and now < grant.expires_ms else None
+
+    def invitations(self, service: str, now: int) -> list[Grant]:
+        """Return a tunnel's open invitations, in no order."""
+        return [each for each in self._in(GrantKind.INVITATION, now) if each.service == service]
+
+    def sign_ins(self, now: int, who: str = "") -> list[Grant]:
+        """Return the sign-ins and links with this id, person or name, or all, in no order."""
+        pools = GrantKind.LINK, GrantKind.SIGN_IN, "openid"
+        found = [each for pool in pools for each in self._in(pool, now)]
+        return [each for each in found if not who or who in (each.id, each.name, each.person)]
+
+    def _in(self, pool: Hashable, now: int) -> list[Grant]:
+        grants = (self.table.records[hashed] for hashed in self._pools.get(pool, ()))
+        return [each for each in grants if now < each.expires_ms]
+
+    def add(self, command: AddGrant, now: int) -> Outcome:
+        grant = replace(command.grant, created_ms=now, expires_ms=now + command.valid_ms)
+        is_invitation = grant.kind is GrantKind.INVITATION
+        by = self.get(command.by, now, GrantKind.SIGN_IN if is_invitation else GrantKind.LINK)
+        if is_invitation and command.by and by is None:
+            return Denial("signed_out")
+        if grant.hash in self.table.records:
+            first = self.get(grant.hash, now, grant.kind)
+            is_retry = first and replace(first, created_ms=0, expires_ms=0) == command.grant
+            return TimeOutcome() if is_retry else Denial("used")
+        if command.by and by is None:
+            return Denial("bad_link")
+        if is_invitation:
+            namesakes, everyone = (self._pools.get(pool, ()) for pool, _ in _pools(grant))
+            if not namesakes and len(everyone) >= MAX_INVITATIONS:
+                return Denial("full")
+        elif by:
+            self._remove(by.hash)
+        for other in self._in(grant.identity, now) if grant.identity else ():
+            self.replace(replace(other, claims=grant.claims))  # The newest token counts.
+        self.replace(grant)
+        return TimeOutcome()
+
+    def replace(self, grant: Grant) -> None:
+        """Store a grant in place of that with its hash, or else of the oldest of a full pool."""
+        if grant.hash in self.table.records:
+            self._remove(grant.hash)
+        for pool, most in _pools(grant):
+            if len(hashes := self._pools.get(pool, ())) >= most:
+                self._remove(min((self.table.records[h].created_ms, h) for h in hashes)[1])
+        self.put(grant)
+
+    def revoke(self, command: RevokeGrants, now: int) -> Outcome:
+        if command.by and self.get(command.by, now, GrantKind.SIGN_IN) is None:
+            return Denial("signed_out")
+        if command.service:
+            found = self._in((GrantKind.INVITATION, command.service, command.who), now)
+        else:
+            found = self.sign_ins(now, command.who)
+        for grant in found:
+            self._remove(grant.hash)
+        return SweepOutcome(len(found), len(found), None)
+
+    def clear(self) -> None:
+        for hashed in self.table.records:
+            self._remove(hashed)
+
+    @property
+    def next_expiry_ms(self) -> int | None:
+        return self._expiries[0][0] if self._expiries else None
+
+    def expire(self, now: int) -> bool:
+        """Delete a bounded number of expired grants. Return True if none are left."""
+        if not self.table.records:
+            return True
+        due = list(islice(self._expiries.irange(maximum=(now + 1, "")), EXPIRED_AT_ONCE + 1))
+        for _, hashed in due[:EXPIRED_AT_ONCE]:
+            self._remove(hashed)
+        return len(due) <= EXPIRED_AT_ONCE
+
+    def put(self, grant: Grant) -> None:
+        """Store a grant whose hash is new."""
+        self.table.put(grant.hash, grant)
+        self._expiries.add((grant.expires_ms, grant.hash))
+        self.footprint_bytes += footprint.of_grant(grant)
+        for pool, _ in _pools(grant):
+            self._pools[pool].add(grant.hash)
+
+    def _remove(self, hashed: str) -> None:
+        grant = self.table.remove(hashed)
+        self._expiries.remove((grant.expires_ms, hashed))
+        self.footprint_bytes -= footprint.of_grant(grant)
+        for pool, _ in _pools(grant):
+            self._pools[pool].remove(hashed)
+            if not self._pools[pool]:
+                del self._pools[pool]

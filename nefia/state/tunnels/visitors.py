@@ -1,0 +1,156 @@
+"""What the holder of an invitation or a sign-in may do to peers.
+
+The leader has checked each request already, against what only it knows: the configuration and the
+tunnels' files. These rules are those that an earlier entry could have broken since then.
+"""
+
+from __future__ import annotations
+
+from attrs import frozen
+from msgspec.structs import replace
+
+from nefia.api.portal import Reason
+from nefia.state.commands import (
+    AddPeerByGrant,
+    AddTunnelPeerV4,
+    ChangePeerByGrant,
+    RemoveTunnelPeerV4,
+    RenewDevices,
+    RotateTunnelKey,
+    SetKeyDisabled,
+)
+from nefia.state.limits import DAY_MS
+from nefia.state.records import (
+    Denial,
+    Grant,
+    GrantKind,
+    Outcome,
+    Refusal,
+    TimeOutcome,
+    TunnelOutcome,
+    TunnelPeer,
+)
+from nefia.state.tunnels.peers import Tunnels
+
+USED_INVITATION_MS = DAY_MS
+"""How long the holder of a used invitation can ask whether the device has connected."""
+MAX_RETIRED_PER_DAY = 10
+"""A person who has retired this many keys within a day gets no new one. Each is stored forever, and
+a removed device uses up an address."""
+
+
+@frozen
+class Visitors:
+    tunnels: Tunnels
+
+    def devices(self, grant: Grant) -> list[TunnelPeer]:
+        """Return the peers that the person has made and that are not removed, by name."""
+        peers = [each for each in self._ever_made(grant) if not each.is_removed]
+        return sorted(peers, key=lambda each: (each.name, each.public_key))
+
+    def _ever_made(self, grant: Grant) -> list[TunnelPeer]:
+        keys = self.tunnels.profiles.made_by(grant.service, grant.identity)
+        places = [(grant.service, key) for key in keys]
+        return [self.tunnels.table.records[at] for at in places if at in self.tunnels.table.records]
+
+    def cannot_add(self, grant: Grant, limit: int, now: int) -> Reason | None:
+        devices = self.devices(grant)
+        if any(each.public_key in self.tunnels.disabled.records for each in devices):
+            return "disabled"  # Otherwise a new device would take the place of that one.
+        return "limit" if len(devices) >= limit else self.cannot_make_key(grant, now)
+
+    def cannot_make_key(self, grant: Grant, now: int) -> Reason | None:
+        retired = (each for each in self._ever_made(grant) if each.is_removed)
+        times = (self.tunnels.profiles.of(p.service, p.public_key).removed_ms for p in retired)
+        return "too_often" if sum(now - at < DAY_MS for at in times) >= MAX_RETIRED_PER_DAY else None
+
+    def added_before(self, grant: Grant, name: str, key: str, *, is_own: bool) -> TunnelPeer | None:
+        """Return the peer that an earlier attempt of this addition has made."""
+        peer = self.tunnels.table.records.get((grant.service, key))
+        if peer is None or peer.is_removed or peer.is_undone:
+            return None
+        if grant.kind is not GrantKind.SIGN_IN:
+            return peer if grant.public_key == key else None
+        return peer if peer.name == name and (not is_own or peer in self.devices(grant)) else None
+
+    def add(self, command: AddPeerByGrant, now: int) -> Outcome:
+        tunnels, addition, limit = self.tunnels, command.addition, command.device_limit
+        kinds = GrantKind.INVITATION, GrantKind.USED_INVITATION, GrantKind.SIGN_IN
+        grant, key = tunnels.grants.get(command.by, now, *kinds), addition.public_key
+        if grant is None or grant.service != addition.service:
+            return Denial("signed_out")
+        if peer := self.added_before(grant, addition.name, key, is_own=bool(limit)):
+            return TunnelOutcome(peer, changed=False)
+        if grant.kind is GrantKind.USED_INVITATION:
+            return Denial("used")
+        if tunnels.knows(key):
+            return Denial("key_known")
+        if limit and (reason := self.cannot_add(grant, limit, now)):
+            return Denial(reason)
+        if tunnels.has_active(addition.service, addition.name, now):
+            return Denial("name_taken")
+        outcome = tunnels.add(addition, now)
+        if isinstance(outcome, Refusal):
+            return _explained(outcome, "no_address")
+        if limit:
+            profile = tunnels.profiles.of(grant.service, key)
+            tunnels.profiles.put(replace(profile, identity=grant.identity))
+        if grant.kind is GrantKind.INVITATION:
+            end_ms = now + USED_INVITATION_MS
+            used = Grant(grant.hash, GrantKind.USED_INVITATION, grant.service, grant.name)
+            tunnels.grants.replace(replace(used, created_ms=now, expires_ms=end_ms, public_key=key))
+        return outcome
+
+    def change(self, command: ChangePeerByGrant, now: int) -> Outcome:
+        grant, change = self.tunnels.grants.get(command.by, now, GrantKind.SIGN_IN), command.change
+        if grant is None:
+            return Denial("signed_out")
+        if reason := self._objection(grant, command, now):
+            return Denial(reason)
+        match change:
+            case AddTunnelPeerV4():
+                return _explained(self.tunnels.add(change, now), "name_taken")
+            case RotateTunnelKey():
+                return _explained(self.tunnels.rotate(change, now), "name_taken")
+            case RemoveTunnelPeerV4():
+                return self.tunnels.remove(change, now)
+            case SetKeyDisabled():
+                return self.tunnels.set_disabled(change, now)
+
+    def _objection(self, grant: Grant, command: ChangePeerByGrant, now: int) -> Reason | None:
+        change = command.change
+        key = change.old_key if isinstance(change, RotateTunnelKey) else change.public_key
+        peer = self.tunnels.table.records.get((grant.service, key))
+        if (peer and peer.is_removed) or (command.is_staff and peer not in self.devices(grant)):
+            return "no_such_peer"
+        if (peer.allowed_ips if peer else ()) != command.allowed_ips:
+            return "routed"
+        if command.is_staff and key in self.tunnels.disabled.records:
+            return "disabled"
+        if not isinstance(change, RotateTunnelKey):
+            return None
+        if self.tunnels.knows(change.public_key):
+            return "key_known"
+        return self.cannot_make_key(grant, now) if command.is_staff else None
+
+    def renew(self, command: RenewDevices, now: int) -> Outcome:
+        """Renew the devices, except for what an administrator has set. A disabled key stays so."""
+        grant = self.tunnels.grants.get(command.by, now, GrantKind.SIGN_IN)
+        if grant is None:
+            return Denial("signed_out")
+        for peer in self.devices(grant):
+            if peer.public_key not in command.public_keys:
+                continue
+            profile = self.tunnels.profiles.of(peer.service, peer.public_key)
+            if not profile.is_group_fixed:
+                self.tunnels.profiles.put(replace(profile, group=command.group))
+            if not profile.is_expiry_fixed:
+                self.tunnels.set_expiry(peer, now + command.lifetime_ms, now)
+        return TimeOutcome()
+
+
+def _explained(outcome: Outcome, conflict: Reason) -> Outcome:
+    """Replace a refusal, whose text may name other people's peers. `conflict` is what is left."""
+    if isinstance(outcome, Refusal) and outcome.code in ("conflict", "too_large"):
+        return Denial(conflict if outcome.code == "conflict" else "full")
+    return outcome
