@@ -14,6 +14,7 @@ a `NefiaError` is a bug, and stops the daemon.
 
 from __future__ import annotations
 
+import os
 import select
 import socket
 import struct
@@ -46,9 +47,10 @@ from nefia.admin.protocol import (
     encode_event,
 )
 from nefia.admin.socket_file import listening
+from nefia.api import portal
 from nefia.api.action import Access
 from nefia.base.caller import set_caller
-from nefia.base.errors import NefiaError, NotLeader, Overloaded
+from nefia.base.errors import NefiaError, NotLeader, Overloaded, Permission, TooLarge
 from nefia.base.fairness import YieldBudget, turn
 from nefia.base.streams import receive, send_now
 
@@ -96,6 +98,10 @@ SEND_TIMEOUT_SECONDS = 30.0
 """How long a client may take to read one chunk."""
 LAST_ANSWERS_SECONDS = 10.0
 """How long requests keep running for a client that has closed only its sending side."""
+PORTAL_LINE_BYTES = 128 << 10
+"""The longest request of the portal. It has room for the claims of a large token."""
+PORTAL_ROUND_BYTES = 8 << 10
+"""`ROUND_BYTES` for the portal's socket."""
 _UCRED = struct.Struct("3i")
 """The pid, uid and gid of SO_PEERCRED; see unix(7)."""
 
@@ -120,15 +126,33 @@ async def serve_admin(
     Raises the errors of `socket_file.listening`.
     """
     async with listening(Path(path), group) as listener:
-        clients = _Clients(unread, state_limit)
-
-        async def serve(stream: trio.SocketStream) -> None:
-            if len(clients.all) < MAX_CONNECTIONS:
-                await serve_connection(stream, handler, propose, clients)
-            else:
-                await _reject(stream)
-
+        serve = partial(_admit, handler, propose, _Clients(unread, state_limit))
         await trio.serve_listeners(serve, [listener], task_status=task_status)
+
+
+async def serve_portal(
+    path: str | Path,
+    handler: Handler,
+    *,
+    uid: int | None = None,
+    task_status: trio.TaskStatus[list[trio.SocketListener]] = trio.TASK_STATUS_IGNORED,
+) -> None:
+    """Serve only the portal's actions on `path`, which only `uid` or else this user can open.
+
+    It shares no limit with the admin socket. Raises the errors of `socket_file.listening`.
+    """
+    async with listening(Path(path), None, owner=os.geteuid() if uid is None else uid) as listener:
+        serve = partial(_admit, handler, None, _PortalClients())
+        await trio.serve_listeners(serve, [listener], task_status=task_status)
+
+
+async def _admit(
+    handler: Handler, propose: Proposer | None, clients: _Clients, stream: trio.SocketStream
+) -> None:
+    if len(clients.all) < clients.max_connections:
+        await serve_connection(stream, handler, propose, clients)
+    else:
+        await _reject(stream, clients.max_connections)
 
 
 async def serve_connection(
@@ -157,6 +181,9 @@ class _Clients:
         self.max_request_bytes = MAX_ASKED_BYTES_OF_ALL
         self.lines = YieldBudget(ROUND_BYTES)
         self.waits = trio.Semaphore(WAITS_PER_ROUND)
+        self.max_connections = MAX_CONNECTIONS
+        self.max_in_flight = MAX_IN_FLIGHT_PER_CONNECTION
+        self.parse = parse_request
 
     def scaled(self, bound_bytes: int) -> int:
         """Scale a limit for all clients by the state limit, since their buffers take memory too."""
@@ -167,6 +194,27 @@ class _Clients:
         """Disconnect the client with the largest buffers if all together exceed their limit."""
         if sum(each.buffered_bytes for each in self.all) > self.scaled(MAX_UNSENT_BYTES_OF_ALL):
             max(self.all, key=lambda each: each.buffered_bytes).evict()
+
+
+class _PortalClients(_Clients):
+    """The budgets of the portal's socket. Its process reads the internet, and is not trusted."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.lines = YieldBudget(PORTAL_ROUND_BYTES)
+        self.max_connections = portal.MAX_CONNECTIONS
+        self.max_in_flight = 1
+        self.parse = _parse_for_portal
+
+
+def _parse_for_portal(line: bytes | None) -> AdminRequest | BadLine:
+    if line is None or len(line) > PORTAL_LINE_BYTES:
+        return BadLine(None, TooLarge(f"the line is longer than {PORTAL_LINE_BYTES} bytes"))
+    request = parse_request(line)
+    if isinstance(request, AdminRequest) and ACTIONS[request.action].access is not Access.PORTAL:
+        refused = Permission(f"the portal's socket does not serve {request.action}")
+        return BadLine(request.seq, refused)
+    return request
 
 
 class _Connection:
@@ -301,10 +349,7 @@ class _Connection:
             self._propose(changes, self._reply_all)
 
     def _is_full(self) -> bool:
-        if (
-            self._in_flight >= MAX_IN_FLIGHT_PER_CONNECTION
-            or self._request_bytes >= MAX_ASKED_BYTES
-        ):
+        if self._in_flight >= self._clients.max_in_flight or self._request_bytes >= MAX_ASKED_BYTES:
             return True
         has_its_share = self._request_bytes >= MAX_ASKED_BYTES_OF_ALL // MAX_CONNECTIONS
         return has_its_share and self._clients.request_bytes > self._clients.max_request_bytes
@@ -317,7 +362,7 @@ class _Connection:
 
     def _dispatch(self, line: bytes | None) -> None:
         self._in_flight += 1
-        request = parse_request(line)
+        request = self._clients.parse(line)
         if isinstance(request, BadLine):
             self._clients.lines.charge(BAD_LINE_COST_BYTES)
             self._add_lines(encode_error(request.seq, request.error), 1)
@@ -516,8 +561,8 @@ def _hung_up(stream: trio.abc.Stream) -> bool:
     return any(events & select.POLLHUP for _, events in poll.poll(0))
 
 
-async def _reject(stream: trio.abc.Stream) -> None:
-    error = Overloaded(f"the daemon has reached its limit of {MAX_CONNECTIONS} clients")
+async def _reject(stream: trio.abc.Stream, most: int) -> None:
+    error = Overloaded(f"the daemon has reached its limit of {most} clients")
     async with stream:
         with trio.move_on_after(SEND_TIMEOUT_SECONDS):
             with suppress(trio.BrokenResourceError, trio.ClosedResourceError):

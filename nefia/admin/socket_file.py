@@ -26,8 +26,12 @@ MAX_PATH_BYTES = 107
 
 
 @asynccontextmanager
-async def listening(path: Path, group: str | None) -> AsyncIterator[trio.SocketListener]:
+async def listening(
+    path: Path, group: str | None, *, owner: int | None = None
+) -> AsyncIterator[trio.SocketListener]:
     """Listen at `path`, and remove the socket file afterwards unless it has been replaced.
+
+    With `owner`, the socket is for that uid alone, and its directory is left as it is.
 
     Raises DataInUse if another daemon listens there, InvalidConfiguration if the path is too long
     or the group unknown, and Permission or DiskFailed if the socket cannot be created.
@@ -41,7 +45,7 @@ async def listening(path: Path, group: str | None) -> AsyncIterator[trio.SocketL
     group_id = _group_id(group)
     try:
         _remove_stale(path)
-        listener, made = _listen(path, group_id)
+        listener, made = _listen(path, group_id, owner)
     except PermissionError as error:
         raise Permission(f"cannot create the admin socket {path}: {error.strerror}") from None
     except OSError as error:
@@ -96,14 +100,18 @@ def _remove(path: Path, made: os.stat_result) -> None:
         pass
 
 
-def _listen(path: Path, group_id: int | None) -> tuple[trio.SocketListener, os.stat_result]:
+def _listen(
+    path: Path, group_id: int | None, owner: int | None
+) -> tuple[trio.SocketListener, os.stat_result]:
     server = socket.socket(socket.AF_UNIX)
     try:
         server.setblocking(False)
         # Linux gives the file the mode of the unbound socket, so it is never open to others.
         os.fchmod(server.fileno(), 0o600)
         server.bind(os.fspath(path))
-        if group_id is None:
+        if owner is not None:
+            os.chown(path, owner, -1, follow_symlinks=False)
+        elif group_id is None:
             _close_to_group(path.parent)
         else:
             _open_to_group(path, group_id)

@@ -35,7 +35,7 @@ class Invitation(Struct, kw_only=True):
     client: Client
     """Its own settings."""
     lifetime_ms: int | None
-    """How long it will be admitted. Null if the tunnel's default applies."""
+    """How long it will be admitted: 0 for ever, and null if the tunnel's default applies."""
     expires_at: str
     """When the link stops working."""
     invited_by: str

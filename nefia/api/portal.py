@@ -33,6 +33,7 @@ R = TypeVar("R")
 MAX_CONNECTIONS = 32
 """The most connections to the portal's socket. Each has one request in flight."""
 MAX_CLAIM_VALUES = 1_000
+MAX_GROUPS = 1_000
 MAX_DEVICE_NAME_CHARACTERS = 31
 NO_PRIVATE_KEY = "<its own>"
 """Stands for the private key in a peer's file."""
@@ -318,14 +319,23 @@ class PortalShow(OnDevice[DeviceFile]):
 
 class PortalRotate(OnDevice[Handout]):
     """Give a peer a new key, and revoke its old one. If it has a preshared key, the file has a new
-    one. A retry that gives the peer's name succeeds again, but only the first has that key."""
+    one. A retry gets the same answer."""
 
     action = "portal_rotate"
 
     public_key: PublicKey
 
 
-class PortalRemove(OnDevice[Done]):
+class Changed(Struct):
+    """A peer after a change."""
+
+    device: Device
+    """The peer as it is now."""
+    in_effect: bool
+    """If false, the change is committed, but the hub is down or has not applied it yet."""
+
+
+class PortalRemove(OnDevice[Changed]):
     """Remove a peer and revoke its key permanently."""
 
     action = "portal_remove"
@@ -398,7 +408,7 @@ class Groups(Struct):
     """The groups to offer."""
 
     groups: list[str]
-    """Those that access rules, peers or the portal's configuration name, sorted."""
+    """Those that access rules, peers or the portal's configuration name: the first 1000."""
 
 
 class PortalGroups(WithSecret[Groups]):
@@ -426,7 +436,7 @@ class PortalAdd(WithSecret[Handout]):
         return self
 
 
-class PortalSet(OnDevice[Device]):
+class PortalSet(OnDevice[Changed]):
     """Change settings of a peer. Those that are left out keep their values. For administrators."""
 
     action = "portal_set"
@@ -443,13 +453,13 @@ class PortalSet(OnDevice[Device]):
         return self
 
 
-class PortalDisable(OnDevice[Device]):
+class PortalDisable(OnDevice[Changed]):
     """Keep a peer out until `portal_enable`. For administrators."""
 
     action = "portal_disable"
 
 
-class PortalEnable(OnDevice[Device]):
+class PortalEnable(OnDevice[Changed]):
     """Admit a disabled peer again. For administrators."""
 
     action = "portal_enable"

@@ -24,6 +24,7 @@ MODULES = frozenset(
         "drill",
         "event",
         "mcp",
+        "portal",
         "queue",
         "restore",
         "service",

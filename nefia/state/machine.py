@@ -636,8 +636,6 @@ class Machine:
                     TunnelPeer() | DisabledKey() | PeerSighting() | PeerProfile() | TunnelDefaults()
                 ):
                     peers.append(record)
-                case Grant():
-                    peers.append(record)
                 case ApplicationState():
                     state = record
                 case ApplicationPart():

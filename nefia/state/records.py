@@ -457,7 +457,9 @@ class Grant(_Value, frozen=True):
         return _answer_bytes(self.name, self.invited_by, self.owner, self.group, *self.client.texts)
 
 
-TunnelRecord: TypeAlias = Grant | TunnelPeer | DisabledKey | PeerSighting | PeerProfile | TunnelDefaults
+TunnelRecord: TypeAlias = (
+    Grant | TunnelPeer | DisabledKey | PeerSighting | PeerProfile | TunnelDefaults
+)
 
 
 # The outcomes of changes. Each is encoded with its tag first, and a tag is never reused.

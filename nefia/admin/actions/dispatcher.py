@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from nefia.admin.actions import cluster, queue, service, session, tunnel
+from nefia.admin.actions import cluster, grants, portal, queue, service, session, tunnel
 from nefia.admin.actions.action import Action
 from nefia.admin.actions.context import Context, to_forward
 from nefia.admin.actions.relay import forward_all, new_request_id, perform_all
@@ -28,6 +28,7 @@ from nefia.base.errors import NefiaError, NotLeader, OutcomeUnknown, TLSFailed
 from nefia.node.node import Node
 from nefia.node.replication.forwarding import CHANGES
 from nefia.node.replication.proposals import ChangeResult
+from nefia.services.tunnel.peer_admin import PeerAdmin
 from nefia.state.commands import Command
 from nefia.state.records import Refusal
 
@@ -55,12 +56,16 @@ class Dispatcher:
         self._cluster = cluster.ClusterActions(context, invite)
         self._queue = queue.QueueActions(context, requeue)
         self.sessions = session.SessionActions(context, lifetimes)
+        peers = PeerAdmin(node, context.commit)
+        granting = grants.GrantActions(context, peers)
         subjects = (
             (cluster.ACTIONS, self._cluster),
             (service.ACTIONS, service.ServiceActions(context)),
             (session.ACTIONS, self.sessions),
             (queue.ACTIONS, self._queue),
-            (tunnel.ACTIONS, tunnel.TunnelActions(context)),
+            (tunnel.ACTIONS, tunnel.TunnelActions(context, peers)),
+            (grants.ACTIONS, granting),
+            (portal.ACTIONS, portal.PortalActions(context, peers, granting)),
             *tls_subjects,
         )
         self._handlers: dict[str, object] = {

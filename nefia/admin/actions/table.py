@@ -6,6 +6,8 @@ from nefia.admin.actions import (
     certificate,
     cluster,
     config,
+    grants,
+    portal,
     queue,
     service,
     session,
@@ -14,8 +16,10 @@ from nefia.admin.actions import (
 )
 from nefia.admin.actions.action import Action
 
+_SUBJECTS = (
+    *(cluster, service, session, queue, tunnel, grants),
+    *(statement, config, certificate, portal),
+)
 ACTIONS: dict[str, Action] = {
-    action.name: action
-    for subject in (cluster, service, session, queue, tunnel, statement, config, certificate)
-    for action in subject.ACTIONS
+    action.name: action for subject in _SUBJECTS for action in subject.ACTIONS
 }

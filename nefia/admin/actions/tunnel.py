@@ -25,9 +25,9 @@ from nefia.services.tunnel.peer_admin import PeerAdmin
 
 
 class TunnelActions:
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, peers: PeerAdmin) -> None:
         self._context = context
-        self._peers = PeerAdmin(context.node, context.commit)
+        self._peers = peers
 
     @performs(TunnelAdd)
     async def tunnel_add(self, request: TunnelAdd) -> PeerResult:

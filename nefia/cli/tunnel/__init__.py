@@ -6,13 +6,16 @@ import click
 
 from nefia.cli import tunnel_init
 from nefia.cli.framework import Group
-from nefia.cli.tunnel import add, gateway, importing, peers, settings
+from nefia.cli.tunnel import add, gateway, importing, invite, peers, settings
 
 COMMANDS = (
     add.add,
     add.rotate,
     gateway.gateway,
     importing.import_peers,
+    invite.invitations,
+    invite.invite,
+    invite.uninvite,
     peers.disable,
     peers.enable,
     peers.list_peers,

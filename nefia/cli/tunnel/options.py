@@ -69,6 +69,11 @@ def period_option(name: str, meaning: str) -> Callable[[F], F]:
     return click.option(name, metavar="DURATION", callback=value, help=meaning)
 
 
+def valid_option(default: str) -> Callable[[F], F]:
+    meaning = f"How long the link works, instead of {default}."
+    return click.option("--valid", metavar="DURATION", callback=with_days, help=meaning)
+
+
 def settings(names: Any, *others: Callable[[F], F], unset: str = "") -> Callable[[F], F]:
     """Add the options for a client's configuration, and `others`.
 
@@ -127,10 +132,14 @@ _client_options = _all_of(
     ),
 )
 
-peer_options = _all_of(
+profile_options = _all_of(
     period_option("--expires", "The peer expires after this long, such as 8h or 30d, or never."),
     click.option("--owner", metavar="TEXT", help="Whose device it is."),
     click.option("--group", metavar="NAME", help="The peer's group."),
+)
+
+peer_options = _all_of(
+    profile_options,
     list_option("--allowed-ips", "NETWORKS", ip_network, "The peer's addresses and networks."),
 )
 

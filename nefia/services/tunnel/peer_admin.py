@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from copy import copy
 from typing import Literal, TypeAlias, TypeVar
 
 import structlog
@@ -41,10 +42,19 @@ from nefia.api.tunnels import (
     needs_upgrade,
 )
 from nefia.base.caller import caller_key, describe_caller
-from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NotFound, Overloaded, TooLarge
+from nefia.base.errors import (
+    Conflict,
+    InvalidArgument,
+    NefiaError,
+    NotFound,
+    Overloaded,
+    ServiceFailed,
+    TooLarge,
+)
 from nefia.base.text import format_address, format_second, listed
 from nefia.config.tunnel.client_file import ClientFile, require_reachable
 from nefia.config.tunnel.references import competing_routes
+from nefia.config.tunnel.wg_quick import TunnelFile
 from nefia.net.resolver import hosts_of
 from nefia.node.node import Node
 from nefia.services.tenure import TenureManager
@@ -78,6 +88,7 @@ IMPORTED_AT_ONCE = 100
 NEEDS_UPGRADE = "its name needs feature level 3: upgrade all members first"
 
 T = TypeVar("T")
+Commit: TypeAlias = Callable[[Command, str], Awaitable[Outcome]]
 Verb: TypeAlias = Literal["added", "changed", "removed"]
 
 _log = structlog.get_logger()
@@ -90,20 +101,26 @@ class PeerAdmin:
     removal and one listing run at a time, and a removal or a rotation never waits for additions.
     """
 
-    def __init__(self, node: Node, commit: Callable[[Command, str], Awaitable[Outcome]]) -> None:
+    def __init__(self, node: Node, commit: Commit) -> None:
         self._node = node
         self._commit = commit
         self._threads = trio.CapacityLimiter(MAX_THREADS)
         self._adding, self._removing, self._listing = trio.Lock(), trio.Lock(), trio.Lock()
-        self._directory: PeerDirectory | None = None
-        """The last directory. The pages of a list and the parts of an import share its indexes."""
+        self._directories: dict[str, PeerDirectory] = {}
+        """The last of each tunnel. The pages of a list and the parts of an import share one."""
+
+    def through(self, commit: Commit) -> PeerAdmin:
+        """Return one that commits in another way, and shares all else with this one."""
+        other = copy(self)
+        other._commit = commit
+        return other
 
     async def add(self, request: TunnelAdd) -> PeerResult:
         async with self._adding:
             tunnel, directory = await self._find_as_leader(request.service)
             if peer_settings.needs_level(request):
-                self._require_level()
-            asked = await self._in_thread(
+                self.require_level()
+            asked = await self.in_thread(
                 lambda: peer_settings.with_stored_names(directory, request)
             )
             if request.if_needed and (found := await self._existing(tunnel, directory, asked)):
@@ -113,8 +130,8 @@ class PeerAdmin:
     async def set(self, request: TunnelSet) -> PeerResult:
         async with self._adding:
             tunnel, directory = await self._find_as_leader(request.service)
-            self._require_level()
-            asked = await self._in_thread(
+            self.require_level()
+            asked = await self.in_thread(
                 lambda: peer_settings.with_stored_names(
                     directory, peer_settings.as_addition(directory, request)
                 )
@@ -124,15 +141,15 @@ class PeerAdmin:
     async def _add(
         self, tunnel: Tunnel, directory: PeerDirectory, asked: TunnelAdd, request_id: str
     ) -> PeerResult:
-        level, members, now = self._node.replica.feature_level, self._member_ips(), self._now()
+        level, members, now = self._node.replica.feature_level, self._member_ips(), self.now()
 
         def complete() -> AddTunnelPeer:
-            hub, interface = _hub(tunnel, directory, level), tunnel.config.interface
+            hub, interface = hub_of(tunnel, directory, level), tunnel.config.interface
             command = peer_settings.addition_command(directory, hub, asked, level, now)
             protected = protected_networks(interface, members) if asked.allowed_ips else {}
             return directory.addition(command, asked.preshared_key, protected)
 
-        command = await self._in_thread(complete)
+        command = await self.in_thread(complete)
         what: Verb | None = "changed" if asked.public_key in directory.records else "added"
         if directory.only_in_file(asked.public_key):
             what = None  # Version 0.1 imports peer by peer, which would fill the history.
@@ -141,7 +158,7 @@ class PeerAdmin:
     async def rotate(self, request: TunnelRotate) -> PeerResult:
         async with self._removing:
             tunnel, directory = await self._find_as_leader(request.service)
-            self._require_level()
+            self.require_level()
             key, members = request.public_key, self._member_ips()
 
             def complete() -> RotateTunnelKey:
@@ -152,22 +169,22 @@ class PeerAdmin:
                 # The old key is gone. This gets the first answer, and could change nothing itself.
                 command = RotateTunnelKey(directory.service, key, old_key=key)
             else:
-                command = await self._in_thread(complete)
+                command = await self.in_thread(complete)
             return await self._change(tunnel, directory, command, request.request_id, "changed")
 
     async def set_defaults(self, request: TunnelSetDefaults) -> DefaultsResult:
         async with self._adding:
             tunnel, directory = await self._find_as_leader(request.service)
-            self._require_level()
-            hub = await self._in_thread(lambda: _hub(tunnel, directory, peer_settings.LEVEL))
+            self.require_level()
+            hub = await self.in_thread(lambda: hub_of(tunnel, directory, peer_settings.LEVEL))
             command = peer_settings.defaults_command(directory, hub, request)
             await self._commit(command, request.request_id)
             after = evolve(directory, registry=tunnel.store.registry()).defaults
             if changed := after != directory.defaults:
-                await self._record(TunnelDefaultsChanged(directory.service))
+                await self.record(TunnelDefaultsChanged(directory.service))
             return DefaultsResult(directory.service, peer_settings.shown_defaults(after), changed)
 
-    def _require_level(self) -> None:
+    def require_level(self) -> None:
         if self._node.replica.feature_level < peer_settings.LEVEL:
             raise needs_upgrade()
 
@@ -178,18 +195,18 @@ class PeerAdmin:
         # A retry gets the first answer, since only the client that added the peer has its keys.
         if self._node.machine.remembers(request.request_id):
             return None
-        peer = await self._in_thread(lambda: directory.existing(request))
+        peer = await self.in_thread(lambda: directory.existing(request))
         if peer is None:
             return None
         in_effect = await tunnel.sync_peers() and not tunnel.is_left_out(peer.public_key)
-        return PeerResult(self._view(tunnel, peer), False, in_effect, peer.differences(request))
+        return PeerResult(self.view(tunnel, peer), False, in_effect, peer.differences(request))
 
     async def add_many(self, request: TunnelImport) -> Imported:
         async with self._adding:
             tunnel, directory = await self._find_as_leader(request.service)
             commands, refused = await self._prepare_import(tunnel, directory, request.peers)
             if request.dry_run:
-                by_state = await self._in_thread(lambda: _trial_refusals(commands, directory))
+                by_state = await self.in_thread(lambda: _trial_refusals(commands, directory))
                 return Imported(len(commands) - len(by_state), refused | by_state, in_effect=False)
             names: list[str] = []
             try:
@@ -201,7 +218,7 @@ class PeerAdmin:
                     raise NefiaError.from_json(error.to_json() | {"changed": "unknown"}) from None
                 raise
             if names:
-                await self._record(PeersImported(directory.service, len(names), listed(names)))
+                await self.record(PeersImported(directory.service, len(names), listed(names)))
             in_effect = await tunnel.sync_peers() if request.wait else False
         return Imported(len(names), refused, in_effect)
 
@@ -233,7 +250,7 @@ class PeerAdmin:
                     refused[command.public_key] = error.message
             return commands, refused
 
-        return await self._in_thread(complete)
+        return await self.in_thread(complete)
 
     async def _commit_all(
         self, commands: Sequence[AddTunnelPeer], names: list[str], refused: dict[str, str]
@@ -256,7 +273,7 @@ class PeerAdmin:
         async with self._removing:
             tunnel, directory = await self._find_as_leader(request.service)
             level = self._node.replica.feature_level
-            command = await self._in_thread(
+            command = await self.in_thread(
                 lambda: directory.removal(request.name, force=request.force, level=level)
             )
             known = directory.records.get(command.public_key)
@@ -268,7 +285,7 @@ class PeerAdmin:
     async def set_disabled(self, request: OnPeer, *, is_disabled: bool) -> PeerResult:
         async with self._removing:
             tunnel, directory = await self._find_as_leader(request.service)
-            peer = await self._in_thread(lambda: directory.require(request.name))
+            peer = await self.in_thread(lambda: directory.require(request.name))
             key = peer.public_key
             await self._commit(SetKeyDisabled(key, is_disabled), request.request_id)
             in_effect = await tunnel.sync_peers() and not tunnel.is_left_out(key)
@@ -276,32 +293,32 @@ class PeerAdmin:
             changed = (key in directory.registry.disabled) != (key in after.registry.disabled)
             if changed:
                 what: Literal["disabled", "enabled"] = "disabled" if is_disabled else "enabled"
-                await self._record(PeerSwitched(directory.service, peer.name, what))
-            found = await self._in_thread(lambda: after.find(key))
-            return PeerResult(self._view(tunnel, found or peer), changed, in_effect)
+                await self.record(PeerSwitched(directory.service, peer.name, what))
+            found = await self.in_thread(lambda: after.find(key))
+            return PeerResult(self.view(tunnel, found or peer), changed, in_effect)
 
     async def page(self, request: TunnelList) -> PeerPage:
         level = self._node.replica.feature_level
         async with self._listing:
-            tunnel, directory = await self._find(request.service)
-            now = self._now()
+            tunnel, directory = await self.find(request.service)
+            now = self.now()
 
             def look_up() -> tuple[Sequence[KnownPeer], str | None, Hub]:
-                state = HubState(now, _connected(tunnel), tunnel.is_left_out)
-                return *directory.search.page(request, state), _hub(tunnel, directory, level)
+                state = HubState(now, connected_keys(tunnel), tunnel.is_left_out)
+                return *directory.search.page(request, state), hub_of(tunnel, directory, level)
 
-            page, cursor, hub = await self._in_thread(look_up)
-        return PeerPage([self._view(tunnel, each) for each in page], cursor, hub)
+            page, cursor, hub = await self.in_thread(look_up)
+        return PeerPage([self.view(tunnel, each) for each in page], cursor, hub)
 
     async def show(self, request: TunnelShow) -> PeerFile:
         level = self._node.replica.feature_level
         async with self._listing:
-            tunnel, directory = await self._find(request.service)
-            found, hub = await self._in_thread(
-                lambda: (directory.require(request.name), _hub(tunnel, directory, level))
+            tunnel, directory = await self.find(request.service)
+            found, hub = await self.in_thread(
+                lambda: (directory.require(request.name), hub_of(tunnel, directory, level))
             )
         require_reachable(hub)
-        peer = self._view(tunnel, found)
+        peer = self.view(tunnel, found)
         return PeerFile(peer, hub, ClientFile.of(hub, peer.client).text(peer))
 
     async def _change(
@@ -322,36 +339,44 @@ class PeerAdmin:
         was, now = ((each.peers.get(place), each.profiles.get(place)) for each in (before, after))
         if what and was != now:  # A retry adds no event.
             if isinstance(command, RotateTunnelKey):
-                await self._record(PeerRotated(peer.service, peer.name))
+                await self.record(PeerRotated(peer.service, peer.name))
             else:
                 networks = command.allowed_ips or peer.allowed_ips
-                await self._record(PeerChanged(peer.service, peer.name, what, networks))
-        view = self._view(tunnel, evolve(directory, registry=after).of_record(peer))
+                await self.record(PeerChanged(peer.service, peer.name, what, networks))
+        view = self.view(tunnel, evolve(directory, registry=after).of_record(peer))
         return PeerResult(view, outcome.changed, in_effect)
 
-    async def _record(self, what: Happening) -> None:
+    async def record(self, what: Happening) -> None:
         _log.info("tunnel_changed", what=str(what), by=describe_caller("this node"))
         await self._node.history.record(what)
 
     async def _find_as_leader(self, name: str) -> tuple[Tunnel, PeerDirectory]:
         await self._node.replica.read()
-        return await self._find(name)
+        return await self.find(name)
 
-    async def _find(self, name: str) -> tuple[Tunnel, PeerDirectory]:
-        services, node_id = self._node.services, self._node.node_id
+    def tunnels(self) -> dict[str, Tunnel]:
+        services = self._node.services
         supervised = services.supervisor.all if isinstance(services, TenureManager) else []
-        tunnels = tunnels_among(each.service for each in supervised)
+        return tunnels_among(each.service for each in supervised)
+
+    def tunnel(self, name: str) -> Tunnel:
+        """Return the tunnel with this name, or else the only one."""
+        tunnels = self.tunnels()
         if not tunnels:
             hint = "run nefia tunnel init, or add a wireguard service to nefia.yaml"
-            raise NotFound(f"{node_id} has no tunnel", hint=hint)
+            raise NotFound(f"{self._node.node_id} has no tunnel", hint=hint)
         if not name and len(tunnels) == 1:
             [name] = tunnels
         if name not in tunnels:
             cause = f"there is no tunnel {name}" if name else "no tunnel was named"
             hint = "name one of them with --service"
             raise InvalidArgument(f"{cause}; the tunnels are {', '.join(tunnels)}", hint=hint)
-        tunnel, last = tunnels[name], self._directory
-        file = FilePeers(await tunnel.file(), tunnel.overrides)
+        return tunnels[name]
+
+    async def find(self, name: str) -> tuple[Tunnel, PeerDirectory]:
+        tunnel = self.tunnel(name)
+        name, file = tunnel.config.name, FilePeers(await tunnel.file(), tunnel.overrides)
+        last = self._directories.get(name)
         if last is not None and last.file.hub is file.hub and last.file.hooks is file.hooks:
             file = last.file
         registry = tunnel.store.registry()
@@ -359,12 +384,27 @@ class PeerAdmin:
         if (
             last is None
             or last.file is not file
-            or (last.service, last.registry, last.service_routes) != (name, registry, routes)
+            or (last.registry, last.service_routes) != (registry, routes)
         ):
-            last = self._directory = PeerDirectory(name, file, registry, routes)
+            last = self._directories[name] = PeerDirectory(name, file, registry, routes)
+        for gone in self._directories.keys() - self.tunnels().keys():
+            del self._directories[gone]
         return tunnel, last
 
-    def _now(self) -> int:
+    async def other_directories(self, but: Tunnel, *, strict: bool) -> list[PeerDirectory]:
+        """Unless `strict`, a file that cannot be read counts as it was last, or else as empty."""
+        found = []
+        for name in sorted(self.tunnels().keys() - {but.config.name}):
+            try:
+                found.append((await self.find(name))[1])
+            except ServiceFailed:
+                if strict:
+                    raise
+                empty = PeerDirectory(name, FilePeers(TunnelFile()), but.store.registry())
+                found.append(self._directories.get(name, empty))
+        return found
+
+    def now(self) -> int:
         """Return the cluster time. That of the state stands still between changes."""
         return self._node.replica.cluster_ms(self._node.history.clock.now())
 
@@ -377,7 +417,7 @@ class PeerAdmin:
             for ip in self._node.resolver.known(host)
         }
 
-    async def _in_thread(self, work: Callable[[], T]) -> T:
+    async def in_thread(self, work: Callable[[], T]) -> T:
         clock = self._node.history.clock
         with clock.deadline_scope(clock.now() + THREAD_SECONDS):
             return await trio.to_thread.run_sync(
@@ -388,15 +428,16 @@ class PeerAdmin:
             hint="check the machine's load",
         )
 
-    def _view(self, tunnel: Tunnel, peer: KnownPeer) -> Peer:
-        shown = peer.shown(self._heard(tunnel, peer), self._node.wall_offset_ms())
+    def view(self, tunnel: Tunnel, peer: KnownPeer) -> Peer:
+        shown = peer.shown(
+            self.heard(tunnel, peer.name, peer.public_key), self._node.wall_offset_ms()
+        )
         return replace(shown, state=LEFT_OUT) if tunnel.is_left_out(peer.public_key) else shown
 
-    def _heard(self, tunnel: Tunnel, peer: KnownPeer) -> Traffic:
+    def heard(self, tunnel: Tunnel, name: str, key: str) -> Traffic:
         """Return the peer's traffic and last handshake, which may be with an earlier hub."""
-        key = peer.public_key
         status = tunnel.peer_status.get(key) if tunnel.is_up else None
-        heard = status.traffic(peer.name) if status else Traffic(name=peer.name, public_key=key)
+        heard = status.traffic(name) if status else Traffic(name=name, public_key=key)
         sightings = self._node.machine.tunnels.sightings.records
         last = sightings.get((tunnel.config.name, key))
         if heard.latest_handshake or last is None:
@@ -412,12 +453,12 @@ def _trial_refusals(commands: Sequence[AddTunnelPeer], directory: PeerDirectory)
     return {key: outcome.message for key, outcome in outcomes if isinstance(outcome, Refusal)}
 
 
-def _connected(tunnel: Tunnel) -> set[str]:
+def connected_keys(tunnel: Tunnel) -> set[str]:
     since, heard = time.time() - CONNECTED_SECONDS, tunnel.peer_status if tunnel.is_up else {}
     return {key for key, each in heard.items() if each.latest_handshake > since}
 
 
-def _hub(tunnel: Tunnel, directory: PeerDirectory, level: int) -> Hub:
+def hub_of(tunnel: Tunnel, directory: PeerDirectory, level: int) -> Hub:
     sources, port = tunnel.config.sources, directory.hub.listen_port
     virtual = format_address(sources[0], port) if sources and port else None
     defaults = peer_settings.shown_defaults(directory.defaults)

@@ -11,7 +11,7 @@ from __future__ import annotations
 import json
 import subprocess
 from bisect import bisect_left
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping
 from functools import cached_property
 from ipaddress import IPv4Network, IPv6Network, collapse_addresses, ip_network
@@ -176,6 +176,24 @@ class PeerDirectory:
     def search(self) -> PeerSearch:
         return PeerSearch(self.peers)
 
+    @cached_property
+    def counts(self) -> Counter[PeerState]:
+        return Counter([peer.state for peer in self.peers])
+
+    @cached_property
+    def groups(self) -> set[str]:
+        return {peer.group for peer in self.peers if peer.state is not PeerState.REMOVED} - {""}
+
+    def has_name(self, name: str) -> bool:
+        """Tell whether a new peer could not have this name. Raises Conflict."""
+        name, taken = self.spelled(name), (PeerState.ACTIVE, PeerState.DISABLED)
+        return any(peer.name == name and peer.state in taken for peer in self.peers)
+
+    def file_has(self, key: str) -> bool:
+        """Tell whether the file or a hook names this key, be it the hub's own."""
+        own = self.public_key, self.hub.private_key
+        return key in own or key in self.file.by_key or key in self.file.hooks.settings
+
     def of_record(self, record: TunnelPeer) -> KnownPeer:
         """Describe a replicated peer, with the settings that hooks have changed."""
         profile = self.registry.profiles.get((record.service, record.public_key))
@@ -289,7 +307,7 @@ class PeerDirectory:
             preshared_key = preshared_key or self.file.hooks.of(in_file).preshared_key
         elif not preshared_key:
             preshared_key = self._unsealed(self.records[peer.public_key])
-        sealed = self._sealed(preshared_key, key) if preshared_key else b""
+        sealed = self.sealed(preshared_key, key) if preshared_key else b""
         return RotateTunnelKey(self.service, key, peer.public_key, sealed, record)
 
     def _as_record(
@@ -337,7 +355,7 @@ class PeerDirectory:
                 hint="choose another name",
             )
         self._require_free(asked.allowed_ips, key, protected)
-        sealed = self._sealed(preshared_key, key) if preshared_key else b""
+        sealed = self.sealed(preshared_key, key) if preshared_key else b""
         if asked.allowed_ips:
             return replace(asked, sealed_key=sealed)
         if not self.file.networks and key not in self.records:
@@ -419,7 +437,7 @@ class PeerDirectory:
             hint = "run nefia tunnel import to add it to the cluster unchanged"
             raise Conflict(f"this is the key of {peer.name} in the tunnel's file", hint=hint)
 
-    def _sealed(self, preshared_key: str, public_key: str) -> bytes:
+    def sealed(self, preshared_key: str, public_key: str) -> bytes:
         from nefia.tls.tunnel_keys import seal
 
         if not is_key(preshared_key):

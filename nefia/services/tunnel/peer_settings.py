@@ -69,7 +69,7 @@ def addition_command(
 
     Raises InvalidArgument.
     """
-    lifetime_ms = _ms("expires", request.expires)
+    lifetime_ms = duration_ms("expires", request.expires)
     plain = replace(command_for(directory.service, request, level), lifetime_ms=lifetime_ms)
     if level < LEVEL:
         return plain
@@ -79,7 +79,7 @@ def addition_command(
         **asdict(plain),
         owner=request.owner,
         group=request.group,
-        client=_settings(request.client),
+        client=client_settings(request.client),
         unset=tuple(sorted(set(request.unset))),
         default_lifetime_ms=directory.defaults.lifetime_ms if is_new else 0,
         reusable=reusable_addresses(directory, now) if is_new and not request.allowed_ips else (),
@@ -98,9 +98,9 @@ def defaults_command(
     """Raises InvalidArgument."""
     command = SetTunnelDefaults(
         service=directory.service,
-        client=_settings(request.client),
-        lifetime_ms=_ms("lifetime", request.lifetime),
-        reuse_after_ms=_ms("reuse_addresses_after", request.reuse_addresses_after),
+        client=client_settings(request.client),
+        lifetime_ms=duration_ms("lifetime", request.lifetime),
+        reuse_after_ms=duration_ms("reuse_addresses_after", request.reuse_addresses_after),
         unset=tuple(sorted(set(request.unset))),
     )
     after = changed_defaults(directory.defaults, command, directory.registry.time_ms)
@@ -116,11 +116,11 @@ def shown_defaults(defaults: TunnelDefaults) -> Defaults:
     )
 
 
-def _settings(client: ClientParams | None) -> ClientSettings:
+def client_settings(client: ClientParams | None) -> ClientSettings:
     return ClientSettings(**asdict(client)) if client else ClientSettings()
 
 
-def _ms(name: str, duration: Duration | None) -> int:
+def duration_ms(name: str, duration: Duration | None) -> int:
     if duration is None:
         return 0
     duration.at_most(name, MAX_LIFETIME_MS)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import TypeAlias
+
 from nefia.api.grants import MAX_PERSON_CHARACTERS, MAX_VALID_MS
 from nefia.state import limits
 from nefia.state.commands.command import Command
@@ -14,6 +16,8 @@ from nefia.state.commands.tunnels import (
 from nefia.state.records import Grant
 from nefia.state.tunnels import validation
 from nefia.state.validation import between, lasts
+
+PeerChange: TypeAlias = AddTunnelPeerV4 | RemoveTunnelPeerV4 | RotateTunnelKey | SetKeyDisabled
 
 
 class AddGrant(Command, frozen=True, tag=90):
@@ -75,7 +79,7 @@ class ChangePeerByGrant(Command, frozen=True, tag=93):
     level = 4
 
     by: str
-    change: AddTunnelPeerV4 | RemoveTunnelPeerV4 | RotateTunnelKey | SetKeyDisabled
+    change: PeerChange
     allowed_ips: tuple[str, ...]
     """Those of the peer's record, as the leader saw it. Empty if there was none."""
     is_staff: bool

@@ -62,7 +62,9 @@ class Visitors:
     def cannot_make_key(self, grant: Grant, now: int) -> Reason | None:
         retired = (each for each in self._ever_made(grant) if each.is_removed)
         times = (self.tunnels.profiles.of(p.service, p.public_key).removed_ms for p in retired)
-        return "too_often" if sum(now - at < DAY_MS for at in times) >= MAX_RETIRED_PER_DAY else None
+        return (
+            "too_often" if sum(now - at < DAY_MS for at in times) >= MAX_RETIRED_PER_DAY else None
+        )
 
     def added_before(self, grant: Grant, name: str, key: str, *, is_own: bool) -> TunnelPeer | None:
         """Return the peer that an earlier attempt of this addition has made."""
