@@ -37,13 +37,9 @@ from nefia.state.records import (
     ApplicationPart,
     ApplicationState,
     Counters,
-    DisabledKey,
     Event,
-    Grant,
     Memory,
     Outcome,
-    PeerProfile,
-    PeerSighting,
     QueueRates,
     QueueStats,
     Record,
@@ -55,8 +51,6 @@ from nefia.state.records import (
     Task,
     TaskState,
     TimeOutcome,
-    TunnelDefaults,
-    TunnelPeer,
     TunnelRecord,
 )
 from nefia.state.restore import Part, PendingRestore
@@ -632,9 +626,7 @@ class Machine:
                     events.append(record)
                 case Memory():
                     memories.append(record)
-                case (
-                    TunnelPeer() | DisabledKey() | PeerSighting() | PeerProfile() | TunnelDefaults()
-                ):
+                case _ if isinstance(record, TunnelRecord):
                     peers.append(record)
                 case ApplicationState():
                     state = record

@@ -1,0 +1,1 @@
+"""Invitations, sign-ins and the portal's actions, on the simulated cluster."""

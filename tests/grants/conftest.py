@@ -1,0 +1,35 @@
+from __future__ import annotations
+
+import pytest
+import trio
+
+from nefia.services.tunnel import peer_admin
+from nefia.services.tunnel.peer_admin import PeerAdmin
+from tests.grants.office import Office
+
+
+@pytest.fixture
+async def unformed(nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch) -> Office:
+    async def without_thread(_, work):
+        """Simulated time would jump while a thread runs."""
+        await trio.lowlevel.checkpoint()
+        return work()
+
+    office = Office(nursery)
+    monkeypatch.setattr(PeerAdmin, "tunnels", lambda self: office.tunnels_of(self._node))
+    monkeypatch.setattr(PeerAdmin, "in_thread", without_thread)
+    monkeypatch.setattr(peer_admin, "protected_networks", lambda *_: {})
+    return office
+
+
+@pytest.fixture
+async def office(unformed: Office) -> Office:
+    """One node, which simulates quickly."""
+    await unformed.cluster.form("n1")
+    return unformed
+
+
+@pytest.fixture
+async def three(unformed: Office) -> Office:
+    await unformed.cluster.form("n1", "n2", "n3")
+    return unformed

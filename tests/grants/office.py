@@ -1,0 +1,186 @@
+"""A simulated cluster with two tunnels and a portal, whose visitors the tests play."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from itertools import count
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+import trio
+from attrs import evolve
+
+from nefia.base.errors import NefiaError, ServiceFailed
+from nefia.config.schema.portal import OpenIdConfig, PortalConfig
+from nefia.config.schema.services import WireguardConfig
+from nefia.config.tunnel.wg_quick import TunnelFile, parse_tunnel_file
+from nefia.node.node import Node
+from nefia.services.tunnel.device import PeerStatus
+from nefia.services.tunnel.hook_overrides import HookOverrides
+from nefia.services.tunnel.replicated_state import ReplicaTunnelStore
+from tests.node.cluster import Cluster
+from tests.state.test_state_tunnels import key
+
+HOUR = 3600
+ISSUER = "https://id.example.com"
+OPENID = OpenIdConfig(
+    issuer=ISSUER,
+    client_id="portal",
+    admins=("it",),
+    staff=("staff", "contractor"),
+    groups=(("contractor", "contractors"), ("staff", "office")),
+    devices=2,
+    lifetime=float(24 * HOUR),
+)
+PORTAL = PortalConfig(name="portal", url="https://vpn.example.com", tunnel="wg0", openid=OPENID)
+HUB_KEY, PRINTER, BRANCH, ELSEWHERE = map(key, ("hub", "printer", "branch", "elsewhere"))
+WG0 = f"""
+[Interface]
+PrivateKey = {HUB_KEY}
+Address = 10.77.0.1/27
+[Peer]
+# printer
+PublicKey = {PRINTER}
+PresharedKey = {key("preshared")}
+AllowedIPs = 10.77.0.2/32
+[Peer]
+# branch
+PublicKey = {BRANCH}
+AllowedIPs = 10.77.0.3/32, 192.168.7.0/24
+"""
+WG1 = f"""
+[Interface]
+PrivateKey = {key("other hub")}
+Address = 10.78.0.1/24
+[Peer]
+PublicKey = {ELSEWHERE}
+AllowedIPs = 10.78.0.2/32
+"""
+
+_numbers = count()
+
+
+def new_key() -> str:
+    return key(f"key {next(_numbers)}")
+
+
+def secret_in(made: dict[str, Any]) -> str:
+    return made["url"].rpartition("/")[2]
+
+
+@contextmanager
+def refused(reason: str) -> Iterator[None]:
+    with pytest.raises(NefiaError) as raised:
+        yield
+    assert raised.value.details.get("reason") == reason, raised.value
+
+
+class Office:
+    """`portal` is the configuration of all nodes, and `files` has that of each tunnel."""
+
+    def __init__(self, nursery: trio.Nursery) -> None:
+        self.cluster = Cluster(nursery)
+        self.portal: PortalConfig | None = PORTAL
+        self.files: dict[str, TunnelFile | None] = {
+            "wg0": parse_tunnel_file(WG0),
+            "wg1": parse_tunnel_file(WG1),
+        }
+        self.heard: dict[str, PeerStatus] = {}
+        self._hooks = HookOverrides()
+
+    def tunnels_of(self, node: Node) -> dict[str, Any]:
+        """Stand in for the tunnels as `PeerAdmin` uses them. Their store is the real one."""
+        return {name: self._tunnel(node, name) for name in self.files}
+
+    def _tunnel(self, node: Node, name: str) -> Any:
+        async def file() -> TunnelFile:
+            await trio.lowlevel.checkpoint()
+            if (found := self.files[name]) is None:
+                raise ServiceFailed(f"{name} cannot use its file")
+            return found
+
+        async def sync_peers() -> bool:
+            await trio.sleep(0.01)
+            return True
+
+        return SimpleNamespace(
+            config=WireguardConfig(name=name, config=Path(f"{name}.conf"), endpoint="hub:51820"),
+            store=ReplicaTunnelStore(node.replica, name, lambda: filter(None, [self.portal])),
+            file=file,
+            sync_peers=sync_peers,
+            overrides=self._hooks,
+            peer_status=self.heard,
+            is_up=True,
+            is_left_out=lambda _: False,
+            client_mtu=None,
+        )
+
+    def configure(self, **openid: Any) -> None:
+        self.portal = evolve(PORTAL, openid=evolve(OPENID, **openid))
+
+    def connect(self, public_key: str) -> None:
+        self.heard[public_key] = PeerStatus(
+            public_key=public_key,
+            endpoint="192.0.2.7:1",
+            latest_handshake=int(time.time()),
+            received_bytes=1,
+            sent_bytes=1,
+        )
+
+    @property
+    def tunnels(self) -> Any:
+        return self.cluster.up[self.cluster.leader].machine.tunnels
+
+    async def ask(self, action: str, **params: Any) -> Any:
+        return await self.cluster.ask(await self.cluster.new_leader(), action, **params)
+
+    async def tunnel(self, command: str, **params: Any) -> Any:
+        return await self.ask(f"tunnel_{command}", **{"service": "wg0"} | params)
+
+    async def peer(self, name: str) -> Any:
+        return (await self.tunnel("show", name=name))["peer"]
+
+    async def invite(self, name: str, **params: Any) -> Visitor:
+        return Visitor(self, secret_in(await self.ask("tunnel_invite", name=name, **params)))
+
+    async def link(self, name: str = "ada", **params: Any) -> Visitor:
+        return Visitor(self, secret_in(await self.ask("sign_in_link", name=name, **params)))
+
+    async def admin(self, name: str = "ada") -> Visitor:
+        link = await self.link(name)
+        return Visitor(self, (await link("use_link"))["secret"])
+
+    async def sign_in(self, subject: str, *claims: str, **params: Any) -> Visitor:
+        asserted = {"issuer": ISSUER, "subject": subject, "name": subject.title()} | params
+        signed_in = await self.ask("portal_sign_in", claims=claims or ["staff"], **asserted)
+        return Visitor(self, signed_in["secret"])
+
+    async def history(self) -> list[tuple[str, str]]:
+        events = (await self.ask("history", limit=1000))["events"]
+        return [(e["detail"], e["asked_by"]) for e in events if e["kind"] in ("tunnel", "portal")]
+
+    async def fail_over(self) -> None:
+        self.cluster.crash(old := await self.cluster.new_leader())
+        await self.cluster.new_leader(old)
+        await self.cluster.restart(old)
+
+
+class Visitor:
+    """The holder of a secret. Calling it asks for an action of the portal."""
+
+    def __init__(self, office: Office, secret: str) -> None:
+        self.office = office
+        self.secret = secret
+
+    async def __call__(self, action: str, **params: Any) -> Any:
+        return await self.office.ask(f"portal_{action}", secret=self.secret, **params)
+
+    async def add_device(self, name: str) -> Any:
+        return await self("add_device", name=name, public_key=new_key())
+
+    async def use(self, public_key: str = "") -> Any:
+        return await self("use_invitation", public_key=public_key or new_key())
