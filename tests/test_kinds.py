@@ -36,7 +36,12 @@ OWN_MODULES = {
     "command": ("nefia.cli.dev.nodes", "nefia.config.validation.services"),
     "hook": ("nefia.services.guard_client.promotions",),
     "systemd": ("nefia.config.validation.services",),
-    "portal": ("nefia.config.validation.portal", "nefia.services.portal", "nefia.cli.portal_init"),
+    "portal": (
+        "nefia.config.validation.portal",
+        "nefia.services.portal",
+        "nefia.admin.actions.grants",
+        "nefia.cli.portal_init",
+    ),
     "reactor": ("nefia.cli.event", "nefia.config.validation.reactor", "nefia.services.reactor"),
 }
 """The modules that serve one kind. They may pick out its services, but no other kind's."""

@@ -9,10 +9,10 @@ from msgspec import Meta, Struct
 from nefia.api.action import Change, Params, Read, ReadResult
 from nefia.api.tunnels import Client, ClientParams, GroupName, Owner, TunnelName, check_change
 from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, Duration, Name, NextCursor, PageLimit
-from nefia.base.errors import InvalidArgument
 
 INVITATION_PATH, LOGIN_PATH = "/invite/", "/login/"
 """A link is the portal's `url`, one of these, and a secret."""
+EVERYONE = "*"
 
 # The state enforces these too, so they may change only with a new feature level.
 MAX_VALID_MS = 30 * 24 * 3_600_000
@@ -187,12 +187,5 @@ class SignInRevoke(Change[Revoked]):
 
     action = "sign_in_revoke"
 
-    who: str = ""
-    """The `id` of one, or a `person` or `name` for all that have it."""
-    all: bool = False
-    """End all of them instead."""
-
-    def check(self) -> Self:
-        if bool(self.who) == self.all:
-            raise InvalidArgument('give either "who" or "all"')
-        return self
+    who: Name
+    """The `id` of one, a `person` or `name` for all that have it, or `*` for all."""

@@ -39,6 +39,7 @@ from nefia.state.queue.tasks import interned
 from nefia.state.records import (
     SEVERAL,
     UNNAMED,
+    Denial,
     Outcome,
     Refusal,
     Request,
@@ -245,6 +246,8 @@ def _with_payloads(outcome: Outcome, push: PushTasks) -> Outcome:
 
 
 def _is_final(command: Command, outcome: Outcome) -> bool:
+    if type(outcome) is Denial:  # Older snapshot formats could not hold it.
+        return False
     if isinstance(outcome, Refusal):
         return outcome.code != "overloaded"
     if isinstance(command, ClaimTasks) and isinstance(outcome, TasksOutcome):

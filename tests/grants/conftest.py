@@ -3,6 +3,7 @@ from __future__ import annotations
 import pytest
 import trio
 
+from nefia.node.node import Node
 from nefia.services.tunnel import peer_admin
 from nefia.services.tunnel.peer_admin import PeerAdmin
 from tests.grants.office import Office
@@ -19,6 +20,7 @@ async def unformed(nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch) -> Of
     monkeypatch.setattr(PeerAdmin, "tunnels", lambda self: office.tunnels_of(self._node))
     monkeypatch.setattr(PeerAdmin, "in_thread", without_thread)
     monkeypatch.setattr(peer_admin, "protected_networks", lambda *_: {})
+    monkeypatch.setattr(Node, "wall_offset_ms", lambda _: 1_790_000_000_000)
     return office
 
 

@@ -90,6 +90,7 @@ class Office:
             "wg1": parse_tunnel_file(WG1),
         }
         self.heard: dict[str, PeerStatus] = {}
+        self.is_up = True
         self._hooks = HookOverrides()
 
     def tunnels_of(self, node: Node) -> dict[str, Any]:
@@ -105,7 +106,7 @@ class Office:
 
         async def sync_peers() -> bool:
             await trio.sleep(0.01)
-            return True
+            return self.is_up
 
         return SimpleNamespace(
             config=WireguardConfig(name=name, config=Path(f"{name}.conf"), endpoint="hub:51820"),
@@ -114,7 +115,7 @@ class Office:
             sync_peers=sync_peers,
             overrides=self._hooks,
             peer_status=self.heard,
-            is_up=True,
+            is_up=self.is_up,
             is_left_out=lambda _: False,
             client_mtu=None,
         )

@@ -204,7 +204,7 @@ async def test_sign_ins_are_ended_by_id_person_or_name_or_all(office):
     assert await ada("end_sign_ins", who=listed[0]["person"]) == {"revoked": 2}
     assert await office.ask("sign_in_revoke", who=listed[2]["id"]) == {"revoked": 1}
     assert await office.ask("sign_in_revoke", who="eve") == {"revoked": 2}
-    assert await office.ask("sign_in_revoke", all=True) == {"revoked": 1}
+    assert await office.ask("sign_in_revoke", who="*") == {"revoked": 1}
     for visitor in (ada, eve, carl, *bobs):
         with refused("signed_out"):
             await visitor("me")
@@ -271,7 +271,8 @@ async def test_a_client_that_leaves_does_not_keep_its_change_out_of_the_history(
     ada, public_key = await office.admin(), new_key()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(lambda: ada("add", name="anna", public_key=public_key))
+        applier = office.cluster.up["n1"].node.replica.applier
         while not office.tunnels.knows(public_key):
-            await trio.sleep(0.001)
+            await applier.applied.wait()
         nursery.cancel_scope.cancel()
     assert "anna of wg0 is added" in (await office.history())[-1][0]

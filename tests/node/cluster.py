@@ -374,7 +374,7 @@ class Cluster:
         result: dict[str, Any] = answer["result"]
         return result
 
-    def begin(self, name: str, action: str, **params: Any) -> Call:
+    def begin(self, name: str, action: str, /, **params: Any) -> Call:
         """Like `ask`, but do not wait for the answer."""
         call = Call()
 

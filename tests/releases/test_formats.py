@@ -10,6 +10,8 @@ from nefia.base.errors import NewerFormat
 from nefia.config import load
 from nefia.daemon.known_peers import known_peers
 from nefia.state import records
+from nefia.state.commands import RevokeGrants
+from nefia.state.deduplication import RequestCache
 from nefia.storage.snapshot import format as snapshot_format
 from nefia.storage.snapshot.format import FORMAT_1_KINDS, LEVEL_4_KINDS, KindSize, SnapshotInfo
 from nefia.tls.invitation import EXCHANGE_VERSION, require_version
@@ -50,6 +52,7 @@ def request(peer):
         (request(peer("Jürgen")), 2),
         (records.PeerProfile("wg0", peer().public_key, "Anna"), 3),
         (records.TunnelDefaults("wg0", lifetime_ms=1), 3),
+        (records.Grant("0" * 64, records.GrantKind.LINK, "wg0", "Anna"), 3),
     ],
 )
 def test_a_value_that_the_previous_release_would_call_corrupt_raises_the_format(record, expected):
@@ -64,7 +67,10 @@ def test_a_value_that_the_previous_release_would_call_corrupt_raises_the_format(
 def test_a_request_record_holds_only_outcomes_of_format_1():
     """A new outcome has to make its snapshot format 2: see `LEVEL_3_VALUES`."""
     tags = {outcome.__struct_config__.tag for outcome in get_args(records.Outcome)}
-    assert tags == {1, 2, 3, 4, 5, 6, 10}
+    assert tags == {1, 2, 3, 4, 5, 6, 10, records.Denial.__struct_config__.tag}
+    cache = RequestCache(())
+    cache.remember("id", RevokeGrants(""), records.Denial("signed_out"), 0)
+    assert "id" not in cache
 
 
 def test_a_join_is_refused_if_the_member_speaks_a_newer_exchange():

@@ -140,6 +140,11 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.RestoreTunnelPeersV4("r-1", 1, (), (), (wire_records.PROFILE,), (wire_records.DEFAULTS,)),
     c.RotateTunnelKey("wg0", "n=", "k=", b"s", wire_records.PEER),
     c.SetTunnelDefaults("wg0", wire_records.CLIENT, 7, 8, ("mtu",)),
+    c.AddGrant(wire_records.GRANT, 7, "1f"),
+    c.RevokeGrants("a", "wg0", "1f"),
+    c.AddPeerByGrant("1f", c.AddTunnelPeerV4("wg0", "a", "k="), 3),
+    c.ChangePeerByGrant("1f", c.SetKeyDisabled("k=", True), ("::7/128",), True),
+    c.RenewDevices("1f", ("k=",), 7, "staff"),
 )
 
 CHANGE_EXAMPLES = tuple(Change(1_234_567, "r-1", command) for command in COMMAND_EXAMPLES)
@@ -540,7 +545,9 @@ def test_corrupted_encodings(seed: int) -> None:
             decoded_batch = decode_batch(corrupted(encode_batch(batch), random))
         except Malformed:
             continue
-        assert decode_batch(encode_batch(decoded_batch)) == decoded_batch
+        # The corruption may have made the type byte that of the first release's batches.
+        type_byte = codec.BATCH_BYTE if type(decoded_batch) is Batch else codec.FORMAT3_BATCH_BYTE
+        assert decode_batch(type_byte + encode_batch(decoded_batch)[1:]) == decoded_batch
 
 
 if __name__ == "__main__":

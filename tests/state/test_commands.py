@@ -28,6 +28,7 @@ from nefia.state.commands import (
 from nefia.state.deduplication import fingerprint
 from nefia.state.machine import Machine
 from tests.state.state_driver import NEW_SESSION
+from tests.state.wire_records import GRANT
 
 CLAIM = ClaimTasks("worker", "default", "", 30_000, 1)
 TASK = NewTask(b"1")
@@ -80,6 +81,11 @@ GOOD: list[Command] = [
     commands.RestoreTunnelPeersV4("restore", 0, ()),
     commands.RotateTunnelKey("wg0", "E" * 43 + "=", "A" * 43 + "="),
     commands.SetTunnelDefaults("wg0", lifetime_ms=limits.MAX_LIFETIME_MS),
+    commands.AddGrant(GRANT, 1),
+    commands.RevokeGrants(""),
+    commands.AddPeerByGrant(GRANT.hash, commands.AddTunnelPeerV4("wg0", "a", "A" * 43 + "=")),
+    commands.ChangePeerByGrant(GRANT.hash, commands.SetKeyDisabled("A" * 43 + "=", True), (), True),
+    commands.RenewDevices(GRANT.hash, (), 1, ""),
     commands.ClaimOldestTasks("worker", "", "", limits.MIN_LEASE_MS, 1),
     RetryTask("1"),
     AdvanceTime(),

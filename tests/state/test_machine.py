@@ -29,6 +29,7 @@ from nefia.state.queue.index import TaskIndex
 from nefia.state.records import KINDS, Counters, DisabledKey, PeerSighting, Refusal, TimeOutcome
 from tests.hash_seeds import printed_under_hash_seeds
 from tests.state.state_driver import DAY_MS, HOUR_MS, NEW_SESSION, Driver
+from tests.state.wire_records import GRANT
 from tests.state.words import Words
 
 
@@ -141,6 +142,7 @@ def test_kinds_name_the_classes_of_records() -> None:
     driver.do(commands.SetKeyDisabled("A" * 43 + "=", True))
     driver.do(commands.AddTunnelPeerV4("wg0", "laptop", "A" * 43 + "=", owner="Anna"))
     driver.do(commands.SetTunnelDefaults("wg0", lifetime_ms=1))
+    driver.do(commands.AddGrant(GRANT, 60_000))
     driver.do(commands.RecordSightings((PeerSighting("wg0", "A" * 43 + "=", "192.0.2.7:1", 1),)))
     records = list(driver.machine.snapshot_records())
     assert {kind for kind, _ in records} == set(KINDS)
@@ -282,6 +284,11 @@ STRANGE: list[Command] = [
     commands.RestoreTunnelPeersV4(NO_TEXT, HUGE, ()),
     commands.RotateTunnelKey(NO_TEXT, NO_TEXT, NO_TEXT),
     commands.SetTunnelDefaults(NO_TEXT, lifetime_ms=HUGE, unset=(NO_TEXT,)),
+    commands.AddGrant(GRANT, HUGE),
+    commands.AddPeerByGrant(GRANT.hash, commands.AddTunnelPeerV4("wg0", NO_TEXT, NO_TEXT), HUGE),
+    commands.ChangePeerByGrant(GRANT.hash, commands.SetKeyDisabled(NO_TEXT, True), (), False),
+    commands.RenewDevices(GRANT.hash, (NO_TEXT,), HUGE, NO_TEXT),
+    commands.RevokeGrants(NO_TEXT),
     commands.RecordSightings((PeerSighting(NO_TEXT, NO_TEXT, NO_TEXT, HUGE),)),
     commands.ClaimOldestTasks("", NO_TEXT, NO_TEXT, 0, -1),
     commands.Remember(NO_TEXT, NO_TEXT, NO_TEXT),

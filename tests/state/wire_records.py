@@ -10,8 +10,12 @@ from nefia.state.records import (
     ApplicationState,
     ClientSettings,
     Counters,
+    Denial,
     DisabledKey,
     Event,
+    Grant,
+    GrantKind,
+    Identity,
     Memory,
     Outcome,
     PeerProfile,
@@ -74,7 +78,9 @@ PEER = TunnelPeer("wg0", "laptop", "A" * 43 + "=", ("10.77.0.2/32",), bytes(48),
 DISABLED = DisabledKey(PEER.public_key)
 SIGHTING = PeerSighting("wg0", PEER.public_key, "192.0.2.7:4711", 1_790_000_000)
 CLIENT = ClientSettings(("192.168.1.0/24",), ("192.168.1.53",), 1280, 0)
-PROFILE = PeerProfile("wg0", PEER.public_key, "Anna", "staff", CLIENT, 9)
+IDENTITY = Identity("https://id", "7")
+PROFILE = PeerProfile("wg0", PEER.public_key, "Anna", "staff", CLIENT, 9, IDENTITY, True)
+GRANT = Grant("0" * 64, GrantKind.SIGN_IN, "wg0", "Anna", 7, 8, IDENTITY, ("staff",))
 DEFAULTS = TunnelDefaults("wg0", ClientSettings(dns=()), 7, 8, 9)
 STATEMENT = Statement("config", 3, 1_790_000_000, b"{}", b"\x03" * 64)
 
@@ -87,6 +93,7 @@ OUTCOMES: tuple[Outcome, ...] = (
     Refusal("conflict", "Task 7 is done already."),
     ApplicationOutcome(b"\x00\xff"),
     TunnelOutcome(PEER, True),
+    Denial("used"),
 )
 
 RECORDS: tuple[Record, ...] = (
@@ -107,4 +114,5 @@ RECORDS: tuple[Record, ...] = (
     STATEMENT,
     PROFILE,
     DEFAULTS,
+    GRANT,
 )

@@ -103,7 +103,8 @@ class GrantActions:
     @performs(api.SignInRevoke)
     async def sign_in_revoke(self, request: api.SignInRevoke) -> api.Revoked:
         await self._node.replica.read()
-        return await self.revoke(RevokeGrants(composed(request.who)), request.request_id)
+        who = "" if request.who == api.EVERYONE else composed(request.who)
+        return await self.revoke(RevokeGrants(who), request.request_id)
 
     def portal(self) -> tuple[PortalConfig, str]:
         """Return this node's portal and the name of its tunnel. Raises InvalidConfiguration."""

@@ -63,7 +63,7 @@ def sign_out(setup: Setup, who: str, everybody: bool) -> None:
     """
     if bool(who) == everybody:
         raise click.UsageError("Give either WHO or --all.")
-    answer = setup.answer(api.SignInRevoke(who, everybody))
+    answer = setup.answer(api.SignInRevoke(who or api.EVERYONE))
     if who and not answer.result.revoked:
         raise NotFound(f"there is no sign-in or link of {who}", hint="see nefia portal sign-ins")
     show(answer, f"Sign-ins and links ended: {answer.result.revoked}.")
