@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from random import Random
-from typing import Any, TypeVar
+from typing import Any, TypeVar, get_args
 
 import msgspec
 from msgspec.structs import replace
@@ -34,6 +34,9 @@ from nefia.state.machine import Machine
 from nefia.state.records import (
     ClientSettings,
     DisabledKey,
+    Grant,
+    GrantKind,
+    Identity,
     PeerProfile,
     PeerSighting,
     Record,
@@ -102,6 +105,21 @@ CLIENTS = (
     ClientSettings(dns=("10.0.0.1",)),
     ClientSettings(dns=("a\nb",), mtu=-1),
 )
+NESTED = {
+    "grant": (Grant,),
+    "addition": (commands.AddTunnelPeerV4,),
+    "change": get_args(commands.PeerChange),
+}
+ONLY: dict[str, Sequence[Any]] = {
+    **dict.fromkeys(("allowed_ips", "networks", "reserved", "reusable"), NETWORKS),
+    **dict.fromkeys(("hash", "by"), ("0" * 64, "1" * 64, "")),
+    "client": CLIENTS,
+    "unset": ((), (), ("dns",), ("expires", "owner"), ("lifetime",), ("",)),
+    "identity": (None, Identity("https://id", "7"), Identity("", "\n")),
+    "claims": ((), ("staff",)),
+    "public_keys": ((), tuple(SENSIBLE["public_key"])),
+}
+"""All values of the fields with these names."""
 
 
 class Choices:
@@ -123,18 +141,18 @@ class Choices:
             return Words.name  # `Membership.check_machine` guarantees this name.
         if name in SENSIBLE and self.of((True, True, True, False)):
             return self.of(SENSIBLE[name])
-        if name in ("allowed_ips", "networks", "reserved", "reusable"):
-            return self.of(NETWORKS)
         if name == "ids":
             return tuple([self.value("id", str) for _ in range(self.of((1, 2, 3, 0)))])
         if name in RECORD_LISTS:
             return (self.part(RECORD_LISTS[name]),)
         if name == "in_file":
             return self.part(TunnelPeer) if self.happens() else None
-        if name == "client":
-            return self.of(CLIENTS)
-        if name == "unset":
-            return self.of(((), (), ("dns",), ("expires", "owner"), ("lifetime",), ("",)))
+        if name in NESTED:
+            return self.part(self.of(NESTED[name]))
+        if name in ONLY:
+            return self.of(ONLY[name])
+        if kind is GrantKind:
+            return self.of(tuple(GrantKind))
         text = str(kind)
         if "NewTask" in text:
             return tuple([self.part(NewTask) for _ in range(self.of((1, 1, 2, 0)))])

@@ -31,7 +31,9 @@ def invite(setup: Setup, /, unset: tuple[str, ...], **asked: Any) -> None:
     The link works once, and replaces an open invitation of this name. --expires counts from its
     use.
     """
-    answer = send(setup, api.TunnelInvite(unset=("expires",) * ("expires" in unset), **asked))
+    answer = send(
+        setup, api.TunnelInvite(unset=("expires",) if "expires" in unset else (), **asked)
+    )
     invited = answer.result
     show(answer, invited.url)
     until = invited.invitation.expires_at
