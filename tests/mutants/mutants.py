@@ -13,6 +13,7 @@ from tests.mutants.mistakes import Mutant
 from tests.mutants.pacing_mutants import PACING_MUTANTS
 from tests.mutants.pause_mutants import PAUSE_MUTANTS
 from tests.mutants.placement_mutants import PLACEMENT_MUTANTS
+from tests.mutants.portal_mutants import PORTAL_MUTANTS
 from tests.mutants.proof_mutants import PROOF_MUTANTS
 from tests.mutants.provisioning_mutants import PROVISIONING_MUTANTS
 from tests.mutants.renewal_mutants import RENEWAL_MUTANTS
@@ -498,4 +499,5 @@ MUTANTS = (
     *FAIRNESS_MUTANTS,
     *PROVISIONING_MUTANTS,
     *RENEWAL_MUTANTS,
+    *PORTAL_MUTANTS,
 )

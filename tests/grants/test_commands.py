@@ -1,0 +1,56 @@
+"""The commands for invitations and sign-ins."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from nefia.base.errors import EXIT_USAGE
+from tests.cli.fake_daemon import FakeDaemon, run
+from tests.cli.test_cli_tunnel_settings import sent
+
+URL, AT = "https://vpn.example.com/invite/0123", "2027-01-01T00:00:00.000Z"
+INVITATION = {"name": "anna", "owner": None, "group": "guests", "client": {}, "lifetime_ms": None}
+INVITATION |= {"expires_at": AT, "invited_by": "root on n1"}
+SIGN_IN = {"id": "0123456789ab", "kind": "unused_link", "name": "ada", "person": None}
+SIGN_IN |= {"is_admin": True, "created_at": AT, "expires_at": AT}
+
+
+def test_invite_prints_only_the_link_to_stdout(tmp_path):
+    invited = {"url": URL, "invitation": INVITATION, "replaced": True}
+    with FakeDaemon(tmp_path, tunnel_invite=invited) as fake:
+        options = "--valid", "2d", "--expires", "never", "--owner", "", "--mtu", "1300"
+        result = run("tunnel", "invite", "anna", *options)
+        assert sent(fake) == {"valid": "48h", "unset": ["expires"], "client": {"mtu": 1300}}
+        assert json.loads(run("tunnel", "invite", "anna", "-o", "json").stdout)["url"] == URL
+    assert result.stdout == URL + "\n"
+    assert "no longer works" in result.stderr
+
+
+def test_login_names_the_user_of_sudo(tmp_path, monkeypatch):
+    monkeypatch.setenv("SUDO_USER", "ada")
+    with FakeDaemon(tmp_path, sign_in_link={"url": URL, "sign_in": SIGN_IN}) as fake:
+        assert run("portal", "login").stdout == URL + "\n"
+    assert fake.requests[0].raw["name"] == "ada"
+
+
+def test_the_lists(tmp_path):
+    invitations = {"invitations": [INVITATION], "cursor": None}
+    sign_ins = {"sign_ins": [SIGN_IN], "cursor": None}
+    with FakeDaemon(tmp_path, tunnel_invitations=invitations, sign_in_list=sign_ins):
+        assert "anna - guests" in " ".join(run("tunnel", "invitations").stdout.split())
+        assert "ada - administrator" in " ".join(run("portal", "sign-ins").stdout.split())
+
+
+@pytest.mark.parametrize("command", [("tunnel", "uninvite"), ("portal", "sign-out")])
+def test_revoking_nothing_fails(tmp_path, command):
+    with FakeDaemon(tmp_path, tunnel_uninvite={"revoked": 0}, sign_in_revoke={"revoked": 0}):
+        assert "not_found" in run(*command, "anna").stderr
+
+
+def test_everybody_is_signed_out_only_on_request(tmp_path):
+    with FakeDaemon(tmp_path, sign_in_revoke={"revoked": 0}) as fake:
+        assert run("portal", "sign-out", "").exit_code == EXIT_USAGE
+        assert run("portal", "sign-out", "--all").exit_code == 0
+    assert sent(fake) == {"who": "*"}
