@@ -84,6 +84,6 @@ def test_a_snapshot_keeps_grants_and_a_restore_voids_them_but_keeps_the_owners(d
 def test_a_recovery_voids_all_grants(driver, kind, left):
     """`nefia restore` begins its cluster with the same entry."""
     machine = driver.machine
-    configuration = Configuration((Member("n1", "n1:9700"),), note=Note(kind, "n1"))
+    configuration = Configuration((Member("n1", "n1:9700", True),), note=Note(kind, "n1"))
     machine.configure(machine.applied_index + 1, 2, configuration)
     assert len(machine.tunnels.grants.table.records) == left
