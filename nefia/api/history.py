@@ -408,6 +408,30 @@ class SignInsEnded(Happening, tag="sign_ins_ended"):
     count: int
 
 
+class AccessAllowed(Happening, tag="access_allowed"):
+    group, says = "tunnel", "the group {peer_group} of {service} may reach {rules}"
+    service: str
+    peer_group: str
+    rules: str
+    """The first of these rules, in words."""
+
+
+class AccessRevoked(AccessAllowed, tag="access_revoked"):
+    says = "the group {peer_group} of {service} has lost its rules for {rules}"
+
+
+class AccessDefaultSet(Happening, tag="access_default_set"):
+    group, says = "tunnel", "{service} has access rules, and their default is {default}"
+    service: str
+    default: str
+    """What peers without a group may reach: `any`, `none` or `group:NAME`."""
+
+
+class AccessEnded(Happening, tag="access_ended"):
+    group, says = "tunnel", "the access rules of {service} are deleted"
+    service: str
+
+
 class PeersImported(Happening, tag="peers_imported"):
     group, says = "tunnel", "{count} peers are imported into {service}: {names}"
     service: str

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from heapq import nsmallest
-from typing import Self
+from typing import ClassVar, Self
 
 from msgspec import UNSET, Struct, UnsetType
 from msgspec.structs import replace
@@ -288,8 +288,10 @@ class FlowsAtRisk(StatusWarning, tag="flows_at_risk"):
 class _TunnelWarning(StatusWarning):
     service: str
 
+    see: ClassVar[str] = "nefia tunnel list"
+
     def _says(self, clause: str) -> str:
-        return f"{self.service}: {clause}; see nefia tunnel list"
+        return f"{self.service}: {clause}; see {self.see}"
 
 
 class _TunnelList(_TunnelWarning):
@@ -323,6 +325,36 @@ class PeersLeftOut(_TunnelList, tag="tunnel_peers_left_out"):
 
     def __str__(self) -> str:
         return self._says("{}")
+
+
+class AccessNotApplied(StatusWarning, tag="access_not_applied"):
+    """The kernel lacks a change of the access rules or of the peers' groups."""
+
+    says = "{service}: {error}. Until then, the earlier rules apply, and no peer is added"
+    service: str
+    error: str
+
+
+class GroupsWithoutRules(_TunnelList, tag="access_groups_without_rules"):
+    """Some peers are in a group that no access rule mentions, perhaps because of a typo."""
+
+    see = "nefia tunnel access show"
+
+    def __str__(self) -> str:
+        return self._says("the group {} has no access rules and reaches nothing")
+
+
+class AccessRulesOrphaned(StatusWarning, tag="access_rules_orphaned"):
+    """A tunnel is unrestricted, and there are rules for one that may be its former name."""
+
+    says = (
+        "{service} has no access rules, while those of {former} apply to no tunnel. If you have "
+        "renamed it, undo that or add the rules again. To delete the old ones, run nefia tunnel "
+        "access off --service {former}"
+    )
+    service: str
+    former: str
+    """The tunnel that has the rules, but is not configured."""
 
 
 class EndpointsUnresolved(_TunnelList, tag="tunnel_endpoints_unresolved"):

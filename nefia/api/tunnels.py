@@ -10,6 +10,7 @@ from typing import Annotated, Literal, Self, TypeAlias
 from msgspec import UNSET, Meta, Struct, UnsetType
 from msgspec.structs import asdict
 
+from nefia.api.access import Rule
 from nefia.api.action import Change, Params, Read, ReadResult
 from nefia.api.services import Traffic
 from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, Duration, Name, NextCursor, PageLimit
@@ -197,6 +198,8 @@ class PeerResult(Struct):
     peer `left_out`."""
     differences: list[Difference] | UnsetType = UNSET
     """Present if `if_needed` has found the peer. Only the given parameters are compared."""
+    may_reach: tuple[Rule, ...] | UnsetType = UNSET
+    """Its access rules. Present after it was added or set, if its tunnel is restricted."""
 
 
 class TunnelAdd(NewPeer, Change[PeerResult]):
@@ -424,6 +427,8 @@ class PeerFile(ReadResult):
     """The tunnel that it belongs to."""
     config: str
     """Its file for wg-quick, with placeholders for its private and preshared keys."""
+    may_reach: tuple[Rule, ...] | UnsetType = UNSET
+    """Its access rules. Present if its tunnel is restricted."""
 
 
 class TunnelShow(Read[PeerFile]):

@@ -212,6 +212,7 @@ MESSAGES = {
     "peers_corrected": "Undid a change of a tunnel's peers that its file does not have.",
     "tunnel_file_reread": "Took a tunnel's peers from its file, which was changed along with wg.",
     "peers_not_set": "Could not update the peers of a tunnel.",
+    "access_not_applied": "Could not put the access rules of a tunnel into nftables.",
     "gateway_set": "Set up the masquerading of a tunnel, at its start or after a firewall reload.",
     "gateway_not_admitted": "Could not admit a tunnel's packets through a firewall; retrying.",
     "gateway_not_removed": "Could not remove the rules of a tunnel that has stopped.",

@@ -21,6 +21,7 @@ from nefia.services.guard_client.fence_peers import update_fence_peers
 from nefia.services.interface import Guard, GuardedService, Service
 from nefia.services.kinds import Parts, kind_of
 from nefia.services.tenure import TenureManager
+from nefia.services.tunnel.access.enforcer import Enforcers
 from nefia.services.tunnel.gateway.keeper import Gateways
 from nefia.services.tunnel.service import Tunnel, tunnels_among
 from nefia.services.virtual_ip.member_macs import MemberMacs
@@ -66,6 +67,7 @@ class ServiceFactory:
         self.addresses.configure(services)  # A witness must not have a virtual IP either.
         self.flows = ConntrackSync(node, clock, self._configs)
         self._gateways = Gateways(clock)
+        self._enforcers = Enforcers(clock, nursery)
         self._tenures = node.services = TenureManager(
             node,
             clock,
@@ -150,6 +152,7 @@ class ServiceFactory:
             network=self._network,
             nursery=self._nursery,
             gateways=self._gateways,
+            enforcers=self._enforcers,
             guarded=guarded,
             is_started=lambda: self._tenures.supervisor.is_started(config.name),
             configured=lambda: self._configs,

@@ -35,6 +35,7 @@ from nefia.services.guard_client.external_service import (
     stray_link,
 )
 from nefia.services.interface import GuardedService, Service, Supervisable
+from nefia.services.tunnel.access.enforcer import Enforcers
 from nefia.services.tunnel.gateway.keeper import Gateways
 from nefia.services.tunnel.replicated_state import ReplicaTunnelStore
 from nefia.services.tunnel.service import Tunnel
@@ -50,6 +51,7 @@ class Parts:
     network: Network
     nursery: trio.Nursery
     gateways: Gateways
+    enforcers: Enforcers
     guarded: Callable[[], GuardedService]
     """Returns the part of this service that the guard runs."""
     is_started: Callable[[], bool]
@@ -157,7 +159,8 @@ def import_slow_modules(services: Iterable[ServiceConfig]) -> None:
 
 def _tunnel(config: WireguardConfig, parts: Parts) -> Service:
     store = ReplicaTunnelStore(parts.node.replica, config.name, parts.configured, parts.is_started)
-    return Tunnel(parts.guarded(), store, parts.clock, gateways=parts.gateways)
+    enforcer = parts.enforcers.of(config.interface)
+    return Tunnel(parts.guarded(), store, parts.clock, gateways=parts.gateways, enforcer=enforcer)
 
 
 def _reactor(config: ReactorConfig, parts: Parts) -> Service:

@@ -473,6 +473,7 @@ RECORDS: Codec[Record] = Codec(
         13: records.Statement,
         14: records.PeerProfile,
         15: records.TunnelDefaults,
+        16: records.TunnelAccess,
         20: records.Grant,
     }
 )

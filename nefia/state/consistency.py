@@ -25,6 +25,7 @@ from nefia.state.records import (
     Statement,
     Task,
     TaskState,
+    TunnelAccess,
     TunnelDefaults,
     TunnelPeer,
 )
@@ -118,6 +119,8 @@ def _checked(
                 newest_event = record.number
             case Memory() | PeerSighting() | DisabledKey() | PeerProfile() | TunnelDefaults():
                 _check_keyed(record, names)
+            case TunnelAccess():
+                _check_keyed(record, names)
             case TunnelPeer():
                 check_new_peer(record, peers)
             case Counters() | StateLimit() | Statement() | Grant():
@@ -140,7 +143,8 @@ def _check_single(
 
 
 def _check_keyed(
-    record: Memory | PeerSighting | DisabledKey | PeerProfile | TunnelDefaults, seen: set[object]
+    record: Memory | PeerSighting | DisabledKey | PeerProfile | TunnelDefaults | TunnelAccess,
+    seen: set[object],
 ) -> None:
     """A state has at most one record of this class for a service and a key."""
     record.check()

@@ -12,6 +12,7 @@ runs on every record that comes from outside. `consistency` checks the relations
 from __future__ import annotations
 
 from base64 import b32encode
+from collections import Counter
 from enum import StrEnum
 from hashlib import sha256
 from json.encoder import encode_basestring
@@ -21,8 +22,9 @@ from attrs import frozen
 from msgspec import Struct
 from msgspec.structs import force_setattr
 
+from nefia.api import access
 from nefia.api.portal import Reason
-from nefia.base.errors import BY_CODE, InvalidArgument, NefiaError
+from nefia.base.errors import BY_CODE, InvalidArgument, NefiaError, TooLarge
 from nefia.state import limits, validation
 from nefia.state.limits import DEFAULT_RETENTION_MS, DEFAULT_SESSION_GC_MS
 from nefia.state.tunnels import validation as tunnel_validation
@@ -457,8 +459,54 @@ class Grant(_Value, frozen=True):
         return _answer_bytes(self.name, self.invited_by, self.owner, self.group, *self.client.texts)
 
 
+class AccessRule(_Value, frozen=True):
+    """Lets the peers of `group` open connections. `api.access.Rule` describes the other fields."""
+
+    group: str
+    to: str
+    ports: str = ""
+
+    def shown(self) -> access.Rule:
+        return access.Rule(self.to, self.ports or None)
+
+
+class TunnelAccess(_Value, frozen=True):
+    """The peers of the tunnel `service` may reach nothing but what this record allows."""
+
+    service: str
+    default: str = access.NONE
+    """What peers without a group may reach: `any`, `none` or `group:NAME`."""
+    rules: tuple[AccessRule, ...] = ()
+
+    def check(self) -> None:
+        validation.not_empty("service", self.service)
+        access.check_default(self.default)
+        if len(self.rules) > access.MAX_RULES:
+            raise TooLarge(f"A tunnel may have {access.MAX_RULES} access rules.")
+        for rule in self.rules:
+            ports = (rule.ports,) if rule.ports else ()
+            tunnel_validation.check_rules(rule.group, (rule.to,), ports)
+        for count in Counter([rule.group for rule in self.rules]).values():
+            tunnel_validation.check_group_size(count)
+
+    @property
+    def groups(self) -> set[str]:
+        """The groups that have rules."""
+        return {rule.group for rule in self.rules}
+
+    def rules_of(self, group: str) -> list[AccessRule]:
+        """Return the rules for a peer of this group, or for one without a group."""
+        if not group and self.default == access.ANY:
+            return [AccessRule("", access.ANY)]
+        group = group or access.named_group(self.default)
+        return [rule for rule in self.rules if rule.group == group]
+
+    def shown_for(self, group: str) -> tuple[access.Rule, ...]:
+        return tuple([rule.shown() for rule in self.rules_of(group)])
+
+
 TunnelRecord: TypeAlias = (
-    Grant | TunnelPeer | DisabledKey | PeerSighting | PeerProfile | TunnelDefaults
+    Grant | TunnelPeer | DisabledKey | PeerSighting | PeerProfile | TunnelDefaults | TunnelAccess
 )
 
 
@@ -772,5 +820,6 @@ KINDS: dict[str, type[Record]] = {
     "peer_profile": PeerProfile,
     "tunnel_defaults": TunnelDefaults,
     "grant": Grant,
+    "tunnel_access": TunnelAccess,
 }
 """The name of each kind of record in a snapshot."""

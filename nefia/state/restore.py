@@ -34,6 +34,7 @@ from nefia.state.records import (
     Record,
     Session,
     Task,
+    TunnelAccess,
     TunnelDefaults,
     TunnelPeer,
     TunnelRecord,
@@ -103,7 +104,7 @@ def steps(
     number = 0
     peers: list[TunnelPeer] = []
     disabled: list[DisabledKey] = []
-    settings: list[PeerProfile | TunnelDefaults] = []
+    settings: list[PeerProfile | TunnelDefaults | TunnelAccess] = []
     for sessions, tasks in _parts(source, peers, disabled, settings):
         yield RestorePart(restore_id, number, _pack(sessions), _pack(tasks))
         number += 1
@@ -121,7 +122,8 @@ def steps(
     for part in _by_size(settings) if settings or level >= 4 else ():
         profiles = tuple([each for each in part if isinstance(each, PeerProfile)])
         defaults = tuple([each for each in part if isinstance(each, TunnelDefaults)])
-        yield RestoreTunnelPeersV4(restore_id, number, (), (), profiles, defaults)
+        access = tuple([each for each in part if isinstance(each, TunnelAccess)])
+        yield RestoreTunnelPeersV4(restore_id, number, (), (), profiles, defaults, access)
         number += 1
     yield EndRestore(restore_id, number, max(term, counters.last_token))
 
@@ -152,7 +154,7 @@ def _parts(
     records: Iterable[tuple[str, Record]],
     peers: list[TunnelPeer],
     disabled: list[DisabledKey],
-    settings: list[PeerProfile | TunnelDefaults],
+    settings: list[PeerProfile | TunnelDefaults | TunnelAccess],
 ) -> Iterator[tuple[list[Session], list[Task]]]:
     """Yield the sessions and tasks of each part. Tunnel records go to the three lists."""
     sessions: list[Session] = []
@@ -170,7 +172,7 @@ def _parts(
                 peers.append(record)
             case DisabledKey():
                 disabled.append(record)
-            case PeerProfile() | TunnelDefaults():
+            case PeerProfile() | TunnelDefaults() | TunnelAccess():
                 settings.append(record)
             case _:
                 continue
@@ -203,6 +205,7 @@ class PendingRestore:
         self.disabled: set[DisabledKey] = set()
         self._profiles: list[PeerProfile] = []
         self._defaults: list[TunnelDefaults] = []
+        self._access: list[TunnelAccess] = []
         self.level = 2
         """The feature level by whose limits the tunnels are restored."""
         self._peers_networks = self._client_texts = 0
@@ -241,16 +244,18 @@ class PendingRestore:
             raise InvalidArgument("A profile belongs to no peer.")
         self._profiles += part.profiles
         self._defaults += part.defaults
+        self._access += part.access
         self._client_texts += sum([len(each.client.texts) for each in part.profiles])
         if (
             len(self._profiles) > len(self.peers)
-            or len(self._defaults) > MAX_DEFAULTS
+            or max(len(self._defaults), len(self._access)) > MAX_DEFAULTS
             or self._client_texts > MAX_CLIENT_TEXTS
         ):
             raise InvalidArgument("The tunnels have more settings than those of any state.")
 
     def tunnel_records(self) -> list[TunnelRecord]:
-        return [*self.peers.values(), *self.disabled, *self._profiles, *self._defaults]
+        settings: list[TunnelRecord] = [*self._profiles, *self._defaults, *self._access]
+        return [*self.peers.values(), *self.disabled, *settings]
 
     def _add_records(self, part: RestorePart) -> None:
         sessions, tasks = part.records()

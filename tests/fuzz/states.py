@@ -32,6 +32,7 @@ from nefia.state.commands import (
 )
 from nefia.state.machine import Machine
 from nefia.state.records import (
+    AccessRule,
     ClientSettings,
     DisabledKey,
     Grant,
@@ -42,6 +43,7 @@ from nefia.state.records import (
     Record,
     Refusal,
     TaskState,
+    TunnelAccess,
     TunnelDefaults,
     TunnelPeer,
 )
@@ -85,6 +87,7 @@ SENSIBLE: dict[str, Sequence[object]] = {
     "owner": ("", "Anna K"),
     "group": ("", "staff"),
     "default_lifetime_ms": (0, 1_000),
+    "default": ("", "any", "group:a"),
     "reuse_after_ms": (0, 1_000),
     "sealed_key": (b"", bytes(48)),
     "endpoint": ("", "[::1]:7"),
@@ -98,6 +101,12 @@ RECORD_LISTS = {
     "sightings": PeerSighting,
     "profiles": PeerProfile,
     "defaults": TunnelDefaults,
+    "access": TunnelAccess,
+}
+ACCESS_PARTS: dict[str, Sequence[object]] = {
+    "rules": ((), (AccessRule("staff", "hub"),), (AccessRule("", "\n", "0/tcp"),)),
+    "targets": ((), ("hub", "::/0"), ("\n",)),
+    "ports": ((), ("22/tcp",), ("\n",)),
 }
 CLIENTS = (
     ClientSettings(),
@@ -145,6 +154,8 @@ class Choices:
             return tuple([self.value("id", str) for _ in range(self.of((1, 2, 3, 0)))])
         if name in RECORD_LISTS:
             return (self.part(RECORD_LISTS[name]),)
+        if name in ACCESS_PARTS:
+            return self.of(ACCESS_PARTS[name])
         if name == "in_file":
             return self.part(TunnelPeer) if self.happens() else None
         if name in NESTED:

@@ -53,6 +53,7 @@ def request(peer):
         (records.PeerProfile("wg0", peer().public_key, "Anna"), 3),
         (records.TunnelDefaults("wg0", lifetime_ms=1), 3),
         (records.Grant("0" * 64, records.GrantKind.LINK, "wg0", "Anna"), 3),
+        (records.TunnelAccess("wg0"), 3),
     ],
 )
 def test_a_value_that_the_previous_release_would_call_corrupt_raises_the_format(record, expected):

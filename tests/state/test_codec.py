@@ -145,6 +145,10 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.AddPeerByGrant("1f", c.AddTunnelPeerV4("wg0", "a", "k="), 3),
     c.ChangePeerByGrant("1f", c.SetKeyDisabled("k=", True), ("::7/128",), True),
     c.RenewDevices("1f", ("k=",), 7, "staff"),
+    c.RestoreTunnelPeersV4("r-1", 1, (), access=(wire_records.ACCESS,)),
+    c.AllowAccess("wg0", "staff", ("10.1.0.0/16", "hub"), ("443/tcp",), "none"),
+    c.RevokeAccess("wg0", "staff", ("hub",), ("443/tcp",)),
+    c.EndAccess("wg0"),
 )
 
 CHANGE_EXAMPLES = tuple(Change(1_234_567, "r-1", command) for command in COMMAND_EXAMPLES)

@@ -143,6 +143,7 @@ def test_kinds_name_the_classes_of_records() -> None:
     driver.do(commands.AddTunnelPeerV4("wg0", "laptop", "A" * 43 + "=", owner="Anna"))
     driver.do(commands.SetTunnelDefaults("wg0", lifetime_ms=1))
     driver.do(commands.AddGrant(GRANT, 60_000))
+    driver.do(commands.AllowAccess("wg0", "staff", ("hub",)))
     driver.do(commands.RecordSightings((PeerSighting("wg0", "A" * 43 + "=", "192.0.2.7:1", 1),)))
     records = list(driver.machine.snapshot_records())
     assert {kind for kind, _ in records} == set(KINDS)
@@ -283,6 +284,9 @@ STRANGE: list[Command] = [
     commands.RemoveTunnelPeerV4(NO_TEXT, NO_TEXT, NO_TEXT),
     commands.RestoreTunnelPeersV4(NO_TEXT, HUGE, ()),
     commands.RotateTunnelKey(NO_TEXT, NO_TEXT, NO_TEXT),
+    commands.AllowAccess(NO_TEXT, NO_TEXT, (NO_TEXT,), (NO_TEXT,), NO_TEXT),
+    commands.RevokeAccess(NO_TEXT, NO_TEXT, (NO_TEXT,), (NO_TEXT,)),
+    commands.EndAccess(NO_TEXT),
     commands.SetTunnelDefaults(NO_TEXT, lifetime_ms=HUGE, unset=(NO_TEXT,)),
     commands.AddGrant(GRANT, HUGE),
     commands.AddPeerByGrant(GRANT.hash, commands.AddTunnelPeerV4("wg0", NO_TEXT, NO_TEXT), HUGE),

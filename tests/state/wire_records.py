@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from nefia.state.records import (
+    AccessRule,
     ApplicationOutcome,
     ApplicationPart,
     ApplicationState,
@@ -32,6 +33,7 @@ from nefia.state.records import (
     TasksOutcome,
     TaskState,
     TimeOutcome,
+    TunnelAccess,
     TunnelDefaults,
     TunnelOutcome,
     TunnelPeer,
@@ -82,6 +84,7 @@ IDENTITY = Identity("https://id", "7")
 PROFILE = PeerProfile("wg0", PEER.public_key, "Anna", "staff", CLIENT, 9, IDENTITY, True)
 GRANT = Grant("0" * 64, GrantKind.SIGN_IN, "wg0", "Anna", 7, 8, IDENTITY, ("staff",))
 DEFAULTS = TunnelDefaults("wg0", ClientSettings(dns=()), 7, 8, 9)
+ACCESS = TunnelAccess("wg0", "group:staff", (AccessRule("staff", "10.1.0.0/16", "443/tcp"),))
 STATEMENT = Statement("config", 3, 1_790_000_000, b"{}", b"\x03" * 64)
 
 OUTCOMES: tuple[Outcome, ...] = (
@@ -115,4 +118,5 @@ RECORDS: tuple[Record, ...] = (
     PROFILE,
     DEFAULTS,
     GRANT,
+    ACCESS,
 )

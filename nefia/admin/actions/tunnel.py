@@ -1,9 +1,10 @@
-"""The admin actions on the peers of tunnels, which `services.tunnel.peer_admin` performs."""
+"""The admin actions on the peers and access rules of tunnels, which `services.tunnel` performs."""
 
 from __future__ import annotations
 
 from nefia.admin.actions.action import actions_of, performs
 from nefia.admin.actions.context import Context
+from nefia.api import access
 from nefia.api.tunnels import (
     DefaultsResult,
     Imported,
@@ -21,6 +22,7 @@ from nefia.api.tunnels import (
     TunnelSetDefaults,
     TunnelShow,
 )
+from nefia.services.tunnel.access.rule_admin import RuleAdmin
 from nefia.services.tunnel.peer_admin import PeerAdmin
 
 
@@ -28,6 +30,7 @@ class TunnelActions:
     def __init__(self, context: Context, peers: PeerAdmin) -> None:
         self._context = context
         self._peers = peers
+        self._rules = RuleAdmin(context.node, self._peers, context.commit)
 
     @performs(TunnelAdd)
     async def tunnel_add(self, request: TunnelAdd) -> PeerResult:
@@ -70,6 +73,27 @@ class TunnelActions:
     async def tunnel_show(self, request: TunnelShow) -> PeerFile:
         await self._context.machine(request)
         return await self._peers.show(request)
+
+    @performs(access.AccessShow)
+    async def tunnel_access(self, request: access.AccessShow) -> access.AccessRules:
+        await self._context.machine(request)
+        return await self._rules.show(request)
+
+    @performs(access.AccessAllow)
+    async def tunnel_access_allow(self, request: access.AccessAllow) -> access.AccessResult:
+        return await self._rules.allow(request)
+
+    @performs(access.AccessRevoke)
+    async def tunnel_access_revoke(self, request: access.AccessRevoke) -> access.AccessResult:
+        return await self._rules.revoke(request)
+
+    @performs(access.AccessSetDefault)
+    async def tunnel_access_default(self, request: access.AccessSetDefault) -> access.AccessResult:
+        return await self._rules.set_default(request)
+
+    @performs(access.AccessOff)
+    async def tunnel_access_off(self, request: access.AccessOff) -> access.AccessResult:
+        return await self._rules.end(request)
 
 
 ACTIONS = actions_of(TunnelActions)

@@ -6,9 +6,10 @@ import click
 
 from nefia.cli import tunnel_init
 from nefia.cli.framework import Group
-from nefia.cli.tunnel import add, gateway, importing, invite, peers, settings
+from nefia.cli.tunnel import access, add, gateway, importing, invite, peers, settings
 
 COMMANDS = (
+    access.access,
     add.add,
     add.rotate,
     gateway.gateway,

@@ -5,8 +5,11 @@ from __future__ import annotations
 from functools import partial
 from typing import TypeVar
 
+from msgspec import UNSET
+
 from nefia.admin.client import Answer
 from nefia.api import tunnels as api
+from nefia.api.access import described
 from nefia.api.action import Change
 from nefia.base.errors import Conflict
 from nefia.cli.framework import Setup, new_request_id, with_retries
@@ -30,9 +33,20 @@ def send(setup: Setup, request: Change[R]) -> Answer[R]:
     return with_retries(attempt, setup.timeout, decisive=(Conflict,))
 
 
+def note_access(result: api.PeerResult | api.PeerFile) -> None:
+    """Say what a peer may reach, if its tunnel has access rules."""
+    if result.may_reach is UNSET:
+        return
+    peer = result.peer
+    why = f"In the group {peer.group}" if peer.group else "Without a group"
+    advice = "" if result.may_reach else " See nefia tunnel access show."
+    note(f"{why}, {peer.name} may reach {described(result.may_reach)}.{advice}")
+
+
 def note_obstacles(result: api.PeerResult) -> None:
     """Say why a peer that was just changed cannot connect, if there is a reason."""
     name = result.peer.name
+    note_access(result)
     if result.peer.state == "expired":
         note(f"{name} has expired. To renew it, run nefia tunnel set {name} --expires DURATION.")
     elif result.peer.state == "disabled":

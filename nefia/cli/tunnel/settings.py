@@ -21,7 +21,7 @@ from nefia.cli.tunnel.options import (
     service_option,
     settings,
 )
-from nefia.cli.tunnel.requests import describe_hub, note_obstacles
+from nefia.cli.tunnel.requests import describe_hub, note_access, note_obstacles
 from nefia.config.tunnel.client_file import KEEPALIVE_SECONDS, ClientFile
 
 DAY_MS = 24 * 3600 * 1000
@@ -41,6 +41,7 @@ def show_peer(setup: Setup, name: str, service: str) -> None:
     if not show_data(answer):
         write_data(answer.result.config, end="")
         note(_described(answer.result.peer))
+        note_access(answer.result)
 
 
 def _described(peer: api.Peer) -> str:

@@ -13,5 +13,6 @@ hook_script        the bash script with which the guard creates the link and run
 hook_overrides     keeps what the hooks have changed with wg
 quarantine         blocks new connections from peers while the hooks run
 forwarding         turns IP forwarding on, and warns if it is off or the hooks' NAT is gone
+access/            restricts what each group of peers may reach
 gateway/           masquerades, and admits the peers through firewalls
 """

@@ -8,11 +8,14 @@ from ipaddress import ip_interface
 from types import MappingProxyType
 
 from attrs import evolve, field, frozen
+from msgspec import UNSET, UnsetType
 
+from nefia.api.access import Rule
 from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer, network_text
+from nefia.services.tunnel.access.restriction import Restriction
 from nefia.services.tunnel.hook_overrides import HookOverrides
 from nefia.services.tunnel.routes import routed_networks
-from nefia.state.records import PeerProfile, PeerState, TunnelDefaults, TunnelPeer
+from nefia.state.records import PeerProfile, PeerState, TunnelAccess, TunnelDefaults, TunnelPeer
 from nefia.state.tunnels.validation import MAX_LIVE_NETWORKS, is_endpoint, overlap
 
 
@@ -38,6 +41,12 @@ class PeerRegistry:
     """The peers' owners, groups and settings, by service and public key."""
     defaults: Mapping[str, TunnelDefaults] = field(factory=dict)
     """The tunnels' defaults, by service."""
+    access: Mapping[str, TunnelAccess] = field(default=MappingProxyType({}), eq=id)
+    """The access rules of the tunnels that have some, by service."""
+
+    def may_reach(self, service: str, group: str) -> tuple[Rule, ...] | UnsetType:
+        """Return the rules for a peer of this group, or UNSET if the tunnel is not restricted."""
+        return self.access[service].shown_for(group) if service in self.access else UNSET
 
     def blocked_keys(self, service: str) -> set[str]:
         """Return the removed, expired and disabled keys, which not even a hook may admit."""
@@ -78,6 +87,8 @@ class Admission:
     """The networks to route into the tunnel."""
     known: frozenset[str] = frozenset()
     """The keys of all peers that are, or may again be, let in."""
+    restriction: Restriction | None = None
+    """What the admitted peers may reach, or None without access rules."""
 
 
 def admit(
@@ -135,8 +146,10 @@ def admit(
     locked_out = [records[key].name for key in in_file if key in records and key not in valid]
     removed = {key for key, record in records.items() if record.is_removed}
     left_out = frozenset(active.keys() - peers.keys()) | {peer.public_key for peer in faulty}
+    admitted = hooks.apply(peers, registry.blocked_keys(service) if hooks.added else ())
+    access = registry.access.get(service)
     return Admission(
-        peers=hooks.apply(peers, registry.blocked_keys(service) if hooks.added else ()),
+        peers=admitted,
         locked_out_names=tuple(locked_out),
         problems=tuple(sorted(problems)),
         left_out=left_out,
@@ -145,6 +158,7 @@ def admit(
             routed_networks(hub, peers.values())
         ),  # The routes ignore the hooks' changes, since wg-quick adds them before PostUp.
         known=frozenset({*in_file, *hooks.added, *records} - removed),
+        restriction=Restriction.of(access, admitted, registry.profiles) if access else None,
     )
 
 

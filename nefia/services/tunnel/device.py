@@ -8,6 +8,7 @@ Nothing here checks the lease: once the guard has deleted the link, there is not
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import socket
@@ -93,6 +94,13 @@ def parse_dump(text: str) -> tuple[PeerStatus, ...]:
             line for line in lines if len(line) == _PEER_FIELDS
         )
     )
+
+
+def link_exists(interface: str) -> bool:
+    try:
+        return bool(socket.if_nametoindex(interface))
+    except OSError as error:
+        return error.errno not in (None, errno.ENODEV)  # Such as too many open files.
 
 
 class Device:

@@ -10,6 +10,7 @@ from typing import Literal, TypeAlias, TypeVar
 import structlog
 import trio
 from attrs import evolve
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from nefia.api.history import (
@@ -319,7 +320,8 @@ class PeerAdmin:
             )
         require_reachable(hub)
         peer = self.view(tunnel, found)
-        return PeerFile(peer, hub, ClientFile.of(hub, peer.client).text(peer))
+        text = ClientFile.of(hub, peer.client).text(peer)
+        return PeerFile(peer, hub, text, directory.registry.may_reach(hub.service, found.group))
 
     async def _change(
         self,
@@ -344,7 +346,8 @@ class PeerAdmin:
                 networks = command.allowed_ips or peer.allowed_ips
                 await self.record(PeerChanged(peer.service, peer.name, what, networks))
         view = self.view(tunnel, evolve(directory, registry=after).of_record(peer))
-        return PeerResult(view, outcome.changed, in_effect)
+        rules = UNSET if peer.is_removed else after.may_reach(peer.service, view.group or "")
+        return PeerResult(view, outcome.changed, in_effect, may_reach=rules)
 
     async def record(self, what: Happening) -> None:
         _log.info("tunnel_changed", what=str(what), by=describe_caller("this node"))

@@ -86,7 +86,8 @@ class ReplicaTunnelStore:
                 members[str(ip_network(host))] = member.id
         tunnels, now = machine.tunnels, machine.time_ms
         peers, disabled = tunnels.table.records, tunnels.disabled.records
-        settings = tunnels.profiles.table.records, tunnels.profiles.defaults.records
+        profiles = tunnels.profiles
+        settings = profiles.table.records, profiles.defaults.records, tunnels.access.table.records
         return PeerRegistry(peers, now, tunnels.next_expiry_ms(now), members, disabled, *settings)
 
     async def applied(self) -> None:

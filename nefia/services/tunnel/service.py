@@ -26,6 +26,7 @@ from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer, read_tunnel_file, without_keys
 from nefia.services.interface import GuardedService, Service, Tenure
 from nefia.services.tunnel import quarantine
+from nefia.services.tunnel.access.enforcer import Enforcer
 from nefia.services.tunnel.admission import Admission, PeerRegistry, admit, named_endpoints
 from nefia.services.tunnel.corrections import Corrections
 from nefia.services.tunnel.device import USUAL_MTU, Device, PeerStatus
@@ -92,6 +93,7 @@ class Tunnel:
         clock: NodeClock,
         run: Execute = execute,
         gateways: Gateways | None = None,
+        enforcer: Enforcer | None = None,
     ) -> None:
         assert isinstance(inner.config, WireguardConfig)
         self.config: WireguardConfig = inner.config
@@ -100,6 +102,7 @@ class Tunnel:
         self._clock = clock
         self._run = run
         self._gateways = gateways or Gateways(clock, run)
+        self._enforcer = enforcer or Enforcer(self.config.interface, clock)
         self._reads = trio.CapacityLimiter(MAX_READS)
         self._device_lock, self._sync_lock = trio.Lock(), trio.Lock()
         self.peer_status: Mapping[str, PeerStatus] = {}
@@ -150,7 +153,9 @@ class Tunnel:
         self._corrections = Corrections(config.name, self._clock)
         try:
             self._file = self._hub = await self._read()
-            await _hiding_keys(self._inner.start(tenure))
+            with self._enforcer.starting():
+                await self._restrict()  # PreUp may already configure the link.
+                await _hiding_keys(self._inner.start(tenure))
             async with self._device_lock:
                 self._device = Device(config.interface, math.ceil(config.keepalive), self._run)
                 self._routes = Routes(config.interface, self._file, self._run)
@@ -160,8 +165,16 @@ class Tunnel:
                 self._term = tenure.term
                 await self._apply_peers(self._hub, present)
                 self._last_endpoints_deadline = self._clock.now() + LAST_ENDPOINT_SECONDS
+            self._enforcer.check_soon()
         except (OSError, ValueError) as error:
             raise self._failure("did not start", error) from None
+
+    async def _restrict(self) -> None:
+        """Put the access rules in force for a link that has no peers yet."""
+        has_rules = self.config.name in self.store.registry().access
+        if has_rules:
+            await self._admit(self._file)
+        await self._enforcer.apply(self._admission.restriction if has_rules else None)
 
     async def _apply_gateway(self) -> None:
         if self.config.gateway:
@@ -185,6 +198,7 @@ class Tunnel:
         # PostUp finds the peers and the routes that it would find under wg-quick.
         await self._admit(file)
         admitted = self._admission
+        await self._enforcer.apply(admitted.restriction)
         dormant = admitted.known - admitted.peers.keys() - admitted.left_out
         # A hook that turns a keepalive off leaves a trace only if the keepalive was on.
         sets_keepalives = any("keepalive" in hook.lower() for hook in file.post_up)
@@ -251,7 +265,7 @@ class Tunnel:
         return failures[0]
 
     async def _monitor(self, watch: RouteWatch) -> ServiceFailed:
-        """Correct the peers and record their endpoints, until the link hangs.
+        """Correct the peers and record their endpoints, until the link hangs or lacks its rules.
 
         This also undoes changes from outside that the file does not explain: a habitual
         `wg syncconf` drops the cluster's peers, and admits removed ones.
@@ -260,6 +274,9 @@ class Tunnel:
             if await self._try(partial(self._inspect, watch)):
                 heard, known = self.peer_status.values(), self._admission.known
                 await self._recorder.update(heard, known, self._clock.now())
+            elif self._enforcer.is_open:
+                self.fence()
+                return ServiceFailed(f"{self.config.name} has stopped: {self._enforcer.problem}")
             elif self._clock.now() > self._unanswered_since + HUNG_SECONDS:
                 self.fence()  # A link that hangs does not stop by itself.
                 name = self.config.name
@@ -449,6 +466,7 @@ class Tunnel:
     async def refresh(self) -> bool:
         await self._apply_gateway()
         await self.reload()
+        self._enforcer.check_soon()
         return not self._needs_restart and await self._inner.refresh()
 
     async def reload(self) -> None:
@@ -480,14 +498,17 @@ class Tunnel:
             self._resolver.keep(names)
 
     async def _apply_peers(self, hub: TunnelFile, present: Mapping[str, PeerStatus]) -> None:
-        """Make the link's peers and routes match. New peers are contacted at their last
-        endpoint.
+        """Make the link's peers, routes and access rules match.
+
+        Keys are removed first, whatever nftables does, and added only once it has their groups. New
+        peers are contacted at their last endpoint.
         """
         await self._admit(hub)
-        wanted = self._admission.peers
+        wanted, restriction = self._admission.peers, self._admission.restriction
         await self._device.remove(present.keys() - wanted.keys())
         await self._routes.route(self._admission.routes)
-        await self._device.set_peers(wanted, present, last_endpoints(self.store))
+        async with self._enforcer.changing_peers(restriction, wanted, present):
+            await self._device.set_peers(wanted, present, last_endpoints(self.store))
 
     def _admission_inputs(
         self, hub: TunnelFile
@@ -524,7 +545,9 @@ class Tunnel:
 
     def _remarks(self) -> Iterator[Remark]:
         name, admitted = self.config.name, self._admission
-        if self._error:
+        if self._enforcer.problem:
+            yield shown.AccessNotApplied(name, self._enforcer.problem)
+        elif self._error:
             yield shown.PeersNotSet(name, self._error)
         yield from shown.PeersLeftOut.of(name, admitted.problems)
         if admitted.locked_out_names:
@@ -532,6 +555,7 @@ class Tunnel:
             yield shown.FileNamesLockedOut(file, listed(admitted.locked_out_names))
         if not self.is_up:
             return
+        yield from self._access_remarks()
         if self._inner.status().lacks_nat:
             yield shown.NatMissing(name)
         yield from missing_source(self.config, self.peer_status, admitted.peers)
@@ -553,6 +577,14 @@ class Tunnel:
                 yield shown.TunnelsNearlyFull(name, count, most, what)
         yield from shown.EndpointsUnresolved.of(name, admitted.unresolved & self._resolver.failed)
         yield from shown.RoutesMissing.of(name, self._routes.missing)
+
+    def _access_remarks(self) -> Iterator[Remark]:
+        name, restriction = self.config.name, self._admission.restriction
+        if restriction:
+            yield from shown.GroupsWithoutRules.of(name, restriction.without_rules)
+        elif self._last_inputs and (stored := {*self._last_inputs[1].access}):
+            for former in sorted(stored - {each.name for each in self.store.configured()}):
+                yield shown.AccessRulesOrphaned(name, former)
 
     def status(self) -> shown.ServiceDetail:
         """Return the guard's status, and the peers as last read, newest handshake first."""

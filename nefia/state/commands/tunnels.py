@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from nefia.api.access import NONE, check_default
 from nefia.state import limits
 from nefia.state.commands.command import Command
 from nefia.state.records import (
@@ -9,8 +10,10 @@ from nefia.state.records import (
     DisabledKey,
     PeerProfile,
     PeerSighting,
+    TunnelAccess,
     TunnelDefaults,
     TunnelPeer,
+    TunnelRecord,
 )
 from nefia.state.tunnels import validation
 from nefia.state.validation import between, lasts, not_empty
@@ -184,21 +187,21 @@ class RemoveTunnelPeerV4(RemoveTunnelPeer, frozen=True, tag=71):
 
 
 class RestoreTunnelPeersV4(RestoreTunnelPeersV3, frozen=True, tag=72):
-    """`RestoreTunnelPeersV3` with profiles and defaults."""
+    """`RestoreTunnelPeersV3` with profiles, defaults and access rules."""
 
     level = 4
-    may_differ = RestoreTunnelPeersV3.may_differ | {"profiles", "defaults"}
+    may_differ = RestoreTunnelPeersV3.may_differ | {"profiles", "defaults", "access"}
 
     profiles: tuple[PeerProfile, ...] = ()
     defaults: tuple[TunnelDefaults, ...] = ()
+    access: tuple[TunnelAccess, ...] = ()
 
     def check(self) -> None:
         RestoreTunnelPeersV3.check(self)
-        between("profiles", len(self.profiles) + len(self.defaults), 0, limits.MAX_PAGE_RECORDS)
-        for profile in self.profiles:
-            profile.check()
-        for defaults in self.defaults:
-            defaults.check()
+        records: tuple[TunnelRecord, ...] = (*self.profiles, *self.defaults, *self.access)
+        between("profiles", len(records), 0, limits.MAX_PAGE_RECORDS)
+        for record in records:
+            record.check()
 
 
 class RotateTunnelKey(Command, frozen=True, tag=73):
@@ -241,3 +244,52 @@ class SetTunnelDefaults(Command, frozen=True, tag=74):
     def check(self) -> None:
         TunnelDefaults(self.service, self.client, self.lifetime_ms, self.reuse_after_ms).check()
         validation.check_unset(self.unset, (*_CLIENT_FIELDS, "lifetime", "reuse_addresses_after"))
+
+
+class AllowAccess(Command, frozen=True, tag=80):
+    """Restrict a tunnel, and add a rule for each of `targets` and `ports`, if there are targets."""
+
+    action = "tunnel_access_allow"
+    level = 4
+
+    service: str
+    group: str = ""
+    targets: tuple[str, ...] = ()
+    ports: tuple[str, ...] = ()
+    """If empty, the rules are for all protocols."""
+    default: str = ""
+    """If empty, the tunnel keeps its default."""
+
+    def check(self) -> None:
+        not_empty("service", self.service)
+        check_default(self.default or NONE)
+        if self.group or self.targets or self.ports:
+            validation.check_rules(self.group, self.targets, self.ports)
+
+
+class RevokeAccess(Command, frozen=True, tag=81):
+    """Remove a group's rules. Empty `targets` or `ports` match any."""
+
+    action = "tunnel_access_revoke"
+    level = 4
+
+    service: str
+    group: str
+    targets: tuple[str, ...] = ()
+    ports: tuple[str, ...] = ()
+
+    def check(self) -> None:
+        not_empty("service", self.service)
+        validation.check_rules(self.group, self.targets, self.ports)
+
+
+class EndAccess(Command, frozen=True, tag=82):
+    """Delete a tunnel's `TunnelAccess`, which opens everything to its peers."""
+
+    action = "tunnel_access_off"
+    level = 4
+
+    service: str
+
+    def check(self) -> None:
+        not_empty("service", self.service)

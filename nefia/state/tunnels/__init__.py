@@ -1,5 +1,5 @@
 """The replicated peers of tunnels.
 
 `peers` is the state, `profiles` its part with owners, groups and the clients' settings, and
-`validation` checks the values of both.
+`access` its part with the access rules. `validation` checks the values of all three.
 """

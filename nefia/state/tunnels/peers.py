@@ -38,12 +38,14 @@ from nefia.state.records import (
     PeerState,
     Refusal,
     TimeOutcome,
+    TunnelAccess,
     TunnelDefaults,
     TunnelOutcome,
     TunnelPeer,
     TunnelRecord,
 )
 from nefia.state.tables import Table
+from nefia.state.tunnels.access import Access
 from nefia.state.tunnels.grants import Grants
 from nefia.state.tunnels.profiles import Profiles, changed_profile
 from nefia.state.tunnels.validation import (
@@ -114,6 +116,7 @@ class Tunnels:
         """Where and when each peer was last heard, by service and public key."""
         self.profiles = Profiles()
         self.grants = Grants()
+        self.access = Access()
         self._expiries: SortedList[int] = SortedList()
         self._indexes: defaultdict[str, _Index] = defaultdict(_Index)
         self._networks = self._live_networks = 0
@@ -131,10 +134,12 @@ class Tunnels:
                     self.profiles.put(record)
                 case TunnelDefaults():
                     self.profiles.defaults.put(record.service, record)
+                case TunnelAccess():
+                    self.access.table.put(record.service, record)
 
     def digest(self) -> int:
         parts = self.table, self.disabled, self.sightings, self.grants.table, self.profiles
-        return sum([part.digest() for part in parts])
+        return sum([part.digest() for part in (*parts, self.access.table)])
 
     def records(self) -> Iterator[tuple[str, TunnelRecord]]:
         """Iterate over all records for a snapshot. Later changes do not affect the iterator."""
@@ -145,6 +150,7 @@ class Tunnels:
             "grant": self.grants.table.records,
             "peer_profile": self.profiles.table.records,
             "tunnel_defaults": self.profiles.defaults.records,
+            "tunnel_access": self.access.table.records,
         }
         return ((kind, table[at]) for kind, table in kinds.items() for at in sorted(table))
 
@@ -298,12 +304,13 @@ class Tunnels:
 
         Keys that were removed or disabled since then stay so. Addresses that were assigned since
         then stay reserved, as far as the limits allow. All invitations and sign-ins are void.
+        A tunnel without access rules in the snapshot keeps its present ones.
         """
         present = self.table.records
         removed = [each for each in present.values() if each.is_removed]
         kept = (*removed, *self.disabled.records.values(), *self.sightings.records.values())
         profiles = [self.profiles.of(each.service, each.public_key) for each in removed]
-        new = Tunnels([*records, *kept, *profiles])
+        new = Tunnels([*self.access.table.records.values(), *records, *kept, *profiles])
         for place in sorted(present):
             of = present[place]
             has_room = all(count + _counted(of) <= most for count, most, _ in new.usage(level))

@@ -11,6 +11,7 @@ from functools import lru_cache
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Protocol, TypeAlias
 
+from nefia.api import access
 from nefia.api.grants import MAX_PERSON_CHARACTERS
 from nefia.api.tunnels import MAX_ALLOWED_IPS as MAX_ALLOWED_IPS
 from nefia.api.tunnels import MAX_DNS, MAX_MTU, MAX_OWNER_CHARACTERS, MAX_ROUTES, MIN_MTU
@@ -43,6 +44,8 @@ MAX_DEVICES = 100
 """The most devices that one person can be allowed to make."""
 MAX_CLAIMS = 300
 """The most claim values that a sign-in keeps. A portal's configuration names no more."""
+MAX_RESTRICTED_TUNNELS = 100
+"""The most tunnels that can be given access rules."""
 
 Span: TypeAlias = tuple[int, int]
 """The first and last address of a network as numbers. IPv6 is offset to lie above IPv4."""
@@ -193,6 +196,26 @@ def check_grant(hashed: str, name: str, claims: tuple[str, ...]) -> None:
     check_person(name)
     between("claims", len(claims), 0, MAX_CLAIMS)
     between("a claim", max(map(len, claims), default=0), 0, MAX_PERSON_CHARACTERS)
+
+
+def check_rules(group: str, targets: tuple[str, ...], ports: tuple[str, ...]) -> None:
+    """Check the parts of a group's access rules, one for each target and port."""
+    not_empty("group", group)
+    check_owner_and_group("", group)
+    check_group_size(max(len(targets), 1) * max(len(ports), 1))
+    for to in targets:
+        if to not in access.NAMED_TARGETS and not access.named_group(to):
+            span_of(to)
+    for each in ports:
+        access.parse_ports(each)
+
+
+def check_group_size(rules: int) -> None:
+    if rules > access.MAX_GROUP_RULES:
+        raise TooLarge(
+            f"A group may have {access.MAX_GROUP_RULES} rules, one for each target and port. Use "
+            "larger networks or ranges of ports."
+        )
 
 
 def check_client(

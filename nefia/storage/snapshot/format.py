@@ -48,7 +48,7 @@ LEVEL_3_VALUES = "level_3_values"
 value that only feature level 3 allows."""
 LEVEL_4_VALUES = "level_4_values"
 """The same for format 3, which lets a request name its delivery, and adds `LEVEL_4_KINDS`."""
-LEVEL_4_KINDS = frozenset({"peer_profile", "tunnel_defaults", "grant"})
+LEVEL_4_KINDS = frozenset({"peer_profile", "tunnel_defaults", "tunnel_access", "grant"})
 
 CHUNK_BYTES = 128 * 1024
 """A chunk ends with the record that reaches this size."""

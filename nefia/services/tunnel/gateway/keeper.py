@@ -6,10 +6,8 @@ follows its link, and leaves a record in /run by which the next daemon finds wha
 
 from __future__ import annotations
 
-import errno
 import math
 import os
-import socket
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import closing, suppress
 from functools import partial
@@ -22,6 +20,8 @@ from nefia.api import services as shown
 from nefia.api.remarks import Remark
 from nefia.base.clock import NodeClock, next_tick, sleep
 from nefia.guard.linux import nftables as nft
+from nefia.services.tunnel.access import tables as access
+from nefia.services.tunnel.device import link_exists
 from nefia.services.tunnel.execute import Execute, execute
 from nefia.services.tunnel.forwarding import turn_on
 from nefia.services.tunnel.gateway import firewalls, iptables
@@ -152,7 +152,7 @@ class Gateways:
             # A record whose link exists may be another daemon's.
             recorded = {*self._open, *_recorded()}
             for interface in recorded:
-                if not _exists(interface):
+                if not link_exists(interface):
                     self.close(interface)
             if not (recorded or self._left):
                 return
@@ -262,7 +262,7 @@ class Gateways:
 async def _forward_chains() -> list[nft.Chain]:
     """List the forward chains of other programs. A large ruleset takes a while."""
     chains = await trio.to_thread.run_sync(nft.base_chains, nft.FORWARD, abandon_on_cancel=True)
-    return [each for each in chains if not each.table.startswith(PREFIX)]
+    return [each for each in chains if not each.table.startswith((PREFIX, access.PREFIX))]
 
 
 def _record(interface: str) -> Path:
@@ -283,10 +283,3 @@ def _recorded() -> list[str]:
             name.removeprefix(prefix) for name in os.listdir(RECORDS) if name.startswith(prefix)
         ]
     return []
-
-
-def _exists(interface: str) -> bool:
-    try:
-        return bool(socket.if_nametoindex(interface))
-    except OSError as error:
-        return error.errno not in (None, errno.ENODEV)  # Such as too many open files.

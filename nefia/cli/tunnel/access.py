@@ -1,0 +1,134 @@
+"""`nefia tunnel access`: what each group of peers may reach."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from nefia.api import access as api
+from nefia.api.action import Change
+from nefia.cli.framework import Group, Setup, pass_setup
+from nefia.cli.options import changing, reading_state
+from nefia.cli.output import line, note, show_data, show_table
+from nefia.cli.tunnel.options import list_option, service_option
+from nefia.cli.tunnel.requests import NOT_IN_EFFECT
+
+NO_GROUP = "(no group)"
+
+port_option = list_option(
+    "--port", "PORTS", str, "Only these, such as 443/tcp, 8000-8100/udp, tcp or icmp."
+)
+
+
+@click.group(cls=Group)
+def access() -> None:
+    """Restrict what each group of peers may reach.
+
+    Without rules, peers reach everything. With them, a peer may open only the connections that a
+    rule of its group allows, also to other peers and to the hub itself.
+    """
+
+
+@access.command()
+@service_option
+@reading_state
+@pass_setup
+def show(setup: Setup, service: str) -> None:
+    """Show the rules of each group, and the default for peers without one."""
+    answer = setup.answer(api.AccessShow(service=service))
+    if not show_data(answer):
+        _show_rules(answer.result)
+
+
+@access.command()
+@click.argument("group")
+@click.argument("to", nargs=-1, required=True, metavar="TARGET...")
+@port_option
+@click.option(
+    "--default",
+    default="",
+    metavar="any|none|group:NAME",
+    help="What peers without a group may reach. The first rule needs it if there are some.",
+)
+@service_option
+@changing
+@pass_setup
+def allow(setup: Setup, /, port: tuple[str, ...] | None, **asked: Any) -> None:
+    """Let a group's peers open connections to the targets.
+
+    A TARGET is an address, a network, `hub`, `peers`, `group:NAME`, `internet` or `any`.
+    """
+    _change(setup, api.AccessAllow(ports=port or (), **asked), port)
+
+
+@access.command()
+@click.argument("group")
+@click.argument("to", nargs=-1, metavar="[TARGET]...")
+@port_option
+@service_option
+@changing
+@pass_setup
+def revoke(setup: Setup, /, port: tuple[str, ...] | None, **asked: Any) -> None:
+    """Remove a group's rules for the targets, or all of them, and cut their open connections.
+
+    Write targets and ports as `nefia tunnel access show` does. A group without rules reaches
+    nothing.
+    """
+    _change(setup, api.AccessRevoke(ports=port or (), **asked), port)
+
+
+@access.command()
+@click.argument("default", metavar="any|none|group:NAME")
+@service_option
+@changing
+@pass_setup
+def default(setup: Setup, /, **asked: Any) -> None:
+    """Set what peers without a group may reach: anything, nothing, or the same as a group."""
+    _change(setup, api.AccessSetDefault(**asked))
+
+
+@access.command()
+@service_option
+@click.option("--yes", is_flag=True, help="Do not ask.")
+@changing
+@pass_setup
+def off(setup: Setup, service: str, yes: bool) -> None:
+    """Delete all rules and the default, so that every peer reaches everything again."""
+    if not yes:
+        question = "Delete all access rules, and let every peer reach everything?"
+        click.confirm(question, err=True, abort=True)
+    _change(setup, api.AccessOff(service=service))
+
+
+def _change(
+    setup: Setup, request: Change[api.AccessResult], ports: tuple[str, ...] | None = None
+) -> None:
+    if ports == ():  # An empty variable in a script must not stand for all ports.
+        raise click.UsageError("--port is empty. Leave it out for all protocols and ports.")
+    answer = setup.answer(request)
+    if not show_data(answer):
+        _show_rules(answer.result.access)
+        if not answer.result.changed:
+            note("Nothing was changed.")
+    if not answer.result.in_effect:
+        note(NOT_IN_EFFECT)
+
+
+def _show_rules(rules: api.AccessRules) -> None:
+    if rules.default is None:
+        line(f"{rules.service} has no access rules, so its peers reach everything.")
+        return
+    rows: list[tuple[object, ...]] = []
+    for each in rules.groups:
+        who = each.group, each.peers
+        rows += [(*who, it.to, it.ports or "all") for it in each.rules] or [(*who, "nothing", None)]
+    like = api.named_group(rules.default)
+    by_default = {api.ANY: (api.ANY, "all"), api.NONE: ("nothing", None)}
+    cells = (f"as {like}", None) if like else by_default[rules.default]
+    rows.append((NO_GROUP, rules.ungrouped_peers, *cells))
+    show_table(("GROUP", "PEERS", "MAY-REACH", "PORTS"), rows)
+    has_peers = {each.group for each in rules.groups if each.peers}
+    named = {api.named_group(rule.to) for each in rules.groups for rule in each.rules}
+    for group in sorted({*named, *(each.group for each in rules.groups)} - has_peers - {"", like}):
+        note(f"No peer is in the group {group}. Assign one: nefia tunnel set NAME --group {group}")

@@ -1,0 +1,114 @@
+"""Access rules on three real daemons, with real WireGuard."""
+
+from __future__ import annotations
+
+import json
+import socket
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+import pytest
+
+from tests.end_to_end.tcp import connects, listen
+from tests.end_to_end.traffic import socket_on
+from tests.end_to_end.tunnels import HUB_IN_TUNNEL, needs_wireguard
+from tests.hosts import Host
+from tests.trials.tunnel_peers import Office, reaches
+from tests.waiting import until
+
+pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, needs_wireguard]
+
+SERVER = "10.77.0.11"
+"""A peer of the tunnel's file."""
+ALLOWED, DENIED = 5001, 5002
+
+
+class Probe:
+    """Sends datagrams from the laptop to two ports of the server, and notes which ones arrive."""
+
+    def __init__(self, stack: ExitStack, laptop: Host, server: Host) -> None:
+        self._sender = stack.enter_context(socket_on(laptop, kind=socket.SOCK_DGRAM))
+        self._receivers = {
+            port: stack.enter_context(socket_on(server, kind=socket.SOCK_DGRAM))
+            for port in (DENIED, ALLOWED)
+        }
+        for port, each in self._receivers.items():
+            each.bind((SERVER, port))
+            each.setblocking(False)
+
+    def _arrived(self, port: int) -> bool:
+        found = False
+        with suppress(BlockingIOError):
+            while self._receivers[port].recv(1):
+                found = True
+        return found
+
+    def open_ports(self) -> set[int]:
+        """Send until the allowed port is reached. The denied one is always tried first."""
+
+        def is_through() -> bool:
+            for port in self._receivers:
+                self._sender.sendto(b"x", (SERVER, port))
+            return self._arrived(ALLOWED)
+
+        self._arrived(ALLOWED)
+        until(is_through, "the allowed port is reached")
+        return {ALLOWED, *filter(self._arrived, [DENIED])}
+
+
+def warnings(office: Office) -> set[str]:
+    detail = office.cluster.wait_leader().status()["services"][-1].get("detail") or {}
+    return {each["code"] for each in detail.get("remarks", ()) if each["level"] == "warning"}
+
+
+def tables(host: Host) -> int:
+    return host.run("nft", "list tables").count("nefia_access")
+
+
+def test_a_contractor_reaches_only_his_ports(tmp_path: Path) -> None:
+    with Office(tmp_path) as office, ExitStack() as stack:
+        laptop, (server, other, _) = office.laptop, office.network.remotes
+        for hub in office.network.hubs:
+            hub.run("sysctl", "-qw", "net.ipv4.ip_forward=1")
+        office.tunnel(
+            "add", "laptop", "--group", "contractors", "--output", str(office.laptop_file)
+        )
+        laptop.run("wg-quick", "up", str(office.laptop_file))
+        probe = Probe(stack, laptop, server)
+        listen(server, ALLOWED, DENIED)
+        assert probe.open_ports() == {ALLOWED, DENIED}
+
+        allow = ("access", "allow", "contractors", SERVER, "--port", "5001/udp,5001/tcp")
+        assert "3 of them have no group" in office.follower().cli("tunnel", *allow).stderr
+        assert json.loads(office.tunnel(*allow, "--default", "any", "-o", "json"))["in_effect"]
+        until(lambda: probe.open_ports() == {ALLOWED}, "what was under way has arrived")
+        assert [connects(laptop, SERVER, each) for each in (ALLOWED, DENIED)] == [True, False]
+        assert not reaches(laptop, HUB_IN_TUNNEL)
+        until(lambda: reaches(other), "a peer without a group has the default")
+        shown = office.follower().cli("tunnel", "show", "laptop").stderr
+        assert f"may reach {SERVER}/32 (5001/tcp, 5001/udp)." in shown
+
+        first = office.hub()
+        first.run("nft", "flush ruleset")
+        assert probe.open_ports() == {ALLOWED}
+        until(lambda: tables(first) == 2, "the copy is back")
+        office.cluster.wait_healthy()
+        (killed := office.cluster.wait_leader()).kill()
+        until(lambda: "wg0" not in first.run("ip", "link"), "the old link is gone")
+        assert probe.open_ports() == {ALLOWED}
+        assert tables(first) == 1
+        killed.start()
+        until(lambda: not tables(first), "the next daemon removes the copy")
+
+        office.await_hub()
+        office.tunnel("set", "laptop", "--group", "contracotrs")
+        assert not connects(laptop, SERVER, ALLOWED)
+        assert "access_groups_without_rules" in warnings(office)
+        office.tunnel("access", "revoke", "contractors")
+        assert not connects(laptop, SERVER, ALLOWED)
+        office.tunnel("access", "off", "--yes")
+        assert not tables(office.hub())
+        until(lambda: connects(laptop, SERVER, DENIED), "all is open again")
+        history = office.follower().cli("cluster", "history").stdout
+        assert f"the group contractors of tunnel may reach {SERVER}/32" in history
+        assert "the access rules of tunnel are deleted" in history

@@ -1,0 +1,141 @@
+"""The order in which a tunnel changes nftables and its link, with both faked."""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+import pytest
+import trio
+from attrs import evolve
+
+from nefia.base.clock import TrioNodeClock
+from nefia.base.errors import ServiceFailed
+from nefia.config.tunnel.wg_quick import parse_tunnel_file
+from nefia.services.interface import Tenure
+from nefia.services.tunnel.access import enforcer
+from nefia.services.tunnel.access.restriction import Restriction
+from nefia.services.tunnel.admission import PeerRegistry
+from nefia.services.tunnel.service import Tunnel
+from nefia.state.commands import AddTunnelPeerV4, AllowAccess, SetKeyDisabled
+from nefia.state.records import TunnelAccess
+from tests.services.test_tunnel import A, B, FakeStore, FakeTools, inner, peer, simulated
+from tests.state.test_state_tunnels import key
+
+__all__ = ["inner"]
+
+RULE = AllowAccess("wg0", "guests", ("hub",))
+GUEST = AddTunnelPeerV4("wg0", "guest", key("G"), ("10.77.0.20/32",), group="guests")
+
+
+class Store(FakeStore):
+    def configured(self):
+        return ()
+
+    def registry(self) -> PeerRegistry:
+        tunnels = self.driver.machine.tunnels
+        records = {
+            "profiles": tunnels.profiles.table.records,
+            "access": tunnels.access.table.records,
+        }
+        return evolve(super().registry(), **records)
+
+
+class Tables:
+    """Notes each change among what wg and the guard are told."""
+
+    def __init__(self, steps: list[str]) -> None:
+        self._steps = steps
+        self.refuses = self.is_in_force = False
+
+    def put(self, wanted: Restriction) -> None:
+        if self.refuses:
+            raise OSError(errno.EOPNOTSUPP, "Operation not supported")
+        self.is_in_force = True
+        self._steps.append(f"nft {wanted.groups.get(GUEST.allowed_ips[0])}")
+
+    def remove(self) -> None:
+        self.is_in_force = False
+
+    close = remove
+
+
+class Hub:
+    def __init__(self, inner, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.store, tools, clock = Store(), FakeTools(), TrioNodeClock()
+        self.steps = tools.told = inner.calls
+        self.tables = Tables(self.steps)
+        monkeypatch.setattr(enforcer, "AccessTables", lambda _: self.tables)
+        monkeypatch.setattr(enforcer, "layout_of", lambda _, wanted: wanted)
+        monkeypatch.setattr(enforcer, "link_exists", lambda _: "start" in self.steps)
+        monkeypatch.setattr(enforcer.Enforcer, "_follow_ruleset", staticmethod(trio.sleep_forever))
+        self._enforcer = enforcer.Enforcer("wg0", clock)
+        self.tunnel = Tunnel(inner, self.store, clock, tools.run, enforcer=self._enforcer)
+
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._enforcer.run)
+            yield
+            nursery.cancel_scope.cancel()
+
+    async def start(self) -> None:
+        await self.tunnel.start(Tenure("n1", "c", 1, "it was elected", {}))
+
+    def place(self, text: str) -> int:
+        return next(number for number, step in enumerate(self.steps) if text in step)
+
+
+@simulated
+async def test_rules_come_before_the_link_and_a_group_before_its_key(inner, monkeypatch) -> None:
+    hub = Hub(inner, monkeypatch)
+    hub.store.driver.do(RULE)
+    async with hub.running():
+        await hub.start()
+        assert hub.place("nft") < hub.place("start")
+        hub.store.driver.do(GUEST)
+        assert await hub.tunnel.sync_peers()
+        assert hub.place("nft guests") < hub.place(GUEST.public_key)
+
+
+@simulated
+async def test_a_failed_change_adds_no_key_but_removes_one(inner, monkeypatch) -> None:
+    hub = Hub(inner, monkeypatch)
+    hub.store.driver.do(RULE)
+    async with hub.running():
+        await hub.start()
+        hub.tables.refuses = True
+        for command in (GUEST, SetKeyDisabled(A, is_disabled=True)):
+            hub.store.driver.do(command)
+        assert not await hub.tunnel.sync_peers()
+        assert f"wg set wg0 peer {A} remove" in hub.steps
+        assert GUEST.public_key not in "".join(hub.steps)
+        assert "access_not_applied" in [each.code for each in hub.tunnel.status().remarks]
+        hub.tables.refuses = False
+        assert await hub.tunnel.sync_peers()
+        assert "access_not_applied" not in [each.code for each in hub.tunnel.status().remarks]
+
+
+@simulated
+async def test_a_tunnel_does_not_run_without_its_rules(inner, monkeypatch) -> None:
+    hub = Hub(inner, monkeypatch)
+    hub.tables.refuses = True
+    async with hub.running():
+        await hub.start()
+        hub.store.driver.do(RULE)
+        assert "Linux 5.12" in (await hub.tunnel.failed()).message
+        assert hub.steps[-1] == "fence"
+        with pytest.raises(ServiceFailed, match="nftables refuses the access rules"):
+            await hub.start()
+        assert hub.steps[-1] == "fence"
+
+
+def test_a_network_that_changes_hands_is_blocked_meanwhile() -> None:
+    text = f"[Peer]\nPublicKey = {A}\nAllowedIPs = 10.1.0.0/16\n"
+    text += f"[Peer]\nPublicKey = {B}\nAllowedIPs = 10.0.0.1, 10.1.0.7, 10.2.0.7\n"
+    peers = {each.public_key: each for each in parse_tunnel_file("[Interface]\n" + text).peers}
+    present = {A: evolve(peer(A), networks=frozenset({"10.0.0.1/32", "10.1.0.0/16"}))}
+    meanwhile = Restriction.of(TunnelAccess("wg0"), peers, {}).while_changing(peers, present)
+    blocked = {ip for ip, group in meanwhile.groups.items() if group is None}
+    assert blocked == {"10.0.0.1/32", "10.1.0.7/32"}
