@@ -305,6 +305,14 @@ def firewalls(reader: Reader, site: Site) -> None:
 
 
 @scenario
+def access_rules(reader: Reader, site: Site) -> None:
+    hub = Reader(site, "docs/wireguard.md")
+    hub.take()
+    hub.replacements = new_keys()
+    hub.finish()
+
+
+@scenario
 def scripts(reader: Reader, site: Site) -> None:
     """The playbook needs Ansible, so only its commands are checked."""
     playbook = reader.unread.pop().text

@@ -279,7 +279,9 @@ class PortalActions:
         async with self._visit(request, admin=True) as visit:
             of_peers = await self._peers.in_thread(lambda: visit.directory.groups)
             mapped = visit.portal.openid.groups if visit.portal.openid else ()
-            names = sorted({*of_peers, *[as_stored(group) for _, group in mapped]})
+            access = visit.directory.registry.access.get(visit.directory.service)
+            of_rules = access.groups if access else ()
+            names = sorted({*of_peers, *of_rules, *[as_stored(group) for _, group in mapped]})
             return api.Groups(names[: api.MAX_GROUPS])
 
     @performs(api.PortalAdd)
