@@ -158,11 +158,11 @@ class AccessAllow(_OnRules):
 
     action = "tunnel_access_allow"
 
+    to: Annotated[tuple[str, ...], Meta(min_length=1, max_length=MAX_GROUP_RULES)]
+    """Addresses and networks, `hub`, `peers`, `group:NAME`, `internet` or `any`."""
     default: Default = ""
 
     def check(self) -> Self:
-        if not self.to:
-            raise InvalidArgument('"to" needs at least one target')
         check_default(self.default or NONE)
         return super().check()
 

@@ -52,7 +52,7 @@ RIGHT = {
     "list of object": '[{"payload":1}]',
     "list of string": '["1"]',
 }
-RIGHT_BY_NAME = {"peers": '[{"name":"a","public_key":"k"}]'}
+RIGHT_BY_NAME = {"peers": '[{"name":"a","public_key":"k"}]', "default": '"none"', "to": '["hub"]'}
 
 
 def forms(action: str) -> list[type]:
