@@ -94,6 +94,9 @@ class ServiceDetail(Struct, kw_only=True, omit_defaults=True, frozen=True):
     failed: int | None = None
     """`reactor`: the attempts at actions that have failed."""
 
+    url: str | None = None
+    """`portal`: its URL."""
+
     def with_remarks(self, *added: Remark) -> ServiceDetail:
         """Return a copy with more warnings and notices, which then are the node's too."""
         remarks = (*self.remarks, *(each.coded() for each in added))
@@ -221,6 +224,23 @@ class PromotionNotRecorded(StatusWarning, tag="promotion_not_recorded"):
             f"{self.error}. After a power loss, on_demote may not run on this node. Free or "
             "repair that disk; the daemon keeps trying"
         )
+
+
+# The portal.
+
+
+class PortalCertificateExpires(StatusWarning, tag="portal_certificate_expires"):
+    """The certificate that the portal serves expires soon, or has expired."""
+
+    service: str
+    file: str
+    days: int
+    """The whole days that are left. It is negative once the certificate has expired."""
+
+    def __str__(self) -> str:
+        when = {0: "within a day", 1: "in 1 day"}.get(self.days, f"in {self.days} days")
+        what = "has expired" if self.days < 0 else f"expires {when}"
+        return f"{self.service}: its certificate {what}; renew {self.file}, then nefia config push"
 
 
 # Virtual IPs.

@@ -24,6 +24,7 @@ MESSAGES = {
     "versions_not_fetched": "Could not fetch a member's kept versions; retrying.",
     "settings_differ": "The configuration differs from the leader's.",
     "settings_not_compared": "Could not compare the configuration with the leader's.",
+    "portal_socket_failed": "Could not create the portal's socket; a reload tries again.",
     "http_ready": "The HTTP listener is ready.",
     "http_connection_failed": "An HTTP connection failed with an unexpected error.",
     "change_asked": "An operator requested a change.",

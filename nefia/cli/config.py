@@ -367,6 +367,7 @@ def note_lacking(config: Config) -> None:
 
 def _lacking(config: Config) -> Iterator[str]:
     """Name missing programs, files and interfaces. They may appear later, so they are no errors."""
+    from nefia.config.kinds import problems
     from nefia.config.validation.programs import lacking, missing_hook_files
     from nefia.services.virtual_ip.interfaces import missing_interfaces
 
@@ -382,5 +383,6 @@ def _lacking(config: Config) -> Iterator[str]:
             f"A tunnel's hooks read files that this machine does not have: {', '.join(missing)}. "
             "Copy them from another node before this node becomes the leader."
         )
+    yield from (f"This service cannot work here. {each}." for each in problems(config))
     if absent := "; ".join(missing_interfaces(config.services)):
         yield (f"This machine lacks interfaces for the services now: {absent}. See ip address.")

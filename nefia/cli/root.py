@@ -110,8 +110,9 @@ def _choose_log_format() -> None:
     help="Keep the cluster in this directory. By default it is temporary.",
 )
 @click.option("--tls", is_flag=True, help="Use mTLS between the nodes of a new cluster.")
+@click.option("--portal", is_flag=True, help="Also run the VPN portal, without a real tunnel.")
 @streaming
-def dev(nodes: int, directory: str | None, tls: bool) -> int:
+def dev(nodes: int, directory: str | None, tls: bool, portal: bool) -> int:
     """Run a demo cluster on this machine and watch a failover.
 
     The leader runs a small web service. Kill the leader to see the service move, and how long it
@@ -119,7 +120,7 @@ def dev(nodes: int, directory: str | None, tls: bool) -> int:
     """
     from nefia.cli.dev import main
 
-    return main(nodes, directory, tls=tls)
+    return main(nodes, directory, tls=tls, portal=portal)
 
 
 @root.command()

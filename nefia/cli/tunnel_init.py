@@ -6,7 +6,7 @@ import json
 import os
 import stat
 import subprocess
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from ipaddress import ip_interface
 from itertools import count
@@ -20,7 +20,7 @@ from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.output import note, show
 
 if TYPE_CHECKING:
-    from nefia.config import ServiceConfig
+    from nefia.config import Config, ServiceConfig
     from nefia.config.tunnel.wg_quick import Interface, TunnelFile
 
 DIRECTORY = Path("/etc/wireguard")
@@ -129,7 +129,7 @@ def init(
     new = _services(name, file, services, **reach)
     if nat:
         new[-1]["gateway"] = True
-    _write(setup, path, new, file, tunnel_text(new_private_key(), addresses, port))
+    add_services(setup, path, new, {file: tunnel_text(new_private_key(), addresses, port).encode()})
     names, own = [each["name"] for each in new], [*map(str, addresses)]
     show(
         {"file": file, "addresses": own, "port": port, "config": path, "services": names},
@@ -218,8 +218,14 @@ def _services(
     return [{key: value for key, value in each.items() if value} for each in sections]
 
 
-def _write(setup: Setup, path: Path, services: list[dict[str, Any]], file: Path, text: str) -> None:
-    """Write both files, or neither if the configuration would be invalid with them."""
+def add_services(
+    setup: Setup,
+    path: Path,
+    services: list[dict[str, Any]],
+    files: Mapping[Path, bytes],
+    check: Callable[[Config], None] = lambda config: None,
+) -> Config:
+    """Write nefia.yaml and the private `files`, or nothing if they are invalid or fail `check`."""
     from nefia.config.parsing.reader import yaml_text
     from nefia.config.parsing.writer import with_services
     from nefia.tls.keystore import write_file
@@ -228,8 +234,9 @@ def _write(setup: Setup, path: Path, services: list[dict[str, Any]], file: Path,
     beside = path.with_name(f".{path.name}.next")
     before = path.stat() if path.exists() else None
     with ExitStack() as made:
-        write_file(file, text.encode(), 0o600)
-        made.callback(file.unlink)
+        for file, content in files.items():
+            write_file(file, content, 0o600)
+            made.callback(file.unlink)
         configuration = with_services(yaml_text(path.read_bytes()) if before else "", services)
         write_file(
             beside, configuration.encode(), stat.S_IMODE(before.st_mode) if before else 0o644
@@ -239,10 +246,12 @@ def _write(setup: Setup, path: Path, services: list[dict[str, Any]], file: Path,
             with suppress(PermissionError):
                 os.chown(beside, before.st_uid, before.st_gid)
         try:
-            setup.load_from(beside)
+            config = setup.load_from(beside)
         except InvalidConfiguration as error:
             places = error.details["places"]  # Their lines are those of a file that is gone.
             mistakes = "; ".join(f"{it['key']}: {it['message']}".lstrip(": ") for it in places)
             raise InvalidConfiguration(f"{path} would be wrong: {mistakes}") from None
+        check(config)
         beside.rename(path)
         made.pop_all()
+    return config

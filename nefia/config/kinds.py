@@ -25,7 +25,7 @@ from nefia.config.schema.services import (
 )
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.config.schema.top_level import Config
-from nefia.config.validation import reactor, services, virtual_ips, wireguard
+from nefia.config.validation import portal, reactor, services, virtual_ips, wireguard
 from nefia.config.validation.findings import Check
 
 
@@ -50,6 +50,8 @@ class ConfigKind:
     the same."""
     programs: Iterable[str] = ()
     """The programs that nefia runs for it, and that may be installed later."""
+    problems: Callable[[], Iterable[str]] = tuple
+    """Yields what it lacks on this machine. That refuses a push, but not the daemon's start."""
     needs_only_kernel: bool = False
     """The kernel alone can silence it, so a short stop budget is enough."""
 
@@ -61,7 +63,7 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
     match service:
         case CommandConfig():
             return ConfigKind(checks=(services.check_commands,))
-        case HookConfig() | PortalConfig():
+        case HookConfig():
             return ConfigKind()
         case WireguardConfig():
             return ConfigKind(
@@ -88,6 +90,10 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
                 advice=reactor.advice,
                 command_lines=partial(reactor.command_lines, service),
             )
+        case PortalConfig():
+            return ConfigKind(
+                checks=(portal.check_portal,), problems=partial(portal.problems, service)
+            )
         case _:
             assert_never(service)
 
@@ -97,6 +103,11 @@ def checks_of(config: Config) -> list[Check]:
     kinds = [*map(kind_of, config.services)]
     of_host = (c for kind in kinds for c in kind.host_checks if config.cluster.may_lead)
     return [*dict.fromkeys((*(c for kind in kinds for c in kind.checks), *of_host))]
+
+
+def problems(config: Config) -> list[str]:
+    """Return what the services lack on this machine, beyond programs. Blocks."""
+    return [each for service in config.services for each in kind_of(service).problems()]
 
 
 def advice(config: Config) -> Iterator[str]:

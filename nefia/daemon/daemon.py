@@ -66,6 +66,7 @@ from nefia.config import ClusterConfig, Config
 from nefia.daemon import ports
 from nefia.daemon.known_addresses import KnownAddresses, read_addresses
 from nefia.daemon.known_peers import KnownPeers, known_peers, read_members
+from nefia.daemon.portal_socket import PortalSocket
 from nefia.daemon.reload import Reloader, watch_files
 from nefia.daemon.runtime import (
     ServiceManager,
@@ -286,6 +287,8 @@ class Daemon:
                 task_status=task_status,
             )
         )
+        self._portal_socket = PortalSocket(self.handle, nursery)
+        await self._portal_socket.follow(self._config)
         nursery.start_soon(self._requeuer.run)
         if self._config.cluster.enabled:
             await nursery.start(self._known_addresses.run)
@@ -582,6 +585,7 @@ class Daemon:
             self._node.member_health.update(priority=self._config.priority)
             self._node.limiter.configure(self._config.state_limit)
         await self._open_guard()
+        await self._portal_socket.follow(self._config)
 
         def on_replaced() -> None:
             """Failures count for one digest, so a late one would move the new services away."""

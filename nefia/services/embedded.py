@@ -39,6 +39,7 @@ class EmbeddedConfig:
     name: str
     kind: str = "program"
     is_external: bool = False
+    is_vital: bool = True
     start_timeout: float = PROGRAM_STOP_SECONDS
     stop_timeout: float = PROGRAM_STOP_SECONDS
     on_failure: str = RETRY

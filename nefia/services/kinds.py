@@ -35,6 +35,7 @@ from nefia.services.guard_client.external_service import (
     stray_link,
 )
 from nefia.services.interface import GuardedService, Service, Supervisable
+from nefia.services.portal import PortalService
 from nefia.services.tunnel.access.enforcer import Enforcers
 from nefia.services.tunnel.gateway.keeper import Gateways
 from nefia.services.tunnel.replicated_state import ReplicaTunnelStore
@@ -89,6 +90,7 @@ class Kind:
     """Its clients refuse a leader whose clock is behind that of the last one."""
     has_leftovers: bool = True
     """The guard needs its configuration to remove what an earlier guard has left."""
+    needs_portal_socket: bool = False
 
 
 def kind_of(config: Supervisable) -> Kind:
@@ -143,7 +145,12 @@ def kind_of(config: Supervisable) -> Kind:
                 slow_module="nefia.services.reactor.service",
             )
         case PortalConfig():
-            return Kind(fences=fencing_status.of_commands, guarded=partial(ExternalService, config))
+            return Kind(
+                fences=fencing_status.of_commands,
+                guarded=partial(PortalService, config),
+                has_leftovers=False,
+                needs_portal_socket=True,
+            )
         case _:
             assert_never(config)
 

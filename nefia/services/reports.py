@@ -14,7 +14,7 @@ from msgspec import to_builtins
 
 from nefia.api import history
 from nefia.api.watch import ServiceEvent
-from nefia.config.schema.service_base import AUTO, YIELD
+from nefia.config.schema.service_base import AUTO, RETRY, YIELD
 from nefia.node.node import Node
 from nefia.services.interface import ServiceState
 from nefia.services.supervisor import Supervised, Supervisor
@@ -49,8 +49,8 @@ class Reports:
         self._node.watchers.publish("service", to_builtins(event))
         if each.state is ServiceState.RUNNING:
             self._record(history.ServiceRuns(each.name))
-            if (supervisor := self._supervisor()).all_run:
-                names = [other.name for other in supervisor.all if other.is_wanted]
+            if each.is_vital and (supervisor := self._supervisor()).all_run:
+                names = [other.name for other in supervisor.vital if other.is_wanted]
                 self._record(history.ServicesRunning(tuple(names)))
         elif each.state is ServiceState.STOPPED:
             self._record(history.ServiceStopped(each.name))
@@ -60,7 +60,7 @@ class Reports:
         is_new = each.state is ServiceState.RUNNING or each.failures == 1
         failure = history.ServiceFailure if is_new else history.RepeatedFailure
         self._record(failure(each.name, each.error))
-        on_failure = each.service.config.on_failure
+        on_failure = each.service.config.on_failure if each.is_vital else RETRY
         if on_failure == AUTO and self._node.replica.feature_level < ATTEMPTS_LEVEL:
             return  # A leader of an earlier version would transfer the services back.
         if on_failure == AUTO and self._supervisor().would_block_others(each):

@@ -1,7 +1,8 @@
 """Starts services in order, keeps them running, and stops them in reverse order.
 
-A service that is not ready holds up the later ones, since they may need it. The list of services
-may change at any time: the services that leave it are stopped before the new ones start.
+A service that is not ready holds up the later ones, since they may need it. So one that is not
+vital comes last, wherever it is listed. The list of services may change at any time: the services
+that leave it are stopped before the new ones start.
 A service that the guard keeps through a lapse stays running, and the next `run` goes on with it.
 """
 
@@ -81,6 +82,10 @@ class Supervised:
         return self.service.config.is_external
 
     @property
+    def is_vital(self) -> bool:
+        return self.service.config.is_vital
+
+    @property
     def is_as_wanted(self) -> bool:
         return self.state is (ServiceState.RUNNING if self.is_wanted else ServiceState.STOPPED)
 
@@ -108,6 +113,7 @@ class Supervisor:
         keeps: Callable[[str], bool],
     ) -> None:
         self.all = [Supervised(service, since=clock.now()) for service in services]
+        self.all.sort(key=lambda each: not each.is_vital)
         self._removed: list[Supervised] = []
         """The services that have left `all` and have yet to stop, in the order of their stops."""
         self.lingering: dict[Supervised, float] = {}
@@ -159,7 +165,7 @@ class Supervisor:
 
         Its fault is then probably in the configuration, so on another node they would wait for it.
         """
-        later = self.all[self.all.index(each) + 1 :] if each in self.all else []
+        later = self.vital[self.vital.index(each) + 1 :] if each in self.vital else []
         return not each.has_run and any(other.state is ServiceState.RUNNING for other in later)
 
     @property
@@ -167,13 +173,17 @@ class Supervisor:
         return [each for each in (*self._removed, *self.all) if each.is_kept]
 
     @property
+    def vital(self) -> list[Supervised]:
+        return [each for each in self.all if each.is_vital]
+
+    @property
     def all_run(self) -> bool:
-        return all(each.is_as_wanted for each in self.all)
+        return all(each.is_as_wanted for each in self.vital)
 
     @property
     def has_no_failure(self) -> bool:
         """Like `all_run`, but a service that was added or restarted counts until it fails."""
-        return all(e.is_as_wanted or (self._all_have_run and not e.failures) for e in self.all)
+        return all(e.is_as_wanted or (self._all_have_run and not e.failures) for e in self.vital)
 
     def is_started(self, name: str) -> bool:
         states = (ServiceState.STARTING, ServiceState.RUNNING)
@@ -230,7 +240,7 @@ class Supervisor:
         """
         before, self.all = {each.name: each for each in self.all}, []
         started, removed = [], dict(before)
-        for config in configs:
+        for config in sorted(configs, key=lambda config: not config.is_vital):
             each = before.get(config.name)
             if each is not None and each.service.adopt(config):
                 del removed[config.name]

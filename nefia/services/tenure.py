@@ -593,7 +593,7 @@ class TenureManager(LeaderServices):
         self._report_uptime()
 
     def _report_uptime(self) -> None:
-        wanted = [each for each in self.supervisor.all if each.is_wanted]
+        wanted = [each for each in self.supervisor.vital if each.is_wanted]
         are_kept = bool(wanted) and all(self._keeps(each.name) for each in wanted)
         go_on = (self._scope is not None or are_kept) and self._stop_reason is None
         if go_on and self.supervisor.all_run:

@@ -72,6 +72,8 @@ class Description:
     """The extended key usages, by name or as dotted OIDs. None if the extension is missing."""
     node_ids: frozenset[str]
     """The node ids that the certificate names, if any."""
+    hosts: tuple[str, ...] = ()
+    """The DNS names, in lower case, and the IP addresses that it is for."""
     is_witness: bool
     full_lifetime: timedelta | None
     """For a provisional certificate, the lifetime that a confirmed one gets. Otherwise None."""
@@ -116,6 +118,7 @@ def describe(certificate: x509.Certificate) -> Description:
     key_usage = _extension(certificate, x509.KeyUsage)
     constraints = _extension(certificate, x509.BasicConstraints)
     uris = names.get_values_for_type(x509.UniformResourceIdentifier) if names else []
+    hosts = (each.value for each in names or () if isinstance(each, x509.DNSName | x509.IPAddress))
     units = certificate.subject.get_attributes_for_oid(x509.NameOID.ORGANIZATIONAL_UNIT_NAME)
     marks = (re.fullmatch(PROVISIONAL_UNIT + "([0-9]{1,10})", str(unit.value)) for unit in units)
     return Description(
@@ -128,6 +131,7 @@ def describe(certificate: x509.Certificate) -> Description:
         node_ids=frozenset(
             printable(uri.removeprefix(ID_PREFIX)) for uri in uris if uri.startswith(ID_PREFIX)
         ),
+        hosts=tuple(str(each).lower() for each in hosts),
         is_witness=any(unit.value == WITNESS_UNIT for unit in units),
         full_lifetime=next((timedelta(seconds=int(mark[1])) for mark in marks if mark), None),
         may_sign=key_usage is None or key_usage.digital_signature,

@@ -15,6 +15,7 @@ from nefia.api.services import ServiceDetail
 from nefia.base.clock import NodeClock
 from nefia.base.errors import GuardLost, ServiceFailed
 from nefia.config import ServiceConfig
+from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.services import AddressConfig, CommandConfig, WireguardConfig
 from nefia.guard.state_machine import KEPT_BUDGET, extension_of
 from nefia.raft.leader_preference import DEFAULT_PRIORITY
@@ -28,6 +29,7 @@ from tests.node.cluster import Cluster, Process
 
 ACKNOWLEDGE_SECONDS = 0.001
 INNER = "inner"
+PORTAL = "portal"
 TUNNEL = "tunnel"
 """The service of this name is a tunnel, which a guard keeps after a lapse."""
 MAX_STOP_SECONDS = 1.0
@@ -247,6 +249,8 @@ NEEDS_LINK = [AddressConfig(name="address", address="192.0.2.10/24", interface="
 
 
 def _config_of(name: str) -> ServiceConfig:
+    if name == PORTAL:
+        return PortalConfig(name=name, url="https://vpn.example.com")
     if name == TUNNEL:
         return WireguardConfig(name=name, config=Path("wg0.conf"))
     return CommandConfig(name=name, run=("true",), stop_timeout=2.0)

@@ -1,7 +1,7 @@
 """`nefia dev`: a cluster of real daemons on loopback, for trying out nefia and its failover.
 
 `nodes` writes the configurations, `process` runs one daemon, and `supervisor` watches them all.
-The leader runs `web_service`, and `web_client` measures its downtime.
+The leader runs `web_service`, and `web_client` measures its downtime. `portal` adds the portal.
 
 Nothing is left behind. Each daemon has its own process group, so Ctrl-C reaches only this process,
 which then stops them. If this process is killed, the kernel kills the daemons through
@@ -20,6 +20,7 @@ from pathlib import Path
 
 from nefia.base.errors import InvalidArgument
 from nefia.cli.dev.nodes import cluster_directory, lay_out
+from nefia.cli.dev.portal import DemoPortal, provide_programs, start_portal
 from nefia.cli.dev.supervisor import Supervisor, has_keyboard
 from nefia.cli.dev.web_client import WebClient
 from nefia.cli.output import show_event
@@ -28,7 +29,7 @@ MAX_NODES = 9
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
-def main(nodes: int, directory: str | None, *, tls: bool = False) -> int:
+def main(nodes: int, directory: str | None, *, tls: bool = False, portal: bool = False) -> int:
     """Run a cluster of at least `nodes` nodes until SIGINT, SIGTERM or SIGHUP, then return 0.
 
     The cluster is kept in `directory`, and one that is already there is restarted. Without a
@@ -38,14 +39,17 @@ def main(nodes: int, directory: str | None, *, tls: bool = False) -> int:
     if not 1 <= nodes <= MAX_NODES:
         raise InvalidArgument(f"--nodes must be 1 to {MAX_NODES}, not {nodes}")
     with _stop_signals() as is_stopping, cluster_directory(directory) as root:
+        provide_programs(root)  # A kept cluster may have the portal's tunnel.
         members = lay_out(root, nodes, tls=tls)
         port = members[0].web_port
         cluster = Supervisor(members, WebClient(port) if port else None, is_stopping)
         with suppress(KeyboardInterrupt):
             try:
                 cluster.start()
-                screen = "\n".join(_introduction(cluster, root, directory is not None))
-                show_event(_started(cluster), screen)
+                shown = start_portal(cluster, root) if portal else None
+                screen = "\n".join(_introduction(cluster, shown, root, directory is not None))
+                links = {"portal_url": shown.url, "sign_in_url": shown.sign_in_url} if shown else {}
+                show_event(_started(cluster) | links, screen)
                 cluster.run()
             finally:
                 cluster.stop()
@@ -84,7 +88,9 @@ def _started(cluster: Supervisor) -> dict[str, object]:
     return {"event": "started", "nodes": nodes, "web_url": cluster.web and cluster.web.url}
 
 
-def _introduction(cluster: Supervisor, root: Path, is_kept: bool) -> Iterator[str]:
+def _introduction(
+    cluster: Supervisor, portal: DemoPortal | None, root: Path, is_kept: bool
+) -> Iterator[str]:
     """Yield the lines of the first screen. Its commands can be pasted into a shell, in order."""
     leader, count = cluster.leader, len(cluster.nodes)
     assert leader is not None, "the cluster has started"
@@ -98,6 +104,9 @@ def _introduction(cluster: Supervisor, root: Path, is_kept: bool) -> Iterator[st
         yield f"Web service:  {cluster.web.url}  (only the leader runs it)"
     if follower.page_address:
         yield f"Status page:  http://{follower.page_address}/  (served by {follower.id})"
+    if portal:
+        yield f"VPN portal:   {portal.sign_in_url}  (signs you in once)"
+        yield "              The portal is real, but no tunnel runs, so no device can connect."
     yield f"Files, logs:  {root}  ({'kept' if is_kept else 'removed'} on exit)\n"
     effect = "a failover" if count >= 3 else "a restart (a failover needs 3 nodes)"
     how = "press Enter here, or run" if has_keyboard() else "run"

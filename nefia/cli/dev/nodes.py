@@ -60,7 +60,7 @@ def lay_out(root: Path, nodes: int, *, tls: bool = False) -> list[DevNode]:
         node, tls, web = _read_node(path)
         existing.append(node)
     count = max(nodes - len(existing), 0)
-    ports = _free_ports(2 * count + 1)
+    ports = free_ports(2 * count + 1)
     if not existing:
         web = _install_web_service(root, ports.pop())
     new = [
@@ -77,7 +77,7 @@ def lay_out(root: Path, nodes: int, *, tls: bool = False) -> list[DevNode]:
         node.directory.mkdir(mode=0o700, exist_ok=True)
         if tls:
             _issue_certificate(root, node)
-        _write_private(node.directory / "nefia.yaml", _config_text(node, existing + new, tls, web))
+        write_private(node.directory / "nefia.yaml", _config_text(node, existing + new, tls, web))
     return existing + new
 
 
@@ -113,7 +113,7 @@ def _install_web_service(root: Path, port: int) -> list[str]:
     pythons = [os.path.realpath(sys.executable), shutil.which("python3", path=os.defpath)]
     for python in filter(None, pythons):
         if os.geteuid() != 0 or not why_not_root_only(Path(python)):
-            _write_private(root / WEB_SCRIPT, Path(__file__).with_name(WEB_SCRIPT).read_text())
+            write_private(root / WEB_SCRIPT, Path(__file__).with_name(WEB_SCRIPT).read_text())
             return [python, "-I", "-S", str(root / WEB_SCRIPT), str(port)]
     note(
         f"The web service is left out, because root does not run {pythons[0]}, which another user "
@@ -122,7 +122,7 @@ def _install_web_service(root: Path, port: int) -> list[str]:
     return []
 
 
-def _write_private(path: Path, text: str) -> None:
+def write_private(path: Path, text: str) -> None:
     path.touch(mode=0o600)
     path.write_text(text, encoding="utf-8")
 
@@ -163,7 +163,7 @@ def _config_text(node: DevNode, peers: list[DevNode], tls: bool, web: list[str])
     return "\n".join(lines) + "\n"
 
 
-def _free_ports(count: int) -> list[int]:
+def free_ports(count: int) -> list[int]:
     """Return unused loopback ports below the kernel's ephemeral range.
 
     An outgoing connection could take an ephemeral port while its daemon restarts.

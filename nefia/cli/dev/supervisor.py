@@ -77,11 +77,11 @@ class Supervisor:
         for node in self.nodes:
             node.start()
         limit = f"within {START_SECONDS:g} s"
-        if not self._wait_for(self._has_leader):
+        if not self.wait_for(self._has_leader):
             raise NoLeader(f"no leader was elected {limit}")
-        if not self._wait_for(self._add_next_node):
+        if not self.wait_for(self._add_next_node):
             raise NoLeader(f"not every node could be added {limit}. {self._last_error}".strip())
-        if self.web and not self._wait_for(self.web.connect):
+        if self.web and not self.wait_for(self.web.connect):
             log = (self.leader or self.nodes[0]).log_tail()
             raise ServiceFailed(f"the web service did not answer {limit}:\n{log}")
 
@@ -99,7 +99,7 @@ class Supervisor:
         if process.returncode:
             raise NoDaemon(f"the cluster could not be initialized: {errors.strip()}")
 
-    def _wait_for(self, done: Callable[[], bool]) -> bool:
+    def wait_for(self, done: Callable[[], bool]) -> bool:
         """Poll `done` for START_SECONDS. Raises NefiaError as soon as a daemon cannot start."""
         deadline = time.monotonic() + START_SECONDS
         while not done():

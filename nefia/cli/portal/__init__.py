@@ -6,8 +6,10 @@ import click
 
 from nefia.cli.framework import Group
 from nefia.cli.portal import sign_ins
+from nefia.cli.portal_init import init
 
 COMMANDS = (
+    init,
     sign_ins.list_sign_ins,
     sign_ins.login,
     sign_ins.sign_out,

@@ -24,6 +24,7 @@ from nefia.config.parsing.token_shapes import (
     is_wrapped,
 )
 from nefia.config.schema.keys import values_of
+from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.reactor import HEADER_VALUE, MAX_HEADERS, ReactorConfig, why_no_header
 from nefia.tls import keystore
 
@@ -177,10 +178,10 @@ def _secret(text: str, where: str) -> bytes:
     return text.encode()
 
 
-def server_context(config: ReactorConfig) -> SSLContext | None:
-    """Return the TLS context for beacons, or None without `tls_cert_file`.
+def server_context(config: ReactorConfig | PortalConfig) -> SSLContext | None:
+    """Return the TLS context for beacons or browsers, or None without `tls_cert_file`.
 
-    Beacons are not nodes, so the rules for node certificates do not apply, and the standard
+    They are not nodes, so the rules for node certificates do not apply, and the standard
     library's TLS, 1.2 or newer, is enough. Raises TLSFailed, whose detail `key` is the
     configuration key of the file.
     """

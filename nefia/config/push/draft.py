@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from attrs import frozen
+from attrs import fields, frozen
 from msgspec import UNSET
 
 from nefia.base.errors import Conflict
@@ -19,6 +19,7 @@ from nefia.config.push.installation import stored_plan
 from nefia.config.push.plan import PushPlan
 from nefia.config.push.source import Source
 from nefia.config.push.store import Version
+from nefia.config.schema.services import KINDS
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import MAX_SCRIPT_BYTES, files_of, named_paths
 
@@ -27,6 +28,8 @@ from nefia.config.service_files import MAX_SCRIPT_BYTES, files_of, named_paths
 class Draft:
     data: bytes
     has_file_sets: bool
+    new_kinds: list[str]
+    """Its kinds of service that members of 0.2.0 cannot read."""
     changes: list[str] | None
     """Its differences from the version in force, or None if this node has no copy of that."""
 
@@ -58,7 +61,9 @@ def draft(
             hint="they were edited meanwhile, or --config names another file; run it again",
         )
     plan = PushPlan.of(running, Bundle.decode(data))
-    return Draft(data, bool(plan.file_sets), describe(before, plan) if before else None)
+    kinds = (KINDS.get(str(each.get("kind"))) for each in plan.services() if isinstance(each, dict))
+    new_kinds = [fields(of).kind.default for of in kinds if of and not of.is_in_level_3]
+    return Draft(data, bool(plan.file_sets), new_kinds, describe(before, plan) if before else None)
 
 
 def not_portable(config: Config) -> list[Path]:

@@ -18,6 +18,7 @@ from nefia.base.errors import InvalidConfiguration, NefiaError, Permission, TooL
 from nefia.base.text import format_size
 from nefia.config.files import reading
 from nefia.config.files.sets import FileSet
+from nefia.config.kinds import problems
 from nefia.config.loader import load
 from nefia.config.parsing.services_block import services_block, services_in, with_services_of
 from nefia.config.parsing.writer import move_paths, with_paths
@@ -178,7 +179,7 @@ class PushPlan:
             loaded = _load(config, copy_of(draft))
             entries = [Path(path) for each in self.file_sets for path in each.entries]
             arriving = {str(path) for path in (*self.files, *entries) if not path.exists()}
-            return loaded, lacking(loaded, arriving)
+            return loaded, [each.replace(str(trial), "") for each in lacking(loaded, arriving)]
         except InvalidConfiguration as error:
             raise InvalidConfiguration(error.message.replace(str(trial), "")) from None
         except OSError as error:
@@ -191,7 +192,7 @@ def lacking(config: Config, arriving: Container[str] = ()) -> list[str]:
     """Return a clause for each needed program or file that is missing, and not `arriving`."""
     paths = [path for path in missing_hook_files(config) if str(path) not in arriving]
     files = [f"{path}, which a hook reads, does not exist" for path in paths]
-    return missing_programs(config.services, arriving) + files
+    return missing_programs(config.services, arriving) + files + problems(config)
 
 
 def current(path: Path, wanted: File) -> File | None:

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import re
-import sys
 from pathlib import Path
 from urllib.parse import SplitResult, urlsplit
 
 from attrs import field, frozen
 
-from nefia.base.text import InvalidValue, format_address, ip_of
+from nefia.base.text import PEER_NAME, InvalidValue, format_address, ip_of
 from nefia.config.schema.keys import (
     BIND_ADDRESS,
     PATH,
@@ -33,7 +32,12 @@ ACCOUNT = "nefia-portal"
 """The account that the package creates for the portal."""
 EVERYBODY = "*"
 """In `staff`, it stands for everybody whom the provider signs in."""
+SOCKET_NAME = "portal.sock"
+"""The daemon's socket for the portal, in the state directory."""
+PULSE_SECONDS = 3.0
+"""The pause between the process's reports that it serves."""
 MAX_SCOPES = 20
+MAX_VALUE_CHARACTERS = 255
 MAX_CLAIM_VALUES = 100
 MAX_DEVICES = 100
 DEFAULT_PORTS = {"http": 80, "https": 443}
@@ -82,6 +86,15 @@ def _issuer(raw: Scalar) -> str:
             f"{shown(raw)} is not an issuer's URL; write the one that your provider gives, such as "
             '"https://id.example.com/realms/staff"'
         )
+    return _value(raw)
+
+
+def _group(raw: Scalar) -> str:
+    if not isinstance(raw, str) or not re.fullmatch(PEER_NAME, raw):
+        raise InvalidValue(
+            f"{shown(raw)} is not a group's name; write 1 to 40 letters, digits and the "
+            "characters ._@- that begin with a letter or digit"
+        )
     return raw
 
 
@@ -91,9 +104,17 @@ def _scope(raw: Scalar) -> str:
     return raw
 
 
+def _value(raw: Scalar) -> str:
+    text = str(TEXT.convert(raw))
+    if not 0 < len(text) <= MAX_VALUE_CHARACTERS:
+        raise InvalidValue(f"{shown(raw)} must have 1 to {MAX_VALUE_CHARACTERS} characters")
+    return text
+
+
 URL = Kind("URL", _origin)
+_VALUE = Kind("text", _value)
 _FILE = optional(PATH, absent=None)
-_VALUES = Texts(TEXT, MAX_CLAIM_VALUES)
+_VALUES = Texts(_VALUE, MAX_CLAIM_VALUES)
 
 
 @frozen(kw_only=True)
@@ -105,7 +126,7 @@ class OpenIdConfig:
             Kind("URL", _issuer), None, "The provider's issuer, exactly as its tokens name it."
         )
     )
-    client_id: str = field(metadata=described(TEXT, None, "The portal's client id there."))
+    client_id: str = field(metadata=described(_VALUE, None, "The portal's client id there."))
     client_secret_file: Path | None = setting(
         _FILE,
         "",
@@ -124,7 +145,7 @@ class OpenIdConfig:
         ),
     )
     claim: str = setting(
-        TEXT,
+        _VALUE,
         "groups",
         "The claim whose values `admins`, `staff` and `groups` refer to. It may be a path such as "
         "`realm_access.roles`.",
@@ -145,7 +166,7 @@ class OpenIdConfig:
     groups: tuple[tuple[str, str], ...] = field(
         default=(),
         metadata=described(
-            Pairs(TEXT, MAX_CLAIM_VALUES),
+            Pairs(Kind("group", _group), MAX_CLAIM_VALUES),
             "",
             "Maps values to the group of a person's devices. The first that the person has "
             "applies.",
@@ -156,7 +177,7 @@ class OpenIdConfig:
     )
     lifetime: float = setting(
         duration("1m", "8760h"),
-        "720h",
+        "2160h",
         "A device that its owner has added expires this long after the owner's last sign-in.",
     )
 
@@ -164,6 +185,9 @@ class OpenIdConfig:
 @frozen(kw_only=True)
 class PortalConfig(ServiceBase):
     """The [portal](portal.md) of a tunnel. Its failures never move or delay another service."""
+
+    is_vital = False
+    is_in_level_3 = False
 
     kind: str = kind_of("portal")
     url: str = field(
@@ -220,7 +244,12 @@ class PortalConfig(ServiceBase):
         parts = urlsplit(self.url)
         return parts.port or DEFAULT_PORTS[parts.scheme]
 
-    @property
-    def run(self) -> tuple[str, ...]:
-        """The command that the guard runs. `-P` keeps its working directory out of the imports."""
-        return (sys.executable, "-P", "-m", "nefia.portal")
+
+@frozen(kw_only=True)
+class Launch:
+    """What the daemon tells the portal's process."""
+
+    config: PortalConfig
+    socket: Path
+    notify: str
+    """Where it reports that it serves, in the form of `$NOTIFY_SOCKET`."""

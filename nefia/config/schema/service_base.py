@@ -83,6 +83,10 @@ class ServiceBase:
 
     is_external: ClassVar[bool] = True
     """The guard starts and stops it. Otherwise it runs inside the daemon."""
+    is_vital: ClassVar[bool] = True
+    """Otherwise it starts last and stops first, and its failures concern nothing else."""
+    is_in_level_3: ClassVar[bool] = True
+    """Members of 0.2.0 know this kind."""
     per_node: ClassVar[tuple[str, ...]] = ()
     """The keys that may differ between nodes. They are neither pushed nor compared."""
 

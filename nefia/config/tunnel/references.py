@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from nefia.config.schema.service_base import ServiceBase
-from nefia.config.schema.services import MAIN_TABLE
+from nefia.config.schema.services import MAIN_TABLE, WireguardConfig
 from nefia.config.tunnel.wg_quick import TunnelFile
 
 _FILE_ARGUMENT = re.compile(
@@ -36,6 +36,10 @@ def competing_routes(
     """
     table = str(MAIN_TABLE) if file.table in ("auto", "main") else file.table
     return {to: each.name for each in services for to in each.destinations(table, but=interface)}
+
+
+def tunnel_names(services: Iterable[ServiceBase]) -> list[str]:
+    return [each.name for each in services if isinstance(each, WireguardConfig)]
 
 
 def sections_of_tunnels(sections: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:

@@ -46,7 +46,7 @@ class GuardKind:
 def kind_of(config: ServiceConfig) -> GuardKind:
     """Return the declaration of a service's kind."""
     match config:
-        case CommandConfig() | PortalConfig():
+        case CommandConfig():
             return GuardKind(plan=lambda start: Plan(main=config.run, account=start.account))
         case HookConfig():
             hook = Plan(start=_runs(config.on_promote), after=_runs(config.on_demote))
@@ -70,6 +70,8 @@ def kind_of(config: ServiceConfig) -> GuardKind:
                 removal=lambda: systemd.removal_of(config),
                 commands_get_env=False,
             )
+        case PortalConfig():  # The daemon starts it as a command.
+            return GuardKind(plan=lambda start: Plan())
         case ReactorConfig():
             raise AssertionError("the Reactor runs in the daemon, not in the guard")
         case _:

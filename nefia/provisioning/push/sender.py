@@ -144,9 +144,10 @@ class Sender:
         drafted = await self._bundles.on_disk(
             draft, self._config(), self._node().node_id, history, last, source, statement.body
         )
-        if drafted.has_file_sets and self._node().replica.feature_level < FILE_SETS_LEVEL:
+        new = ["files:"] * drafted.has_file_sets + [f"kind: {each}" for each in drafted.new_kinds]
+        if new and self._node().replica.feature_level < FILE_SETS_LEVEL:
             raise NewerFormat(
-                "a member runs a version of nefia that does not know files:", hint=UPGRADE_HINT
+                f"a member runs a version of nefia that does not know {new[0]}", hint=UPGRADE_HINT
             )
         return drafted
 

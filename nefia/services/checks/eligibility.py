@@ -292,6 +292,7 @@ async def _why_unfenced(guard: Guard) -> str:
 
 def why_unreadable(configs: Sequence[ServiceConfig]) -> str:
     """Return the problem with the first missing file or program, or ""."""
+    configs = [each for each in configs if each.is_vital]
     found = [
         f"{path} cannot be read" for path in files_in_keys(configs) if not os.access(path, os.R_OK)
     ]

@@ -104,7 +104,7 @@ class GuardClient:
         self.units = systemd_units.Units(
             state_dir, lambda: _units_of(self._configs), lambda: _units_of(self.started.values())
         )
-        self._state_dir = state_dir
+        self.state_dir = state_dir
         self._clock = clock
         self._environment = environment
         self._connection: GuardConnection | None = None
@@ -268,7 +268,7 @@ class GuardClient:
         await sleep(self._clock, CONFIRMATION_SECONDS)
         if not self._inherited:
             return
-        if await trio.to_thread.run_sync(may_be_stuck, self._state_dir, abandon_on_cancel=True):
+        if await trio.to_thread.run_sync(may_be_stuck, self.state_dir, abandon_on_cancel=True):
             if self._loss and self._loss.message == _STARTING:
                 self._loss = GuardLost("the guard does not answer", hint="see its log")
             self.remains |= dict.fromkeys(self._inherited, Remains.SERVICE)
@@ -278,22 +278,22 @@ class GuardClient:
         """Fence before the next guard exists, whose services would look the same."""
         ran = list(self.started.values())
         await trio.to_thread.run_sync(
-            fence_without_guard, self._state_dir, ran, abandon_on_cancel=True
+            fence_without_guard, self.state_dir, ran, abandon_on_cancel=True
         )
 
     async def _run_one(self) -> None:
         """Work with one guard until it is lost, and then raise GuardLost."""
         process = None
         connection = await trio.to_thread.run_sync(  # The socket's inode is on a disk.
-            connect_guard, self._state_dir, abandon_on_cancel=True
+            connect_guard, self.state_dir, abandon_on_cancel=True
         )
         if connection is None:
             if os.environ.get(UNIT_ONLY) == "unit":
                 raise GuardLost(
-                    f"no guard listens in {self._state_dir}",
+                    f"no guard listens in {self.state_dir}",
                     hint="see systemctl status nefia-guard",
                 )
-            connection, process = await start_guard(self._state_dir, self._environment)
+            connection, process = await start_guard(self.state_dir, self._environment)
         try:
             hello = await connection.hello(self._clock)
             _log.info("guard_found" if process is None else "guard_started", pid=hello.pid)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from pathlib import Path
 from typing import Generic, Protocol, TypeVar, cast
 
 import trio
@@ -49,6 +50,7 @@ STARTS = ("run", "on_promote", "config")
 class GuardLink(Protocol):
     """The part of `GuardClient` that its services use."""
 
+    state_dir: Path
     units: systemd_units.Units
     services: dict[str, ExternalService[ServiceConfig]]
     started: dict[str, ServiceConfig]

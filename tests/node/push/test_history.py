@@ -384,3 +384,14 @@ async def test_older_members_take_part_in_all_but_files(machines):
     serve_files(machines, "n1", "one")
     with pytest.raises(NewerFormat, match="does not know files:"):
         await machines.check("n1")
+
+
+async def test_older_members_are_never_pushed_a_portal(machines, monkeypatch):
+    monkeypatch.setattr("nefia.config.validation.portal.tunnel_names", lambda _: ["wg0"])
+    machines.settings = evolve(machines.settings, features=3)
+    await machines.form("n1", "n2")
+    await machines.until(lambda: machines.starts)
+    with (machines.directory("n1") / "nefia.yaml").open("a") as file:
+        file.write("  - {name: p, kind: portal, url: 'https://a.example', listen: '[::1]:80'}\n")
+    with pytest.raises(NewerFormat, match="does not know kind: portal"):
+        await machines.check("n1")

@@ -1,0 +1,168 @@
+"""An HTTP server: hypercorn's protocol on the caller's sockets, with limits on clients."""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from ipaddress import ip_network
+from typing import Any, TypeAlias, cast
+
+import structlog
+import trio
+from hypercorn.config import Config
+from hypercorn.events import Event, Updated
+from hypercorn.protocol.h11 import H2CProtocolRequiredError, H2ProtocolAssumedError
+from hypercorn.trio.tcp_server import TCPServer
+from hypercorn.trio.worker_context import WorkerContext
+from hypercorn.typing import ConnectionState, LifespanState
+from hypercorn.utils import wrap_app
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+MAX_HEADER_BYTES = 16 << 10
+MAX_QUEUED_CHUNKS = 2
+"""How many pieces of a body, of up to 64 KiB, may wait for the application."""
+STALLED_SECONDS = 10.0
+"""Listeners should have the kernel close a connection whose client reads nothing for this long."""
+IPV6_CLIENT_BITS = 64
+"""One client usually has a whole network of this size."""
+
+Listeners: TypeAlias = Sequence[trio.abc.Listener[Any]]
+
+_log = structlog.get_logger("nefia.http")
+
+
+class HttpServer:
+    """Serves `app`. Neither a client nor a bug in a response can end more than one connection.
+
+    At `max_connections`, or at `max_for_client` from one address, a new connection replaces the
+    oldest idle one. A connection that completes no request is closed after `idle_seconds`.
+    """
+
+    def __init__(
+        self,
+        app: ASGIApp,
+        *,
+        max_connections: int,
+        idle_seconds: float,
+        max_for_client: int | None = None,
+        tls: ssl.SSLContext | None = None,
+        allows_http2: bool = True,
+    ) -> None:
+        self._max_connections, self._max_for_client = max_connections, max_for_client
+        self._tls, self._allows_http2 = tls, allows_http2
+        self._config = Config()
+        self._config.loglevel = "WARNING"
+        self._config.include_server_header = False
+        self._config.h11_max_incomplete_size = MAX_HEADER_BYTES
+        self._config.max_app_queue_size = MAX_QUEUED_CHUNKS
+        self._config.keep_alive_timeout = self._config.ssl_handshake_timeout = idle_seconds
+        self._config.read_timeout = int(idle_seconds)
+        self._app = wrap_app(cast(Any, partial(_discarding_unread, app)), 0, "asgi")
+        self._context = WorkerContext(None)
+        self._connections: list[_Connection] = []
+
+    async def run(self, listeners: Listeners) -> None:
+        """Serve until cancelled."""
+        async with trio.open_nursery() as nursery:
+            try:
+                await trio.serve_listeners(self._serve, [*listeners], handler_nursery=nursery)
+            finally:
+                # hypercorn shields its sends from cancellation, so a client that does not read
+                # would delay the exit.
+                for connection in self._connections:
+                    connection.abort()
+
+    async def _serve(self, stream: trio.SocketStream) -> None:
+        client = _client_of(stream)
+        own = [each for each in self._connections if each.client == client]
+        has_room = self._make_room(own, self._max_for_client or self._max_connections)
+        if not (has_room and self._make_room(self._connections, self._max_connections)):
+            return
+        # hypercorn expects a TLS stream, and detects a plain one by an AttributeError.
+        outer = cast("trio.SSLStream[trio.SocketStream]", stream)
+        if self._tls is not None:
+            outer = trio.SSLStream(stream, self._tls, server_side=True, https_compatible=True)
+        state = ConnectionState(LifespanState())
+        connection = _Connection(self._app, self._config, self._context, state, outer)
+        connection.client, connection.socket = client, stream.socket
+        connection.allows_http2 = self._allows_http2
+        self._connections.append(connection)
+        try:
+            await connection
+        except Exception:
+            if not connection.is_aborted:
+                _log.exception("http_connection_failed")
+        finally:
+            if connection in self._connections:
+                self._connections.remove(connection)
+
+    def _make_room(self, connections: Sequence[_Connection], limit: int) -> bool:
+        """Return whether another one fits. Idle connections must not lock anybody out."""
+        if len(connections) < limit:
+            return True
+        idle = next((each for each in connections if each.is_idle), None)
+        if idle is not None:
+            self._connections.remove(idle)
+            idle.abort()
+        return idle is not None
+
+
+def _client_of(stream: trio.SocketStream) -> str:
+    try:
+        ip: str = stream.socket.getpeername()[0].partition("%")[0]
+    except OSError:  # It has left already.
+        return ""
+    return str(ip_network((ip, IPV6_CLIENT_BITS), strict=False)) if ":" in ip else ip
+
+
+async def _discarding_unread(app: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:
+    """Run `app`, and discard the part of the request that it has not read when it answers.
+
+    hypercorn ends a response by adding to the request's queue, and would wait forever for room.
+    """
+
+    async def discard() -> None:
+        while True:
+            await receive()
+
+    async def send_and_discard(message: Message) -> None:
+        if message["type"] != "http.response.body" or message.get("more_body"):
+            await send(message)
+            return
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(discard)
+            await send(message)
+            nursery.cancel_scope.cancel()
+
+    await app(scope, receive, send_and_discard)
+
+
+class _Connection(TCPServer):
+    """One connection. `is_idle` is true while no request is being answered."""
+
+    client: str
+    socket: trio.socket.SocketType
+    allows_http2: bool
+    is_idle = True
+    is_aborted = False
+
+    def abort(self) -> None:
+        self.is_aborted = True
+        self.socket.close()
+
+    async def protocol_send(self, event: Event) -> None:
+        if isinstance(event, Updated):
+            self.is_idle = event.idle
+        await super().protocol_send(event)
+
+    async def _read_data(self) -> None:
+        """Also stop the idle timer, which would hold the slot of a client that has left."""
+        if not self.allows_http2:
+            handle: Callable[[Event], Awaitable[None]] = self.protocol.protocol.handle
+            self.protocol.handle = handle  # type: ignore[method-assign, assignment]
+        try:
+            await super()._read_data()
+        except (H2CProtocolRequiredError, H2ProtocolAssumedError):
+            self.abort()
+        await self.idle_task.stop()

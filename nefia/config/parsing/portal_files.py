@@ -1,0 +1,127 @@
+"""Reads what a portal needs of its machine: its certificate, its client secret and its account."""
+
+from __future__ import annotations
+
+import os
+import pwd
+import ssl
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from importlib.util import find_spec
+from pathlib import Path
+
+from attrs import frozen
+
+from nefia.base.errors import InvalidConfiguration, NefiaError, TLSFailed
+from nefia.base.secret_files import text_lines
+from nefia.base.text import ip_of, printable
+from nefia.config.parsing.reactor_files import server_context
+from nefia.config.schema.portal import ACCOUNT, PortalConfig
+from nefia.tls import keystore
+
+MAX_SHOWN_NAMES = 5
+
+
+@frozen
+class Certificate:
+    """The server's own certificate in `tls_cert_file`."""
+
+    names: tuple[str, ...]
+    """Its DNS names and IP addresses."""
+    not_before: datetime
+    not_after: datetime
+
+    def is_for(self, host: str) -> bool:
+        """Match as browsers do: without the common name, and a wildcard for one label."""
+        wildcard = "" if ip_of(host) else "*." + host.partition(".")[2]
+        return host in self.names or wildcard in self.names
+
+
+def read_certificate(path: Path) -> Certificate:
+    """Raises NefiaError."""
+    from nefia.tls.certificates import describe, parse_certificates, untrusted
+
+    try:
+        chain = parse_certificates(keystore.read_file(path))
+        first, last = untrusted(lambda: (describe(chain[0]), describe(chain[-1])))
+    except ValueError as error:
+        raise TLSFailed(f"{path} holds no certificate that can be read: {error}") from None
+    own = last if first.is_ca and not last.is_ca else first  # Some tools write the CA first.
+    return Certificate(own.hosts, own.not_before, own.not_after)
+
+
+def read_client_secret(path: Path) -> str:
+    """Raises NefiaError."""
+    match [line for line in text_lines(keystore.read_secret(path)) if line]:
+        case [secret] if secret.isascii() and secret.isprintable():
+            return secret
+    raise InvalidConfiguration(f"{path} must hold only the client secret, on one line of ASCII")
+
+
+def read_ca(path: Path) -> str:
+    """Return the CA certificates of a provider, in PEM. Raises NefiaError."""
+    content = keystore.read_file(path)
+    pem = keystore.clean_pem(content).decode("ascii", "ignore")
+    try:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=pem)
+    except (OSError, ValueError):
+        raise TLSFailed(f"{path} {keystore.why_not_pem(content, 'certificate')}") from None
+    return pem
+
+
+def find_account(config: PortalConfig) -> pwd.struct_passwd | None:
+    """Return the account to change to, or None without root. Raises InvalidConfiguration.
+
+    There is no fallback such as `nobody`, since other programs share that account.
+    """
+    if os.geteuid() != 0:
+        if config.user is not None:
+            raise InvalidConfiguration("`user` needs a daemon that runs as root; leave it out")
+        return None
+    name = config.user or ACCOUNT
+    try:
+        account = pwd.getpwnam(name)
+    except KeyError:
+        raise InvalidConfiguration(
+            f"this machine has no account {name}; run useradd --system --user-group --home-dir "
+            f"/nonexistent --shell /usr/sbin/nologin {name}"
+        ) from None
+    if 0 in (account.pw_uid, account.pw_gid):
+        raise InvalidConfiguration(f"the account {name} has root's user or group; name another")
+    return account
+
+
+def require_extra() -> None:
+    """Raise InvalidConfiguration unless the library for OpenID Connect is installed."""
+    if find_spec("jwt") is None:
+        raise InvalidConfiguration("`openid` needs an extra of nefia; install nefia[openid]")
+
+
+def _require_fitting_certificate(config: PortalConfig) -> None:
+    if server_context(config) is None or (path := config.tls_cert_file) is None:
+        return
+    certificate = read_certificate(path)
+    if not certificate.is_for(config.host):
+        names = printable(", ".join(certificate.names[:MAX_SHOWN_NAMES])) or "no name"
+        raise TLSFailed(
+            f"{path} is for {names}, and not for {config.host}; change `url`, or get a certificate "
+            "with that subject alternative name"
+        )
+    if certificate.not_after <= datetime.now(UTC):
+        raise TLSFailed(f"{path} has expired on {certificate.not_after:%Y-%m-%d}; renew it")
+
+
+def problems(config: PortalConfig) -> Iterator[str]:
+    """Yield what keeps the portal from working on this machine. Blocks."""
+    openid = config.openid
+    for check in (
+        lambda: _require_fitting_certificate(config),
+        lambda: find_account(config),
+        lambda: openid and require_extra(),
+        lambda: openid and (path := openid.client_secret_file) and read_client_secret(path),
+        lambda: openid and (path := openid.ca_file) and read_ca(path),
+    ):
+        try:
+            check()
+        except NefiaError as error:
+            yield error.message

@@ -1,0 +1,65 @@
+"""Checks of the portal's keys.
+
+Its files and its account are left to `parsing.portal_files`. An error here keeps the daemon from
+starting, and a certificate that expires must never do that to a hub.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from nefia.base.text import parse_address
+from nefia.config.schema.portal import PortalConfig, is_loopback
+from nefia.config.schema.service_base import YIELD, ServiceBase
+from nefia.config.schema.top_level import Config
+from nefia.config.tunnel.references import tunnel_names
+from nefia.config.validation.findings import Finding, services_of_kind
+
+
+def check_portal(config: Config) -> Iterator[Finding]:
+    for count, (number, portal) in enumerate(services_of_kind(config, PortalConfig)):
+        found = [*_of_transport(portal), *_of_tunnel(portal, config), *_of_rest(portal, count)]
+        for keys, message in found:
+            yield Finding(tuple(f"services[{number}].{key}" for key in keys.split()), message)
+
+
+def _of_transport(portal: PortalConfig) -> Iterator[tuple[str, str]]:
+    files = "tls_cert_file tls_key_file"
+    if (portal.tls_cert_file is None) != (portal.tls_key_file is None):
+        missing = "tls_key_file" if portal.tls_key_file is None else "tls_cert_file"
+        yield f"{missing} {files}", "is missing; TLS needs a certificate and its key"
+    elif portal.tls_cert_file is not None:
+        if not portal.url.startswith("https:"):
+            yield "url", "is plain HTTP, but the portal has a certificate; write https://"
+    elif not (portal.listen and is_loopback(parse_address(portal.listen)[0])):
+        yield (
+            f"listen {files}",
+            "must be on loopback, since the portal has no certificate; add tls_cert_file and "
+            'tls_key_file, or write an address for a proxy, such as "127.0.0.1:8080"',
+        )
+
+
+def _of_tunnel(portal: PortalConfig, config: Config) -> Iterator[tuple[str, str]]:
+    if any(type(each) is ServiceBase for each in config.services):
+        return  # The section with a mistake may be the tunnel.
+    names = tunnel_names(config.services)
+    if not names:
+        yield "tunnel", "a portal needs a service of kind wireguard; run nefia tunnel init first"
+    elif portal.tunnel not in names and (portal.tunnel or len(names) > 1):
+        what = f'"{portal.tunnel}" is no tunnel' if portal.tunnel else "is missing"
+        yield "tunnel", f"{what}; write one of {', '.join(names)}"
+
+
+def _of_rest(portal: PortalConfig, count: int) -> Iterator[tuple[str, str]]:
+    if count:
+        yield "kind", "is a second portal; a cluster has at most one"
+    if portal.on_failure == YIELD:
+        yield "on_failure", "would let the portal move the tunnel; leave it out"
+    if portal.openid and not (portal.openid.admins or portal.openid.staff):
+        yield "openid.staff openid.admins", "is empty, so nobody could sign in; write it or admins"
+
+
+def problems(portal: PortalConfig) -> Iterator[str]:
+    from nefia.config.parsing import portal_files  # It needs `ssl`.
+
+    return (f"{portal.name}: {each}" for each in portal_files.problems(portal))

@@ -1,0 +1,149 @@
+"""The daemon's side of the portal, which the guard runs as a command.
+
+The process reports that it serves, and then that it still does, as a unit does to systemd. A
+connection to its port would prove neither: another program may have the port, and the kernel
+accepts connections for a process that hangs.
+"""
+
+from __future__ import annotations
+
+import math
+import secrets
+from collections.abc import Awaitable, Callable
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from hashlib import sha256
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import msgspec
+import trio
+from attrs import evolve
+from msgspec.structs import replace
+
+from nefia.api.services import PortalCertificateExpires, ServiceDetail
+from nefia.base.errors import NefiaError, ServiceFailed
+from nefia.base.system import module_command
+from nefia.config.schema.portal import PULSE_SECONDS, SOCKET_NAME, Launch, PortalConfig
+from nefia.config.schema.services import CommandConfig
+from nefia.config.service_files import files_in_keys
+from nefia.guard.commands import find_account
+from nefia.guard.ipc import Start
+from nefia.guard.kinds.factory import to_section
+from nefia.services.guard_client.external_service import ExternalService, GuardLink
+
+if TYPE_CHECKING:
+    from nefia.config.parsing.portal_files import Certificate
+
+STOP_SECONDS = 0.2
+"""It has nothing to save, and a switchover waits for it."""
+SILENT_PULSES = 6
+"""After this many missing pulses, it counts as hung."""
+EXPIRY_WARNING = timedelta(days=14)
+EXPIRY_WARNING_SHARE = 0.25
+"""A short-lived certificate is renewed later, so the warning begins with this much of it left."""
+
+
+class PortalService(ExternalService[PortalConfig]):
+    """A reload restarts it if its certificate or another of its files has changed."""
+
+    def __init__(self, config: PortalConfig, guard: GuardLink) -> None:
+        super().__init__(config, guard)
+        self._digest = b""
+        self._certificate: Certificate | None = None
+        self._pulses = f"nefia-portal-{secrets.token_hex(16)}"
+        """The name of the abstract socket for its reports."""
+
+    async def _start(self, start: Start) -> str:
+        self._digest, self._certificate = await self._read(_read_files, self.config)
+        self._pulses = f"nefia-portal-{secrets.token_hex(16)}"  # An earlier run must not count.
+        launch = Launch(
+            config=evolve(self.config, env=()),  # Any user can read a command line.
+            socket=self._guard.state_dir.absolute() / SOCKET_NAME,
+            notify=f"@{self._pulses}",
+        )
+        command = CommandConfig(
+            name=self.config.name,
+            run=(
+                *module_command("nefia.portal"),
+                msgspec.json.encode(launch, enc_hook=str).decode(),
+            ),
+            env=self.config.env,
+            start_timeout=self.config.start_timeout,
+            stop_timeout=min(self.config.stop_timeout, STOP_SECONDS),
+        )
+        account = await self._read(find_account, None, None)
+        start = replace(start, service=to_section(command), account=account)
+        if error := await super()._start(start):
+            return error
+        await _first(self._await_pulse, self._failed.wait)
+        return self._failure if self._failed.is_set() else ""
+
+    async def _await_pulse(self) -> None:
+        """The socket exists only meanwhile, so a process that floods it costs nothing."""
+        try:
+            with trio.socket.socket(trio.socket.AF_UNIX, trio.socket.SOCK_DGRAM) as receiver:
+                await receiver.bind(f"\0{self._pulses}")
+                await receiver.recv(1)
+        except OSError as error:
+            self.has_failed(f"its reports cannot be received: {error.strerror}")
+
+    async def _monitor(self) -> None:
+        seconds = SILENT_PULSES * PULSE_SECONDS
+        while True:
+            await self._guard.sleep(PULSE_SECONDS)
+            if await _first(self._await_pulse, partial(self._guard.sleep, seconds)):
+                return self.has_failed(f"it has hung for {seconds:g} s")
+
+    async def refresh(self) -> bool:
+        """Files that would not work cause no restart, so the old ones stay in use."""
+        if (await self._read(_read_files, self.config))[0] == self._digest:
+            return True
+        if problem := await self._read(_first_problem, self.config):
+            raise ServiceFailed(problem)
+        return False
+
+    def status(self) -> ServiceDetail:
+        detail = replace(self.detail, url=self.config.url)
+        if (certificate := self._certificate) is None:
+            return detail
+        lifetime = certificate.not_after - certificate.not_before
+        left = certificate.not_after - datetime.now(UTC)
+        if left > min(EXPIRY_WARNING, lifetime * EXPIRY_WARNING_SHARE):
+            return detail
+        file, days = str(self.config.tls_cert_file), math.floor(left / timedelta(days=1))
+        return detail.with_remarks(PortalCertificateExpires(self.config.name, file, days))
+
+
+async def _first(*waits: Callable[[], Awaitable[object]]) -> int:
+    """Return the index of the wait that ends first."""
+    ended: list[int] = []
+
+    async def run(index: int) -> None:
+        await waits[index]()
+        ended.append(index)
+        nursery.cancel_scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        for index in range(len(waits)):
+            nursery.start_soon(run, index)
+    return min(ended)
+
+
+def _read_files(config: PortalConfig) -> tuple[bytes, Certificate | None]:
+    """Return a digest of its files, and its certificate. The process reports what is wrong."""
+    from nefia.config.parsing.portal_files import read_certificate
+    from nefia.tls.keystore import read_file
+
+    try:
+        files: list[Path] = files_in_keys([config])
+        digest = sha256(b"\0".join(map(read_file, files))).digest()
+        return digest, read_certificate(config.tls_cert_file) if config.tls_cert_file else None
+    except NefiaError:
+        return b"", None
+
+
+def _first_problem(config: PortalConfig) -> str:
+    from nefia.config.parsing.portal_files import problems
+
+    return next(problems(config), "")

@@ -1,0 +1,89 @@
+"""The portal's keys and files, and `nefia portal init`."""
+
+import os
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from nefia.base.errors import InvalidConfiguration
+from nefia.config import load
+from nefia.config.kinds import problems
+from nefia.config.parsing import portal_files
+from nefia.services.checks.eligibility import why_unreadable
+from tests.cli.conftest import environment as environment
+from tests.cli.fake_daemon import run
+from tests.services.reactor.certificates import certified
+
+USER = ("--user", "nobody") if os.geteuid() == 0 else ()
+PLAIN = "url: https://a.example, listen: '127.0.0.1:80'"
+
+
+@pytest.fixture
+def hub(tmp_path, monkeypatch):
+    """A nefia.yaml with a tunnel."""
+    for tool in ("wg", "ip", "bash"):
+        (tmp_path / tool).touch(mode=0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr("nefia.cli.tunnel_init._own_addresses", dict)
+    (etc := tmp_path / "etc").mkdir()
+    (etc / "nefia.yaml").write_text("# A hub.\n")
+    options = ("--config", str(etc / "nefia.yaml"), "--directory", str(etc))
+    assert run("tunnel", "init", *options, "--endpoint", "a.example:1").exit_code == 0
+    return etc / "nefia.yaml"
+
+
+def loaded(path):
+    return load(path, state_dir=str(path.parent), environ={}, is_root=False)
+
+
+def init(hub, url, cert, key):
+    files = ("--cert", str(cert), "--key", str(key))
+    return run("portal", "init", "--config", str(hub), url, *files, *USER)
+
+
+@pytest.mark.parametrize(
+    ("keys", "error"),
+    [
+        ("url: https://a.example", "listen: must be on loopback"),
+        ("url: https://a.example, listen: '0.0.0.0:80'", "listen: must be on loopback"),
+        ("url: http://a.example, listen: '127.0.0.1:80'", "in the clear"),
+        ("url: https://a.example/vpn, listen: '127.0.0.1:80'", "without a path"),
+        ("url: https://a.example, tls_cert_file: c", "tls_key_file: is missing"),
+        (f"{PLAIN}, tunnel: wg9", '"wg9" is no tunnel; write one of wg0'),
+        (f"{PLAIN}, on_failure: yield", "would let the portal move the tunnel"),
+        (f"{PLAIN}, openid: {{issuer: 'https://i', client_id: c}}", "nobody could sign in"),
+        (f"{PLAIN}}}\n  - {{name: q, kind: portal, {PLAIN}", "at most one"),
+    ],
+)
+def test_mistakes(hub, keys, error):
+    hub.write_text(f"{hub.read_text()}  - {{name: p, kind: portal, {keys}}}\n")
+    with pytest.raises(InvalidConfiguration, match=error):
+        loaded(hub)
+
+
+def test_init_writes_nothing_for_a_certificate_that_does_not_fit(hub, tmp_path):
+    files, other = certified(tmp_path / "a"), certified(tmp_path / "b")
+    before = hub.read_text(), sorted(hub.parent.iterdir())
+    assert "not for a.example" in init(hub, "https://a.example", files.cert, files.key).stderr
+    assert "key belongs to neither" in init(hub, "https://127.0.0.1", files.cert, other.key).stderr
+    assert (hub.read_text(), sorted(hub.parent.iterdir())) == before
+
+
+def test_a_bad_certificate_stops_neither_the_daemon_nor_its_leading(hub, tmp_path, monkeypatch):
+    files = certified(tmp_path / "a")
+    result = init(hub, "HTTPS://127.0.0.1:443/", files.cert, files.key)
+    assert result.exit_code == 0, result.stderr
+    portal = loaded(hub).services[-1]
+    assert (portal.url, portal.tls_key_file.parent) == ("https://127.0.0.1", hub.parent)
+    assert problems(loaded(hub)) == []
+
+    class Later(datetime):
+        @classmethod
+        def now(cls, tz=None):
+            return datetime.now(UTC) + timedelta(days=20_000)
+
+    monkeypatch.setattr(portal_files, "datetime", Later)
+    assert "has expired on" in problems(loaded(hub))[0]
+    portal.tls_cert_file.unlink()
+    assert "cannot be read" in problems(loaded(hub))[0]
+    assert why_unreadable(loaded(hub).services) == ""
