@@ -27,6 +27,7 @@ MESSAGES = {
     "portal_socket_failed": "Could not create the portal's socket; a reload tries again.",
     "http_ready": "The HTTP listener is ready.",
     "http_connection_failed": "An HTTP connection failed with an unexpected error.",
+    "portal_request_failed": "The daemon could not serve a request of the portal.",
     "change_asked": "An operator requested a change.",
     "admin_client_cut_off": "Disconnected an admin client whose buffered data exceeded the limit.",
     "claim_not_given_back": "Could not requeue an unanswered claim; its lease must expire.",

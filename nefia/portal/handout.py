@@ -1,0 +1,70 @@
+"""Makes a device's key, and the one page that shows it."""
+
+from __future__ import annotations
+
+import re
+import unicodedata
+from base64 import b64encode
+
+import segno
+from attrs import field, frozen
+from markupsafe import Markup
+from starlette.requests import Request
+from starlette.responses import Response
+
+from nefia.api.portal import Handout
+from nefia.portal.site import Form, Site
+from nefia.tls.tunnel_keys import public_key_of
+
+MAX_QR_BYTES = 1_273
+"""What version 25 holds. A phone's camera cannot resolve a denser code at the page's size."""
+MAX_INTERFACE_CHARACTERS = 15
+_RESERVED_ON_WINDOWS = re.compile(r"con|prn|aux|nul|(com|lpt)[0-9]", re.IGNORECASE)
+
+
+@frozen
+class Keys:
+    public: str
+    private: str = field(default="", repr=False)
+    """It is "" if the visitor has given a public key."""
+
+    @classmethod
+    def of(cls, site: Site, request: Request, form: Form, *subject: str) -> Keys:
+        """Return the form's public key, or else a new pair. Raises Invalid."""
+        if form["public_key"]:
+            return cls(form["public_key"])
+        key = bytearray(site.new_secret(request, "private key", *subject))
+        # Clamped (RFC 7748), so that `wg show` prints the key that the file has.
+        key[0], key[31] = key[0] & 248, key[31] & 127 | 64
+        private = b64encode(key).decode()
+        return cls(public_key_of(private), private)
+
+
+def file_name(name: str) -> str:
+    """The apps name the interface after the file, and refuse a file whose name is unfit."""
+    letters = unicodedata.normalize("NFKD", name).encode("ascii", "ignore").decode()
+    stem = "-".join(re.findall(r"\w+", letters))[:MAX_INTERFACE_CHARACTERS].rstrip("-")
+    return f"{stem}.conf" if stem and not _RESERVED_ON_WINDOWS.fullmatch(stem) else "vpn.conf"
+
+
+def qr_code(text: str) -> Markup | None:
+    if len(text.encode()) > MAX_QR_BYTES:
+        return None
+    return Markup(segno.make_qr(text, error="L").svg_inline(omitsize=True))
+
+
+def page(site: Site, request: Request, handout: Handout, keys: Keys, poll: str) -> Response:
+    """The file is part of the page, since no later request could have its private key."""
+    text = handout.file(keys.private)
+    return site.page(
+        request,
+        "handout",
+        handout=handout,
+        text=text,
+        own_key=not keys.private,
+        qr=keys.private and qr_code(text),
+        file_name=file_name(handout.name),
+        # Browsers append ".txt" to the name of a file of type text/plain.
+        file_url=f"data:application/octet-stream;base64,{b64encode(text.encode()).decode()}",
+        poll=poll,
+    )

@@ -1,0 +1,51 @@
+"""The pages behind one-time links. Only a POST uses a link, since previews fetch pages."""
+
+from __future__ import annotations
+
+from starlette.requests import Request
+from starlette.responses import JSONResponse, Response
+
+from nefia.api import portal as api
+from nefia.portal import handout, words
+from nefia.portal.site import SEED, Site, is_secret, token
+
+
+def _secret(request: Request) -> str:
+    secret: str = request.path_params["secret"]
+    if not is_secret(secret):
+        raise api.refusal("bad_link")
+    return secret
+
+
+async def invitation(site: Site, request: Request) -> Response:
+    secret = _secret(request)
+    form = await site.form(request)
+    status = await site.ask(api.PortalInvitation(secret))
+    with words.mistakes() as wrong:
+        # Once the device has connected, the key has arrived, and is not shown again.
+        if request.method == "POST" and status.state != "connected":
+            # No nonce goes into the key, so that opening the link anew can also recover it.
+            keys = handout.Keys.of(site, request, form)
+            made = await site.ask(api.PortalUseInvitation(secret, keys.public))
+            return handout.page(site, request, made, keys, f"/invite/{secret}/connection")
+    if status.state == "open":
+        code = 422 if wrong else 200
+        return site.seeded_page(request, "invitation", code, invitation=status, wrong=wrong)
+    may_recover = status.state == "used" and bool(site.cookie(request, SEED))
+    return site.page(request, "used", 410, state=status.state, may_recover=may_recover)
+
+
+async def connection(site: Site, request: Request) -> Response:
+    status = await site.ask(api.PortalInvitation(_secret(request)))
+    return JSONResponse({"connected": status.state == "connected"})
+
+
+async def login(site: Site, request: Request) -> Response:
+    secret = _secret(request)
+    with words.mistakes() as wrong:
+        if request.method == "POST":
+            form = await site.form(request)
+            new_secret = token(site.new_secret(request, form["nonce"]))
+            return site.signed_in((await site.ask(api.PortalUseLink(secret, new_secret))).secret)
+    link = await site.ask(api.PortalLink(secret))
+    return site.seeded_page(request, "login", 422 if wrong else 200, link=link, wrong=wrong)

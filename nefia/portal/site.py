@@ -1,0 +1,197 @@
+"""What all pages share: templates, cookies, forms and the way to the daemon."""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import json
+import re
+import secrets
+from base64 import urlsafe_b64encode
+from contextlib import aclosing
+from pathlib import Path
+from typing import Any
+from urllib.parse import parse_qsl, quote, unquote
+
+import jinja2
+import trio
+from starlette.requests import ClientDisconnect, Request
+from starlette.responses import HTMLResponse, RedirectResponse, Response
+
+from nefia.base.text import without_controls
+from nefia.portal import words
+from nefia.portal.daemon import Daemon
+from nefia.portal.settings import Settings
+
+MAX_FORM_BYTES = 16 << 10
+MAX_FORM_FIELDS = 32
+FORM_TIMEOUT_SECONDS = 10
+
+SIGN_IN = "sign-in"
+SIGN_IN_SECONDS = 30 * 24 * 3600
+"""How long a browser keeps the cookie. The daemon decides how long the sign-in is valid."""
+SEED = "seed"
+SEED_SECONDS = 30 * 60
+NOTICE = "notice"
+NOTICE_SECONDS = 60
+
+_SECRET = re.compile(r"[A-Za-z0-9_-]{22,128}")
+_HERE = Path(__file__).parent
+
+
+class Problem(Exception):
+    """Ends a request with a page that says what is wrong."""
+
+    def __init__(self, status: int, title: str, text: str) -> None:
+        super().__init__(title)
+        self.status, self.title, self.text = status, title, text
+
+
+class Form(dict[str, str]):
+    """The submitted fields. A missing one is empty."""
+
+    def __missing__(self, name: str) -> str:
+        return ""
+
+
+def is_secret(text: str) -> bool:
+    """Whether it is worth asking the daemon about the secret of a link or a sign-in."""
+    return _SECRET.fullmatch(text) is not None
+
+
+def token(secret: bytes) -> str:
+    """Return the text of a link or a sign-in for 128 of these bits."""
+    return urlsafe_b64encode(secret[:16]).decode().rstrip("=")
+
+
+class Site:
+    """It reads all its files at once, since the process may lose the right to read them."""
+
+    def __init__(self, settings: Settings, daemon: Daemon) -> None:
+        self.settings = settings
+        self.ask = daemon.ask
+        self.static = {each.name: each.read_bytes() for each in (_HERE / "static").iterdir()}
+        self._prefix = "__Host-nefia-" if settings.is_https else "nefia-"
+        sources = {each.name: each.read_text("utf-8") for each in (_HERE / "templates").iterdir()}
+        self._templates = jinja2.Environment(
+            loader=jinja2.DictLoader(sources),
+            autoescape=True,
+            undefined=jinja2.StrictUndefined,
+            finalize=_shown,
+            trim_blocks=True,
+            lstrip_blocks=True,
+        )
+        version = hashlib.sha256(repr(sorted(self.static.items())).encode()).hexdigest()[:8]
+        self._templates.globals |= {"settings": settings, "version": version, "words": words}
+        for name in sources:
+            self._templates.get_template(name)
+
+    # Responses.
+
+    def page(self, request: Request, template: str, status: int = 200, **values: Any) -> Response:
+        tone, _, notice = unquote(self.cookie(request, NOTICE)).partition(" ")
+        defaults = {
+            "me": getattr(request.state, "me", None),
+            "path": request["path"],
+            "csrf": self._csrf_token(request),
+            "notice": notice and (tone, notice),
+            "form": getattr(request.state, "form", Form()),
+            "wrong": {},
+        }
+        text = self._templates.get_template(f"{template}.html").render(defaults | values)
+        response = HTMLResponse(text, status)
+        if notice:
+            self.delete_cookie(response, NOTICE)
+        return response
+
+    def problem(self, request: Request, status: int, title: str, text: str) -> Response:
+        response = self.page(request, "problem", status, title=title, text=text)
+        if status == 429:
+            response.headers["retry-after"] = "60"
+        return response
+
+    def redirect(self, to: str, notice: str = "", tone: str = "good") -> Response:
+        """The notice travels in a cookie, so that no link can make the portal say something."""
+        response = RedirectResponse(to, 303)
+        if notice:
+            self.set_cookie(response, NOTICE, quote(f"{tone} {notice}", safe=""), NOTICE_SECONDS)
+        return response
+
+    def signed_in(self, secret: str) -> Response:
+        response = self.redirect("/")
+        self.set_cookie(response, SIGN_IN, secret, SIGN_IN_SECONDS)
+        return response
+
+    # Cookies.
+
+    def cookie(self, request: Request, name: str) -> str:
+        return request.cookies.get(self._prefix + name, "")
+
+    def set_cookie(self, response: Response, name: str, value: str, seconds: int) -> None:
+        # A browser would withhold a Strict cookie after the provider's redirect.
+        secure = self.settings.is_https
+        name = self._prefix + name
+        response.set_cookie(name, value, seconds, secure=secure, httponly=True, samesite="lax")
+
+    def delete_cookie(self, response: Response, name: str) -> None:
+        self.set_cookie(response, name, "", 0)
+
+    # Forms.
+
+    async def form(self, request: Request) -> Form:
+        """Read a form that its address authorizes, as an invitation's does."""
+        body = b""
+        try:
+            with trio.fail_after(FORM_TIMEOUT_SECONDS):
+                async with aclosing(request.stream()) as chunks:
+                    async for chunk in chunks:
+                        body += chunk
+                        if len(body) > MAX_FORM_BYTES:
+                            raise Problem(413, "This form is too large", "Go back, and enter less.")
+            fields = parse_qsl(body.decode(), max_num_fields=MAX_FORM_FIELDS, errors="strict")
+        except (trio.TooSlowError, ClientDisconnect, ValueError):
+            raise Problem(400, "The form did not arrive whole", "Go back, and try again.") from None
+        form = request.state.form = Form({name: value.strip() for name, value in fields})
+        return form
+
+    async def signed_form(self, request: Request) -> Form:
+        """Read a form that the sign-in's cookie authorizes, and check its CSRF token."""
+        form = await self.form(request)
+        if not hmac.compare_digest(form["csrf"].encode(), self._csrf_token(request).encode()):
+            text = "It belongs to an earlier sign-in, so nothing was changed. Open it again."
+            raise Problem(403, "This page is out of date", text)
+        return form
+
+    def _csrf_token(self, request: Request) -> str:
+        """Any node derives the same token, so an open form survives a failover."""
+        return hmac.digest(self.cookie(request, SIGN_IN).encode(), b"csrf", "sha256").hex()
+
+    # A form whose answer holds a new secret: a private key, an invitation or a sign-in.
+    #
+    # The answer may be lost to a double click, a reload or a failover, and the portal stores
+    # nothing. So it derives the secret from the request and from a random seed in a cookie. A
+    # repeated request yields the same secret on any node, and the daemon accepts it again. Once the
+    # cookie has expired, the request in the browser's history reveals nothing.
+
+    def seeded_page(
+        self, request: Request, template: str, status: int = 200, **values: Any
+    ) -> Response:
+        """Return a page with such a form. Its `nonce` tells a new request from a repeated one."""
+        response = self.page(request, template, status, nonce=secrets.token_hex(16), **values)
+        seed = self.cookie(request, SEED) or secrets.token_hex(32)
+        self.set_cookie(response, SEED, seed, SEED_SECONDS)
+        return response
+
+    def new_secret(self, request: Request, *subject: str) -> bytes:
+        """Return 32 bytes for this path and subject. Raises Invalid if the seed is gone."""
+        seed = self.cookie(request, SEED)
+        if not seed:
+            raise words.Invalid("", words.SEED_GONE)
+        return hmac.digest(
+            seed.encode(), json.dumps([request["path"], *subject]).encode(), "sha256"
+        )
+
+
+def _shown(value: object) -> object:
+    """Keep direction marks in someone's name from rearranging the text around it."""
+    return without_controls(value) if type(value) is str else value

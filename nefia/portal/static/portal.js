@@ -1,0 +1,27 @@
+// Every page works without this script.
+const POLL_MS = 3000;
+const MAX_POLLS = 600;
+
+// The page with a private key must not be reloaded, so it asks whether the device has connected.
+async function watch(status) {
+  for (let polls = 0; polls < MAX_POLLS; polls++) {
+    await new Promise((resume) => setTimeout(resume, POLL_MS));
+    const answer = await fetch(status.dataset.poll).then((r) => r.json()).catch(() => ({}));
+    if (answer.connected) {
+      status.className = "notice good";
+      status.textContent = "Connected. The device is ready, and you can close this page.";
+      return;
+    }
+  }
+  status.textContent = "The device has not connected yet. This page has stopped checking.";
+}
+
+document.querySelectorAll("[data-poll]").forEach(watch);
+
+for (const button of document.querySelectorAll("[data-copy]")) {
+  button.hidden = !navigator.clipboard;
+  button.onclick = async () => {
+    await navigator.clipboard.writeText(document.getElementById(button.dataset.copy).textContent);
+    button.textContent = "Copied";
+  };
+}

@@ -1,0 +1,100 @@
+"""A request of somebody who is signed in."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from datetime import UTC, date, datetime, time
+from typing import Any
+from urllib.parse import urlencode
+
+from attrs import field, frozen
+from starlette.requests import Request
+from starlette.responses import Response
+
+from nefia.api import portal as api
+from nefia.api.tunnels import MAX_OWNER_CHARACTERS
+from nefia.api.values import Duration
+from nefia.portal.site import SIGN_IN, Form, Site, is_secret
+from nefia.portal.words import Invalid
+
+PAGE_ROWS = 50
+MAX_ACCESS_DAYS = 100 * 365
+
+
+@frozen
+class Visit:
+    site: Site
+    request: Request
+    secret: str = field(repr=False)
+    me: api.Me
+    form: Form
+    """Empty unless the request is a POST."""
+
+    @property
+    def submitted(self) -> bool:
+        return self.request.method == "POST"
+
+    def query(self, name: str) -> str:
+        return self.request.query_params.get(name, "").strip()
+
+    def page(self, template: str, **values: Any) -> Response:
+        return self.site.page(self.request, template, 422 if values.get("wrong") else 200, **values)
+
+    def seeded_page(self, template: str, wrong: dict[str, str], **values: Any) -> Response:
+        status = 422 if wrong else 200
+        return self.site.seeded_page(self.request, template, status, wrong=wrong, **values)
+
+    def pages(self, cursor: str | None) -> dict[str, str]:
+        """Return the addresses of a list's first and next page, or "" where there is none."""
+        query = {key: value for key, value in self.request.query_params.items() if key != "cursor"}
+        return {
+            "first": f"?{urlencode(query)}" if self.query("cursor") else "",
+            "next": f"?{urlencode(query | {'cursor': cursor})}" if cursor else "",
+        }
+
+    async def groups(self) -> list[str]:
+        return (await self.site.ask(api.PortalGroups(self.secret))).groups
+
+    # The fields that several forms have. Each raises Invalid.
+
+    def name(self, most: int) -> str:
+        name = "-".join(self.form["name"].split())
+        if not 0 < len(name) <= most:
+            raise Invalid("name", f"Enter a name of up to {most} characters.")
+        return name
+
+    def owner(self) -> str:
+        if len(self.form["owner"]) > MAX_OWNER_CHARACTERS:
+            raise Invalid("owner", f"Use at most {MAX_OWNER_CHARACTERS} characters.")
+        return self.form["owner"]
+
+    def expires(self) -> Duration | None:
+        """Return the time until the last minute of the chosen day, in UTC."""
+        if not self.form["expires"]:
+            return None
+        try:
+            end = datetime.combine(date.fromisoformat(self.form["expires"]), time(23, 59), UTC)
+        except ValueError:
+            raise Invalid("expires", "Enter a date, such as 2030-12-31.") from None
+        left = end - datetime.now(UTC)
+        if left.days < 0:
+            raise Invalid("expires", "This day is over. To end access now, disable the device.")
+        if left.days > MAX_ACCESS_DAYS:
+            raise Invalid("expires", "This day is too far away. Check the year.")
+        return Duration(f"{int(left.total_seconds()) + 1}s")
+
+
+def signed(
+    handler: Callable[[Visit], Awaitable[Response]],
+) -> Callable[[Site, Request], Awaitable[Response]]:
+    """Require a sign-in, and its CSRF token in a form. What it allows is up to the daemon."""
+
+    async def endpoint(site: Site, request: Request) -> Response:
+        secret = site.cookie(request, SIGN_IN)
+        if not is_secret(secret):
+            raise api.refusal("signed_out")
+        form = await site.signed_form(request) if request.method == "POST" else Form()
+        me = request.state.me = await site.ask(api.PortalMe(secret))
+        return await handler(Visit(site, request, secret, me, form))
+
+    return endpoint

@@ -1,0 +1,133 @@
+"""Puts states, times and refusals into words for people who do not know nefia."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from datetime import UTC, datetime
+
+from attrs import define
+
+from nefia.api.portal import REFUSALS, Device
+from nefia.base.errors import NefiaError
+from nefia.base.text import format_size
+
+SEED_GONE = (
+    "This page was open for a long time, so please press the button once more. If this message "
+    "comes back, allow cookies for this site."
+)
+KEY_OUTDATED = "That page was out of date: its key was replaced or removed. Nothing was changed."
+NOT_IN_EFFECT = "This is not in effect yet. It will be as soon as the VPN server has applied it."
+_NAME_RULE = "letters, digits and . _ @ -, beginning with a letter or digit."
+_OF_FIELDS = {
+    "bad_name": ("name", f"Use a short name of {_NAME_RULE}"),
+    "name_taken": ("name", "A device has this name already. Choose another."),
+    "bad_key": (
+        "public_key",
+        "This is not a WireGuard key. A key has 44 characters and ends in =.",
+    ),
+    "key_known": ("public_key", "This key is or was in use. Make a new one."),
+    "bad_owner": ("owner", "Use one line of ordinary text."),
+    "bad_group": ("group", f"Use up to 40 {_NAME_RULE}"),
+}
+_OF_FORMS = {
+    "no_address": "The VPN has no free address left. Whoever runs it needs to make room.",
+    "routed": "Whole networks are reached through this device, so it can be changed only on the "
+    "command line.",
+    "shared": "This device also belongs to another tunnel, so it can be changed only on the "
+    "command line.",
+    "in_file": "This device is written in the tunnel's file, which holds no owner, group or end of "
+    "access. On the command line, nefia tunnel import moves it to the cluster.",
+    "disabled": "An administrator has disabled a device of yours. Ask them to enable or remove it.",
+}
+_NOT_OF_FORMS = ("signed_out", "bad_link", "used", "not_allowed", "no_such_peer")
+
+_STATES = {
+    "active": ("", "Not connected"),
+    "disabled": ("bad", "Disabled"),
+    "expired": ("warn", "Expired"),
+    "removed": ("bad", "Removed"),
+    "left_out": ("warn", "Cannot connect"),
+}
+_UNITS = (("day", 86_400), ("hour", 3_600), ("minute", 60))
+
+
+@define
+class Invalid(Exception):
+    """What is wrong with a field, or with the whole form if `field` is empty."""
+
+    field: str
+    text: str
+
+
+def reason_of(error: NefiaError) -> str:
+    """Return why the daemon has refused a visitor, or "" for any other error."""
+    reason = error.details.get("reason")
+    return reason if reason in REFUSALS else ""
+
+
+def refusal(reason: str) -> str:
+    return _OF_FORMS.get(reason) or next(v[1] for k, v in REFUSALS.items() if k == reason)
+
+
+@contextmanager
+def mistakes() -> Iterator[dict[str, str]]:
+    """Catch what calls for showing the form again, and yield it as the text for each field."""
+    wrong: dict[str, str] = {}
+    try:
+        yield wrong
+    except Invalid as invalid:
+        wrong[invalid.field] = invalid.text
+    except NefiaError as error:
+        reason = reason_of(error)
+        if not reason or reason in _NOT_OF_FORMS:
+            raise
+        field, text = _OF_FIELDS.get(reason) or ("", refusal(reason))
+        wrong[field] = text
+
+
+def state(device: Device) -> tuple[str, str]:
+    """Return the tone and the name of a device's state."""
+    if device.connected and device.peer.state == "active":
+        return "good", "Connected"
+    return _STATES.get(device.peer.state, ("warn", device.peer.state))
+
+
+def addresses(networks: tuple[str, ...]) -> list[str]:
+    return [each.removesuffix("/128" if ":" in each else "/32") for each in networks]
+
+
+def count(number: int, noun: str) -> str:
+    return f"{number:,} {noun}{'' if number == 1 else 's'}"
+
+
+def size(size_bytes: int) -> str:
+    text = format_size(size_bytes)
+    number = text.rstrip("KMGTiB")
+    return f"{number}\N{NO-BREAK SPACE}{text.removeprefix(number)}"
+
+
+def day(instant: str) -> str:
+    time = datetime.fromisoformat(instant)
+    return f"{time.day} {time:%b %Y}"
+
+
+def minute(instant: str) -> str:
+    return f"{day(instant)}, {datetime.fromisoformat(instant):%H:%M} UTC"
+
+
+def span(seconds: float) -> str:
+    """Return text such as "3 hours". Rounding makes a link that was made for a day last 1 day."""
+    for unit, length in _UNITS:
+        if seconds >= 0.98 * length:
+            return count(round(seconds / length), unit)
+    return "less than a minute"
+
+
+def ago(instant: str) -> str:
+    seconds = (datetime.now(UTC) - datetime.fromisoformat(instant)).total_seconds()
+    return "just now" if seconds < 60 else f"{span(seconds)} ago"
+
+
+def left(instant: str) -> str:
+    return span((datetime.fromisoformat(instant) - datetime.now(UTC)).total_seconds())
