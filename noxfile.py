@@ -235,6 +235,19 @@ def firewalls(session: nox.Session) -> None:
 
 
 @nox.session
+def portal(session: nox.Session) -> None:
+    """The portal in Chromium, on three nodes and with a real OpenID provider. As root, with
+    chromium and npm; the arguments are those of tests/trials/portal.py."""
+    install(session, "test")
+    session.install("playwright", "pillow", "zxing-cpp")
+    packages = session.cache_dir.resolve() / "portal"
+    into = ("--prefix", str(packages), "--no-package-lock", "--ignore-scripts")
+    session.run("npm", "install", *into, "oidc-provider@9", external=True)
+    modules = {"NODE_PATH": str(packages / "node_modules")}
+    session.run("python", "-m", "tests.trials.portal", *session.posargs, env=modules)
+
+
+@nox.session
 def kernel(session: nox.Session) -> None:
     """The tunnel, address, lease and conntrack tests on Debian's own kernel, in qemu. As root, with
     mmdebstrap; the arguments are pytest's, or `--shell COMMAND` (docs/testing.md)."""

@@ -1,0 +1,389 @@
+"""The portal in Chromium, on three real nodes with WireGuard and a real OpenID provider.
+
+nox -s portal -- [--rounds 6] [--keep DIRECTORY] [TRIAL ...]
+"""
+
+from __future__ import annotations
+
+import argparse
+import html
+import io
+import re
+import ssl
+import sys
+import tempfile
+import threading
+import time
+from base64 import b64decode
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from urllib.parse import urlencode
+
+import httpx2
+import zxingcpp
+from PIL import Image
+from playwright.sync_api import Page, expect
+
+from nefia.tls.tunnel_keys import public_key_of
+from tests.end_to_end.tcp import connects
+from tests.end_to_end.tunnels import HUB_IN_TUNNEL
+from tests.trials.portal_company import (
+    CLIENT_SECRET,
+    DESK_ADDRESSES,
+    SERVER,
+    SSH,
+    URL,
+    WEB,
+    Company,
+)
+from tests.trials.tunnel_peers import reaches
+from tests.waiting import LIMIT_SECONDS, as_soon_as, at_leisure, until
+
+PHONE = {"viewport": {"width": 390, "height": 844}, "device_scale_factor": 2}
+MOMENTS = ("", "last_index", "applied_index")
+"""In a race, the leader is killed at once, or as soon as this index of its status grows."""
+FORGERIES = (
+    ({"iss": "https://other.example.com"}, {}, "Invalid issuer"),
+    ({}, {"iss": "https://other.example.com"}, "from another issuer"),
+    ({"aud": "another-client"}, {}, "Audience doesn't match"),
+    ({}, {"state": "another-state"}, "the state is not that"),
+    ({"nonce": "another-nonce"}, {}, "nonce is not that"),
+    ({"exp": int(time.time()) - 120}, {}, "has expired"),
+)
+"""Changes to the ID token and to the callback's query, each with the cause in the log."""
+PROBES = """
+import socket, sys, time
+for _ in range(30_000):
+    with socket.socket() as probe:
+        probe.settimeout(0.02)
+        try:
+            probe.connect((sys.argv[1], int(sys.argv[2])))
+            sys.exit("connected")
+        except TimeoutError:
+            pass
+        except OSError:
+            time.sleep(0.02)
+"""
+HIDDEN_FIELDS = "all => Object.fromEntries(all.map((each) => [each.name, each.value]))"
+FETCH = """async ([url, form]) => {
+    const options = form ? { method: "POST", body: new URLSearchParams(form) } : {};
+    const answer = await fetch(url, options);
+    return [answer.status, await answer.text()];
+}"""
+
+
+def click(page: Page, name: str, role: str = "button") -> None:
+    page.get_by_role(role, name=name, exact=True).first.click()
+
+
+def link_in(output: str) -> str:
+    return re.search(rf"{URL}/\S+", output)[0]
+
+
+def scan(page: Page) -> str:
+    """Return the file in the page's QR code, read from a screenshot as a camera would."""
+    page.get_by_role("img", name="QR code").scroll_into_view_if_needed()
+    [code] = zxingcpp.read_barcodes(Image.open(io.BytesIO(page.screenshot())))
+    return code.text
+
+
+def private_key_in(file: str) -> str:
+    return re.search(r"PrivateKey = (\S+)", file)[1]
+
+
+def administrator(company: Company) -> tuple[Page, str]:
+    """Return a window that is signed in by a link, and that link."""
+    page, link = company.browser.person(), link_in(company.nefia("portal", "login", "helpdesk"))
+    page.goto(link)
+    click(page, "Sign in")
+    expect(page.get_by_role("button", name="Sign out")).to_be_visible()
+    return page, link
+
+
+def accept(company: Company, link: str) -> tuple[Page, str]:
+    """Use an invitation on the phone, and wait until it reaches the server. Return the file too."""
+    page = company.browser.person(**PHONE)
+    page.goto(link)
+    click(page, "Set up this device")
+    file = scan(page)
+    expect(page.locator("#connection")).to_contain_text("Waiting for the device")
+    company.connect_phone(file)
+    until(company.phone_reaches, "the phone reaches the server")
+    expect(page.locator("#connection")).to_contain_text("Connected")
+    return page, file
+
+
+def assert_nowhere(company: Company, secrets: Sequence[str], keys: Sequence[str]) -> None:
+    """Search the nodes' files and logs, for keys in each encoding that nefia or WireGuard uses."""
+    raw = [b64decode(key) for key in keys]
+    wanted = [*(each.encode() for each in (*secrets, *keys, *(key.hex() for key in raw))), *raw]
+    roots = [company.nodes, *(Path(f"/proc/{hub.host.pid}/root/run") for hub in company.hubs)]
+    files = [path for root in roots for path in root.rglob("*") if path.is_file()]
+    assert any(b"portal" in hub.log.read_bytes() for hub in company.hubs)
+    contents = ((path, path.read_bytes()) for path in files)
+    found = [path for path, content in contents if any(each in content for each in wanted)]
+    assert not found, found
+    print(f"none of {len(wanted)} secrets is in {len(files)} files of the nodes")
+
+
+def invitation(company: Company, _: argparse.Namespace) -> None:
+    admin, login = administrator(company)
+    click(admin, "Invite", "link")
+    admin.get_by_label("Device name").fill("anna-phone")
+    admin.get_by_label("Owner").fill("Anna <b>Keller</b>")
+    click(admin, "Create link")
+    link = admin.locator("#link").inner_text().strip()
+    company.browser.person().goto(link)
+    assert not company.peers(), "a preview of the link adds nothing"
+
+    page, file = accept(company, link)
+    with page.expect_download() as download:
+        click(page, "Download the file", "link")
+    assert download.value.path().read_text().strip() == file.strip()
+    stranger = company.browser.person()
+    assert stranger.goto(link).status == 410
+    assert private_key_in(file) not in stranger.content()
+
+    admin.goto(URL)
+    expect(admin.get_by_text("Anna <b>Keller</b>")).to_be_visible()
+    click(admin, "anna-phone", "link")
+    expect(admin.locator("#state")).to_have_text("Connected")
+
+    # The administrator's page stays open through the failover, and its form must still work.
+    killed, began = company.kill_leader(), time.monotonic()
+    successor = company.hub()
+    print(f"{killed.node_id} killed: the portal is back after {time.monotonic() - began:.1f} s")
+    until(company.phone_reaches, "the phone reaches the server through the next hub")
+    print(f"the phone is back after {time.monotonic() - began:.1f} s")
+    click(admin, "Disable")
+    expect(admin.locator("#state")).to_have_text("Disabled")
+    assert not company.phone_reaches()
+    company.connect_phone(file)
+    assert not any(company.phone_reaches() for _ in range(4)), "a new handshake fails too"
+    admin.goto(URL)
+    expect(admin.get_by_text(successor.node_id).first).to_be_visible()
+
+    click(admin, "anna-phone", "link")
+    click(admin, "Enable")
+    company.connect_phone(file)
+    until(company.phone_reaches, "the enabled phone reaches the server")
+    history = company.nefia("cluster", "history").splitlines()
+    assert [line for line in history if "disabled" in line and "helpdesk" in line], history
+    company.revive(killed)
+    company.cluster.wait_equal()
+    cookies = [each["value"] for window in (admin, page) for each in window.context.cookies()]
+    links = [each.rpartition("/")[2] for each in (link, login)]
+    assert_nowhere(company, [*cookies, *links], [private_key_in(file)])
+
+
+def contractor(company: Company, _: argparse.Namespace) -> None:
+    """The probes of what is forbidden never pause, so they would find a brief opening."""
+    company.nefia("tunnel", "access", "allow", "contractors", SERVER, "--port", f"{WEB}/tcp")
+    link = link_in(company.nefia("tunnel", "invite", "carl-laptop", "--group", "contractors"))
+    accept(company, link)
+    log = company.directory / "probes.log"
+    company.phone.keep(sys.executable, "-uc", PROBES, SERVER, str(SSH), output=log)
+
+    def check(when: str) -> None:
+        until(company.phone_reaches, f"the contractor reaches the allowed port {when}")
+        assert not company.phone_reaches(SSH)
+        assert not reaches(company.phone, SERVER)
+        assert not reaches(company.phone, HUB_IN_TUNNEL)
+        assert not connects(company.phone, HUB_IN_TUNNEL, WEB)
+        assert not log.read_text(), log.read_text()
+        print(f"only the allowed port is open {when}")
+
+    check("at first")
+    for _failover in range(2):
+        killed = company.kill_leader()
+        company.hub()
+        check("after a failover")
+        company.hub().host.run("nft", "flush", "ruleset")
+        check("after a firewall reload")
+        company.revive(killed)
+    company.nefia("tunnel", "access", "allow", "contractors", SERVER, "--port", f"{SSH}/tcp")
+    until(log.read_text, "the probes notice an open port")
+
+
+def _use(company: Company, link: str, start: threading.Barrier, retried: set, address: str) -> str:
+    """Submit the invitation's form until it is answered. Return the private key, or "" if the link
+    is used."""
+    company.move_thread_to_desk()
+    context = ssl.create_default_context(cafile=company.tls.ca)
+    transport = httpx2.HTTPTransport(context, local_address=address)
+    with httpx2.Client(transport=transport, headers={"Origin": URL}, timeout=3) as client:
+        client.get(link, timeout=LIMIT_SECONDS).raise_for_status()
+        start.wait(LIMIT_SECONDS)
+
+        def submit() -> httpx2.Response | None:
+            with suppress(httpx2.TransportError):
+                if (response := client.post(link, data={})).status_code != 503:
+                    return response
+            retried.add(address)
+            return None
+
+        response = at_leisure(submit, "the portal answers")
+    assert response.status_code in (200, 410), response.text
+    return private_key_in(html.unescape(response.text)) if response.status_code == 200 else ""
+
+
+def race(company: Company, options: argparse.Namespace) -> None:
+    keys, count = [], len(DESK_ADDRESSES)
+    for number in range(options.rounds):
+        name, start = f"guest-{number}", threading.Barrier(count + 1)
+        link = link_in(company.nefia("tunnel", "invite", name))
+        leader, retried = company.hub(), set()
+        moment = MOMENTS[number % len(MOMENTS)]
+        with ThreadPoolExecutor(count) as people:
+            use = partial(_use, company, link, start, retried)
+            answers = people.map(use, DESK_ADDRESSES)
+            company.cluster.wait_equal()
+            index = leader.status()[moment] if moment else 0
+            start.wait(LIMIT_SECONDS)
+            if moment:
+                as_soon_as(lambda: leader.status()[moment] > index, "a use", pause=0)  # noqa: B023
+            leader.kill()
+            won = [key for key in answers if key]
+        peers = company.peers()
+        assert len(won) == 1, f"{len(won)} people got a key"
+        assert sorted(peers) == sorted(f"guest-{each}" for each in range(number + 1))
+        assert peers[name]["public_key"] == public_key_of(won[0])
+        print(f"one peer and one key of {count} uses; {len(retried)} had to try again")
+        keys += won
+        company.revive(leader)
+    company.cluster.wait_equal()
+    assert_nowhere(company, [], keys)
+
+
+def sign_in(company: Company, account: str, during: Callable[[], object] = bool) -> Page:
+    """Return a new window after a sign-in. `during` is called while it is at the provider."""
+    page = company.browser.person()
+    page.goto(URL)
+    click(page, "Sign in with your company account", "link")
+    page.get_by_label("Account").fill(account)
+    during()
+    click(page, "Continue")
+    page.wait_for_url(f"{URL}/**")
+    return page
+
+
+def _is_refused(company: Company, account: str, heading: str, cause: str) -> None:
+    hub = company.hub()
+    before, logged = hub.call("sign_in_list")["sign_ins"], len(hub.log_text)
+    page = sign_in(company, account)
+    expect(page.get_by_role("heading", name=heading)).to_be_visible()
+    until(lambda: cause in hub.log_text[logged:], f"the log says {cause}")
+    assert hub.call("sign_in_list")["sign_ins"] == before
+    page.context.close()
+    print(f"refused: {cause}")
+
+
+def _add_device(page: Page, name: str) -> str:
+    page.goto(f"{URL}/mine")
+    click(page, "Add device", "link")
+    page.get_by_label("Device name").fill(name)
+    click(page, "Add device")
+    return scan(page)
+
+
+def _cannot_touch(company: Company, page: Page, name: str) -> None:
+    """The person asks for another's device by its address, and with a valid form of their own."""
+    before = company.peers()[name]
+    page.goto(f"{URL}/mine/add")
+    fields = page.locator("input[type=hidden]").evaluate_all(HIDDEN_FIELDS)
+    for path in ("", "/connection", "/rotate", "/remove", "/disable", "/enable"):
+        for target in (name, before["public_key"]):
+            url = f"{URL}/device{path}?{urlencode({'name': target})}"
+            for body in (None, urlencode(fields)):
+                status, text = page.evaluate(FETCH, [url, body])
+                assert status in (403, 404, 405), (url, body, status)
+                assert "out of date" not in text
+                assert before["allowed_ips"][0].partition("/")[0] not in text
+    for path in ("/add", "/invitations", "/invitations/new", "/sign-ins"):
+        assert page.goto(URL + path).status == 403
+    page.goto(URL)
+    assert name not in page.content()
+    after = company.peers()[name]
+    for setting in ("public_key", "state", "owner", "group"):
+        assert after[setting] == before[setting]
+
+
+def _outage(company: Company, anna: Page, name: str) -> None:
+    """A new portal starts while the provider is down."""
+    company.revive(company.kill_leader())
+    company.hub()
+    visitor = company.browser.person()
+    visitor.goto(URL)
+    click(visitor, "Sign in with your company account", "link")
+    expect(visitor.get_by_role("heading", name="You cannot sign in right now")).to_be_visible()
+    until(company.phone_reaches, "the phone works without the provider")
+    _add_device(anna, "laptop")
+    administrator(company)
+    assert {each["state"] for each in company.peers().values()} == {"active"}
+    assert name in company.peers()
+    print("without the provider, nobody is disabled, and sign-ins and links work")
+
+
+def openid(company: Company, _: argparse.Namespace) -> None:
+    provider = company.provider
+    anna = {"preferred_username": "anna", "email": "anna@example.com", "groups": ["everybody"]}
+    admin = {"preferred_username": "ida", "groups": "it"}
+    provider.people = {"anna": anna, "namesake": anna, "ida": admin, "visitor": {"groups": ["x"]}}
+    with provider:
+        for claims, query, cause in FORGERIES:
+            provider.configure(claims, query)
+            _is_refused(company, "anna", "The sign-in failed", cause)
+        provider.configure()
+        _is_refused(company, "visitor", "This account may not use the VPN", "openid_not_admitted")
+
+        def fail_over() -> None:
+            company.revive(company.kill_leader())
+            company.hub()
+
+        page = sign_in(company, "anna", during=fail_over)
+        file = _add_device(page, "phone")
+        company.connect_phone(file)
+        until(company.phone_reaches, "the phone reaches the server")
+        [(name, peer)] = company.peers().items()
+        assert peer["group"] == "staff"
+        assert peer["expires_at"]
+        _cannot_touch(company, sign_in(company, "namesake"), name)
+        print("a person with the same name and email can neither see nor change the device")
+
+        ida = sign_in(company, "ida")
+        click(ida, name, "link")
+        click(ida, "Disable")
+        expect(ida.locator("#state")).to_have_text("Disabled")
+        expect(sign_in(company, "anna").get_by_text("Disabled").first).to_be_visible()
+        assert not company.phone_reaches(), "signing in enables nothing"
+        click(ida, "Enable")
+        company.connect_phone(file)
+    _outage(company, page, name)
+    assert_nowhere(company, [CLIENT_SECRET, *provider.issued()], [private_key_in(file)])
+
+
+TRIALS = {each.__name__: each for each in (invitation, openid, race, contractor)}
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("names", metavar="TRIAL", nargs="*", default=TRIALS, help=", ".join(TRIALS))
+    parser.add_argument("--rounds", type=int, default=6, help="the failovers of `race`")
+    parser.add_argument("--keep", type=Path, help="a directory in which to leave files and logs")
+    options = parser.parse_args()
+    for name in options.names:
+        with tempfile.TemporaryDirectory() as temporary:
+            directory = options.keep / name if options.keep else Path(temporary)
+            directory.mkdir(parents=True, exist_ok=not options.keep)
+            print(f"{name}:", flush=True)
+            with Company(directory) as company:
+                TRIALS[name](company, options)
+                assert not company.browser.complaints, company.browser.complaints
+                assert not [hub.node_id for hub in company.hubs if "Traceback" in hub.log_text]
+
+
+if __name__ == "__main__":
+    main()
