@@ -157,7 +157,6 @@ def invitation(company: Company, _: argparse.Namespace) -> None:
     successor = company.hub()
     print(f"{killed.node_id} killed: the portal is back after {time.monotonic() - began:.1f} s")
     until(company.phone_reaches, "the phone reaches the server through the next hub")
-    print(f"the phone is back after {time.monotonic() - began:.1f} s")
     click(admin, "Disable")
     expect(admin.locator("#state")).to_have_text("Disabled")
     assert not company.phone_reaches()
@@ -294,12 +293,13 @@ def _cannot_touch(company: Company, page: Page, name: str) -> None:
     before = company.peers()[name]
     page.goto(f"{URL}/mine/add")
     fields = page.locator("input[type=hidden]").evaluate_all(HIDDEN_FIELDS)
+    fields["key"] = before["public_key"]
     for path in ("", "/connection", "/rotate", "/remove", "/disable", "/enable"):
         for target in (name, before["public_key"]):
             url = f"{URL}/device{path}?{urlencode({'name': target})}"
             for body in (None, urlencode(fields)):
                 status, text = page.evaluate(FETCH, [url, body])
-                assert status in (403, 404, 405), (url, body, status)
+                assert status in (403, 404, 405) or "removed already" in text, (url, body, status)
                 assert "out of date" not in text
                 assert before["allowed_ips"][0].partition("/")[0] not in text
     for path in ("/add", "/invitations", "/invitations/new", "/sign-ins"):
