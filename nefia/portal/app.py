@@ -63,6 +63,10 @@ ROUTES = (
 def create_app(settings: Settings, daemon: Daemon | None = None) -> ASGIApp:
     site = Site(settings, daemon or Daemon(over_socket(settings.socket)))
     routes = [Route(path, partial(page, site), methods=methods) for path, page, methods in ROUTES]
+    if settings.openid:
+        from nefia.portal import openid_routes
+
+        routes += openid_routes.routes(site, settings.openid)
     explain = partial(_explain, site)
     handlers = dict.fromkeys((Problem, NefiaError, HTTPException, Exception), explain)
     app = Starlette(routes=routes, exception_handlers=handlers)
