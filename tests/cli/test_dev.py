@@ -15,6 +15,7 @@ import termios
 import time
 import urllib.request
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -293,3 +294,34 @@ def test_a_link_on_the_path_keeps_the_commands_short(
     (tmp_path / "nefia").symlink_to(Path(sys.executable).with_name("nefia"))
     monkeypatch.setenv("PATH", str(tmp_path))
     assert _nefia() == "nefia"
+
+
+@pytest.mark.end_to_end
+def test_the_portal_runs_without_privileges_and_comes_back(start: Start) -> None:
+    dev = start("--portal", "--nodes", "1")
+    screen = dev.until(SCREEN)[0]
+    assert "no tunnel runs" in screen
+    link, root = (
+        re.search(r"http://\S+/login/\w+", screen)[0],
+        re.search(r"logs: +(\S+)", screen)[1],
+    )
+    assert "<form" in get(link)
+    [pid] = portals_below(root)
+    status = dict(
+        line.split(":", 1) for line in Path(f"/proc/{pid}/status").read_text().splitlines()
+    )
+    assert "0" not in status["Uid"].split() + status["Gid"].split()
+    assert (int(status["CapPrm"], 16), int(status["NoNewPrivs"])) == (0, 1)
+    os.kill(pid, signal.SIGKILL)
+    until(lambda: portals_below(root) not in ([], [pid]), "its restart")
+    assert dev.end(signal.SIGINT) == 0
+    until(lambda: not portals_below(root), "its end")
+
+
+def portals_below(root: str) -> list[int]:
+    found = []
+    for file in Path("/proc").glob("[0-9]*/cmdline"):
+        with suppress(OSError):
+            if b"\0nefia.portal\0" in (words := file.read_bytes()) and root.encode() in words:
+                found.append(int(file.parent.name))
+    return found
