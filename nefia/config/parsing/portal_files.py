@@ -5,8 +5,9 @@ from __future__ import annotations
 import os
 import pwd
 import ssl
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
+from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -113,14 +114,14 @@ def _require_fitting_certificate(config: PortalConfig) -> None:
 
 def problems(config: PortalConfig) -> Iterator[str]:
     """Yield what keeps the portal from working on this machine. Blocks."""
-    openid = config.openid
-    for check in (
-        lambda: _require_fitting_certificate(config),
-        lambda: find_account(config),
-        lambda: openid and require_extra(),
-        lambda: openid and (path := openid.client_secret_file) and read_client_secret(path),
-        lambda: openid and (path := openid.ca_file) and read_ca(path),
-    ):
+    checks: list[Callable[[], object]] = [
+        partial(_require_fitting_certificate, config),
+        partial(find_account, config),
+    ]
+    if (openid := config.openid) is not None:
+        readers = (read_client_secret, openid.client_secret_file), (read_ca, openid.ca_file)
+        checks += [require_extra, *(partial(read, path) for read, path in readers if path)]
+    for check in checks:
         try:
             check()
         except NefiaError as error:
