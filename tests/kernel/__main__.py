@@ -26,6 +26,8 @@ SESSION = (
     "tests/guard/test_address_fencing.py",
     "tests/guard/test_wireguard.py",
     "tests/guard/test_tunnel_source.py",
+    "tests/services/test_access_tables.py",
+    "tests/end_to_end/test_access.py",
     "tests/end_to_end/test_networkd.py",
     "tests/end_to_end/test_flows.py",
     "tests/end_to_end/test_gateway.py",
