@@ -69,6 +69,9 @@ SLOW = (
     "tls/test_renewal",
 )
 """The quick suite leaves out the files below tests/ whose paths begin like this."""
+SIMULATED = ("node/test_", "simulation/")
+ON_REAL_TIME = ("node/test_node_flows", "simulation/test_pool", "simulation/test_run")
+"""The exceptions among `SIMULATED`."""
 
 # An example's duration must not fail a test, since the machine may be busy.
 settings.register_profile("patient", deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -86,6 +89,9 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         is_slow = path.startswith(SLOW) or item.get_closest_marker("end_to_end")
         if is_slow and not item.get_closest_marker("quick"):
             item.add_marker(pytest.mark.slow)
+        is_simulated = path.startswith(SIMULATED) and not path.startswith(ON_REAL_TIME)
+        if is_simulated and item.get_closest_marker("slow"):
+            item.add_marker(pytest.mark.background)
 
 
 def pytest_collection_finish() -> None:

@@ -368,8 +368,6 @@ DAYS = 3
 RARELY = SnapshotSettings(threshold=500, interval=120.0, trailing_logs=200)
 
 
-# It takes some seconds of CPU time, which a busy machine may give slowly.
-@pytest.mark.timeout(600)
 @pytest.mark.slow
 async def test_days_of_rare_writes_leaves_little_behind(
     nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
@@ -381,6 +379,8 @@ async def test_days_of_rare_writes_leaves_little_behind(
         "cluster.member_reconciler.CHECK",
         "monitors.config_drift.CHECK",
         "monitors.health_events.CHECK",
+        "monitors.stalled_disks.CHECK",
+        "monitors.standbys.CHECK",
         "monitors.state_limit.RETRY",
         "cluster.duplicate_cluster.ASK",
         "placement.fence_proofs.GREETING",
