@@ -7,9 +7,6 @@ import trio
 
 from nefia.state.tunnels.visitors import MAX_RETIRED_PER_DAY
 from tests.grants.office import HOUR, new_key, refused
-from tests.node.simulated import run_simulated
-
-pytestmark = pytest.mark.trio(run=run_simulated)
 
 
 async def states_of(visitor):
@@ -140,3 +137,13 @@ async def test_staff_cannot_escape_a_disable(office):
         await bob.add_device("another")
     await ada("remove", name=name)
     await bob.add_device("phone")
+
+
+async def test_a_request_for_own_devices_looks_at_no_other_peer(office):
+    class Heard(dict):
+        def items(self):
+            pytest.fail("This would take the event loop through all peers.")
+
+    office.heard, bob = Heard(), await office.sign_in("bob")
+    office.connect((await bob.add_device("phone"))["public_key"])
+    assert [each["connected"] for each in (await bob("devices"))["devices"]] == [True]

@@ -239,9 +239,9 @@ class PortalActions:
     @performs(api.PortalOverview)
     async def portal_overview(self, request: api.PortalOverview) -> api.Overview:
         async with self._visit(request, admin=True) as visit:
-            tunnel, directory = visit.tunnel, visit.directory
-            hub, counts = await self._peers.in_thread(
-                lambda: (hub_of(tunnel, directory, peer_settings.LEVEL), directory.counts)
+            tunnel, directory, level = visit.tunnel, visit.directory, peer_settings.LEVEL
+            hub, counts, connected = await self._peers.in_thread(
+                lambda: (hub_of(tunnel, directory, level), directory.counts, connected_keys(tunnel))
             )
             status, known = self._node.status(), visit.rules.tunnels.grants
             return api.Overview(
@@ -252,7 +252,7 @@ class PortalActions:
                 failure_tolerance=status.failure_tolerance,
                 last_failover=status.last_failover,
                 peers=counts.total() - counts[PeerState.REMOVED],
-                connected=len(connected_keys(tunnel)),
+                connected=len(connected),
                 disabled=counts[PeerState.DISABLED],
                 expired=counts[PeerState.EXPIRED],
                 invitations=len(known.invitations(hub.service, self._peers.now())),

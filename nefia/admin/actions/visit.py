@@ -9,7 +9,6 @@ from __future__ import annotations
 import hmac
 from base64 import b64encode
 from collections.abc import Callable
-from functools import cached_property
 from typing import Literal
 
 from attrs import frozen
@@ -24,7 +23,7 @@ from nefia.config.tunnel.client_file import ClientFile, require_reachable
 from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.services.tunnel import peer_settings
 from nefia.services.tunnel.known_peer import KnownPeer
-from nefia.services.tunnel.peer_admin import PeerAdmin, connected_keys, hub_of
+from nefia.services.tunnel.peer_admin import PeerAdmin, hub_of, is_connected
 from nefia.services.tunnel.peer_directory import PeerDirectory
 from nefia.services.tunnel.service import Tunnel
 from nefia.state import commands
@@ -97,10 +96,6 @@ class Visit:
         own = self.directory.file.networks
         return validation.is_host(network) and any(validation.overlap(network, n) for n in own)
 
-    @cached_property
-    def _connected(self) -> set[str]:
-        return connected_keys(self.tunnel)
-
     def device(self, peer: Peer | KnownPeer) -> Device:
         shown = self.peers.view(self.tunnel, peer) if isinstance(peer, KnownPeer) else peer
         profile = self.rules.tunnels.profiles.of(self.directory.service, peer.public_key)
@@ -110,7 +105,7 @@ class Visit:
             peer=shown,
             label=peer.name.removesuffix(f"@{person}") if person else peer.name,
             person=person,
-            connected=peer.public_key in self._connected,
+            connected=is_connected(self.tunnel, peer.public_key),
             renews=bool(person) and not profile.is_expiry_fixed and not lock,
             locked=lock or ("disabled" if is_disabled and self.is_staff else None),
         )

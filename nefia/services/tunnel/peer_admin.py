@@ -456,7 +456,13 @@ def _trial_refusals(commands: Sequence[AddTunnelPeer], directory: PeerDirectory)
     return {key: outcome.message for key, outcome in outcomes if isinstance(outcome, Refusal)}
 
 
+def is_connected(tunnel: Tunnel, key: str) -> bool:
+    heard = tunnel.peer_status.get(key) if tunnel.is_up else None
+    return heard is not None and heard.latest_handshake > time.time() - CONNECTED_SECONDS
+
+
 def connected_keys(tunnel: Tunnel) -> set[str]:
+    """Call it in a thread, since it goes through all peers."""
     since, heard = time.time() - CONNECTED_SECONDS, tunnel.peer_status if tunnel.is_up else {}
     return {key for key, each in heard.items() if each.latest_handshake > since}
 
