@@ -74,7 +74,7 @@ def needs_upgrade() -> NewerFormat:
     """Return the refusal of a request that needs feature level 4."""
     return NewerFormat(
         "a member runs a version of nefia before 0.3.0, which can neither rotate keys nor store "
-        "the settings of peers and tunnels",
+        "access rules, links, sign-ins, or the settings of peers and tunnels",
         changed=False,
         hint="upgrade all members first; nefia cluster members -o json has their levels",
     )

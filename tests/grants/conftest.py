@@ -1,5 +1,7 @@
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 import trio
 
@@ -7,6 +9,16 @@ from nefia.node.node import Node
 from nefia.services.tunnel import peer_admin
 from nefia.services.tunnel.peer_admin import PeerAdmin
 from tests.grants.office import Office
+from tests.node.conftest import _few_logs  # noqa: F401
+from tests.node.simulated import run_simulated
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Simulate an office's time. A module's `pytestmark` would lose to pytest-trio's own marker."""
+    here = Path(__file__).parent
+    for item in items:
+        if item.path.is_relative_to(here) and "unformed" in getattr(item, "fixturenames", ()):
+            item.add_marker(pytest.mark.trio(run=run_simulated), append=False)
 
 
 @pytest.fixture

@@ -22,10 +22,7 @@ from tests.grants.office import (
     refused,
     secret_in,
 )
-from tests.node.simulated import run_simulated
 from tests.state.test_state_tunnels import key
-
-pytestmark = pytest.mark.trio(run=run_simulated)
 
 
 async def test_a_link_adds_its_peer_once_and_then_tells_only_whether_it_has_connected(three):

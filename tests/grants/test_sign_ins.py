@@ -20,10 +20,7 @@ from tests.grants.office import (
     refused,
     secret_in,
 )
-from tests.node.simulated import run_simulated
 from tests.state.test_state_tunnels import key
-
-pytestmark = pytest.mark.trio(run=run_simulated)
 
 OF_LINKS = {"invitation", "use_invitation", "link", "use_link"}
 OF_STAFF = {"me", "sign_out", "devices", "add_device", "show", "rotate", "remove"}
