@@ -37,6 +37,7 @@ MISTAKES = {
     26: "entries that are sent in batches delay a commit or a failover",
     27: "services stop although no other node would do better, or stay although one would",
     28: "a push, a CA rotation or an invitation leaves the wrong files or members",
+    29: "a peer reaches more than the access rules allow",
 }
 
 

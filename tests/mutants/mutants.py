@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from tests.mutants.access_mutants import ACCESS_MUTANTS
 from tests.mutants.corruption_mutants import CORRUPTION_MUTANTS
 from tests.mutants.datagram_mutants import DATAGRAM_MUTANTS
 from tests.mutants.fairness_mutants import FAIRNESS_MUTANTS
@@ -500,4 +501,5 @@ MUTANTS = (
     *PROVISIONING_MUTANTS,
     *RENEWAL_MUTANTS,
     *PORTAL_MUTANTS,
+    *ACCESS_MUTANTS,
 )

@@ -12,6 +12,8 @@ from attrs import evolve
 
 from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import ServiceFailed
+from nefia.config.schema.portal import PortalConfig
+from nefia.config.schema.services import ServiceConfig
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
 from nefia.services.interface import Tenure
 from nefia.services.tunnel.access import enforcer
@@ -30,8 +32,10 @@ GUEST = AddTunnelPeerV4("wg0", "guest", key("G"), ("10.77.0.20/32",), group="gue
 
 
 class Store(FakeStore):
+    services: tuple[ServiceConfig, ...] = ()
+
     def configured(self):
-        return ()
+        return self.services
 
     def registry(self) -> PeerRegistry:
         tunnels = self.driver.machine.tunnels
@@ -83,6 +87,9 @@ class Hub:
     async def start(self) -> None:
         await self.tunnel.start(Tenure("n1", "c", 1, "it was elected", {}))
 
+    def warnings(self) -> list[str]:
+        return [each.code for each in self.tunnel.status().remarks if each.level == "warning"]
+
     def place(self, text: str) -> int:
         return next(number for number, step in enumerate(self.steps) if text in step)
 
@@ -111,10 +118,10 @@ async def test_a_failed_change_adds_no_key_but_removes_one(inner, monkeypatch) -
         assert not await hub.tunnel.sync_peers()
         assert f"wg set wg0 peer {A} remove" in hub.steps
         assert GUEST.public_key not in "".join(hub.steps)
-        assert "access_not_applied" in [each.code for each in hub.tunnel.status().remarks]
+        assert "access_not_applied" in hub.warnings()
         hub.tables.refuses = False
         assert await hub.tunnel.sync_peers()
-        assert "access_not_applied" not in [each.code for each in hub.tunnel.status().remarks]
+        assert "access_not_applied" not in hub.warnings()
 
 
 @simulated
@@ -129,6 +136,28 @@ async def test_a_tunnel_does_not_run_without_its_rules(inner, monkeypatch) -> No
         with pytest.raises(ServiceFailed, match="nftables refuses the access rules"):
             await hub.start()
         assert hub.steps[-1] == "fence"
+
+
+@simulated
+async def test_a_change_that_waits_for_nftables_is_a_warning(inner, monkeypatch) -> None:
+    hub = Hub(inner, monkeypatch)
+    await hub.start()  # Nothing commits, as if another program held the lock.
+    hub.store.driver.do(RULE)
+    assert not await hub.tunnel.sync_peers()
+    assert "access_not_applied" in hub.warnings()
+
+
+@simulated
+async def test_a_renamed_tunnel_does_not_run_open_silently(inner, monkeypatch) -> None:
+    hub = Hub(inner, monkeypatch)
+    hub.store.driver.do(AllowAccess("former"))
+    async with hub.running():
+        await hub.start()
+        assert "access_rules_orphaned" in hub.warnings()
+        hub.store.services = (PortalConfig(name="former", url="https://vpn.example.com"),)
+        assert "access_rules_orphaned" in hub.warnings()
+        hub.store.services = (evolve(hub.tunnel.config, name="former"),)
+        assert "access_rules_orphaned" not in hub.warnings()
 
 
 def test_a_network_that_changes_hands_is_blocked_meanwhile() -> None:

@@ -583,7 +583,8 @@ class Tunnel:
         if restriction:
             yield from shown.GroupsWithoutRules.of(name, restriction.without_rules)
         elif self._last_inputs and (stored := {*self._last_inputs[1].access}):
-            for former in sorted(stored - {each.name for each in self.store.configured()}):
+            tunnels = {it.name for it in self.store.configured() if isinstance(it, WireguardConfig)}
+            for former in sorted(stored - tunnels):
                 yield shown.AccessRulesOrphaned(name, former)
 
     def status(self) -> shown.ServiceDetail:
