@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from ipaddress import ip_network
+from ipaddress import ip_interface
 from typing import Annotated, Self, TypeAlias
 
 from msgspec import Meta, Struct
@@ -62,13 +62,14 @@ def _target(text: str) -> str:
     if text in NAMED_TARGETS or named_group(text):
         return text
     try:
-        return str(ip_network(text.replace("%", " ")))  # This refuses a scope.
+        given = ip_interface(text.replace("%", " "))  # This refuses a scope.
     except ValueError:
-        raise InvalidArgument(
-            f"{quoted(text)} is no target",
-            hint="give an address, a network without host bits, hub, peers, group:NAME, internet "
-            "or any",
-        ) from None
+        hint = "give an address, a network, hub, peers, group:NAME, internet or any"
+        raise InvalidArgument(f"{quoted(text)} is no target", hint=hint) from None
+    if given.ip != given.network.network_address:
+        hint = f"give {given.network} for the network, or {given.ip} for that host"
+        raise InvalidArgument(f"{quoted(text)} has host bits", hint=hint)
+    return str(given.network)
 
 
 class Rule(Struct, frozen=True):

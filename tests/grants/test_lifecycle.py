@@ -1,4 +1,4 @@
-"""What upgrades, recoveries and restores do to grants and access rules."""
+"""Access rules and grants on a cluster, also through upgrades, recoveries and restores."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 from attrs import evolve
 
-from nefia.base.errors import NewerFormat
+from nefia.base.errors import NefiaError, NewerFormat
 from nefia.services.tunnel.access.rule_admin import RuleAdmin
 from tests.grants.office import ISSUER, refused
 from tests.node.test_node_from_backup import restore_n1
@@ -86,3 +86,18 @@ async def test_the_portal_offers_a_group_that_only_a_rule_names(office):
     await office.tunnel("access_allow", group="auditors", to=["hub"])
     ada = await office.admin()
     assert (await ada("groups"))["groups"] == ["auditors", "contractors", "office"]
+
+
+@pytest.mark.parametrize(
+    ("to", "hint"),
+    [
+        ("10.88.0.1", "nefia tunnel access show"),
+        ("10.88.0.100/24", "10.88.0.0/24 for the network, or 10.88.0.100 for"),
+        ("fe80::1%eth0", "give an address"),
+    ],
+)
+async def test_a_wrong_target_gets_a_fitting_hint(office, to, hint):
+    await office.tunnel("access_allow", group="office", to=["fd00::/8"])
+    with pytest.raises(NefiaError) as raised:
+        await office.tunnel("access_revoke", group="office", to=[to])
+    assert hint in raised.value.hint

@@ -128,7 +128,20 @@ def _show_rules(rules: api.AccessRules) -> None:
     cells = (f"as {like}", None) if like else by_default[rules.default]
     rows.append((NO_GROUP, rules.ungrouped_peers, *cells))
     show_table(("GROUP", "PEERS", "MAY-REACH", "PORTS"), rows)
+    _note_likely_mistakes(rules)
+
+
+def _note_likely_mistakes(rules: api.AccessRules) -> None:
+    like = api.named_group(rules.default or "")
     has_peers = {each.group for each in rules.groups if each.peers}
+    has_rules = {each.group for each in rules.groups if each.rules}
     named = {api.named_group(rule.to) for each in rules.groups for rule in each.rules}
     for group in sorted({*named, *(each.group for each in rules.groups)} - has_peers - {"", like}):
         note(f"No peer is in the group {group}. Assign one: nefia tunnel set NAME --group {group}")
+    # A group that is a target, such as that of printers, may be meant to open no connection.
+    for group in sorted({*has_peers - named, like} - has_rules - {""}):
+        whose = "its peers" if group != like else "its peers and those without a group"
+        note(
+            f"The group {group} has no rules, so {whose} reach nothing. "
+            f"Add one: nefia tunnel access allow {group} TARGET"
+        )

@@ -16,7 +16,7 @@ from nefia.api.history import (
     Happening,
 )
 from nefia.api.tunnels import needs_upgrade
-from nefia.base.errors import Conflict, ServiceFailed
+from nefia.base.errors import Conflict, NotFound, ServiceFailed
 from nefia.config.tunnel.peer_names import as_stored
 from nefia.node.node import Node
 from nefia.services.tunnel.access import tables
@@ -67,7 +67,11 @@ class RuleAdmin:
             tunnel, directory = await self._find(request.service)
             group, to = as_stored(request.group), tuple(map(_spelled, request.to))
             command = RevokeAccess(directory.service, group, to, request.ports)
-            return await self._change(tunnel, directory, command, request.request_id)
+            try:
+                return await self._change(tunnel, directory, command, request.request_id)
+            except NotFound as error:  # The state's hint is about tasks.
+                hint = "write targets and ports as nefia tunnel access show does"
+                raise NotFound(error.message, hint=hint) from None
 
     async def end(self, request: api.AccessOff) -> api.AccessResult:
         async with self._changing:
