@@ -113,7 +113,7 @@ def _refused(site: Site, request: Request, reason: str) -> Response:
         text = "It was used, has expired or was revoked. To make a new one, run nefia portal login."
         return site.problem(request, 410, "This link no longer works", text)
     if reason in ("used", "bad_link"):
-        return site.page(request, "used", 410, state=reason, may_recover=False)
+        return site.page(request, "used", 410, state=reason, seed_digest="")
     if reason == "no_such_peer":
         return site.problem(request, 404, "There is no such device", "It may have been removed.")
     return site.problem(request, 403, "This is not possible", words.refusal(reason))

@@ -84,7 +84,7 @@ async def rotate(visit: Visit) -> Response:
 
 
 def _keys(visit: Visit, name: str) -> handout.Keys:
-    return handout.Keys.of(visit.site, visit.request, visit.form, name, visit.form["nonce"])
+    return handout.Keys.of(visit.site, visit.request, visit.form, name)
 
 
 async def _hand_out(
@@ -99,8 +99,8 @@ async def _hand_out(
     # A reload repeats the request. Once the device has connected, its key is not shown again.
     with suppress(NefiaError):  # The change is made, so a failure here must not cost the key.
         device = (await visit.site.ask(api.PortalShow(visit.secret, made.public_key))).device
-        if device.connected and keys.private:
-            return visit.site.redirect(_url(device), f"{device.label} is set up, and connected.")
+        if device.peer.latest_handshake and keys.private:
+            return visit.site.redirect(_url(device), f"{device.label} is set up already.")
     made = replace(made, name=made.name.removesuffix(f"@{visit.me.person}"))
     poll = f"/device/connection?{urlencode({'name': made.public_key})}"
     return handout.page(visit.site, visit.request, made, keys, poll)

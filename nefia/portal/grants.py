@@ -33,7 +33,7 @@ async def invite(visit: Visit) -> Response:
                 owner=visit.owner(),
                 group=visit.form["group"],
                 secret=visit.secret,
-                new_secret=token(visit.site.new_secret(visit.request, name, visit.form["nonce"])),
+                new_secret=token(visit.site.new_secret(visit.request, visit.form, name)),
             )
             return visit.page("invited", invited=await visit.site.ask(request))
     groups = await visit.groups()

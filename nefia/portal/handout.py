@@ -33,7 +33,7 @@ class Keys:
         """Return the form's public key, or else a new pair. Raises Invalid."""
         if form["public_key"]:
             return cls(form["public_key"])
-        key = bytearray(site.new_secret(request, "private key", *subject))
+        key = bytearray(site.new_secret(request, form, "private key", *subject))
         # Clamped (RFC 7748), so that `wg show` prints the key that the file has.
         key[0], key[31] = key[0] & 248, key[31] & 127 | 64
         private = b64encode(key).decode()

@@ -24,20 +24,22 @@ async def invitation(site: Site, request: Request) -> Response:
     with words.mistakes() as wrong:
         # Once the device has connected, the key has arrived, and is not shown again.
         if request.method == "POST" and status.state != "connected":
-            # No nonce goes into the key, so that opening the link anew can also recover it.
             keys = handout.Keys.of(site, request, form)
             made = await site.ask(api.PortalUseInvitation(secret, keys.public))
             return handout.page(site, request, made, keys, f"/invite/{secret}/connection")
     if status.state == "open":
         code = 422 if wrong else 200
         return site.seeded_page(request, "invitation", code, invitation=status, wrong=wrong)
-    may_recover = status.state == "used" and bool(site.cookie(request, SEED))
-    return site.page(request, "used", 410, state=status.state, may_recover=may_recover)
+    seed_digest = site.seed_digest(request) if status.state == "used" else ""
+    return site.page(request, "used", 410, state=status.state, seed_digest=seed_digest)
 
 
 async def connection(site: Site, request: Request) -> Response:
     status = await site.ask(api.PortalInvitation(_secret(request)))
-    return JSONResponse({"connected": status.state == "connected"})
+    response = JSONResponse({"connected": status.state == "connected"})
+    if status.state == "connected":  # The browser's next user must not find the key's seed.
+        site.delete_cookie(response, SEED)
+    return response
 
 
 async def login(site: Site, request: Request) -> Response:
@@ -45,7 +47,7 @@ async def login(site: Site, request: Request) -> Response:
     with words.mistakes() as wrong:
         if request.method == "POST":
             form = await site.form(request)
-            new_secret = token(site.new_secret(request, form["nonce"]))
+            new_secret = token(site.new_secret(request, form))
             return site.signed_in((await site.ask(api.PortalUseLink(secret, new_secret))).secret)
     link = await site.ask(api.PortalLink(secret))
     return site.seeded_page(request, "login", 422 if wrong else 200, link=link, wrong=wrong)

@@ -125,7 +125,11 @@ class Site:
     # Cookies.
 
     def cookie(self, request: Request, name: str) -> str:
-        return request.cookies.get(self._prefix + name, "")
+        """Starlette's parser strips more from a name than browsers do, so a sibling domain could
+        pass off its own cookie as one with the prefix `__Host-`."""
+        header = "; ".join(request.headers.getlist("cookie"))
+        found = re.search(f"(?:^|; ?){self._prefix}{name}=([^;]*)", header)
+        return found[1] if found else ""
 
     def set_cookie(self, response: Response, name: str, value: str, seconds: int) -> None:
         # A browser would withhold a Strict cookie after the provider's redirect.
@@ -164,32 +168,40 @@ class Site:
 
     def _csrf_token(self, request: Request) -> str:
         """Any node derives the same token, so an open form survives a failover."""
-        return hmac.digest(self.cookie(request, SIGN_IN).encode(), b"csrf", "sha256").hex()
+        return _digest(self.cookie(request, SIGN_IN), "csrf")
 
     # A form whose answer holds a new secret: a private key, an invitation or a sign-in.
     #
     # The answer may be lost to a double click, a reload or a failover, and the portal stores
     # nothing. So it derives the secret from the request and from a random seed in a cookie. A
-    # repeated request yields the same secret on any node, and the daemon accepts it again. Once the
-    # cookie has expired, the request in the browser's history reveals nothing.
+    # repeated request yields the same secret on any node, and the daemon accepts it again.
+    #
+    # Each such form comes with a new seed, and carries its digest. So a cookie that somebody else
+    # has planted or read beforehand is never used, and a browser can repeat only its latest secret.
 
     def seeded_page(
         self, request: Request, template: str, status: int = 200, **values: Any
     ) -> Response:
-        """Return a page with such a form. Its `nonce` tells a new request from a repeated one."""
-        response = self.page(request, template, status, nonce=secrets.token_hex(16), **values)
-        seed = self.cookie(request, SEED) or secrets.token_hex(32)
+        seed = secrets.token_hex(32)
+        response = self.page(request, template, status, seed_digest=_digest(seed, SEED), **values)
         self.set_cookie(response, SEED, seed, SEED_SECONDS)
         return response
 
-    def new_secret(self, request: Request, *subject: str) -> bytes:
-        """Return 32 bytes for this path and subject. Raises Invalid if the seed is gone."""
+    def seed_digest(self, request: Request) -> str:
+        """Return what a form needs to use the browser's present seed, or "" if it has none."""
         seed = self.cookie(request, SEED)
-        if not seed:
+        return seed and _digest(seed, SEED)
+
+    def new_secret(self, request: Request, form: Form, *subject: str) -> bytes:
+        """Return 32 bytes for this path and subject. Raises Invalid if the form's seed is gone."""
+        if not form["seed_digest"] or form["seed_digest"] != self.seed_digest(request):
             raise words.Invalid("", words.SEED_GONE)
-        return hmac.digest(
-            seed.encode(), json.dumps([request["path"], *subject]).encode(), "sha256"
-        )
+        purpose = json.dumps([request["path"], *subject])
+        return bytes.fromhex(_digest(self.cookie(request, SEED), purpose))
+
+
+def _digest(secret: str, purpose: str) -> str:
+    return hmac.digest(secret.encode(), purpose.encode(), "sha256").hex()
 
 
 def _shown(value: object) -> object:

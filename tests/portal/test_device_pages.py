@@ -6,6 +6,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 import trio
+from attrs import evolve
 
 from nefia.base.errors import NoLeader
 from nefia.portal import devices
@@ -75,7 +76,6 @@ async def test_adding_a_device(web):
     assert (peer["owner"], peer["group"]) == (ODD, "guests")
     assert peer["public_key"] == public_key_of(page.private_key)
     assert (await admin.press(form, "Add device", **typed)).file == page.file, "a reload"
-    assert "name" in (await admin.press(await admin.open("/add"), "Add device", **typed)).wrong
     other = await admin.press(form, "Add device", name="other")
     assert other.private_key != page.private_key
 
@@ -85,11 +85,26 @@ async def test_adding_a_device(web):
     reloaded = await admin.press(form, "Add device", **typed)
     assert page.private_key not in reloaded.response.text
     assert reloaded.one(id="state").text.strip() == "Connected"
+    web.office.heard[peer["public_key"]] = evolve(
+        web.office.heard[peer["public_key"]], latest_handshake=1
+    )
+    assert "is set up already" in (await admin.press(form, "Add device", **typed)).text
+    assert "name" in (await admin.press(await admin.open("/add"), "Add device", **typed)).wrong
+
+
+async def test_a_browser_shows_only_its_latest_key_again(web):
+    admin = await web.admin()
+    first = await admin.open("/add")
+    key = (await admin.press(first, "Add device", name="one")).private_key
+    await admin.open("/add")
+    again = await admin.press(first, "Add device", name="one")
+    assert "out of date" in again.text
+    assert key not in again.response.text
 
 
 async def test_bad_input_is_kept_and_explained(web):
     admin = await web.admin()
-    form = await admin.open("/add")
+    page = await admin.open("/add")
     good = {"name": "tablet", "owner": ODD, "group": "guests", "expires": in_days(3)}
     for field, value, says in [
         ("name", "", "Enter a name"),
@@ -103,7 +118,7 @@ async def test_bad_input_is_kept_and_explained(web):
         ("expires", "9999-12-31", "too far"),
         ("public_key", "\N{SNOWMAN}" * 44, "not a WireGuard key"),
     ]:
-        page = await admin.press(form, "Add device", **good | {field: value})
+        page = await admin.press(page, "Add device", **good | {field: value})
         assert (page.status, list(page.wrong)) == (422, [field])
         assert says in page.wrong[field]
         kept = page.named("button", "Add device")[0].form.fields
@@ -194,7 +209,8 @@ async def test_peers_that_the_portal_may_not_change_say_why(web):
 async def test_inviting_and_revoking(web):
     admin = await web.admin()
     form = await admin.follow(await admin.open("/"), "Invite")
-    assert "valid" in (await admin.press(form, "Create link", name="guest", valid="31")).wrong
+    form = await admin.press(form, "Create link", name="guest", valid="31")
+    assert "valid" in form.wrong
     typed = {"name": "guest", "group": "guests", "lasts": "7", "valid": "3"}
     link = (await admin.press(form, "Create link", **typed)).one(id="link").text
     assert (await admin.press(form, "Create link", **typed)).one(id="link").text == link

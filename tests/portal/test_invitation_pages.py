@@ -15,6 +15,7 @@ from tests.grants.office import PRINTER, new_key
 from tests.portal.web import *  # noqa: F403
 
 SET_UP = "Set up this device"
+SEED = "__Host-nefia-seed"
 
 
 async def test_one_button_gives_a_code_and_a_file_for_the_new_peer(web):
@@ -29,8 +30,10 @@ async def test_one_button_gives_a_code_and_a_file_for_the_new_peer(web):
     assert page.private_key not in repr(web.sent) + repr(page.response.headers.raw)
 
     assert not await browser.is_connected(page)
+    assert SEED in browser.client.cookies
     web.office.connect(peer["public_key"])
     assert await browser.is_connected(page)
+    assert not browser.client.cookies
 
 
 async def test_a_preview_does_not_use_the_link(web):
@@ -98,6 +101,17 @@ async def test_without_the_cookie_the_link_stays_unused_and_a_key_stays_hidden(w
     assert (await browser.press(again, SET_UP)).private_key
     browser.client.cookies.clear()
     assert (await browser.press(again, SET_UP)).status == 410
+
+
+@pytest.mark.parametrize("planted", ["", "x", "0" * 64])
+async def test_a_seed_that_the_form_has_not_brought_makes_no_key(web, planted):
+    browser, form = await web.invited()
+    browser.client.cookies.set(SEED, planted, "vpn.example.com")
+    assert "out of date" in (await browser.post(form.url, {})).text
+    browser.client.cookies.set(SEED, planted, "vpn.example.com")
+    assert "out of date" in (await browser.press(form, SET_UP)).text
+    assert browser.client.cookies[SEED] != planted
+    assert await web.names() == set()
 
 
 async def test_an_own_key(web):

@@ -65,7 +65,7 @@ async def test_a_form_from_another_origin_is_refused(web):
         answer = await browser.client.post(form.url, headers={"origin": origin} if origin else {})
         assert answer.status_code == 403
     assert await web.names() == set()
-    assert (await browser.post(form.url, {})).private_key
+    assert (await browser.press(form, "Set up this device")).private_key
 
 
 async def test_another_host_is_refused(web):
@@ -143,6 +143,19 @@ async def test_the_cookies_are_as_strict_as_the_url_allows(web, url, prefix, sec
         assert flags == [secure, True, "lax", "/", ""]
 
 
+async def test_a_cookie_whose_name_a_sibling_domain_may_set_is_ignored(web):
+    cookie = f"__Host-nefia-sign-in={(await web.office.admin()).secret}"
+    for before, status in (
+        ("", 200),
+        ("a=b; ", 200),
+        ("\xa0", 403),
+        ("a=b; \x85", 403),
+        ("a=", 403),
+    ):
+        headers = [(b"cookie", (before + cookie).encode("latin-1"))]
+        assert (await web.browser().client.get("/add", headers=headers)).status_code == status
+
+
 async def test_large_slow_and_broken_requests_are_refused(web, monkeypatch):
     monkeypatch.setattr(site, "FORM_TIMEOUT_SECONDS", 0.05)
     browser, form = await web.invited()
@@ -166,7 +179,8 @@ async def test_large_slow_and_broken_requests_are_refused(web, monkeypatch):
     assert await status_of(b"a=", is_whole=False) == 400
     assert [await status_of(each) for each in (b"\xff", b"a=%ff", b"a=1&" * 100)] == [400] * 3
     assert await web.names() == set()
-    assert await status_of(b"x" * site.MAX_FORM_BYTES) == 200
+    whole = f"seed_digest={form.one(name='seed_digest').attrs['value']}&".encode()
+    assert await status_of(whole.ljust(site.MAX_FORM_BYTES, b"x")) == 200
     assert (await browser.open("/?code=" + "x" * 4_096)).status == 200
     assert (await browser.open("/?code=" + "x" * 9_000)).status == 414
 

@@ -214,12 +214,13 @@ def _use(company: Company, link: str, start: threading.Barrier, retried: set, ad
     context = ssl.create_default_context(cafile=company.tls.ca)
     transport = httpx2.HTTPTransport(context, local_address=address)
     with httpx2.Client(transport=transport, headers={"Origin": URL}, timeout=3) as client:
-        client.get(link, timeout=LIMIT_SECONDS).raise_for_status()
+        page = client.get(link, timeout=LIMIT_SECONDS).raise_for_status()
+        form = dict(re.findall(r'name="(\w+)" value="(.*?)"', page.text))
         start.wait(LIMIT_SECONDS)
 
         def submit() -> httpx2.Response | None:
             with suppress(httpx2.TransportError):
-                if (response := client.post(link, data={})).status_code != 503:
+                if (response := client.post(link, data=form)).status_code != 503:
                     return response
             retried.add(address)
             return None
