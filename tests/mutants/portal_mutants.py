@@ -9,12 +9,21 @@ VISIT = "nefia/admin/actions/visit.py"
 SERVER = "nefia/admin/server.py"
 GRANTS = "nefia/state/tunnels/grants.py"
 VISITORS = "nefia/state/tunnels/visitors.py"
+MIDDLEWARE = "nefia/portal/middleware.py"
+SITE = "nefia/portal/site.py"
 
 
 def _without(name: str, file: str, condition: str, test: str) -> Mutant:
     """Return the mutant in which `condition` never holds."""
     tests = (f"tests/grants/test_{test}.py",)
     return Mutant(22, f"portal: {name}", file, condition, "False", tests, simulated=False)
+
+
+def _web(name: str, file: str, old: str, test: str, new: str = "False") -> Mutant:
+    """`test` is a file and a test of tests/portal/, without their prefixes."""
+    module, _, function = test.partition(" ")
+    tests = (f"tests/portal/test_{module}.py::test_{function}",)
+    return Mutant(22, f"portal pages: {name}", file, old, new, tests, simulated=False)
 
 
 PORTAL_MUTANTS = (
@@ -76,4 +85,68 @@ PORTAL_MUTANTS = (
         "socket",
     ),
     _without("its lines are long", SERVER, "len(line) > PORTAL_LINE_BYTES", "socket"),
+    _web(
+        "any host",
+        MIDDLEWARE,
+        'host.removesuffix(":443" if settings.is_https else ":80") != settings.host',
+        "web_guards another_host_is_refused",
+    ),
+    _web(
+        "any origin",
+        MIDDLEWARE,
+        'request.headers.get("origin") != settings.url',
+        "web_guards a_form_from_another_origin_is_refused",
+    ),
+    _web(
+        "no rate limit",
+        MIDDLEWARE,
+        "not self._limit.allows(visitor(request), price)",
+        "web_guards a_flood_from_one_address_locks_out_only_that_one_for_a_while",
+    ),
+    _web(
+        "a long address",
+        MIDDLEWARE,
+        'len(scope["path"]) + len(scope["query_string"]) > MAX_TARGET_BYTES',
+        "web_guards large_slow_and_broken_requests_are_refused",
+    ),
+    _web(
+        "a large form",
+        SITE,
+        "len(body) > MAX_FORM_BYTES",
+        "web_guards large_slow_and_broken_requests_are_refused",
+    ),
+    _web(
+        "no CSRF token",
+        "nefia/portal/visit.py",
+        "site.signed_form(",
+        "web_guards every_form_needs_the_token_of_its_sign_in_which_survives_a_failover",
+        "site.form(",
+    ),
+    _web(
+        "text is markup",
+        SITE,
+        "autoescape=True",
+        "device_pages users_text_stays_text",
+        "autoescape=False",
+    ),
+    _web(
+        "a sibling domain's cookie",
+        SITE,
+        'found[1] if found else ""',
+        "web_guards a_cookie_whose_name_a_sibling_domain_may_set_is_ignored",
+        'request.cookies.get(self._prefix + name, "")',
+    ),
+    _web(
+        "a planted seed",
+        SITE,
+        'form["seed_digest"] != self.seed_digest(request)',
+        "invitation_pages a_seed_that_the_form_has_not_brought_makes_no_key",
+    ),
+    _web(
+        "a seed is kept",
+        SITE,
+        "seed = secrets.token_hex(32)",
+        "device_pages a_browser_shows_only_its_latest_key_again",
+        "seed = self.cookie(request, SEED) or secrets.token_hex(32)",
+    ),
 )
