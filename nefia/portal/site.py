@@ -9,6 +9,7 @@ import re
 import secrets
 from base64 import urlsafe_b64encode
 from contextlib import aclosing
+from functools import cache
 from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qsl, quote, unquote
@@ -72,25 +73,17 @@ class Site:
         self.ask = daemon.ask
         self.static = {each.name: each.read_bytes() for each in (_HERE / "static").iterdir()}
         self._prefix = "__Host-nefia-" if settings.is_https else "nefia-"
-        sources = {each.name: each.read_text("utf-8") for each in (_HERE / "templates").iterdir()}
-        self._templates = jinja2.Environment(
-            loader=jinja2.DictLoader(sources),
-            autoescape=True,
-            undefined=jinja2.StrictUndefined,
-            finalize=_shown,
-            trim_blocks=True,
-            lstrip_blocks=True,
-        )
-        version = hashlib.sha256(repr(sorted(self.static.items())).encode()).hexdigest()[:8]
-        self._templates.globals |= {"settings": settings, "version": version, "words": words}
-        for name in sources:
-            self._templates.get_template(name)
+        self._templates = _compile_templates()
+        self._version = hashlib.sha256(repr(sorted(self.static.items())).encode()).hexdigest()[:8]
 
     # Responses.
 
     def page(self, request: Request, template: str, status: int = 200, **values: Any) -> Response:
         tone, _, notice = unquote(self.cookie(request, NOTICE)).partition(" ")
         defaults = {
+            "settings": self.settings,
+            "version": self._version,
+            "words": words,
             "me": getattr(request.state, "me", None),
             "path": request["path"],
             "csrf": self._csrf_token(request),
@@ -202,6 +195,22 @@ class Site:
 
 def _digest(secret: str, purpose: str) -> str:
     return hmac.digest(secret.encode(), purpose.encode(), "sha256").hex()
+
+
+@cache
+def _compile_templates() -> jinja2.Environment:
+    sources = {each.name: each.read_text("utf-8") for each in (_HERE / "templates").iterdir()}
+    templates = jinja2.Environment(
+        loader=jinja2.DictLoader(sources),
+        autoescape=True,
+        undefined=jinja2.StrictUndefined,
+        finalize=_shown,
+        trim_blocks=True,
+        lstrip_blocks=True,
+    )
+    for name in sources:
+        templates.get_template(name)
+    return templates
 
 
 def _shown(value: object) -> object:
