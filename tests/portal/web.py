@@ -6,7 +6,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import trio
 
 from nefia.base.errors import NefiaError
 from nefia.portal.app import create_app
@@ -75,5 +74,5 @@ class Web:
 
 
 @pytest.fixture
-async def web(autojump_clock: trio.abc.Clock, office: Office) -> Web:
+async def web(office: Office) -> Web:
     return Web(office)
