@@ -195,6 +195,11 @@ def restore(setup: Setup, file: Path, dry_run: bool, force: bool, yes: bool) -> 
     tell(f"{file} has the state of {dated(summary)}. All later changes would be lost.")
     for sentence in _dropped_peers(setup, summary, status):
         tell(sentence)
+    if status.feature_level >= 4 and counts.keys() & {"tunnel_peer", "tunnel_access"}:
+        tell(
+            "The access rules, groups and expiries would return to those in the file, even where "
+            "that opens what was closed since. All invitations and sign-ins would end."
+        )
     result = {"changed": not dry_run, "snapshot": described(summary)}
     if dry_run:
         replaced = "all sessions, tasks and tunnel peers"

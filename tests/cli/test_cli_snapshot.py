@@ -291,12 +291,13 @@ class TestRestoring:
         run("snapshot", "save", str(tmp_path / "f"))
         services = [{"name": name, "kind": "wireguard"} for name in ("wg0", "wg1")]
         services.append({"name": "app", "kind": "command"})
-        status = {"cluster_id": "cluster-a", "services": services}
+        status = {"cluster_id": "cluster-a", "services": services, "feature_level": 4}
         with FakeDaemon(tmp_path, status=status, tunnel_list=listed):
             shown = run("snapshot", "restore", str(tmp_path / "f"), "--dry-run").stdout
         assert "Peers of wg0 that would be dropped: phone, tablet.\n" in shown
         assert "The peers of wg1 cannot be compared: its file is missing.\n" in shown
         assert " app" not in shown
+        assert "access rules, groups and expiries would return" in shown
 
     def test_a_snapshot_of_another_cluster_is_refused(
         self, tmp_path: Path, directory: SnapshotDirectory
