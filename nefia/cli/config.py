@@ -299,8 +299,9 @@ def _watch_services(setup: Setup) -> None:
             raise ServiceFailed(
                 f"on the leader {listed.node_id}, a service fails: {'; '.join(failed)}",
                 changed=True,
-                hint="later services may wait for it, and on_failure may move all services to "
-                "another node; fix or remove it and push again, or run nefia config rollback",
+                hint="fix or remove it and push again, or run nefia config rollback. Unless it is "
+                "the portal, later services may wait for it, and on_failure may move all services "
+                "to another node",
             )
         if unsettled and now > began + WATCH_SECONDS:
             names = ", ".join(each.name for each in unsettled)

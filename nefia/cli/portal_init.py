@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -44,7 +46,9 @@ def init(setup: Setup, /, url: str, cert: Path | None, key: Path | None, **keys:
     from nefia.config.service_files import directory_of, is_inside
     from nefia.tls.keystore import read_file
 
-    if (cert is None) != (key is None) or not (cert or keys["listen"]):
+    if (cert is None) != (key is None):
+        raise click.UsageError(f"{'--key' if cert else '--cert'} is missing.")
+    if not (cert or keys["listen"]):
         raise InvalidArgument(
             "the portal needs a certificate, or a proxy that has one",
             hint="give --cert and --key, or a port for the proxy, such as --listen 127.0.0.1:8080",
@@ -54,7 +58,7 @@ def init(setup: Setup, /, url: str, cert: Path | None, key: Path | None, **keys:
     for each in config.services:
         if isinstance(each, PortalConfig) or each.name == NAME:
             raise Conflict(f"the service {each.name} exists already", hint=f"edit {config.path}")
-    section, files = {"name": NAME, "kind": "portal", "url": url}, {}
+    section, files, originals = {"name": NAME, "kind": "portal", "url": url}, {}, {}
     section |= {name: value for name, value in keys.items() if value}
     for (name, copy), given in zip(COPIES.items(), (cert, key) if cert else (), strict=False):
         assert given is not None
@@ -62,9 +66,10 @@ def init(setup: Setup, /, url: str, cert: Path | None, key: Path | None, **keys:
         if path != given.absolute():
             if os.path.lexists(path):
                 raise Conflict(f"{path} exists already", hint="remove it, or name that file")
-            files[path] = read_file(given)
+            files[path], originals[path] = read_file(given), given
         section[name] = str(path)
-    portal = add_services(setup, config.path, [section], files, _require_working).services[-1]
+    check = partial(_require_working, originals)
+    portal = add_services(setup, config.path, [section], files, check).services[-1]
     assert isinstance(portal, PortalConfig)
     show(
         {"url": portal.url, "files": [*files], "config": config.path, "services": [NAME]},
@@ -73,14 +78,17 @@ def init(setup: Setup, /, url: str, cert: Path | None, key: Path | None, **keys:
     )
     way = f"open TCP port {(portal.listen or f':{portal.port}').rpartition(':')[2]}"
     note(
-        f"Next: point {portal.host} at the leader, "
+        f"Next: point {portal.host} at the hub's virtual IP, "
         f"{way if cert else f'have a proxy on each node pass it to {portal.listen}'}, and run "
         "nefia config push, or reload a single node. Then nefia portal login NAME signs you in."
     )
 
 
-def _require_working(config: Config) -> None:
+def _require_working(originals: Mapping[Path, Path], config: Config) -> None:
+    """The error names the originals, since their copies are removed again."""
     from nefia.config.kinds import kind_of
 
-    if found := [*kind_of(config.services[-1]).problems()]:
-        raise InvalidConfiguration("; ".join(found))
+    if found := "; ".join(kind_of(config.services[-1]).problems()):
+        for copy, original in originals.items():
+            found = found.replace(str(copy), str(original))
+        raise InvalidConfiguration(found)

@@ -64,7 +64,10 @@ def test_mistakes(hub, keys, error):
 def test_init_writes_nothing_for_a_certificate_that_does_not_fit(hub, tmp_path):
     files, other = certified(tmp_path / "a"), certified(tmp_path / "b")
     before = hub.read_text(), sorted(hub.parent.iterdir())
-    assert "not for a.example" in init(hub, "https://a.example", files.cert, files.key).stderr
+    error = init(hub, "https://a.example", files.cert, files.key).stderr
+    assert f"{files.cert} is for" in error
+    assert "not for a.example" in error
+    assert "--key is missing" in run("portal", "init", "https://a", "--cert", "c").stderr
     assert "key belongs to neither" in init(hub, "https://127.0.0.1", files.cert, other.key).stderr
     assert (hub.read_text(), sorted(hub.parent.iterdir())) == before
 
@@ -76,13 +79,18 @@ def test_a_bad_certificate_stops_neither_the_daemon_nor_its_leading(hub, tmp_pat
     portal = loaded(hub).services[-1]
     assert (portal.url, portal.tls_key_file.parent) == ("https://127.0.0.1", hub.parent)
     assert problems(loaded(hub)) == []
+    assert portal.start_timeout == 120, "a busy leader would kill it before it serves"
 
     class Later(datetime):
+        days = -2
+
         @classmethod
         def now(cls, tz=None):
-            return datetime.now(UTC) + timedelta(days=20_000)
+            return datetime.now(UTC) + timedelta(days=cls.days)
 
     monkeypatch.setattr(portal_files, "datetime", Later)
+    assert "is valid only from" in problems(loaded(hub))[0]
+    Later.days = 20_000
     assert "has expired on" in problems(loaded(hub))[0]
     portal.tls_cert_file.unlink()
     assert "cannot be read" in problems(loaded(hub))[0]

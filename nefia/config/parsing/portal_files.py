@@ -6,7 +6,7 @@ import os
 import pwd
 import ssl
 from collections.abc import Callable, Iterator
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
@@ -21,6 +21,8 @@ from nefia.config.schema.portal import ACCOUNT, PortalConfig
 from nefia.tls import keystore
 
 MAX_SHOWN_NAMES = 5
+CLOCK_TOLERANCE = timedelta(hours=1)
+"""A new certificate may begin this far ahead, since its issuer has another clock."""
 
 
 @frozen
@@ -110,6 +112,9 @@ def _require_fitting_certificate(config: PortalConfig) -> None:
         )
     if certificate.not_after <= datetime.now(UTC):
         raise TLSFailed(f"{path} has expired on {certificate.not_after:%Y-%m-%d}; renew it")
+    if certificate.not_before > datetime.now(UTC) + CLOCK_TOLERANCE:
+        begins = f"{certificate.not_before:%Y-%m-%d %H:%M} UTC"
+        raise TLSFailed(f"{path} is valid only from {begins}; wait, or check this machine's clock")
 
 
 def problems(config: PortalConfig) -> Iterator[str]:

@@ -26,7 +26,7 @@ from nefia.config.schema.keys import (
     shown,
     whole_number,
 )
-from nefia.config.schema.service_base import ServiceBase, kind_of
+from nefia.config.schema.service_base import LONGEST, SHORTEST, ServiceBase, kind_of
 
 ACCOUNT = "nefia-portal"
 """The account that the package creates for the portal."""
@@ -190,6 +190,11 @@ class PortalConfig(ServiceBase):
     is_in_level_3 = False
 
     kind: str = kind_of("portal")
+    start_timeout: float = setting(
+        duration(SHORTEST, LONGEST),
+        "2m",
+        "As for other services, but longer, since the portal yields the CPU to them.",
+    )
     url: str = field(
         metadata=described(
             URL,
