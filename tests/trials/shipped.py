@@ -4,8 +4,8 @@
 
 The machines form the README's hub from the last release's package, with a command and a unit
 beside it. They are upgraded to this checkout's package by the manual's playbook, and go through a
-failover, a stuck guard and a reload. No service may ever run on two of them. At last, the package
-is installed on a new machine.
+failover, a stuck guard, a reload and the portal's setup. No service may ever run on two of them. At
+last, the package is installed on a new machine.
 
 The exit status is `NOT_RUN` if this host cannot do all of that. It is decided by trying a bare
 Debian before nefia is built, so that no failure of nefia can be taken for it.
@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -32,6 +33,7 @@ from tests.freezer import has_freezer, unkillable
 from tests.hosts import TOOLS, Switch
 from tests.manual.pages import blocks
 from tests.releases import RELEASES
+from tests.services.reactor.certificates import certified
 from tests.trials.hub import VIRTUAL_IP, Hub, changes_go_on, join, listening, status_of
 from tests.trials.machines import install, packages, try_units, upgrade
 from tests.waiting import at_leisure
@@ -56,6 +58,13 @@ SERVICES = """\
 UNIT = """\
 [Service]
 ExecStart=sh -c 'trap "" TERM; exec sleep 7002'
+"""
+FETCH = """\
+import http.client, ssl, sys
+_, _, host, path = sys.argv[1].split("/", 3)
+client = http.client.HTTPSConnection(host, context=ssl.create_default_context(cafile=sys.argv[2]))
+client.request("GET", f"/{path}")
+print(client.getresponse().read().decode())
 """
 
 
@@ -177,6 +186,24 @@ def reload(hub: Hub) -> None:
     assert (serving(hub), status_of(leader)["term"]) == (leader, term)
 
 
+def portal(hub: Hub) -> None:
+    """It reaches all nodes by a push, serves port 443 from the sandbox, and is not root."""
+    first, files = hub.machines[0], certified(hub.directory / "portal", VIRTUAL_IP)
+    for name, path in (("cert", files.cert), ("key", files.key)):
+        shutil.copy(path, first.root / f"root/{name}.pem")
+    hub.type(
+        first, f"nefia portal init https://{VIRTUAL_IP} --cert /root/cert.pem --key /root/key.pem"
+    )
+    hub.type(first, "nefia config push --yes")
+    leader = hub.settled()
+    link = re.findall(r"https://\S+", hub.type(leader, "nefia portal login ada"))[0]
+    assert "<form" in hub.remote.run(sys.executable, "-c", FETCH, link, str(files.ca))
+    owner = hub.type(leader, "stat --format=%U:%a /var/lib/nefia/portal.sock")
+    assert owner == "nefia-portal:600\n"
+    reach = "runuser -u nefia-portal -- nefia --state-dir /var/lib/nefia cluster status"
+    assert "may not" in hub.type(leader, reach, fails=True)
+
+
 def install_anew(hub: Hub, package: Path) -> None:
     """The units also start where no earlier package or command has made their directories."""
     hub.say("== a new machine")
@@ -204,6 +231,8 @@ def run(earlier: Path, later: Path, directory: Path) -> None:
                     stick_guard(hub, leader)
             with step(hub, "a reload"):
                 reload(hub)
+            with step(hub, "the portal"):
+                portal(hub)
         install_anew(hub, later)
 
 
