@@ -36,7 +36,8 @@ def of_phone(driver: Driver, grant: Grant, change: c.PeerChange) -> c.ChangePeer
 
 def test_an_invitation_and_a_link_work_once(driver):
     use = c.AddPeerByGrant(INVITATION.hash, v4("anna"))
-    assert driver.do(use).peer == driver.do(use).peer
+    added = driver.do(use)
+    assert driver.do(use) == replace(added, changed=False)
     assert driver.do(replace(use, addition=v4("other"))) == Denial("used")
     first = Grant("3" * 64, GrantKind.SIGN_IN, "wg0", "ada")
     assert not isinstance(driver.do(c.AddGrant(first, HOUR_MS, LINK.hash)), Denial)
