@@ -13,6 +13,7 @@ from typing import Annotated, Literal, Self, TypeAlias, TypeVar
 
 from msgspec import Meta, Struct
 
+from nefia.api.access import Rule
 from nefia.api.action import Access, Done, Request
 from nefia.api.grants import (
     InvitationPage,
@@ -308,6 +309,8 @@ class DeviceFile(Struct):
     """The peer."""
     config: str
     """Its file for wg-quick, with placeholders for its private and preshared keys."""
+    may_reach: tuple[Rule, ...] | None = None
+    """What the access rules open to it. Null if the tunnel has none, so that all is open."""
 
 
 class PortalShow(OnDevice[DeviceFile]):
@@ -409,6 +412,9 @@ class Groups(Struct):
 
     groups: list[str]
     """Those that access rules, peers or the portal's configuration name: the first 1000."""
+    with_access: list[str] | None = None
+    """Those whose peers may reach anything at all, where `""` stands for no group. Null if the
+    tunnel has no access rules."""
 
 
 class PortalGroups(WithSecret[Groups]):

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from starlette.responses import JSONResponse, Response
 
 from nefia.api import portal as api
+from nefia.api.access import described
 from nefia.base.errors import Conflict, NefiaError, NotFound
 from nefia.base.text import MAX_PEER_NAME_CHARACTERS
 from nefia.portal import handout, words
@@ -97,13 +98,17 @@ async def _hand_out(
             raise words.Invalid("", words.KEY_OUTDATED) from None
         raise
     # A reload repeats the request. Once the device has connected, its key is not shown again.
+    reaches_nothing = False
     with suppress(NefiaError):  # The change is made, so a failure here must not cost the key.
-        device = (await visit.site.ask(api.PortalShow(visit.secret, made.public_key))).device
+        shown = await visit.site.ask(api.PortalShow(visit.secret, made.public_key))
+        device, reaches_nothing = shown.device, shown.may_reach == ()
         if device.peer.latest_handshake and keys.private:
             return visit.site.redirect(_url(device), f"{device.label} is set up already.")
     made = replace(made, name=made.name.removesuffix(f"@{visit.me.person}"))
     poll = f"/device/connection?{urlencode({'name': made.public_key})}"
-    return handout.page(visit.site, visit.request, made, keys, poll)
+    return handout.page(
+        visit.site, visit.request, made, keys, poll, reaches_nothing=reaches_nothing
+    )
 
 
 async def connection(visit: Visit) -> Response:
@@ -138,7 +143,14 @@ async def device(visit: Visit) -> Response:
     form = visit.form or Form(now | {f"old_{name}": value for name, value in now.items()})
     groups = await visit.groups() if visit.me.is_admin else []
     return visit.page(
-        "device", device=shown.device, text=shown.config, form=form, wrong=wrong, groups=groups
+        "device",
+        device=shown.device,
+        text=shown.config,
+        may_reach=None if shown.may_reach is None else described(shown.may_reach),
+        reaches_nothing=shown.may_reach == (),
+        form=form,
+        wrong=wrong,
+        groups=groups,
     )
 
 

@@ -35,7 +35,11 @@ async def invite(visit: Visit) -> Response:
                 secret=visit.secret,
                 new_secret=token(visit.site.new_secret(visit.request, visit.form, name)),
             )
-            return visit.page("invited", invited=await visit.site.ask(request))
+            with_access = (await visit.site.ask(api.PortalGroups(visit.secret))).with_access
+            invited = await visit.site.ask(request)
+            group = invited.invitation.group or ""
+            reaches_nothing = with_access is not None and group not in with_access
+            return visit.page("invited", invited=invited, reaches_nothing=reaches_nothing)
     groups = await visit.groups()
     return visit.seeded_page("invite", wrong, groups=groups, valid=VALID_DAYS, lasts=ACCESS_DAYS)
 

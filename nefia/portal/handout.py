@@ -53,7 +53,15 @@ def qr_code(text: str) -> Markup | None:
     return Markup(segno.make_qr(text, error="L").svg_inline(omitsize=True))
 
 
-def page(site: Site, request: Request, handout: Handout, keys: Keys, poll: str) -> Response:
+def page(
+    site: Site,
+    request: Request,
+    handout: Handout,
+    keys: Keys,
+    poll: str,
+    *,
+    reaches_nothing: bool = False,
+) -> Response:
     """The file is part of the page, since no later request could have its private key."""
     text = handout.file(keys.private)
     return site.page(
@@ -67,4 +75,5 @@ def page(site: Site, request: Request, handout: Handout, keys: Keys, poll: str) 
         # Browsers append ".txt" to the name of a file of type text/plain.
         file_url=f"data:application/octet-stream;base64,{b64encode(text.encode()).decode()}",
         poll=poll,
+        reaches_nothing=reaches_nothing,
     )

@@ -7,7 +7,6 @@ import hmac
 import json
 import re
 import secrets
-from base64 import urlsafe_b64encode
 from contextlib import aclosing
 from functools import cache
 from pathlib import Path
@@ -61,8 +60,9 @@ def is_secret(text: str) -> bool:
 
 
 def token(secret: bytes) -> str:
-    """Return the text of a link or a sign-in for 128 of these bits."""
-    return urlsafe_b64encode(secret[:16]).decode().rstrip("=")
+    """Return the text of a link or a sign-in for 128 of these bits. Chat programs would cut a
+    final `-` or `_` off a link in base64."""
+    return secret[:16].hex()
 
 
 class Site:

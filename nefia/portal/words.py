@@ -18,6 +18,10 @@ SEED_GONE = (
 )
 KEY_OUTDATED = "That page was out of date: its key was replaced or removed. Nothing was changed."
 NOT_IN_EFFECT = "This is not in effect yet. It will be as soon as the VPN server has applied it."
+REACHES_NOTHING = (
+    "The access rules let this device reach nothing, since they open nothing to its group, or to "
+    "devices without one."
+)
 _NAME_RULE = "letters, digits and . _ @ -, beginning with a letter or digit."
 _OF_FIELDS = {
     "bad_name": ("name", f"Use a short name of {_NAME_RULE}"),

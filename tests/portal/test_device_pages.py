@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -222,6 +223,26 @@ async def test_inviting_and_revoking(web):
     assert (await admin.press(question, "Revoke link")).rows == []
     assert (await web.browser().open(link)).status == 410
     assert "no longer open" in (await admin.press(question, "Revoke link")).text
+
+
+async def test_the_pages_say_what_a_device_may_reach(web):
+    admin = await web.admin()
+
+    async def warned(name: str, group: str) -> set[bool]:
+        typed = {"name": name, "group": group}
+        invited = await admin.press(await admin.open("/invitations/new"), "Create link", **typed)
+        assert re.fullmatch(".*/[0-9a-f]{32}", invited.one(id="link").text)
+        added = await admin.press(await admin.open("/add"), "Add device", **typed)
+        pages = invited, added, await admin.open(f"/device?name={name}")
+        return {"reach nothing" in page.text for page in pages}
+
+    assert await warned("early", "") == {False}
+    await web.office.tunnel("access_allow", group="staff", to=["10.1.0.0/16"], default="none")
+    assert await warned("typo", "staf") == await warned("none", "") == {True}
+    assert await warned("right", "staff") == {False}
+    assert "May reach10.1.0.0/16" in (await admin.open("/device?name=right")).text
+    await web.office.tunnel("access_allow", group="staff", to=["hub"], default="group:staff")
+    assert await warned("default", "") == {False}
 
 
 async def test_ending_somebody_elses_sign_in(web):

@@ -220,7 +220,9 @@ class PortalActions:
     async def portal_show(self, request: api.PortalShow) -> api.DeviceFile:
         async with self._visit(request) as visit:
             device = visit.device(await visit.find(request.name))
-            return api.DeviceFile(device, (await visit.file())(device.peer, ""))
+            access = visit.directory.registry.access.get(visit.directory.service)
+            may_reach = access.shown_for(as_stored(device.peer.group or "")) if access else None
+            return api.DeviceFile(device, (await visit.file())(device.peer, ""), may_reach)
 
     @performs(api.PortalRotate)
     async def portal_rotate(self, request: api.PortalRotate) -> api.Handout:
@@ -282,7 +284,9 @@ class PortalActions:
             access = visit.directory.registry.access.get(visit.directory.service)
             of_rules = access.groups if access else ()
             names = sorted({*of_peers, *of_rules, *[as_stored(group) for _, group in mapped]})
-            return api.Groups(names[: api.MAX_GROUPS])
+            ungrouped = [""] if access and access.rules_of("") else []
+            with_access = [*ungrouped, *sorted(of_rules)] if access else None
+            return api.Groups(names[: api.MAX_GROUPS], with_access)
 
     @performs(api.PortalAdd)
     async def portal_add(self, request: api.PortalAdd) -> api.Handout:
