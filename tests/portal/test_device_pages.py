@@ -274,7 +274,7 @@ async def test_staff_manage_their_own_devices_up_to_their_limit(web):
     assert home.rows == ["laptop"]
 
 
-async def test_an_expired_device_is_offered_an_extension(web, autojump_clock):
+async def test_an_expired_device_is_offered_an_extension(web):
     await add(web, expires="1s")
     await trio.sleep(3)
     admin = await web.admin()

@@ -128,7 +128,7 @@ async def test_an_own_key(web):
     assert not page.all(id="qr")
 
 
-async def test_a_link_that_does_not_work_says_what_to_do(web, autojump_clock):
+async def test_a_link_that_does_not_work_says_what_to_do(web):
     browser, expired = await web.invited("expired", valid="1s")
     await trio.sleep(3)
     _, revoked = await web.invited("revoked")

@@ -193,9 +193,7 @@ async def test_a_mistake_in_an_address_is_no_fault(web):
         assert (await admin.open(url)).status in (200, 400)
 
 
-async def test_a_flood_from_one_address_locks_out_only_that_one_for_a_while(
-    web, monkeypatch, autojump_clock
-):
+async def test_a_flood_from_one_address_locks_out_only_that_one_for_a_while(web, monkeypatch):
     monkeypatch.setattr(middleware, "MAX_TOKENS", 25)
     flooder, neighbour = web.browser("2001:db8::1"), web.browser("2001:db8::2")
     statuses = [(await flooder.post("/sign-out", {})).status for _ in range(3)]
