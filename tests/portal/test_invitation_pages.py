@@ -116,7 +116,11 @@ async def test_a_seed_that_the_form_has_not_brought_makes_no_key(web, planted):
 
 async def test_an_own_key(web):
     browser, form = await web.invited()
-    for typed, says in (("<b>short", "44 characters"), (PRINTER, "is or was in use")):
+    for typed, says in (
+        ("<b>short", "44 characters"),
+        ("A" * 43 + "=", "not a WireGuard key"),
+        (PRINTER, "is or was in use"),
+    ):
         form = await browser.press(form, SET_UP, public_key=typed)
         assert says in form.wrong["public_key"]
         assert form.one(id="public_key").attrs["value"] == typed

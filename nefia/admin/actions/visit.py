@@ -7,7 +7,7 @@ earlier entry could have outdated (`state.tunnels.visitors`).
 from __future__ import annotations
 
 import hmac
-from base64 import b64encode
+from base64 import b64decode, b64encode
 from collections.abc import Callable
 from typing import Literal
 
@@ -194,6 +194,8 @@ class Visit:
 
     async def _require_unknown(self, key: str) -> None:
         check("bad_key", validation.check_public_key, key)
+        if not any(b64decode(key)):  # No private key has it, so it would only use up a link.
+            raise refusal("bad_key")
         everywhere = self.directory, *await self.peers.other_directories(self.tunnel, strict=True)
         in_files = await self.peers.in_thread(lambda: any(d.file_has(key) for d in everywhere))
         if in_files or self.rules.tunnels.knows(key):
