@@ -32,7 +32,7 @@ from tests.waiting import until
 SIZES = (100, 10_000)
 PAGES = {"list": "/", "search": "/?search=peer-7"}
 REPEATS = 40
-FLOOD_SECONDS, FLOOD_CONNECTIONS = 10, 300
+FLOOD_SECONDS, FLOOD_CONNECTIONS = 40, 300
 OPENID = {"issuer": "http://127.0.0.1:9", "client_id": "nefia", "staff": ["*"]}
 
 

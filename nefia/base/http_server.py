@@ -86,12 +86,13 @@ class HttpServer:
         state = ConnectionState(LifespanState())
         connection = _Connection(self._app, self._config, self._context, state, outer)
         connection.client, connection.socket = client, stream.socket
-        connection.allows_http2 = self._allows_http2
+        connection.allows_http2, connection.scope = self._allows_http2, trio.CancelScope()
         self._connections.append(connection)
         try:
-            await connection
+            with connection.scope:
+                await connection
         except Exception:
-            if not connection.is_aborted:
+            if not connection.scope.cancel_called:
                 _log.exception("http_connection_failed")
         finally:
             if connection in self._connections:
@@ -144,16 +145,20 @@ class _Connection(TCPServer):
     client: str
     socket: trio.socket.SocketType
     allows_http2: bool
+    scope: trio.CancelScope
     is_idle = True
-    is_aborted = False
+    _is_reading = True
 
     def abort(self) -> None:
-        self.is_aborted = True
+        """Also end its tasks, which no limit would count any more."""
+        self.scope.cancel()
         self.socket.close()
 
     async def protocol_send(self, event: Event) -> None:
         if isinstance(event, Updated):
             self.is_idle = event.idle
+            if not self._is_reading:
+                return  # It would start the idle timer again.
         await super().protocol_send(event)
 
     async def _read_data(self) -> None:
@@ -165,4 +170,5 @@ class _Connection(TCPServer):
             await super()._read_data()
         except (H2CProtocolRequiredError, H2ProtocolAssumedError):
             self.abort()
+        self._is_reading = False
         await self.idle_task.stop()

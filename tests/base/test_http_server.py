@@ -1,12 +1,16 @@
 """The limits of the HTTP server, as the portal uses it."""
 
+import struct
 from contextlib import suppress
+from socket import SO_LINGER, SOL_SOCKET, create_connection
 
 import pytest
 import structlog
 import trio
 from starlette.responses import PlainTextResponse
+from trio.testing import wait_all_tasks_blocked
 
+from nefia.base.http_server import HttpServer
 from nefia.portal import server
 
 pytestmark = pytest.mark.timeout(30)
@@ -68,3 +72,45 @@ async def test_the_text_of_an_exception_is_not_logged(served, monkeypatch, capsy
     logged = "".join(capsys.readouterr())
     assert "ValueError at" in logged
     assert "s3cret" not in logged
+
+
+async def test_a_replaced_connection_leaves_no_request_behind(nursery):
+    """In a flood, one that counts as idle may have just read its request."""
+    ended = trio.Event()
+
+    async def slow(scope, receive, send):
+        try:
+            await trio.sleep_forever()
+        finally:
+            ended.set()
+
+    [listener] = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    made, address = (
+        HttpServer(slow, max_connections=1, idle_seconds=60),
+        listener.socket.getsockname(),
+    )
+    nursery.start_soon(made.run, [listener])
+    with create_connection(address) as first:
+        first.send(request())
+        await wait_all_tasks_blocked(0.05)
+        made._connections[0].is_idle = True
+        with create_connection(address), trio.fail_after(5):
+            await ended.wait()
+
+
+async def test_a_client_that_resets_before_its_answer_holds_no_slot(nursery):
+    async def late(scope, receive, send):
+        while (await receive())["type"] != "http.disconnect":
+            pass
+        await wait_all_tasks_blocked()
+        await app(scope, receive, send)
+
+    [listener] = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    made = HttpServer(late, max_connections=2, idle_seconds=60)
+    nursery.start_soon(made.run, [listener])
+    with create_connection(listener.socket.getsockname()) as client:
+        client.send(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+        await wait_all_tasks_blocked(0.05)
+        client.setsockopt(SOL_SOCKET, SO_LINGER, struct.pack("ii", 1, 0))
+    await wait_all_tasks_blocked(0.05)
+    assert not made._connections
