@@ -16,6 +16,7 @@ FILES = {
     "upgrade.sh": "tests/trials/machines.py",
     "docs/addresses.md": "tests/trials/scenarios/addresses.py",
     "docs/files.md": "tests/manual/test_unit_with_files.py",
+    "docs/portal.md": "tests/trials/shipped.py",
     "docs/portal-openid.md": "tests/portal/test_openid_pages.py",
     "docs/restore.md": "tests/trials/scenarios/backup.py",
     "docs/systemd-units.md": "tests/manual/test_systemd_unit.py",

@@ -189,12 +189,16 @@ def reload(hub: Hub) -> None:
 def portal(hub: Hub) -> None:
     """It reaches all nodes by a push, serves port 443 from the sandbox, and is not root."""
     first, files = hub.machines[0], certified(hub.directory / "portal", VIRTUAL_IP)
-    for name, path in (("cert", files.cert), ("key", files.key)):
+    for name, path in (("fullchain", files.cert), ("privkey", files.key)):
         shutil.copy(path, first.root / f"root/{name}.pem")
-    hub.type(
-        first, f"nefia portal init https://{VIRTUAL_IP} --cert /root/cert.pem --key /root/key.pem"
-    )
-    hub.type(first, "nefia config push --yes")
+    setup, account, proxy = [each.text for each in blocks("docs/portal.md") if each.kind == "sh"]
+    hub.type(first, f"userdel nefia-portal && {account}")
+    config = first.root / "etc/nefia/nefia.yaml"
+    without_portal = config.read_text()
+    hub.type(first, proxy)
+    config.write_text(without_portal)
+    init, push = setup.replace("vpn.example.com", VIRTUAL_IP).splitlines()
+    hub.type(first, f"cd /root && {init} && {push} --yes")
     leader = hub.settled()
     link = re.findall(r"https://\S+", hub.type(leader, "nefia portal login ada"))[0]
     assert "<form" in hub.remote.run(sys.executable, "-c", FETCH, link, str(files.ca))
