@@ -4,8 +4,8 @@
 
 The machines form the README's hub from the last release's package, with a command and a unit
 beside it. They are upgraded to this checkout's package by the manual's playbook, and go through a
-failover, a stuck guard, a reload and the portal's setup. No service may ever run on two of them. At
-last, the package is installed on a new machine.
+failover, a stuck guard, a reload, the portal's setup and access rules. No service may ever run on
+two of them. At last, the package is installed on a new machine.
 
 The exit status is `NOT_RUN` if this host cannot do all of that. It is decided by trying a bare
 Debian before nefia is built, so that no failure of nefia can be taken for it.
@@ -208,6 +208,14 @@ def portal(hub: Hub) -> None:
     assert "may not" in hub.type(leader, reach, fails=True)
 
 
+def restrict(hub: Hub) -> None:
+    """The daemon's sandbox lets it enforce access rules."""
+    hub.type(hub.follower(), "nefia tunnel access allow staff hub --default none")
+    assert not hub.answers()
+    hub.type(hub.follower(), "nefia tunnel set laptop --group staff")
+    assert hub.answers()
+
+
 def install_anew(hub: Hub, package: Path) -> None:
     """The units also start where no earlier package or command has made their directories."""
     hub.say("== a new machine")
@@ -237,6 +245,7 @@ def run(earlier: Path, later: Path, directory: Path) -> None:
                 reload(hub)
             with step(hub, "the portal"):
                 portal(hub)
+            restrict(hub)
         install_anew(hub, later)
 
 
