@@ -210,9 +210,10 @@ def portal(hub: Hub) -> None:
 
 def restrict(hub: Hub) -> None:
     """The daemon's sandbox lets it enforce access rules."""
-    hub.type(hub.follower(), "nefia tunnel access allow staff hub --default none")
+    machine = hub.follower()
+    hub.type(machine, "nefia tunnel access allow staff hub --default none")
     assert not hub.answers()
-    hub.type(hub.follower(), "nefia tunnel set laptop --group staff")
+    hub.type(machine, "nefia tunnel set laptop --group staff")
     assert hub.answers()
 
 
