@@ -19,6 +19,6 @@ def test_the_script_can_be_imported(script):
     try:
         import_module(script)
     except ModuleNotFoundError as error:
-        if error.name != "pysyncobj":
+        if error.name not in ("pysyncobj", "playwright", "zxingcpp", "PIL"):
             raise
-        pytest.skip("needs the dependency group bench")
+        pytest.skip(f"needs {error.name}, which its nox session or the group bench installs")

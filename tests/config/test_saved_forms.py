@@ -92,7 +92,10 @@ def test_nefia_yaml_is_read_and_handed_on(tmp_path, content):
         ("state_dir\u200b: /srv", r"U\+200B \(zero width space\) in its name"),
         ("cluster: {enabled: true\u200b}", "zero width space"),
         ("services: [{name: a, kind: command, run: [\u201csleep\u201d]}]", "typographic quotes"),
-        ("services: [{name: a, kind: systemd, unit: a, user: b}]", "kind command or hook have it"),
+        (
+            "services: [{name: a, kind: systemd, unit: a, user: b}]",
+            "kind command or hook or portal have it",
+        ),
         (RULE % ("{data: {a: \u201cb*\u201d}}", "{action: alert}"), "typographic quotes"),
         (RULE % ("{}", "{action: exec, run: [echo,\u00a0hello]}"), "non-breaking space"),
         ("cluster: {<<: 7}", "unknown key"),
