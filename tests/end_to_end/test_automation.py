@@ -144,6 +144,18 @@ def operate(run) -> None:
         run(command)
 
 
+def give_access(run) -> None:
+    for command in ("allow staff any --default any", "default none", "show", "revoke staff any"):
+        run(f"tunnel access {command}")
+    run("tunnel access off --yes")
+    run("portal init https://vpn.example.com --listen 127.0.0.1:8080 --user nobody")
+    run("config push --yes")
+    for command in ("invite guest", "invitations", "uninvite guest"):
+        run(f"tunnel {command}")
+    for command in ("login desk", "sign-ins", "sign-out desk"):
+        run(f"portal {command}")
+
+
 def back_up(run, machine: Machine) -> None:
     identity = Identity.generate()
     machine.install("/run/home/identity", str(identity), 0o600)
@@ -171,6 +183,7 @@ def test_every_command_prints_only_json(tmp_path) -> None:
         add_clients(script, first, second)
         use_the_state(partial(script.run, first))
         operate(partial(script.run, first))
+        give_access(partial(script.run, first))
         back_up(partial(script.run, first), first)
         change_members(script, first, second)
         second.kill()
