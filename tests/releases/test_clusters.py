@@ -46,7 +46,7 @@ def test_nodes_that_stopped_at_different_indexes_end_with_equal_state(release, t
     """The two cases run in turn, because the directories fix the addresses."""
     tails = {}
     for keeps_tail in (True, False):
-        directory = tmp_path / f"keeps-tail-{keeps_tail}"
+        directory = tmp_path / ("tail" if keeps_tail else "none")  # A socket's path is short.
         data.unpack(release, directory)
         with cluster_of(release, directory) as cluster:
             tails[keeps_tail] = start_and_check(cluster, release, keeps_tail=keeps_tail)

@@ -15,7 +15,7 @@ from nefia.state.commands.tunnels import (
 )
 from nefia.state.records import Grant
 from nefia.state.tunnels import validation
-from nefia.state.validation import between, lasts
+from nefia.state.validation import between, lasts, printable, text_bytes
 
 PeerChange: TypeAlias = AddTunnelPeerV4 | RemoveTunnelPeerV4 | RotateTunnelKey | SetKeyDisabled
 
@@ -33,6 +33,7 @@ class AddGrant(Command, frozen=True, tag=90):
 
     def check(self) -> None:
         self.grant.check()
+        printable("by", self.by)
         lasts("valid", self.valid_ms, 1, MAX_VALID_MS)
 
 
@@ -50,6 +51,9 @@ class RevokeGrants(Command, frozen=True, tag=91):
 
     def check(self) -> None:
         between("who", len(self.who), 0, MAX_PERSON_CHARACTERS)
+        text_bytes("who", self.who, 4 * MAX_PERSON_CHARACTERS)
+        printable("service", self.service)
+        printable("by", self.by)
 
     @property
     def weight(self) -> int:
@@ -68,6 +72,7 @@ class AddPeerByGrant(Command, frozen=True, tag=92):
     """If not 0, the peer is the person's own device, of which there may be this many."""
 
     def check(self) -> None:
+        printable("by", self.by)
         self.addition.check()
         between("device_limit", self.device_limit, 0, validation.MAX_DEVICES)
 
@@ -86,7 +91,10 @@ class ChangePeerByGrant(Command, frozen=True, tag=93):
     """The person may change only own devices that are not disabled."""
 
     def check(self) -> None:
+        printable("by", self.by)
         self.change.check()
+        for network in self.allowed_ips:
+            printable("allowed_ips", network)
 
 
 class RenewDevices(Command, frozen=True, tag=94):
@@ -102,6 +110,9 @@ class RenewDevices(Command, frozen=True, tag=94):
 
     def check(self) -> None:
         between("public_keys", len(self.public_keys), 0, validation.MAX_DEVICES)
+        for key in self.public_keys:
+            printable("public_keys", key)
+        printable("by", self.by)
         lasts("lifetime", self.lifetime_ms, 1, limits.MAX_LIFETIME_MS)
         validation.check_owner_and_group("", self.group)
 

@@ -17,7 +17,7 @@ from nefia.api.tunnels import MAX_ALLOWED_IPS as MAX_ALLOWED_IPS
 from nefia.api.tunnels import MAX_DNS, MAX_MTU, MAX_OWNER_CHARACTERS, MAX_ROUTES, MIN_MTU
 from nefia.base.errors import InvalidArgument, TooLarge
 from nefia.base.text import PEER_NAME
-from nefia.state.validation import between, not_empty
+from nefia.state.validation import between, not_empty, text_bytes
 
 MAX_RESERVED = 16_384
 """The most networks that a tunnel's file may reserve within the tunnel's own."""
@@ -196,6 +196,8 @@ def check_grant(hashed: str, name: str, claims: tuple[str, ...]) -> None:
     check_person(name)
     between("claims", len(claims), 0, MAX_CLAIMS)
     between("a claim", max(map(len, claims), default=0), 0, MAX_PERSON_CHARACTERS)
+    for claim in claims:
+        text_bytes("a claim", claim, 4 * MAX_PERSON_CHARACTERS)
 
 
 def check_rules(group: str, targets: tuple[str, ...], ports: tuple[str, ...]) -> None:
