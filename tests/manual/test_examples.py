@@ -276,6 +276,13 @@ def new_keys() -> dict[str, str]:
     }
 
 
+def set_up_hub(site: Site) -> None:
+    hub = Reader(site, "docs/wireguard.md")
+    hub.take()
+    hub.replacements = new_keys()
+    hub.finish()
+
+
 @scenario
 def wireguard(reader: Reader, site: Site) -> None:
     site.spare.config.write_text("")
@@ -286,30 +293,21 @@ def wireguard(reader: Reader, site: Site) -> None:
 
 @scenario
 def tunnel_peers(reader: Reader, site: Site) -> None:
-    hub = Reader(site, "docs/wireguard.md")
-    hub.take()
-    hub.replacements = new_keys()
-    hub.finish()
+    set_up_hub(site)
     # The README has added a laptop already.
     reader.replacements = {" KEY ": f" {public_key_of(new_private_key())} ", "laptop": "notebook"}
 
 
 @scenario
 def firewalls(reader: Reader, site: Site) -> None:
-    hub = Reader(site, "docs/wireguard.md")
-    hub.take()
-    hub.replacements = new_keys()
-    hub.finish()
+    set_up_hub(site)
     reader.follow()
     assert site.serving().call("tunnel_list")["hub"]["gateway"]
 
 
 @scenario
 def access_rules(reader: Reader, site: Site) -> None:
-    hub = Reader(site, "docs/wireguard.md")
-    hub.take()
-    hub.replacements = new_keys()
-    hub.finish()
+    set_up_hub(site)
 
 
 @scenario
@@ -319,10 +317,7 @@ def scripts(reader: Reader, site: Site) -> None:
     assert parse(playbook)
     for command in re.findall(r"nefia \w.*", re.sub(r"\{\{.*?\}\}", "X", playbook)):
         assert misuse(command) == "", command
-    hub = Reader(site, "docs/wireguard.md")
-    hub.take()
-    hub.replacements = new_keys()
-    hub.finish()
+    set_up_hub(site)
 
 
 @scenario
