@@ -189,12 +189,12 @@ def test_changes_give_what_a_new_table_would_have(network: AccessNetwork) -> Non
         members = {ip: random.choice(groups) for ip in random.sample(sorted(GROUPS), 4)}
         wanted = restriction(members, *sorted(random.sample(rules, 2)), default="group:a")
         network.put(wanted)
-        anew = tables.AccessTables("new")
-        network.on(network.hub, anew.put, layout.layout_of("wg0", wanted))
+        fresh = tables.AccessTables("new")
+        network.on(network.hub, fresh.put, layout.layout_of("wg0", wanted))
         expected = listing(network, "nefia_access", "new")
         assert listing(network, "nefia_access") == expected
         assert listing(network, "nefia_access_copy") == expected
-        network.on(network.hub, anew.remove)
+        network.on(network.hub, fresh.remove)
     assert network.on(network.hub, table.describe) == handle, "it was never replaced"
     before = network.on(network.hub, nft.generation)
     network.put(wanted)

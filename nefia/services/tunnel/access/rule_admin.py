@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Awaitable, Callable
 
 import trio
 
@@ -22,11 +21,11 @@ from nefia.node.node import Node
 from nefia.services.tunnel.access import tables
 from nefia.services.tunnel.access.layout import layout_of
 from nefia.services.tunnel.access.restriction import Restriction
-from nefia.services.tunnel.peer_admin import PeerAdmin
+from nefia.services.tunnel.peer_admin import Commit, PeerAdmin
 from nefia.services.tunnel.peer_directory import PeerDirectory
 from nefia.services.tunnel.service import Tunnel
 from nefia.state.commands import AllowAccess, Command, EndAccess, RevokeAccess
-from nefia.state.records import Outcome, PeerState, TunnelAccess
+from nefia.state.records import PeerState, TunnelAccess
 
 PROBE_SECONDS = 3.0
 MAX_TOLD_RULES = 10
@@ -36,9 +35,7 @@ MAX_TOLD_RULES = 10
 class RuleAdmin:
     """`commit` takes a command and a request id. One change runs at a time."""
 
-    def __init__(
-        self, node: Node, peers: PeerAdmin, commit: Callable[[Command, str], Awaitable[Outcome]]
-    ) -> None:
+    def __init__(self, node: Node, peers: PeerAdmin, commit: Commit) -> None:
         self._node, self._peers, self._commit = node, peers, commit
         self._changing = trio.Lock()
 

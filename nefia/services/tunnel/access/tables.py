@@ -70,7 +70,7 @@ class _Table(Table):
                 self.layout = layout
                 return
         self._identity = b""
-        through.request(nft.batch(*self.anew(layout)))
+        through.request(nft.batch(*self.replacement(layout)))
         self.layout, self._identity = layout, self.describe()
 
     def _is_intact(self, layout: Layout) -> bool:
@@ -78,7 +78,7 @@ class _Table(Table):
             return False
         return bool(self._flags) or len(self.rules()) == sum(map(len, layout.chains.values()))
 
-    def anew(self, layout: Layout) -> Iterator[bytes]:
+    def replacement(self, layout: Layout) -> Iterator[bytes]:
         # Only a new table can get an owner.
         yield self._message(_NEW_TABLE, CREATE) + self.delete()
         yield self._message(_NEW_TABLE, CREATE, number(2, self._flags))
@@ -163,4 +163,4 @@ def probe(layout: Layout) -> None:
     """Raise OSError if this kernel cannot have such a table. No packet ever sees it."""
     table = _Table(f"{PREFIX}_probe", PRIORITY, _OWNER)
     with closing(_Socket()) as through:
-        through.request(nft.batch(*table.anew(layout), table.delete()))
+        through.request(nft.batch(*table.replacement(layout), table.delete()))
