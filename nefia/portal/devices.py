@@ -97,13 +97,10 @@ async def _hand_out(
         if keys.private and words.reason_of(error) == "key_known":
             raise words.Invalid("", words.KEY_OUTDATED) from None
         raise
-    # A reload repeats the request. Once the device has connected, its key is not shown again.
     reaches_nothing = False
     with suppress(NefiaError):  # The change is made, so a failure here must not cost the key.
         shown = await visit.site.ask(api.PortalShow(visit.secret, made.public_key))
-        device, reaches_nothing = shown.device, shown.may_reach == ()
-        if device.peer.latest_handshake and keys.private:
-            return visit.site.redirect(_url(device), f"{device.label} is set up already.")
+        reaches_nothing = shown.may_reach == ()
     made = replace(made, name=made.name.removesuffix(f"@{visit.me.person}"))
     poll = f"/device/connection?{urlencode({'name': made.public_key})}"
     return handout.page(

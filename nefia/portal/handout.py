@@ -13,7 +13,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from nefia.api.portal import Handout
-from nefia.portal.site import Form, Site
+from nefia.portal.site import SEED, Form, Site
 from nefia.tls.tunnel_keys import public_key_of
 
 MAX_QR_BYTES = 1_273
@@ -62,9 +62,12 @@ def page(
     *,
     reaches_nothing: bool = False,
 ) -> Response:
-    """The file is part of the page, since no later request could have its private key."""
+    """The file is part of the page, since no later request could have its private key.
+
+    The page deletes the key's seed. So a browser can ask again only if the page has not reached it.
+    """
     text = handout.file(keys.private)
-    return site.page(
+    response = site.page(
         request,
         "handout",
         handout=handout,
@@ -77,3 +80,5 @@ def page(
         poll=poll,
         reaches_nothing=reaches_nothing,
     )
+    site.delete_cookie(response, SEED)
+    return response

@@ -7,7 +7,7 @@ from starlette.responses import JSONResponse, Response
 
 from nefia.api import portal as api
 from nefia.portal import handout, words
-from nefia.portal.site import SEED, Site, is_secret, token
+from nefia.portal.site import Site, is_secret, token
 
 
 def _secret(request: Request) -> str:
@@ -22,8 +22,7 @@ async def invitation(site: Site, request: Request) -> Response:
     form = await site.form(request)
     status = await site.ask(api.PortalInvitation(secret))
     with words.mistakes() as wrong:
-        # Once the device has connected, the key has arrived, and is not shown again.
-        if request.method == "POST" and status.state != "connected":
+        if request.method == "POST":
             keys = handout.Keys.of(site, request, form)
             made = await site.ask(api.PortalUseInvitation(secret, keys.public))
             return handout.page(site, request, made, keys, f"/invite/{secret}/connection")
@@ -36,10 +35,7 @@ async def invitation(site: Site, request: Request) -> Response:
 
 async def connection(site: Site, request: Request) -> Response:
     status = await site.ask(api.PortalInvitation(_secret(request)))
-    response = JSONResponse({"connected": status.state == "connected"})
-    if status.state == "connected":  # The browser's next user must not find the key's seed.
-        site.delete_cookie(response, SEED)
-    return response
+    return JSONResponse({"connected": status.state == "connected"})
 
 
 async def login(site: Site, request: Request) -> Response:

@@ -165,9 +165,9 @@ class Site:
 
     # A form whose answer holds a new secret: a private key, an invitation or a sign-in.
     #
-    # The answer may be lost to a double click, a reload or a failover, and the portal stores
-    # nothing. So it derives the secret from the request and from a random seed in a cookie. A
-    # repeated request yields the same secret on any node, and the daemon accepts it again.
+    # The answer may be lost in a failover, and the portal stores nothing. So it derives the secret
+    # from the request and from a random seed in a cookie. A repeated request yields the same secret
+    # on any node, and the daemon accepts it again.
     #
     # Each such form comes with a new seed, and carries its digest. So a cookie that somebody else
     # has planted or read beforehand is never used, and a browser can repeat only its latest secret.

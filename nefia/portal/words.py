@@ -13,8 +13,9 @@ from nefia.base.errors import NefiaError
 from nefia.base.text import format_size
 
 SEED_GONE = (
-    "That page was out of date, so nothing was changed. To go ahead, press the button once more. "
-    "If this message comes back, allow cookies for this site."
+    "That page was out of date, so nothing was changed. If it has shown a key, that key is not "
+    "shown again. To go ahead, press the button once more. If this message comes back, allow "
+    "cookies for this site."
 )
 KEY_OUTDATED = "That page was out of date: its key was replaced or removed. Nothing was changed."
 NOT_IN_EFFECT = "This is not in effect yet. It will be as soon as the VPN server has applied it."

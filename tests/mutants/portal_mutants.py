@@ -143,10 +143,17 @@ PORTAL_MUTANTS = (
         "invitation_pages a_seed_that_the_form_has_not_brought_makes_no_key",
     ),
     _web(
+        "a key is shown again",
+        "nefia/portal/handout.py",
+        "site.delete_cookie(response, SEED)",
+        "invitation_pages the_key_is_shown_once",
+        "pass",
+    ),
+    _web(
         "a seed is kept",
         SITE,
         "seed = secrets.token_hex(32)",
-        "device_pages a_browser_shows_only_its_latest_key_again",
+        "device_pages a_browser_repeats_only_its_latest_form",
         "seed = self.cookie(request, SEED) or secrets.token_hex(32)",
     ),
 )

@@ -7,7 +7,6 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 import trio
-from attrs import evolve
 
 from nefia.base.errors import NoLeader
 from nefia.portal import devices
@@ -76,31 +75,32 @@ async def test_adding_a_device(web):
     peer = await web.office.peer("front-desk")
     assert (peer["owner"], peer["group"]) == (ODD, "guests")
     assert peer["public_key"] == public_key_of(page.private_key)
-    assert (await admin.press(form, "Add device", **typed)).file == page.file, "a reload"
-    other = await admin.press(form, "Add device", name="other")
-    assert other.private_key != page.private_key
+    reloaded = await admin.press(form, "Add device", **typed)
+    assert "is not shown again" in reloaded.text
+    assert page.private_key not in reloaded.response.text
 
     assert not await admin.is_connected(page)
     web.office.connect(peer["public_key"])
     assert await admin.is_connected(page)
-    reloaded = await admin.press(form, "Add device", **typed)
-    assert page.private_key not in reloaded.response.text
-    assert reloaded.one(id="state").text.strip() == "Connected"
-    web.office.heard[peer["public_key"]] = evolve(
-        web.office.heard[peer["public_key"]], latest_handshake=1
-    )
-    assert "is set up already" in (await admin.press(form, "Add device", **typed)).text
     assert "name" in (await admin.press(await admin.open("/add"), "Add device", **typed)).wrong
 
 
-async def test_a_browser_shows_only_its_latest_key_again(web):
+async def test_a_browser_repeats_only_its_latest_form(web):
     admin = await web.admin()
     first = await admin.open("/add")
-    key = (await admin.press(first, "Add device", name="one")).private_key
+    web.loses.add("portal_add")
+    failed = await admin.press(first, "Add device", name="one")
     await admin.open("/add")
-    again = await admin.press(first, "Add device", name="one")
-    assert "out of date" in again.text
-    assert key not in again.response.text
+    assert "out of date" in (await admin.press(failed, "Try again")).text
+
+
+async def test_a_form_gives_each_name_a_key_of_its_own(web):
+    admin = await web.admin()
+    form = await admin.open("/add")
+    web.loses.add("portal_add")
+    await admin.press(form, "Add device", name="one")
+    other = await admin.press(form, "Add device", name="other")
+    assert public_key_of(other.private_key) != (await web.office.peer("one"))["public_key"]
 
 
 async def test_bad_input_is_kept_and_explained(web):
@@ -150,8 +150,8 @@ async def test_a_new_key_and_a_removal_ask_first(web):
     rotation, stale = await admin.follow(device, "New key"), await admin.follow(device, "Remove")
     assert (await web.office.peer("tablet"))["public_key"] == old
 
-    page = await admin.press(rotation, "Replace key")
-    assert (await admin.press(rotation, "Replace key")).file == page.file, "a reload"
+    web.loses.add("portal_rotate")
+    page = await admin.press(await admin.press(rotation, "Replace key"), "Try again")
     assert (await web.office.peer("tablet"))["public_key"] == public_key_of(page.private_key)
     web.office.connect(old)
     assert not await admin.is_connected(page)
@@ -262,6 +262,7 @@ async def test_staff_manage_their_own_devices_up_to_their_limit(web):
     assert "2 of 2 allowed" in home.text
     assert len(home.all("time")) == 2
     assert not home.named("a", "Add device")
+    form = await staff.open(form.url)
     assert "Remove one first" in (await staff.press(form, "Add device", name="third")).text
 
     phone = await staff.follow(home, "phone")

@@ -30,9 +30,18 @@ async def test_one_button_gives_a_code_and_a_file_for_the_new_peer(web):
     assert page.private_key not in repr(web.sent) + repr(page.response.headers.raw)
 
     assert not await browser.is_connected(page)
-    assert SEED in browser.client.cookies
     web.office.connect(peer["public_key"])
     assert await browser.is_connected(page)
+    assert "has connected" in (await browser.open(form.url)).text
+
+
+async def test_the_key_is_shown_once(web):
+    browser, form = await web.invited()
+    key = (await browser.press(form, SET_UP)).private_key
+    for page in (await browser.press(form, SET_UP), await browser.open(form.url)):
+        assert page.status == 410
+        assert key not in page.response.text
+        assert not page.all("button")
     assert not browser.client.cookies
 
 
@@ -70,11 +79,12 @@ async def test_an_answer_that_a_failover_has_lost_comes_from_the_next_portal(web
     assert public_key_of(page.private_key) == (await web.office.peer("laptop"))["public_key"]
 
 
-async def test_only_the_same_browser_continues_and_only_until_the_device_connects(web):
+async def test_only_the_same_browser_continues_after_a_lost_answer(web):
     browser, form = await web.invited()
     other = web.browser()
     others_form = await other.open(form.url)
-    key = (await browser.press(form, SET_UP)).private_key
+    web.loses.add("portal_use_invitation")
+    assert (await browser.press(form, SET_UP)).status == 503
 
     for page in (await other.press(others_form, SET_UP), await web.browser().open(form.url)):
         assert page.status == 410
@@ -83,15 +93,11 @@ async def test_only_the_same_browser_continues_and_only_until_the_device_connect
 
     reopened = await browser.open(form.url)
     assert "set-cookie" not in reopened.response.headers, "the time for this is not extended"
-    assert (await browser.press(reopened, "Continue the setup")).private_key == key
-
-    web.office.connect(public_key_of(key))
-    page = await browser.press(form, SET_UP)
-    assert "has connected" in page.text
-    assert key not in page.response.text
+    page = await browser.press(reopened, "Continue the setup")
+    assert public_key_of(page.private_key) == (await web.office.peer("laptop"))["public_key"]
 
 
-async def test_without_the_cookie_the_link_stays_unused_and_a_key_stays_hidden(web):
+async def test_without_the_cookie_the_link_stays_unused(web):
     browser, form = await web.invited()
     browser.client.cookies.clear()
     again = await browser.press(form, SET_UP)
@@ -99,8 +105,6 @@ async def test_without_the_cookie_the_link_stays_unused_and_a_key_stays_hidden(w
     assert await web.names() == set()
 
     assert (await browser.press(again, SET_UP)).private_key
-    browser.client.cookies.clear()
-    assert (await browser.press(again, SET_UP)).status == 410
 
 
 @pytest.mark.parametrize("planted", ["", "x", "0" * 64])

@@ -107,7 +107,7 @@ def accept(company: Company, link: str) -> tuple[Page, str]:
     """Use an invitation on the phone, and wait until it reaches the server. Return the file too."""
     page = company.browser.person(**PHONE)
     page.goto(link)
-    click(page, "Set up this device")
+    page.get_by_role("button", name="Set up this device").dblclick(delay=40)
     file = scan(page)
     expect(page.locator("#connection")).to_contain_text("Waiting for the device")
     company.connect_phone(file)
@@ -146,6 +146,7 @@ def invitation(company: Company, _: argparse.Namespace) -> None:
     stranger = company.browser.person()
     assert stranger.goto(link).status == 410
     assert private_key_in(file) not in stranger.content()
+    assert page.reload().status == 410, "the key is shown once"
 
     admin.goto(URL)
     expect(admin.get_by_text("Anna <b>Keller</b>")).to_be_visible()

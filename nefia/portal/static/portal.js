@@ -1,6 +1,7 @@
 // Every page works without this script.
 const POLL_MS = 3000;
 const MAX_POLLS = 600;
+const DOUBLE_CLICK_MS = 2000;
 
 // The page with a private key must not be reloaded, so it asks whether the device has connected.
 async function watch(status) {
@@ -17,6 +18,15 @@ async function watch(status) {
 }
 
 document.querySelectorAll("[data-poll]").forEach(watch);
+
+// A key is shown once, so a second click must not cancel the request that brings it.
+for (const seed of document.getElementsByName("seed_digest")) {
+  let sent = -Infinity;
+  seed.form.onsubmit = (event) => {
+    if (event.timeStamp < sent + DOUBLE_CLICK_MS) return false;
+    sent = event.timeStamp;
+  };
+}
 
 for (const button of document.querySelectorAll("[data-copy]")) {
   button.hidden = !navigator.clipboard;
