@@ -17,7 +17,6 @@ from __future__ import annotations
 import os
 import select
 import socket
-import struct
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing, suppress
 from functools import partial
@@ -52,7 +51,7 @@ from nefia.api.action import Access
 from nefia.base.caller import set_caller
 from nefia.base.errors import NefiaError, NotLeader, Overloaded, Permission, TooLarge
 from nefia.base.fairness import YieldBudget, turn
-from nefia.base.streams import receive, send_now
+from nefia.base.streams import peer_uid, receive, send_now
 
 CLAIM = "queue_claim"
 _COMMANDS = frozenset(name for name, action in ACTIONS.items() if action.view is not None)
@@ -102,8 +101,6 @@ PORTAL_LINE_BYTES = 128 << 10
 """The longest request of the portal. It has room for the claims of a large token."""
 PORTAL_ROUND_BYTES = 8 << 10
 """`ROUND_BYTES` for the portal's socket."""
-_UCRED = struct.Struct("3i")
-"""The pid, uid and gid of SO_PEERCRED; see unix(7)."""
 
 _log = structlog.get_logger()
 
@@ -547,8 +544,7 @@ def _user_of(stream: trio.abc.Stream) -> str:
     """Return the client's uid as text. Looking up the name could hang on a directory service."""
     if not isinstance(stream, trio.SocketStream) or stream.socket.family != socket.AF_UNIX:
         return ""
-    credentials = stream.socket.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size)
-    _, uid, _ = _UCRED.unpack(credentials)
+    uid = peer_uid(stream.socket)
     return "root" if uid == 0 else f"uid {uid}"
 
 

@@ -11,6 +11,7 @@ import errno
 import os
 import socket
 import ssl
+import struct
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -22,6 +23,8 @@ from trio.abc import Listener, Stream
 
 from nefia.base.text import format_address, parse_address
 
+_UCRED = struct.Struct("3i")
+"""The pid, uid and gid of SO_PEERCRED; see unix(7)."""
 KEEPALIVE_PROBES = 3
 LISTEN_BACKLOG_CONNECTIONS = 128
 MAX_PENDING_HANDSHAKES = 64
@@ -277,3 +280,9 @@ async def receive(stream: Stream, most_bytes: int) -> bytes | bytearray:
                 pass
     except OSError as error:
         raise trio.BrokenResourceError(f"socket connection broken: {error}") from error
+
+
+def peer_uid(connection: trio.socket.SocketType) -> int:
+    """Return the user that a Unix socket's peer was when it connected."""
+    credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size)
+    return int(_UCRED.unpack(credentials)[1])

@@ -12,6 +12,7 @@ import ssl
 import sys
 import traceback
 from collections.abc import MutableMapping
+from contextlib import suppress
 from functools import partial
 from importlib import import_module
 from pathlib import Path
@@ -25,7 +26,6 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from nefia.base.errors import AddressUnavailable, NefiaError, NoDaemon
 from nefia.base.http_server import STALLED_SECONDS, HttpServer
 from nefia.base.streams import LISTEN_BACKLOG_CONNECTIONS
-from nefia.base.system import notify_manager
 from nefia.base.text import format_address, ip_of, parse_address, without_controls
 from nefia.config.parsing import portal_files
 from nefia.config.parsing.reactor_files import server_context
@@ -60,7 +60,7 @@ def main(argument: str) -> int:
             daemon = hold_socket(launch.socket, account)
         except OSError as error:
             raise NoDaemon(f"{launch.socket} cannot be opened: {error.strerror}") from None
-        sockets = _listen(config)
+        sockets, pulses = _listen(config), _connect(launch.pulses)
     except NefiaError as error:
         print(error.message, file=sys.stderr)  # noqa: T201
         return 1
@@ -69,7 +69,7 @@ def main(argument: str) -> int:
         import_module(module)
     drop_privileges(account)
     gc.freeze()  # With fewer old objects, Python frees closed connections much sooner.
-    trio.run(_serve, server, sockets, launch.notify)
+    trio.run(_serve, server, sockets, pulses)
     return 0
 
 
@@ -85,13 +85,24 @@ def make_server(app: ASGIApp, tls: ssl.SSLContext | None) -> HttpServer:
     )
 
 
-async def _serve(server: HttpServer, sockets: list[socket.socket], notify: str) -> None:
+async def _serve(server: HttpServer, sockets: list[socket.socket], pulses: socket.socket) -> None:
     listeners = [trio.SocketListener(trio.socket.from_stdlib_socket(each)) for each in sockets]
     async with trio.open_nursery() as nursery:
         nursery.start_soon(server.run, listeners)
         while True:
-            notify_manager(notify, "READY=1")
+            with suppress(OSError):  # The daemon decides what follows from a missing pulse.
+                pulses.send(b".", socket.MSG_DONTWAIT)
             await trio.sleep(PULSE_SECONDS)
+
+
+def _connect(name: str) -> socket.socket:
+    """Connect while the process is the daemon's user, who alone is heard. Raises NoDaemon."""
+    pulses = socket.socket(socket.AF_UNIX)
+    try:
+        pulses.connect(f"\0{name}")
+    except OSError as error:
+        raise NoDaemon(f"the daemon does not wait for this portal: {error.strerror}") from None
+    return pulses
 
 
 def _openid_settings(config: OpenIdConfig) -> OpenIdSettings:

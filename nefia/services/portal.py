@@ -8,8 +8,10 @@ accepts connections for a process that hangs.
 from __future__ import annotations
 
 import math
+import os
 import secrets
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from hashlib import sha256
@@ -23,6 +25,7 @@ from msgspec.structs import replace
 
 from nefia.api.services import PortalCertificateExpires, ServiceDetail
 from nefia.base.errors import NefiaError, ServiceFailed
+from nefia.base.streams import peer_uid
 from nefia.base.system import module_command
 from nefia.config.schema.portal import PULSE_SECONDS, SOCKET_NAME, Launch, PortalConfig
 from nefia.config.schema.services import CommandConfig
@@ -39,6 +42,7 @@ STOP_SECONDS = 0.2
 """It has nothing to save, and a switchover waits for it."""
 SILENT_PULSES = 6
 """After this many missing pulses, it counts as hung."""
+MAX_UNREAD_PULSES = 4096
 EXPIRY_WARNING = timedelta(days=14)
 EXPIRY_WARNING_SHARE = 0.25
 """A short-lived certificate is renewed later, so the warning begins with this much of it left."""
@@ -51,42 +55,55 @@ class PortalService(ExternalService[PortalConfig]):
         super().__init__(config, guard)
         self._digest = b""
         self._certificate: Certificate | None = None
-        self._pulses = f"nefia-portal-{secrets.token_hex(16)}"
-        """The name of the abstract socket for its reports."""
+        self._pulses: trio.socket.SocketType | None = None
+        """The connection on which the running process reports."""
 
     async def _start(self, start: Start) -> str:
         self._digest, self._certificate = await self._read(_read_files, self.config)
-        self._pulses = f"nefia-portal-{secrets.token_hex(16)}"  # An earlier run must not count.
+        account = await self._read(find_account, None, None)
+        name = f"nefia-portal-{secrets.token_hex(16)}"
+        start = replace(start, service=to_section(self._command(name)), account=account)
+        try:
+            with trio.socket.socket(trio.socket.AF_UNIX) as listener:
+                await listener.bind(f"\0{name}")  # Before others can read it in the command line.
+                listener.listen()
+                if error := await super()._start(start):
+                    return error
+                await _first(partial(self._await_ready, listener), self._failed.wait)
+        except OSError as failure:
+            return f"its reports cannot be received: {failure.strerror}"
+        return self._failure if self._failed.is_set() else ""
+
+    def _command(self, pulses: str) -> CommandConfig:
         launch = Launch(
             config=evolve(self.config, env=()),  # Any user can read a command line.
             socket=self._guard.state_dir.absolute() / SOCKET_NAME,
-            notify=f"@{self._pulses}",
+            pulses=pulses,
         )
-        command = CommandConfig(
+        argument = msgspec.json.encode(launch, enc_hook=str).decode()
+        return CommandConfig(
             name=self.config.name,
-            run=(
-                *module_command("nefia.portal"),
-                msgspec.json.encode(launch, enc_hook=str).decode(),
-            ),
+            run=(*module_command("nefia.portal"), argument),
             env=self.config.env,
             start_timeout=self.config.start_timeout,
             stop_timeout=min(self.config.stop_timeout, STOP_SECONDS),
         )
-        account = await self._read(find_account, None, None)
-        start = replace(start, service=to_section(command), account=account)
-        if error := await super()._start(start):
-            return error
-        await _first(self._await_pulse, self._failed.wait)
-        return self._failure if self._failed.is_set() else ""
+
+    async def _await_ready(self, listener: trio.socket.SocketType) -> None:
+        """Any user can connect to an abstract socket, so those of other users are dropped."""
+        try:
+            while peer_uid(connection := (await listener.accept())[0]) != os.geteuid():
+                connection.close()
+        except OSError as error:
+            return self.has_failed(f"its reports cannot be received: {error.strerror}")
+        self._pulses = connection
+        await self._await_pulse()
 
     async def _await_pulse(self) -> None:
-        """The socket exists only meanwhile, so a process that floods it costs nothing."""
-        try:
-            with trio.socket.socket(trio.socket.AF_UNIX, trio.socket.SOCK_DGRAM) as receiver:
-                await receiver.bind(f"\0{self._pulses}")
-                await receiver.recv(1)
-        except OSError as error:
-            self.has_failed(f"its reports cannot be received: {error.strerror}")
+        with suppress(OSError, trio.ClosedResourceError):
+            if self._pulses and await self._pulses.recv(MAX_UNREAD_PULSES):
+                return
+        await trio.sleep_forever()  # The process has ended, and the guard says why.
 
     async def _monitor(self) -> None:
         seconds = SILENT_PULSES * PULSE_SECONDS
@@ -94,6 +111,11 @@ class PortalService(ExternalService[PortalConfig]):
             await self._guard.sleep(PULSE_SECONDS)
             if await _first(self._await_pulse, partial(self._guard.sleep, seconds)):
                 return self.has_failed(f"it has hung for {seconds:g} s")
+
+    async def _stop(self, reason: str) -> str:
+        if self._pulses:
+            self._pulses.close()
+        return await super()._stop(reason)
 
     async def refresh(self) -> bool:
         """Files that would not work cause no restart, so the old ones stay in use."""

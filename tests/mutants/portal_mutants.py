@@ -150,6 +150,13 @@ PORTAL_MUTANTS = (
         "pass",
     ),
     _web(
+        "any user reports for the portal",
+        "nefia/services/portal.py",
+        "!= os.geteuid()",
+        "service another_user_cannot_report_for_it",
+        "< 0",
+    ),
+    _web(
         "a seed is kept",
         SITE,
         "seed = secrets.token_hex(32)",

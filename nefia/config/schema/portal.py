@@ -256,5 +256,5 @@ class Launch:
 
     config: PortalConfig
     socket: Path
-    notify: str
-    """Where it reports that it serves, in the form of `$NOTIFY_SOCKET`."""
+    pulses: str
+    """The name of the abstract stream socket to which it reports that it serves."""
