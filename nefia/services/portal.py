@@ -95,9 +95,10 @@ class PortalService(ExternalService[PortalConfig]):
             while peer_uid(connection := (await listener.accept())[0]) != os.geteuid():
                 connection.close()
         except OSError as error:
-            return self.has_failed(f"its reports cannot be received: {error.strerror}")
-        self._pulses = connection
-        await self._await_pulse()
+            self.has_failed(f"its reports cannot be received: {error.strerror}")
+        else:
+            self._pulses = connection
+            await self._await_pulse()
 
     async def _await_pulse(self) -> None:
         with suppress(OSError, trio.ClosedResourceError):

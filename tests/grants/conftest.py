@@ -7,7 +7,7 @@ import trio
 
 from nefia.node.node import Node
 from nefia.services.tunnel import peer_admin
-from nefia.services.tunnel.peer_admin import PeerAdmin
+from nefia.services.tunnel.hubs import Hubs
 from tests.grants.office import Office
 from tests.node.conftest import _few_logs  # noqa: F401
 from tests.node.simulated import run_simulated
@@ -29,8 +29,8 @@ async def unformed(nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch) -> Of
         return work()
 
     office = Office(nursery)
-    monkeypatch.setattr(PeerAdmin, "tunnels", lambda self: office.tunnels_of(self._node))
-    monkeypatch.setattr(PeerAdmin, "in_thread", without_thread)
+    monkeypatch.setattr(Hubs, "tunnels", lambda self: office.tunnels_of(self._node))
+    monkeypatch.setattr(Hubs, "in_thread", without_thread)
     monkeypatch.setattr(peer_admin, "protected_networks", lambda *_: {})
     monkeypatch.setattr(Node, "wall_offset_ms", lambda _: 1_790_000_000_000)
     return office

@@ -94,7 +94,7 @@ class Office:
         self._hooks = HookOverrides()
 
     def tunnels_of(self, node: Node) -> dict[str, Any]:
-        """Stand in for the tunnels as `PeerAdmin` uses them. Their store is the real one."""
+        """Stand in for the tunnels as `Hubs` uses them. Their store is the real one."""
         return {name: self._tunnel(node, name) for name in self.files}
 
     def _tunnel(self, node: Node, name: str) -> Any:

@@ -44,7 +44,8 @@ async def starting(nursery, tmp_path):
         return ""
 
     async def sleep(seconds):
-        await (it.is_late.wait() if seconds > portal.PULSE_SECONDS else trio.lowlevel.checkpoint())
+        if seconds > portal.PULSE_SECONDS:
+            await it.is_late.wait()
 
     async def start():
         try:

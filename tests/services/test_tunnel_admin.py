@@ -34,7 +34,7 @@ async def test_an_import_that_fails_says_whether_it_has_added_peers(
 
     monkeypatch.setattr(PeerAdmin, "_find_as_leader", prepared)
     monkeypatch.setattr(PeerAdmin, "_prepare_import", prepared)
-    admin = PeerAdmin(SimpleNamespace(replica=SimpleNamespace(change_all=change_all)), None)
+    admin = PeerAdmin(SimpleNamespace(replica=SimpleNamespace(change_all=change_all)), None, None)
     with pytest.raises(NoLeader) as failed:
         await admin.add_many(tunnels.TunnelImport(()))
     assert (failed.value.changed, shared.changed) == (changed, False)

@@ -28,6 +28,7 @@ from nefia.base.errors import NefiaError, NotLeader, OutcomeUnknown, TLSFailed
 from nefia.node.node import Node
 from nefia.node.replication.forwarding import CHANGES
 from nefia.node.replication.proposals import ChangeResult
+from nefia.services.tunnel.hubs import Hubs
 from nefia.services.tunnel.peer_admin import PeerAdmin
 from nefia.state.commands import Command
 from nefia.state.records import Refusal
@@ -56,16 +57,17 @@ class Dispatcher:
         self._cluster = cluster.ClusterActions(context, invite)
         self._queue = queue.QueueActions(context, requeue)
         self.sessions = session.SessionActions(context, lifetimes)
-        peers = PeerAdmin(node, context.commit)
-        granting = grants.GrantActions(context, peers)
+        hubs = Hubs(node)
+        peers = PeerAdmin(node, hubs, context.commit)
+        granting = grants.GrantActions(context, hubs)
         subjects = (
             (cluster.ACTIONS, self._cluster),
             (service.ACTIONS, service.ServiceActions(context)),
             (session.ACTIONS, self.sessions),
             (queue.ACTIONS, self._queue),
-            (tunnel.ACTIONS, tunnel.TunnelActions(context, peers)),
+            (tunnel.ACTIONS, tunnel.TunnelActions(context, hubs, peers)),
             (grants.ACTIONS, granting),
-            (portal.ACTIONS, portal.PortalActions(context, peers, granting)),
+            (portal.ACTIONS, portal.PortalActions(context, hubs, peers, granting)),
             *tls_subjects,
         )
         self._handlers: dict[str, object] = {

@@ -22,7 +22,7 @@ from nefia.config.schema.portal import EVERYBODY, OpenIdConfig, PortalConfig
 from nefia.config.tunnel.client_file import ClientFile, require_reachable
 from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.services.tunnel import peer_settings
-from nefia.services.tunnel.peer_admin import PeerAdmin, hub_of
+from nefia.services.tunnel.hubs import Hubs, hub_of
 from nefia.state.commands import AddGrant, Command, RevokeGrants
 from nefia.state.limits import DAY_MS
 from nefia.state.records import Denial, Grant, GrantKind, Outcome, SweepOutcome
@@ -61,10 +61,10 @@ def is_admitted(grant: Grant, openid: OpenIdConfig | None) -> bool:
 class GrantActions:
     """`by` is the hash of the sign-in that asks, or "" on the admin socket."""
 
-    def __init__(self, context: Context, peers: PeerAdmin) -> None:
+    def __init__(self, context: Context, hubs: Hubs) -> None:
         self._context = context
         self._node = context.node
-        self._peers = peers
+        self._hubs = hubs
 
     @performs(api.TunnelInvite)
     async def tunnel_invite(self, request: api.TunnelInvite) -> api.Invited:
@@ -76,13 +76,13 @@ class GrantActions:
     @performs(api.TunnelInvitations)
     async def tunnel_invitations(self, request: api.TunnelInvitations) -> api.InvitationPage:
         await self._context.machine(request)
-        tunnel = self._peers.tunnel(request.service or self._usual_tunnel())
+        tunnel = self._hubs.tunnel(request.service or self._usual_tunnel())
         return self.invitations(tunnel.config.name, request.limit, request.cursor)
 
     @performs(api.TunnelUninvite)
     async def tunnel_uninvite(self, request: api.TunnelUninvite) -> api.Revoked:
         await self._node.replica.read()
-        tunnel = self._peers.tunnel(request.service or self._usual_tunnel())
+        tunnel = self._hubs.tunnel(request.service or self._usual_tunnel())
         command = RevokeGrants(as_stored(request.name), tunnel.config.name)
         return await self.revoke(command, request.request_id)
 
@@ -92,7 +92,7 @@ class GrantActions:
         (portal, service), secret = self.portal(), new_secret()
         link = Grant(hash_of(secret), GrantKind.LINK, service, composed(request.name))
         link = await self.add(link, request.valid.ms if request.valid else LINK_MS)
-        await self._peers.record(SignInLinkChanged(link.name, "made"))
+        await self._hubs.record(SignInLinkChanged(link.name, "made"))
         return api.LoginLink(portal.url + api.LOGIN_PATH + secret, self.sign_in(link, portal))
 
     @performs(api.SignInList)
@@ -114,10 +114,10 @@ class GrantActions:
                 f"{self._node.node_id} has no portal, on which a link could be opened",
                 hint="set one up with nefia portal init",
             )
-        return portal, self._peers.tunnel(portal.tunnel).config.name
+        return portal, self._hubs.tunnel(portal.tunnel).config.name
 
     def _configured(self) -> PortalConfig | None:
-        services = (each for t in self._peers.tunnels().values() for each in t.store.configured())
+        services = (each for t in self._hubs.tunnels().values() for each in t.store.configured())
         return next((each for each in services if isinstance(each, PortalConfig)), None)
 
     def _usual_tunnel(self) -> str:
@@ -130,8 +130,8 @@ class GrantActions:
         if request.service not in ("", service):
             hint = "add the peer with nefia tunnel add"
             raise Conflict(f"the portal serves {service}, and no other tunnel", hint=hint)
-        self._peers.require_level()
-        tunnel, directory = await self._peers.find(service)
+        self._hubs.require_level()
+        tunnel, directory = await self._hubs.find(service)
         lifetime_ms = peer_settings.duration_ms("expires", request.expires)
 
         def prepare() -> Grant:
@@ -149,13 +149,13 @@ class GrantActions:
                 never_expires=bool(request.unset),
             )
 
-        grant = await self._peers.in_thread(prepare)
+        grant = await self._hubs.in_thread(prepare)
         grant = replace(grant, invited_by=describe_caller(self._node.node_id))
-        opened = self._node.machine.tunnels.grants.invitations(service, self._peers.now())
+        opened = self._node.machine.tunnels.grants.invitations(service, self._hubs.now())
         before = [each.hash for each in opened if each.name == grant.name]
         grant = await self.add(grant, request.valid.ms if request.valid else INVITATION_MS, by)
         if grant.hash not in before:  # A retry adds no event.
-            await self._peers.record(InvitationChanged(service, grant.name, "made"))
+            await self._hubs.record(InvitationChanged(service, grant.name, "made"))
         url = portal.url + api.INVITATION_PATH + secret
         return api.Invited(url, self._invitation(grant), replaced=before not in ([], [grant.hash]))
 
@@ -170,7 +170,7 @@ class GrantActions:
         outcome = await self.commit(command, request_id)
         assert isinstance(outcome, SweepOutcome)
         if outcome.affected and not is_retry:
-            await self._peers.record(
+            await self._hubs.record(
                 InvitationChanged(command.service, command.who, "revoked")
                 if command.service
                 else SignInsEnded(command.who or "all", outcome.affected)
@@ -179,19 +179,19 @@ class GrantActions:
 
     async def commit(self, command: Command, request_id: str = "") -> Outcome:
         """Like `Context.commit`, but a `Denial` is raised too."""
-        self._peers.require_level()
+        self._hubs.require_level()
         outcome = await self._context.commit(command, request_id)
         if isinstance(outcome, Denial):
             raise refusal(outcome.reason)
         return outcome
 
     def invitations(self, service: str, limit: int, cursor: str) -> api.InvitationPage:
-        found = self._node.machine.tunnels.grants.invitations(service, self._peers.now())
+        found = self._node.machine.tunnels.grants.invitations(service, self._hubs.now())
         page, following = _page(found, lambda each: each.name, limit, cursor)
         return api.InvitationPage([self._invitation(each) for each in page], following)
 
     def sign_ins(self, limit: int, cursor: str) -> api.SignInPage:
-        found = self._node.machine.tunnels.grants.sign_ins(self._peers.now())
+        found = self._node.machine.tunnels.grants.sign_ins(self._hubs.now())
         portal = self._configured()
         page, following = _page(found, lambda each: f"{each.name} {each.id}", limit, cursor)
         return api.SignInPage([self.sign_in(each, portal) for each in page], following)

@@ -26,7 +26,8 @@ from nefia.base.text import printable
 from nefia.config.schema.portal import OpenIdConfig, PortalConfig
 from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.services.tunnel import peer_settings
-from nefia.services.tunnel.peer_admin import PeerAdmin, connected_keys, hub_of
+from nefia.services.tunnel.hubs import Hubs, connected_keys, hub_of
+from nefia.services.tunnel.peer_admin import PeerAdmin
 from nefia.state.commands import RenewDevices, RevokeGrants
 from nefia.state.records import Grant, GrantKind, Identity, PeerState
 from nefia.state.tunnels import validation
@@ -47,9 +48,11 @@ class PortalActions:
     """One change and one read of peers run at a time. However many the portal sends, an operator's
     request thus waits for at most one of them."""
 
-    def __init__(self, context: Context, peers: PeerAdmin, granting: GrantActions) -> None:
+    def __init__(
+        self, context: Context, hubs: Hubs, peers: PeerAdmin, granting: GrantActions
+    ) -> None:
         self._node = context.node
-        self._peers = peers
+        self._hubs, self._peers = hubs, peers
         self._grants = granting
         self._changing, self._reading = trio.Lock(), trio.Lock()
 
@@ -59,7 +62,7 @@ class PortalActions:
         """Return the grant of a secret, by default a sign-in, and make its holder the caller."""
         known = (await self._node.replica.read()).tunnels.grants
         portal, service = self._grants.portal()
-        grant = known.get(hash_of(secret), self._peers.now(), *(kinds or [GrantKind.SIGN_IN]))
+        grant = known.get(hash_of(secret), self._hubs.now(), *(kinds or [GrantKind.SIGN_IN]))
         if grant is None or grant.service != service or not is_admitted(grant, portal.openid):
             raise refusal("bad_link" if kinds else "signed_out")
         _act_as(grant)
@@ -94,11 +97,13 @@ class PortalActions:
             yield visit
 
     async def _visit_of(self, grant: Grant, portal: PortalConfig) -> Visit:
-        peers = self._peers
-        others = await peers.other_directories(peers.tunnel(grant.service), strict=False)
-        tunnel, directory = await peers.find(grant.service)
+        hubs = self._hubs
+        others = await hubs.other_directories(hubs.tunnel(grant.service), strict=False)
+        tunnel, directory = await hubs.find(grant.service)
         rules = Visitors(self._node.machine.tunnels)
-        return Visit(grant, portal, tunnel, directory, others, rules, peers, self._grants)
+        return Visit(
+            grant, portal, tunnel, directory, others, rules, hubs, self._peers, self._grants
+        )
 
     # Invitations.
 
@@ -107,7 +112,7 @@ class PortalActions:
         grant, _ = await self._holder(request.secret, *_INVITATIONS)
         if grant.kind is GrantKind.INVITATION:
             return api.InvitationStatus("open", grant.name, self._grants.instant(grant.expires_ms))
-        heard = self._peers.heard(self._peers.tunnel(grant.service), grant.name, grant.public_key)
+        heard = self._hubs.heard(self._hubs.tunnel(grant.service), grant.name, grant.public_key)
         return api.InvitationStatus("connected" if heard.latest_handshake else "used")
 
     @performs(api.PortalUseInvitation)
@@ -131,7 +136,7 @@ class PortalActions:
             grant = Grant(hash_of(secret), GrantKind.SIGN_IN, link.service, link.name)
             grant = await self._grants.add(grant, SIGN_IN_MS, by=link.hash)
             _act_as(grant)
-            await self._peers.record(SignInLinkChanged(link.name, "used"))
+            await self._hubs.record(SignInLinkChanged(link.name, "used"))
             return self._signed_in(secret, grant, portal)
 
     @performs(api.PortalSignIn)
@@ -146,7 +151,7 @@ class PortalActions:
             _act_as(grant)
             if not is_admitted(grant, portal.openid):
                 assert grant.person is not None
-                if known.sign_ins(self._peers.now(), grant.person):  # The newest token counts.
+                if known.sign_ins(self._hubs.now(), grant.person):  # The newest token counts.
                     await self._grants.revoke(RevokeGrants(grant.person))
                 raise refusal("not_admitted")
             grant = await self._grants.add(grant, SIGN_IN_MS)
@@ -164,10 +169,10 @@ class PortalActions:
         for each in devices:
             if visit.rules.tunnels.profiles.of(grant.service, each.public_key).group != each.group:
                 moved = PeerChanged(grant.service, each.name, "changed", each.allowed_ips)
-                await self._peers.record(moved)
+                await self._hubs.record(moved)
 
     def _signed_in(self, secret: str, grant: Grant, portal: PortalConfig) -> api.SignedIn:
-        left_seconds = max(0, grant.expires_ms - self._peers.now()) // 1000
+        left_seconds = max(0, grant.expires_ms - self._hubs.now()) // 1000
         return api.SignedIn(secret, left_seconds, self._me(grant, portal))
 
     def _me(self, grant: Grant, portal: PortalConfig) -> api.Me:
@@ -196,7 +201,7 @@ class PortalActions:
     async def portal_devices(self, request: api.PortalDevices) -> api.OwnDevices:
         async with self._visit(request) as visit:
             limit = self._me(visit.grant, visit.portal).device_limit
-            reason = visit.rules.cannot_add(visit.grant, limit, self._peers.now())
+            reason = visit.rules.cannot_add(visit.grant, limit, self._hubs.now())
             devices = [visit.device(each) for each in visit.own_devices()]
             return api.OwnDevices(devices, reason if limit else "not_allowed")
 
@@ -242,7 +247,7 @@ class PortalActions:
     async def portal_overview(self, request: api.PortalOverview) -> api.Overview:
         async with self._visit(request, admin=True) as visit:
             tunnel, directory, level = visit.tunnel, visit.directory, peer_settings.LEVEL
-            hub, counts, connected = await self._peers.in_thread(
+            hub, counts, connected = await self._hubs.in_thread(
                 lambda: (hub_of(tunnel, directory, level), directory.counts, connected_keys(tunnel))
             )
             status, known = self._node.status(), visit.rules.tunnels.grants
@@ -257,7 +262,7 @@ class PortalActions:
                 connected=len(connected),
                 disabled=counts[PeerState.DISABLED],
                 expired=counts[PeerState.EXPIRED],
-                invitations=len(known.invitations(hub.service, self._peers.now())),
+                invitations=len(known.invitations(hub.service, self._hubs.now())),
             )
 
     @performs(api.PortalList)
@@ -279,7 +284,7 @@ class PortalActions:
     @performs(api.PortalGroups)
     async def portal_groups(self, request: api.PortalGroups) -> api.Groups:
         async with self._visit(request, admin=True) as visit:
-            of_peers = await self._peers.in_thread(lambda: visit.directory.groups)
+            of_peers = await self._hubs.in_thread(lambda: visit.directory.groups)
             mapped = visit.portal.openid.groups if visit.portal.openid else ()
             access = visit.directory.registry.access.get(visit.directory.service)
             of_rules = access.groups if access else ()

@@ -23,14 +23,15 @@ from nefia.api.tunnels import (
     TunnelShow,
 )
 from nefia.services.tunnel.access.rule_admin import RuleAdmin
+from nefia.services.tunnel.hubs import Hubs
 from nefia.services.tunnel.peer_admin import PeerAdmin
 
 
 class TunnelActions:
-    def __init__(self, context: Context, peers: PeerAdmin) -> None:
+    def __init__(self, context: Context, hubs: Hubs, peers: PeerAdmin) -> None:
         self._context = context
         self._peers = peers
-        self._rules = RuleAdmin(context.node, self._peers, context.commit)
+        self._rules = RuleAdmin(context.node, hubs, context.commit)
 
     @performs(TunnelAdd)
     async def tunnel_add(self, request: TunnelAdd) -> PeerResult:

@@ -22,8 +22,9 @@ from nefia.config.schema.portal import PortalConfig
 from nefia.config.tunnel.client_file import ClientFile, require_reachable
 from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.services.tunnel import peer_settings
+from nefia.services.tunnel.hubs import Hubs, hub_of, is_connected
 from nefia.services.tunnel.known_peer import KnownPeer
-from nefia.services.tunnel.peer_admin import PeerAdmin, hub_of, is_connected
+from nefia.services.tunnel.peer_admin import PeerAdmin
 from nefia.services.tunnel.peer_directory import PeerDirectory
 from nefia.services.tunnel.service import Tunnel
 from nefia.state import commands
@@ -56,6 +57,7 @@ class Visit:
     others: list[PeerDirectory]
     """The directories of the other tunnels."""
     rules: Visitors
+    hubs: Hubs
     peers: PeerAdmin
     grants: GrantActions
 
@@ -73,7 +75,7 @@ class Visit:
             found = [p for p in self.own_devices() if p.public_key == wanted or p.name in names]
             peer = found[0] if found else None
         else:
-            peer = await self.peers.in_thread(lambda: self.directory.find(wanted))
+            peer = await self.hubs.in_thread(lambda: self.directory.find(wanted))
         if peer is None or peer.state is PeerState.REMOVED:
             raise refusal("no_such_peer")
         return peer
@@ -97,7 +99,7 @@ class Visit:
         return validation.is_host(network) and any(validation.overlap(network, n) for n in own)
 
     def device(self, peer: Peer | KnownPeer) -> Device:
-        shown = self.peers.view(self.tunnel, peer) if isinstance(peer, KnownPeer) else peer
+        shown = self.hubs.view(self.tunnel, peer) if isinstance(peer, KnownPeer) else peer
         profile = self.rules.tunnels.profiles.of(self.directory.service, peer.public_key)
         person, lock = profile.identity.id if profile.identity else None, self.lock_of(peer)
         is_disabled = shown.state == PeerState.DISABLED
@@ -119,7 +121,7 @@ class Visit:
         Raises InvalidConfiguration, so call it before a key is used up.
         """
         level = peer_settings.LEVEL
-        hub = await self.peers.in_thread(lambda: hub_of(self.tunnel, self.directory, level))
+        hub = await self.hubs.in_thread(lambda: hub_of(self.tunnel, self.directory, level))
         require_reachable(hub)
         return lambda peer, preshared: ClientFile.of(hub, peer.client).text(peer, "", preshared)
 
@@ -133,12 +135,12 @@ class Visit:
         if self.grant.public_key:
             raise refusal("used")
         if device_limit:
-            if reason := self.rules.cannot_add(self.grant, device_limit, self.peers.now()):
+            if reason := self.rules.cannot_add(self.grant, device_limit, self.hubs.now()):
                 raise refusal(reason)
             if any(each.name == name for each in self.own_devices()):
                 raise refusal("name_taken")  # Even if it has expired, since it may be renewed.
         await self._require_unknown(key)
-        if await self.peers.in_thread(lambda: self.directory.has_name(name)):
+        if await self.hubs.in_thread(lambda: self.directory.has_name(name)):
             raise refusal("name_taken")
 
         async def commit(command: commands.Command, _: str) -> Outcome:
@@ -155,7 +157,7 @@ class Visit:
             return await self._again(first)
         peer = await self.find(wanted)
         changer = self.changer(peer)
-        if self.is_staff and (reason := self.rules.cannot_make_key(self.grant, self.peers.now())):
+        if self.is_staff and (reason := self.rules.cannot_make_key(self.grant, self.hubs.now())):
             raise refusal(reason)
         await self._require_unknown(key)
         preshared_key = self._preshared_key(key) if peer.has_preshared_key else ""
@@ -178,7 +180,7 @@ class Visit:
 
     async def _again(self, peer: KnownPeer) -> Handout:
         """Repeat the answer to a change that was made already."""
-        shown, preshared_key = self.peers.view(self.tunnel, peer), ""
+        shown, preshared_key = self.hubs.view(self.tunnel, peer), ""
         if peer.has_preshared_key:
             derived = self._preshared_key(peer.public_key)
             record = self.directory.registry.peers[self.directory.service, peer.public_key]
@@ -196,8 +198,8 @@ class Visit:
         check("bad_key", validation.check_public_key, key)
         if not any(b64decode(key)):  # No private key has it, so it would only use up a link.
             raise refusal("bad_key")
-        everywhere = self.directory, *await self.peers.other_directories(self.tunnel, strict=True)
-        in_files = await self.peers.in_thread(lambda: any(d.file_has(key) for d in everywhere))
+        everywhere = self.directory, *await self.hubs.other_directories(self.tunnel, strict=True)
+        in_files = await self.hubs.in_thread(lambda: any(d.file_has(key) for d in everywhere))
         if in_files or self.rules.tunnels.knows(key):
             raise refusal("key_known")
 

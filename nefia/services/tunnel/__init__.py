@@ -6,6 +6,7 @@ device, routes     apply that with wg and ip, which `execute` runs
 endpoints          records where peers were last seen, so that the next hub can reach them
 replicated_state   the tunnel's access to the replicated state
 resolver           looks up the host names in `Endpoint`
+hubs               finds the node's tunnels and their peers, for the admin API
 peer_admin         performs the admin API's requests about peers
 peer_directory     looks peers up, and converts between the API's peers and the stored ones
 peer_search        filters, orders and pages them

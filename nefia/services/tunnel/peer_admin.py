@@ -2,33 +2,28 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Awaitable, Callable, Sequence
 from copy import copy
-from typing import Literal, TypeAlias, TypeVar
+from typing import Literal, TypeAlias
 
-import structlog
 import trio
 from attrs import evolve
 from msgspec import UNSET
 from msgspec.structs import replace
 
 from nefia.api.history import (
-    Happening,
     PeerChanged,
     PeerRotated,
     PeersImported,
     PeerSwitched,
     TunnelDefaultsChanged,
 )
-from nefia.api.services import Traffic
 from nefia.api.tunnels import (
     DefaultsResult,
     Hub,
     Imported,
     NewPeer,
     OnPeer,
-    Peer,
     PeerFile,
     PeerPage,
     PeerResult,
@@ -40,37 +35,28 @@ from nefia.api.tunnels import (
     TunnelSet,
     TunnelSetDefaults,
     TunnelShow,
-    needs_upgrade,
 )
-from nefia.base.caller import caller_key, describe_caller
+from nefia.base.caller import caller_key
 from nefia.base.errors import (
     Conflict,
     InvalidArgument,
     NefiaError,
-    NotFound,
-    Overloaded,
-    ServiceFailed,
     TooLarge,
 )
-from nefia.base.text import format_address, format_second, listed
+from nefia.base.text import listed
 from nefia.config.tunnel.client_file import ClientFile, require_reachable
-from nefia.config.tunnel.references import competing_routes
-from nefia.config.tunnel.wg_quick import TunnelFile
 from nefia.net.resolver import hosts_of
 from nefia.node.node import Node
-from nefia.services.tenure import TenureManager
 from nefia.services.tunnel import peer_settings
-from nefia.services.tunnel.endpoints import CONNECTED_SECONDS
-from nefia.services.tunnel.forwarding import is_gateway
+from nefia.services.tunnel.hubs import Hubs, connected_keys, hub_of
 from nefia.services.tunnel.known_peer import KnownPeer
 from nefia.services.tunnel.peer_directory import (
-    FilePeers,
     PeerDirectory,
     command_for,
     protected_networks,
 )
-from nefia.services.tunnel.peer_search import LEFT_OUT, HubState
-from nefia.services.tunnel.service import Tunnel, tunnels_among
+from nefia.services.tunnel.peer_search import HubState
+from nefia.services.tunnel.service import Tunnel
 from nefia.state.commands import (
     AddTunnelPeer,
     AddTunnelPeerV3,
@@ -82,17 +68,12 @@ from nefia.state.commands import (
 from nefia.state.records import Outcome, Refusal, TunnelOutcome
 from nefia.state.tunnels.peers import Tunnels
 
-THREAD_SECONDS = 10.0
-MAX_THREADS = 2
 IMPORTED_AT_ONCE = 100
 """The most peers in one log entry, which every node applies without a pause."""
 NEEDS_UPGRADE = "its name needs feature level 3: upgrade all members first"
 
-T = TypeVar("T")
 Commit: TypeAlias = Callable[[Command, str], Awaitable[Outcome]]
 Verb: TypeAlias = Literal["added", "changed", "removed"]
-
-_log = structlog.get_logger()
 
 
 class PeerAdmin:
@@ -102,16 +83,12 @@ class PeerAdmin:
     removal and one listing run at a time, and a removal or a rotation never waits for additions.
     """
 
-    def __init__(self, node: Node, commit: Commit) -> None:
-        self._node = node
-        self._commit = commit
-        self._threads = trio.CapacityLimiter(MAX_THREADS)
+    def __init__(self, node: Node, hubs: Hubs, commit: Commit) -> None:
+        self._node, self._hubs, self._commit = node, hubs, commit
         self._adding, self._removing, self._listing = trio.Lock(), trio.Lock(), trio.Lock()
-        self._directories: dict[str, PeerDirectory] = {}
-        """The last of each tunnel. The pages of a list and the parts of an import share one."""
 
     def through(self, commit: Commit) -> PeerAdmin:
-        """Return one that commits in another way, and shares all else with this one."""
+        """Return one that commits in another way, and takes turns with this one."""
         other = copy(self)
         other._commit = commit
         return other
@@ -120,8 +97,8 @@ class PeerAdmin:
         async with self._adding:
             tunnel, directory = await self._find_as_leader(request.service)
             if peer_settings.needs_level(request):
-                self.require_level()
-            asked = await self.in_thread(
+                self._hubs.require_level()
+            asked = await self._hubs.in_thread(
                 lambda: peer_settings.with_stored_names(directory, request)
             )
             if request.if_needed and (found := await self._existing(tunnel, directory, asked)):
@@ -131,8 +108,8 @@ class PeerAdmin:
     async def set(self, request: TunnelSet) -> PeerResult:
         async with self._adding:
             tunnel, directory = await self._find_as_leader(request.service)
-            self.require_level()
-            asked = await self.in_thread(
+            self._hubs.require_level()
+            asked = await self._hubs.in_thread(
                 lambda: peer_settings.with_stored_names(
                     directory, peer_settings.as_addition(directory, request)
                 )
@@ -142,7 +119,7 @@ class PeerAdmin:
     async def _add(
         self, tunnel: Tunnel, directory: PeerDirectory, asked: TunnelAdd, request_id: str
     ) -> PeerResult:
-        level, members, now = self._node.replica.feature_level, self._member_ips(), self.now()
+        level, members, now = self._node.replica.feature_level, self._member_ips(), self._hubs.now()
 
         def complete() -> AddTunnelPeer:
             hub, interface = hub_of(tunnel, directory, level), tunnel.config.interface
@@ -150,7 +127,7 @@ class PeerAdmin:
             protected = protected_networks(interface, members) if asked.allowed_ips else {}
             return directory.addition(command, asked.preshared_key, protected)
 
-        command = await self.in_thread(complete)
+        command = await self._hubs.in_thread(complete)
         what: Verb | None = "changed" if asked.public_key in directory.records else "added"
         if directory.only_in_file(asked.public_key):
             what = None  # Version 0.1 imports peer by peer, which would fill the history.
@@ -159,7 +136,7 @@ class PeerAdmin:
     async def rotate(self, request: TunnelRotate) -> PeerResult:
         async with self._removing:
             tunnel, directory = await self._find_as_leader(request.service)
-            self.require_level()
+            self._hubs.require_level()
             key, members = request.public_key, self._member_ips()
 
             def complete() -> RotateTunnelKey:
@@ -170,24 +147,20 @@ class PeerAdmin:
                 # The old key is gone. This gets the first answer, and could change nothing itself.
                 command = RotateTunnelKey(directory.service, key, old_key=key)
             else:
-                command = await self.in_thread(complete)
+                command = await self._hubs.in_thread(complete)
             return await self._change(tunnel, directory, command, request.request_id, "changed")
 
     async def set_defaults(self, request: TunnelSetDefaults) -> DefaultsResult:
         async with self._adding:
             tunnel, directory = await self._find_as_leader(request.service)
-            self.require_level()
-            hub = await self.in_thread(lambda: hub_of(tunnel, directory, peer_settings.LEVEL))
+            self._hubs.require_level()
+            hub = await self._hubs.in_thread(lambda: hub_of(tunnel, directory, peer_settings.LEVEL))
             command = peer_settings.defaults_command(directory, hub, request)
             await self._commit(command, request.request_id)
             after = evolve(directory, registry=tunnel.store.registry()).defaults
             if changed := after != directory.defaults:
-                await self.record(TunnelDefaultsChanged(directory.service))
+                await self._hubs.record(TunnelDefaultsChanged(directory.service))
             return DefaultsResult(directory.service, peer_settings.shown_defaults(after), changed)
-
-    def require_level(self) -> None:
-        if self._node.replica.feature_level < peer_settings.LEVEL:
-            raise needs_upgrade()
 
     async def _existing(
         self, tunnel: Tunnel, directory: PeerDirectory, request: TunnelAdd
@@ -196,18 +169,20 @@ class PeerAdmin:
         # A retry gets the first answer, since only the client that added the peer has its keys.
         if self._node.machine.remembers(request.request_id):
             return None
-        peer = await self.in_thread(lambda: directory.existing(request))
+        peer = await self._hubs.in_thread(lambda: directory.existing(request))
         if peer is None:
             return None
         in_effect = await tunnel.sync_peers() and not tunnel.is_left_out(peer.public_key)
-        return PeerResult(self.view(tunnel, peer), False, in_effect, peer.differences(request))
+        return PeerResult(
+            self._hubs.view(tunnel, peer), False, in_effect, peer.differences(request)
+        )
 
     async def add_many(self, request: TunnelImport) -> Imported:
         async with self._adding:
             tunnel, directory = await self._find_as_leader(request.service)
             commands, refused = await self._prepare_import(tunnel, directory, request.peers)
             if request.dry_run:
-                by_state = await self.in_thread(lambda: _trial_refusals(commands, directory))
+                by_state = await self._hubs.in_thread(lambda: _trial_refusals(commands, directory))
                 return Imported(len(commands) - len(by_state), refused | by_state, in_effect=False)
             names: list[str] = []
             try:
@@ -219,7 +194,7 @@ class PeerAdmin:
                     raise NefiaError.from_json(error.to_json() | {"changed": "unknown"}) from None
                 raise
             if names:
-                await self.record(PeersImported(directory.service, len(names), listed(names)))
+                await self._hubs.record(PeersImported(directory.service, len(names), listed(names)))
             in_effect = await tunnel.sync_peers() if request.wait else False
         return Imported(len(names), refused, in_effect)
 
@@ -251,7 +226,7 @@ class PeerAdmin:
                     refused[command.public_key] = error.message
             return commands, refused
 
-        return await self.in_thread(complete)
+        return await self._hubs.in_thread(complete)
 
     async def _commit_all(
         self, commands: Sequence[AddTunnelPeer], names: list[str], refused: dict[str, str]
@@ -274,7 +249,7 @@ class PeerAdmin:
         async with self._removing:
             tunnel, directory = await self._find_as_leader(request.service)
             level = self._node.replica.feature_level
-            command = await self.in_thread(
+            command = await self._hubs.in_thread(
                 lambda: directory.removal(request.name, force=request.force, level=level)
             )
             known = directory.records.get(command.public_key)
@@ -286,7 +261,7 @@ class PeerAdmin:
     async def set_disabled(self, request: OnPeer, *, is_disabled: bool) -> PeerResult:
         async with self._removing:
             tunnel, directory = await self._find_as_leader(request.service)
-            peer = await self.in_thread(lambda: directory.require(request.name))
+            peer = await self._hubs.in_thread(lambda: directory.require(request.name))
             key = peer.public_key
             await self._commit(SetKeyDisabled(key, is_disabled), request.request_id)
             in_effect = await tunnel.sync_peers() and not tunnel.is_left_out(key)
@@ -294,32 +269,32 @@ class PeerAdmin:
             changed = (key in directory.registry.disabled) != (key in after.registry.disabled)
             if changed:
                 what: Literal["disabled", "enabled"] = "disabled" if is_disabled else "enabled"
-                await self.record(PeerSwitched(directory.service, peer.name, what))
-            found = await self.in_thread(lambda: after.find(key))
-            return PeerResult(self.view(tunnel, found or peer), changed, in_effect)
+                await self._hubs.record(PeerSwitched(directory.service, peer.name, what))
+            found = await self._hubs.in_thread(lambda: after.find(key))
+            return PeerResult(self._hubs.view(tunnel, found or peer), changed, in_effect)
 
     async def page(self, request: TunnelList) -> PeerPage:
         level = self._node.replica.feature_level
         async with self._listing:
-            tunnel, directory = await self.find(request.service)
-            now = self.now()
+            tunnel, directory = await self._hubs.find(request.service)
+            now = self._hubs.now()
 
             def look_up() -> tuple[Sequence[KnownPeer], str | None, Hub]:
                 state = HubState(now, connected_keys(tunnel), tunnel.is_left_out)
                 return *directory.search.page(request, state), hub_of(tunnel, directory, level)
 
-            page, cursor, hub = await self.in_thread(look_up)
-        return PeerPage([self.view(tunnel, each) for each in page], cursor, hub)
+            page, cursor, hub = await self._hubs.in_thread(look_up)
+        return PeerPage([self._hubs.view(tunnel, each) for each in page], cursor, hub)
 
     async def show(self, request: TunnelShow) -> PeerFile:
         level = self._node.replica.feature_level
         async with self._listing:
-            tunnel, directory = await self.find(request.service)
-            found, hub = await self.in_thread(
+            tunnel, directory = await self._hubs.find(request.service)
+            found, hub = await self._hubs.in_thread(
                 lambda: (directory.require(request.name), hub_of(tunnel, directory, level))
             )
         require_reachable(hub)
-        peer = self.view(tunnel, found)
+        peer = self._hubs.view(tunnel, found)
         text = ClientFile.of(hub, peer.client).text(peer)
         return PeerFile(peer, hub, text, directory.registry.may_reach(hub.service, found.group))
 
@@ -341,75 +316,17 @@ class PeerAdmin:
         was, now = ((each.peers.get(place), each.profiles.get(place)) for each in (before, after))
         if what and was != now:  # A retry adds no event.
             if isinstance(command, RotateTunnelKey):
-                await self.record(PeerRotated(peer.service, peer.name))
+                await self._hubs.record(PeerRotated(peer.service, peer.name))
             else:
                 networks = command.allowed_ips or peer.allowed_ips
-                await self.record(PeerChanged(peer.service, peer.name, what, networks))
-        view = self.view(tunnel, evolve(directory, registry=after).of_record(peer))
+                await self._hubs.record(PeerChanged(peer.service, peer.name, what, networks))
+        view = self._hubs.view(tunnel, evolve(directory, registry=after).of_record(peer))
         rules = UNSET if peer.is_removed else after.may_reach(peer.service, view.group or "")
         return PeerResult(view, outcome.changed, in_effect, may_reach=rules)
 
-    async def record(self, what: Happening) -> None:
-        _log.info("tunnel_changed", what=str(what), by=describe_caller("this node"))
-        await self._node.history.record(what)
-
     async def _find_as_leader(self, name: str) -> tuple[Tunnel, PeerDirectory]:
         await self._node.replica.read()
-        return await self.find(name)
-
-    def tunnels(self) -> dict[str, Tunnel]:
-        services = self._node.services
-        supervised = services.supervisor.all if isinstance(services, TenureManager) else []
-        return tunnels_among(each.service for each in supervised)
-
-    def tunnel(self, name: str) -> Tunnel:
-        """Return the tunnel with this name, or else the only one."""
-        tunnels = self.tunnels()
-        if not tunnels:
-            hint = "run nefia tunnel init, or add a wireguard service to nefia.yaml"
-            raise NotFound(f"{self._node.node_id} has no tunnel", hint=hint)
-        if not name and len(tunnels) == 1:
-            [name] = tunnels
-        if name not in tunnels:
-            cause = f"there is no tunnel {name}" if name else "no tunnel was named"
-            hint = "name one of them with --service"
-            raise InvalidArgument(f"{cause}; the tunnels are {', '.join(tunnels)}", hint=hint)
-        return tunnels[name]
-
-    async def find(self, name: str) -> tuple[Tunnel, PeerDirectory]:
-        tunnel = self.tunnel(name)
-        name, file = tunnel.config.name, FilePeers(await tunnel.file(), tunnel.overrides)
-        last = self._directories.get(name)
-        if last is not None and last.file.hub is file.hub and last.file.hooks is file.hooks:
-            file = last.file
-        registry = tunnel.store.registry()
-        routes = competing_routes(file.hub, tunnel.config.interface, tunnel.store.configured())
-        if (
-            last is None
-            or last.file is not file
-            or (last.registry, last.service_routes) != (registry, routes)
-        ):
-            last = self._directories[name] = PeerDirectory(name, file, registry, routes)
-        for gone in self._directories.keys() - self.tunnels().keys():
-            del self._directories[gone]
-        return tunnel, last
-
-    async def other_directories(self, but: Tunnel, *, strict: bool) -> list[PeerDirectory]:
-        """Unless `strict`, a file that cannot be read counts as it was last, or else as empty."""
-        found = []
-        for name in sorted(self.tunnels().keys() - {but.config.name}):
-            try:
-                found.append((await self.find(name))[1])
-            except ServiceFailed:
-                if strict:
-                    raise
-                empty = PeerDirectory(name, FilePeers(TunnelFile()), but.store.registry())
-                found.append(self._directories.get(name, empty))
-        return found
-
-    def now(self) -> int:
-        """Return the cluster time. That of the state stands still between changes."""
-        return self._node.replica.cluster_ms(self._node.history.clock.now())
+        return await self._hubs.find(name)
 
     def _member_ips(self) -> dict[str, str]:
         """Map the members' last addresses to their ids. One without any is unreachable anyway."""
@@ -420,64 +337,9 @@ class PeerAdmin:
             for ip in self._node.resolver.known(host)
         }
 
-    async def in_thread(self, work: Callable[[], T]) -> T:
-        clock = self._node.history.clock
-        with clock.deadline_scope(clock.now() + THREAD_SECONDS):
-            return await trio.to_thread.run_sync(
-                work, abandon_on_cancel=True, limiter=self._threads
-            )
-        raise Overloaded(
-            f"looking up the peers took more than {THREAD_SECONDS:g} s",
-            hint="check the machine's load",
-        )
-
-    def view(self, tunnel: Tunnel, peer: KnownPeer) -> Peer:
-        shown = peer.shown(
-            self.heard(tunnel, peer.name, peer.public_key), self._node.wall_offset_ms()
-        )
-        return replace(shown, state=LEFT_OUT) if tunnel.is_left_out(peer.public_key) else shown
-
-    def heard(self, tunnel: Tunnel, name: str, key: str) -> Traffic:
-        """Return the peer's traffic and last handshake, which may be with an earlier hub."""
-        status = tunnel.peer_status.get(key) if tunnel.is_up else None
-        heard = status.traffic(name) if status else Traffic(name=name, public_key=key)
-        sightings = self._node.machine.tunnels.sightings.records
-        last = sightings.get((tunnel.config.name, key))
-        if heard.latest_handshake or last is None:
-            return heard
-        handshake = format_second(last.handshake)
-        return replace(heard, endpoint=last.endpoint, latest_handshake=handshake)
-
 
 def _trial_refusals(commands: Sequence[AddTunnelPeer], directory: PeerDirectory) -> dict[str, str]:
     """Apply the commands to a copy of the state, and return the refusals by public key."""
     copy, now = Tunnels(directory.registry.peers.values()), directory.registry.time_ms
     outcomes = ((each.public_key, copy.add(each, now)) for each in commands)
     return {key: outcome.message for key, outcome in outcomes if isinstance(outcome, Refusal)}
-
-
-def is_connected(tunnel: Tunnel, key: str) -> bool:
-    heard = tunnel.peer_status.get(key) if tunnel.is_up else None
-    return heard is not None and heard.latest_handshake > time.time() - CONNECTED_SECONDS
-
-
-def connected_keys(tunnel: Tunnel) -> set[str]:
-    """Call it in a thread, since it goes through all peers."""
-    since, heard = time.time() - CONNECTED_SECONDS, tunnel.peer_status if tunnel.is_up else {}
-    return {key for key, each in heard.items() if each.latest_handshake > since}
-
-
-def hub_of(tunnel: Tunnel, directory: PeerDirectory, level: int) -> Hub:
-    sources, port = tunnel.config.sources, directory.hub.listen_port
-    virtual = format_address(sources[0], port) if sources and port else None
-    defaults = peer_settings.shown_defaults(directory.defaults)
-    return Hub(
-        service=directory.service,
-        public_key=directory.public_key,
-        endpoint=tunnel.config.endpoint or virtual,
-        networks=[*dict.fromkeys(str(each.network) for each in directory.hub.addresses)],
-        defaults=defaults if level >= peer_settings.LEVEL else None,
-        mtu=directory.hub.mtu or tunnel.client_mtu,
-        up=tunnel.is_up,
-        gateway=tunnel.config.gateway or is_gateway(directory.hub),
-    )

@@ -21,7 +21,8 @@ from nefia.node.node import Node
 from nefia.services.tunnel.access import tables
 from nefia.services.tunnel.access.layout import layout_of
 from nefia.services.tunnel.access.restriction import Restriction
-from nefia.services.tunnel.peer_admin import Commit, PeerAdmin
+from nefia.services.tunnel.hubs import Hubs
+from nefia.services.tunnel.peer_admin import Commit
 from nefia.services.tunnel.peer_directory import PeerDirectory
 from nefia.services.tunnel.service import Tunnel
 from nefia.state.commands import AllowAccess, Command, EndAccess, RevokeAccess
@@ -35,12 +36,12 @@ MAX_TOLD_RULES = 10
 class RuleAdmin:
     """`commit` takes a command and a request id. One change runs at a time."""
 
-    def __init__(self, node: Node, peers: PeerAdmin, commit: Commit) -> None:
-        self._node, self._peers, self._commit = node, peers, commit
+    def __init__(self, node: Node, hubs: Hubs, commit: Commit) -> None:
+        self._node, self._hubs, self._commit = node, hubs, commit
         self._changing = trio.Lock()
 
     async def show(self, request: api.AccessShow) -> api.AccessRules:
-        _, directory = await self._peers.find(request.service)
+        _, directory = await self._hubs.find(request.service)
         return await self._shown(directory)
 
     async def allow(self, request: api.AccessAllow) -> api.AccessResult:
@@ -73,10 +74,10 @@ class RuleAdmin:
     async def end(self, request: api.AccessOff) -> api.AccessResult:
         async with self._changing:
             await self._node.replica.read()
-            if self._stored(name := request.service) and name not in self._peers.tunnels():
+            if self._stored(name := request.service) and name not in self._hubs.tunnels():
                 # These are the rules of a tunnel that has been renamed or deleted.
                 await self._commit(EndAccess(name), request.request_id)
-                await self._peers.record(AccessEnded(name))
+                await self._hubs.record(AccessEnded(name))
                 return api.AccessResult(api.AccessRules(name, None, 0, []), True, in_effect=True)
             tunnel, directory = await self._find(name)
             command = EndAccess(directory.service)
@@ -89,7 +90,7 @@ class RuleAdmin:
         await self._node.replica.read()
         if self._node.replica.feature_level < AllowAccess.level:
             raise needs_upgrade()
-        return await self._peers.find(service)
+        return await self._hubs.find(service)
 
     async def _require_ready(
         self, tunnel: Tunnel, directory: PeerDirectory, command: AllowAccess
@@ -120,11 +121,11 @@ class RuleAdmin:
         after = self._stored(directory.service)
         in_effect = await tunnel.sync_peers()
         for event in _events(directory.service, before, after):
-            await self._peers.record(event)
+            await self._hubs.record(event)
         return api.AccessResult(await self._shown(directory), after != before, in_effect)
 
     async def _group_sizes(self, directory: PeerDirectory) -> Counter[str]:
-        return await self._peers.in_thread(
+        return await self._hubs.in_thread(
             lambda: Counter(p.group for p in directory.peers if p.state is not PeerState.REMOVED)
         )
 
