@@ -2,23 +2,27 @@
 
 from __future__ import annotations
 
+import os
 from typing import Any
 
 import click
 
 from nefia.api import access as api
 from nefia.api.action import Change
+from nefia.base.text import listed
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.options import changing, reading_state
 from nefia.cli.output import line, note, show_data, show_table
 from nefia.cli.tunnel.options import list_option, service_option
 from nefia.cli.tunnel.requests import NOT_IN_EFFECT
+from nefia.config.tunnel.peer_names import as_stored
 
 NO_GROUP = "(no group)"
 
 port_option = list_option(
     "--port", "PORTS", str, "Only these, such as 443/tcp, 8000-8100/udp, tcp or icmp."
 )
+yes_option = click.option("--yes", is_flag=True, help="Do not ask.")
 
 
 @click.group(cls=Group)
@@ -52,13 +56,16 @@ def show(setup: Setup, service: str) -> None:
     help="What peers without a group may reach. The first rule needs it if there are some.",
 )
 @service_option
+@yes_option
 @changing
 @pass_setup
-def allow(setup: Setup, /, port: tuple[str, ...] | None, **asked: Any) -> None:
+def allow(setup: Setup, /, port: tuple[str, ...] | None, yes: bool, **asked: Any) -> None:
     """Let a group's peers open connections to the targets.
 
     A TARGET is an address, a network, `hub`, `peers`, `group:NAME`, `internet` or `any`.
     """
+    if not yes:
+        _confirm_first_rule(setup, asked["service"], asked["group"])
     _change(setup, api.AccessAllow(ports=port or (), **asked), port)
 
 
@@ -81,16 +88,19 @@ def revoke(setup: Setup, /, port: tuple[str, ...] | None, **asked: Any) -> None:
 @access.command()
 @click.argument("default", metavar="any|none|group:NAME")
 @service_option
+@yes_option
 @changing
 @pass_setup
-def default(setup: Setup, /, **asked: Any) -> None:
+def default(setup: Setup, /, yes: bool, **asked: Any) -> None:
     """Set what peers without a group may reach: anything, nothing, or the same as a group."""
+    if not yes:
+        _confirm_first_rule(setup, asked["service"])
     _change(setup, api.AccessSetDefault(**asked))
 
 
 @access.command()
 @service_option
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@yes_option
 @changing
 @pass_setup
 def off(setup: Setup, service: str, yes: bool) -> None:
@@ -99,6 +109,20 @@ def off(setup: Setup, service: str, yes: bool) -> None:
         question = "Delete all access rules, and let every peer reach everything?"
         click.confirm(question, err=True, abort=True)
     _change(setup, api.AccessOff(service=service))
+
+
+def _confirm_first_rule(setup: Setup, service: str, group: str = "") -> None:
+    """On a terminal, ask before the first restriction cuts off the groups other than `group`."""
+    if not os.isatty(0):
+        return
+    rules = setup.answer(api.AccessShow(service=service)).result
+    others = [each.group for each in rules.groups if each.peers and each.group != as_stored(group)]
+    if rules.default is None and others:
+        note(
+            f"{rules.service} has no access rules yet. After this change, these groups reach "
+            f"nothing until they get rules too: {listed(others)}."
+        )
+        click.confirm("Continue?", err=True, abort=True)
 
 
 def _change(
