@@ -51,6 +51,8 @@ class Invited(Struct):
     """What it allows."""
     replaced: bool
     """An earlier link for this name no longer works."""
+    portal_runs: bool
+    """If not, the link cannot be opened until it does."""
 
 
 class NewInvitation(Params):
@@ -147,6 +149,8 @@ class LoginLink(Struct):
     """The link. It works once, and cannot be shown again."""
     sign_in: SignIn
     """How it is listed."""
+    portal_runs: bool
+    """If not, the link cannot be opened until it does."""
 
 
 class SignInLink(Change[LoginLink]):

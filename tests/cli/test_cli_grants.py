@@ -18,7 +18,7 @@ SIGN_IN |= {"is_admin": True, "created_at": AT, "expires_at": AT}
 
 
 def test_invite_prints_only_the_link_to_stdout(tmp_path):
-    invited = {"url": URL, "invitation": INVITATION, "replaced": True}
+    invited = {"url": URL, "invitation": INVITATION, "replaced": True, "portal_runs": True}
     with FakeDaemon(tmp_path, tunnel_invite=invited) as fake:
         options = "--valid", "2d", "--expires", "never", "--owner", "", "--mtu", "1300"
         result = run("tunnel", "invite", "anna", *options)
@@ -26,11 +26,23 @@ def test_invite_prints_only_the_link_to_stdout(tmp_path):
         assert json.loads(run("tunnel", "invite", "anna", "-o", "json").stdout)["url"] == URL
     assert result.stdout == URL + "\n"
     assert "no longer works" in result.stderr
+    assert "not running" not in result.stderr
+
+
+@pytest.mark.parametrize("command", [("tunnel", "invite"), ("portal", "login")])
+def test_a_link_to_a_portal_that_is_down_says_so(tmp_path, command):
+    made = {"url": URL, "invitation": INVITATION, "sign_in": SIGN_IN, "replaced": False}
+    made["portal_runs"] = False
+    with FakeDaemon(tmp_path, tunnel_invite=made, sign_in_link=made):
+        result = run(*command, "anna")
+    assert result.stdout == URL + "\n"
+    assert "The portal is not running" in result.stderr
 
 
 def test_login_names_the_user_of_sudo(tmp_path, monkeypatch):
     monkeypatch.setenv("SUDO_USER", "ada")
-    with FakeDaemon(tmp_path, sign_in_link={"url": URL, "sign_in": SIGN_IN}) as fake:
+    made = {"url": URL, "sign_in": SIGN_IN, "portal_runs": True}
+    with FakeDaemon(tmp_path, sign_in_link=made) as fake:
         assert run("portal", "login").stdout == URL + "\n"
     assert fake.requests[0].raw["name"] == "ada"
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import msgspec
 import pytest
 import trio
@@ -166,3 +168,12 @@ async def test_an_invitation_that_could_not_be_used_is_not_made(office, monkeypa
     with pytest.raises(InvalidConfiguration) as raised:
         await office.invite("anna")
     assert "nefia portal init" in raised.value.hint
+
+
+@pytest.mark.parametrize("state", ["running", "waiting"])
+async def test_a_new_link_tells_whether_the_portal_runs(office, monkeypatch, state):
+    services = [SimpleNamespace(name="wg0", state="running")]
+    services.append(SimpleNamespace(name=PORTAL.name, state=state))
+    monkeypatch.setattr(office.cluster.up["n1"].node.services, "status", lambda: services)
+    for action in ("tunnel_invite", "sign_in_link"):
+        assert (await office.ask(action, name="anna"))["portal_runs"] == (state == "running")

@@ -93,7 +93,8 @@ class GrantActions:
         link = Grant(hash_of(secret), GrantKind.LINK, service, composed(request.name))
         link = await self.add(link, request.valid.ms if request.valid else LINK_MS)
         await self._hubs.record(SignInLinkChanged(link.name, "made"))
-        return api.LoginLink(portal.url + api.LOGIN_PATH + secret, self.sign_in(link, portal))
+        url = portal.url + api.LOGIN_PATH + secret
+        return api.LoginLink(url, self.sign_in(link, portal), self._runs(portal))
 
     @performs(api.SignInList)
     async def sign_in_list(self, request: api.SignInList) -> api.SignInPage:
@@ -119,6 +120,10 @@ class GrantActions:
     def _configured(self) -> PortalConfig | None:
         services = (each for t in self._hubs.tunnels().values() for each in t.store.configured())
         return next((each for each in services if isinstance(each, PortalConfig)), None)
+
+    def _runs(self, portal: PortalConfig) -> bool:
+        services = self._node.services.status()
+        return any(each.name == portal.name and each.state == "running" for each in services)
 
     def _usual_tunnel(self) -> str:
         portal = self._configured()
@@ -157,7 +162,8 @@ class GrantActions:
         if grant.hash not in before:  # A retry adds no event.
             await self._hubs.record(InvitationChanged(service, grant.name, "made"))
         url = portal.url + api.INVITATION_PATH + secret
-        return api.Invited(url, self._invitation(grant), replaced=before not in ([], [grant.hash]))
+        replaced = before not in ([], [grant.hash])
+        return api.Invited(url, self._invitation(grant), replaced, self._runs(portal))
 
     async def add(self, grant: Grant, valid_ms: int, by: str = "") -> Grant:
         """Store a grant, and return it with its times."""

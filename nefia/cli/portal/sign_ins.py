@@ -14,7 +14,7 @@ from nefia.cli.options import changing, reading_state, timeout_option
 from nefia.cli.output import note, show, show_data, show_records
 from nefia.cli.paging import all_pages
 from nefia.cli.tunnel.options import valid_option
-from nefia.cli.tunnel.requests import send
+from nefia.cli.tunnel.requests import PORTAL_DOWN, send
 
 
 @click.command(cls=NefiaCommand)
@@ -32,6 +32,8 @@ def login(setup: Setup, name: str, valid: Duration | None) -> None:
     show(answer, answer.result.url)
     until = answer.result.sign_in.expires_at
     note(f"Until {until}, whoever opens this link first administers the peers as {name}.")
+    if not answer.result.portal_runs:
+        note(PORTAL_DOWN)
 
 
 @click.command("sign-ins", cls=NefiaCommand)

@@ -15,7 +15,7 @@ from nefia.cli.options import changing, reading_state, timeout_option
 from nefia.cli.output import note, show, show_data, show_records
 from nefia.cli.paging import all_pages
 from nefia.cli.tunnel.options import profile_options, service_option, settings, valid_option
-from nefia.cli.tunnel.requests import send
+from nefia.cli.tunnel.requests import PORTAL_DOWN, send
 
 
 @click.command(cls=NefiaCommand)
@@ -40,6 +40,8 @@ def invite(setup: Setup, /, unset: tuple[str, ...], **asked: Any) -> None:
     note(f"Until {until}, whoever opens this link first can add {invited.invitation.name}.")
     if invited.replaced:
         note("The earlier link for this name no longer works.")
+    if not invited.portal_runs:
+        note(PORTAL_DOWN)
 
 
 @click.command(cls=NefiaCommand)

@@ -17,6 +17,10 @@ from nefia.cli.output import note
 
 R = TypeVar("R")
 
+PORTAL_DOWN = (
+    "The portal is not running, so the link cannot be opened yet. "
+    "On the leader, nefia service list says why."
+)
 NOT_IN_EFFECT = (
     "The hub has not applied this yet. Run nefia cluster status on the leader for the cause."
 )
