@@ -6,6 +6,7 @@ namespace lives as long as the process that holds it. It has no name, so nothing
 
 from __future__ import annotations
 
+import ctypes
 import os
 import shutil
 import signal
@@ -25,6 +26,7 @@ DROPPING = {
     "outgoing": "type filter hook output priority 0; oif eth0 drop;",
 }
 PRIVATE_RUN = "mount -t tmpfs tmpfs /run && ip link set lo up && echo ready && exec sleep infinity"
+CLONE_NEWNET = 0x40000000
 ADD_SECONDS = 20.0 * SLOWDOWN
 
 
@@ -86,6 +88,11 @@ class Host(Opened):
             )
         self._kept.append(kept)
         return kept.pid
+
+    def move_thread_here(self) -> None:
+        """Give the calling thread this host's network."""
+        with Path(f"/proc/{self.pid}/ns/net").open() as namespace:
+            assert ctypes.CDLL(None).setns(namespace.fileno(), CLONE_NEWNET) == 0
 
     def processes(self) -> list[int]:
         """Return the pids of all processes on this host, including the holder."""

@@ -6,13 +6,11 @@ in the network namespace in which it was created. Streams are paced, so they cos
 
 from __future__ import annotations
 
-import ctypes
 import socket
 import time
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
-from pathlib import Path
 
 from attrs import define, frozen
 
@@ -23,7 +21,6 @@ from tests.waiting import LIMIT_SECONDS, at_leisure
 TICK_SECONDS = 0.02
 PIECE = bytes(1000)
 """The data that a stream sends at each tick."""
-CLONE_NEWNET = 0x40000000
 
 
 @frozen
@@ -46,8 +43,7 @@ def socket_on(
     host: Host, family: int = socket.AF_INET, kind: int = socket.SOCK_STREAM, protocol: int = 0
 ) -> socket.socket:
     def make() -> socket.socket:
-        with Path(f"/proc/{host.pid}/ns/net").open() as namespace:
-            assert ctypes.CDLL(None).setns(namespace.fileno(), CLONE_NEWNET) == 0
+        host.move_thread_here()
         return socket.socket(family, kind, protocol)
 
     with ThreadPoolExecutor(1) as thread:  # Only this short-lived thread changes its namespace.

@@ -5,20 +5,17 @@ peers 10.77.0.0/24, fd77::/64 ── wg0  hub  lan ── server 10.1.0.2, fd01:
 
 from __future__ import annotations
 
-import ctypes
 import re
 import socket
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
-from pathlib import Path
 from typing import Any
 
 from nefia.services.tunnel.access.layout import layout_of
 from nefia.services.tunnel.access.restriction import Restriction
 from nefia.services.tunnel.access.tables import AccessTables
 from nefia.state.records import AccessRule, TunnelAccess
-from tests.end_to_end.traffic import CLONE_NEWNET
 from tests.hosts import Host
 from tests.opened import Opened
 
@@ -46,7 +43,7 @@ class AccessNetwork(Opened):
         self.hub, self.peers, self.server = hosts = [stack.enter_context(Host()) for _ in range(3)]
         self._threads = {host: stack.enter_context(ThreadPoolExecutor(1)) for host in hosts}
         for host in hosts:
-            self.on(host, _enter, host)
+            self.on(host, host.move_thread_here)
         self.hub.run("sysctl", "-qw", "net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1")
         self._link("wg0", self.peers, "10.77.0.", "fd77::", 11)
         self._link("lan", self.server, "10.1.0.", "fd01::", 2)
@@ -100,8 +97,3 @@ class AccessNetwork(Opened):
             if protocol != "tcp":
                 probe.send(_ECHO[family])
         return self.passed() > before
-
-
-def _enter(host: Host) -> None:
-    with Path(f"/proc/{host.pid}/ns/net").open() as namespace:
-        assert ctypes.CDLL(None).setns(namespace.fileno(), CLONE_NEWNET) == 0

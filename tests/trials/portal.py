@@ -211,7 +211,7 @@ def contractor(company: Company, _: argparse.Namespace) -> None:
 def _use(company: Company, link: str, start: threading.Barrier, retried: set, address: str) -> str:
     """Submit the invitation's form until it is answered. Return the private key, or "" if the link
     is used."""
-    company.move_thread_to_desk()
+    company.desk.move_thread_here()
     context = ssl.create_default_context(cafile=company.tls.ca)
     transport = httpx2.HTTPTransport(context, local_address=address)
     with httpx2.Client(transport=transport, headers={"Origin": URL}, timeout=3) as client:

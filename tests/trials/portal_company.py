@@ -9,7 +9,6 @@ The server has no route into the tunnel, and the phone none to the server but th
 
 from __future__ import annotations
 
-import ctypes
 import json
 import os
 import shlex
@@ -28,7 +27,6 @@ from nefia.tls.keystore import TlsFiles
 from nefia.tls.openssl import rsa, serialization, x509
 from tests.end_to_end.cluster import Cluster
 from tests.end_to_end.tcp import connects, listen
-from tests.end_to_end.traffic import CLONE_NEWNET
 from tests.end_to_end.tunnels import HUB_IN_TUNNEL, PORT, new_pair, write_tunnel
 from tests.end_to_end.vpn import Hub, address_service
 from tests.hosts import Host, Switch
@@ -226,10 +224,6 @@ class Company(Opened):
     def revive(self, hub: Hub) -> None:
         hub.start()
         self.cluster.wait_healthy()
-
-    def move_thread_to_desk(self) -> None:
-        with Path(f"/proc/{self.desk.pid}/ns/net").open() as namespace:
-            assert ctypes.CDLL(None).setns(namespace.fileno(), CLONE_NEWNET) == 0
 
     def connect_phone(self, text: str) -> None:
         """Bring the phone's tunnel up with this file, in place of any earlier one."""
