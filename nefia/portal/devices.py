@@ -11,7 +11,7 @@ from starlette.responses import JSONResponse, Response
 
 from nefia.api import portal as api
 from nefia.api.access import described
-from nefia.base.errors import Conflict, NefiaError, NotFound
+from nefia.base.errors import NefiaError, NotFound
 from nefia.base.text import MAX_PEER_NAME_CHARACTERS
 from nefia.portal import handout, words
 from nefia.portal.site import Form
@@ -85,18 +85,16 @@ async def rotate(visit: Visit) -> Response:
 
 
 def _keys(visit: Visit, name: str) -> handout.Keys:
-    return handout.Keys.of(visit.site, visit.request, visit.form, name)
+    try:
+        return handout.Keys.of(visit.site, visit.request, visit.form, name)
+    except words.Invalid:  # A reload of the key's page ends here.
+        raise words.Invalid("", words.KEY_SEED_GONE) from None
 
 
 async def _hand_out(
     visit: Visit, request: api.PortalRequest[api.Handout], keys: handout.Keys
 ) -> Response:
-    try:
-        made = await visit.site.ask(request)
-    except Conflict as error:
-        if keys.private and words.reason_of(error) == "key_known":
-            raise words.Invalid("", words.KEY_OUTDATED) from None
-        raise
+    made = await visit.site.ask(request)
     reaches_nothing = False
     with suppress(NefiaError):  # The change is made, so a failure here must not cost the key.
         shown = await visit.site.ask(api.PortalShow(visit.secret, made.public_key))

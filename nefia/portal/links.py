@@ -20,12 +20,12 @@ def _secret(request: Request) -> str:
 async def invitation(site: Site, request: Request) -> Response:
     secret = _secret(request)
     form = await site.form(request)
-    status = await site.ask(api.PortalInvitation(secret))
     with words.mistakes() as wrong:
         if request.method == "POST":
             keys = handout.Keys.of(site, request, form)
             made = await site.ask(api.PortalUseInvitation(secret, keys.public))
             return handout.page(site, request, made, keys, f"/invite/{secret}/connection")
+    status = await site.ask(api.PortalInvitation(secret))
     if status.state == "open":
         code = 422 if wrong else 200
         return site.seeded_page(request, "invitation", code, invitation=status, wrong=wrong)

@@ -13,11 +13,14 @@ from nefia.base.errors import NefiaError
 from nefia.base.text import format_size
 
 SEED_GONE = (
-    "That page was out of date, so nothing was changed. If it has shown a key, that key is not "
-    "shown again. To go ahead, press the button once more. If this message comes back, allow "
-    "cookies for this site."
+    "That page was out of date, so nothing was changed. To go ahead, press the button once more. "
+    "If this message comes back, allow cookies for this site."
 )
-KEY_OUTDATED = "That page was out of date: its key was replaced or removed. Nothing was changed."
+KEY_SEED_GONE = (
+    "That page was out of date, so nothing was changed. A key is shown only once. If you have "
+    "saved it, you are done. If you have lost it, give the device a new key. If you have not seen "
+    "one yet, allow cookies for this site and press the button once more."
+)
 NOT_IN_EFFECT = "This is not in effect yet. It will be as soon as the VPN server has applied it."
 REACHES_NOTHING = (
     "The access rules let this device reach nothing, since they open nothing to its group, or to "

@@ -76,7 +76,7 @@ async def test_adding_a_device(web):
     assert (peer["owner"], peer["group"]) == (ODD, "guests")
     assert peer["public_key"] == public_key_of(page.private_key)
     reloaded = await admin.press(form, "Add device", **typed)
-    assert "is not shown again" in reloaded.text
+    assert "If you have saved it, you are done" in reloaded.text
     assert page.private_key not in reloaded.response.text
 
     assert not await admin.is_connected(page)

@@ -167,7 +167,7 @@ async def test_a_file_that_is_too_large_for_a_code_says_so(web):
 )
 async def test_a_daemon_that_fails_leaves_a_way_to_try_again(web, error, says):
     browser, form = await web.invited()
-    web.refuses["portal_invitation"] = error
+    web.refuses["portal_use_invitation"] = error
     failed = await browser.press(form, SET_UP, public_key=(key := new_key()))
     assert failed.status == 503
     assert says in failed.text

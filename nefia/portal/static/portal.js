@@ -1,7 +1,7 @@
 // Every page works without this script.
 const POLL_MS = 3000;
 const MAX_POLLS = 600;
-const DOUBLE_CLICK_MS = 2000;
+const ANSWER_MS = 15000;
 
 // The page with a private key must not be reloaded, so it asks whether the device has connected.
 async function watch(status) {
@@ -23,7 +23,7 @@ document.querySelectorAll("[data-poll]").forEach(watch);
 for (const seed of document.getElementsByName("seed_digest")) {
   let sent = -Infinity;
   seed.form.onsubmit = (event) => {
-    if (event.timeStamp < sent + DOUBLE_CLICK_MS) return false;
+    if (event.timeStamp < sent + ANSWER_MS) return false;
     sent = event.timeStamp;
   };
 }
