@@ -59,6 +59,7 @@ class PortalService(ExternalService[PortalConfig]):
         """The connection on which the running process reports."""
 
     async def _start(self, start: Start) -> str:
+        self._hang_up()  # A run that was fenced has had no stop.
         self._digest, self._certificate = await self._read(_read_files, self.config)
         account = await self._read(find_account, None, None)
         name = f"nefia-portal-{secrets.token_hex(16)}"
@@ -114,9 +115,12 @@ class PortalService(ExternalService[PortalConfig]):
                 return self.has_failed(f"it has hung for {seconds:g} s")
 
     async def _stop(self, reason: str) -> str:
+        self._hang_up()
+        return await super()._stop(reason)
+
+    def _hang_up(self) -> None:
         if self._pulses:
             self._pulses.close()
-        return await super()._stop(reason)
 
     async def refresh(self) -> bool:
         """Files that would not work cause no restart, so the old ones stay in use."""
