@@ -52,7 +52,7 @@ class Invited(Struct):
     replaced: bool
     """An earlier link for this name no longer works."""
     portal_runs: bool
-    """If not, the link cannot be opened until it does."""
+    """The portal is running. Otherwise the link cannot be opened yet."""
 
 
 class NewInvitation(Params):
@@ -150,7 +150,7 @@ class LoginLink(Struct):
     sign_in: SignIn
     """How it is listed."""
     portal_runs: bool
-    """If not, the link cannot be opened until it does."""
+    """The portal is running. Otherwise the link cannot be opened yet."""
 
 
 class SignInLink(Change[LoginLink]):

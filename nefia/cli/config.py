@@ -29,6 +29,7 @@ from nefia.base.errors import (
 from nefia.base.text import printable
 from nefia.cli import config_history
 from nefia.cli.framework import Group, Setup, pass_setup
+from nefia.cli.options import yes_option
 from nefia.cli.output import line, note, show
 
 if TYPE_CHECKING:
@@ -73,14 +74,13 @@ def check(setup: Setup, file: str | None) -> None:
         note(sentence)
 
 
-_yes = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 _dry_run = click.option(
     "--dry-run", is_flag=True, help="Check and show the changes, but make none."
 )
 
 
 @config.command()
-@_yes
+@yes_option
 @_dry_run
 @click.option(
     "--force",
@@ -115,7 +115,7 @@ def push(setup: Setup, yes: bool, dry_run: bool, force: bool) -> None:
 
 @config.command()
 @click.argument("version", required=False)
-@_yes
+@yes_option
 @_dry_run
 @click.option("--force", is_flag=True, help="With --yes, accept a version that is not verified.")
 @pass_setup

@@ -122,6 +122,7 @@ streaming = click.option(
 )
 """`-o` for a command that runs until it is stopped."""
 
+yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 if_needed_option = click.option(
     "--if-needed", is_flag=True, help="If this is done already, succeed and change nothing."
 )

@@ -14,7 +14,7 @@ import click
 from nefia.admin.client import connect
 from nefia.base.errors import EXIT_FAILED, DrillRefused, InvalidArgument
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
-from nefia.cli.options import duration
+from nefia.cli.options import duration, yes_option
 from nefia.cli.output import cell, line, note, show_data, show_fields
 from nefia.cli.processes import server_of
 from nefia.cli.trial_tasks import note_leftovers
@@ -47,7 +47,7 @@ MANUAL_ANNOUNCEMENT = (
     show_default=True,
     help="How to remove the leader: a switchover, SIGKILL or SIGSTOP.",
 )
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@yes_option
 @click.option(
     "--patience",
     metavar="DURATION",

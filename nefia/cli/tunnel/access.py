@@ -11,7 +11,7 @@ from nefia.api import access as api
 from nefia.api.action import Change
 from nefia.base.text import listed
 from nefia.cli.framework import Group, Setup, pass_setup
-from nefia.cli.options import changing, reading_state
+from nefia.cli.options import changing, reading_state, yes_option
 from nefia.cli.output import line, note, show_data, show_table
 from nefia.cli.tunnel.options import list_option, service_option
 from nefia.cli.tunnel.requests import NOT_IN_EFFECT
@@ -22,7 +22,6 @@ NO_GROUP = "(no group)"
 port_option = list_option(
     "--port", "PORTS", str, "Only these, such as 443/tcp, 8000-8100/udp, tcp or icmp."
 )
-yes_option = click.option("--yes", is_flag=True, help="Do not ask.")
 
 
 @click.group(cls=Group)
@@ -64,9 +63,10 @@ def allow(setup: Setup, /, port: tuple[str, ...] | None, yes: bool, **asked: Any
 
     A TARGET is an address, a network, `hub`, `peers`, `group:NAME`, `internet` or `any`.
     """
+    request = api.AccessAllow(ports=_ports(port), **asked)
     if not yes:
-        _confirm_first_rule(setup, asked["service"], asked["group"])
-    _change(setup, api.AccessAllow(ports=port or (), **asked), port)
+        _confirm_first_rule(setup, request, request.group)
+    _change(setup, request)
 
 
 @access.command()
@@ -82,7 +82,7 @@ def revoke(setup: Setup, /, port: tuple[str, ...] | None, **asked: Any) -> None:
     Write targets and ports as `nefia tunnel access show` does. A group without rules reaches
     nothing.
     """
-    _change(setup, api.AccessRevoke(ports=port or (), **asked), port)
+    _change(setup, api.AccessRevoke(ports=_ports(port), **asked))
 
 
 @access.command()
@@ -93,9 +93,10 @@ def revoke(setup: Setup, /, port: tuple[str, ...] | None, **asked: Any) -> None:
 @pass_setup
 def default(setup: Setup, /, yes: bool, **asked: Any) -> None:
     """Set what peers without a group may reach: anything, nothing, or the same as a group."""
+    request = api.AccessSetDefault(**asked)
     if not yes:
-        _confirm_first_rule(setup, asked["service"])
-    _change(setup, api.AccessSetDefault(**asked))
+        _confirm_first_rule(setup, request)
+    _change(setup, request)
 
 
 @access.command()
@@ -111,13 +112,16 @@ def off(setup: Setup, service: str, yes: bool) -> None:
     _change(setup, api.AccessOff(service=service))
 
 
-def _confirm_first_rule(setup: Setup, service: str, group: str = "") -> None:
+def _confirm_first_rule(
+    setup: Setup, request: api.AccessAllow | api.AccessSetDefault, group: str = ""
+) -> None:
     """On a terminal, ask before the first restriction cuts off the groups other than `group`."""
     if not os.isatty(0):
         return
-    rules = setup.answer(api.AccessShow(service=service)).result
+    rules = setup.answer(api.AccessShow(service=request.service)).result
+    is_refused = rules.ungrouped_peers and not request.default
     others = [each.group for each in rules.groups if each.peers and each.group != as_stored(group)]
-    if rules.default is None and others:
+    if rules.default is None and others and not is_refused:
         note(
             f"{rules.service} has no access rules yet. After this change, these groups reach "
             f"nothing until they get rules too: {listed(others)}."
@@ -125,11 +129,13 @@ def _confirm_first_rule(setup: Setup, service: str, group: str = "") -> None:
         click.confirm("Continue?", err=True, abort=True)
 
 
-def _change(
-    setup: Setup, request: Change[api.AccessResult], ports: tuple[str, ...] | None = None
-) -> None:
-    if ports == ():  # An empty variable in a script must not stand for all ports.
+def _ports(given: tuple[str, ...] | None) -> tuple[str, ...]:
+    if given == ():  # An empty variable in a script must not stand for all ports.
         raise click.UsageError("--port is empty. Leave it out for all protocols and ports.")
+    return given or ()
+
+
+def _change(setup: Setup, request: Change[api.AccessResult]) -> None:
     answer = setup.answer(request)
     if not show_data(answer):
         _show_rules(answer.result.access)

@@ -17,10 +17,7 @@ from nefia.cli.output import note
 
 R = TypeVar("R")
 
-PORTAL_DOWN = (
-    "The portal is not running, so the link cannot be opened yet. "
-    "On the leader, nefia service list says why."
-)
+PORTAL_DOWN = "The portal is not running, so the link does not work yet. See nefia service list."
 NOT_IN_EFFECT = (
     "The hub has not applied this yet. Run nefia cluster status on the leader for the cause."
 )

@@ -10,22 +10,11 @@ import structlog
 import trio
 from msgspec.structs import replace
 
-from nefia.api.history import (
-    Happening,
-)
+from nefia.api.history import Happening
 from nefia.api.services import Traffic
-from nefia.api.tunnels import (
-    Hub,
-    Peer,
-    needs_upgrade,
-)
+from nefia.api.tunnels import Hub, Peer, needs_upgrade
 from nefia.base.caller import describe_caller
-from nefia.base.errors import (
-    InvalidArgument,
-    NotFound,
-    Overloaded,
-    ServiceFailed,
-)
+from nefia.base.errors import InvalidArgument, NotFound, Overloaded, ServiceFailed
 from nefia.base.text import format_address, format_second
 from nefia.config.tunnel.references import competing_routes
 from nefia.config.tunnel.wg_quick import TunnelFile
@@ -35,10 +24,7 @@ from nefia.services.tunnel import peer_settings
 from nefia.services.tunnel.endpoints import CONNECTED_SECONDS
 from nefia.services.tunnel.forwarding import is_gateway
 from nefia.services.tunnel.known_peer import KnownPeer
-from nefia.services.tunnel.peer_directory import (
-    FilePeers,
-    PeerDirectory,
-)
+from nefia.services.tunnel.peer_directory import FilePeers, PeerDirectory
 from nefia.services.tunnel.peer_search import LEFT_OUT
 from nefia.services.tunnel.service import Tunnel, tunnels_among
 
@@ -51,7 +37,10 @@ _log = structlog.get_logger()
 
 
 class Hubs:
-    """All actions share one, and with it the directories and the limit on threads."""
+    """Looks up tunnels and peers, and records their changes in the history.
+
+    All actions share one, and with it the directories and the limit on threads.
+    """
 
     def __init__(self, node: Node) -> None:
         self._node = node
