@@ -35,7 +35,8 @@ def list_(setup: Setup) -> None:
     def row(each: ServiceStatus) -> Cells:
         what = (each.name, each.kind, each.state, answer.result.node_id)
         since, fencing = format_duration(each.since_ms // 1000), [_fencing(each)] * is_wide
-        return (*what, since, each.term, each.failures, *fencing, each.error)
+        error = f"earlier: {each.error}" if each.error and each.state == "running" else each.error
+        return (*what, since, each.term, each.failures, *fencing, error)
 
     headers = f"NAME KIND STATE NODE SINCE TERM FAILURES {'FENCING' * is_wide} ERROR"
     show_table(headers.split(), map(row, answer.result.services))

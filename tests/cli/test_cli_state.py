@@ -297,3 +297,12 @@ def test_a_service_that_does_not_start_says_why(tmp_path: Path) -> None:
     answer = {"changed": True, "service": {"state": "waiting", "error": "eth0 is down"}}
     result, _ = ask(tmp_path, "service_start", answer, "service", "start", "hub")
     assert "eth0 is down" in result.output
+
+
+@pytest.mark.parametrize(
+    ("state", "shown"), [("running", "earlier: no disk"), ("waiting", "  no disk")]
+)
+def test_the_error_of_a_service_that_runs_again_is_marked_as_past(tmp_path, state, shown):
+    service = {"name": "app", "kind": "command", "state": state, "since_ms": 0, "term": 2}
+    listed = {"node_id": "n", "services": [service | {"error": "no disk", "failures": 0}]}
+    assert shown in ask(tmp_path, "service_list", listed, "service", "list")[0].stdout
