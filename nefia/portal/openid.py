@@ -194,7 +194,7 @@ class Provider:
     async def _discover(self) -> _Endpoints:
         issuer = self._settings.issuer
         url = f"{issuer.removesuffix('/')}/.well-known/openid-configuration"
-        found = await self._ask(_Endpoints, "discovery", url)
+        found = await self._ask(_Endpoints, f"discovery at {url}", url)
         if found.issuer != issuer:
             theirs = printable(found.issuer, MAX_CAUSE_CHARACTERS)
             raise Unavailable(f"the provider's issuer is {theirs}, but {issuer} is configured")
@@ -297,7 +297,8 @@ class Provider:
                 return msgspec.json.decode(body, type=kind)
             if response.status_code in (400, 401):
                 code = msgspec.json.decode(body, type=_Error).error
-                raise Refused(f"{what} answered {printable(code)}")
+                hint = "; check client_id and the client secret" * (code == "invalid_client")
+                raise Refused(f"{what} answered {printable(code)}{hint}")
         except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
             if response.status_code == 200:
                 raise Unavailable(f"the answer of {what} is malformed: {error}") from error

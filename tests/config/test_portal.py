@@ -16,6 +16,7 @@ from tests.services.reactor.certificates import certified
 
 USER = ("--user", "nobody") if os.geteuid() == 0 else ()
 PLAIN = "url: https://a.example, listen: '127.0.0.1:80'"
+CLIENT = "issuer: 'https://i', client_id: c"
 
 
 @pytest.fixture
@@ -51,7 +52,9 @@ def init(hub, url, cert, key):
         ("url: https://a.example, tls_cert_file: c", "tls_key_file: is missing"),
         (f"{PLAIN}, tunnel: wg9", '"wg9" is no tunnel; write one of wg0'),
         (f"{PLAIN}, on_failure: yield", "would let the portal move the tunnel"),
-        (f"{PLAIN}, openid: {{issuer: 'https://i', client_id: c}}", "nobody could sign in"),
+        (f"{PLAIN}, openid: {{{CLIENT}}}", "nobody could sign in"),
+        (f"{PLAIN}, openid: {{{CLIENT}, admins: ['*']}}", "admins: has .* only in staff"),
+        (f"{PLAIN}, openid: {{{CLIENT}, staff: [a], groups: {{'*': b}}}}", "groups: has"),
         (f"{PLAIN}}}\n  - {{name: q, kind: portal, {PLAIN}", "at most one"),
     ],
 )

@@ -240,6 +240,7 @@ async def test_the_configuration_decides_who_enters_and_who_administers(office):
     office.portal = evolve(PORTAL, openid=None)
     with refused("signed_out"):
         await bob("me")
+    assert (await office.ask("sign_in_list"))["sign_ins"] == []
     with refused("not_admitted"):
         await office.sign_in("ida", "it")
 

@@ -199,6 +199,7 @@ class GrantActions:
     def sign_ins(self, limit: int, cursor: str) -> api.SignInPage:
         found = self._node.machine.tunnels.grants.sign_ins(self._hubs.now())
         portal = self._configured()
+        found = [each for each in found if is_admitted(each, portal.openid if portal else None)]
         page, following = _page(found, lambda each: f"{each.name} {each.id}", limit, cursor)
         return api.SignInPage([self.sign_in(each, portal) for each in page], following)
 

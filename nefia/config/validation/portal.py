@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from nefia.base.text import parse_address
-from nefia.config.schema.portal import PortalConfig, is_loopback
+from nefia.config.schema.portal import EVERYBODY, PortalConfig, is_loopback
 from nefia.config.schema.service_base import YIELD, ServiceBase
 from nefia.config.schema.top_level import Config
 from nefia.config.tunnel.references import tunnel_names
@@ -57,6 +57,10 @@ def _of_rest(portal: PortalConfig, count: int) -> Iterator[tuple[str, str]]:
         yield "on_failure", "would let the portal move the tunnel; leave it out"
     if portal.openid and not (portal.openid.admins or portal.openid.staff):
         yield "openid.staff openid.admins", "is empty, so nobody could sign in; write it or admins"
+    if portal.openid:
+        values = {"admins": portal.openid.admins, "groups": dict(portal.openid.groups)}
+        for key in (key for key in values if EVERYBODY in values[key]):
+            yield f"openid.{key}", f'has "{EVERYBODY}", which works only in staff; name a value'
 
 
 def problems(portal: PortalConfig) -> Iterator[str]:
