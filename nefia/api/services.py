@@ -229,6 +229,14 @@ class PromotionNotRecorded(StatusWarning, tag="promotion_not_recorded"):
 # The portal.
 
 
+class ServiceCannotStart(StatusWarning, tag="service_cannot_start"):
+    """This node lacks what the portal needs at its next start. It stays eligible to lead."""
+
+    cause: str
+
+    says = "a service could not start on this node: {cause}"
+
+
 class PortalCertificateExpires(StatusWarning, tag="portal_certificate_expires"):
     """The certificate that the portal serves expires soon, or has expired."""
 

@@ -384,6 +384,6 @@ def _lacking(config: Config) -> Iterator[str]:
             f"A tunnel's hooks read files that this machine does not have: {', '.join(missing)}. "
             "Copy them from another node before this node becomes the leader."
         )
-    yield from (f"This service cannot work here. {each}." for each in problems(config))
+    yield from (f"This service cannot work here. {each}." for each in problems(config.services))
     if absent := "; ".join(missing_interfaces(config.services)):
         yield (f"This machine lacks interfaces for the services now: {absent}. See ip address.")

@@ -51,7 +51,7 @@ class ConfigKind:
     programs: Iterable[str] = ()
     """The programs that nefia runs for it, and that may be installed later."""
     problems: Callable[[], Iterable[str]] = tuple
-    """Yields what it lacks on this machine. That refuses a push, but not the daemon's start."""
+    """Yields what it lacks on this machine. That refuses a push, and makes status warn."""
     needs_only_kernel: bool = False
     """The kernel alone can silence it, so a short stop budget is enough."""
 
@@ -105,9 +105,9 @@ def checks_of(config: Config) -> list[Check]:
     return [*dict.fromkeys((*(c for kind in kinds for c in kind.checks), *of_host))]
 
 
-def problems(config: Config) -> list[str]:
+def problems(configs: Iterable[ServiceConfig]) -> list[str]:
     """Return what the services lack on this machine, beyond programs. Blocks."""
-    return [each for service in config.services for each in kind_of(service).problems()]
+    return [each for service in configs for each in kind_of(service).problems()]
 
 
 def advice(config: Config) -> Iterator[str]:

@@ -8,6 +8,7 @@ from operator import attrgetter
 import structlog
 import trio
 
+from nefia.api.services import ServiceCannotStart
 from nefia.api.status import Status
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.streams import Network
@@ -163,6 +164,7 @@ class ServiceFactory:
         """Add what concerns no running service. Each of those has its remarks in its detail."""
         status.flows = self.flows.status()
         status.add(*self.flows.remarks(), *self.addresses.remarks())
+        status.add(*map(ServiceCannotStart, self._eligibility.problems))
         status.add(*self._guard.remarks() if self._guard else ())
 
     def _reclaim_clients(self) -> None:

@@ -81,7 +81,7 @@ def test_a_bad_certificate_stops_neither_the_daemon_nor_its_leading(hub, tmp_pat
     assert result.exit_code == 0, result.stderr
     portal = loaded(hub).services[-1]
     assert (portal.url, portal.tls_key_file.parent) == ("https://127.0.0.1", hub.parent)
-    assert problems(loaded(hub)) == []
+    assert problems(loaded(hub).services) == []
     assert portal.start_timeout == 120, "a busy leader would kill it before it serves"
 
     class Later(datetime):
@@ -92,9 +92,9 @@ def test_a_bad_certificate_stops_neither_the_daemon_nor_its_leading(hub, tmp_pat
             return datetime.now(UTC) + timedelta(days=cls.days)
 
     monkeypatch.setattr(portal_files, "datetime", Later)
-    assert "is valid only from" in problems(loaded(hub))[0]
+    assert "is valid only from" in problems(loaded(hub).services)[0]
     Later.days = 20_000
-    assert "has expired on" in problems(loaded(hub))[0]
+    assert "has expired on" in problems(loaded(hub).services)[0]
     portal.tls_cert_file.unlink()
-    assert "cannot be read" in problems(loaded(hub))[0]
+    assert "cannot be read" in problems(loaded(hub).services)[0]
     assert why_unreadable(loaded(hub).services) == ""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from pathlib import Path
 
 from nefia.base.errors import NefiaError
 from nefia.config.push.bundle import Bundle, digest_of
@@ -12,6 +13,7 @@ from nefia.config.push.installation import is_edited
 from nefia.config.push.plan import PushPlan
 from nefia.config.push.store import Version
 from nefia.config.schema.top_level import Config
+from nefia.config.service_files import File
 
 
 class Loaded:
@@ -20,6 +22,8 @@ class Loaded:
     def __init__(self) -> None:
         self._newest = b""
         """The fingerprint of the files that were last loaded, or empty if they were unreadable."""
+        self._files: dict[Path, File] = {}
+        """Those files."""
         self._states: dict[bytes, PushPlan] = {}
         """The last two states since a push, oldest first. An edit may be reloaded before it is
         pushed, so one would not do."""
@@ -29,7 +33,7 @@ class Loaded:
         self._newest = b""
         with suppress(NefiaError):
             plan = PushPlan.present(config)
-            self._newest = _fingerprint(plan)
+            self._newest, self._files = _fingerprint(plan), dict(plan.files)
             earlier = [each for each in self._states.items() if each[0] != self._newest]
             self._states = dict([*earlier[-1:], (self._newest, plan)])
         if is_pushed:
@@ -38,6 +42,10 @@ class Loaded:
     def is_on_disk(self, config: Config) -> bool:
         """Raises NefiaError."""
         return self._newest == _fingerprint(PushPlan.present(config))
+
+    def edited(self, present: PushPlan) -> set[Path]:
+        """Return those of the files that were loaded with another content or mode."""
+        return {path for path, file in present.files.items() if self._files.get(path, file) != file}
 
     def edited_away(
         self, config: Config, history: History, base: Version, pushed: bytes

@@ -192,7 +192,7 @@ def lacking(config: Config, arriving: Container[str] = ()) -> list[str]:
     """Return a clause for each needed program or file that is missing, and not `arriving`."""
     paths = [path for path in missing_hook_files(config) if str(path) not in arriving]
     files = [f"{path}, which a hook reads, does not exist" for path in paths]
-    return missing_programs(config.services, arriving) + files + problems(config)
+    return missing_programs(config.services, arriving) + files + problems(config.services)
 
 
 def current(path: Path, wanted: File) -> File | None:

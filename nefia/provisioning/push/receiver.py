@@ -251,9 +251,10 @@ class Receiver:
         plan = PushPlan.of(config, bundle := Bundle.decode(data))
         plan.writes(config)
         loaded, lacking = plan.validate(config)
-        if obstacles := new_obstacles(config, loaded, lacking):
+        present = PushPlan.present(config, plan)
+        if obstacles := new_obstacles(config, loaded, lacking, self.loaded.edited(present)):
             raise InvalidConfiguration("\n".join(obstacles))
-        lines = describe(PushPlan.present(config, plan), plan)
+        lines = describe(present, plan)
         if lines and bundle.origin and (name := bundle.origin.rollback_of):
             lines += left_out_by_rollback(config, self.bundles.history(), name, plan)
         return plan, loaded, lines

@@ -24,6 +24,7 @@ from nefia.api.remarks.causes import FailedCheck
 from nefia.base.clock import NodeClock, sleep, tick
 from nefia.base.text import printable
 from nefia.config import ServiceConfig
+from nefia.config.kinds import problems
 from nefia.config.service_files import files_in_keys
 from nefia.config.validation.cluster import needs_nftables
 from nefia.config.validation.service_programs import NEEDED_TO_START, missing_programs
@@ -44,6 +45,8 @@ next node there."""
 FILES_SECONDS = 5.0
 """The pause between checks of files and units, and the time limit for checking files."""
 MAX_HUNG_THREADS = 2
+PROBLEMS_SECONDS = 15.0
+"""The pause between checks of the services that are not vital, which load keys."""
 HOLD_GRACE_SECONDS = 5.0
 """Every `config push` holds the services for a moment, which must not move the leadership."""
 LEADER_GRACE_SECONDS = HOLD_GRACE_SECONDS + 3.0
@@ -111,6 +114,9 @@ class EligibilityCheck:
         """By service, the other members' `turns` when that run began."""
         self._held_since = math.inf
         self._threads = trio.CapacityLimiter(MAX_HUNG_THREADS)
+        self._problems_thread = trio.CapacityLimiter(1)
+        self.problems: list[str] = []
+        """What the services that are not vital lack here. It never costs the eligibility."""
         self._reconfigured = trio.Event()
         member_health.update(is_examined=not member_health.own.may_lead)
 
@@ -135,6 +141,7 @@ class EligibilityCheck:
                     self._member_health.update(latest=None)
                 for check in checks.values():
                     nursery.start_soon(check)
+                nursery.start_soon(self._watch_problems)
                 await self._reconfigured.wait()
                 nursery.cancel_scope.cancel()
 
@@ -215,6 +222,14 @@ class EligibilityCheck:
         while True:
             self._report(what, await check())
             await tick(self._clock, seconds)
+
+    async def _watch_problems(self) -> None:
+        while configs := [each for each in self._configs if not each.is_vital]:
+            self.problems = await trio.to_thread.run_sync(
+                problems, configs, abandon_on_cancel=True, limiter=self._problems_thread
+            )
+            await tick(self._clock, PROBLEMS_SECONDS)
+        self.problems = []
 
     async def _lasting_hold(self) -> str:
         hold, now = self._health.hold(), self._clock.now()

@@ -1,0 +1,53 @@
+"""A certificate that the portal could not start with is refused by a push, and shows in status."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.hosts import TOOLS, needs
+from tests.manual.machines import Site
+from tests.services.reactor.certificates import certified
+from tests.waiting import until
+
+pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, needs(*TOOLS, "wg", "wireguard-go")]
+
+CLUSTER = """cluster:
+  enabled: true
+  node_id: "node-1"
+  bind_addr: "10.99.0.1:9700"
+  advertise_addr: "10.99.0.1:9700"
+"""
+CERTIFICATE = "/etc/nefia/portal-cert.pem"
+
+
+def test_a_bad_renewal_on_the_pushing_node(tmp_path):
+    good, other = (certified(tmp_path / name) for name in "ab")
+    with Site(tmp_path) as site:
+        node = site.nodes[0]
+        site.configure(node, CLUSTER)
+        node.type("nefia tunnel init --virtual-ip 192.0.2.10/24")
+        files = f"--cert {good.cert} --key {good.key}"
+        node.type(f"nefia portal init https://127.0.0.1 {files} --user nobody")
+        node.type("nefia cluster init --tls")
+        node.type("systemctl start nefia")
+        site.serving()
+
+        def warns() -> bool:
+            return "service_cannot_start" in [it["code"] for it in node.status()["remarks"]]
+
+        node.install(CERTIFICATE, other.cert.read_text(), 0o644)
+        refused = node.cli("config", "push", "--yes")
+        assert refused.returncode
+        assert "refused by node-1" in refused.stderr
+        assert CERTIFICATE in refused.stderr
+
+        # Once it is loaded, it is an old fault, which must not block the push of another change.
+        node.type("systemctl reload nefia")
+        until(warns, "status warns")
+        assert node.cli("cluster", "status", "--check").returncode
+        assert site.serving() is node
+        node.type("nefia config push --yes")
+
+        node.install(CERTIFICATE, good.cert.read_text(), 0o644)
+        node.type("nefia config push --yes")
+        until(lambda: not warns(), "the warning ends")
