@@ -240,7 +240,7 @@ async def test_nobody_is_sent_to_a_provider_that_has_stopped(fake, mock_clock):
     await client.begin()
     fake.stop()
     mock_clock.jump(openid.REFETCH_SECONDS)
-    with pytest.raises(Unavailable, match="cannot reach discovery at .*: all attempts to connect"):
+    with pytest.raises(Unavailable, match=r"cannot reach discovery at .*: all attempts to connect"):
         await client.begin()
 
 
