@@ -163,3 +163,20 @@ def test_a_hook_that_bash_cannot_parse_is_named(workspace: Workspace) -> None:
     workspace.tunnel.write_text(f"[Interface]\nListenPort = 7\n{hooks}")
     [note] = notes(workspace)
     assert note.startswith("PostUp 2 of 2 is not valid in bash")
+
+
+def test_a_hook_has_the_functions_of_wg_quick(tmp_path: Path, monkeypatch, capfd) -> None:
+    functions = {"cmd": "echo theirs", "greet": 'cmd echo "$1 on $INTERFACE"', "refuse": "die no"}
+    (tmp_path / "wg-quick").write_text(
+        "".join(f"{name}() {{\n{body}\n}}\n" for name, body in functions.items())
+    )
+    (tmp_path / "wg-quick").chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:/usr/bin:/bin")
+    assert post_up(tmp_path, b"greet 'a  b'; greet c") == b"a  b on wg0\nc on wg0\n"
+    for hook, says in (
+        (b"refuse", "no\nPostUp 1 of 1 failed"),
+        (b"typo", "typo: command not found"),
+    ):
+        with pytest.raises(subprocess.CalledProcessError):
+            post_up(tmp_path, hook + b"; true")
+        assert says in capfd.readouterr().err

@@ -14,19 +14,23 @@ from nefia.config.tunnel.wg_quick import TunnelFile, is_name_server
 from nefia.guard.ipc import HubFacts
 from nefia.guard.kinds.wireguard import CREATE, POST_DOWN, POST_UP, PRE_DOWN
 
-_OF_WG_QUICK = r"""
-shopt -s extglob
-path=$(type -P wg-quick) && eval "$(sed -n '/^[a-z_]*() {$/,/^}$/p' "$path")"
-unset path
-"""
-"""Loads the functions of the installed wg-quick, such as `add_route`, which hooks may call."""
 _FUNCTIONS = r"""
+shopt -s extglob
 set -o pipefail
 export LC_ALL=C
 # As under wg-quick@.service. With the guard's 077, only root could read a new resolv.conf.
 umask 022
 cmd() { "$@"; }
 die() { echo "$*" >&2; exit 1; }
+# A hook may call wg-quick's functions, such as add_route. Few do, and loading them at each stage
+# would add 20 ms to a switchover. bash runs this in a subshell.
+command_not_found_handle() {
+    unset -f command_not_found_handle
+    local path
+    path=$(type -P wg-quick) &&
+        eval "$(sed -n '/^[a-z_]*() {$/,/^}$/p' "$path"; declare -f cmd die)"
+    "$@"
+}
 must_run() {
     (set -e; eval "$2")
     (($? == 0)) || die "$1 failed"
@@ -90,7 +94,6 @@ def build_hook_script(config: WireguardConfig, hub: TunnelFile) -> HubFacts:
         stages[POST_UP].append('echo "$(wg show "$INTERFACE" listen-port)" > "$0.port"')
     script = [
         *(f"{name}={value}" for name, value in variables.items()),
-        _OF_WG_QUICK if hub.hooks else "",
         _FUNCTIONS,
         'pre_down() { [[ -e "${0%.*}.pre-down" ]] && return',
         *run("may_run", "PreDown", hub.pre_down),
