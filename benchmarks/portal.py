@@ -2,67 +2,77 @@
 
     python -m benchmarks.portal
 
-It uses the cluster of `nefia dev --portal`, whose tunnel is stopped. OpenID Connect is loaded, but
-its provider is never asked.
+It needs root. The hubs have the default timeouts, and the tunnel has all the peers. OpenID Connect
+is loaded, but its provider is never asked.
 """
 
 from __future__ import annotations
 
-import json
 import os
 import re
-import signal
 import statistics
-import subprocess
-import sys
 import tempfile
 import time
 from base64 import b64encode
 from collections import Counter
-from contextlib import suppress
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import httpx2
 import trio
 
-from nefia.admin.client import AdminClient
-from nefia.config.parsing.writer import load_document
-from tests.waiting import until
+from benchmarks.measure import machine
+from tests.end_to_end.cluster import Cluster
+from tests.end_to_end.tunnels import PORT, new_pair, write_tunnel
+from tests.end_to_end.vpn import Hub
+from tests.hosts import Host, Switch
+from tests.waiting import at_leisure, until
 
 SIZES = (100, 10_000)
 PAGES = {"list": "/", "search": "/?search=peer-7"}
 REPEATS = 40
 FLOOD_SECONDS, FLOOD_CONNECTIONS = 40, 300
+LISTEN = "127.0.0.1:8080"
 OPENID = {"issuer": "http://127.0.0.1:9", "client_id": "nefia", "staff": ["*"]}
 
 
-def portal_pid(root: Path) -> int | None:
-    """Return the portal that has OpenID Connect."""
-    for file in Path("/proc").glob("[0-9]*/cmdline"):
+def form(directory: Path, stack: ExitStack) -> Hub:
+    """Start three hubs, and return the one that runs the tunnel and the portal."""
+    interface = {
+        "PrivateKey": new_pair().private,
+        "ListenPort": str(PORT),
+        "Address": "10.77.0.1/16",
+    }
+    tunnel = {"config": str(write_tunnel(directory, interface)), "endpoint": f"192.0.2.10:{PORT}"}
+    portal = {"url": f"http://{LISTEN}", "listen": LISTEN, "user": "nobody", "openid": OPENID}
+    services = [
+        {"name": "wg0", "kind": "wireguard", **tunnel},
+        {"name": "portal", "kind": "portal", **portal},
+    ]
+    switch, hubs = stack.enter_context(Switch()), []
+    for number in (1, 2, 3):
+        switch.plug_in(host := stack.enter_context(Host()), f"192.0.2.{number}/24")
+        hubs.append(hub := Hub(directory, f"node-{number}", f"192.0.2.{number}:9700"))
+        hub.configure(services)
+        hub.install(host, stack)
+    stack.enter_context(Cluster(hubs)).form()
+    return at_leisure(lambda: next(filter(Hub.runs_services, hubs), None), "the services run")
+
+
+def portal_pid(hub: Hub) -> int:
+    for pid in hub.host.processes():
         with suppress(OSError):
-            words = file.read_text()
-            if "\0nefia.portal\0" in words and str(root) in words and "client_id" in words:
-                return int(file.parent.name)
-    return None
+            if "\0nefia.portal\0" in Path(f"/proc/{pid}/cmdline").read_text():
+                return pid
+    raise AssertionError("the portal does not run")
 
 
 def peak_mb(pid: int) -> float:
     return int(re.findall(r"VmHWM:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())[0]) / 1024
 
 
-def enlarge(root: Path, nodes: list[dict]) -> None:
-    """Give the tunnel room for all peers, and the portal a provider."""
-    tunnel = root / "nefia-demo.conf"
-    tunnel.write_text(tunnel.read_text().replace("/24", "/16"))
-    for node in nodes:
-        path = Path(node["state_dir"], "nefia.yaml")
-        yaml, document = load_document(path.read_text())
-        document["services"][-1]["openid"] = OPENID
-        yaml.dump(document, path)
-        os.kill(node["pid"], signal.SIGHUP)
-
-
-def add_peers(admin: AdminClient, numbers: range) -> None:
+def add_peers(hub: Hub, numbers: range) -> None:
     peers = [
         {
             "name": f"peer-{n}",
@@ -72,7 +82,8 @@ def add_peers(admin: AdminClient, numbers: range) -> None:
         for n in numbers
     ]
     for first in range(0, len(peers), 100):
-        assert not admin.call("tunnel_import", peers=peers[first : first + 100])["refused"]
+        part = peers[first : first + 100]
+        assert not hub.call("tunnel_import", peers=part, wait=part[-1] is peers[-1])["refused"]
 
 
 def answers(browser: httpx2.Client) -> bool:
@@ -114,35 +125,32 @@ async def flood(url: httpx2.URL, cookie: str) -> Counter[str]:
     return codes
 
 
-def measure(root: Path, started: dict) -> None:
-    url, link = started["portal_url"], started["sign_in_url"]
-    leader = next(each for each in started["nodes"] if each["is_leader"])
-    admin = AdminClient(Path(leader["state_dir"], "admin.sock"))
+def measure(hub: Hub) -> None:
+    hub.host.move_thread_here()
+    url, link = f"http://{LISTEN}", hub.call("sign_in_link")["url"]
     browser = httpx2.Client(base_url=url, headers={"Origin": url}, trust_env=False)
-    enlarge(root, started["nodes"])
-    until(lambda: portal_pid(root) and answers(browser), "the portal with OpenID Connect")
     browser.post(link, data=dict(re.findall(r'name="(\w+)" value="(.*?)"', browser.get(link).text)))
     for before, size in zip((0, *SIZES), SIZES, strict=False):
-        add_peers(admin, range(before, size))
+        add_peers(hub, range(before, size))
+        assert len(hub.host.run("wg", "show", "wg0", "peers").split()) == size
         for name, path in PAGES.items():
             print(f"{name} with {size} peers: {median_ms(browser, path):.1f} ms", flush=True)
-    pid, term = portal_pid(root), admin.call("status")["term"]
+    pid, term = portal_pid(hub), hub.status()["term"]
     print(f"memory: {peak_mb(pid):.0f} MB", flush=True)
     cookie = "; ".join(map("=".join, browser.cookies.items()))
     print(f"flood: {dict(trio.run(flood, httpx2.URL(url), cookie))}, at most {peak_mb(pid):.0f} MB")
-    assert admin.call("status")["term"] == term, "the flood has caused a failover"
+    assert hub.status()["term"] == term, "the flood has caused a failover"
+    assert not any(each["failures"] for each in hub.status()["services"])
     until(lambda: answers(browser), "an answer after the flood")
-    print("no failover, and the portal answers again")
+    print("no failover, no restart, and the portal answers again")
 
 
 def main() -> None:
-    with tempfile.TemporaryDirectory() as root:
-        dev = (sys.executable, "-m", "nefia", "dev", "--portal", "--directory", root, "-o", "json")
-        with subprocess.Popen(dev, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) as process:
-            try:
-                measure(Path(root), json.loads(process.stdout.readline()))
-            finally:
-                process.terminate()
+    print(f"{machine()}\n", flush=True)
+    with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
+        hub = form(Path(directory), stack)
+        with ThreadPoolExecutor(1) as visitor:
+            visitor.submit(measure, hub).result()
 
 
 if __name__ == "__main__":

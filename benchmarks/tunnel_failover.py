@@ -4,17 +4,47 @@
 
 It needs root. Three hubs with the default timeouts run a virtual IP and a tunnel for each IP
 version. The time runs from the fault until a client behind NAT has a session with the new hub.
+This checkout and the last release each have such a site, and their trials alternate.
 """
 
 from __future__ import annotations
 
 import argparse
-import statistics
+import random
 import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from benchmarks.measure import machine, positive, require_known
-from tests.end_to_end.vpn import FAULTS, Vpn
+from benchmarks.measure import machine, positive, require_known, table
+from benchmarks.virtual_ip import summary
+from tests.end_to_end.vpn import FAULTS, Hub, Vpn
+from tests.releases import RELEASES
+from tests.releases.installed import ReleaseDaemon
+
+
+class ReleasedHub(Hub, ReleaseDaemon):
+    release = RELEASES[-1]
+
+
+SYSTEMS = {"nefia": Hub, "release": ReleasedHub}
+SETTLE_SECONDS = (0.5, 1.0)
+"""The pause is random, so that faults keep no step with the heartbeats."""
+
+
+@contextmanager
+def site(hub: type[Hub]) -> Iterator[Vpn]:
+    with tempfile.TemporaryDirectory() as directory, Vpn(Path(directory), of=hub) as vpn:
+        yield vpn
+
+
+def trial(vpn: Vpn, fault: str) -> dict[tuple[str, str], float]:
+    """Wait for the site's repair too, which would otherwise slow the other site's trial."""
+    seconds = vpn.fail_over(fault)
+    vpn.cluster.wait_healthy()
+    time.sleep(random.uniform(*SETTLE_SECONDS))
+    return seconds
 
 
 def main() -> None:
@@ -24,14 +54,18 @@ def main() -> None:
     options = parser.parse_args()
     require_known(parser, options.faults, FAULTS)
     print(f"{machine()}\n")
-    print("| fault | tunnel | client | median | worst |", "|---|---|---|---|---|", sep="\n")
+    rows = []
     for fault in options.faults:
-        with tempfile.TemporaryDirectory() as directory, Vpn(Path(directory)) as vpn:
-            trials = [vpn.fail_over(fault) for _ in range(options.trials)]
-        for tunnel, client in trials[0]:
-            seconds = [trial[tunnel, client] for trial in trials]
-            figures = f"{statistics.median(seconds):.2f} s | {max(seconds):.2f} s"
-            print(f"| {fault} | {tunnel} | {client} | {figures} |", flush=True)
+        with ExitStack() as stack:
+            sites = {name: stack.enter_context(site(hub)) for name, hub in SYSTEMS.items()}
+            rounds = [
+                {name: trial(vpn, fault) for name, vpn in sites.items()}
+                for _ in range(options.trials)
+            ]
+        for pair in rounds[0]["nefia"]:
+            figures = (summary([each[name][pair] for each in rounds]) for name in SYSTEMS)
+            rows.append([fault, *pair, *figures])
+    print(table(["median / worst", "tunnel", "client", *SYSTEMS], rows))
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Measure how long a virtual IP is silent after a fault, under nefia and under keepalived.
+"""Measure a virtual IP's silence after a fault, under nefia, its last release and keepalived.
 
     python -m benchmarks.virtual_ip [--trials 10] [SYSTEM ...]
     python -m benchmarks.virtual_ip --idle 3600 [SYSTEM ...]
@@ -36,6 +36,8 @@ from tests.end_to_end.cluster import Cluster, Daemon
 from tests.end_to_end.virtual_ip_watch import holders
 from tests.hosts import Host, Switch
 from tests.opened import Opened
+from tests.releases import RELEASES
+from tests.releases.installed import ReleaseDaemon
 from tests.waiting import at_leisure
 
 VIP = "192.0.2.10"
@@ -183,9 +185,11 @@ class Gateways(Opened):
 
 
 class Nefia(Gateways):
-    def __init__(self, directory: Path, raft: dict[str, str] | None = None) -> None:
+    def __init__(
+        self, directory: Path, raft: dict[str, str] | None = None, release: str | None = None
+    ) -> None:
         super().__init__(directory)
-        self._raft = raft
+        self._raft, self._release = raft, release
 
     def open(self, stack: ExitStack) -> None:
         super().open(stack)
@@ -195,7 +199,8 @@ class Nefia(Gateways):
     def _daemon(self, number: int) -> Daemon:
         name, address = f"node-{number + 1}", f"192.0.2.{number + 1}:9700"
         prefix = self._hosts[number].prefix
-        daemon = Daemon(self._directory, name, address, prefix=prefix, raft=self._raft)
+        daemon = ReleaseDaemon(self._directory, name, address, prefix=prefix, raft=self._raft)
+        daemon.release = self._release
         services = [{"name": "vip", "kind": "address", "address": f"{VIP}/24"}]
         values = json.loads(daemon.config.read_text()) | {"services": services}
         daemon.config.write_text(json.dumps(values))
@@ -244,6 +249,7 @@ class Keepalived(Gateways):
 
 SYSTEMS: dict[str, Callable[[Path], Gateways]] = {
     "nefia": Nefia,
+    "release": partial(Nefia, release=RELEASES[-1]),
     "keepalived": Keepalived,
     "nefia-fast": partial(Nefia, raft=FAST_PROFILE),
     "nefia-vip": partial(Nefia, raft=VIP_PROFILE),
@@ -270,7 +276,7 @@ def stay_idle(system: str, seconds: float) -> None:
 
 
 def summary(seconds: list[float]) -> str:
-    return f"{statistics.median(seconds):.2f} / {max(seconds):.2f} s" if any(seconds) else "never"
+    return f"{statistics.median(seconds):.3f} / {max(seconds):.3f} s" if any(seconds) else "never"
 
 
 def main() -> None:
@@ -281,8 +287,6 @@ def main() -> None:
     parser.add_argument("--idle", type=float, metavar="SECONDS", help="count needless failovers")
     options = parser.parse_args()
     require_known(parser, options.systems, SYSTEMS)
-    if unknown := set(options.systems) - SYSTEMS.keys():
-        parser.error(f"unknown system: {', '.join(unknown)}")
     systems, faults = options.systems or [*SYSTEMS], options.fault or [*FAULTS]
     print(f"{machine()}\n", flush=True)
     with ProcessPoolExecutor(len(systems)) as pool:
