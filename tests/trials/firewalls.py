@@ -6,6 +6,7 @@
 
 Each firewall is started after the hub, reloaded, and started before the hub. The leader is killed,
 and moved. After each step, the client must reach the server by TCP over IPv4 and IPv6 in time.
+Then an access rule must leave only that port open, also after a reload and a failover.
 """
 
 from __future__ import annotations
@@ -93,7 +94,7 @@ def form(hub: Hub, stack: ExitStack, config: str) -> Host:
     office, server = stack.enter_context(Switch()), stack.enter_context(Host())
     office.plug_in(server, f"{SERVER[0]}/24")
     server.run("ip", "address", "add", f"{SERVER[1]}/64", "dev", "eth0")
-    listen(server)
+    listen(server, 80, CLOSED)
     first, *others = [hub.add(f"node-{n}") for n in (1, 2, 3)]
     for number, machine in enumerate(hub.machines, 1):
         office.plug_in(machine.host, f"10.88.0.{number}/24", "eth1")
@@ -216,6 +217,26 @@ def follow_advice(hub: Hub) -> None:
         seconds_to_server(hub)
 
 
+def restrict(hub: Hub, name: str, firewall: Firewall) -> None:
+    """An access rule holds beside the firewall, although that admits all that leaves the tunnel."""
+
+    def check() -> None:
+        seconds_to_server(hub)
+        assert not any(connects(hub.remote, address, CLOSED) for address in SERVER)
+        assert not connects(hub.remote, HUB_IN_TUNNEL, OPEN)
+
+    leader = hub.settled()
+    rule = f"guests {' '.join(SERVER)} --port 80/tcp --default group:guests"
+    hub.type(leader, f"nefia tunnel access allow {rule} --yes")
+    check()
+    hub.type(leader, firewall.reload)
+    check()
+    move(hub, name, "systemctl kill --signal=KILL nefia", None)
+    check()
+    hub.type(hub.settled(), "nefia tunnel access off --yes")
+    assert all(connects(hub.remote, address, CLOSED) for address in SERVER)
+
+
 def try_firewall(hub: Hub, server: Host, name: str, firewall: Firewall) -> dict[str, float]:
     leader, found = hub.settled(), {}
     standbys = [each for each in hub.machines if each is not leader]
@@ -242,6 +263,7 @@ def try_firewall(hub: Hub, server: Host, name: str, firewall: Firewall) -> dict[
     hub.type(successor, f"nefia service stop wg0; {firewall.stop}; {firewall.start}", shows=False)
     hub.type(successor, "nefia service start wg0")
     found["started before the hub"] = seconds_to_server(hub)
+    restrict(hub, name, firewall)
     if name == "firewalld":
         follow_advice(hub)
     on_all(hub, hub.machines, f"{firewall.stop}; nft flush ruleset")
