@@ -228,6 +228,7 @@ def restrict(hub: Hub, name: str, firewall: Firewall) -> None:
     leader = hub.settled()
     rule = f"guests {' '.join(SERVER)} --port 80/tcp --default group:guests"
     hub.type(leader, f"nefia tunnel access allow {rule} --yes")
+    hub.type(leader, "nefia tunnel access allow guests hub --port icmp")  # `settled` pings it.
     check()
     hub.type(leader, firewall.reload)
     check()
