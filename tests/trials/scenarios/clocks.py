@@ -79,7 +79,10 @@ def leaps(hub):
     for machine, days in zip(machines, (400, -400), strict=False):
         restart(hub, [machine], days=days)
         serves(hub, machines)
-        assert "clock is 400 days" in hub.type(machine, "nefia cluster why")
+        at_leisure(
+            lambda m=machine: "clock is 400 days" in hub.type(m, "nefia cluster why"),
+            "it has compared its date with the others'",
+        )
         set_clocks(hub, [machine], 0)
         hub.settled()
     assert certificates(machines) == before
