@@ -63,7 +63,7 @@ CRASHES = {
     "NameError": "def test_a(): missing",
     "in collect": "import missing",
     "in setup": "@pytest.fixture\ndef a(): assert False\ndef test_a(a): pass",
-    "Timeout": "@pytest.mark.timeout(0.01)\ndef test_a(): time.sleep(30)",
+    "Timeout": "@pytest.mark.timeout(0.2, func_only=True)\ndef test_a(): time.sleep(30)",
     "TypeError": "def test_a(): print('a daemon has logged TypeError: x'); assert False",
     "no tests ran": "",
 }
