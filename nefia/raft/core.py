@@ -590,8 +590,8 @@ class Raft:
         if transfer:
             self.campaign_cause = reason
         self.removal.clear_report()
-        tenure_ms = max(self.hard_state.tenure_ms, self.options.tenure_ms)
-        self.update_hard_state(term=self.term + 1, vote=self.node_id, tenure_ms=tenure_ms)
+        self.store_tenure(self.options.tenure_ms)
+        self.update_hard_state(term=self.term + 1, vote=self.node_id)
         self._become(Role.CANDIDATE, reason, None)
         self.election.request_votes(transfer=transfer)
 
@@ -611,6 +611,15 @@ class Raft:
         assert self.hard_state.vote in (None, candidate)
         if self.hard_state.vote is None:
             self.update_hard_state(vote=candidate)
+
+    def store_tenure(self, tenure_ms: int, *, clear: bool = False) -> None:
+        """Keep the longer of this tenure and the stored one, or with `clear` this one alone."""
+        if tenure_ms > self.hard_state.tenure_ms:
+            self.update_hard_state(tenure_ms=tenure_ms)
+        elif clear and tenure_ms < self.hard_state.tenure_ms:
+            # The longer one is safe too, so a slow disk need not hold up the lease for this.
+            self.hard_state = evolve(self.hard_state, tenure_ms=tenure_ms)
+            self.durability.hard_state_changed(holds_messages=False)
 
     def finish_repair(self) -> None:
         """End the repair: the log has regained the lost entries, or their replacements."""
@@ -723,10 +732,6 @@ class Raft:
             self.become_follower(self.term, leader_id, causes.AnotherLeads(leader_id))
         self.heard_at = self.contact_at = self.now
         self.repair.tail_unchecked = False
-        tenure_ms = message.tenure_ms
-        if not (type(message) is AppendEntries and message.clear):
-            tenure_ms = max(self.hard_state.tenure_ms, tenure_ms)
-        if tenure_ms != self.hard_state.tenure_ms:
-            self.update_hard_state(tenure_ms=tenure_ms)
+        self.store_tenure(message.tenure_ms, clear=type(message) is AppendEntries and message.clear)
         self.removal.clear_report()
         self.election.leader_heard()

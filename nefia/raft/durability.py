@@ -34,7 +34,7 @@ class Durability:
         self._durable_version = 0
         """The newest version that is on disk."""
         self._hard_state_version = 0
-        """The version at which the hard state last changed."""
+        """The version of the last change of the hard state that messages wait for."""
         self._log_version = 0
         """The version at which the log last changed."""
         self._withheld: list[tuple[int, Message]] = []
@@ -55,9 +55,10 @@ class Durability:
     def hard_state_is_durable(self) -> bool:
         return self._hard_state_version <= self._durable_version
 
-    def hard_state_changed(self) -> None:
+    def hard_state_changed(self, *, holds_messages: bool = True) -> None:
         self._version += 1
-        self._hard_state_version = self._version
+        if holds_messages:
+            self._hard_state_version = self._version
         self._hard_state_changed = True
 
     def log_changed(self, first: int) -> None:

@@ -41,7 +41,7 @@ from nefia.raft.progress import MEASURED_ANSWERS, Mode, Progress
 from nefia.raft.quorum import agreed_value
 from nefia.raft.repair import RepairCoordinator
 from nefia.raft.stalled_disk import StallWatch
-from nefia.raft.timing import Rounds
+from nefia.raft.timing import Rounds, tenure_covering
 
 if TYPE_CHECKING:
     from nefia.raft.core import Raft
@@ -141,6 +141,7 @@ class Leader:
 
     def begin(self) -> None:
         """Open the term with a no-op: only entries of this term commit by counting (5.4.2, 6.4)."""
+        self.raft.store_tenure(self._tenure_ms)
         self._track_members()
         self.append([None])
         self._begin_round()
@@ -154,6 +155,12 @@ class Leader:
         if self.transfer_sent:
             return -math.inf  # The target may be elected at any moment.
         return self._confirmed_at + self.raft.options.leader_lease
+
+    @property
+    def _tenure_ms(self) -> int:
+        """The tenure to announce, which covers this leader's own and the rest of its wait."""
+        own_ms, wait_seconds = self.raft.options.tenure_ms, self.predecessors_end_at - self.raft.now
+        return max(own_ms, tenure_covering(wait_seconds)) if wait_seconds > 0 else own_ms
 
     @property
     def deadline(self) -> float:
@@ -233,7 +240,7 @@ class Leader:
                 recipient=node_id,
                 term=raft.term,
                 round=self.rounds.latest,
-                tenure_ms=raft.options.tenure_ms,
+                tenure_ms=self._tenure_ms,
             )
         )
 
@@ -244,8 +251,8 @@ class Leader:
             self._repeat_due = now + options.repeat_interval
         self.rounds.begin(now)
         self._heartbeat_due = now + options.heartbeat_interval
-        if now >= self.predecessors_end_at and self.raft.hard_state.tenure_ms != options.tenure_ms:
-            self.raft.update_hard_state(tenure_ms=options.tenure_ms)
+        if now >= self.predecessors_end_at:
+            self.raft.store_tenure(options.tenure_ms, clear=True)
         for node_id, progress in self.progress.items():
             unanswered = progress.unanswered_since()
             timeout = RESEND_HEARTBEATS * options.heartbeat_interval
@@ -390,7 +397,7 @@ class Leader:
                 commit_index=pacer.commit_index if entries and pacer.held else raft.commit_index,
                 round=self.rounds.latest,
                 cluster_ms=raft.cluster_ms,
-                tenure_ms=raft.options.tenure_ms,
+                tenure_ms=self._tenure_ms,
                 clear=raft.now >= self.predecessors_end_at,
             )
         )
@@ -497,7 +504,7 @@ class Leader:
                 term=self.raft.term,
                 snapshot=snapshot,
                 round=self.rounds.latest,
-                tenure_ms=self.raft.options.tenure_ms,
+                tenure_ms=self._tenure_ms,
             )
         )
 

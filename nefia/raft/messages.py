@@ -86,7 +86,8 @@ class AppendEntries(_Message):
     cluster_ms: int = 0
     """The leader's cluster time. The core only carries it."""
     tenure_ms: int = 0
-    """The length of this leader's tenure. The follower stores it before it replies."""
+    """This leader's tenure, or the rest of an earlier one if that is longer (`raft.timing`). The
+    follower stores it before it replies."""
     clear: bool = False
     """True if the tenures of all earlier leaders are over, so the follower may forget them."""
 

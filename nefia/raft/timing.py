@@ -14,8 +14,10 @@ durably keeps the longest tenure that any leader has announced, until a leader r
 tenures before its own are over. Each vote states how much of that tenure remains since the voter
 last heard a leader. The majority that elects a leader overlaps the majority that answered the
 heartbeat (paper 5.2), so the latest end that any vote states is the end of every earlier tenure.
-This is only an upper bound: a new leader need not wait if the log shows that its predecessor
-stopped its services (`ReleaseTenure`). See also docs/fencing.md.
+After two membership changes those majorities need not overlap. So a leader that is still waiting
+stores and announces the rest of its wait, if that is longer than its own tenure. Every majority
+that commits a change then knows of it. The wait is only an upper bound: a new leader skips it if
+the log shows that its predecessor stopped its services (`ReleaseTenure`). See also docs/fencing.md.
 
 *Epochs* are the high bits of every term and task token. Within an epoch, terms and tokens count up
 by one. `cluster recover` and `snapshot restore` go back behind acknowledged changes, and cannot
@@ -34,6 +36,7 @@ A counter that overflows its bits simply begins the next epoch, and the order st
 from __future__ import annotations
 
 import math
+from bisect import bisect_left
 from collections import deque
 from functools import cached_property
 
@@ -149,8 +152,18 @@ on fast clocks, where it is 1.01 * B / 0.99, which is below 1.021 * B.
 
 def left_ms(tenure_ms: int, quiet_seconds: float) -> int:
     """Return the rest of a tenure, `quiet_seconds` after the last contact with a leader."""
-    left_seconds = tenure_ms * (1 + CLOCK_MARGIN) / 1000 - quiet_seconds
-    return max(0, math.ceil(left_seconds * 1000))
+    whole_ms = math.ceil(tenure_ms * (1 + CLOCK_MARGIN))
+    return max(0, math.ceil(whole_ms - quiet_seconds * 1000))
+
+
+def tenure_covering(wait_seconds: float) -> int:
+    """Return the shortest tenure for which a vote would state `wait_seconds` or more.
+
+    The wait includes the margin already, so it does not grow as leaders pass it on. The result is
+    at most `MAX_TENURE_MS`, above which members reject a message.
+    """
+    wait_ms = round(wait_seconds * 1000, 3)
+    return bisect_left(range(MAX_TENURE_MS), wait_ms, key=lambda tenure_ms: left_ms(tenure_ms, 0))
 
 
 EPOCH_SHIFT = 40

@@ -13,13 +13,16 @@ from nefia.raft.entries import HardState
 from nefia.raft.messages import (
     AppendEntries,
     AppendReply,
+    Heartbeat,
+    InstallSnapshot,
     PreVote,
     PreVoteReply,
     RequestVote,
     VoteReply,
 )
-from nefia.raft.timing import CLOCK_MARGIN, Options, left_ms
-from tests.raft.raft_cluster import Cluster, members
+from nefia.raft.timing import CLOCK_MARGIN, MAX_TENURE_MS, Options, left_ms, tenure_covering
+from tests.raft.disk import Disk
+from tests.raft.raft_cluster import Cluster, members, snapshot_at
 
 TENURE = Options().leader_lease + Options().stop_budget
 LONGEST = TENURE * (1 + CLOCK_MARGIN)
@@ -189,3 +192,76 @@ def test_a_leader_counts_its_own_tenure_too() -> None:
     """If it votes after a restart, it must report its own tenure as well as those of others."""
     cluster = Cluster(members("abc"), options=Options(heartbeat_timeout=3.0, election_timeout=3.0))
     assert cluster.elect("a").hard_state.tenure_ms == 3000
+
+
+def test_forgetting_a_tenure_holds_back_no_answer() -> None:
+    cluster = Cluster(members("abc"))
+    for raft in cluster.nodes.values():
+        raft.update_hard_state(tenure_ms=3000)
+    leader = cluster.elect("a").leader
+    cluster.slow_disks = set("abc")
+    cluster.pass_time(5.0)
+    assert [cluster.writes[it].hard_state.tenure_ms for it in "abc"] == [1000] * 3
+    assert cluster["a"].leader is leader
+
+
+@pytest.mark.parametrize("tenure_ms", [1, 150, 999, 1000, 30_000, MAX_TENURE_MS])
+@pytest.mark.parametrize("now", [0.0, 0.1, 31_536_000.7])
+def test_a_wait_neither_grows_nor_shrinks_when_it_is_passed_on(tenure_ms: int, now: float) -> None:
+    ends_at = now + left_ms(tenure_ms, 0) / 1000
+    assert tenure_covering(ends_at - now) == tenure_ms
+
+
+def waiting_for_a_long_tenure(heir: str) -> tuple[Cluster, float]:
+    """`a` has led with the longest timeout, unheard by `c`, and is cut off. `heir` leads now.
+
+    Returns the cluster, and the time until which the services of `a` may run.
+    """
+    cluster = Cluster(members("abc"))
+    cluster.elect("b")
+    seconds = MAX_TENURE_MS / 1000
+    wide = cluster["a"].options = Options(heartbeat_timeout=seconds, election_timeout=seconds)
+    cluster.crash("c")
+    cluster["b"].transfer(cluster.now, "a")
+    cluster.deliver()
+    cluster.pass_time(2.0)
+    ends_at = cluster["a"].lease_end + wide.stop_budget
+    cluster.cut("a", "bcd")
+    cluster.disks["c"].entries[:] = cluster.disks["b"].entries  # as after a check of its tail
+    cluster.disks["c"].hard_state = HardState(cluster["b"].term, None, 1000)
+    cluster.start("c")
+    cluster.sent.clear()
+    assert cluster.elect(heir).leader
+    return cluster, ends_at
+
+
+@pytest.mark.parametrize(
+    ("heir", "changes"), [("b", ["bc", "bcd"]), ("c", ["bc", "bcd"]), ("c", ["bc", "c"])]
+)
+def test_no_membership_change_loses_a_tenure(heir: str, changes: list[str]) -> None:
+    cluster, ends_at = waiting_for_a_long_tenure(heir)
+    cluster.add("d", Disk())
+    for voters in changes:
+        cluster[heir].change(cluster.now, members(voters))
+        cluster.deliver()
+        cluster.pass_time(0.3)
+    cluster.crash("b")
+    cluster.crash("c")
+    cluster.start("c")
+    cluster.pass_time(2.0)
+    (successor,) = cluster.leaders()
+    assert cluster[successor].leader.predecessors_end_at >= ends_at
+    assert not cluster.refused
+
+
+@pytest.mark.parametrize("kind", [AppendEntries, Heartbeat, InstallSnapshot])
+def test_each_message_of_a_waiting_leader_carries_its_wait(kind: type) -> None:
+    cluster, ends_at = waiting_for_a_long_tenure("c")
+    raft = cluster["c"]
+    raft.compact(cluster.now, raft.commit_index)
+    cluster.pass_time(1.0)
+    raft.connected(cluster.now, "a")
+    raft.snapshot_sent(cluster.now, "a", snapshot_at(raft, raft.commit_index))
+    cluster.perform("c")
+    announced = cluster.said("c", kind)[-1].tenure_ms
+    assert ends_at - cluster.now <= announced / 1000 <= MAX_TENURE_MS / 1000
