@@ -46,9 +46,9 @@ class Mutant:
     """Replaces `old` by `new` in `file`. `test_mutants_apply` checks that `old` occurs exactly
     once.
 
-    `tests` are pytest node ids or files, which run if the simulator notices nothing. `simulated` is
-    false if the simulator cannot find the mistake, because it lies outside the simulated code or no
-    simulated client or fault triggers it.
+    `tests` are pytest node ids or files, of which one must fail. If `simulated` is true, the
+    simulator must find a violation as well. It is false if the mistake lies outside the simulated
+    code, or breaks no invariant under the simulated clients and faults.
     """
 
     mistake: int
@@ -59,7 +59,7 @@ class Mutant:
     tests: tuple[str, ...]
     simulated: bool = True
     simulator: str = "core"
-    """A key of `run.SIMULATORS`."""
+    """A key of `seeds.SIMULATORS`."""
 
 
 def split_brain(topic: str, name: str, file: str, old: str, new: str, test: str) -> Mutant:

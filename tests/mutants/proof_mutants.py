@@ -16,8 +16,7 @@ NUMBER = 19
 
 
 def _of_cluster(name: str, file: str, old: str, new: str) -> Mutant:
-    tests = ("tests/simulation/test_proof_simulator.py",)
-    return Mutant(NUMBER, f"proof: {name}", file, old, new, tests, simulator="proof")
+    return Mutant(NUMBER, f"proof: {name}", file, old, new, (), simulator="proof")
 
 
 def _of_guard(name: str, file: str, old: str, new: str) -> Mutant:

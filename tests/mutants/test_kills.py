@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import py_compile
 from pathlib import Path
 
 import pytest
@@ -10,7 +11,8 @@ from attrs import evolve
 from tests.mutants import run
 from tests.mutants.failures import crash_in
 from tests.mutants.mutants import CORE, MUTANTS
-from tests.mutants.run import Verdict
+from tests.mutants.run import Result
+from tests.mutants.tree import Tree, Verdict
 from tests.simulation.checkers import Violation
 
 
@@ -45,12 +47,12 @@ def test_any_other_exception_is_a_crash(error: BaseException, crash: str) -> Non
 
 def verdict_of(text: str, tree: Path) -> Verdict:
     (tree / "test_it.py").write_text(f"import pytest, subprocess, sys, time\n{text}\n")
-    return run.tested(tree, ("test_it.py",), 60)
+    return Tree(tree).test(["test_it.py"])
 
 
 def test_a_failed_assertion_kills(tmp_path: Path) -> None:
     verdict = verdict_of("def test_a(): assert 1 == 2", tmp_path)
-    assert (verdict.by, verdict.is_killed) == ("test: test_it.py::test_a", True)
+    assert (verdict.test, verdict.is_killed) == ("test_it.py::test_a", True)
 
 
 def test_a_process_in_another_directory_runs_the_mutant(tmp_path: Path) -> None:
@@ -65,6 +67,7 @@ CRASHES = {
     "in setup": "@pytest.fixture\ndef a(): assert False\ndef test_a(a): pass",
     "Timeout": "@pytest.mark.timeout(0.2, func_only=True)\ndef test_a(): time.sleep(30)",
     "TypeError": "def test_a(): print('a daemon has logged TypeError: x'); assert False",
+    "1 skipped": "def test_a(): pytest.skip()",
     "no tests ran": "",
 }
 
@@ -77,7 +80,7 @@ def test_other_failures_do_not(crash: str, tmp_path: Path) -> None:
 
 
 def test_tests_that_do_not_end_do_not_kill(tmp_path: Path) -> None:
-    verdict = run.tested(tmp_path, ("test_it.py",), 0.001)
+    verdict = Tree(tmp_path, timeout_seconds=0.001).test(["test_it.py"])
     assert (verdict.crash, verdict.is_killed) == ("no end within 0.001 s", False)
 
 
@@ -88,7 +91,23 @@ def test_a_crash_in_a_simulator_fails_the_run(
     """The first raises the exception, and the second reports it like a violation."""
     old = "        if index <= self.commit_index:\n            return\n"
     mutant = evolve(MUTANTS[0], file=CORE, old=old, new="        {}[index]\n", simulator=simulator)
-    monkeypatch.setattr(run, "MUTANTS", [mutant])
-    monkeypatch.setattr(run, "control", lambda _: None)
-    assert run.main([]) == 1
-    assert "| BROKEN, simulator, seed 1: KeyError: " in capsys.readouterr().out
+    monkeypatch.setattr(run, "MUTANTS", [evolve(mutant, tests=())])
+    assert run.main(["--jobs=1"]) == 1
+    assert "| BROKEN: seed 0: KeyError: " in capsys.readouterr().out
+
+
+def test_a_test_that_fails_without_the_mutant_is_reported(tmp_path: Path) -> None:
+    result = Result(MUTANTS[0], None, verdict_of("def test_a(): assert 1 == 2", tmp_path))
+    assert list(run.false_kills(Tree(tmp_path), [result], 1.0)) == [
+        "pytest fails although nothing is planted: `test_it.py::test_a`"
+    ]
+
+
+def test_no_bytecode_outlives_its_source(tmp_path: Path) -> None:
+    source = tmp_path / "it.py"
+    source.write_text("x = 1")
+    before = Path(py_compile.compile(str(source)))
+    with Tree(tmp_path).mutated(evolve(MUTANTS[0], file="it.py", old="1", new="2")):
+        assert (source.read_text(), before.exists()) == ("x = 2", False)
+        mutated = Path(py_compile.compile(str(source)))
+    assert (source.read_text(), mutated.exists()) == ("x = 1", False)

@@ -1,7 +1,8 @@
-"""Every mutant still applies to the source. `nox -s mutants` checks that all are killed."""
+"""Every mutant still applies to the source. `tests.mutants.run` checks that all are killed."""
 
 from __future__ import annotations
 
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -10,14 +11,15 @@ from attrs import evolve
 from tests import ROOT
 from tests.mutants.mistakes import MISTAKES, Mutant
 from tests.mutants.mutants import MUTANTS
-from tests.mutants.run import SIMULATOR, NotApplicable, Verdict, judged, planted, row
+from tests.mutants.run import KILLED, SURVIVED, Result, judge, parse
+from tests.mutants.tree import NotApplicable, Verdict, copied_tree, planted
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_mutant_can_be_planted(mutant: Mutant) -> None:
     """It applies in exactly one place, the result compiles, and its tests exist."""
     compile(planted(mutant), mutant.file, "exec")
-    assert mutant.tests
+    assert mutant.tests or mutant.simulated
     for test in mutant.tests:
         path, _, name = test.partition("::")
         assert f"def {name.partition('[')[0]}" in (ROOT / path).read_text()
@@ -39,15 +41,29 @@ def test_a_mutant_whose_place_has_changed_is_an_error(tmp_path: Path, text: str)
 def test_the_simulator_notices_a_mistake() -> None:
     """This shows that the simulations in CI are able to fail."""
     lease = next(mutant for mutant in MUTANTS if mutant.name == "the lease survives handing over")
-    verdict = judged(lease, seeds=10, seconds=30.0)
-    assert verdict.by.startswith(SIMULATOR)
-    assert verdict.seeds_without is not None
+    with copied_tree() as tree:
+        assert judge(tree, evolve(lease, tests=()), seeds=None, seconds=30.0).outcome == KILLED
 
 
-def test_a_row_says_what_noticed_it_and_when() -> None:
-    of_simulator = Verdict("simulator, seed 3: n1 | n2", 2)
-    assert row(MUTANTS[0], of_simulator).endswith("| simulator, seed 3: n1 / n2 | 2 |")
-    assert row(MUTANTS[0], Verdict("test: tests/x.py::y")).endswith(
-        "| `tests/x.py::y` | not asked |"
-    )
-    assert row(MUTANTS[0], Verdict("", 200)).endswith("| SURVIVED | 200 |")
+def test_both_the_simulator_and_the_tests_must_kill() -> None:
+    seed, test = Verdict(seed=0, violation="n1 | n2"), Verdict("x.py::y")
+    for verdicts, outcome, cells in [
+        ((seed, test), KILLED, "| seed 0: n1 / n2 | `x.py::y` |"),
+        ((None, test), KILLED, "| - | `x.py::y` |"),
+        ((Verdict(), test), SURVIVED, "| SURVIVED | `x.py::y` |"),
+        ((seed, Verdict()), SURVIVED, "| seed 0: n1 / n2 | SURVIVED |"),
+    ]:
+        result = Result(MUTANTS[0], *verdicts)
+        assert result.outcome == outcome
+        assert cells in result.row
+
+
+def test_each_mutant_is_in_one_shard() -> None:
+    shards = [parse([f"--shard={number}/7"])[0] for number in range(1, 8)]
+    assert Counter(mutant for shard in shards for mutant in shard) == Counter(MUTANTS)
+
+
+@pytest.mark.parametrize("option", ["--shard=0/2", "--shard=3/2", "--shard=2", "--only=no such"])
+def test_a_choice_of_nothing_is_refused(option: str) -> None:
+    with pytest.raises(SystemExit, match="2"):
+        parse([option])
