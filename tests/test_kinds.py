@@ -39,6 +39,7 @@ OWN_MODULES = {
     "portal": (
         "nefia.config.validation.portal",
         "nefia.services.portal",
+        "nefia.services.tunnel.people",
         "nefia.admin.actions.grants",
         "nefia.cli.portal_init",
     ),

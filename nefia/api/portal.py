@@ -276,6 +276,8 @@ class OwnDevices(Struct):
     """The devices, sorted by name."""
     cannot_add: Reason | None
     """Why the person cannot add another."""
+    is_unmatched: bool = False
+    """The person matches no entry of `groups`, and the access rules therefore open nothing."""
 
 
 class PortalDevices(WithSecret[OwnDevices]):

@@ -251,6 +251,16 @@ class PortalCertificateExpires(StatusWarning, tag="portal_certificate_expires"):
         return f"{self.service}: its certificate {what}; renew {self.file}, then nefia config push"
 
 
+class PortalOverloaded(StatusWarning, tag="portal_overloaded"):
+    """Within the last minute, the portal had no room for a visitor, or ended a request for one."""
+
+    says = (
+        "{service}: all its connections were in use, and it has dropped requests; look for a "
+        "flood, or for a slow OpenID provider"
+    )
+    service: str
+
+
 # Virtual IPs.
 
 
@@ -361,6 +371,22 @@ class AccessNotApplied(StatusWarning, tag="access_not_applied"):
     says = "{service}: {error}. Until then, the earlier rules apply, and no peer is added"
     service: str
     error: str
+
+
+class PeopleUngrouped(_TunnelWarning, tag="access_people_ungrouped"):
+    """The portal maps claims to groups, but some people's own devices have none from before, and
+    reach what the tunnel's default opens."""
+
+    people: str
+    """The first of them, each with the id that ends the names of the person's devices."""
+    count: int
+    """The number of all of them."""
+
+    def __str__(self) -> str:
+        return self._says(
+            f"devices of {self.people} have no group, and get the default access; give them one "
+            "with nefia tunnel set, or set openid.fallback_group for the next sign-in"
+        )
 
 
 class GroupsWithoutRules(_TunnelList, tag="access_groups_without_rules"):

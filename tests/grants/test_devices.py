@@ -44,7 +44,11 @@ async def test_people_see_and_change_only_their_own_devices(office):
 
 async def test_only_a_person_of_the_provider_has_own_devices(office):
     ada = await office.admin()
-    assert await ada("devices") == {"devices": [], "cannot_add": "not_allowed"}
+    assert await ada("devices") == {
+        "devices": [],
+        "cannot_add": "not_allowed",
+        "is_unmatched": False,
+    }
     with refused("not_allowed"):
         await ada.add_device("phone")
 
@@ -87,7 +91,7 @@ async def test_a_sign_in_renews_devices_and_updates_their_group(office):
     assert await states_of(carl) == {"phone": ("expired", "office")}
     assert "is changed" in (await office.history())[-1][0]
     await office.sign_in("bob", "it")
-    assert await states_of(bob) == {"phone": ("active", None)}
+    assert await states_of(bob) == {"phone": ("active", "unmatched")}
 
 
 async def test_a_renewal_takes_no_name_or_address_back(office):

@@ -10,6 +10,7 @@ SERVER = "nefia/admin/server.py"
 GRANTS = "nefia/state/tunnels/grants.py"
 VISITORS = "nefia/state/tunnels/visitors.py"
 MIDDLEWARE = "nefia/portal/middleware.py"
+PEOPLE = "nefia/services/tunnel/people.py"
 SITE = "nefia/portal/site.py"
 
 
@@ -163,4 +164,5 @@ PORTAL_MUTANTS = (
         "device_pages a_browser_repeats_only_its_latest_form",
         "seed = self.cookie(request, SEED) or secrets.token_hex(32)",
     ),
+    _without("no match gets the default", PEOPLE, "openid.groups and not is_ungrouped", "groups"),
 )

@@ -245,6 +245,17 @@ async def test_the_pages_say_what_a_device_may_reach(web):
     assert await warned("default", "") == {False}
 
 
+async def test_a_person_who_matches_no_group_is_told_why_nothing_is_open(web):
+    async def is_told(claim: str) -> bool:
+        page = await (await web.staff("bob", claim)).open("/mine")
+        return "in none of the groups" in page.text
+
+    assert not await is_told("it")
+    await web.office.tunnel("access_allow", group="office", to=["hub"], default="any")
+    assert await is_told("it")
+    assert not await is_told("staff")
+
+
 async def test_ending_somebody_elses_sign_in(web):
     admin, other = await web.admin(), await web.admin("other")
     await admin.press(await admin.open("/sign-ins"), "End the sign-in of other")

@@ -23,9 +23,9 @@ from nefia.api.values import Duration
 from nefia.base.caller import set_caller
 from nefia.base.errors import OutcomeUnknown
 from nefia.base.text import printable
-from nefia.config.schema.portal import OpenIdConfig, PortalConfig
+from nefia.config.schema.portal import UNMATCHED, OpenIdConfig, PortalConfig
 from nefia.config.tunnel.peer_names import as_stored, composed
-from nefia.services.tunnel import peer_settings
+from nefia.services.tunnel import peer_settings, people
 from nefia.services.tunnel.hubs import Hubs, connected_keys, hub_of
 from nefia.services.tunnel.peer_admin import PeerAdmin
 from nefia.state.commands import RenewDevices, RevokeGrants
@@ -164,12 +164,18 @@ class PortalActions:
         if not devices:
             return
         grant, keys = visit.grant, tuple([each.public_key for each in devices])
-        lifetime_ms, group = round(openid.lifetime * 1000), _group_of(grant, openid)
+        lifetime_ms, group = round(openid.lifetime * 1000), self._group_of(grant, openid)
         await self._grants.commit(RenewDevices(grant.hash, keys, lifetime_ms, group))
         for each in devices:
             if visit.rules.tunnels.profiles.of(grant.service, each.public_key).group != each.group:
                 moved = PeerChanged(grant.service, each.name, "changed", each.allowed_ips)
                 await self._hubs.record(moved)
+
+    def _group_of(self, grant: Grant, openid: OpenIdConfig) -> str:
+        tunnels = self._node.machine.tunnels
+        devices = Visitors(tunnels).devices(grant)
+        profiles = [tunnels.profiles.of(each.service, each.public_key) for each in devices]
+        return people.group_of(grant.claims, openid, profiles)
 
     def _signed_in(self, secret: str, grant: Grant, portal: PortalConfig) -> api.SignedIn:
         left_seconds = max(0, grant.expires_ms - self._hubs.now()) // 1000
@@ -180,7 +186,7 @@ class PortalActions:
         return api.Me(
             **asdict(self._grants.sign_in(grant, portal)),
             tunnel=grant.service,
-            group=(_group_of(grant, openid) or None) if openid else None,
+            group=(self._group_of(grant, openid) or None) if openid else None,
             device_limit=openid.devices if openid else 0,
         )
 
@@ -200,10 +206,12 @@ class PortalActions:
     @performs(api.PortalDevices)
     async def portal_devices(self, request: api.PortalDevices) -> api.OwnDevices:
         async with self._visit(request) as visit:
-            limit = self._me(visit.grant, visit.portal).device_limit
+            me = self._me(visit.grant, visit.portal)
+            limit, access = me.device_limit, visit.directory.registry.access.get(me.tunnel)
             reason = visit.rules.cannot_add(visit.grant, limit, self._hubs.now())
             devices = [visit.device(each) for each in visit.own_devices()]
-            return api.OwnDevices(devices, reason if limit else "not_allowed")
+            is_unmatched = bool(me.group == UNMATCHED and access and not access.rules_of(UNMATCHED))
+            return api.OwnDevices(devices, reason if limit else "not_allowed", is_unmatched)
 
     @performs(api.PortalAddDevice)
     async def portal_add_device(self, request: api.PortalAddDevice) -> api.Handout:
@@ -217,7 +225,7 @@ class PortalActions:
                 public_key=request.public_key,
                 expires=Duration(f"{round(openid.lifetime * 1000)}ms"),
                 owner=grant.name,
-                group=_group_of(grant, openid),
+                group=self._group_of(grant, openid),
             )
             return await visit.add(asked, openid.devices)
 
@@ -395,10 +403,6 @@ def _asserted(request: api.PortalSignIn, openid: OpenIdConfig, hashed: str, serv
         identity=Identity(request.issuer, request.subject),
         claims=tuple(sorted(named.intersection(request.claims))),
     )
-
-
-def _group_of(grant: Grant, openid: OpenIdConfig) -> str:
-    return next((as_stored(group) for value, group in openid.groups if value in grant.claims), "")
 
 
 def _invited(grant: Grant, public_key: str) -> tunnels.TunnelAdd:

@@ -32,6 +32,8 @@ ACCOUNT = "nefia-portal"
 """The account that the package creates for the portal."""
 EVERYBODY = "*"
 """In `staff`, it stands for everybody whom the provider signs in."""
+UNMATCHED = "unmatched"
+"""The group of a person who matches no entry of `groups`. Without rules, it reaches nothing."""
 SOCKET_NAME = "portal.sock"
 """The daemon's socket for the portal, in the state directory."""
 PULSE_SECONDS = 3.0
@@ -171,6 +173,12 @@ class OpenIdConfig:
             "Maps values to the group of a person's devices. The first that the person has "
             "applies.",
         ),
+    )
+    fallback_group: str = setting(
+        optional(Kind("group", _group), absent=""),
+        "",
+        "The group of a person who matches no entry of `groups`. Empty: if there are entries, "
+        f"[`{UNMATCHED}`](portal-openid.md#groups), to which access rules open nothing by default.",
     )
     devices: int = setting(
         whole_number(1, MAX_DEVICES), 3, "The most devices that one person may have."

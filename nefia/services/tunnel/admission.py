@@ -12,6 +12,7 @@ from msgspec import UNSET, UnsetType
 
 from nefia.api.access import Rule
 from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer, network_text
+from nefia.services.tunnel import people
 from nefia.services.tunnel.access.restriction import Restriction
 from nefia.services.tunnel.hook_overrides import HookOverrides
 from nefia.services.tunnel.routes import routed_networks
@@ -89,6 +90,8 @@ class Admission:
     """The keys of all peers that are, or may again be, let in."""
     restriction: Restriction | None = None
     """What the admitted peers may reach, or None without access rules."""
+    ungrouped_people: tuple[str, ...] = ()
+    """Those with an expired device count too, since a sign-in renews it."""
 
 
 def admit(
@@ -159,6 +162,9 @@ def admit(
         ),  # The routes ignore the hooks' changes, since wg-quick adds them before PostUp.
         known=frozenset({*in_file, *hooks.added, *records} - removed),
         restriction=Restriction.of(access, admitted, registry.profiles) if access else None,
+        ungrouped_people=people.ungrouped(
+            registry.profiles.get((service, key)) for key in records if key not in removed
+        ),
     )
 
 

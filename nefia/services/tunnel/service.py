@@ -22,10 +22,11 @@ from nefia.base.clock import NodeClock, sleep, tick
 from nefia.base.errors import ServiceFailed
 from nefia.base.text import listed
 from nefia.config import ServiceConfig
+from nefia.config.schema.portal import UNMATCHED
 from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer, read_tunnel_file, without_keys
 from nefia.services.interface import GuardedService, Service, Tenure
-from nefia.services.tunnel import quarantine
+from nefia.services.tunnel import people, quarantine
 from nefia.services.tunnel.access.enforcer import Enforcer
 from nefia.services.tunnel.admission import Admission, PeerRegistry, admit, named_endpoints
 from nefia.services.tunnel.corrections import Corrections
@@ -581,7 +582,9 @@ class Tunnel:
     def _access_remarks(self) -> Iterator[Remark]:
         name, restriction = self.config.name, self._admission.restriction
         if restriction:
-            yield from shown.GroupsWithoutRules.of(name, restriction.without_rules)
+            yield from shown.GroupsWithoutRules.of(name, restriction.without_rules - {UNMATCHED})
+            ungrouped = self._admission.ungrouped_people
+            yield from people.warnings(ungrouped, restriction.access, self.store.configured())
         elif self._last_inputs and (stored := {*self._last_inputs[1].access}):
             tunnels = {it.name for it in self.store.configured() if isinstance(it, WireguardConfig)}
             for former in sorted(stored - tunnels):

@@ -1,0 +1,81 @@
+"""Whoever matches no entry of `groups` gains nothing by that."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from tests.grants.office import OPENID
+
+STAFF = (*OPENID.staff, "intern")
+EVERYTHING = ["any"]
+
+
+async def restrict(office):
+    await office.tunnel("access_allow", group="office", to=["10.1.0.0/16"], default="any")
+    await office.tunnel("access_allow", group="contractors", to=["hub"])
+
+
+async def reach_of(visitor):
+    """Return the targets of each own device."""
+    names = [each["peer"]["name"] for each in (await visitor("devices"))["devices"]]
+    shown = [await visitor("show", name=name) for name in names]
+    return [[rule["to"] for rule in each["may_reach"]] for each in shown]
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_devices_reach_what_the_latest_claims_grant(office, seed):
+    office.configure(staff=STAFF)
+    await restrict(office)
+    random, names = Random(seed), []
+    for step in range(16):
+        claims = random.sample([*STAFF, "it"], random.choice((1, 1, 2)))
+        bob = await office.sign_in("bob", *claims)
+        if names and random.random() < 0.3:
+            await bob("remove", name=names.pop())
+        elif len(names) < OPENID.devices:
+            names.append((await bob.add_device(f"d{step}"))["name"])
+        granted = ["hub"] if "contractor" in claims else ["10.1.0.0/16"] * ("staff" in claims)
+        assert await reach_of(bob) == [granted] * len(names)
+
+
+async def test_rules_that_come_later_open_nothing_either(office):
+    bob = await office.sign_in("bob", "it")
+    await bob.add_device("phone")
+    await restrict(office)
+    assert await reach_of(bob) == [[]]
+
+
+async def test_one_device_that_an_administrator_has_ungrouped_frees_no_other(office):
+    await restrict(office)
+    bob = await office.sign_in("bob", "it")
+    await office.tunnel("set", name=(await bob.add_device("a"))["name"], unset=["group"])
+    await bob.add_device("b")
+    assert await reach_of(bob) == [EVERYTHING, []]
+
+
+async def ungrouped_person(office):
+    await restrict(office)
+    office.configure(staff=STAFF, groups=())
+    await (await office.sign_in("bob", "intern")).add_device("phone")
+    office.configure(staff=STAFF)
+    return await office.sign_in("bob", "intern")
+
+
+async def test_an_ungrouped_person_keeps_the_default_until_the_first_match(office):
+    bob = await ungrouped_person(office)
+    await bob.add_device("laptop")
+    assert await reach_of(bob) == [EVERYTHING] * 2
+    await office.sign_in("bob", "contractor", "intern")
+    await office.sign_in("bob", "intern")
+    assert await reach_of(bob) == [[]] * 2
+
+
+async def test_a_fallback_applies_to_all_who_match_nothing(office):
+    bob = await ungrouped_person(office)
+    office.configure(staff=STAFF, fallback_group="contractors")
+    await office.sign_in("bob", "intern")
+    assert await reach_of(bob) == [["hub"]]
+    for claim, group in (("intern", "contractors"), ("staff", "office")):
+        assert (await (await office.sign_in("carl", claim))("me"))["group"] == group
