@@ -42,6 +42,8 @@ class _Pipe:
     hub: MemoryNetwork
     source: str
     target: str
+    dialled: tuple[str, str]
+    """The node that opened the connection, and the one that accepted it."""
     data: bytearray = field(factory=bytearray)
     arriving: deque[tuple[float, int]] = field(factory=deque)
     arrived_bytes: int = 0
@@ -54,7 +56,7 @@ class _Pipe:
 
     @property
     def stalled(self) -> bool:
-        return (self.source, self.target) in self.hub.silent
+        return (self.source, self.target) in self.hub.silent or self.dialled in self.hub.no_tcp
 
     @property
     def next_arrival(self) -> float:
@@ -79,7 +81,8 @@ class _Pipe:
 
     def put(self, data: bytes) -> None:
         hub, now = self.hub, trio.current_time()
-        if hub.backs_off and self.lost_at is None and hub.is_cut(self.source, self.target):
+        is_lost = hub.is_cut(self.source, self.target) or self.dialled in hub.no_tcp
+        if hub.backs_off and self.lost_at is None and is_lost:
             self.lost_at = now
         when = now + hub.latency() + hub.resend_seconds()
         if self.arriving:
@@ -250,6 +253,11 @@ class MemoryNetwork:
         self.loss = 0.0
         """The chance that a packet is lost. A stream then waits for TCP to resend it."""
         self.blocks_udp = False
+        self.no_udp: set[tuple[str, str]] = set()
+        self.no_tcp: set[tuple[str, str]] = set()
+        self.no_dials: set[tuple[str, str]] = set()
+        """What a firewall drops on the way from one node to the port of another: datagrams, all
+        connections, or only new ones. `heal` leaves them; see `open_firewalls`."""
         self.ports: dict[str, _Port] = {}
         self.datagram_count = 0
         self.on_datagram: Callable[[str, str, bytes], None] = lambda source, address, data: None
@@ -281,6 +289,8 @@ class MemoryNetwork:
         target, port = address.partition(":")[0], self.ports.get(address)
         if port is None or self.blocks_udp or self.is_cut(source, target) or self._is_lost():
             return
+        if (source, target) in self.no_udp:
+            return
         if self.carries(source, target, len(data)) and len(port.arriving) < MAX_WAITING_DATAGRAMS:
             when = trio.current_time() + self.latency()
             heapq.heappush(port.arriving, (when, self.datagram_count, data))
@@ -306,6 +316,11 @@ class MemoryNetwork:
 
     def carries(self, source: str, target: str, size_bytes: int) -> bool:
         return size_bytes <= self.mtus.get((source, target), math.inf)
+
+    def open_firewalls(self) -> None:
+        for pairs in (self.no_udp, self.no_tcp, self.no_dials):
+            pairs.clear()
+        self._wake_all()
 
     def heal(self) -> None:
         self.silent.clear()
@@ -358,17 +373,22 @@ class MemoryNetwork:
         target = address.partition(":")[0]
         self.dials.append((source, address))
         await trio.sleep(max(2 * self.latency(), MIN_DIAL_SECONDS))
-        ways = {(source, target), (target, source)}
+        dialled = source, target
+        ways = {dialled, (target, source)}
         began = trio.current_time()
-        while ways & self.silent or not all(self.carries(*w, self.handshake_bytes) for w in ways):
-            is_lost = self.backs_off and any(self.is_cut(*way) for way in ways)
+        while (
+            (is_dropped := dialled in self.no_tcp | self.no_dials)
+            or ways & self.silent
+            or not all(self.carries(*way, self.handshake_bytes) for way in ways)
+        ):
+            is_lost = self.backs_off and (is_dropped or any(self.is_cut(*way) for way in ways))
             await self._moved.park()
             if is_lost:
                 await trio.sleep_until(next_resend(began, FIRST_SYN_RESEND_SECONDS))
         listener = self.listeners.get(address)
         if listener is None:
             raise ConnectionRefusedError(errno.ECONNREFUSED, "connection refused")
-        there, back = _Pipe(self, source, target), _Pipe(self, target, source)
+        there, back = _Pipe(self, source, target, dialled), _Pipe(self, target, source, dialled)
         near, far = MemoryStream(there, back, address=address), MemoryStream(back, there)
         self.streams.append((source, target, near, far))
         listener.send.send_nowait(far)

@@ -187,7 +187,7 @@ class Cluster:
                 settings=evolve(
                     self.settings,
                     address=address,
-                    options=evolve(self.settings.options, may_lead=name not in self.witnesses),
+                    options=evolve(self.options_of(name), may_lead=name not in self.witnesses),
                     peers=self.settings.peers
                     + tuple(PeerConfig(id=peer, address=f"{peer}:9700") for peer in peers),
                 ),
@@ -215,6 +215,9 @@ class Cluster:
         self.started(process)
         self.nursery.start_soon(self._run, process, await self.net.of(name).listen(address))
         return process
+
+    def options_of(self, name: str) -> Options:
+        return self.settings.options
 
     def new_clock(self, name: str) -> PausableClock:
         return PausableClock()

@@ -10,7 +10,7 @@ from attrs import frozen
 
 from tests.hash_seeds import printed_under_hash_seeds
 from tests.simulation import core_simulator, daemon_simulator, hostile, provisioning
-from tests.simulation.availability import Availability
+from tests.simulation.availability.schedule import Availability
 from tests.simulation.history import to_lines
 from tests.simulation.hostile_client import HostileSimulation
 from tests.simulation.hostile_member import LyingMember

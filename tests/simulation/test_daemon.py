@@ -9,7 +9,6 @@ from itertools import count, islice
 import pytest
 
 from nefia.state.commands import RecordEvent
-from tests.simulation.availability import Availability
 from tests.simulation.daemon_scenario import draw
 from tests.simulation.daemon_simulator import simulate
 from tests.simulation.jobs import unequal_under_hash_seeds
@@ -74,13 +73,3 @@ def test_the_state_does_not_depend_on_wall_clocks(monkeypatch: pytest.MonkeyPatc
 
 def test_another_seed_is_another_history() -> None:
     assert simulate(1, 3.0).trace_hash != simulate(2, 3.0).trace_hash
-
-
-@pytest.mark.parametrize("seed", [2, 3, 4])
-def test_services_move_only_when_another_node_would_do_better(seed: int) -> None:
-    report = simulate(seed, SECONDS, of=Availability)
-    replay = f"--kind availability --seed {seed} --seconds {SECONDS:g} --transcript"
-    assert not report.violation, (
-        f"{report.violation}\nreplay: python -m tests.simulation.run {replay}"
-    )
-    assert any(name.startswith("fault") for name in report.counts)

@@ -56,6 +56,7 @@ class Disk:
     ) -> None:
         self.write_latency = write_latency
         self.read_latency = read_latency
+        self.test_write_seconds = 0.0
         self.identity: Identity | None = None
         self.hard_state = HardState()
         self.base: SnapshotMeta | None = None
@@ -337,6 +338,8 @@ class MemoryStore:
         self._settle()
 
     async def test_write(self) -> None:
+        if self._disk.test_write_seconds:
+            await sleep(self._clock, self._disk.test_write_seconds)
         await self._disk.moving()
 
     async def fill(self, entries: Sequence[Entry]) -> None:

@@ -1,0 +1,126 @@
+"""A simulated cluster that suffers lasting and recurring faults."""
+
+from __future__ import annotations
+
+import math
+from itertools import count
+
+import trio
+from attrs import evolve
+
+from nefia.raft.timing import Options
+from tests.node.cluster import SETTINGS
+from tests.node.service_stubs import Life
+from tests.simulation.availability.faults import Fault, Kind
+from tests.simulation.daemon_journal import Journal
+from tests.simulation.daemon_scenario import Scenario
+from tests.simulation.daemon_world import SERVICES, World
+
+MTU_BYTES, LARGE_BYTES = 1400, 3000
+
+
+class FaultyWorld(World):
+    """Its nodes have the default timeouts, except for those in `options`."""
+
+    def __init__(self, nursery: trio.Nursery, scenario: Scenario, journal: Journal) -> None:
+        super().__init__(nursery, scenario, journal)
+        self.settings = evolve(SETTINGS, snapshots=scenario.snapshots)
+        self.options: dict[str, Options] = {}
+        self.faults: list[Fault] = []
+        self.leaving: str | None = None
+        """The member whose removal an operator is waiting for."""
+        self.cuts = 0
+        """How often a flapping link has dropped."""
+        self._pushes = count()
+
+    def options_of(self, name: str) -> Options:
+        return self.options.get(name, self.settings.options)
+
+    def sync_seconds(self, name: str) -> float:
+        """Return how long a sync takes on a slow disk, and 0 for any other."""
+        slow = [each for each in self.faults if each.kind is Kind.SLOW and name in each.nodes]
+        return max((each.seconds for each in slow), default=0.0)
+
+    def _write_seconds(self, name: str) -> float:
+        return self.sync_seconds(name) or super()._write_seconds(name)
+
+    # Results.
+
+    def serving(self) -> set[Life]:
+        return {life for life in self.services.lives.running() if life.service in SERVICES}
+
+    @property
+    def owner(self) -> str | None:
+        """The node that runs all services, if there is one."""
+        lives = self.serving()
+        return next(iter(lives)).node if len(lives) == len(SERVICES) else None
+
+    async def write(self, name: str | None, size_bytes: int) -> bool:
+        """Return whether the node acknowledges a change of this size."""
+        if name not in self.up or name in self.paused:
+            return False
+        args = {"payload": "x" * size_bytes, "request_id": f"push {next(self._pushes)}"}
+        said = await self.call(name, "probe", "queue_push", args, self.settings.apply_timeout)
+        return said is not None and bool(said["ok"])
+
+    # Faults.
+
+    def inflict(self, fault: Fault, nursery: trio.Nursery) -> None:
+        """Begin a fault. A link flaps until `nursery` is cancelled."""
+        self.journal.count(f"fault lasting {fault.kind}")
+        self.journal.record("-", f"fault: {fault}")
+        self.faults.append(fault)
+        for name in fault.nodes:
+            self._break_node(fault.kind, name)
+        match fault.kind:
+            case Kind.CUT:
+                self.block(fault.pairs)
+            case Kind.FLAP:
+                nursery.start_soon(self._flap, fault)
+            case Kind.MTU:
+                for pair in fault.pairs:
+                    self.network.set_mtu(*pair, MTU_BYTES, both=False)
+            case Kind.DIALS:
+                self.network.no_dials.update(fault.pairs)
+        if fault.kind in (Kind.UDP, Kind.PORT):
+            self.network.no_udp.update(fault.pairs)
+        if fault.kind in (Kind.TCP, Kind.PORT):
+            self.network.no_tcp.update(fault.pairs)
+
+    def _break_node(self, kind: Kind, name: str) -> None:
+        match kind:
+            case Kind.CRASH:
+                self.bring_down(name)
+            case Kind.FREEZE if name in self.up and name not in self.paused:
+                self.pause(name)
+            case Kind.UNFIT:
+                self.services.links_down[name].set(True)
+            case Kind.STALLED:
+                self.disks[name].stall()
+            case Kind.SLOW:
+                self.disks[name].test_write_seconds = self.sync_seconds(name)
+
+    async def _flap(self, fault: Fault) -> None:
+        while True:
+            self.cuts += 1
+            self.journal.record("-", f"cut {self.cuts}, for {fault.seconds:.2f} s")
+            block = self.block(fault.pairs)
+            await trio.sleep(fault.seconds)
+            self.unblock(block)
+            await trio.sleep(fault.pause)
+
+    async def end_faults(self) -> None:
+        self.journal.record("-", "all is healed")
+        self.faults.clear()
+        self.blocks.clear()
+        self.apply_blocks()
+        self.network.open_firewalls()
+        for pair in list(self.network.mtus):
+            self.network.set_mtu(*pair, math.inf)
+        for name in self.names:
+            if name in self.paused:
+                self.resume(name)
+            self.disks[name].release()
+            self.disks[name].test_write_seconds = 0.0
+            self.services.links_down[name].set(False)
+            await self.bring_up(name)
