@@ -124,11 +124,13 @@ def test_the_configuration_files_lack_only_the_files_that_they_name(release, wor
     node = {"enabled": True, "node_id": "node-1"}
     node |= {"bind_addr": "10.99.0.1:9700", "advertise_addr": "10.99.0.1:9700"}
     files = [YAML(typ="safe").load(b.text) for b in blocks(EXAMPLES[release]) if b.kind == "yaml"]
-    ours = [values for values in files if "scrape_configs" not in values]
+    ours = [each for each in files if isinstance(each, dict) and "scrape_configs" not in each]
     assert len(ours) > 5
     mistakes = []
     for values in ours:
         values["cluster"] = node | values.get("cluster", {})
+        if [each["kind"] for each in values.get("services", ())] == ["portal"]:  # An excerpt.
+            values["services"].insert(0, {"name": "wg0", "kind": "wireguard", "config": "wg0.conf"})
         (workdir / "nefia.yaml").write_text(json.dumps(values))
         try:
             load(workdir / "nefia.yaml", state_dir=str(workdir), environ={}, is_root=True)

@@ -16,6 +16,7 @@ from pathlib import Path
 from nefia.base.errors import NefiaError
 from tests.end_to_end.cluster import Cluster
 from tests.releases import FIXTURES, RELEASES
+from tests.releases.hub import record_hub
 from tests.releases.installed import ReleaseDaemon, program_of
 from tests.waiting import until
 
@@ -138,6 +139,7 @@ def main(release):
     (target / "stories.msgpack.xz").write_bytes(lzma.compress(stories_of(release, range(3))))
     with tempfile.TemporaryDirectory() as directory:
         record(release, Path(directory), target)
+        record_hub(release, Path(directory) / "hub", target)
 
 
 if __name__ == "__main__":

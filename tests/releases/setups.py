@@ -90,6 +90,7 @@ SETUPS = {
         names={"Tom-Phone": "10.77.0.104", "Tom Tablet": "10.77.0.105"},
     ),
 }
+SETUPS["83fbd0e"] = SETUPS["6a9db37"]
 
 
 class SetUpHub(Opened):

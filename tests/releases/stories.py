@@ -19,10 +19,11 @@ from nefia.state.machine import Machine
 
 HAS_LEVEL_2 = hasattr(commands, "SweepTasks")
 HAS_LEVEL_3 = hasattr(commands, "SetStateLimit")
+HAS_LEVEL_4 = hasattr(commands, "AddGrant")
 if HAS_LEVEL_3:
     from nefia.state import codec, restore
 
-    steps = partial(restore.steps, level=3)
+    steps = partial(restore.steps, level=4 if HAS_LEVEL_4 else 3)
 elif HAS_LEVEL_2:
     from nefia.state import wire as codec
     from nefia.state.replacing import steps
@@ -135,7 +136,60 @@ def random_command(story, random):
             commands.PutStatement(pick(records.STATEMENT_KINDS), version, 1, b"body", b"s" * 64),
             commands.SetStateLimit(pick((256, 512)) << 20),
         ]
+    if HAS_LEVEL_4:
+        kind = pick((commands.ClaimTasksV4, commands.ClaimOldestTasksV4))
+        choices += [kind(*claim, delivery=pick("ab"))] * 3
+        choices += [release_of_a_claim(story, random)] * 2
+        choices += hub_commands(story, random)
     return pick(choices)
+
+
+def held(story, kind):
+    return [record for name, record in story.machine.snapshot_records() if name == kind]
+
+
+def release_of_a_claim(story, random):
+    claims = [each.id for each in held(story, "request") if each.delivery]
+    return commands.ReleaseDelivery(random.choice(claims or ["none"]), random.choice("ab"))
+
+
+def hub_commands(story, random):
+    """Return the commands of level 4 for profiles, access rules and grants."""
+    pick, kinds = random.choice, records.GrantKind
+    name, key = f"device-{random.randrange(99)}", b64encode(random.randbytes(32)).decode()
+    group, lifetime_ms = pick(("staff", "guests")), pick((9000, 99 * HOUR_MS))
+    client = records.ClientSettings(pick((None, ("10.1.0.0/16",))), mtu=pick((None, 1300)))
+    terms = {"owner": "Zoë", "group": group, "client": client}
+    add = partial(commands.AddTunnelPeerV4, "hub", networks=("10.8.0.0/24",))
+    unknown = records.TunnelPeer("hub", name, key, ())
+    peer = pick([each for each in held(story, "tunnel_peer") if not each.is_removed] or [unknown])
+    changes = [
+        add(peer.name, peer.public_key, unset=(pick(("owner", "expires", "mtu")),)),
+        commands.RemoveTunnelPeerV4("hub", peer.name, peer.public_key),
+        commands.RotateTunnelKey("hub", key, peer.public_key),
+    ]
+    grant = partial(records.Grant, random.randbytes(32).hex(), service="hub", name=name)
+    person = records.Identity("https://id.example.com", pick("ab"))
+    by = pick(held(story, "grant") or [grant(kinds.LINK)])
+    sign_in = pick([it for it in held(story, "grant") if it.kind is kinds.SIGN_IN] or [by]).hash
+    devices = tuple(each.public_key for each in held(story, "peer_profile") if each.identity)
+    rule = (pick(("10.1.0.20/32", "10.1.5.0/24", "hub")),), pick(((), ("22/tcp", "53/udp")))
+    return [
+        *changes,
+        add(name, key, default_lifetime_ms=pick((0, lifetime_ms)), **terms),
+        commands.SetTunnelDefaults("hub", client, lifetime_ms, pick((0, HOUR_MS))),
+        *[commands.AllowAccess("hub", group, *rule, pick(("", "any", "none")))] * 2,
+        pick([commands.RevokeAccess("hub", group, *rule)] * 3 + [commands.EndAccess("hub")]),
+        commands.AddGrant(grant(kinds.INVITATION, **terms), lifetime_ms),
+        commands.AddGrant(grant(kinds.LINK), lifetime_ms),
+        commands.AddGrant(grant(kinds.SIGN_IN), lifetime_ms, by.hash),
+        commands.AddGrant(grant(kinds.SIGN_IN, identity=person, claims=(group,)), lifetime_ms),
+        commands.RevokeGrants(by.name, pick(("", "hub"))),
+        *[commands.AddPeerByGrant(by.hash, add(by.name, key), 3 if by.identity else 0)] * 2,
+        commands.ChangePeerByGrant(sign_in, pick(changes), peer.allowed_ips, is_staff=False),
+        commands.ChangePeerByGrant(sign_in, pick(changes), peer.allowed_ips, is_staff=True),
+        commands.RenewDevices(sign_in, devices, lifetime_ms, group),
+    ]
 
 
 def bulk_story():

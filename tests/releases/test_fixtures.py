@@ -19,6 +19,7 @@ CHECKSUMS = {
     "e82f0cb": "d7722bc6b702a0dc806bb0f7582bffe89b1c37a2090331ea48e8159c3d7fadd5",
     "c22b662": "610eadad50888663b4de8aae31b0a94ab89ec2f470709e72913271ea6958b251",
     "6a9db37": "90be9f449e6213e267399b17cb79d63c35ec2709d2849fb953ffa829a1c56879",
+    "83fbd0e": "dd82b8ae7db7dc0f6285c39d896b407ee3592921b0d55a0cc325d0fd6915e2f8",
 }
 
 each_release = pytest.mark.parametrize("release", RELEASES)

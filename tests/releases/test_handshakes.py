@@ -1,4 +1,4 @@
-"""Handshakes with the releases. `nox -s upgrade` repeats them with the real daemons."""
+"""Handshakes with the releases. The stage `upgrades` repeats them with the real daemons."""
 
 import pytest
 from attrs import evolve

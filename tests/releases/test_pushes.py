@@ -33,7 +33,7 @@ def drift_seen_by(leader):
     return [each["config_drift"] for each in leader.call("members")["members"]]
 
 
-def test_a_cluster_with_a_member_of_the_last_release(workdir):  # noqa: F811
+def test_a_cluster_with_a_member_of_0_2_0(workdir):  # noqa: F811
     with machines(workdir, 2) as (cluster, (old, new)):
         old.release = "6a9db37"
         old.found(services := services_of(old))

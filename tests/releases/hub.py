@@ -1,0 +1,123 @@
+"""A release's hub of one node: its files, its backup, and what it said about its peers."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import tarfile
+from contextlib import contextmanager
+
+import pyrage
+
+from tests.end_to_end.cluster import PATIENT, Cluster
+from tests.hosts import Host, Switch
+from tests.manual.machines import Machine
+from tests.releases import FIXTURES
+from tests.releases.installed import program_of
+from tests.waiting import at_leisure
+
+DIRECTORIES = ("etc/nefia", "etc/wireguard", "etc/site", "var/lib/nefia")
+PAGE = "/etc/site/page"
+LISTINGS = (
+    "tunnel list",
+    "tunnel defaults",
+    "tunnel access show",
+    "tunnel invitations",
+    "portal sign-ins",
+    "config history",
+)
+CHANGES = (
+    "tunnel defaults --route 192.168.1.0/24 --dns 192.168.1.53",
+    "tunnel add laptop --owner Zoë --group staff --mtu 1300 --preshared-key",
+    "tunnel add builder --group contractors",
+    "tunnel access allow staff any --default none",
+    "tunnel add lost",
+    "tunnel add gone",
+    "cluster snapshot",
+    "tunnel access allow contractors 10.1.0.20 10.1.5.0/24 --port 22/tcp,8000-8100/tcp",
+    "tunnel rotate builder",
+    "tunnel disable lost",
+    "tunnel remove gone",
+    "cluster invite node-2",
+)
+
+
+class Hub(Machine):
+    """Its daemon and commands are those of `release`, or today's while that is None."""
+
+    release: str | None = None
+
+    def argv(self, *arguments):
+        if self.release is None:
+            return super().argv(*arguments)
+        return [*self.prefix, *program_of(self.release, "nefia"), *arguments]
+
+    def program(self):
+        return self.argv("daemon")[len(self.prefix) :]
+
+    def serve(self):
+        def states():
+            return {each["state"] for each in (self.ask("status") or {}).get("services", ())}
+
+        self.start()
+        at_leisure(lambda: states() == {"running"}, "the hub runs its services")
+
+    def listing(self, command):
+        return json.loads(self.type(f"nefia {command} -o json"))
+
+    def kernel_keys(self):
+        """Return the tunnel's public key, and the addresses and preshared keys of its peers."""
+        fields = ("public-key", "allowed-ips", "preshared-keys")
+        return [sorted(self.host.run("wg", "show", "wg0", it).splitlines()) for it in fields]
+
+    def unpack(self, release):
+        archive = str(FIXTURES / release / "hub.tar.xz")
+        self.host.run("tar", "--extract", "--keep-directory-symlink", "-C", "/", "-f", archive)
+
+
+@contextmanager
+def bare_hub(directory):
+    with Switch() as switch, Host() as host:
+        hub = Hub(directory, 1, host)
+        switch.plug_in(host, f"{hub.outer_address}/24", "eth0")
+        switch.plug_in(host, "10.99.0.1/24", "eth1")
+        with Cluster([hub]):
+            yield hub
+
+
+def record_hub(release, directory, target):
+    with bare_hub(directory) as hub:
+        hub.release = release
+        _found(hub)
+        for version in ("first", "second"):
+            hub.install(PAGE, version, 0o640)
+            hub.type("nefia config push --yes")
+        for change in CHANGES:
+            hub.type(f"nefia {change}")
+        identity = pyrage.x25519.Identity.generate()
+        said = {
+            "invitation": hub.type("nefia tunnel invite phone --group staff").strip(),
+            "login": hub.type("nefia portal login ada").strip(),
+            "listings": {command: hub.listing(command) for command in LISTINGS},
+            "kernel_keys": hub.kernel_keys(),
+            "backup_identity": str(identity),
+        }
+        hub.type(f"nefia backup /var/backups/hub.age --recipient {identity.to_public()}")
+        shutil.copy(hub.path("/var/backups/hub.age"), target)
+        assert hub.stop() == 0
+        (target / "hub.json").write_text(json.dumps(said, indent=1) + "\n")
+        with tarfile.open(target / "hub.tar.xz", "w:xz") as archive:
+            for name in DIRECTORIES:
+                archive.add(f"{hub.path('/')}/{name}/.", name)
+
+
+def _found(hub):
+    own = {"enabled": True, "node_id": hub.node_id, "raft": PATIENT}
+    own |= {"bind_addr": hub.address, "advertise_addr": hub.address}
+    site = {"name": "site", "kind": "command", "run": ["sleep", "infinity"], "files": ["/etc/site"]}
+    hub.config.write_text(f"cluster: {json.dumps(own)}\nservices:\n  - {json.dumps(site)}\n")
+    hub.install(PAGE, "", 0o640)
+    hub.type("nefia tunnel init --virtual-ip 192.0.2.10/24")
+    hub.type("nefia portal init https://vpn.example.com --listen 127.0.0.1:8080 --user nobody")
+    hub.type("nefia cluster init --tls")
+    hub.serve()

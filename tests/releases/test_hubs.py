@@ -1,0 +1,72 @@
+"""Today's daemon serves a release's hub, from its files and from its backup."""
+
+import json
+from urllib.parse import urlsplit
+
+import pytest
+
+from tests.end_to_end.tunnels import needs_wireguard
+from tests.hosts import needs
+from tests.releases import FIXTURES, RELEASES
+from tests.releases.data import without_instants
+from tests.releases.hub import PAGE, bare_hub
+
+pytestmark = [
+    pytest.mark.end_to_end,
+    pytest.mark.netns,
+    pytest.mark.parametrize("release", RELEASES[3:]),
+    needs_wireguard,
+    needs("curl"),
+]
+
+
+@pytest.fixture
+def hub(tmp_path):
+    with bare_hub(tmp_path) as made:
+        yield made
+
+
+@pytest.fixture
+def said(release):
+    return json.loads((FIXTURES / release / "hub.json").read_text())
+
+
+def without_new_fields(today, then):
+    if isinstance(then, dict):
+        return {key: without_new_fields(today[key], value) for key, value in then.items()}
+    if isinstance(then, list):
+        return [without_new_fields(*pair) for pair in zip(today, then, strict=True)]
+    return today
+
+
+def check(hub, said, listings):
+    for command in listings:
+        then = without_instants(said["listings"][command])
+        assert without_new_fields(without_instants(hub.listing(command)), then) == then
+    assert hub.kernel_keys() == said["kernel_keys"]
+    assert "10.1.5.0/24" in hub.type("nft list ruleset")
+    assert (hub.path(PAGE).read_text(), hub.path(PAGE).stat().st_mode & 0o777) == ("second", 0o640)
+
+
+def page_of(hub, link):
+    url = urlsplit(link)
+    return hub.type(f"curl -sS -H 'Host: {url.netloc}' http://127.0.0.1:8080{url.path}")
+
+
+def test_peers_rules_links_and_pushed_versions_stay(hub, release, said):
+    hub.unpack(release)
+    hub.serve()
+    check(hub, said, said["listings"])
+    assert "<form" in page_of(hub, said["invitation"])
+    assert "<form" in page_of(hub, said["login"])
+    hub.type("nefia config rollback --yes")
+    assert hub.path(PAGE).read_text() == "first"
+
+
+def test_the_backup_restores_all_but_the_links(hub, release, said):
+    hub.install("/run/home/key", said["backup_identity"], 0o600)
+    hub.path("/run/home/hub.age").write_bytes((FIXTURES / release / "hub.age").read_bytes())
+    hub.type("nefia restore hub.age --identity key --yes")
+    hub.serve()
+    check(hub, said, ("tunnel list", "tunnel defaults", "tunnel access show"))
+    assert "<form" not in page_of(hub, said["invitation"])
