@@ -101,7 +101,6 @@ def test_all_killed_at_once_and_started_again(cluster: Cluster) -> None:
     assert [task["id"] for task in all_tasks(cluster.daemons[1], queue="q")] == pushed
 
 
-@pytest.mark.quick
 @pytest.mark.executes
 def test_a_killed_leader_is_replaced(cluster: Cluster) -> None:
     leader = cluster.wait_leader()
