@@ -53,6 +53,14 @@ NewSecret: TypeAlias = Annotated[
         "random bits. A retry with the same one succeeds. By default the daemon makes one."
     ),
 ]
+RetrySecret: TypeAlias = Annotated[
+    str,
+    Meta(
+        description="A random secret of 22 to 128 letters, digits and `_-`. A retry with it and "
+        "another public key replaces the peer's key: up to 5 times, within 30 minutes, and only "
+        "before a handshake.",
+    ),
+]
 _SECRET = re.compile(r"[A-Za-z0-9_-]{22,128}")
 
 Reason: TypeAlias = Literal[
@@ -108,9 +116,9 @@ def refusal(reason: Reason) -> errors.NefiaError:
     return kind(message, reason=reason)
 
 
-def _check_secret(text: str) -> None:
+def _check_secret(text: str, name: str = "new_secret") -> None:
     if text and not _SECRET.fullmatch(text):
-        raise errors.InvalidArgument('"new_secret" must be 22 to 128 letters, digits and _-')
+        raise errors.InvalidArgument(f'"{name}" must be 22 to 128 letters, digits and _-')
 
 
 class PortalRequest(Request[R]):
@@ -168,11 +176,16 @@ class PortalInvitation(WithSecret[InvitationStatus]):
 
 class PortalUseInvitation(WithSecret[Handout]):
     """Use an invitation, which adds its peer. A refusal leaves it open. A retry with the same key
-    gets the same answer, and one with another key gets `not_found`."""
+    gets the same answer. One with another key gets `not_found`, except as `retry_secret` says."""
 
     action = "portal_use_invitation"
 
     public_key: PublicKey
+    retry_secret: RetrySecret = ""
+
+    def check(self) -> Self:
+        _check_secret(self.retry_secret, "retry_secret")
+        return self
 
 
 # Signing in and out.
@@ -295,6 +308,11 @@ class PortalAddDevice(WithSecret[Handout]):
     name: Annotated[Name, Meta(max_length=MAX_DEVICE_NAME_CHARACTERS)]
     """Up to 31 letters, digits and `._@-`. Spaces become hyphens."""
     public_key: PublicKey
+    retry_secret: RetrySecret = ""
+
+    def check(self) -> Self:
+        _check_secret(self.retry_secret, "retry_secret")
+        return self
 
 
 class OnDevice(WithSecret[R]):
@@ -438,8 +456,10 @@ class PortalAdd(WithSecret[Handout]):
     """How long it is admitted. By default the tunnel's `lifetime`."""
     owner: Owner = ""
     group: GroupName = ""
+    retry_secret: RetrySecret = ""
 
     def check(self) -> Self:
+        _check_secret(self.retry_secret, "retry_secret")
         check_change(None, (), expires=self.expires)
         return self
 

@@ -57,9 +57,8 @@ async def add(visit: Visit) -> Response:
         if visit.submitted:
             name = visit.name(MAX_PEER_NAME_CHARACTERS)
             keys = _keys(visit, name)
-            request = api.PortalAdd(
-                visit.secret, name, keys.public, visit.expires(), visit.owner(), visit.form["group"]
-            )
+            settings = visit.expires(), visit.owner(), visit.form["group"]
+            request = api.PortalAdd(visit.secret, name, keys.public, *settings, keys.retry_secret)
             return await _hand_out(visit, request, keys)
     return visit.seeded_page("add", wrong, groups=await visit.groups())
 
@@ -69,7 +68,7 @@ async def add_mine(visit: Visit) -> Response:
         if visit.submitted:
             name = visit.name(api.MAX_DEVICE_NAME_CHARACTERS)
             keys = _keys(visit, name)
-            request = api.PortalAddDevice(visit.secret, name, keys.public)
+            request = api.PortalAddDevice(visit.secret, name, keys.public, keys.retry_secret)
             return await _hand_out(visit, request, keys)
     return visit.seeded_page("add_mine", wrong)
 

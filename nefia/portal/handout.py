@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import secrets
 import unicodedata
 from base64 import b64encode
 
@@ -13,8 +14,8 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from nefia.api.portal import Handout
-from nefia.portal.site import SEED, Form, Site
-from nefia.tls.tunnel_keys import public_key_of
+from nefia.portal.site import SEED, Form, Site, token
+from nefia.tls.tunnel_keys import KEY_BYTES, public_key_of
 
 MAX_QR_BYTES = 1_273
 """What version 25 holds. A phone's camera cannot resolve a denser code at the page's size."""
@@ -27,17 +28,20 @@ class Keys:
     public: str
     private: str = field(default="", repr=False)
     """It is "" if the visitor has given a public key."""
+    retry_secret: str = field(default="", repr=False)
+    """Lets this browser replace the pair if its page is lost. The pair is independent of it."""
 
     @classmethod
     def of(cls, site: Site, request: Request, form: Form, *subject: str) -> Keys:
         """Return the form's public key, or else a new pair. Raises Invalid."""
         if form["public_key"]:
             return cls(form["public_key"])
-        key = bytearray(site.new_secret(request, form, "private key", *subject))
+        retry_secret = token(site.new_secret(request, form, "retry", *subject))
+        key = bytearray(secrets.token_bytes(KEY_BYTES))
         # Clamped (RFC 7748), so that `wg show` prints the key that the file has.
         key[0], key[31] = key[0] & 248, key[31] & 127 | 64
         private = b64encode(key).decode()
-        return cls(public_key_of(private), private)
+        return cls(public_key_of(private), private, retry_secret)
 
 
 def file_name(name: str) -> str:
@@ -64,7 +68,7 @@ def page(
 ) -> Response:
     """The file is part of the page, since no later request could have its private key.
 
-    The page deletes the key's seed. So a browser can ask again only if the page has not reached it.
+    The page deletes the form's seed. So a browser gets another key only if this page is lost.
     """
     text = handout.file(keys.private)
     response = site.page(

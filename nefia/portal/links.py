@@ -23,7 +23,7 @@ async def invitation(site: Site, request: Request) -> Response:
     with words.mistakes() as wrong:
         if request.method == "POST":
             keys = handout.Keys.of(site, request, form)
-            made = await site.ask(api.PortalUseInvitation(secret, keys.public))
+            made = await site.ask(api.PortalUseInvitation(secret, keys.public, keys.retry_secret))
             return handout.page(site, request, made, keys, f"/invite/{secret}/connection")
     status = await site.ask(api.PortalInvitation(secret))
     if status.state == "open":

@@ -167,7 +167,8 @@ class Site:
     #
     # The answer may be lost in a failover, and the portal stores nothing. So it derives the secret
     # from the request and from a random seed in a cookie. A repeated request yields the same secret
-    # on any node, and the daemon accepts it again.
+    # on any node, and the daemon accepts it again. A private key lasts too long for that: it is
+    # random, and the derived secret only lets the browser replace it.
     #
     # Each such form comes with a new seed, and carries its digest. So a cookie that somebody else
     # has planted or read beforehand is never used, and a browser can repeat only its latest secret.

@@ -11,13 +11,14 @@ GRANTS = "nefia/state/tunnels/grants.py"
 VISITORS = "nefia/state/tunnels/visitors.py"
 MIDDLEWARE = "nefia/portal/middleware.py"
 PEOPLE = "nefia/services/tunnel/people.py"
+RECEIPTS = "nefia/admin/actions/receipts.py"
 SITE = "nefia/portal/site.py"
 
 
-def _without(name: str, file: str, condition: str, test: str) -> Mutant:
-    """Return the mutant in which `condition` never holds."""
+def _without(name: str, file: str, condition: str, test: str, new: str = "False") -> Mutant:
+    """Return the mutant in which `condition` never holds, or is replaced by `new`."""
     tests = (f"tests/grants/test_{test}.py",)
-    return Mutant(22, f"portal: {name}", file, condition, "False", tests, simulated=False)
+    return Mutant(22, f"portal: {name}", file, condition, new, tests, simulated=False)
 
 
 def _web(name: str, file: str, old: str, test: str, new: str = "False") -> Mutant:
@@ -165,4 +166,22 @@ PORTAL_MUTANTS = (
         "seed = self.cookie(request, SEED) or secrets.token_hex(32)",
     ),
     _without("no match gets the default", PEOPLE, "openid.groups and not is_ungrouped", "groups"),
+    _web(
+        "a key follows from a cookie",
+        "nefia/portal/handout.py",
+        "secrets.token_bytes(KEY_BYTES)",
+        "invitation_pages a_logged_request_does_not_yield_the_key",
+        "site.new_secret(request, form)",
+    ),
+    _without("any browser replaces a key", RECEIPTS, "self.retry_secret", "lost_answers"),
+    _without("a key is replaced without end", RECEIPTS, "number + 1", "lost_answers", "number"),
+    _without(
+        "a key is replaced late", RECEIPTS, "found.expires_ms - now", "lost_answers", "VALID_MS"
+    ),
+    _without(
+        "a key in use is replaced",
+        VISIT,
+        "self.hubs.heard(self.tunnel, peer.name, old).latest_handshake",
+        "lost_answers",
+    ),
 )

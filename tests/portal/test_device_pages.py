@@ -85,6 +85,17 @@ async def test_adding_a_device(web):
     assert "name" in (await admin.press(await admin.open("/add"), "Add device", **typed)).wrong
 
 
+@pytest.mark.parametrize(("path", "action"), [("/add", "add"), ("/mine/add", "add_device")])
+async def test_a_lost_key_is_replaced(web, path, action):
+    browser = await web.staff("ida", "it")
+    web.loses.add(f"portal_{action}")
+    failed = await browser.press(await browser.open(path), "Add device", name="phone")
+    [name] = await web.names()
+    lost = (await web.office.peer(name))["public_key"]
+    page = await browser.press(failed, "Try again")
+    assert (await web.office.peer(name))["public_key"] == public_key_of(page.private_key) != lost
+
+
 async def test_a_browser_repeats_only_its_latest_form(web):
     admin = await web.admin()
     first = await admin.open("/add")

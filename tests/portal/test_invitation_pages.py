@@ -54,7 +54,7 @@ async def test_a_preview_does_not_use_the_link(web):
     assert (await browser.press(form, SET_UP)).private_key
 
 
-async def test_a_double_click_gives_one_key(web):
+async def test_a_double_click_leaves_only_the_key_of_the_last_page(web):
     browser, form = await web.invited()
     keys = []
 
@@ -64,7 +64,25 @@ async def test_a_double_click_gives_one_key(web):
     async with trio.open_nursery() as nursery:
         nursery.start_soon(click)
         nursery.start_soon(click)
-    assert list(map(public_key_of, keys)) == [(await web.office.peer("laptop"))["public_key"]] * 2
+    records = web.office.tunnels.table.records
+    assert [records["wg0", public_key_of(each)].is_removed for each in keys] == [True, False]
+
+
+async def test_a_logged_request_does_not_yield_the_key(web):
+    browser, form = await web.invited()
+    logged = dict(browser.client.cookies)
+
+    async def send():
+        browser.client.cookies.clear()
+        browser.client.cookies.update(logged)
+        return await browser.press(form, SET_UP)
+
+    first, second = await send(), await send()
+    assert first.private_key != second.private_key
+    assert not await browser.is_connected(second)
+    web.office.connect(public_key_of(second.private_key))
+    assert await browser.is_connected(second)
+    assert (await send()).status == 410
 
 
 async def test_an_answer_that_a_failover_has_lost_comes_from_the_next_portal(web):

@@ -13,7 +13,7 @@ from msgspec.structs import asdict
 from nefia.admin.actions.action import actions_of, performs
 from nefia.admin.actions.context import Context
 from nefia.admin.actions.grants import GrantActions, hash_of, is_admin, is_admitted, new_secret
-from nefia.admin.actions.visit import Visit, check, check_settings
+from nefia.admin.actions.visit import Visit, active_peer, check, check_settings
 from nefia.api import grants, tunnels
 from nefia.api import portal as api
 from nefia.api.action import Done
@@ -112,13 +112,24 @@ class PortalActions:
         grant, _ = await self._holder(request.secret, *_INVITATIONS)
         if grant.kind is GrantKind.INVITATION:
             return api.InvitationStatus("open", grant.name, self._grants.instant(grant.expires_ms))
-        heard = self._hubs.heard(self._hubs.tunnel(grant.service), grant.name, grant.public_key)
+        key = await self._invited_key(grant)
+        heard = self._hubs.heard(self._hubs.tunnel(grant.service), grant.name, key)
         return api.InvitationStatus("connected" if heard.latest_handshake else "used")
+
+    async def _invited_key(self, used: Grant) -> str:
+        """Return the key that the invited peer has now. Only a rotation takes a key's addresses."""
+        first = self._node.machine.tunnels.table.records.get((used.service, used.public_key))
+        if first is None or first.allowed_ips:
+            return used.public_key
+        async with self._reading:
+            _, directory = await self._hubs.find(used.service)
+            peer = await self._hubs.in_thread(lambda: active_peer(directory, used.name))
+        return (peer or used).public_key
 
     @performs(api.PortalUseInvitation)
     async def portal_use_invitation(self, request: api.PortalUseInvitation) -> api.Handout:
         async with self._visit(request, *_INVITATIONS) as visit:
-            return await visit.add(_invited(visit.grant, request.public_key))
+            return await visit.add(_invited(visit.grant, request.public_key), request.retry_secret)
 
     # Signing in and out.
 
@@ -227,7 +238,7 @@ class PortalActions:
                 owner=grant.name,
                 group=self._group_of(grant, openid),
             )
-            return await visit.add(asked, openid.devices)
+            return await visit.add(asked, request.retry_secret, openid.devices)
 
     @performs(api.PortalShow)
     async def portal_show(self, request: api.PortalShow) -> api.DeviceFile:
@@ -311,7 +322,7 @@ class PortalActions:
                 owner=request.owner,
                 group=request.group,
             )
-            return await visit.add(asked)
+            return await visit.add(asked, request.retry_secret)
 
     @performs(api.PortalSet)
     async def portal_set(self, request: api.PortalSet) -> api.Changed:

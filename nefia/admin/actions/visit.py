@@ -15,6 +15,7 @@ from attrs import frozen
 from msgspec.structs import replace
 
 from nefia.admin.actions.grants import GrantActions, is_admin
+from nefia.admin.actions.receipts import Receipts
 from nefia.api.portal import Changed, Device, Handout, Reason, refusal
 from nefia.api.tunnels import Peer, PeerResult, TunnelAdd, TunnelRotate
 from nefia.base.errors import InvalidArgument
@@ -28,7 +29,7 @@ from nefia.services.tunnel.peer_admin import PeerAdmin
 from nefia.services.tunnel.peer_directory import PeerDirectory
 from nefia.services.tunnel.service import Tunnel
 from nefia.state import commands
-from nefia.state.records import Grant, Outcome, PeerState
+from nefia.state.records import Grant, GrantKind, Outcome, PeerState
 from nefia.state.tunnels import validation
 from nefia.state.tunnels.visitors import Visitors
 
@@ -44,6 +45,13 @@ def check(reason: Reason, rule: Callable[..., None], *values: str) -> None:
 def check_settings(owner: str, group: str) -> None:
     check("bad_owner", validation.check_owner_and_group, composed(owner), "")
     check("bad_group", validation.check_owner_and_group, "", as_stored(group))
+
+
+def active_peer(directory: PeerDirectory, name: str) -> KnownPeer | None:
+    """Call it in a thread, since it goes through all peers."""
+    spelled = directory.spelled(name)
+    named = (each for each in directory.peers if each.name == spelled)
+    return next((each for each in named if each.state is PeerState.ACTIVE), None)
 
 
 @frozen
@@ -125,13 +133,16 @@ class Visit:
         require_reachable(hub)
         return lambda peer, preshared: ClientFile.of(hub, peer.client).text(peer, "", preshared)
 
-    async def add(self, asked: TunnelAdd, device_limit: int = 0) -> Handout:
+    async def add(self, asked: TunnelAdd, retry_secret: str, device_limit: int = 0) -> Handout:
         """Add a peer. With a `device_limit`, it is the person's own device."""
         name, key, file = as_stored(asked.name), asked.public_key, await self.file()
         check("bad_name", validation.check_name, name)
         check_settings(asked.owner, asked.group)
         if first := self.rules.added_before(self.grant, name, key, is_own=bool(device_limit)):
             return await self._again(self.directory.of_record(first))
+        receipts = Receipts(self.grant, name, retry_secret) if retry_secret else None
+        if receipts and (replaced := await self._replace_lost(receipts, key)):
+            return replaced
         if self.grant.public_key:
             raise refusal("used")
         if device_limit:
@@ -145,21 +156,44 @@ class Visit:
 
         async def commit(command: commands.Command, _: str) -> Outcome:
             assert isinstance(command, commands.AddTunnelPeerV4)
+            if receipts:
+                await self.grants.commit(receipts.first(key))
             by_grant = commands.AddPeerByGrant(self.grant.hash, command, device_limit)
             return await self.grants.commit(by_grant)
 
         added = await self.peers.through(commit).add(replace(asked, service=self.directory.service))
         return _handout(added.peer, file(added.peer, ""), in_effect=added.in_effect)
 
+    async def _replace_lost(self, receipts: Receipts, key: str) -> Handout | None:
+        """Give `key` to the peer that this browser has just added, if that has never connected."""
+        peer = await self.hubs.in_thread(lambda: active_peer(self.directory, receipts.name))
+        if peer is None:
+            return None
+        old = peer.public_key
+        receipt = receipts.following(old, key, self.rules.tunnels.grants, self.hubs.now())
+        if receipt is None:
+            return None
+        if old == key:
+            return await self._again(peer)
+        await self.tunnel.sync_peers()  # The hub may have had a handshake since it was last read.
+        if self.hubs.heard(self.tunnel, peer.name, old).latest_handshake:
+            return None
+        return await self._rotate(peer, key, receipt)
+
     async def rotate(self, wanted: str, key: str) -> Handout:
-        file = await self.file()
         if first := await self._rotated_before(wanted, key):
             return await self._again(first)
-        peer = await self.find(wanted)
-        changer = self.changer(peer)
+        return await self._rotate(await self.find(wanted), key)
+
+    async def _rotate(
+        self, peer: KnownPeer, key: str, receipt: commands.AddGrant | None = None
+    ) -> Handout:
+        file, changer = await self.file(), self.changer(peer)
         if self.is_staff and (reason := self.rules.cannot_make_key(self.grant, self.hubs.now())):
             raise refusal(reason)
         await self._require_unknown(key)
+        if receipt:
+            await self.grants.commit(receipt)
         preshared_key = self._preshared_key(key) if peer.has_preshared_key else ""
         service = self.directory.service
         done = await changer.rotate(
@@ -211,6 +245,10 @@ class Visit:
 
         async def commit(command: commands.Command, _: str) -> Outcome:
             assert isinstance(command, commands.PeerChange)
+            if self.grant.kind is GrantKind.USED_INVITATION:
+                # The state lets only sign-ins change peers. This fails if the old key is gone.
+                assert isinstance(command, commands.RotateTunnelKey)
+                return await self.grants.commit(command)
             seen = record.allowed_ips if record else ()
             by_grant = commands.ChangePeerByGrant(self.grant.hash, command, seen, self.is_staff)
             return await self.grants.commit(by_grant)
