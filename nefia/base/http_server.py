@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import math
+import select
 import ssl
+from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from ipaddress import ip_network
@@ -35,8 +38,8 @@ _log = structlog.get_logger("nefia.http")
 class HttpServer:
     """Serves `app`. Neither a client nor a bug in a response can end more than one connection.
 
-    At `max_connections`, or at `max_for_client` from one address, a new connection replaces the
-    oldest idle one. A connection that completes no request is closed after `idle_seconds`.
+    At `max_connections`, or at `max_for_client` from one address, a new connection replaces another
+    (`_make_room`). A connection that completes no request is closed after `idle_seconds`.
     """
 
     def __init__(
@@ -58,9 +61,11 @@ class HttpServer:
         self._config.max_app_queue_size = MAX_QUEUED_CHUNKS
         self._config.keep_alive_timeout = self._config.ssl_handshake_timeout = idle_seconds
         self._config.read_timeout = int(idle_seconds)
-        self._app = wrap_app(cast(Any, partial(_discarding_unread, app)), 0, "asgi")
+        self._app = app
         self._context = WorkerContext(None)
         self._connections: list[_Connection] = []
+        self.overloaded_at = -math.inf
+        """When `max_connections` last cost somebody a connection that was not idle."""
 
     async def run(self, listeners: Listeners) -> None:
         """Serve until cancelled."""
@@ -75,16 +80,13 @@ class HttpServer:
 
     async def _serve(self, stream: trio.SocketStream) -> None:
         client = _client_of(stream)
-        own = [each for each in self._connections if each.client == client]
-        has_room = self._make_room(own, self._max_for_client or self._max_connections)
-        if not (has_room and self._make_room(self._connections, self._max_connections)):
+        if not self._make_room(client):
             return
         # hypercorn expects a TLS stream, and detects a plain one by an AttributeError.
         outer = cast("trio.SSLStream[trio.SocketStream]", stream)
         if self._tls is not None:
             outer = trio.SSLStream(stream, self._tls, server_side=True, https_compatible=True)
-        state = ConnectionState(LifespanState())
-        connection = _Connection(self._app, self._config, self._context, state, outer)
+        connection = _Connection(self._app, self._config, self._context, outer)
         connection.client, connection.socket = client, stream.socket
         connection.allows_http2, connection.scope = self._allows_http2, trio.CancelScope()
         self._connections.append(connection)
@@ -98,15 +100,29 @@ class HttpServer:
             if connection in self._connections:
                 self._connections.remove(connection)
 
-    def _make_room(self, connections: Sequence[_Connection], limit: int) -> bool:
-        """Return whether another one fits. Idle connections must not lock anybody out."""
-        if len(connections) < limit:
+    def _make_room(self, client: str) -> bool:
+        """Return whether another connection of `client` fits, after closing one if need be.
+
+        The client with the most connections loses one, so a flood displaces itself. That is its
+        oldest one that waits for it, or else a busy one, if that makes the shares more equal.
+        """
+        held = Counter(each.client for each in self._connections)
+        is_at_own_limit = held[client] == self._max_for_client
+        if not is_at_own_limit and len(self._connections) < self._max_connections:
             return True
-        idle = next((each for each in connections if each.is_idle), None)
-        if idle is not None:
-            self._connections.remove(idle)
-            idle.abort()
-        return idle is not None
+        candidates = (
+            each
+            for each in self._connections
+            if each.client == client or not is_at_own_limit
+            if each.waits_for_client or held[each.client] > held[client] + 1
+        )
+        loser = max(candidates, key=lambda it: (held[it.client], it.waits_for_client), default=None)
+        if not is_at_own_limit and not (loser and loser.is_idle):
+            self.overloaded_at = trio.current_time()
+        if loser is not None:
+            self._connections.remove(loser)
+            loser.abort()
+        return loser is not None
 
 
 def _client_of(stream: trio.SocketStream) -> str:
@@ -148,6 +164,43 @@ class _Connection(TCPServer):
     scope: trio.CancelScope
     is_idle = True
     _is_reading = True
+    _awaits_body = False
+
+    def __init__(
+        self,
+        app: ASGIApp,
+        config: Config,
+        context: WorkerContext,
+        stream: trio.SSLStream[trio.SocketStream],
+    ) -> None:
+        wrapped = wrap_app(cast(Any, partial(self._run_app, app)), 0, "asgi")
+        super().__init__(wrapped, config, context, ConnectionState(LifespanState()), stream)
+
+    @property
+    def waits_for_client(self) -> bool:
+        """Whether the client has to send a request or the rest of one, or to read an answer."""
+        if self.is_idle or self._awaits_body or self.socket.fileno() < 0:
+            return True
+        if not self.send_lock.locked():
+            return False
+        writable = select.poll()
+        writable.register(self.socket, select.POLLOUT)
+        return not writable.poll(0)
+
+    async def _run_app(self, app: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:
+        has_more = True
+
+        async def receive_watched() -> Message:
+            nonlocal has_more
+            self._awaits_body = has_more
+            try:
+                message = await receive()
+            finally:
+                self._awaits_body = False
+            has_more = message.get("more_body", False)
+            return message
+
+        await _discarding_unread(app, scope, receive_watched, send)
 
     def abort(self) -> None:
         """Also end its tasks, which no limit would count any more."""

@@ -29,7 +29,14 @@ from nefia.base.streams import LISTEN_BACKLOG_CONNECTIONS
 from nefia.base.text import format_address, ip_of, parse_address, without_controls
 from nefia.config.parsing import portal_files
 from nefia.config.parsing.reactor_files import server_context
-from nefia.config.schema.portal import PULSE_SECONDS, Launch, OpenIdConfig, PortalConfig
+from nefia.config.schema.portal import (
+    OVERLOADED_PULSE,
+    PULSE,
+    PULSE_SECONDS,
+    Launch,
+    OpenIdConfig,
+    PortalConfig,
+)
 from nefia.portal.app import create_app
 from nefia.portal.process import drop_privileges, hold_socket
 from nefia.portal.settings import OpenIdSettings, Settings
@@ -37,6 +44,8 @@ from nefia.portal.settings import OpenIdSettings, Settings
 MAX_CONNECTIONS = 128
 MAX_CONNECTIONS_FOR_CLIENT = 32
 IDLE_SECONDS = 15.0
+OVERLOADED_SECONDS = 60.0
+"""How long status warns after the server has dropped a request."""
 SHOWN_FRAMES = 3
 IP_FREEBIND = 15  # linux/in.h. It applies to IPv6 too.
 
@@ -90,8 +99,9 @@ async def _serve(server: HttpServer, sockets: list[socket.socket], pulses: socke
     async with trio.open_nursery() as nursery:
         nursery.start_soon(server.run, listeners)
         while True:
+            is_overloaded = trio.current_time() < server.overloaded_at + OVERLOADED_SECONDS
             with suppress(OSError):  # The daemon decides what follows from a missing pulse.
-                pulses.send(b".", socket.MSG_DONTWAIT)
+                pulses.send(OVERLOADED_PULSE if is_overloaded else PULSE, socket.MSG_DONTWAIT)
             await trio.sleep(PULSE_SECONDS)
 
 

@@ -23,11 +23,17 @@ import trio
 from attrs import evolve
 from msgspec.structs import replace
 
-from nefia.api.services import PortalCertificateExpires, ServiceDetail
+from nefia.api.services import PortalCertificateExpires, PortalOverloaded, ServiceDetail
 from nefia.base.errors import NefiaError, ServiceFailed
 from nefia.base.streams import peer_uid
 from nefia.base.system import module_command
-from nefia.config.schema.portal import PULSE_SECONDS, SOCKET_NAME, Launch, PortalConfig
+from nefia.config.schema.portal import (
+    OVERLOADED_PULSE,
+    PULSE_SECONDS,
+    SOCKET_NAME,
+    Launch,
+    PortalConfig,
+)
 from nefia.config.schema.services import CommandConfig
 from nefia.config.service_files import files_in_keys
 from nefia.guard.commands import find_account
@@ -57,6 +63,7 @@ class PortalService(ExternalService[PortalConfig]):
         self._certificate: Certificate | None = None
         self._pulses: trio.socket.SocketType | None = None
         """The connection on which the running process reports."""
+        self._is_overloaded = False
 
     async def _start(self, start: Start) -> str:
         self._hang_up()  # A run that was fenced has had no stop.
@@ -103,7 +110,8 @@ class PortalService(ExternalService[PortalConfig]):
 
     async def _await_pulse(self) -> None:
         with suppress(OSError, trio.ClosedResourceError):
-            if self._pulses and await self._pulses.recv(MAX_UNREAD_PULSES):
+            if self._pulses and (pulses := await self._pulses.recv(MAX_UNREAD_PULSES)):
+                self._is_overloaded = pulses.endswith(OVERLOADED_PULSE)
                 return
         await trio.sleep_forever()  # The process has ended, and the guard says why.
 
@@ -119,6 +127,7 @@ class PortalService(ExternalService[PortalConfig]):
         return await super()._stop(reason)
 
     def _hang_up(self) -> None:
+        self._is_overloaded = False
         if self._pulses:
             self._pulses.close()
 
@@ -132,6 +141,8 @@ class PortalService(ExternalService[PortalConfig]):
 
     def status(self) -> ServiceDetail:
         detail = replace(self.detail, url=self.config.url)
+        if self._is_overloaded:
+            detail = detail.with_remarks(PortalOverloaded(self.config.name))
         if (certificate := self._certificate) is None:
             return detail
         lifetime = certificate.not_after - certificate.not_before

@@ -1,7 +1,8 @@
 """The limits of the HTTP server, as the portal uses it."""
 
+import math
 import struct
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from socket import SO_LINGER, SOL_SOCKET, create_connection
 
 import pytest
@@ -114,3 +115,68 @@ async def test_a_client_that_resets_before_its_answer_holds_no_slot(nursery):
         client.setsockopt(SOL_SOCKET, SO_LINGER, struct.pack("ii", 1, 0))
     await wait_all_tasks_blocked(0.05)
     assert not made._connections
+
+
+async def holding(scope, receive, send):
+    """Reads the whole request, and then does what its path says."""
+    while (await receive()).get("more_body"):
+        pass
+    if scope["path"] == "/busy":
+        await trio.sleep_forever()
+    await send({"type": "http.response.start", "status": 200})
+    for _ in range(1000 if scope["path"] == "/large" else 0):
+        await send({"type": "http.response.body", "body": bytes(1 << 16), "more_body": True})
+    await send({"type": "http.response.body"})
+
+
+UNFINISHED = request(headers="Content-Length: 9\r\n")
+UNREAD, BUSY = request("/large"), request("/busy")
+
+
+@pytest.fixture
+async def crowd(nursery):
+    """A server for four connections, and a function that sends to it from 127.0.0.NUMBER."""
+    [listener] = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    made = HttpServer(holding, max_connections=4, max_for_client=2, idle_seconds=60)
+    nursery.start_soon(made.run, [listener])
+    address = listener.socket.getsockname()
+
+    async def send(number, data):
+        client = stack.enter_context(create_connection(address, 10, (f"127.0.0.{number}", 0)))
+        client.send(data)
+        await wait_all_tasks_blocked(0.05)
+        return client
+
+    with ExitStack() as stack:
+        yield made, address[1], send
+
+
+@pytest.mark.parametrize(
+    ("data", "senders"),
+    [(UNFINISHED, "2233"), (UNFINISHED, "2345"), (UNREAD, "2345"), (BUSY, "2233")],
+    ids=["forms of a few", "forms of many", "unread answers", "requests of a few"],
+)
+async def test_held_connections_lock_nobody_out(crowd, data, senders):
+    made, port, send = crowd
+    for number in senders:
+        await send(number, data)
+    assert b" 200 " in await ask(port, request())
+    assert made.overloaded_at > -math.inf
+
+
+async def test_a_flood_displaces_itself_and_no_slow_visitor(crowd):
+    _, _, send = crowd
+    visitor = await send(1, UNFINISHED)
+    for number in "23232323":
+        await send(number, UNFINISHED)
+    visitor.send(b"123456789")
+    assert b" 200 " in await trio.to_thread.run_sync(visitor.recv, 100)
+
+
+@pytest.mark.parametrize(("senders", "is_overload"), [("11", False), ("2345", True)])
+async def test_requests_within_a_fair_share_are_not_ended(crowd, senders, is_overload):
+    made, port, send = crowd
+    for number in senders:
+        await send(number, BUSY)
+    assert await ask(port, request()) == b""
+    assert (made.overloaded_at > -math.inf) == is_overload

@@ -28,6 +28,11 @@ def _web(name: str, file: str, old: str, test: str, new: str = "False") -> Mutan
     return Mutant(22, f"portal pages: {name}", file, old, new, tests, simulated=False)
 
 
+def _http(name: str, old: str, new: str, test: str) -> Mutant:
+    file, tests = "nefia/base/http_server.py", (f"tests/base/test_http_server.py::test_{test}",)
+    return Mutant(22, f"portal server: {name}", file, old, new, tests, simulated=False)
+
+
 PORTAL_MUTANTS = (
     _without("an invitation stays open", VISITORS, "grant.kind is GrantKind.INVITATION", "state"),
     _without("a used one adds", VISITORS, "grant.kind is GrantKind.USED_INVITATION", "state"),
@@ -183,5 +188,9 @@ PORTAL_MUTANTS = (
         VISIT,
         "self.hubs.heard(self.tunnel, peer.name, old).latest_handshake",
         "lost_answers",
+    ),
+    _http("unfinished forms stay", "or self._awaits_body", "", "held_connections_lock_nobody_out"),
+    _http(
+        "the oldest loses", "held[it.client]", "0", "a_flood_displaces_itself_and_no_slow_visitor"
     ),
 )

@@ -85,6 +85,19 @@ async def test_it_runs_from_its_first_pulse_until_they_cease(starting):
         assert pulses.recv(1) == b""
 
 
+async def test_status_warns_while_it_reports_an_overload(starting):
+    with connect(starting.name) as pulses:
+        for pulse, codes in ((b".!", ["portal_overloaded"]), (b"!.", [])):
+            pulses.send(pulse)
+            await starting.is_ready.wait()
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(starting.service.failed)
+                await trio.testing.wait_all_tasks_blocked()
+                nursery.cancel_scope.cancel()
+            assert [each.code for each in starting.service.status().remarks] == codes
+    await starting.service.stop("the test ends")
+
+
 async def test_a_process_that_ends_first_fails_with_the_guards_cause(starting):
     connect(starting.name).close()
     await trio.testing.wait_all_tasks_blocked()

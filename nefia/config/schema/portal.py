@@ -38,6 +38,7 @@ SOCKET_NAME = "portal.sock"
 """The daemon's socket for the portal, in the state directory."""
 PULSE_SECONDS = 3.0
 """The pause between the process's reports that it serves."""
+PULSE, OVERLOADED_PULSE = b".", b"!"
 MAX_SCOPES = 20
 MAX_VALUE_CHARACTERS = 255
 MAX_CLAIM_VALUES = 100
