@@ -44,7 +44,7 @@ async def listening(
         )
     group_id = _group_id(group)
     try:
-        _remove_stale(path)
+        remove_stale(path)
         listener, made = _listen(path, group_id, owner)
     except PermissionError as error:
         raise Permission(f"cannot create the admin socket {path}: {error.strerror}") from None
@@ -69,7 +69,7 @@ def _group_id(group: str | None) -> int | None:
         raise InvalidConfiguration(f'admin_group: there is no group "{group}"') from None
 
 
-def _remove_stale(path: Path) -> None:
+def remove_stale(path: Path) -> None:
     """Remove a socket file that nothing listens on. Raises DataInUse for anything else at
     `path`.
     """

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import select
+import socket
 import ssl
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
@@ -126,6 +127,8 @@ class HttpServer:
 
 
 def _client_of(stream: trio.SocketStream) -> str:
+    if stream.socket.family == socket.AF_UNIX:
+        return ""
     try:
         ip: str = stream.socket.getpeername()[0].partition("%")[0]
     except OSError:  # It has left already.

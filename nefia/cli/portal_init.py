@@ -30,8 +30,8 @@ _FILE = click.Path(path_type=Path)
 @click.option("--key", type=_FILE, metavar="FILE", help="The certificate's private key.")
 @click.option(
     "--listen",
-    metavar="HOST:PORT",
-    help="Where it listens: on loopback for a proxy. Default: the port of URL, on all addresses.",
+    metavar="ADDRESS",
+    help="HOST:PORT, or unix:PATH for a proxy. Default: the port of URL, on all addresses.",
 )
 @click.option("--tunnel", metavar="NAME", help="The tunnel, if there are several.")
 @click.option("--user", metavar="NAME", help="The account that it runs as. Default: nefia-portal.")
@@ -42,7 +42,7 @@ def init(setup: Setup, /, url: str, cert: Path | None, key: Path | None, **keys:
     Give --cert and --key, or --listen for a proxy that has the certificate. Both files are copied
     beside nefia.yaml, from where they reach the other members. No file is overwritten.
     """
-    from nefia.config.schema.portal import PortalConfig
+    from nefia.config.schema.portal import PROXY_SOCKET, PortalConfig
     from nefia.config.service_files import directory_of, is_inside
     from nefia.tls.keystore import read_file
 
@@ -51,7 +51,7 @@ def init(setup: Setup, /, url: str, cert: Path | None, key: Path | None, **keys:
     if not (cert or keys["listen"]):
         raise InvalidArgument(
             "the portal needs a certificate, or a proxy that has one",
-            hint="give --cert and --key, or a port for the proxy, such as --listen 127.0.0.1:8080",
+            hint=f"give --cert and --key, or --listen {PROXY_SOCKET}",
         )
     config = setup.load()
     assert config.path is not None

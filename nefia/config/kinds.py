@@ -92,7 +92,9 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
             )
         case PortalConfig():
             return ConfigKind(
-                checks=(portal.check_portal,), problems=partial(portal.problems, service)
+                checks=(portal.check_portal,),
+                advice=portal.advice,
+                problems=partial(portal.problems, service),
             )
         case _:
             assert_never(service)

@@ -23,6 +23,7 @@ import structlog
 import trio
 from starlette.types import ASGIApp, Receive, Scope, Send
 
+from nefia.admin.socket_file import remove_stale
 from nefia.base.errors import AddressUnavailable, NefiaError, NoDaemon
 from nefia.base.http_server import STALLED_SECONDS, HttpServer
 from nefia.base.streams import LISTEN_BACKLOG_CONNECTIONS
@@ -129,7 +130,9 @@ def _openid_settings(config: OpenIdConfig) -> OpenIdSettings:
 
 
 def _listen(config: PortalConfig) -> list[socket.socket]:
-    """Bind even to an address that is not there yet. Raises AddressUnavailable."""
+    """Bind even to an address that is not there yet. Raises NefiaError."""
+    if config.socket_path:
+        return [_listen_for_proxy(config.socket_path)]
     host, port = parse_address(config.listen) if config.listen else (None, config.port)
     sockets = []
     try:
@@ -154,6 +157,20 @@ def _listen(config: PortalConfig) -> list[socket.socket]:
         where = format_address(host, port) if host else f"port {port}"
         raise AddressUnavailable(f"cannot listen on {where}: {error.strerror}") from None
     return sockets
+
+
+def _listen_for_proxy(path: Path) -> socket.socket:
+    """Any user may connect, as to a port. The file outlasts the process, which cannot delete it."""
+    portal_files.require_safe_socket(path)
+    try:
+        remove_stale(path)
+        listener = socket.create_server(
+            str(path), family=socket.AF_UNIX, backlog=LISTEN_BACKLOG_CONNECTIONS
+        )
+        path.chmod(0o666)
+    except OSError as error:
+        raise AddressUnavailable(f"cannot listen on {path}: {error.strerror}") from None
+    return listener
 
 
 async def _run_app(

@@ -7,7 +7,7 @@ import pytest
 
 from nefia.base.errors import InvalidConfiguration
 from nefia.config import load
-from nefia.config.kinds import problems
+from nefia.config.kinds import advice, problems
 from nefia.config.parsing import portal_files
 from nefia.services.checks.eligibility import why_unreadable
 from tests.cli.conftest import environment as environment
@@ -50,6 +50,10 @@ def init(hub, url, cert, key):
         ("url: http://a.example, listen: '127.0.0.1:80'", "in the clear"),
         ("url: https://a.example/vpn, listen: '127.0.0.1:80'", "without a path"),
         ("url: https://a.example, tls_cert_file: c", "tls_key_file: is missing"),
+        ("url: https://a.example, listen: /run/p.sock", "write unix: and an absolute path"),
+        ("url: https://a.example, listen: 'unix:run/p.sock'", "an absolute path"),
+        (f"url: https://a.example, listen: 'unix:/{'p' * 107}'", "up to 107"),
+        ("url: https://a, listen: 'unix:/p', tls_cert_file: c, tls_key_file: k", "no certificate"),
         (f"{PLAIN}, tunnel: wg9", '"wg9" is no tunnel; write one of wg0'),
         (f"{PLAIN}, on_failure: yield", "would let the portal move the tunnel"),
         (f"{PLAIN}, openid: {{{CLIENT}}}", "nobody could sign in"),
@@ -62,6 +66,13 @@ def test_mistakes(hub, keys, error):
     hub.write_text(f"{hub.read_text()}  - {{name: p, kind: portal, {keys}}}\n")
     with pytest.raises(InvalidConfiguration, match=error):
         loaded(hub)
+
+
+@pytest.mark.parametrize(("listen", "notes"), [("unix:/run/p.sock", 0), ("127.0.0.1:8080", 1)])
+def test_a_port_for_a_proxy_works_but_gets_a_note(hub, listen, notes):
+    result = run("portal", "init", "--config", str(hub), "https://a", "--listen", listen, *USER)
+    assert result.exit_code == 0, result.stderr
+    assert sum("visitors' cookies" in each for each in advice(loaded(hub))) == notes
 
 
 def test_init_writes_nothing_for_a_certificate_that_does_not_fit(hub, tmp_path):

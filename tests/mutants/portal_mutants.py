@@ -193,4 +193,11 @@ PORTAL_MUTANTS = (
     _http(
         "the oldest loses", "held[it.client]", "0", "a_flood_displaces_itself_and_no_slow_visitor"
     ),
+    _web(
+        "any user takes the socket's place",
+        "nefia/portal/server.py",
+        "portal_files.require_safe_socket(path)",
+        "proxy_socket a_directory_that_others_can_write_is_refused",
+        "pass",
+    ),
 )

@@ -1,6 +1,6 @@
 """The portal in Chromium, on three real nodes with WireGuard and a real OpenID provider.
 
-nox -s portal -- [--rounds 6] [--keep DIRECTORY] [TRIAL ...]
+python -m tests.trials.portal [--rounds 6] [--keep DIRECTORY] [TRIAL ...]
 """
 
 from __future__ import annotations

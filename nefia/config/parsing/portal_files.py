@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import pwd
 import ssl
+import stat
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -17,7 +18,7 @@ from nefia.base.errors import InvalidConfiguration, NefiaError, TLSFailed
 from nefia.base.secret_files import text_lines
 from nefia.base.text import ip_of, printable
 from nefia.config.parsing.reactor_files import server_context
-from nefia.config.schema.portal import ACCOUNT, PortalConfig
+from nefia.config.schema.portal import ACCOUNT, PROXY_SOCKET, PortalConfig
 from nefia.tls import keystore
 
 MAX_SHOWN_NAMES = 5
@@ -94,6 +95,25 @@ def find_account(config: PortalConfig) -> pwd.struct_passwd | None:
     return account
 
 
+def require_safe_socket(path: Path) -> None:
+    """Raise InvalidConfiguration if another user could listen there while the portal does not."""
+    for directory in path.parents:
+        try:
+            found = directory.lstat()
+        except OSError as error:
+            raise InvalidConfiguration(f"cannot listen on {path}: {error.strerror}") from None
+        if stat.S_ISLNK(found.st_mode):
+            raise InvalidConfiguration(f"{directory} is a symlink; write its target in `listen`")
+        # In a sticky directory, others can take a free name, but replace nothing.
+        is_sticky = found.st_mode & stat.S_ISVTX and directory != path.parent
+        is_writable = found.st_mode & (stat.S_IWGRP | stat.S_IWOTH) and not is_sticky
+        if is_writable or found.st_uid not in (0, os.geteuid()):
+            raise InvalidConfiguration(
+                f"another user could take the place of {path} by changing {directory}; choose "
+                f"another directory, as in {PROXY_SOCKET}"
+            )
+
+
 def require_extra() -> None:
     """Raise InvalidConfiguration unless the library for OpenID Connect is installed."""
     if find_spec("jwt") is None:
@@ -123,6 +143,8 @@ def problems(config: PortalConfig) -> Iterator[str]:
         partial(_require_fitting_certificate, config),
         partial(find_account, config),
     ]
+    if config.socket_path:
+        checks.append(partial(require_safe_socket, config.socket_path))
     if (openid := config.openid) is not None:
         readers = (read_client_secret, openid.client_secret_file), (read_ca, openid.ca_file)
         checks += [require_extra, *(partial(read, path) for read, path in readers if path)]

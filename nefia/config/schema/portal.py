@@ -36,6 +36,9 @@ UNMATCHED = "unmatched"
 """The group of a person who matches no entry of `groups`. Without rules, it reaches nothing."""
 SOCKET_NAME = "portal.sock"
 """The daemon's socket for the portal, in the state directory."""
+UNIX = "unix:"
+PROXY_SOCKET = f"{UNIX}/run/nefia-portal.sock"
+"""The recommended `listen` behind a proxy."""
 PULSE_SECONDS = 3.0
 """The pause between the process's reports that it serves."""
 PULSE, OVERLOADED_PULSE = b".", b"!"
@@ -47,6 +50,7 @@ DEFAULT_PORTS = {"http": 80, "https": 443}
 
 _ORIGIN = re.compile(r"https?://([a-z0-9_.-]+|\[[0-9a-f:.]+\])(:[0-9]{1,5})?/?")
 _ISSUER = re.compile(r"https?://[^/?#@\s]+[^?#\s]*", re.ASCII)
+_SOCKET = re.compile(UNIX + r"/[!-~]{0,105}\w", re.ASCII)  # The kernel takes 107 bytes.
 # RFC 6749, section 3.3.
 _SCOPE = re.compile(r"[!#-\[\]-~]{1,128}")
 
@@ -90,6 +94,17 @@ def _issuer(raw: Scalar) -> str:
             '"https://id.example.com/realms/staff"'
         )
     return _value(raw)
+
+
+def _listen(raw: Scalar) -> str:
+    if not (isinstance(raw, str) and "/" in raw):
+        return str(BIND_ADDRESS.convert(raw))
+    if not _SOCKET.fullmatch(raw):
+        raise InvalidValue(
+            f"{shown(raw)} is not a socket's address; write {UNIX} and an absolute path of up to "
+            f'107 ASCII characters without spaces, such as "{PROXY_SOCKET}"'
+        )
+    return raw
 
 
 def _group(raw: Scalar) -> str:
@@ -213,10 +228,11 @@ class PortalConfig(ServiceBase):
         )
     )
     listen: str = setting(
-        optional(BIND_ADDRESS, absent=""),
+        optional(Kind("address", _listen), absent=""),
         "",
-        "The `host:port` on which the leader serves the portal. Without a certificate it must be "
-        "on loopback. Empty: the port of `url`, on all addresses.",
+        "The `host:port` on which the leader serves the portal, or `unix:PATH` for a proxy. "
+        "Without a certificate it must be such a socket, or on loopback. Empty: the port of `url`, "
+        "on all addresses.",
     )
     tls_cert_file: Path | None = setting(
         _FILE,
@@ -246,6 +262,11 @@ class PortalConfig(ServiceBase):
             "Sign-in by OpenID Connect, with which staff manage their own devices.",
         ),
     )
+
+    @property
+    def socket_path(self) -> Path | None:
+        """The path in `listen`, if that is a Unix socket."""
+        return Path(self.listen.removeprefix(UNIX)) if self.listen.startswith(f"{UNIX}/") else None
 
     @property
     def host(self) -> str:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from nefia.base.text import parse_address
-from nefia.config.schema.portal import EVERYBODY, PortalConfig, is_loopback
+from nefia.config.schema.portal import EVERYBODY, PROXY_SOCKET, PortalConfig, is_loopback
 from nefia.config.schema.service_base import YIELD, ServiceBase
 from nefia.config.schema.top_level import Config
 from nefia.config.tunnel.references import tunnel_names
@@ -31,12 +31,19 @@ def _of_transport(portal: PortalConfig) -> Iterator[tuple[str, str]]:
     elif portal.tls_cert_file is not None:
         if not portal.url.startswith("https:"):
             yield "url", "is plain HTTP, but the portal has a certificate; write https://"
-    elif not (portal.listen and is_loopback(parse_address(portal.listen)[0])):
+        if portal.socket_path:
+            yield f"listen {files}", "is a socket for a proxy, which takes no certificate; drop one"
+    elif not (portal.socket_path or _is_on_loopback(portal)):
         yield (
             f"listen {files}",
-            "must be on loopback, since the portal has no certificate; add tls_cert_file and "
-            'tls_key_file, or write an address for a proxy, such as "127.0.0.1:8080"',
+            "must be on loopback or a Unix socket, since the portal has no certificate; add "
+            f'tls_cert_file and tls_key_file, or write "{PROXY_SOCKET}" for a proxy',
         )
+
+
+def _is_on_loopback(portal: PortalConfig) -> bool:
+    is_tcp = bool(portal.listen) and not portal.socket_path
+    return is_tcp and is_loopback(parse_address(portal.listen)[0])
 
 
 def _of_tunnel(portal: PortalConfig, config: Config) -> Iterator[tuple[str, str]]:
@@ -61,6 +68,17 @@ def _of_rest(portal: PortalConfig, count: int) -> Iterator[tuple[str, str]]:
         values = {"admins": portal.openid.admins, "groups": dict(portal.openid.groups)}
         for key in (key for key in values if EVERYBODY in values[key]):
             yield f"openid.{key}", f'has "{EVERYBODY}", which works only in staff; name a value'
+
+
+def advice(config: Config) -> Iterator[str]:
+    for _, portal in services_of_kind(config, PortalConfig):
+        is_proxied = portal.url.startswith("https:") and portal.tls_cert_file is None
+        if is_proxied and _is_on_loopback(portal):
+            yield (
+                f"{portal.name}: on a standby, another user may be able to listen on "
+                f"{portal.listen}, and would get the visitors' cookies after a failover; write "
+                f'listen: "{PROXY_SOCKET}", and point the proxy there'
+            )
 
 
 def problems(portal: PortalConfig) -> Iterator[str]:
