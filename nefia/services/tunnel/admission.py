@@ -157,14 +157,11 @@ def admit(
         problems=tuple(sorted(problems)),
         left_out=left_out,
         unresolved=frozenset(unresolved),
-        routes=frozenset(
-            routed_networks(hub, peers.values())
-        ),  # The routes ignore the hooks' changes, since wg-quick adds them before PostUp.
+        # The routes ignore the hooks' changes, since wg-quick adds them before PostUp.
+        routes=frozenset(routed_networks(hub, peers.values())),
         known=frozenset({*in_file, *hooks.added, *records} - removed),
         restriction=Restriction.of(access, admitted, registry.profiles) if access else None,
-        ungrouped_people=people.ungrouped(
-            registry.profiles.get((service, key)) for key in records if key not in removed
-        ),
+        ungrouped_people=people.ungrouped(records.values(), registry.profiles),
     )
 
 

@@ -6,14 +6,14 @@ never leave a device without one.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from nefia.api.services import PeopleUngrouped
 from nefia.base.text import listed
 from nefia.config import ServiceConfig
 from nefia.config.schema.portal import UNMATCHED, OpenIdConfig, PortalConfig
 from nefia.config.tunnel.peer_names import as_stored
-from nefia.state.records import PeerProfile, TunnelAccess
+from nefia.state.records import PeerProfile, TunnelAccess, TunnelPeer
 
 
 def group_of(claims: Collection[str], openid: OpenIdConfig, devices: Iterable[PeerProfile]) -> str:
@@ -26,8 +26,11 @@ def group_of(claims: Collection[str], openid: OpenIdConfig, devices: Iterable[Pe
     return UNMATCHED if openid.groups and not is_ungrouped else ""
 
 
-def ungrouped(devices: Iterable[PeerProfile | None]) -> tuple[str, ...]:
+def ungrouped(
+    peers: Iterable[TunnelPeer], profiles: Mapping[tuple[str, str], PeerProfile]
+) -> tuple[str, ...]:
     """Name the people who have a device whose lack of a group no administrator has chosen."""
+    devices = (profiles.get((it.service, it.public_key)) for it in peers if not it.is_removed)
     owners = {
         each.identity.id: each.owner
         for each in devices
