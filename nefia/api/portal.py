@@ -246,6 +246,8 @@ class PortalSignIn(PortalRequest[SignedIn]):
     """A name to show. It is cleaned and shortened, and identifies nobody."""
     claims: Annotated[tuple[str, ...], Meta(max_length=MAX_CLAIM_VALUES)] = ()
     """The values of the configured claim."""
+    admin_claims: Annotated[tuple[str, ...], Meta(max_length=MAX_CLAIM_VALUES)] = ()
+    """The values of `admins_claim`, if that is configured."""
 
 
 class PortalMe(WithSecret[Me]):

@@ -76,6 +76,8 @@ class Person(Struct, frozen=True):
     subject: str
     name: str
     values: tuple[str, ...]
+    admin_values: tuple[str, ...] = ()
+    """Those of `admins_claim`."""
 
 
 class _Endpoints(Struct, frozen=True):
@@ -134,7 +136,7 @@ class Provider:
         self._keys = _Cached(self._fetch_keys)
         self._is_local = settings.issuer.startswith("http:")
         self._client = httpx2.AsyncClient(
-            verify=ssl.create_default_context(cadata=settings.ca),
+            verify=_tls_context(settings.ca),
             trust_env=not self._is_local,  # A proxy would read the tokens of plain HTTP.
             timeout=None,
             limits=httpx2.Limits(max_connections=MAX_CONNECTIONS, max_keepalive_connections=0),
@@ -179,17 +181,23 @@ class Provider:
         claims = await self._verify(tokens.id_token)
         if not _equal(claims.get("nonce"), _derive("nonce", cookie)):
             raise Refused("the ID token's nonce is not that of this sign-in")
-        values, name = _values(claims, self._settings.claim), _name(claims)
-        if endpoints.userinfo_endpoint and (values is None or name is None):
+        return await self._person(claims, endpoints.userinfo_endpoint, tokens.access_token)
+
+    async def _person(self, claims: Claims, userinfo: str | None, access_token: str) -> Person:
+        """Read the ID token's claims, and ask the `userinfo` endpoint for those that it lacks."""
+        wanted = self._settings.claim, self._settings.admins_claim
+        found, name = {each: _values(claims, each) for each in wanted if each}, _name(claims)
+        if userinfo and None in (*found.values(), name):
             # An outage here fails the sign-in. Going on would take the person's groups away.
-            bearer = {"Authorization": f"Bearer {tokens.access_token}"}
-            more = await self._ask(Claims, "userinfo", endpoints.userinfo_endpoint, headers=bearer)
+            bearer = {"Authorization": f"Bearer {access_token}"}
+            more = await self._ask(Claims, "userinfo", userinfo, headers=bearer)
             if more.get("sub") != claims["sub"]:
                 raise Refused("userinfo describes another subject than the ID token")
-            values = _values(more, self._settings.claim) if values is None else values
+            found |= {each: _values(more, each) for each in found if found[each] is None}
             name = name or _name(more)
         shown = printable(name or claims["sub"], MAX_NAME_CHARACTERS - len("..."))
-        return Person(self._settings.issuer, claims["sub"], shown, values or ())
+        values, admin_values = (found.get(each) or () for each in wanted)
+        return Person(self._settings.issuer, claims["sub"], shown, values, admin_values)
 
     async def _discover(self) -> _Endpoints:
         issuer = self._settings.issuer
@@ -234,7 +242,16 @@ class Provider:
         else:
             form |= {"client_id": client, "client_secret": secret}
         url = endpoints.token_endpoint
-        return await self._ask(_Tokens, "the token endpoint", url, "POST", data=form, auth=auth)
+        try:
+            return await self._ask(_Tokens, "the token endpoint", url, "POST", data=form, auth=auth)
+        except Refused as error:
+            # The quotes may belong to the secret, so only a refusal makes them suspect.
+            if secret and secret[0] == secret[-1] and secret[0] in "\"'":
+                raise Refused(
+                    f"{error}; the client secret is in quotes, as echo on Windows saves it, so "
+                    "remove them from client_secret_file unless they are part of it"
+                ) from None
+            raise
 
     async def _verify(self, token: str) -> Claims:
         """Return the claims of an ID token that the provider issued for this client."""
@@ -305,6 +322,15 @@ class Provider:
         raise Unavailable(f"{what} answered with the status {response.status_code}")
 
 
+def _tls_context(ca: str | None) -> ssl.SSLContext:
+    """Python 3.13 has turned both flags on. With them set here, every version accepts a CA that
+    lacks a key usage or a key identifier, as many private ones do, and an intermediate CA alone."""
+    context = ssl.create_default_context(cadata=ca)
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    return context
+
+
 def _describe(error: BaseException) -> str:
     """Return the words of the system or of TLS. Other errors may quote what was sent."""
     found, cause = type(error).__name__, error.__cause__ or error.__context__
@@ -358,6 +384,9 @@ def _values(claims: Claims, claim: str) -> tuple[str, ...] | None:
                 "groups; have it send only this application's groups, or use roles"
             )
         return None
+    if isinstance(found, dict):
+        # Zitadel maps each role to the organizations that grant it. {"admin": false} is no role.
+        return tuple(role for role, grants in found.items() if grants and isinstance(grants, dict))
     values = found if isinstance(found, list) else [found]
     return tuple(
         each if isinstance(each, str) else msgspec.json.encode(each).decode()

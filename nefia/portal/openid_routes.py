@@ -39,17 +39,18 @@ def routes(site: Site, settings: OpenIdSettings) -> list[Route]:
         with _explained():
             person = await provider.finish(request.query_params, site.cookie(request, ATTEMPT))
         asked = PortalSignIn(
-            issuer=person.issuer, subject=person.subject, name=person.name, claims=person.values
+            person.issuer, person.subject, person.name, person.values, person.admin_values
         )
         try:
             signed_in = await site.ask(asked)
         except (Permission, InvalidArgument) as error:
+            lacks_claim = isinstance(error, Permission) and not person.values
             _log.warning(
                 "openid_not_admitted",
                 name=person.name,
                 claim=settings.claim,
                 values=listed([printable(each) for each in person.values]),
-                cause=error.message,
+                cause=_no_value(settings) if lacks_claim else error.message,
             )
             text = f"You are signed in as {person.name}. Ask your administrator for access."
             raise Problem(403, "This account may not use the VPN", text) from None
@@ -58,6 +59,15 @@ def routes(site: Site, settings: OpenIdSettings) -> list[Route]:
         return response
 
     return [Route("/openid/start", start), Route(CALLBACK, callback)]
+
+
+def _no_value(settings: OpenIdSettings) -> str:
+    if settings.claim == "email":
+        return "the provider sent no verified email address"
+    cause = f"the provider sent no value of {settings.claim}; have it add that claim to the token"
+    if settings.claim == "groups" and "groups" not in settings.scopes:
+        return f"{cause}, which Authelia, Dex and Okta do only with scopes: [groups]"
+    return cause
 
 
 @contextmanager

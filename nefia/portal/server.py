@@ -126,6 +126,7 @@ def _openid_settings(config: OpenIdConfig) -> OpenIdSettings:
         ca=portal_files.read_ca(ca_file) if ca_file else None,
         scopes=tuple(dict.fromkeys(("openid", "profile", "email", *config.scopes))),
         claim=config.claim,
+        admins_claim=config.admins_claim,
     )
 
 

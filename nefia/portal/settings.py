@@ -20,6 +20,7 @@ class OpenIdSettings:
     scopes: tuple[str, ...] = ("openid", "profile", "email")
     """All scopes to ask for."""
     claim: str = "groups"
+    admins_claim: str = ""
 
 
 @frozen(kw_only=True)

@@ -59,6 +59,7 @@ def init(hub, url, cert, key):
         (f"{PLAIN}, openid: {{{CLIENT}}}", "nobody could sign in"),
         (f"{PLAIN}, openid: {{{CLIENT}, admins: ['*']}}", "admins: has .* only in staff"),
         (f"{PLAIN}, openid: {{{CLIENT}, staff: [a], groups: {{'*': b}}}}", "groups: has"),
+        (f"{PLAIN}, openid: {{{CLIENT}, staff: [a], admins: [a], admins_claim: b}}", "one claim"),
         (f"{PLAIN}}}\n  - {{name: q, kind: portal, {PLAIN}", "at most one"),
     ],
 )

@@ -1,4 +1,4 @@
-"""Whoever matches no entry of `groups` gains nothing by that."""
+"""What claims grant. Whoever matches no entry of `groups` gains nothing by that."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from tests.grants.office import OPENID
+from tests.grants.office import OPENID, refused
 
 STAFF = (*OPENID.staff, "intern")
 EVERYTHING = ["any"]
@@ -79,3 +79,16 @@ async def test_a_fallback_applies_to_all_who_match_nothing(office):
     assert await reach_of(bob) == [["hub"]]
     for claim, group in (("intern", "contractors"), ("staff", "office")):
         assert (await (await office.sign_in("carl", claim))("me"))["group"] == group
+
+
+async def test_each_claim_counts_only_for_its_own_keys(office):
+    async def me(*claims, of_admins):
+        found = await (await office.sign_in("bob", *claims, admin_claims=of_admins))("me")
+        return found["is_admin"], found["group"]
+
+    assert await me("staff", of_admins=["it"]) == (False, "office")
+    office.configure(admins_claim="email")
+    assert await me("staff", of_admins=["it"]) == (True, "office")
+    assert await me("staff", "it", of_admins=["contractor"]) == (False, "office")
+    with refused("not_admitted"):
+        await me("it", of_admins=["staff"])

@@ -200,4 +200,11 @@ PORTAL_MUTANTS = (
         "proxy_socket a_directory_that_others_can_write_is_refused",
         "pass",
     ),
+    _without(
+        "either claim makes an administrator",
+        ACTIONS,
+        "request.admin_claims if",
+        "groups",
+        "(*request.claims, *request.admin_claims) if",
+    ),
 )

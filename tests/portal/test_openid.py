@@ -16,7 +16,7 @@ from nefia.portal import openid
 from nefia.portal.openid import Person, Provider, Refused, SignInFailed, Unavailable
 from nefia.portal.settings import OpenIdSettings
 from tests.portal.provider import CLIENT, DISCOVERY, SECRET, FakeProvider, public_key
-from tests.tls.certificates import Recipe, bake, write
+from tests.tls.certificates import Recipe, bake, signer, write
 
 
 @pytest.fixture
@@ -168,6 +168,8 @@ async def test_the_client_proves_itself_as_the_provider_wants(fake):
         ("groups", {"groups": "sales team"}, ("sales team",)),
         ("groups", {"groups": ["a", 7, True, None, {"b": 1}]}, ("a", "7", "true")),
         ("groups", {"groups": None}, ()),
+        ("urn:roles", {"urn:roles": {"vpn": {"20198": "example.org"}}}, ("vpn",)),
+        ("roles", {"roles": {"a": False, "b": "no", "c": {}, "d": None}}, ()),
         ("realm_access.roles", {"realm_access": {"roles": ["vpn"]}}, ("vpn",)),
         ("realm_access.roles", {"realm_access": "vpn"}, ()),
         ("https://example.org/roles", {"https://example.org/roles": ["vpn"]}, ("vpn",)),
@@ -287,3 +289,38 @@ async def test_https_needs_a_trusted_certificate_and_allows_no_plain_endpoint(tm
         fake.discovery["jwks_uri"] = fake.issuer.replace("https:", "http:")
         with pytest.raises(Unavailable, match="not an HTTPS URL"):
             await client_of(fake, ca=files.ca.read_text()).begin()
+
+
+@pytest.mark.parametrize("flags", [0, ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN])
+async def test_a_private_ca_is_accepted_whatever_pythons_defaults(tmp_path, monkeypatch, flags):
+    def with_flags(create=ssl.create_default_context, **options):
+        made = create(**options)
+        made.verify_flags = flags
+        return made
+
+    monkeypatch.setattr(ssl, "create_default_context", with_flags)
+    recipe = Recipe(addresses=("127.0.0.1",), signer="intermediate", names_signer=False)
+    files = write(tmp_path, bake(recipe, "provider"))
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(files.cert, files.key)
+    with FakeProvider(context) as fake:
+        await sign_in(fake, client_of(fake, ca=signer("intermediate").pem.decode()))
+        with pytest.raises(Unavailable, match="certificate verify failed"):
+            await client_of(fake, ca=signer("other").pem.decode()).begin()
+
+
+@pytest.mark.parametrize("quoted", [f'"{SECRET}"', f"'{SECRET}'"])
+async def test_quotes_around_the_secret_are_named_if_it_is_refused(fake, quoted):
+    with pytest.raises(Refused, match=r"invalid_client.* is in quotes"):
+        await sign_in(fake, client_of(fake, client_secret=quoted))
+    fake.secret = quoted
+    await sign_in(fake, client_of(fake, client_secret=quoted))
+
+
+async def test_the_claim_for_administrators_is_read_apart(fake):
+    client = client_of(fake, claim="hd", admins_claim="email")
+    fake.claims |= {"hd": "example.org", "email": "a@example.org"}
+    assert (await sign_in(fake, client)).admin_values == ()
+    fake.userinfo |= {"hd": "other.example", "email": "a@example.org", "email_verified": True}
+    person = await sign_in(fake, client)
+    assert (person.values, person.admin_values) == (("example.org",), ("a@example.org",))

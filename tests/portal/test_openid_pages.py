@@ -88,6 +88,13 @@ async def test_a_person_who_is_not_admitted_is_told_and_logged(visit):
     assert "__Host-nefia-sign-in" not in visit.browser.client.cookies
 
 
+async def test_the_log_names_the_scope_that_a_missing_claim_may_need(visit):
+    visit.fake.claims = {"name": "Eve"}
+    with capture_logs() as logged:
+        await visit.browser.open(await visit.callback())
+    assert "scopes: [groups]" in logged[0]["cause"]
+
+
 async def test_an_outage_gets_a_page_that_keeps_its_cause_in_the_log(visit):
     callback = await visit.callback()
     visit.fake.stop()

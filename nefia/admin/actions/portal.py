@@ -407,12 +407,14 @@ def _act_as(grant: Grant) -> None:
 
 def _asserted(request: api.PortalSignIn, openid: OpenIdConfig, hashed: str, service: str) -> Grant:
     """Return the sign-in that the portal asks for, with only the claim values that matter."""
-    named = {*openid.admins, *openid.staff, *[value for value, _ in openid.groups]}
+    named = {*openid.staff, *[value for value, _ in openid.groups]}
+    for_admins = request.admin_claims if openid.admins_claim else request.claims
+    values = named.intersection(request.claims) | {*openid.admins}.intersection(for_admins)
     name = " ".join(request.name[:MAX_NAME_CHARACTERS].split()) or request.subject
     return Grant(
         *(hashed, GrantKind.SIGN_IN, service, printable(composed(name), MAX_NAME_CHARACTERS)),
         identity=Identity(request.issuer, request.subject),
-        claims=tuple(sorted(named.intersection(request.claims))),
+        claims=tuple(sorted(values)),
     )
 
 

@@ -168,6 +168,11 @@ class OpenIdConfig:
         "The claim whose values `admins`, `staff` and `groups` refer to. It may be a path such as "
         "`realm_access.roles`.",
     )
+    admins_claim: str = setting(
+        optional(_VALUE, absent=""),
+        "",
+        "Another claim for `admins` alone, such as `email`. Empty: `claim`.",
+    )
     admins: tuple[str, ...] = field(
         default=(),
         metadata=described(_VALUES, "", "People with one of these values administer the peers."),

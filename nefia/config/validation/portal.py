@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from nefia.base.text import parse_address
+from nefia.config.schema.keys import shown
 from nefia.config.schema.portal import EVERYBODY, PROXY_SOCKET, PortalConfig, is_loopback
 from nefia.config.schema.service_base import YIELD, ServiceBase
 from nefia.config.schema.top_level import Config
@@ -68,6 +69,14 @@ def _of_rest(portal: PortalConfig, count: int) -> Iterator[tuple[str, str]]:
         values = {"admins": portal.openid.admins, "groups": dict(portal.openid.groups)}
         for key in (key for key in values if EVERYBODY in values[key]):
             yield f"openid.{key}", f'has "{EVERYBODY}", which works only in staff; name a value'
+        # A sign-in stores its values without the claims that they came from.
+        shared = {*portal.openid.admins} & {*portal.openid.staff, *values["groups"]}
+        if portal.openid.admins_claim and shared:
+            yield (
+                "openid.admins openid.admins_claim",
+                f"has {shown(min(shared))}, as staff or groups has, which refer to another claim; "
+                "use each value for one claim only",
+            )
 
 
 def advice(config: Config) -> Iterator[str]:
