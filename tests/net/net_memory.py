@@ -32,7 +32,29 @@ def next_resend(lost_at: float, first_seconds: float) -> float:
 
 
 @define(eq=False)
-class _Pipe:
+class _Waiting:
+    """A reader's wait for the next arrival. Simulations spend most of their time on task switches,
+    so a packet wakes the reader when it arrives, and not also when it is sent."""
+
+    changed: trio.lowlevel.ParkingLot = field(factory=trio.lowlevel.ParkingLot, init=False)
+    _scope: trio.CancelScope = field(factory=trio.CancelScope, init=False)
+
+    async def wait_until(self, due: float) -> None:
+        with trio.move_on_at(due) as self._scope:
+            await self.changed.park()
+
+    def wake(self) -> None:
+        self.changed.unpark_all()
+
+    def wake_at(self, when: float) -> None:
+        if when <= trio.current_time():
+            self.wake()
+        elif self.changed and when < self._scope.deadline:
+            self._scope.deadline = when
+
+
+@define(eq=False)
+class _Pipe(_Waiting):
     """One direction of a connection.
 
     `arriving` holds (arrival time, size) for the bytes in `data` that are still in flight, oldest
@@ -52,7 +74,6 @@ class _Pipe:
     lost_at: float | None = None
     """When a write first met the present or latest cut, until it has been resent."""
     resend_at: float | None = None
-    changed: trio.lowlevel.ParkingLot = field(factory=trio.lowlevel.ParkingLot)
 
     @property
     def stalled(self) -> bool:
@@ -76,9 +97,6 @@ class _Pipe:
             self.lost_at = self.resend_at = None
         return -math.inf
 
-    def wake(self) -> None:
-        self.changed.unpark_all()
-
     def put(self, data: bytes) -> None:
         hub, now = self.hub, trio.current_time()
         is_lost = hub.is_cut(self.source, self.target) or self.dialled in hub.no_tcp
@@ -89,7 +107,7 @@ class _Pipe:
             when = max(when, self.arriving[-1][0])
         self.data += data
         self.arriving.append((when, len(data)))
-        self.wake()
+        self.wake_at(when)
 
     def take(self, max_bytes: int | None) -> bytes:
         """Remove and return the bytes that have arrived by now."""
@@ -136,8 +154,11 @@ class MemoryStream(Stream):
         await trio.lowlevel.checkpoint()
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
-        await trio.lowlevel.checkpoint()
         pipe = self.incoming
+        if pipe.hub.delay_seconds and not (pipe.data or pipe.ended or pipe.broken):
+            await pipe.wait_until(math.inf)
+        else:
+            await trio.lowlevel.checkpoint()
         while True:
             if self.closed:
                 raise trio.ClosedResourceError("closed")
@@ -151,8 +172,7 @@ class MemoryStream(Stream):
                     due = pipe.next_arrival
                 elif pipe.ended:
                     return b""
-            with trio.move_on_at(due):
-                await pipe.changed.park()
+            await pipe.wait_until(due)
 
     async def aclose(self) -> None:
         self.close()
@@ -185,17 +205,15 @@ class MemoryPath:
 
 
 @define(eq=False)
-class _Port:
+class _Port(_Waiting):
     """A bound UDP port. `arriving` is a heap of (arrival time, number, datagram)."""
 
     arriving: list[tuple[float, int, bytes]] = field(factory=list)
-    changed: trio.lowlevel.ParkingLot = field(factory=trio.lowlevel.ParkingLot)
 
     async def receive(self) -> bytes:
         await trio.lowlevel.checkpoint()
         while (due := self.arriving[0][0] if self.arriving else math.inf) > trio.current_time():
-            with trio.move_on_at(due):
-                await self.changed.park()
+            await self.wait_until(due)
         return heapq.heappop(self.arriving)[2]
 
 
@@ -294,7 +312,7 @@ class MemoryNetwork:
         if self.carries(source, target, len(data)) and len(port.arriving) < MAX_WAITING_DATAGRAMS:
             when = trio.current_time() + self.latency()
             heapq.heappush(port.arriving, (when, self.datagram_count, data))
-            port.changed.unpark_all()
+            port.wake_at(when)
 
     async def receive_datagrams(
         self, address: str, take: Callable[[bytes], Awaitable[object]]
