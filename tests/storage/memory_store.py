@@ -56,7 +56,8 @@ class Disk:
     ) -> None:
         self.write_latency = write_latency
         self.read_latency = read_latency
-        self.test_write_seconds = 0.0
+        self.sync_seconds = 0.0
+        """If set, the disk is slow: each sync takes this long, whatever `write_latency` says."""
         self.identity: Identity | None = None
         self.hard_state = HardState()
         self.base: SnapshotMeta | None = None
@@ -329,8 +330,10 @@ class MemoryStore:
             )
         self._disk.begin(write)
         self._writing = True
+        # The real store keeps the hard state in two files, and syncs one after the other.
+        syncs = 1 if write.hard_state is None else 2 + bool(write.entries)
         try:
-            await sleep(self._clock, self._disk.write_latency())
+            await sleep(self._clock, syncs * self._disk.sync_seconds or self._disk.write_latency())
             await self._disk.moving()
         finally:
             self._writing = False
@@ -338,8 +341,8 @@ class MemoryStore:
         self._settle()
 
     async def test_write(self) -> None:
-        if self._disk.test_write_seconds:
-            await sleep(self._clock, self._disk.test_write_seconds)
+        if self._disk.sync_seconds:
+            await sleep(self._clock, self._disk.sync_seconds)
         await self._disk.moving()
 
     async def fill(self, entries: Sequence[Entry]) -> None:
@@ -385,7 +388,7 @@ class MemoryStore:
     async def step(self) -> None:
         """Perform one step of a snapshot operation, which takes time and may fail like a write."""
         self._check_usable()
-        await sleep(self._clock, self._disk.write_latency())
+        await sleep(self._clock, self._disk.sync_seconds or self._disk.write_latency())
         await self._disk.moving()
         self._check_usable()
         self._disk.check_in_order()

@@ -38,11 +38,7 @@ class FaultyWorld(World):
 
     def sync_seconds(self, name: str) -> float:
         """Return how long a sync takes on a slow disk, and 0 for any other."""
-        slow = [each for each in self.faults if each.kind is Kind.SLOW and name in each.nodes]
-        return max((each.seconds for each in slow), default=0.0)
-
-    def _write_seconds(self, name: str) -> float:
-        return self.sync_seconds(name) or super()._write_seconds(name)
+        return self.disks[name].sync_seconds
 
     # Results.
 
@@ -71,7 +67,7 @@ class FaultyWorld(World):
         self.journal.record("-", f"fault: {fault}")
         self.faults.append(fault)
         for name in fault.nodes:
-            self._break_node(fault.kind, name)
+            self._break_node(fault, name)
         match fault.kind:
             case Kind.CUT:
                 self.block(fault.pairs)
@@ -87,8 +83,8 @@ class FaultyWorld(World):
         if fault.kind in (Kind.TCP, Kind.PORT):
             self.network.no_tcp.update(fault.pairs)
 
-    def _break_node(self, kind: Kind, name: str) -> None:
-        match kind:
+    def _break_node(self, fault: Fault, name: str) -> None:
+        match fault.kind:
             case Kind.CRASH:
                 self.bring_down(name)
             case Kind.FREEZE if name in self.up and name not in self.paused:
@@ -98,7 +94,7 @@ class FaultyWorld(World):
             case Kind.STALLED:
                 self.disks[name].stall()
             case Kind.SLOW:
-                self.disks[name].test_write_seconds = self.sync_seconds(name)
+                self.disks[name].sync_seconds = max(fault.seconds, self.sync_seconds(name))
 
     async def _flap(self, fault: Fault) -> None:
         while True:
@@ -121,6 +117,6 @@ class FaultyWorld(World):
             if name in self.paused:
                 self.resume(name)
             self.disks[name].release()
-            self.disks[name].test_write_seconds = 0.0
+            self.disks[name].sync_seconds = 0.0
             self.services.links_down[name].set(False)
             await self.bring_up(name)
