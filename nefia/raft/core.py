@@ -166,12 +166,15 @@ class Raft:
         return self.durability.in_flight_since is not None
 
     @property
+    def writing_since(self) -> float:
+        """When the oldest pending write began, or infinity."""
+        log, snapshot = self.durability.in_flight_since, self.storing_since
+        return min(math.inf if log is None else log, math.inf if snapshot is None else snapshot)
+
+    @property
     def disk_is_stalled(self) -> bool:
         """True if a write has taken a heartbeat timeout. The node then does not campaign."""
-        for since in (self.durability.in_flight_since, self.storing_since):
-            if since is not None and self.now - since >= self.options.heartbeat_timeout:
-                return True
-        return False
+        return self.now - self.writing_since >= self.options.heartbeat_timeout
 
     @property
     def removed(self) -> bool:
@@ -314,14 +317,15 @@ class Raft:
 
     def persisted(self, now: float, sequence: int) -> None:
         """Note that the write numbered `sequence` is durable."""
+        was_durable, began_at = self.durability.hard_state_is_durable, self.writing_since
         # Release the messages first: the write is durable even if the node is halted or deposed.
         self.effects.send += self.durability.persisted(sequence, self.term)
         self._follower.defers_apply = False
         if not self._advance_clock(now):
             return
         self.repair.persisted()
-        if self.role is Role.CANDIDATE and self.durability.hard_state_is_durable:
-            self.election.count_own_vote()
+        if self.durability.hard_state_is_durable and not was_durable:
+            self.election.hard_state_stored(now - began_at)
         if self.leader:
             self.leader.persisted()
 
@@ -597,7 +601,7 @@ class Raft:
 
     def become_leader(self) -> None:
         lapse, self.lapse = self.lapse, None
-        assert lapse or self.role is Role.CANDIDATE
+        assert lapse or self.role in (Role.CANDIDATE, Role.PRE_CANDIDATE)
         if lapse:
             self.campaign_cause = lapse.summary
         self._become(Role.LEADER, lapse.summary if lapse else causes.WonElection(), self.node_id)

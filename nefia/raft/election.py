@@ -2,6 +2,11 @@
 
 Two rules protect a working leader. A node that hears a leader grants no vote (leader stickiness,
 4.2.3), and a node raises its term only after a majority of pre-votes says that it could win.
+
+An election takes as long as its slowest disk, so no timer ends it. A candidate that times out asks
+for pre-votes again, but the votes of its term count until it has won those. A node that is storing
+a term, vote or tenure neither campaigns nor grants a pre-vote. It then backs off for longer than
+that has taken, and a candidate also refuses its rivals meanwhile. No lease depends on these times.
 """
 
 from __future__ import annotations
@@ -33,6 +38,8 @@ from nefia.raft.timing import (
 
 REMOVED_TIMEOUTS = 10
 """A node that was told of its removal campaigns again after this many heartbeat timeouts."""
+BACK_OFF_WRITES, MAX_BACK_OFF_TIMEOUTS = 2, 6
+"""The back-off after a write lasts this many times as long, up to this many election timeouts."""
 
 if TYPE_CHECKING:
     from nefia.raft.core import Raft
@@ -59,9 +66,14 @@ class Election:
         self._raft = raft
         self._random = random
         self._campaign: _Campaign | None = None
+        """The newest round."""
+        self._ballot: _Campaign | None = None
+        """The round of real votes, while this node may still win the current term."""
         self._resigned: tuple[int, str] | None = None
         """The term and the id of the last leader that has said that it gives up."""
         self._backs_until = -math.inf
+        self._back_off_until = -math.inf
+        """Until then, slower voters may be storing what this node has just stored."""
         self._timeout_inputs: object = None
         self._timeout_range: list[float] = []
         self._lost_rounds = 0
@@ -71,6 +83,10 @@ class Election:
 
     # The timer.
 
+    @property
+    def _earliest(self) -> float:
+        return max(self._raft.now, self._back_off_until)
+
     def reset_timer(self) -> None:
         """Wait a whole randomized timeout for a leader."""
         raft = self._raft
@@ -78,7 +94,7 @@ class Election:
         inputs = raft.leader_id, raft.log.configuration, raft.eligibility, raft.options
         if inputs != self._timeout_inputs:
             self._timeout_inputs, self._timeout_range = inputs, self._shortest_and_longest_timeout()
-        self.due = raft.now + self._random.uniform(*self._timeout_range)
+        self.due = self._earliest + self._random.uniform(*self._timeout_range)
 
     def _shortest_and_longest_timeout(self) -> list[float]:
         raft = self._raft
@@ -100,7 +116,7 @@ class Election:
         if self._lost_rounds > QUICK_RETRIES:
             self.reset_timer()
         else:
-            self.due = self._raft.now + self._random.uniform(*RETRY_SECONDS)
+            self.due = self._earliest + self._random.uniform(*RETRY_SECONDS)
 
     def _retry_split_vote(self) -> None:
         """Retry early after a refusal, because the voters that are silent may be down.
@@ -114,7 +130,7 @@ class Election:
             if is_pre_vote and self._lost_rounds < len(EAGER_RETRY_SECONDS):
                 delay = EAGER_RETRY_SECONDS[self._lost_rounds]
             self._lost_rounds += 1
-            self.due = min(self.due, self._raft.now + delay)
+            self.due = min(self.due, self._earliest + delay)
 
     def campaign_by_rank(self) -> None:
         """Campaign early, staggered by rank so that the survivors do not split the vote."""
@@ -150,12 +166,14 @@ class Election:
 
     def leader_heard(self) -> None:
         self.leader_lost = False
-        self._lost_rounds = 0
+        self._lost_rounds, self._back_off_until = 0, -math.inf
         self.reset_timer()
 
     def end_campaign(self) -> None:
-        """Forget the current campaign, because the role changes."""
+        """Forget the current campaign, because the role has changed."""
         self._campaign = None
+        if self._raft.role is not Role.PRE_CANDIDATE:
+            self._ballot = None
 
     # Conditions for campaigning and voting.
 
@@ -168,6 +186,8 @@ class Election:
         """True for a healthy voter, including one whose removal is not committed yet (4.2.2)."""
         raft = self._raft
         if raft.removal.removed_by_own_log or raft.disk_is_stalled or not raft.repair.may_campaign:
+            return False
+        if not raft.durability.hard_state_is_durable:
             return False
         index, configuration = raft.log.configuration_index, raft.log.configuration
         if index > raft.commit_index:
@@ -232,7 +252,7 @@ class Election:
                 last_log_term=raft.log.last_term,
             )
         )
-        self.count_vote(raft.node_id, True)
+        self._count(self._campaign, raft.node_id, True)
 
     def request_votes(self, *, transfer: bool) -> None:
         """Request votes. This node's own vote counts once it is durable (`Raft.persisted`)."""
@@ -247,10 +267,10 @@ class Election:
                 transfer=transfer,
             )
         )
+        self._ballot, self.predecessors_end_at = self._campaign, -math.inf
 
     def _begin_campaign(self, request: PreVote | RequestVote) -> None:
         self._campaign = _Campaign(request)
-        self.predecessors_end_at = -math.inf
         spread = self._random.uniform(0, ELECTION_SPREAD)
         self.due = self._raft.now + self._raft.options.election_timeout * (1 + spread)
         for voter in sorted(self._voters - {self._raft.node_id}):
@@ -261,13 +281,13 @@ class Election:
         if self._campaign and voter in self._voters - self._campaign.votes.keys():
             self._raft.send(evolve(self._campaign.request, recipient=voter))
 
-    def count_vote(self, voter: str, granted: bool) -> None:
-        if self._campaign is None:
+    def _count(self, campaign: _Campaign | None, voter: str, granted: bool) -> None:
+        if campaign is None:
             return
-        votes = self._campaign.votes
+        votes = campaign.votes
         votes.setdefault(voter, granted)
         match vote_result(self._voters, votes):
-            case VoteResult.WON if isinstance(self._campaign.request, PreVote):
+            case VoteResult.WON if isinstance(campaign.request, PreVote):
                 self._raft.become_candidate(causes.WonPreVote())
             case VoteResult.WON:
                 self._raft.become_leader()
@@ -282,18 +302,23 @@ class Election:
         removal, request = self._raft.removal, self._campaign and self._campaign.request
         removal.reported = max(removal.reported, (message.removed_by_term, message.removed_by))
         if isinstance(request, PreVote) and message.round == request.round:
-            self.count_vote(message.sender, message.granted)
+            self._count(self._campaign, message.sender, message.granted)
         waits = self._raft.leader_id is None and self._raft.role is not Role.CANDIDATE
         if waits and removal.removed_by:  # A removed node checks again only rarely.
             self.due = self._raft.now + REMOVED_TIMEOUTS * self._raft.options.heartbeat_timeout
 
     def on_vote_reply(self, message: VoteReply) -> None:
-        if self._raft.role is Role.CANDIDATE:  # A late vote is not a pre-vote.
+        if self._ballot:
             self._count_real_vote(message.sender, message.granted, message.tenure_left_ms)
 
-    def count_own_vote(self) -> None:
-        """Count this node's vote, which has become durable."""
-        self._count_real_vote(self._raft.node_id, True, self._tenure_left_ms)
+    def hard_state_stored(self, write_seconds: float) -> None:
+        """Wait for the effect of the messages that leave now, and count a candidate's own vote."""
+        raft = self._raft
+        limit = MAX_BACK_OFF_TIMEOUTS * raft.options.election_timeout
+        self._back_off_until = raft.now + min(BACK_OFF_WRITES * write_seconds, limit)
+        self.due = max(self.due, self._back_off_until)
+        if self._ballot:
+            self._count_real_vote(self._raft.node_id, True, self._tenure_left_ms)
 
     @property
     def _tenure_left_ms(self) -> int:
@@ -305,7 +330,7 @@ class Election:
         self.predecessors_end_at = max(
             self.predecessors_end_at, self._raft.now + tenure_left_ms / 1000
         )
-        self.count_vote(voter, granted)
+        self._count(self._ballot, voter, granted)
 
     def on_timeout_now(self, message: TimeoutNow) -> None:
         if message.sender == self._raft.leader_id and self.may_campaign:
@@ -319,6 +344,8 @@ class Election:
         raft = self._raft
         granted = (
             not self.hears_leader
+            and raft.durability.hard_state_is_durable
+            and not (self._ballot and raft.now < self._back_off_until)
             and message.term >= raft.term
             and raft.repair.is_up_to_date(message.last_log_index, message.last_log_term)
         )

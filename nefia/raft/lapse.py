@@ -39,12 +39,10 @@ class Lapse:
         raft: Raft,
         contact_at: float,
         latest_round: int,
-        predecessors_end_at: float,
         brief_returns: int,
     ) -> None:
         self.latest_round = latest_round
         """Rounds go on from here, so that a late answer cannot pass for a new one."""
-        self.predecessors_end_at = predecessors_end_at
         self.brief_returns = brief_returns
         """How often in a row the node has resumed, only to lose its lease again at once."""
         self.due = raft.now

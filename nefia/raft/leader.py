@@ -118,7 +118,7 @@ class Leader:
         """
         self.began_at = raft.now
         """When the election was won, or the term resumed."""
-        self.predecessors_end_at = (lapse or raft.election).predecessors_end_at
+        self.predecessors_end_at = raft.election.predecessors_end_at
         """When the tenures of all earlier leaders end (`raft.timing`)."""
         self.rounds = Rounds(lapse.latest_round if lapse else 0)
         self.progress: dict[str, Progress] = {}
@@ -197,9 +197,10 @@ class Leader:
         reason = causes.MajoritySilent(round(raft.now - contact_at, 2))
         was_brief = raft.now - self.began_at < raft.options.heartbeat_timeout
         returns = self.lapse.brief_returns + 1 if self.lapse and was_brief else 0
+        # The voters of a new leader may be silent only because they are storing its tenure.
         has_held_lease = self._confirmed_at > -math.inf
-        if self.may_resume and has_held_lease and returns < MAX_BRIEF_RETURNS:
-            lapse = Lapse(raft, contact_at, self.rounds.latest, self.predecessors_end_at, returns)
+        if self.may_resume and (has_held_lease or not self.lapse) and returns < MAX_BRIEF_RETURNS:
+            lapse = Lapse(raft, contact_at, self.rounds.latest, returns)
             raft.become_follower(raft.term, None, reason)
             raft.lapse = lapse
         else:

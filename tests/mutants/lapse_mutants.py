@@ -74,8 +74,8 @@ LAPSE_MUTANTS = (
         19,
         "a resumed leader forgets its predecessor's tenure",
         LEADER,
-        "(lapse or raft.election).predecessors_end_at",
         "raft.election.predecessors_end_at",
+        "-math.inf if lapse else raft.election.predecessors_end_at",
     ),
     _mutant(
         7,
@@ -107,7 +107,7 @@ LAPSE_MUTANTS = (
     ),
     _mutant(27, "a term is resumed before the lapse is seen", LAPSE, " and self._has_asked", ""),
     _mutant(27, "a minority resumes a term", LAPSE, ">= majority(voters)", ">= 2"),
-    _mutant(27, "a term is resumed in vain for ever", LEADER, " and has_held_lease and ", " and "),
+    _mutant(27, "a term is resumed in vain for ever", LEADER, " or not self.lapse)", " or True)"),
     _mutant(
         27,
         "a leader with poor links never gives up",

@@ -252,7 +252,7 @@ def test_a_node_stranded_in_a_higher_term_costs_one_election() -> None:
     assert stranded.term <= 5
 
 
-def test_a_late_vote_is_not_taken_for_a_pre_vote() -> None:
+def test_a_late_vote_wins_its_own_term_and_is_no_pre_vote() -> None:
     cluster = Cluster(members("abc"))
     candidate = cluster["a"]
     cluster.now = candidate.election.due
@@ -263,7 +263,7 @@ def test_a_late_vote_is_not_taken_for_a_pre_vote() -> None:
     candidate.step(
         cluster.now, VoteReply(sender="b", recipient="a", term=candidate.term, granted=True)
     )
-    assert candidate.role is Role.PRE_CANDIDATE
+    assert (candidate.role, candidate.term) == (Role.LEADER, 2)
 
 
 # TimeoutNow (3.10).
@@ -370,6 +370,7 @@ def test_a_split_vote_costs_far_less_than_the_timeout() -> None:
     cluster.cut("a", "bc")
     cluster.now += 1.2
     for node_id in "bc":
+        cluster[node_id].now = cluster.now
         cluster[node_id].become_candidate("all at once")
     cluster.deliver()
     assert not set(cluster.leaders()) - {"a"}, "the vote is split"

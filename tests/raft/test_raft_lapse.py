@@ -199,7 +199,7 @@ def test_a_resumed_leader_still_waits_for_its_predecessor() -> None:
     due = raft.leader.predecessors_end_at
     cluster.lost = (object,)
     cluster.pass_time(0.55)
-    raft.election.predecessors_end_at = -math.inf  # A pre-vote of its own would do this.
+    raft.become_pre_candidate("a test")
     cluster.lost = ()
     cluster.pass_time(0.03)
     assert raft.leader.predecessors_end_at == due > cluster.now

@@ -198,6 +198,7 @@ def test_forgetting_a_tenure_holds_back_no_answer() -> None:
     cluster = Cluster(members("abc"))
     for raft in cluster.nodes.values():
         raft.update_hard_state(tenure_ms=3000)
+    cluster.deliver()
     leader = cluster.elect("a").leader
     cluster.slow_disks = set("abc")
     cluster.pass_time(5.0)
