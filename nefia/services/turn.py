@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 import structlog
+import trio
 
 from nefia.base.clock import NodeClock
 from nefia.node.node import Node
@@ -43,7 +44,9 @@ class Turn:
         """Wait until the tenures of all earlier leaders are over."""
         raft = self._replica.raft
         machine = await self._replica.inherited_state()
-        if not machine.service_lease.is_released_for(raft.term) and raft.leader is not None:
+        if raft.leader is None:  # The lease has just ended, which cancels this task.
+            await trio.sleep_forever()
+        if not machine.service_lease.is_released_for(raft.term):
             before = machine.service_lease.term
             wait_seconds = max(0.0, raft.leader.predecessors_end_at - self._clock.now())
             _log.info("services_wait", for_term=before, seconds=round(wait_seconds, 3))
