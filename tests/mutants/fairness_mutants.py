@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from tests.mutants.mistakes import Mutant
 
-FAIRNESS = ("tests/admin/test_admin_fairness.py",)
-WAITERS = ("tests/node/test_node_waiters.py",)
-QUEUE = ("tests/node/test_node_queue.py",)
-REQUEUE = ("tests/admin/test_admin_requeue.py",)
-RELEASES = ("tests/node/test_node_releases.py",)
+FAIRNESS = "tests/admin/test_admin_fairness.py"
+WAITERS = "tests/node/test_node_waiters.py"
+QUEUE = "tests/node/test_node_queue.py"
+REQUEUE = "tests/admin/test_admin_requeue.py"
+RELEASES = "tests/node/test_node_releases.py"
 DEDUPLICATION = ("tests/state/test_deduplication.py",)
 CONTEXT = "nefia/admin/actions/context.py"
 ACTIONS = "nefia/admin/actions/cluster.py"
@@ -28,84 +28,87 @@ FAIRNESS_MUTANTS = (
         CONTEXT,
         "        await turn(self.reads)\n        return await replica",
         "        return await replica",
-        FAIRNESS,
+        (f"{FAIRNESS}::test_answers_to_reads_are_made_in_turns",),
     ),
     _mutant(
         "looks at a status are all taken at once",
         ACTIONS,
         "        await turn(self._statuses)\n        return self._node.status()",
         "        return self._node.status()",
-        FAIRNESS,
+        (f"{FAIRNESS}::test_looks_have_turns_of_their_own",),
     ),
     _mutant(
         "a watcher's events leave no room for others",
         ACTIONS,
         "                await turn(self._context.reads)\n                yield",
         "                yield",
-        WAITERS,
+        (f"{WAITERS}::test_a_watcher_yields_to_other_tasks",),
     ),
     _mutant(
         "claims that wait all begin at once",
         SERVER,
         "        await turn(self._clients.waits)\n",
         "",
-        FAIRNESS,
+        (f"{FAIRNESS}::test_claims_that_wait_are_bounded_and_begin_in_turns",),
     ),
     _mutant(
         "large events of beacons are all taken at once",
         LISTENER,
         "        await self._budget.spend(FRAME_COST_BYTES + len(message))\n",
         "",
-        ("tests/services/reactor/test_reactor_time.py",),
+        (
+            "tests/services/reactor/test_reactor_time.py"
+            "::test_large_events_that_end_together_are_taken_in_turns",
+        ),
     ),
     _mutant(
         "a change looks at everybody who waits",
         WAITING,
         "        elif len(offers) > len(self._lists):\n",
         "        elif True:\n",
-        WAITERS,
+        (f"{WAITERS}::test_a_change_checks_only_the_claims_that_it_may_concern",),
     ),
     _mutant(
         "all who are woken come at once",
         WAITING,
         "min(MAX_WAKEUPS_PER_TICK, len(self._woken))",
         "len(self._woken)",
-        WAITERS,
+        (f"{WAITERS}::test_claims_that_are_woken_together_take_turns",),
     ),
     _mutant(
         "nobody is woken in place of who does not come",
         WAITING,
         "                self._schedule(key, self._clock.now() + NEXT_CLAIM_SECONDS)\n",
         "                pass\n",
-        QUEUE,
+        (f"{QUEUE}::test_the_next_claim_is_woken_if_the_first_has_left",),
     ),
     _mutant(
         "who waits learns nothing of the end of leadership",
         WAITING,
         "        if self._replica.raft.leader is None:\n            for key",
         "        if False:\n            for key",
-        QUEUE,
+        (f"{QUEUE}::test_a_claim_ends_with_its_leader",),
     ),
     _mutant(
         "a wait on a follower holds a place that changes need",
         "nefia/node/replication/forwarding.py",
         "WAITING_CLAIM if waits else ACTION",
         "ACTION",
-        WAITERS,
+        (f"{WAITERS}::test_workers_that_wait_on_a_follower_hold_no_slot_that_others_need",),
     ),
     _mutant(
         "nobody notices that a worker on a follower has gone",
         "nefia/net/callee.py",
         "asked.call and asked.call.waits:",
         "asked.call and False:",
-        WAITERS,
+        (f"{WAITERS}::test_a_claim_that_ends_on_a_follower_gets_no_task",),
     ),
     _mutant(
         "an answer that lies unread counts as read",
         SERVER,
         "self._disconnect_fairly(unread=True)",
         "self._disconnect_fairly()",
-        REQUEUE,
+        (f"{REQUEUE}::test_an_unread_answer_is_detected",),
     ),
     _mutant(
         "a task is taken back from who has asked for it again",
@@ -133,27 +136,30 @@ FAIRNESS_MUTANTS = (
         CLAIMS,
         "            if claim.delivery:",
         "            if claim := replace(claim, **self.delivery_of(claim)):",
-        RELEASES,
+        (f"{RELEASES}::test_a_leader_does_not_release_for_a_follower_that_goes_on",),
     ),
     _mutant(
         "release: an older daemon's is obeyed",
         CLAIMS,
         "        self._refuse_release_by_old_daemon()\n",
         "",
-        RELEASES,
+        (f"{RELEASES}::test_an_older_member_may_release_only_for_a_user",),
     ),
     _mutant(
         "release: an answer counts as unsent until its writer runs again",
         SERVER,
         "(unread or self._lines_out)",
         "(unread or self.unsent_bytes)",
-        REQUEUE,
+        (f"{REQUEUE}::test_an_answer_that_the_writer_holds_is_requeued_only_if_it_was_not_sent",),
     ),
     _mutant(
         "a batch of answers is sent into the middle of another",
         SERVER,
         "(count > 1 and not self._sending_bytes)",
         "count > 1",
-        ("tests/admin/test_admin_server.py",),
+        (
+            "tests/admin/test_admin_server.py"
+            "::test_a_batch_of_answers_does_not_overtake_one_that_is_being_sent",
+        ),
     ),
 )

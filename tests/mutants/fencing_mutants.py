@@ -135,7 +135,8 @@ FENCING_MUTANTS = (
         "nefia/daemon/reload.py",
         "why_restart_needed(config):",
         "why_restart_needed(found):",
-        "tests/daemon/test_reload.py",
+        "tests/daemon/test_reload.py"
+        "::test_a_service_that_needs_longer_timeouts_waits_for_the_restart",
     ),
     _mutant(
         "a short stop budget does without nftables",
@@ -212,7 +213,7 @@ FENCING_MUTANTS = (
         "nefia/services/checks/eligibility.py",
         "needed = config.can_run_failures if",
         "needed = 1 if",
-        "tests/services/test_checks.py",
+        "tests/services/test_checks.py::test_can_run_has_a_threshold",
     ),
     _mutant(
         "the guard does not test its timers",

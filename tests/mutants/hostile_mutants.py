@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.mutants.mistakes import Mutant
 
-ACCEPTING = ("tests/net/test_net_acceptor.py",)
+ACCEPTING = "tests/net/test_net_acceptor.py"
 VALIDATION = ("tests/raft/test_raft_validation.py",)
 WIRE = ("tests/state/test_codec.py",)
 
@@ -40,21 +40,21 @@ HOSTILE_MUTANTS = (
         "nefia/net/acceptor.py",
         "                await self._member_budget.spend(size_bytes)\n",
         "                pass\n",
-        ACCEPTING,
+        (f"{ACCEPTING}::test_large_messages_take_turns",),
     ),
     _mutant(
         "unfinished frames without limit",
         "nefia/net/acceptor.py",
         "            inbound.channel.on_data = partial(self._bound_strangers, inbound.peer)\n",
         "            pass\n",
-        ACCEPTING,
+        (f"{ACCEPTING}::test_unfinished_frames_of_strangers_are_bounded",),
     ),
     _mutant(
         "garbage stays until Python looks for cycles",
         "nefia/net/channel.py",
         "            _forget_tracebacks(end)\n",
         "",
-        ACCEPTING,
+        (f"{ACCEPTING}::test_the_memory_of_garbage_is_freed_at_once",),
     ),
     _mutant(
         "a term of any epoch is believed",
@@ -75,7 +75,7 @@ HOSTILE_MUTANTS = (
         "nefia/node/monitors/state_digest.py",
         "max_bytes=MAX_DIGESTS_BYTES)",
         "max_bytes=2**23)",
-        ("tests/node/test_node_digests.py",),
+        ("tests/node/test_node_digests.py::test_a_long_query_is_refused",),
     ),
     _mutant(
         "delayed tasks of a restored state have had their turn before their time",

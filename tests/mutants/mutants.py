@@ -40,11 +40,11 @@ REPLICATION = ("tests/raft/test_raft_replication.py", "tests/raft/test_raft_tran
 MEMBERSHIP = ("tests/raft/test_raft_membership.py", "tests/raft/test_raft_transcripts.py")
 IDENTITY = ("tests/raft/test_raft_identity.py",)
 LEASE = ("tests/raft/test_raft_lease.py", "tests/raft/test_raft_transcripts.py")
-ACCEPTING = ("tests/net/test_net_acceptor.py",)
-LEADING = ("tests/node/test_node_leadership.py",)
+ACCEPTING = "tests/net/test_net_acceptor.py"
+LEADING = "tests/node/test_node_leadership.py"
 TENURES = ("tests/raft/test_raft_tenure.py",)
-SERVICES = ("tests/node/test_node_services.py",)
-FAILOVER = ("tests/node/test_node_failover.py",)
+SERVICES = "tests/node/test_node_services.py"
+FAILOVER = "tests/node/test_node_failover.py"
 
 MUTANTS = (
     Mutant(
@@ -176,7 +176,7 @@ MUTANTS = (
         REPLICA,
         "        lease_end = self.raft.lease_end\n",
         "        lease_end = now + 9.0 if self.raft.leader else self.raft.lease_end\n",
-        LEADING,
+        (f"{LEADING}::test_it_ends_with_the_lease",),
         simulated=False,
     ),
     Mutant(
@@ -287,7 +287,7 @@ MUTANTS = (
         "                info = await self._write()\n",
         "                self.replica.post(partial(self._compact, wanted_index))\n"
         "                info = await self._write()\n",
-        ("tests/node/test_node_snapshots.py",),
+        ("tests/node/test_node_snapshots.py::test_a_full_disk_costs_the_snapshot_only",),
         simulated=False,
     ),
     Mutant(
@@ -296,7 +296,10 @@ MUTANTS = (
         "nefia/storage/startup.py",
         "    if place is not None and log.term_at(place.index) != place.term:\n",
         "    if False:\n",
-        ("tests/storage/recovery/test_execute.py",),
+        (
+            "tests/storage/recovery/test_execute.py"
+            "::test_a_snapshot_that_the_log_does_not_reach_counts",
+        ),
         simulated=False,
     ),
     Mutant(
@@ -317,7 +320,7 @@ MUTANTS = (
         REPLICA,
         "        self.raft.write_failed(now)\n        self._failure = error\n",
         "        self.raft.persisted(now, self.raft.durability._sequence)\n",
-        FAILOVER,
+        (f"{FAILOVER}::test_a_node_with_a_failed_disk_acknowledges_nothing_more",),
         simulated=False,
     ),
     Mutant(
@@ -326,7 +329,7 @@ MUTANTS = (
         ACCEPTOR,
         "    if message.sender != peer:\n",
         "    if False:\n",
-        ACCEPTING,
+        (f"{ACCEPTING}::test_a_forbidden_frame_closes_a_peers_lane",),
         simulated=False,
     ),
     Mutant(
@@ -335,7 +338,7 @@ MUTANTS = (
         ACCEPTOR,
         "        if strangers >= MAX_STRANGERS:\n",
         "        if False:\n",
-        ACCEPTING,
+        (f"{ACCEPTING}::test_strangers_are_few_and_peers_get_in_all_the_same",),
         simulated=False,
     ),
     Mutant(
@@ -344,7 +347,7 @@ MUTANTS = (
         "nefia/base/streams.py",
         "        if len(self._pending) >= MAX_PENDING_HANDSHAKES:\n",
         "        if False:\n",
-        ACCEPTING,
+        (f"{ACCEPTING}::test_silent_strangers_keep_no_peer_out",),
         simulated=False,
     ),
     Mutant(
@@ -390,7 +393,7 @@ MUTANTS = (
         "nefia/net/trust.py",
         "        if shown.node_ids:\n",
         "        if False:\n",
-        ("tests/tls/test_tls_mesh.py",),
+        ("tests/tls/test_tls_mesh.py::test_no_member_speaks_in_anothers_name",),
         simulated=False,
     ),
     Mutant(
@@ -408,7 +411,7 @@ MUTANTS = (
         "nefia/tls/connection.py",
         "    if depth == 0 and (why_not := why_not_node_certificate(certificate)):\n",
         "    if depth == 0 and (why_not := ''):\n",
-        ("tests/tls/test_tls_object.py",),
+        ("tests/tls/test_tls_object.py::test_the_certificates_that_are_accepted",),
         simulated=False,
     ),
     Mutant(
@@ -449,7 +452,7 @@ MUTANTS = (
         LEADERSHIP,
         "await self._turn.await_previous_tenures()",
         "pass",
-        SERVICES,
+        (f"{SERVICES}::test_after_a_crash_they_wait_for_lease_and_stop_budget",),
         simulated=False,
     ),
     Mutant(
@@ -458,7 +461,7 @@ MUTANTS = (
         LEADERSHIP,
         "        else:\n            self._prolong(lease_end)\n",
         "        self._prolong(lease_end)\n",
-        SERVICES,
+        (f"{SERVICES}::test_a_guard_that_is_not_told_ends_the_tenure",),
         simulated=False,
     ),
     Mutant(
@@ -479,7 +482,7 @@ MUTANTS = (
         "        await self.supervisor.stop(reason)\n",
         "        await self._commit(ReleaseTenure(tenure.term))\n"
         "        await self.supervisor.stop(reason)\n",
-        (f"{SERVICES[0]}::test_a_crash_during_a_planned_stop_releases_nothing",),
+        (f"{SERVICES}::test_a_crash_during_a_planned_stop_releases_nothing",),
         simulated=False,
     ),
     *PROOF_MUTANTS,

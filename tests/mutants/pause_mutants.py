@@ -23,7 +23,7 @@ PAUSE_MUTANTS = (
         TENURE,
         'newer term", force=True)',
         'newer term")',
-        OF_NODE,
+        f"{OF_NODE}::test_it_fences_within_a_heartbeat",
     ),
     _mutant(
         "the guard stops gracefully although it is told to use force",
@@ -37,7 +37,7 @@ PAUSE_MUTANTS = (
         TENURE,
         "        self._stop_inner_by(now + UNWIND_SECONDS)\n",
         "",
-        OF_NODE,
+        f"{OF_NODE}::test_a_service_in_the_daemon_gets_no_half_of_the_stop_budget",
     ),
     _mutant(
         "a resignation ends the tenure by force",
@@ -72,21 +72,21 @@ PAUSE_MUTANTS = (
         ACCEPTOR,
         "link.heard(inbound.hello.instance_id, term)",
         "pass",
-        OF_NODE,
+        f"{OF_NODE}::test_a_request_that_stickiness_ignores_counts_if_its_term_is_later",
     ),
     _mutant(
         "the successor does not notice the old leader's return",
         "nefia/node/node.py",
         "        self.returning_members.heard(peer, term)\n",
         "",
-        OF_NODE,
+        f"{OF_NODE}::test_the_successor_notices_the_return_but_not_for_ever",
     ),
     _mutant(
         "a leader that is deposed before its next heartbeat stays silent",
         "nefia/node/node.py",
         "self._mesh.ping()",
         "pass",
-        OF_NODE,
+        f"{OF_NODE}::test_the_successor_notices_the_return_but_not_for_ever",
     ),
     _mutant(
         "a return does not make the successor announce its addresses",

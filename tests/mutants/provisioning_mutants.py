@@ -17,7 +17,7 @@ PROVISIONING_MUTANTS = (
         "nefia/config/push/store.py",
         '{"paths": [*map(str, files)]}',
         '{"paths": [*map(str, files)][1:]}',
-        PUSHES,
+        f"{PUSHES}::test_a_follower_pushes_to_all_without_a_failover",
     ),
     _mutant(
         "a push is committed before any member has stored it",
@@ -25,7 +25,7 @@ PROVISIONING_MUTANTS = (
         "        answers = await self._ask_all(Store(statement))\n",
         "        await self._statements.submit(statement)\n"
         "        answers = await self._ask_all(Store(statement))\n",
-        PUSHES,
+        f"{PUSHES}::test_a_push_that_one_node_refuses_changes_nothing",
     ),
     _mutant(
         "a step of a CA rotation waits for nobody",
@@ -39,6 +39,6 @@ PROVISIONING_MUTANTS = (
         "nefia/provisioning/invitations.py",
         'if invitation.key not in ("", fingerprint_of(key)):',
         "if False:",
-        "tests/daemon/test_invitations.py",
+        "tests/daemon/test_invitations.py::test_of_two_machines_with_one_token_one_gets_in",
     ),
 )

@@ -15,8 +15,8 @@ NODES = "tests/node/test_node_repair.py"
 FILES = "tests/storage/test_nothing_erased.py"
 
 
-def simulated(name: str, file: str, old: str, new: str) -> Mutant:
-    return Mutant(25, name, file, old, new, (NODES,), simulator="corruptions")
+def simulated(name: str, file: str, old: str, new: str, test: str) -> Mutant:
+    return Mutant(25, name, file, old, new, (test,), simulator="corruptions")
 
 
 def tested(name: str, file: str, old: str, new: str, test: str) -> Mutant:
@@ -38,6 +38,7 @@ REPAIR_MUTANTS = (
         "        machine = None\n"
         "        from nefia.raft.entries import EMPTY_BASE\n"
         "        await store.write(Write(0, snapshot=EMPTY_BASE))\n",
+        f"{NODES}::test_two_corrupt_snapshots_and_a_third_node_that_lags",
     ),
     simulated(
         "a fetched snapshot replaces the entries after it",
@@ -45,18 +46,21 @@ REPAIR_MUTANTS = (
         "                self._load_snapshot(snapshot)\n        elif",
         "                self.commit_index = 0\n"
         "                self.restore(snapshot)\n        elif",
+        f"{NODES}::test_two_corrupt_snapshots_and_a_third_node_that_lags",
     ),
     simulated(
         "a node without a snapshot stands for election",
         "nefia/raft/repair.py",
         "repair is None and not self.lacks_snapshot\n",
         "repair is None\n",
+        f"{NODES}::test_a_node_without_its_snapshot_votes_and_stores_but_never_leads",
     ),
     simulated(
         "only a leader is asked for a snapshot",
         SNAPSHOT_REPAIR,
         "            if wanted is None:\n                break\n",
         "            if wanted is None or peer != self._raft.leader_id:\n                break\n",
+        f"{NODES}::test_two_corrupt_snapshots_and_a_third_node_that_lags",
     ),
     tested(
         "a member does not learn from the question what is committed",

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from tests.mutants.mistakes import Mutant
 
-REBUILD = ("tests/node/test_node_state_rebuild.py",)
-DIGESTS = ("tests/node/test_node_digests.py",)
+REBUILD = "tests/node/test_node_state_rebuild.py"
+DIGESTS = "tests/node/test_node_digests.py"
 RESTORING = ("tests/state/test_restore.py",)
 NUMBER = 21
 
@@ -34,7 +34,7 @@ STATE_MUTANTS = (
         "nefia/state/machine.py",
         "raise CommandFailed(index, position, changes[position].command.action) from error",
         "failing = position",
-        REBUILD,
+        (f"{REBUILD}::test_all_nodes_keep_their_state_and_continue",),
         simulated=False,
     ),
     Mutant(
@@ -43,7 +43,7 @@ STATE_MUTANTS = (
         "nefia/node/replication/applier.py",
         "machine.apply(entry.index, changes, self._failing.get(entry.index))",
         "machine.apply(entry.index, changes)",
-        REBUILD,
+        (f"{REBUILD}::test_all_nodes_keep_their_state_and_continue",),
         simulated=False,
     ),
     Mutant(
@@ -52,7 +52,7 @@ STATE_MUTANTS = (
         "nefia/node/monitors/state_digest.py",
         "            await self._snapshots.discard(info)\n",
         "            pass\n",
-        DIGESTS,
+        (f"{DIGESTS}::test_a_follower_fetches_its_state_again",),
         simulated=False,
     ),
     Mutant(

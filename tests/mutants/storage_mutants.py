@@ -29,7 +29,10 @@ STORAGE_MUTANTS = (
         WAL_FORMAT,
         "corrupt = at in heads or _CORRUPT in rest or _BEGINS in rest",
         "corrupt = False",
-        ("tests/storage/test_corruption.py",),
+        (
+            "tests/storage/test_corruption.py"
+            "::test_a_corrupt_end_is_distinguished_from_one_that_was_never_written",
+        ),
         simulated=False,
     ),
     Mutant(
@@ -38,7 +41,7 @@ STORAGE_MUTANTS = (
         LOG_INDEX,
         "            self.behind.append(LogIndex(head.first - 1))\n",
         "            self.log = LogIndex(head.first - 1)\n",
-        ("tests/storage/test_corruption.py",),
+        ("tests/storage/test_corruption.py::test_no_corruption_is_taken_for_anything_else",),
         simulated=False,
     ),
     Mutant(
@@ -47,7 +50,7 @@ STORAGE_MUTANTS = (
         LOG_READER,
         "    if durable > (last.head.sequence if last else 0):\n",
         "    if durable > (last.head.sequence if last else durable):\n",
-        ("tests/storage/test_corruption.py",),
+        ("tests/storage/test_corruption.py::test_no_corruption_is_taken_for_anything_else",),
         simulated=False,
     ),
     Mutant(
@@ -56,7 +59,7 @@ STORAGE_MUTANTS = (
         STABLE_STORE,
         "        for fd in self._fds:\n",
         "        for fd in self._fds[:1]:\n",
-        ("tests/storage/test_corruption.py",),
+        ("tests/storage/test_corruption.py::test_no_corruption_is_taken_for_anything_else",),
         simulated=False,
     ),
     Mutant(
@@ -68,7 +71,7 @@ STORAGE_MUTANTS = (
         "log.first_index)\n",
         "            kept = in_use if self.corruption is None else []\n"
         "            spans = [] if kept else log.spans(log.first_index)\n",
-        ("tests/storage/test_log_files.py",),
+        ("tests/storage/test_log_files.py::test_acknowledged_writes_survive",),
         simulated=False,
     ),
     Mutant(
@@ -79,7 +82,10 @@ STORAGE_MUTANTS = (
         "        self._then = lambda _: None\n"
         "        then(outcome.Value(None))\n"
         "        return True\n",
-        ("tests/storage/test_direct_writer.py",),
+        (
+            "tests/storage/test_direct_writer.py"
+            "::test_nothing_is_reported_before_the_write_has_ended",
+        ),
         simulated=False,
     ),
     Mutant(
@@ -88,7 +94,7 @@ STORAGE_MUTANTS = (
         DIRECT_WRITER,
         " | os.O_DSYNC",
         "",
-        ("tests/storage/test_direct_writer.py",),
+        ("tests/storage/test_direct_writer.py::test_a_write_is_durable_when_it_has_ended",),
         simulated=False,
     ),
     Mutant(
@@ -98,7 +104,10 @@ STORAGE_MUTANTS = (
         "            self._failure = files.disk_failed(self._path, error)\n"
         "            raise self._failure from error\n",
         "            raise files.disk_failed(self._path, error) from error\n",
-        ("tests/storage/test_store_contract.py",),
+        (
+            "tests/storage/test_store_contract.py"
+            "::test_after_a_failed_write_all_are_refused_until_reopened",
+        ),
         simulated=False,
     ),
 )
