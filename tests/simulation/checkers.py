@@ -19,14 +19,15 @@ from nefia.raft.configuration import Configuration
 from nefia.raft.core import Raft
 from nefia.raft.effects import Effects, ReadReady, Role
 from nefia.raft.entries import Entry, HardState, Payload
-from nefia.raft.leader import Leader
 from nefia.raft.messages import (
     AppendEntries,
     AppendReply,
-    HeartbeatReply,
+    Heartbeat,
     InstallSnapshotReply,
     Message,
     PreVote,
+    PreVoteReply,
+    RepairComplete,
     RepairReply,
     RequestVote,
     Resigned,
@@ -36,7 +37,9 @@ from nefia.raft.messages import (
 from nefia.raft.pacing import BATCH_SECONDS
 from nefia.raft.progress import Progress
 from nefia.raft.quorum import agreed_value, majority
-from tests.simulation.tenures import Overlap, Tenures
+from tests.simulation.resumptions import Leadership, check_resumption
+from tests.simulation.tenures import Promises, Tenures
+from tests.simulation.violation import Violation, require
 
 if TYPE_CHECKING:
     from tests.simulation.core_node import SimulatedNode
@@ -46,23 +49,15 @@ if TYPE_CHECKING:
 ROUNDING_SECONDS = 1e-6
 
 
-class Violation(Exception):
-    """A safety or liveness property was violated."""
-
-
-def require(holds: bool, promise: str) -> None:
-    if not holds:
-        raise Violation(promise)
-
-
 @define
 class _Seen:
     """One process's state at its previous step, used to check that nothing goes backward."""
 
     hard_state: HardState
     commit_index: int
-    leader: Leader | None = None
-    leader_term: int = 0
+    leadership: Leadership | None = None
+    """Its current or latest one."""
+    is_leader: bool = False
     ended_term: int = 0
     """The newest term that it has handed over or given up."""
     configuration_index: int = 0
@@ -72,6 +67,10 @@ class _Seen:
     """When each round of this term was sent, on the node's clock."""
     answered_at: float = -inf
     voters: frozenset[str] | None = None
+    heard_at: dict[str, float] = field(factory=dict)
+    """When each peer's latest message arrived, on the node's clock."""
+    leader_heard_at: float = -inf
+    pre_vote_round: int = 0
 
 
 @frozen
@@ -96,6 +95,13 @@ class Checkers:
         self.voters: set[tuple[str, str]] = set()
         self.reads: dict[int, int] = {}
         self.tenures = Tenures()
+        self.promises = Promises(self.tenures)
+        self._pre_votes: dict[int, set[str]] = {}
+        """The nodes that have granted each round of pre-votes."""
+        self._candidacies: dict[tuple[int, str], tuple[int, int]] = {}
+        """Maps (term, candidate) to the term and index of that candidate's last entry."""
+        self._before_amnesia: dict[str, set[tuple[int, int]]] = {}
+        """The keys of `entries` at each node's latest amnesia."""
         self.last_start = -10.0
         self.lease_exclusivity = True
         self._elections: list[_Election] = []
@@ -122,6 +128,13 @@ class Checkers:
         still catches two leaders in one term."""
         for key in [key for key in self.votes if key[0] == node.instance]:
             del self.votes[key]
+        self.promises.forgot(node)
+        self._before_amnesia[node.id] = set(self.entries)
+
+    def ended_term(self, node: SimulatedNode, term: int) -> None:
+        """The node has said, or was told, that it will not resume this term."""
+        seen = self._seen[node.id]
+        seen.ended_term = max(seen.ended_term, term)
 
     @staticmethod
     def _legal(old: HardState, new: HardState, *, restarted: bool = False) -> None:
@@ -145,9 +158,24 @@ class Checkers:
             self._leads(node, raft, seen)
         if self._elections and raft.leader:
             self._lease_is_exclusive(node, raft)
+        seen.is_leader = raft.leader is not None
+        self._check_durable_index(node, raft)
 
     @staticmethod
-    def heard(raft: Raft, message: Message, before: HardState) -> None:
+    def _check_durable_index(node: SimulatedNode, raft: Raft) -> None:
+        """The entry that the core takes for durable is on the disk."""
+        index, disk = raft.durability.durable_index, node.disk
+        is_known = index >= max(raft.log.base_index, disk.base_index, 1)
+        if is_known and disk.term_at(index) != raft.log.term_at(index):
+            raise Violation(f"{node.id} takes entry {index} for durable, but its disk lacks it")
+
+    def receiving(self, node: SimulatedNode, raft: Raft, message: Message) -> None:
+        seen = self._seen[node.id]
+        seen.heard_at[message.sender] = node.local(self.world.now)
+        seen.leader_heard_at = raft.heard_at
+        self.promises.receiving(node, message)
+
+    def heard(self, raft: Raft, message: Message, before: HardState) -> None:
         """A node adopts any newer term (paper 5.1), except from a vote request (dissertation 4.2.3,
         9.6)."""
         if isinstance(message, PreVote):
@@ -157,6 +185,21 @@ class Checkers:
                 isinstance(message, PreVote | RequestVote),
                 f"{raft.node_id} stays in term {raft.term} although it has heard {message}",
             )
+        seen = self._seen[raft.node_id]
+        if type(message) is Heartbeat and not message.round:
+            require(raft.heard_at == seen.leader_heard_at, "a lapsed leader delays the election")
+        campaigns = raft.term > before.term and raft.role is Role.CANDIDATE
+        if campaigns and type(message) is not TimeoutNow:
+            self._check_pre_votes(raft, seen)
+
+    def _check_pre_votes(self, raft: Raft, seen: _Seen) -> None:
+        """A node raises its term only if a majority has granted its latest pre-vote (9.6)."""
+        voters = raft.log.configuration.voters
+        votes = voters & {raft.node_id, *self._pre_votes.get(seen.pre_vote_round, ())}
+        require(
+            len(votes) >= majority(voters),
+            f"{raft.node_id} begins term {raft.term} by the pre-votes of {sorted(votes)}",
+        )
 
     def _decided(self, raft: Raft, before: int) -> None:
         """State machine safety: a committed entry is the same on all nodes and never changes."""
@@ -178,7 +221,8 @@ class Checkers:
         index, term = raft.commit_index, raft.log.term_at(raft.commit_index)
         voters = raft.log.configuration.voters
         disks = {voter: self.world.nodes[voter].disk for voter in voters}
-        stored = [v for v, disk in disks.items() if disk.term_at(index) == term]
+        sound = {voter: disk for voter, disk in disks.items() if not disk.has_amnesia}
+        stored = [v for v, disk in sound.items() if disk.term_at(index) == term]
         # A follower may have compacted past the entry, which requires it to be committed.
         stored += [v for v, disk in disks.items() if disk.base_index > index]
         # A follower that has since lost the entry was counted before the leader learned of the
@@ -203,24 +247,26 @@ class Checkers:
 
     def _leads(self, node: SimulatedNode, raft: Raft, seen: _Seen) -> None:
         assert raft.leader
-        if seen.leader is not raft.leader:
+        last = seen.leadership
+        if last is None or last.leader is not raft.leader:
             seen.matched = {}
             seen.sent_at, seen.answered_at, seen.voters = {}, -inf, None
-            if seen.leader_term == raft.term:
+            if last and last.term == raft.term:
                 self.world.count("terms resumed")
                 require(seen.ended_term < raft.term, f"{node.id} resumes a term that it has ended")
+                require(not seen.is_leader, f"{node.id} hides a lapse from its driver")
+                check_resumption(raft, last, seen.heard_at)
             else:
                 self._elected(node, raft)
-            seen.leader, seen.leader_term = raft.leader, raft.term
+        log_end = raft.log.last_index, raft.log.last_term
+        seen.leadership = Leadership(raft.leader, raft.term, log_end)
         self._check_right_to_lead(node, raft, seen)
         self._check_lease_start(node, raft, seen)
         self._check_pacing(raft)
-        try:
-            begun = self.tenures.begun
-            self.tenures.observe(node, raft, self.world.now)
-            self.world.count("tenures begun", self.tenures.begun - begun)
-        except Overlap as error:
-            raise Violation(str(error)) from error
+        begun = self.tenures.begun
+        self.tenures.observe(node, raft, self.world.now)
+        self.world.count("tenures begun", self.tenures.begun - begun)
+        self.promises.leads(node, raft)
         if raft.log.configuration_index != seen.configuration_index:
             seen.configuration_index = raft.log.configuration_index
             for peer, progress in raft.leader.progress.items():
@@ -373,25 +419,30 @@ class Checkers:
         disk = node.disk
         if disk.hard_state.term < message.term:  # `require` would format every message.
             raise Violation(f"{message} says a term that is not durable")
-        repair = disk.hard_state.repair
-        silent = repair is not None and repair.has_amnesia
-        require(not silent or type(message) is RepairReply, f"{node.id} counts while it heals")
+        if disk.has_amnesia:
+            require(type(message) is RepairReply, f"{node.id} counts while it heals")
+        self.promises.sending(node, raft, message, self.world.now)
         match message:
             case PreVote():
                 self._check_candidate(node)
+                self._seen[node.id].pre_vote_round = message.round
+            case PreVoteReply(granted=True):
+                self._pre_votes.setdefault(message.round, set()).add(node.id)
             case RequestVote():
                 self._check_candidate(node)
                 self._vote(node, message.term, node.id)
+                log_end = message.last_log_term, message.last_log_index
+                self._candidacies[message.term, node.id] = log_end
             case TimeoutNow():
-                seen = self._seen[node.id]
-                seen.transferred_term = seen.ended_term = message.term
+                self._seen[node.id].transferred_term = message.term
+                self.ended_term(node, message.term)
             case Resigned():
-                self._seen[node.id].ended_term = message.term
-            case HeartbeatReply(round=round_) if round_:
-                is_stored = disk.hard_state.tenure_ms >= raft.options.tenure_ms
-                require(is_stored, f"{node.id} sustains a lease before it has stored the tenure")
+                self.ended_term(node, message.term)
             case VoteReply(granted=True):
                 self._vote(node, message.term, message.recipient)
+                self._check_lost_entries(node, message)
+            case RepairComplete():
+                self._check_repair(raft, message)
             case (
                 AppendReply(success=True, match_index=index)
                 | InstallSnapshotReply(match_index=index)
@@ -408,6 +459,26 @@ class Checkers:
         """A wiped node is not the voter that had its id before."""
         known = (node.id, node.instance) in self.voters
         require(known, f"{node.id} stands for election, but with this data it never was a voter")
+        require(node.disk.is_intact, f"{node.id} stands for election with a corrupt log")
+
+    def _check_lost_entries(self, node: SimulatedNode, vote: VoteReply) -> None:
+        """The entries that a voter has lost still count against a candidate (paper 5.4.1)."""
+        if repair := node.disk.hard_state.repair:
+            require(
+                self._candidacies[vote.term, vote.recipient] >= repair.place,
+                f"{node.id} votes for {vote.recipient}, whose log is older than its own was",
+            )
+
+    def _check_repair(self, raft: Raft, message: RepairComplete) -> None:
+        """Amnesia ends only by the commit of a later entry, which no deposed leader achieves."""
+        repair = self.world.nodes[message.recipient].disk.hard_state.repair
+        is_current = repair and repair.generation == message.generation
+        if is_current and self.world.nodes[message.recipient].raft:
+            committed = raft.commit_index, raft.log.term_at(raft.commit_index)
+            require(
+                committed not in self._before_amnesia.get(message.recipient, ()),
+                f"{raft.node_id} ends the amnesia of {message.recipient} without a new commit",
+            )
 
     def _vote(self, node: SimulatedNode, term: int, candidate: str) -> None:
         stored = node.disk.hard_state

@@ -66,6 +66,10 @@ class SimulatedDisk(Disk):
     def is_intact(self) -> bool:
         return self.corruption is None and self.hard_state.repair is None
 
+    @property
+    def has_amnesia(self) -> bool:
+        return self.hard_state.repair is not None and self.hard_state.repair.has_amnesia
+
     def lose_entries(self, random: Random) -> None:
         """Lose a suffix of the log. The term, the vote and the log's former end stay known."""
         position = (self.last_index, self.term_at(self.last_index) or 0)

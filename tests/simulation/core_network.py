@@ -7,6 +7,7 @@ from collections import Counter, deque
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
+from nefia.net.bypass import DATAGRAM_MESSAGES
 from nefia.raft.messages import (
     AppendReply,
     HeartbeatReply,
@@ -43,7 +44,7 @@ class Network:
         self.loss = world.scenario.loss
         self.duplication = world.scenario.duplication
         self.delay = world.scenario.delay
-        self.slow_until = 0.0
+        self.slow_until = self.tcp_stalled_until = 0.0
         self.old: deque[Envelope] = deque(maxlen=REMEMBERED_MESSAGES)
 
     def is_open(self, sender: str, recipient: str) -> bool:
@@ -62,6 +63,9 @@ class Network:
         envelope = (message, nodes[message.sender].instance, recipient.instance)
         self.old.append(envelope)
         if not self.is_open(message.sender, message.recipient) or random.random() < self.loss:
+            world.count("fault message lost")
+            return
+        if world.now < self.tcp_stalled_until and type(message) not in DATAGRAM_MESSAGES:
             world.count("fault message lost")
             return
         self.post(envelope, self._latency())

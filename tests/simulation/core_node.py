@@ -31,6 +31,9 @@ if TYPE_CHECKING:
 
 Result = TypeVar("Result")
 
+CLOCK_RATES = (0.99, 1.01)
+"""Most clocks run at one of these limits, since only those need the whole margin."""
+
 TIMER_SLACK_SECONDS = 1e-6
 """Timers expire slightly late, so that rounding between clocks never makes them early."""
 
@@ -49,7 +52,7 @@ class SimulatedNode:
     def __init__(self, world: Simulator, node_id: str) -> None:
         self.world = world
         self.id = node_id
-        self.rate = world.random.uniform(0.99, 1.01)
+        self.rate = world.random.choice([*CLOCK_RATES, world.random.uniform(*CLOCK_RATES)])
         self.offset = world.random.uniform(0, 1e6)
         self.disk = SimulatedDisk()
         self.instance = f"{node_id}.0"
@@ -86,7 +89,7 @@ class SimulatedNode:
         self.raft = Raft(
             node_id=self.id,
             instance=self.instance,
-            options=world.scenario.options,
+            options=world.scenario.options_of_a_process(world.random),
             random=Random(world.random.getrandbits(64)),
             now=self.local(world.now),
             hard_state=self.disk.hard_state,
@@ -201,6 +204,7 @@ class SimulatedNode:
             raft = self.raft
             assert raft is not None
             before = raft.hard_state
+            self.world.checkers.receiving(self, raft, message)
             try:
                 self.input(lambda raft, now: raft.step(now, message))
             except ProtocolViolation as violation:

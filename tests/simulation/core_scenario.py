@@ -38,6 +38,8 @@ FAULT_INTERVALS_SECONDS: dict[str, tuple[float, float]] = {
     "replay": (0.05, 1.0),
     "slow_network": (4.0, 30.0),
     "false_lost": (4.0, 20.0),
+    "brief_cut": (3.0, 20.0),
+    "stalled_tcp": (4.0, 20.0),
 }
 """The bounds of the mean interval for each kind of fault."""
 
@@ -56,16 +58,17 @@ class Profile:
     choices of (nodes, initial voters).
     """
 
-    share: float
+    weight: int
     rates: Mapping[str, Bounds] = field(factory=dict)
     faults: Mapping[str, Bounds] = field(factory=dict)
     clusters: tuple[tuple[int, int], ...] = ()
+    options: Options | None = None
 
 
 PROFILES: dict[str, Profile] = {
-    "mixed": Profile(share=0.2),
+    "mixed": Profile(weight=4),
     "contested changes": Profile(
-        share=0.1,
+        weight=2,
         rates={
             "change_rate": (0.3, 1.0),
             "change_on_election": (0.5, 1.0),
@@ -75,7 +78,7 @@ PROFILES: dict[str, Profile] = {
         clusters=((4, 4), (5, 4), (6, 4), (6, 6), (3, 2)),
     ),
     "hand-overs": Profile(
-        share=0.1,
+        weight=2,
         rates={
             "transfer_rate": (0.5, 3.0),
             "read_rate": (20.0, 60.0),
@@ -84,19 +87,19 @@ PROFILES: dict[str, Profile] = {
         clusters=((3, 3), (5, 5), (4, 2)),
     ),
     "renewed members": Profile(
-        share=0.1,
+        weight=2,
         rates={"replace_rate": (0.3, 1.0), "transfer_rate": (0.1, 0.5), "snapshot_rate": (0, 0)},
         faults={"wipe": (2.0, 5.0), "pause": (2.0, 6.0)},
         clusters=((3, 1), (4, 1), (3, 3), (5, 3)),
     ),
     "damaged logs": Profile(
-        share=0.2,
+        weight=4,
         rates={"transfer_rate": (0.05, 0.3), "change_rate": (0.0, 0.3)},
         faults={"damage": (0.5, 4.0), "isolate_leader": (2.0, 8.0), "crash": (1.0, 6.0)},
         clusters=((3, 3), (3, 3), (4, 3), (5, 5), (4, 4), (2, 2)),
     ),
     "few clients": Profile(
-        share=0.1,
+        weight=2,
         # Constant proposals keep all logs caught up, which hides votes that should be refused.
         rates={"command_rate": (0.02, 0.3), "read_rate": (0.02, 0.5), "snapshot_rate": (0, 0)},
         faults={"lost_link": (1.5, 4.0)}
@@ -104,13 +107,36 @@ PROFILES: dict[str, Profile] = {
         clusters=((3, 3), (3, 3), (5, 5), (4, 4)),
     ),
     "falling leaders": Profile(
-        share=0.1,
+        weight=2,
         rates={"change_rate": (0.3, 2.0), "change_on_election": (0.3, 1.0)},
         faults={"crash_leader": (0.2, 1.5), "isolate_leader": (0.5, 3.0)},
         clusters=((3, 3), (5, 5), (5, 3), (4, 3)),
     ),
+    "lapses": Profile(
+        weight=3,
+        rates={"resign_rate": (0.1, 0.6), "transfer_rate": (0.1, 0.5), "cut_on_transfer": (0.5, 1)},
+        faults={"brief_cut": (1.0, 3.0), "stalled_tcp": (2.0, 6.0), "pause_leader": (3.0, 10.0)},
+        clusters=((3, 3), (3, 3), (5, 5), (4, 4)),
+    ),
+    "unequal timeouts": Profile(
+        weight=3,
+        rates={
+            "short_budget_chance": (0.5, 0.8),
+            "change_rate": (2.0, 6.0),
+            "transfer_rate": (0.3, 1.0),
+        },
+        faults={"crash_leader": (2.0, 6.0), "isolate_leader": (4.0, 10.0)},
+        clusters=((4, 3), (5, 3), (6, 3), (4, 2)),
+        options=Options(heartbeat_timeout=6.0, election_timeout=6.0, leader_lease=0.5),
+    ),
+    "damage between elections": Profile(
+        weight=3,
+        rates={"command_rate": (0.05, 0.5), "resign_rate": (0.3, 1.0), "change_rate": (0, 0)},
+        faults={"damage": (0.5, 2.0), "lost_link": (1.0, 3.0), "replay": (0.02, 0.1)},
+        clusters=((3, 3), (3, 3), (5, 5)),
+    ),
     "catching up": Profile(
-        share=0.1,
+        weight=2,
         rates={
             "command_rate": (15.0, 40.0),
             "snapshot_rate": (2.0, 6.0),
@@ -121,7 +147,8 @@ PROFILES: dict[str, Profile] = {
     ),
 }
 """The profiles aim at competing membership changes, leases and reads around a transfer, members
-that return empty, logs that lose entries and votes, and snapshots that arrive among other messages.
+that return empty, logs that lose entries and votes, resumed terms, stop budgets that are widened
+one node at a time, and snapshots that arrive among other messages.
 """
 
 
@@ -160,11 +187,21 @@ class Scenario:
     change_on_election: float = 0.0
     cut_on_election: float = 0.0
     cut_on_transfer: float = 0.0
+    resign_rate: float = 0.0
+    keepalive_rate: float = 0.0
+    short_budget_chance: float = 0.0
+
+    def options_of_a_process(self, random: Random) -> Options:
+        """Return `options`, or those of a node whose stop budget has not been widened yet."""
+        if random.random() >= self.short_budget_chance:
+            return self.options
+        timeout = 2 * self.options.leader_lease
+        return evolve(self.options, heartbeat_timeout=timeout, election_timeout=timeout)
 
 
 def draw(seed: int, seconds: float) -> Scenario:
     random = Random(f"scenario {seed}")
-    name = random.choices(list(PROFILES), [profile.share for profile in PROFILES.values()])[0]
+    name = random.choices(list(PROFILES), [profile.weight for profile in PROFILES.values()])[0]
     scenario = _with_profile(_draw_mixed(random, seed, seconds, name), PROFILES[name], random)
     if random.random() < EPOCH_SHARE:
         scenario = evolve(scenario, epoch_rate=random.uniform(*EPOCH_RATES))
@@ -180,6 +217,7 @@ def _with_profile(scenario: Scenario, profile: Profile, random: Random) -> Scena
         **rates,
         size=size,
         voters=voters,
+        options=profile.options or scenario.options,
         faults=tuple((dict(scenario.faults) | faults).items()),
     )
 
@@ -223,6 +261,8 @@ def _draw_mixed(random: Random, seed: int, seconds: float, profile: str) -> Scen
         late_take_chance=random.choice([0.0, 0.2]),
         replace_rate=sometimes(0.3, 0.05, 0.5),
         lost_write_chance=random.uniform(0.8, 1.0),
+        resign_rate=sometimes(0.3, 0.02, 0.3),
+        keepalive_rate=sometimes(0.5, 1.0, 10.0),
     )
 
 

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING
 
 from attrs import evolve
 
+from nefia.api.remarks.causes import WriteFailed
 from nefia.base.errors import NefiaError
 from nefia.raft.configuration import Configuration, Member
 from nefia.raft.timing import first_of_next_epoch
@@ -41,6 +43,8 @@ class Workload:
         self._repeat(scenario.transfer_rate, self._transfer)
         self._repeat(scenario.snapshot_rate, self._snapshot)
         self._repeat(scenario.epoch_rate, self._begin_epoch)
+        self._repeat(scenario.resign_rate, self._resign)
+        self._repeat(scenario.keepalive_rate, self._keepalive)
 
     def _repeat(self, rate: float, action: Callable[[], None]) -> None:
         if not rate:
@@ -235,6 +239,37 @@ class Workload:
             self.world.count("transfers begun")
 
         self._at_leader(transfer)
+
+    def _resign(self) -> None:
+        """End a term for good, even during a lapse: at once, or as a planned stop does."""
+        world = self.world
+
+        def resign(node: SimulatedNode) -> None:
+            assert node.raft
+            if node.raft.is_incumbent:
+                world.record(node.id, f"ends term {node.raft.term}")
+                world.checkers.ended_term(node, node.raft.term)
+                if world.random.random() < 0.5:
+                    node.input(lambda raft, now: raft.resign(now, WriteFailed()))
+                else:
+                    node.input(lambda raft, now: (raft.tick(now), raft.forbid_resumption()))
+
+        for node in world.alive():
+            node.after(0.0, partial(resign, node))
+
+    def _keepalive(self) -> None:
+        """Tell a leader another node's term, as the transport does. Only a member's may count."""
+
+        def tell(node: SimulatedNode) -> None:
+            raft, peer = node.raft, self.world.random.choice(self.world.alive())
+            assert raft
+            if self.world.network.is_open(peer.id, node.id):
+                before, term = raft.term, peer.disk.hard_state.term
+                node.input(lambda raft, now: raft.learn_term(now, peer.id, term))
+                is_member = peer.id in raft.log.configuration.ids
+                require(is_member or raft.term == before, f"{peer.id} deposes from outside")
+
+        self._at_leader(tell)
 
     def _begin_epoch(self) -> None:
         """Begin an epoch as a restore does, whatever else the leader is doing."""

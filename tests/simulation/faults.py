@@ -41,6 +41,8 @@ class Faults:
             "replay": world.network.replay,
             "slow_network": self._slow_network,
             "false_lost": self._false_lost,
+            "brief_cut": self._brief_cut,
+            "stalled_tcp": self._stalled_tcp,
         }
         # Taking a live leader for dead overrides stickiness, so leases may overlap. All other
         # properties must still hold.
@@ -164,6 +166,22 @@ class Faults:
             seconds = self.world.random.uniform(1.2, 3.0) * timeout
             self.world.network.block([(leader.id, peer), (peer, leader.id)], seconds)
 
+    def _brief_cut(self) -> None:
+        """Isolate a leader until its lease has lapsed. Its links return one by one."""
+        world = self.world
+        if leader := self._a_leader():
+            for peer in world.peers_of(leader.id):
+                seconds = world.random.uniform(0.9, 2.2) * world.scenario.options.leader_lease
+                world.network.block([(leader.id, peer), (peer, leader.id)], seconds)
+
+    def _stalled_tcp(self) -> None:
+        """Let only datagrams pass for a while, at the end of which the leader may crash."""
+        world = self.world
+        seconds = world.random.uniform(0.5, 3.0) * world.scenario.options.leader_lease
+        world.network.tcp_stalled_until = world.now + seconds
+        if world.random.random() < 0.3:
+            world.after(seconds, lambda: self._stopped or self._crash_leader())
+
     def _slow_network(self) -> None:
         self.world.network.slow_until = self.world.now + self.world.random.uniform(0.5, 5)
 
@@ -247,7 +265,7 @@ class Faults:
         network.heal()
         network.loss = network.duplication = 0.0
         network.delay = min(network.delay, self.world.scenario.options.heartbeat_timeout / 100)
-        network.slow_until = 0.0
+        network.slow_until = network.tcp_stalled_until = 0.0
 
     def _end_faults_of(self, node: SimulatedNode) -> None:
         disk = node.disk

@@ -4,15 +4,32 @@ A tenure begins when the leader may start services: its no-op is committed, the 
 voters know of are over, and its lease runs. It ends one stop budget after the last lease. That
 holds for a dead or frozen process too, since its guard then stops the services. A leader
 that resumes its term prolongs its tenure at once, because it renews what its guard has kept.
+
+An overlap needs several faults at just the right times. So the steps of the argument in
+`nefia.raft.timing` are checked as well, since any one fault can break those: a node stores a tenure
+before it sustains it, its votes state all that it has sustained, and a leader's wait covers every
+earlier tenure.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from typing import TYPE_CHECKING
 
 from attrs import define
 
 from nefia.raft.core import Raft
+from nefia.raft.messages import (
+    AppendEntries,
+    AppendReply,
+    Heartbeat,
+    HeartbeatReply,
+    InstallSnapshot,
+    InstallSnapshotReply,
+    Message,
+    VoteReply,
+)
+from tests.simulation.violation import Violation, require
 
 if TYPE_CHECKING:
     from tests.simulation.core_node import SimulatedNode
@@ -28,10 +45,6 @@ class _Tenure:
     end: float
 
 
-class Overlap(Exception):
-    """Two nodes might have run the services at once."""
-
-
 class Tenures:
     """The tenures of one simulation. One may begin only after those of all other nodes have
     ended.
@@ -42,11 +55,13 @@ class Tenures:
         self._current: dict[str, _Tenure] = {}
 
     def observe(self, node: SimulatedNode, raft: Raft, now: float) -> None:
-        """Call this after each input of a leader. Raises Overlap."""
+        """Call this after each input of a leader."""
         leader = raft.leader
         assert leader
         if node.local(now) >= raft.lease_end:
             return
+        if (due := self.end_before(raft.term)) > max(now, node.real(leader.predecessors_end_at)):
+            raise Violation(f"{node.id} does not wait for a tenure that lasts to {due:.4f}")
         end = node.real(raft.lease_end + raft.options.stop_budget)
         mine = self._current.get(node.id)
         if mine is not None and mine.term == raft.term:
@@ -58,8 +73,70 @@ class Tenures:
             self.begun += 1
         for other in self._current.values():
             if other.node_id != node.id and other.end > mine.begin:
-                raise Overlap(
+                raise Violation(
                     f"{mine.node_id} may run services in term {mine.term} from {mine.begin:.4f} "
                     f"to {mine.end:.4f}, {other.node_id} in term {other.term} from "
                     f"{other.begin:.4f} to {other.end:.4f}"
+                )
+
+    def end_before(self, term: int) -> float:
+        """Return when the tenures of all earlier terms end."""
+        return max((each.end for each in self._current.values() if each.term < term), default=0.0)
+
+
+class Promises:
+    """A node that answers a round promises to make later leaders wait for that round's tenure,
+    and for the earlier ones that the round's leader is still waiting for.
+    """
+
+    def __init__(self, tenures: Tenures) -> None:
+        self._tenures = tenures
+        self._rounds: dict[tuple[int, int], tuple[int, float]] = {}
+        """Maps (term, round) to the leader's `tenure_ms`, and the real time to wait for."""
+        self._promised: defaultdict[str, dict[int, float]] = defaultdict(dict)
+        """For each instance and term, the end of the newest round's tenure that it has answered."""
+        self._cleared_in: defaultdict[str, int] = defaultdict(int)
+        """The newest term whose leader has told an instance that all earlier tenures are over."""
+
+    def forgot(self, node: SimulatedNode) -> None:
+        self._promised.pop(node.instance, None)
+
+    def receiving(self, node: SimulatedNode, message: Message) -> None:
+        if type(message) is AppendEntries and message.clear:
+            self._clear(node, message.term)
+
+    def _clear(self, node: SimulatedNode, term: int) -> None:
+        self._cleared_in[node.instance] = max(self._cleared_in[node.instance], term)
+
+    def leads(self, node: SimulatedNode, raft: Raft) -> None:
+        assert raft.leader
+        if raft.now >= raft.leader.predecessors_end_at:
+            self._clear(node, raft.term)
+
+    def sending(self, node: SimulatedNode, raft: Raft, message: Message, now: float) -> None:
+        match message:
+            case AppendEntries() | InstallSnapshot() | Heartbeat():
+                if (message.term, message.round) not in self._rounds:
+                    own_end = now + raft.options.heartbeat_timeout / node.rate
+                    end = max(own_end, self._tenures.end_before(message.term))
+                    self._rounds[message.term, message.round] = raft.options.tenure_ms, end
+            case AppendReply() | InstallSnapshotReply() | HeartbeatReply() if message.round:
+                self._sustains(node, message.term, message.round)
+            case VoteReply(granted=True):
+                self._votes(node, message, now)
+
+    def _sustains(self, node: SimulatedNode, term: int, round_: int) -> None:
+        tenure_ms, end = self._rounds[term, round_]
+        is_stored = node.disk.hard_state.tenure_ms >= tenure_ms
+        require(is_stored, f"{node.id} sustains a lease before it has stored the tenure")
+        promised = self._promised[node.instance]
+        promised[term] = max(promised.get(term, end), end)
+
+    def _votes(self, node: SimulatedNode, vote: VoteReply, now: float) -> None:
+        stated = now + vote.tenure_left_ms / 1000 / node.world.nodes[vote.recipient].rate
+        for term, end in self._promised[node.instance].items():
+            if self._cleared_in[node.instance] <= term < vote.term and stated < end:
+                raise Violation(
+                    f"{node.id} has sustained a tenure of term {term} to {end:.4f}, but its vote "
+                    f"makes {vote.recipient} wait only to {stated:.4f}"
                 )
