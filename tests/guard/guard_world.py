@@ -24,6 +24,7 @@ from nefia.guard.effects import (
     RenewLease,
     SendProof,
     SendToDaemon,
+    SetKillTimer,
     Spawn,
     TakeCensus,
     Terminate,
@@ -107,6 +108,8 @@ class World:
         self.has_nftables = True
         """The kernel holds the link's lease."""
         self.kernel_lease_end = -math.inf
+        self.kill_at = math.inf
+        """When the kernel would kill a guard that froze now."""
         self.resumed = 0
         """How often a new tenure has taken a kept link back."""
         self.has_new_pledge = False
@@ -181,6 +184,8 @@ class World:
                 plan.fence()
             case RenewLease(_, plan, lease_end, extension):
                 plan.renew(lease_end, extension)
+            case SetKillTimer(when):
+                self.kill_at = when
             case TakeCensus(plans):
                 self.machine.seen(self.now, self.census(plans))
             case SendProof(secret):
@@ -301,7 +306,7 @@ class World:
                 *(self.stop, self.begin_old, self.escape, self.crash) * 2,
                 *(self.end_tenure, self.disconnect, self.fence, self.freeze_long, self.clean),
                 *(self.lapse_with_link, self.begin_again) * 3,
-                *(self.lapse, self.toggle_nftables),
+                *(self.lapse, self.end_by_force, self.toggle_nftables),
             ]
         random.choice([*choices, self.calls_return])()
         self.settle()
@@ -429,6 +434,17 @@ class World:
         self.daemon.seq += 1
         self.machine.end(self.now, self.daemon.seq, "planned")
 
+    def end_by_force(self) -> None:
+        """A successor may serve already, so nothing gets any time to stop."""
+        self.say("the daemon has heard of a later term")
+        self.ends_for_good()
+        doomed = [p for p in self.processes if p.what not in CLEANING and not p.unkillable_until]
+        self.daemon.seq += 1
+        self.machine.end(self.now, self.daemon.seq, "superseded", force=True)
+        self.settle()
+        if any(process in self.processes for process in doomed):
+            raise Violation("a process outlives a forced end")
+
     def lapse_with_link(self) -> None:
         """Make a kept link likely, which random steps would seldom do."""
         for step in (
@@ -555,6 +571,8 @@ class World:
 
     def check(self) -> None:
         daemon = self.daemon
+        if self.machine.running and self.kill_at > daemon.kept_lease_end + daemon.budget:
+            raise Violation("a service would outlive its tenure if the guard froze now")
         ended_at = min(daemon.ended_at, daemon.lease_end)
         if self.late or self.now < ended_at + daemon.budget / 2 + GRACE_SECONDS:
             return

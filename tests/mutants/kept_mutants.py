@@ -28,13 +28,15 @@ KEPT_MUTANTS = (
         "round(stop_budget - KEPT_BUDGET, 6)",
         "stop_budget",
         OF_NODE + "test_a_kept_tunnel_is_gone_before_the_successor_starts",
+        simulator="guard",
     ),
     _mutant(
         "no timer covers the kept services",
         "nefia/guard/state_machine.py",
         "min(each.kill_at for each in self._stages)",
         "self._stages[0].kill_at",
-        OF_GUARD + "test_a_guard_that_freezes_meanwhile_is_fenced_within_the_budget",
+        "tests/guard/test_state_machine.py::test_nothing_is_violated",
+        simulator="guard",
     ),
     _mutant(
         "released does not wait for the kept services",
@@ -50,6 +52,7 @@ KEPT_MUTANTS = (
         "        await self._commit(acquired)\n",
         "        if not self._lapsed_term:\n            await self._commit(acquired)\n",
         OF_NODE + "test_with_stalled_disks_the_tunnel_goes_on_and_nothing_restarts",
+        simulator="proof",
     ),
     _mutant(
         "the lease of another term renews the kept services",

@@ -62,6 +62,9 @@ class Mutant:
     """A key of `seeds.SIMULATORS`."""
 
 
-def split_brain(topic: str, name: str, file: str, old: str, new: str, test: str) -> Mutant:
-    """Return a mutant of fencing that only `test` can notice, and no simulator."""
-    return Mutant(19, f"{topic}: {name}", file, old, new, (test,), simulated=False)
+def split_brain(
+    topic: str, name: str, file: str, old: str, new: str, test: str, simulator: str = ""
+) -> Mutant:
+    """Return a mutant of fencing that `test` must notice, and `simulator` too if there is one."""
+    name = f"{topic}: {name}"
+    return Mutant(19, name, file, old, new, (test,), bool(simulator), simulator or "core")

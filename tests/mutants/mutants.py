@@ -386,6 +386,7 @@ MUTANTS = (
         "        self.effects.committed.clear()\n",
         "",
         REPLICATION,
+        simulated=False,
     ),
     Mutant(
         16,
@@ -453,7 +454,7 @@ MUTANTS = (
         "await self._turn.await_previous_tenures()",
         "pass",
         (f"{SERVICES}::test_after_a_crash_they_wait_for_lease_and_stop_budget",),
-        simulated=False,
+        simulator="proof",
     ),
     Mutant(
         19,
@@ -483,7 +484,7 @@ MUTANTS = (
         "        await self._commit(ReleaseTenure(tenure.term))\n"
         "        await self.supervisor.stop(reason)\n",
         (f"{SERVICES}::test_a_crash_during_a_planned_stop_releases_nothing",),
-        simulated=False,
+        simulator="proof",
     ),
     *PROOF_MUTANTS,
     *FENCING_MUTANTS,

@@ -31,6 +31,7 @@ PAUSE_MUTANTS = (
         "if force and not",
         "if False and not",
         "tests/guard/test_state_machine.py::test_a_forced_end_fences_at_once",
+        simulator="guard",
     ),
     _mutant(
         "a service in the daemon keeps half of the stop budget",
@@ -52,6 +53,7 @@ PAUSE_MUTANTS = (
         "if is_possible and node_id in self.log.configuration.ids:",
         "if is_possible:",
         OF_CORE,
+        simulator="core",
     ),
     _mutant(
         "a replaced node deposes the leader",

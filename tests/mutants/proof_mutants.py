@@ -99,7 +99,7 @@ PROOF_MUTANTS = (
         "not self.held and epoch_of(term) == epoch_of(self.term)",
         "not self.held",
         ("tests/state/test_service_lease.py::test_a_release_ends_with_its_epoch",),
-        simulated=False,
+        simulator="proof",
     ),
     _of_cluster(
         "it goes out while services still end",

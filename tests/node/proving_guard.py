@@ -15,6 +15,7 @@ from nefia.base.clock import NodeClock, sleep
 from nefia.base.commitment import SECRET_BYTES
 from nefia.guard.fence_proof import TenureProof
 from tests.node.service_stubs import Lives, StubGuard
+from tests.simulation.proof_checkers import ProofCheckers
 
 ENDS_AFTER = (0.002, 0.002, 0.1, 0.5, 0.5)
 """Stop times, in stop budgets. They are extreme so that a whole tenure can fit into the stop of its
@@ -39,12 +40,14 @@ class ProvingGuard(StubGuard):
         *,
         random: Random,
         nursery: trio.Nursery,
+        checkers: ProofCheckers,
         tell: Callable[[str, bytes], None],
         on_begin: Callable[[str, str], None],
     ) -> None:
         super().__init__(node, lives, names, clock)
         self._random = random
         self._nursery = nursery
+        self._checkers = checkers
         self._tell = tell
         self._on_begin = on_begin
         self._proof = self._new_proof()
@@ -63,10 +66,17 @@ class ProvingGuard(StubGuard):
         commitment = (
             "" if self._random.random() < UNCOMMITTED_SHARE else self._proof.tenure_begins()
         )
+        self._checkers.begins(self.node, term, commitment)
         self._on_begin(self.node, commitment)
         return commitment
 
+    def require_lease(self) -> None:
+        super().require_lease()
+        self._checkers.serves(self.node)
+
     def end(self, reason: str, *, force: bool = False) -> None:
+        if self.has_daemon():
+            self._checkers.stops(self.node)
         if self.has_daemon() and self._back.is_set():
             self._proof.discard()
             super().end(reason, force=force)
@@ -105,6 +115,7 @@ class ProvingGuard(StubGuard):
             if proof.due != due:
                 return  # The change of the deadline has started another such task.
             for prove in proof.tick(self.clock.now()):
+                self._checkers.proves(self.node, prove.secret)
                 self._tell(self.node, prove.secret)
 
     async def _end(self, proof: TenureProof) -> None:

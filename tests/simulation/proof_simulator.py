@@ -3,7 +3,7 @@
 There are no clients and no failing disks. Instead nodes crash just as a tenure begins or while a
 tunnel is kept, leases lapse and return, guards are lost, and an operator recovers the cluster from
 one node. An adversary sends all nodes every commitment, every revealed secret and random bytes. Two
-nodes must never run the services at once.
+nodes must never run the services at once, and `proof_checkers` checks the reasons why.
 
     python -m tests.simulation.proof_simulator SEED     # prints the seed's events
 """
@@ -31,6 +31,7 @@ from tests.node.cluster import Cluster
 from tests.node.proving_guard import ProvingGuard
 from tests.node.service_stubs import TUNNEL, Lives, ServiceCluster
 from tests.node.simulated import run_simulated
+from tests.simulation.proof_checkers import ProofCheckers
 from tests.storage.memory_store import Disk
 
 SECONDS = 4.0
@@ -83,6 +84,7 @@ class ProofSimulation:
         self.services = ServiceCluster(
             self._cluster, nursery, names, lambda process: None, self._new_guard
         )
+        self._checkers = ProofCheckers(self._cluster, self.services.lives)
 
     def _new_guard(
         self, node: str, lives: Lives, names: tuple[str, ...], clock: NodeClock
@@ -94,6 +96,7 @@ class ProofSimulation:
             clock,
             random=Random(self._random.random()),
             nursery=self._nursery,
+            checkers=self._checkers,
             tell=self._tell,
             on_begin=self._begins,
         )
@@ -135,6 +138,8 @@ class ProofSimulation:
         if any(each.runs for each in self.services.guards[node].services):
             self._say(f"{node} has kept its tunnel")
         self._leader = node
+        if process := self._cluster.up.get(node):
+            process.node.replica.observers.append(partial(self._checkers.applied, node))
         if commitment:
             self._commitments.add(commitment)
         if self._faults_enabled and self._random.random() < UNHEARD:
@@ -143,7 +148,7 @@ class ProofSimulation:
             self._begun.set()
 
     async def _inject_faults(self) -> None:
-        while not self.services.lives.overlaps():
+        while not self._checkers.violation:
             with trio.move_on_after(2.0):
                 await self._begun.wait()
             self._begun = trio.Event()
@@ -262,10 +267,10 @@ class ProofSimulation:
         with trio.move_on_after(SECONDS):
             await self._inject_faults()
         self._faults_enabled = False
-        await self._recover(names)
-        self._outcome.violation = "; ".join(
-            f"{one} and {other} ran at once" for one, other in self.services.lives.overlaps()
-        )
+        if not self._checkers.violation:
+            await self._recover(names)
+        self._checkers.finish()
+        self._outcome.violation = self._checkers.violation
 
     async def _recover(self, names: list[str]) -> None:
         """Crash all nodes, then recover from one whose log may lack the newest entries."""

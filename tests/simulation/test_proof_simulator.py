@@ -6,7 +6,7 @@ import os
 
 from tests.simulation.proof_simulator import simulate
 
-SEEDS = int(os.environ.get("NEFIA_TEST_PROOF_SEEDS", "8"))
+SEEDS = int(os.environ.get("NEFIA_TEST_PROOF_SEEDS", "6"))
 
 
 def test_no_crash_or_datagram_lets_two_nodes_run_the_services() -> None:
