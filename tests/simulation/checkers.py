@@ -71,6 +71,8 @@ class _Seen:
     """When each peer's latest message arrived, on the node's clock."""
     leader_heard_at: float = -inf
     pre_vote_round: int = 0
+    grantable: set[int] = field(factory=set)
+    """The rounds of pre-votes that arrived while it sustained no leader's lease (4.2.3)."""
 
 
 @frozen
@@ -78,6 +80,15 @@ class _Election:
     at: float
     term: int
     leader: str
+
+
+@frozen
+class _Read:
+    """The moment at which a read was asked. `at` is on the leader's clock."""
+
+    at: float
+    committed_index: int
+    configuration_index: int
 
 
 class Checkers:
@@ -93,7 +104,7 @@ class Checkers:
         self.votes: dict[tuple[str, int], str] = {}
         self.granted: dict[tuple[int, str], set[str]] = {}
         self.voters: set[tuple[str, str]] = set()
-        self.reads: dict[int, int] = {}
+        self.reads: dict[int, _Read] = {}
         self.tenures = Tenures()
         self.promises = Promises(self.tenures)
         self._pre_votes: dict[int, set[str]] = {}
@@ -171,7 +182,10 @@ class Checkers:
 
     def receiving(self, node: SimulatedNode, raft: Raft, message: Message) -> None:
         seen = self._seen[node.id]
-        seen.heard_at[message.sender] = node.local(self.world.now)
+        now = seen.heard_at[message.sender] = node.local(self.world.now)
+        is_free = raft.election.leader_lost or now >= raft.heard_at + raft.options.leader_lease
+        if is_free and type(message) is PreVote:
+            seen.grantable.add(message.round)
         seen.leader_heard_at = raft.heard_at
         self.promises.receiving(node, message)
 
@@ -375,6 +389,9 @@ class Checkers:
 
     def after_take(self, node: SimulatedNode, raft: Raft, effects: Effects) -> None:
         write = effects.write
+        if write and write.compact:
+            is_stored = write.compact.index <= node.disk.last_index
+            require(is_stored, f"{node.id} compacts entries that are not on its disk")
         if write and write.entries:
             before = raft.log.term_at(write.entries[0].index - 1)
             assert before is not None
@@ -427,6 +444,8 @@ class Checkers:
                 self._check_candidate(node)
                 self._seen[node.id].pre_vote_round = message.round
             case PreVoteReply(granted=True):
+                is_free = message.round in self._seen[node.id].grantable
+                require(is_free, f"{node.id} grants a pre-vote although it hears a leader")
                 self._pre_votes.setdefault(message.round, set()).add(node.id)
             case RequestVote():
                 self._check_candidate(node)
@@ -508,15 +527,20 @@ class Checkers:
 
     # Reads.
 
-    def read_asked(self, token: int) -> None:
-        self.reads[token] = self.committed_index
+    def read_asked(self, node: SimulatedNode, token: int) -> None:
+        assert node.raft
+        now = node.local(self.world.now)
+        self.reads[token] = _Read(now, self.committed_index, node.raft.log.configuration_index)
 
     def read_ready(self, node: SimulatedNode, read: ReadReady) -> None:
-        asked_at = self.reads.pop(read.token)
-        require(
-            read.index >= asked_at,
-            f"{node.id} answers a read at {read.index}, asked when {asked_at} was committed",
-        )
+        """A read is not stale, and that rests on a majority's answers and not on a clock (6.4)."""
+        assert node.raft
+        asked, log = self.reads.pop(read.token), node.raft.log
+        require(read.index >= asked.committed_index, f"{node.id} answers {asked} at {read.index}")
+        if log.configuration_index == asked.configuration_index:
+            heard_at, voters = self._seen[node.id].heard_at, log.configuration.voters
+            heard = voters & {node.id, *(peer for peer in heard_at if heard_at[peer] >= asked.at)}
+            require(len(heard) >= majority(voters), f"{node.id} answers a read without a majority")
         self.world.count("linearizability checks")
 
     # Final checks.

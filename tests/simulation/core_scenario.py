@@ -142,7 +142,7 @@ PROFILES: dict[str, Profile] = {
             "snapshot_rate": (2.0, 6.0),
             "late_take_chance": (0.3, 0.8),
         },
-        faults={"pause": (1.0, 4.0), "crash": (2.0, 6.0), "one_way": (2.0, 6.0)},
+        faults={"pause": (1.0, 4.0)} | dict.fromkeys(("crash", "one_way", "disk_hang"), (2.0, 6.0)),
         clusters=((3, 3), (4, 3), (5, 3)),
     ),
 }

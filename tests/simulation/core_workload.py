@@ -129,7 +129,7 @@ class Workload:
         def ask(node: SimulatedNode) -> None:
             self._tokens += 1
             token = self._tokens
-            self.world.checkers.read_asked(token)
+            self.world.checkers.read_asked(node, token)
             try:
                 node.input(lambda raft, now: raft.read(now, token))
             except NefiaError:
@@ -264,9 +264,10 @@ class Workload:
             raft, peer = node.raft, self.world.random.choice(self.world.alive())
             assert raft
             if self.world.network.is_open(peer.id, node.id):
-                before, term = raft.term, peer.disk.hard_state.term
+                before, is_member = raft.term, peer.id in raft.log.configuration.ids
+                # An outsider may have any term, for instance after `recover`.
+                term = peer.disk.hard_state.term if is_member else before + 1
                 node.input(lambda raft, now: raft.learn_term(now, peer.id, term))
-                is_member = peer.id in raft.log.configuration.ids
                 require(is_member or raft.term == before, f"{peer.id} deposes from outside")
 
         self._at_leader(tell)

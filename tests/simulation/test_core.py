@@ -8,7 +8,7 @@ from tests.simulation.core_simulator import simulate
 from tests.simulation.jobs import unequal_under_hash_seeds
 from tests.simulation.report import Report
 
-BATCHES, SEEDS_PER_BATCH, SECONDS = 6, 5, 60.0
+BATCHES, SEEDS_PER_BATCH, SECONDS = 4, 10, 30.0
 
 
 @pytest.mark.parametrize("batch", range(BATCHES))
