@@ -165,7 +165,7 @@ class World:
 
     # Effects.
 
-    def perform(self, effect: Effect) -> None:
+    def perform(self, effect: Effect) -> None:  # noqa: C901
         match effect:
             case Spawn():
                 self.work()

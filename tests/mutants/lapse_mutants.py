@@ -13,15 +13,19 @@ def _mutant(mistake: int, name: str, file: str, old: str, new: str) -> Mutant:
     return Mutant(mistake, f"lapse: {name}", file, old, new, TESTS, simulated=False)
 
 
+def _simulated(mistake: int, name: str, file: str, old: str, new: str) -> Mutant:
+    return Mutant(mistake, f"lapse: {name}", file, old, new, TESTS)
+
+
 LAPSE_MUTANTS = (
-    _mutant(
+    _simulated(
         19,
         "a datagram is answered without recording the contact",
         CORE,
         "                if message.round:\n",
         "                if False:\n",
     ),
-    _mutant(
+    _simulated(
         27,
         "the questions of a lapsed leader restart the timers",
         CORE,
@@ -49,49 +53,49 @@ LAPSE_MUTANTS = (
         "if self.election.has_resigned(message.sender):",
         "if False:",
     ),
-    _mutant(
+    _simulated(
         19,
         "an answer does not wait for the term and tenure to be stored",
         FOLLOWER,
         "            raft.send(\n                HeartbeatReply(",
         "            raft.effects.send.append(\n                HeartbeatReply(",
     ),
-    _mutant(
+    _simulated(
         20,
         "a node with amnesia sustains the lease by datagram",
         FOLLOWER,
         "if raft.hard_state.repair is None:",
         "if True:",
     ),
-    _mutant(
+    _simulated(
         19,
         "rounds start over in a resumed term",
         LEADER,
         "Rounds(lapse.latest_round if lapse else 0)",
         "Rounds()",
     ),
-    _mutant(
+    _simulated(
         19,
         "a resumed leader forgets its predecessor's tenure",
         LEADER,
         "raft.election.predecessors_end_at",
         "-math.inf if lapse else raft.election.predecessors_end_at",
     ),
-    _mutant(
+    _simulated(
         7,
         "a term is resumed after TimeoutNow",
         LEADER,
         "self.raft.is_incumbent = self.may_resume = False",
         "self.raft.is_incumbent = False",
     ),
-    _mutant(
+    _simulated(
         19,
         "a term is resumed after a planned stop",
         CORE,
         "            self.leader.may_resume = False\n",
         "            pass\n",
     ),
-    _mutant(
+    _simulated(
         7,
         "a term is resumed after giving up or a failed disk",
         CORE,
@@ -105,8 +109,8 @@ LAPSE_MUTANTS = (
         "has_majority and self._is_log_untouched and",
         "has_majority and",
     ),
-    _mutant(27, "a term is resumed before the lapse is seen", LAPSE, " and self._has_asked", ""),
-    _mutant(27, "a minority resumes a term", LAPSE, ">= majority(voters)", ">= 2"),
+    _simulated(27, "a term is resumed before the lapse is seen", LAPSE, " and self._has_asked", ""),
+    _simulated(27, "a minority resumes a term", LAPSE, ">= majority(voters)", ">= 2"),
     _mutant(27, "a term is resumed in vain for ever", LEADER, " or not self.lapse)", " or True)"),
     _mutant(
         27,

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from collections import Counter
 from pathlib import Path
 
@@ -14,6 +16,8 @@ from tests.mutants.mutants import MUTANTS
 from tests.mutants.run import KILLED, SURVIVED, Result, judge, parse
 from tests.mutants.tree import NotApplicable, Verdict, copied_tree, planted
 
+CORE = ("nefia/raft/", "nefia/storage/", "nefia/guard/state_machine.py")
+
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_mutant_can_be_planted(mutant: Mutant) -> None:
@@ -23,6 +27,16 @@ def test_a_mutant_can_be_planted(mutant: Mutant) -> None:
     for test in mutant.tests:
         path, _, name = test.partition("::")
         assert f"def {name.partition('[')[0]}" in (ROOT / path).read_text()
+
+
+def test_the_landing_check_kills_the_mutants_of_the_core() -> None:
+    """The runner shows that these tests kill. This shows that none of them waits for a release."""
+    mutants = [mutant for mutant in MUTANTS if mutant.file.startswith(CORE)]
+    assert [mutant.name for mutant in mutants if not mutant.tests] == []
+    tests = sorted({test for mutant in mutants for test in mutant.tests})
+    command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "-m", "release", *tests]
+    found = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
+    assert found.returncode == pytest.ExitCode.NO_TESTS_COLLECTED, found.stdout + found.stderr
 
 
 def test_every_mistake_has_a_mutant() -> None:

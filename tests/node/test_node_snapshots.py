@@ -214,6 +214,7 @@ async def test_a_full_disk_costs_the_snapshot_only(nursery: trio.Nursery) -> Non
         await cluster.ask("n1", "snapshot")
     cluster.disks["n1"].repair()
     assert held(cluster, "n1") == []
+    assert cluster.up["n1"].raft.log.base_index == 0, "only the log has these entries"
     await fill(cluster, 1)
     await cluster.restart("n1")
     await cluster.new_leader()

@@ -18,7 +18,7 @@ from attrs import define, field, frozen
 from nefia.raft.configuration import Configuration
 from nefia.raft.core import Raft
 from nefia.raft.effects import Effects, ReadReady, Role
-from nefia.raft.entries import Entry, HardState, Payload
+from nefia.raft.entries import Entry, HardState, Payload, RepairState
 from nefia.raft.messages import (
     AppendEntries,
     AppendReply,
@@ -70,6 +70,8 @@ class _Seen:
     heard_at: dict[str, float] = field(factory=dict)
     """When each peer's latest message arrived, on the node's clock."""
     leader_heard_at: float = -inf
+    excluded: dict[str, RepairState | None] = field(factory=dict)
+    """The peers that this leader does not count, each with its repair when that began."""
     pre_vote_round: int = 0
     grantable: set[int] = field(factory=set)
     """The rounds of pre-votes that arrived while it sustained no leader's lease (4.2.3)."""
@@ -110,7 +112,7 @@ class Checkers:
         self._pre_votes: dict[int, set[str]] = {}
         """The nodes that have granted each round of pre-votes."""
         self._candidacies: dict[tuple[int, str], tuple[int, int]] = {}
-        """Maps (term, candidate) to the term and index of that candidate's last entry."""
+        """Maps (term or pre-vote round, candidate) to the term and index of its last entry."""
         self._before_amnesia: dict[str, set[tuple[int, int]]] = {}
         """The keys of `entries` at each node's latest amnesia."""
         self.last_start = -10.0
@@ -263,7 +265,7 @@ class Checkers:
         assert raft.leader
         last = seen.leadership
         if last is None or last.leader is not raft.leader:
-            seen.matched = {}
+            seen.matched, seen.excluded = {}, {}
             seen.sent_at, seen.answered_at, seen.voters = {}, -inf, None
             if last and last.term == raft.term:
                 self.world.count("terms resumed")
@@ -277,6 +279,7 @@ class Checkers:
         self._check_right_to_lead(node, raft, seen)
         self._check_lease_start(node, raft, seen)
         self._check_pacing(raft)
+        self._check_exclusions(raft, seen)
         begun = self.tenures.begun
         self.tenures.observe(node, raft, self.world.now)
         self.world.count("tenures begun", self.tenures.begun - begun)
@@ -300,6 +303,16 @@ class Checkers:
             if log.configuration_index > raft.commit_index:
                 earlier, _ = log.configuration_at(log.configuration_index - 1)
                 require(earlier <= raft.commit_index, "two configurations are undecided")
+
+    def _check_exclusions(self, raft: Raft, seen: _Seen) -> None:
+        """A leader that knows of a peer's amnesia counts the peer only when that is over."""
+        assert raft.leader
+        for peer in sorted({*raft.leader.repairs.repairing, *seen.excluded}):
+            disk = self.world.nodes[peer].disk
+            if not raft.leader.repairs.counts(peer):
+                seen.excluded.setdefault(peer, disk.hard_state.repair)
+            elif seen.excluded.pop(peer, None) == disk.hard_state.repair:
+                require(not disk.has_amnesia, f"{raft.node_id} forgets the amnesia of {peer}")
 
     def _check_right_to_lead(self, node: SimulatedNode, raft: Raft, seen: _Seen) -> None:
         """A majority has answered recently, and a transfer ends the lease (dissertation 6.2,
@@ -443,9 +456,12 @@ class Checkers:
             case PreVote():
                 self._check_candidate(node)
                 self._seen[node.id].pre_vote_round = message.round
+                log_end = message.last_log_term, message.last_log_index
+                self._candidacies[message.round, node.id] = log_end
             case PreVoteReply(granted=True):
                 is_free = message.round in self._seen[node.id].grantable
                 require(is_free, f"{node.id} grants a pre-vote although it hears a leader")
+                self._check_lost_entries(node, message.round, message.recipient)
                 self._pre_votes.setdefault(message.round, set()).add(node.id)
             case RequestVote():
                 self._check_candidate(node)
@@ -459,7 +475,7 @@ class Checkers:
                 self.ended_term(node, message.term)
             case VoteReply(granted=True):
                 self._vote(node, message.term, message.recipient)
-                self._check_lost_entries(node, message)
+                self._check_lost_entries(node, message.term, message.recipient)
             case RepairComplete():
                 self._check_repair(raft, message)
             case (
@@ -480,12 +496,12 @@ class Checkers:
         require(known, f"{node.id} stands for election, but with this data it never was a voter")
         require(node.disk.is_intact, f"{node.id} stands for election with a corrupt log")
 
-    def _check_lost_entries(self, node: SimulatedNode, vote: VoteReply) -> None:
+    def _check_lost_entries(self, node: SimulatedNode, ballot: int, candidate: str) -> None:
         """The entries that a voter has lost still count against a candidate (paper 5.4.1)."""
         if repair := node.disk.hard_state.repair:
             require(
-                self._candidacies[vote.term, vote.recipient] >= repair.place,
-                f"{node.id} votes for {vote.recipient}, whose log is older than its own was",
+                self._candidacies[ballot, candidate] >= repair.place,
+                f"{node.id} votes for {candidate}, whose log is older than its own was",
             )
 
     def _check_repair(self, raft: Raft, message: RepairComplete) -> None:

@@ -232,7 +232,8 @@ class Faults:
     def _corrupt_one(self) -> None:
         """Corrupt one more log, provided that the other nodes can repair it."""
         nodes, random = self.world.nodes, self.world.random
-        node = random.choice(list(nodes.values()))
+        # A leader's loss causes an election, in which its vote matters.
+        node = random.choice([*nodes.values(), *self.world.leaders()])
         others = nodes.keys() - {node.id}
         may_forget = self.world.has_intact_quorum(others)
         if not may_forget and not self._is_backed(node, others):

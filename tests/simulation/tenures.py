@@ -29,6 +29,7 @@ from nefia.raft.messages import (
     Message,
     VoteReply,
 )
+from nefia.raft.timing import left_ms
 from tests.simulation.violation import Violation, require
 
 if TYPE_CHECKING:
@@ -120,14 +121,17 @@ class Promises:
                     own_end = now + raft.options.heartbeat_timeout / node.rate
                     end = max(own_end, self._tenures.end_before(message.term))
                     self._rounds[message.term, message.round] = raft.options.tenure_ms, end
+                    is_kept = now + left_ms(node.disk.hard_state.tenure_ms, 0) / 1000 >= end
+                    require(is_kept, f"{node.id} leads before it has stored its wait")
             case AppendReply() | InstallSnapshotReply() | HeartbeatReply() if message.round:
-                self._sustains(node, message.term, message.round)
+                self._sustains(node, message.term, message.round, now)
             case VoteReply(granted=True):
                 self._votes(node, message, now)
 
-    def _sustains(self, node: SimulatedNode, term: int, round_: int) -> None:
+    def _sustains(self, node: SimulatedNode, term: int, round_: int, now: float) -> None:
         tenure_ms, end = self._rounds[term, round_]
-        is_stored = node.disk.hard_state.tenure_ms >= tenure_ms
+        stored_ms = node.disk.hard_state.tenure_ms
+        is_stored = stored_ms >= tenure_ms and now + left_ms(stored_ms, 0) / 1000 >= end
         require(is_stored, f"{node.id} sustains a lease before it has stored the tenure")
         promised = self._promised[node.instance]
         promised[term] = max(promised.get(term, end), end)
