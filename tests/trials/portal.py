@@ -313,6 +313,22 @@ def _cannot_touch(company: Company, page: Page, name: str) -> None:
         assert after[setting] == before[setting]
 
 
+def _loses_group(company: Company, account: str) -> None:
+    """The owner of the connected phone stays admitted, but matches no entry of `groups`."""
+    provider, claims = company.provider, company.provider.people[account]
+    company.nefia("tunnel", "access", "allow", "staff", SERVER, "--default", "any")
+    until(company.phone_reaches, "the phone reaches the server by its group")
+    provider.people[account] = claims | {"groups": ["interns"]}
+    provider.configure()
+    expect(sign_in(company, account).get_by_text("in none of the groups")).to_be_visible()
+    until(lambda: not company.phone_reaches(), "the phone is cut off")
+    provider.people[account] = claims
+    provider.configure()
+    sign_in(company, account)
+    until(company.phone_reaches, "the phone has its group again")
+    print("a person who matches no group reaches nothing, although the default is any")
+
+
 def _outage(company: Company, anna: Page, name: str) -> None:
     """A new portal starts while the provider is down."""
     company.revive(company.kill_leader())
@@ -363,6 +379,7 @@ def openid(company: Company, _: argparse.Namespace) -> None:
         assert not company.phone_reaches(), "signing in enables nothing"
         click(ida, "Enable")
         company.connect_phone(file)
+        _loses_group(company, "anna")
     _outage(company, page, name)
     assert_nowhere(company, [CLIENT_SECRET, *provider.issued()], [private_key_in(file)])
 

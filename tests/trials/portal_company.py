@@ -184,7 +184,7 @@ class Company(Opened):
             "client_secret_file": str(secret),
             "ca_file": str(self.tls.ca),
             "admins": ["it"],
-            "staff": ["everybody"],
+            "staff": ["everybody", "interns"],
             "groups": {"everybody": "staff"},
             "devices": 2,
         }
