@@ -1,12 +1,20 @@
-"""Runs a few seeds of the availability oracle."""
+"""Runs a few seeds of the availability oracle, and shows that it notices each broken promise."""
 
 from __future__ import annotations
 
 import pytest
+import trio
 
+from tests.simulation.availability.faults import Fault, Kind
+from tests.simulation.availability.oracle import Oracle
+from tests.simulation.availability.schedule import Availability
+from tests.simulation.availability.world import FaultyWorld
+from tests.simulation.daemon_simulator import simulate
 from tests.simulation.jobs import Job, perform
 
 SECONDS = 10.0
+PLAIN_SEED = 7
+"""It has three servers with the default timeouts."""
 
 
 @pytest.mark.parametrize("seed", [3, 4, 7])
@@ -15,3 +23,58 @@ def test_services_move_only_when_another_node_would_do_better(seed: int) -> None
     report = perform(job)
     assert not report.violation, f"{report.violation}\nreplay: {job.replay}"
     assert any(name.startswith("fault") for name in report.counts)
+
+
+# Each of these does harm that the oracle is not told about.
+
+
+async def move_for_nothing(world: FaultyWorld) -> None:
+    await world.order("n1", "transfer_leader")
+
+
+async def commit_nothing(world: FaultyWorld) -> None:
+    for disk in world.disks.values():
+        disk.stall()
+
+
+async def start_late(world: FaultyWorld) -> None:
+    for guard in world.services.guards.values():
+        guard.services[0].start_seconds = 3.0
+    world.inflict(Fault(Kind.CRASH, ("n1",)), world.nursery)
+
+
+async def bounce(world: FaultyWorld) -> None:
+    world.faults.append(Fault(Kind.DIALS, pairs=tuple(world.pairs())))  # This excuses one move.
+    for old, new in [("n1", "n2"), ("n2", "n1")] * 2:
+        await world.order(old, "transfer_leader", to=new)
+
+
+async def interrupt(world: FaultyWorld) -> None:
+    world.faults.append(Fault(Kind.FLAP, pairs=(("n1", "n2"), ("n1", "n3")), seconds=0.7))
+    service = world.services.guards["n1"].services[0]
+    while True:
+        world.cuts += 1
+        await service.start(service.tenures[-1])
+        await trio.sleep(0.2)
+
+
+@pytest.mark.parametrize(
+    ("harm", "complaint"),
+    [
+        (move_for_nothing, "the services of n1 stop for no reason"),
+        (commit_nothing, "nothing commits for 5.0 s"),
+        (start_late, "no services for 2.0 s"),
+        (bounce, "the lead bounces back to n1"),
+        (interrupt, "n1 is interrupted 5 times"),
+    ],
+)
+def test_the_oracle_notices(harm, complaint: str) -> None:
+    class Harmed(Availability):
+        async def _phases(self, world) -> None:
+            await self._form(world)
+            await self._settle()
+            world.nursery.start_soon(harm, world)
+            with trio.move_on_after(SECONDS):
+                await Oracle(world).run()
+
+    assert complaint in simulate(PLAIN_SEED, SECONDS, of=Harmed).violation
