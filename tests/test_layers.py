@@ -254,7 +254,7 @@ def test_modules_have_no_import_cycle() -> None:
     for module in graph:
         if within(module, "nefia.raft"):
             graph[module].discard("nefia.raft.core")
-    for part in ("nefia.raft.repair", "nefia.raft.pacing", "nefia.raft.stalled_disk"):
+    for part in ("nefia.raft.repair", "nefia.raft.pacing"):
         graph[part].discard("nefia.raft.leader")
     assert import_cycle(graph) == []
 

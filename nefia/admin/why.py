@@ -220,11 +220,10 @@ def _leading(status: Status) -> Sentences:
         yield _ineligibility(status)
         if is_because(evidence.fitness, FailedRecently):
             yield "It stays the leader as long as its services work."
-        else:
-            yield "It transfers leadership once a node that would do better is ready."
     if _disk_hangs(status):
         yield _fault(_capitalized(_hung_disk(status)))
-        yield "It keeps the services until other voters show that they could store changes."
+    if evidence.decision:
+        yield evidence.decision
     yield from map(_fault, (*_unreachable_voters(status), *_logs_in_repair(status)))
     yield _failure_tolerance(status)
 

@@ -122,6 +122,8 @@ class Evidence(Struct, kw_only=True, omit_defaults=True):
     """The members whose disks are stalled."""
     repair: Repair | None = None
     """Present while this node or another waits for a snapshot."""
+    decision: str | None = None
+    """On a leader with a fault or a better standby, whether it makes way, as a sentence."""
 
 
 class Disk(Struct):

@@ -58,6 +58,24 @@ async def tick(clock: NodeClock, period_seconds: float) -> None:
     await clock.sleep_until(next_tick(clock, period_seconds))
 
 
+class Stopwatches:
+    """Times how long conditions have held, as far as the calls have seen."""
+
+    def __init__(self, clock: NodeClock) -> None:
+        self._clock = clock
+        self._started: dict[object, tuple[object, float]] = {}
+
+    def held(self, key: object, condition: object) -> float:
+        """Return for how many seconds `condition` has been true and unchanged, or 0."""
+        now = self._clock.now()
+        before, since = self._started.pop(key, (None, now))
+        if not condition or condition != before:
+            since = now
+        if condition:
+            self._started[key] = condition, since
+        return now - since
+
+
 class LogThrottle:
     """Keeps remote parties from flooding the log, by limiting repeats and the number of
     messages.

@@ -500,6 +500,8 @@ class Acceptor:
             if datagram.kind == FrameKind.MESSAGE:
                 me = self._context.local().node_id
                 await self._deliver(inbound, _message(datagram.body, peer, me))
+            elif datagram.kind == FrameKind.NOTE:
+                self._context.events.on_note(peer, datagram.body)
         except Malformed as garbage:
             self._count_garbage(peer, garbage)
             inbound.scope.cancel()

@@ -32,6 +32,8 @@ from nefia.state.codec import Malformed
 DATAGRAM_LEVEL = 4
 """A peer below this feature level knows neither keys nor `DATAGRAM_MESSAGES`."""
 DATAGRAM_MESSAGES = frozenset({Heartbeat, HeartbeatReply, Resigned})
+NOTE_LEVEL = 5
+"""A peer below this feature level takes notes only on a lane."""
 
 OVERDUE_SECONDS = 0.025
 OVERDUE_ROUND_TRIPS = 4
@@ -68,7 +70,7 @@ class Bypass:
         self, context: MeshContext, lanes: Sequence[WatchedLane], is_member: Callable[[], bool]
     ) -> None:
         self.answered_at = -math.inf
-        """When the peer last sent a datagram other than a ping. Most of those are answers."""
+        """When the peer last sent a datagram other than a ping or a note. Most are answers."""
         self._context = context
         self._clock = context.clock
         self._lanes = lanes
@@ -115,10 +117,10 @@ class Bypass:
         if datagram.skipped >= CUT_DATAGRAMS:
             self._cuts = (self._cuts + 1) % 256
             self._cut_has_ended()
-        if datagram.kind != FrameKind.PING:
+        if datagram.kind not in (FrameKind.PING, FrameKind.NOTE):
             self.answered_at = self._clock.now()
         match datagram.kind:
-            case FrameKind.MESSAGE:
+            case FrameKind.MESSAGE | FrameKind.NOTE:
                 self._ping_lanes()
             case FrameKind.PING:
                 self.send(FrameKind.PONG, bytes([self._cuts]))

@@ -22,6 +22,7 @@ from nefia.base.errors import PeerUnreachable
 from nefia.base.streams import Network, PeerCertificate, certificate_of
 from nefia.net import dialer
 from nefia.net.acceptor import Acceptor, BadFrameCounter
+from nefia.net.bypass import NOTE_LEVEL
 from nefia.net.callee import Callee
 from nefia.net.calls import Calls
 from nefia.net.channel import FrameKind
@@ -131,9 +132,22 @@ class Mesh:
                 channel.post(FrameKind.PING)
 
     def send_note(self, peer: str, note: bytes) -> None:
-        """Queue a few bytes on a lane that is up. Unlike a call, it never needs a dial."""
-        if (link := self._links.get(peer)) and link.channels:
+        """Send a few bytes on a lane and by datagram. Unlike a call, that never needs a dial."""
+        link = self._links[peer]
+        if link.channels:
             link.channels[0].post(FrameKind.NOTE, note)
+        if link.shared_level >= NOTE_LEVEL:
+            link.bypass.send(FrameKind.NOTE, note)
+
+    def shared_level(self, peer: str) -> int:
+        """Return the feature level that both sides knew when a lane last came up, or 0."""
+        return self._links[peer].shared_level if peer in self._links else 0
+
+    def poll(self) -> dict[str, float]:
+        """Ping each peer, and return when it last answered, on a lane or by datagram."""
+        for link in self._links.values():
+            link.ping()
+        return {peer: max(it.heard_at, it.bypass.answered_at) for peer, it in self._links.items()}
 
     def heard_at(self, peer: str) -> float:
         """Return when `peer` last answered on a lane that is still up, or -infinity."""

@@ -67,10 +67,11 @@ from nefia.node.placement.leader_placement import LeaderPlacement
 from nefia.node.placement.leadership_transfer import LeadershipTransfer
 from nefia.node.placement.member_health import HealthReport, MemberHealth
 from nefia.node.placement.reach import ReachSurvey
+from nefia.node.placement.records import PlacementRecords
+from nefia.node.placement.requests import PlacementRequests
 from nefia.node.placement.resignations import Resignations
 from nefia.node.placement.returning_members import ReturningMembers
 from nefia.node.placement.services import LeaderServices
-from nefia.node.placement.stuck_leader import StuckLeader
 from nefia.node.replication.applier import Applier
 from nefia.node.replication.forwarding import RELAY_SECONDS, Forwarder
 from nefia.node.replication.log_repair import LogRepair
@@ -314,12 +315,13 @@ class Node:
         )
         self._resignations = Resignations(self.history, self.calls, survey.why_no_commit)
         replica.why_stuck = survey.why_stuck
-        self._stuck_leader = StuckLeader(replica, survey, clock)
         self._transfers = LeadershipTransfer(
             replica, clock, self.history, lambda: self.services, self._resignations.note, survey
         )
         detours = Detours(self.member_health, clock, mesh.calls)
-        self.placement = LeaderPlacement(self._transfers, self.member_health, detours)
+        records = PlacementRecords(replica, self.member_health, clock, lambda: self.services)
+        self.placement = LeaderPlacement(self._transfers, records, detours)
+        self.placement_requests = PlacementRequests(self.placement, self._transfers)
         self.fence_proofs = FenceProofs(replica, clock, self.udp_port)
         self.returning_members = ReturningMembers(self._raft)
 
@@ -359,6 +361,7 @@ class Node:
             nursery.start_soon(self.drift_monitor.run)
             nursery.start_soon(self.member_health.run)
             nursery.start_soon(self._survey.run)
+            nursery.start_soon(self.placement.watch)
             nursery.start_soon(self.failovers.run)
             nursery.start_soon(self.health_events.examine)
             nursery.start_soon(self._standbys.run)
@@ -373,7 +376,9 @@ class Node:
         """Run the leader's tasks. This is the leadership scope, which the lease's end cancels."""
         set_caller("")  # Do not inherit the caller of the request that started this task.
         _log.info("leadership_begins", term=term)
-        self.replica.lease_monitor.leadership_begins(self._clock.now(), term)
+        own, stopped = self.member_health.own, self.member_health.placement.stopped
+        is_down = own.serving_term != term and not stopped.issuperset(own.services)
+        self.replica.lease_monitor.leadership_begins(self._clock.now(), term, is_down=is_down)
         self.services.leadership_begins()
         try:
             async with trio.open_nursery() as nursery:
@@ -386,7 +391,6 @@ class Node:
                 nursery.start_soon(self.duplicates.serve, term)
                 nursery.start_soon(self.duplicates.run)
                 nursery.start_soon(self.placement.run)
-                nursery.start_soon(self._stuck_leader.run)
         finally:
             _log.info("leadership_ends", term=term)
 
@@ -496,7 +500,6 @@ class Node:
             *self._standbys.remarks(),
             *self.clock_judge.remarks(),
             *self._warnings(now),
-            *self.placement.hold_off_notices(),
             self.replica.lease_monitor.notice(now, self._mesh.datagram_answered_at),
             *report.lowered_priorities(self._raft, reachable),
         )
@@ -505,6 +508,7 @@ class Node:
         missing = self.member_health.missing_services(self.member_health.own)
         shown.services_left_out = sorted({*missing} - self.member_health.placement.stopped)
         shown.last_failover = self.failovers.last()
+        self.placement.annotate(shown)
         self._snapshot_repair.annotate(shown)
         self.annotate(shown)
         return shown
@@ -516,6 +520,7 @@ class Node:
             report.slow_voters_warning(self._raft),
             *self._survey.warnings(),
             self.replica.lease_monitor.warning(now),
+            self.replica.lease_monitor.interruptions_warning(now),
             self.drift_monitor.warning,
             self.drift_monitor.pin_warning,
             self.duplicates.warning,

@@ -34,21 +34,13 @@ PATIENCE_TIMEOUTS = 10
 class Lapse:
     """What a leader keeps of its term while it has no majority."""
 
-    def __init__(
-        self,
-        raft: Raft,
-        contact_at: float,
-        latest_round: int,
-        brief_returns: int,
-    ) -> None:
+    def __init__(self, raft: Raft, contact_at: float, latest_round: int) -> None:
         self.latest_round = latest_round
         """Rounds go on from here, so that a late answer cannot pass for a new one."""
-        self.brief_returns = brief_returns
-        """How often in a row the node has resumed, only to lose its lease again at once."""
         self.due = raft.now
         """When it asks next."""
         self._raft = raft
-        self._contact_at = contact_at
+        self.contact_at = contact_at
         """When the last round began that a majority has answered."""
         self._log_end = raft.log.last_index, raft.log.last_term
         self._has_asked = False
@@ -57,7 +49,7 @@ class Lapse:
     @property
     def summary(self) -> MajorityReturned:
         """Why this node leads again."""
-        return MajorityReturned(round(self._raft.now - self._contact_at, 2))
+        return MajorityReturned(round(self._raft.now - self.contact_at, 2))
 
     @property
     def _is_log_untouched(self) -> bool:
@@ -68,7 +60,7 @@ class Lapse:
         raft = self._raft
         if raft.now < self.due:
             return
-        if raft.now - self._contact_at > PATIENCE_TIMEOUTS * raft.options.heartbeat_timeout:
+        if raft.now - self.contact_at > PATIENCE_TIMEOUTS * raft.options.heartbeat_timeout:
             self.give_up()
             return
         self.due, self._has_asked = raft.now + raft.options.repeat_interval, True

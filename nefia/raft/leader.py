@@ -26,7 +26,7 @@ from nefia.raft.effects import (
 )
 from nefia.raft.entries import Entry, Loss, Payload, SnapshotMeta, size_of
 from nefia.raft.lapse import Lapse, say_resigned
-from nefia.raft.leader_preference import rank
+from nefia.raft.leader_preference import successor_among
 from nefia.raft.messages import (
     AppendEntries,
     AppendReply,
@@ -40,7 +40,6 @@ from nefia.raft.pacing import Pacer
 from nefia.raft.progress import MEASURED_ANSWERS, Mode, Progress
 from nefia.raft.quorum import agreed_value
 from nefia.raft.repair import RepairCoordinator
-from nefia.raft.stalled_disk import StallWatch
 from nefia.raft.timing import Rounds, tenure_covering
 
 if TYPE_CHECKING:
@@ -62,10 +61,6 @@ RESEND_HEARTBEATS = 4
 
 SILENT_HEARTBEATS = 1.5
 """A follower that has been silent for this many intervals gets each heartbeat as a datagram too."""
-
-MAX_BRIEF_RETURNS = 2
-"""A leader gives up if it has resumed this often in a row, and each time lost its lease again
-within a heartbeat timeout. Its links are then too poor, and another node's may be better."""
 
 DEPARTURE_TIMEOUTS = 10
 """The leader tries for this many heartbeat timeouts to tell a node of its removal."""
@@ -125,7 +120,6 @@ class Leader:
         """Has an item for every other member, and for every node in `_departures`."""
         self.repairs = RepairCoordinator(self)
         self.pacer = Pacer(self)
-        self._stall_watch = StallWatch(self)
         self._departures: dict[str, _Departure] = {}
         self._reads: deque[_Read] = deque()
         """Pending reads, in the order of their rounds."""
@@ -195,14 +189,11 @@ class Leader:
     def _lose_majority(self) -> None:
         raft, contact_at = self.raft, max(self._confirmed_at, self.began_at)
         reason = causes.MajoritySilent(round(raft.now - contact_at, 2))
-        was_brief = raft.now - self.began_at < raft.options.heartbeat_timeout
-        returns = self.lapse.brief_returns + 1 if self.lapse and was_brief else 0
         # The voters of a new leader may be silent only because they are storing its tenure.
         has_held_lease = self._confirmed_at > -math.inf
-        if self.may_resume and (has_held_lease or not self.lapse) and returns < MAX_BRIEF_RETURNS:
-            lapse = Lapse(raft, contact_at, self.rounds.latest, returns)
+        if self.may_resume and (has_held_lease or not self.lapse):
             raft.become_follower(raft.term, None, reason)
-            raft.lapse = lapse
+            raft.lapse = Lapse(raft, contact_at, self.rounds.latest)
         else:
             self._give_up(reason)
 
@@ -216,8 +207,6 @@ class Leader:
             self._repeat_round()
         elif now >= self._silent_due:  # Frequent reads keep the heartbeat from ever being due.
             self._repeat_to_silent()
-        if self._stall_watch.should_resign():
-            self.resign(causes.WriteStalled())
 
     def _repeat_round(self) -> None:
         self._repeat_due = self.raft.now + self.raft.options.repeat_interval
@@ -315,6 +304,8 @@ class Leader:
         else:
             self._send_timeout_now(target)
             self.raft.become_follower(self.raft.term, None, reason)
+        if successor:  # If that one is not elected, any other should still come before this node.
+            self.raft.election.due += 2 * self.raft.options.heartbeat_timeout
 
     # Replication (paper 5.3).
 
@@ -421,6 +412,8 @@ class Leader:
         progress = self.progress.get(reply.sender)
         if progress is None:
             return
+        if self.raft.now - (progress.heard_at or -math.inf) >= self.raft.options.leader_lease:
+            progress.heard_since = progress.replied_at = self.raft.now
         if not isinstance(reply, HeartbeatReply):
             self._on_replicated(reply, progress)
         elif progress.alive(reply.round, self.raft.now, is_stalled=reply.is_stalled):
@@ -669,6 +662,5 @@ class Leader:
             and progress.heard_at >= since
         }
         enough = min(self.raft.commit_index, max(matched.values(), default=0))
-        caught_up = sorted(node_id for node_id in matched if matched[node_id] >= enough)
-        eligibility = self.raft.eligibility
-        return max(caught_up, key=lambda it: (*rank(it, eligibility), matched[it]), default=None)
+        caught_up = {node_id: index for node_id, index in matched.items() if index >= enough}
+        return successor_among(caught_up, self.raft.eligibility)

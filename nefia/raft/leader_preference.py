@@ -1,19 +1,13 @@
-"""Decides which voter should lead.
+"""The one measure of how well a voter would lead, and the one choice of a successor.
 
-One order over the voters decides who campaigns first after a crash, who succeeds a leader that
-resigns, and who receives a switchover. It accounts for witnesses, drained nodes, failed checks and
-priorities. It never changes a vote: if one voter alone has the newest entries, it has to lead,
-eligible or not.
-
-A leader transfers leadership only to a voter that is strictly better in this order, so leadership
-never circulates among equal nodes. Nor does it flap over time: a node that has failed is suspect
-for a while, and for longer after each further failure (`state.cluster.placement`).
+It decides who campaigns first after a crash, who succeeds a leader that resigns, and who receives a
+switchover. It never changes a vote: if one voter alone has the newest entries, it has to lead,
+eligible or not. `node.placement.rule` decides whether the lead moves.
 """
 
 from __future__ import annotations
 
-import math
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 from enum import IntEnum
 from typing import TypeAlias
 
@@ -93,20 +87,6 @@ EligibilityMap: TypeAlias = Mapping[str, Eligibility]
 UNKNOWN = Eligibility()
 
 
-@frozen(kw_only=True)
-class TransferCandidate:
-    """Another voter, as the leader sees it."""
-
-    node_id: str
-    eligibility: Eligibility
-    is_caught_up: bool
-    """True if it answers and lacks only the newest entries."""
-    steady_seconds: float = 0.0
-    """How long it has been caught up and as fit as the leader without a break."""
-    patience_seconds: float = math.inf
-    """Its priority counts only once `steady_seconds` reaches this."""
-
-
 def rank(node_id: str, eligibility: EligibilityMap) -> tuple[int, ...]:
     """Return a sort key that is larger for a better leader. Drift is worse than a past failure."""
     known = eligibility.get(node_id, UNKNOWN)
@@ -117,6 +97,11 @@ def rank(node_id: str, eligibility: EligibilityMap) -> tuple[int, ...]:
 def best_first(voters: Collection[str], eligibility: EligibilityMap) -> list[str]:
     """Sort voters from the best leader to the worst, and equal ones by id."""
     return sorted(sorted(voters), key=lambda voter: rank(voter, eligibility), reverse=True)
+
+
+def successor_among(matched: Mapping[str, int], eligibility: EligibilityMap) -> str | None:
+    """Return the best of these voters. Among equals, the one with the highest index goes first."""
+    return max(sorted(matched), key=lambda it: (rank(it, eligibility), matched[it]), default=None)
 
 
 def should_defer(node_id: str, voters: Collection[str], eligibility: EligibilityMap) -> bool:
@@ -132,28 +117,3 @@ def is_second_choice(node_id: str, others: Collection[str], eligibility: Eligibi
     if own.ability is not Ability.SUSPECT and not own.drift:
         return False
     return any(rank(each, eligibility)[:-1] > rank(node_id, eligibility)[:-1] for each in others)
-
-
-def _priority_counts(leader: Eligibility, other: Eligibility) -> bool:
-    """Between equally UNFIT voters, a priority is worth a move only after a weighted failure."""
-    is_lowered = leader.ability is Ability.UNFIT and leader.failed.weight > other.failed.weight
-    return other.fitness == leader.fitness and (leader.ability is Ability.FIT or is_lowered)
-
-
-def choose_successor(
-    leader: Eligibility, others: Iterable[TransferCandidate]
-) -> TransferCandidate | None:
-    """Return the voter that the leader should transfer leadership to now, if any."""
-    caught_up = [other for other in others if other.is_caught_up]
-    abler = [other for other in caught_up if other.eligibility.fitness > leader.fitness]
-    preferred = [
-        other
-        for other in caught_up
-        if _priority_counts(leader, other.eligibility)
-        and other.eligibility.priority > leader.priority
-        and other.steady_seconds >= other.patience_seconds
-    ]
-    candidates = {other.node_id: other for other in abler or preferred}
-    eligibility = {node_id: other.eligibility for node_id, other in candidates.items()}
-    best = best_first(candidates, eligibility)
-    return candidates[best[0]] if best else None

@@ -43,6 +43,10 @@ class Progress:
     """When the leadership began or the follower was added, on the leader's clock."""
     heard_at: float | None = None
     """When the follower last answered, on the leader's clock. None if it has not yet."""
+    heard_since: float = 0.0
+    """Since when it has answered without a pause as long as a lease."""
+    replied_at: float = 0.0
+    """When it last said how far its log reaches, or else `heard_since`."""
     is_stalled: bool = False
     """True if its latest answer said that its disk has stalled."""
     answer_seconds: deque[float] = field(factory=lambda: deque(maxlen=MEASURED_ANSWERS))
@@ -96,6 +100,7 @@ class Progress:
         """
         if round_ > self._probe_round:
             self.probe_in_flight = False
+        self.replied_at = now
         return self.alive(round_, now)
 
     def alive(self, round_: int, now: float, *, is_stalled: bool = False) -> bool:

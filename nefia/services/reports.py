@@ -75,8 +75,11 @@ class Reports:
             while self._to_move:
                 name, each = self._to_move.popitem()
                 if each.service.config.on_failure == YIELD:
-                    await placement.service_failed()
-                elif await placement.give_up(name, has_run=each.has_run):
+                    await placement.records.service_failed()
+                elif (
+                    await placement.records.give_up(name, has_run=each.has_run)
+                    and not placement.has_better_leader
+                ):
                     each.unblocks_next.set()
             self._move_wanted = trio.Event()
             await self._move_wanted.wait()

@@ -356,8 +356,8 @@ class TenureManager(LeaderServices):
                 return
             end = await self._tenure(term)
             _log.info("tenure_ended", term=term, reason=end.value)
-        if end is _End.REFUSED:
-            await self._node.placement.guard_refused()
+        if end is _End.REFUSED:  # Otherwise a suspect successor would hand the lead straight back.
+            await self._node.placement.records.note_fault(self._node.node_id, is_suspect=True)
         if self._stop_reason is None:
             self._replica.resign(_CAUSES[end])
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.mutants.mistakes import Mutant
 
 CORE, LEADER, LAPSE = "nefia/raft/core.py", "nefia/raft/leader.py", "nefia/raft/lapse.py"
-FOLLOWER, STALL = "nefia/raft/follower.py", "nefia/raft/stalled_disk.py"
+FOLLOWER = "nefia/raft/follower.py"
 TESTS = ("tests/raft/test_raft_lapse.py", "tests/raft/test_raft_stalled_disks.py")
 
 
@@ -112,32 +112,4 @@ LAPSE_MUTANTS = (
     _simulated(27, "a term is resumed before the lapse is seen", LAPSE, " and self._has_asked", ""),
     _simulated(27, "a minority resumes a term", LAPSE, ">= majority(voters)", ">= 2"),
     _mutant(27, "a term is resumed in vain for ever", LEADER, " or not self.lapse)", " or True)"),
-    _mutant(
-        27,
-        "a leader with poor links never gives up",
-        LEADER,
-        " and returns < MAX_BRIEF_RETURNS:",
-        ":",
-    ),
-    _mutant(
-        27,
-        "a stalled leader resigns although the others are stalled too",
-        STALL,
-        " if leader.progress[it].match_index == raft.log.last_index",
-        "",
-    ),
-    _mutant(
-        27,
-        "a stalled leader does not test the others' disks",
-        STALL,
-        "        self._leader.append([None])\n",
-        "",
-    ),
-    _mutant(
-        27,
-        "a stalled leader resigns in favour of witnesses",
-        STALL,
-        "it.ability.is_eligible or it.fitness >= own.fitness for",
-        "own for",
-    ),
 )

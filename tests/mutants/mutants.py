@@ -303,18 +303,6 @@ MUTANTS = (
         simulated=False,
     ),
     Mutant(
-        14,
-        "a leader with a hanging disk goes on",
-        LEADER,
-        "        if self._stall_watch.should_resign():\n",
-        "        if False:\n",
-        (
-            "tests/raft/test_raft_elections.py::test_a_leader_whose_write_hangs_transfers_leadership",
-            "tests/node/test_node_failover.py::test_a_leader_whose_disk_hangs_transfers_leadership",
-        ),
-        simulated=False,
-    ),
-    Mutant(
         15,
         "a node whose write failed goes on",
         REPLICA,

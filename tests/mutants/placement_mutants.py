@@ -4,172 +4,159 @@ from __future__ import annotations
 
 from tests.mutants.mistakes import Mutant
 
-PREFERENCE = ("tests/raft/test_raft_preference.py",)
-PLACEMENT = ("tests/node/test_node_placement.py",)
-NODE = "tests/node/test_node_"
 NUMBER = 24
 
+
+def _mutant(name: str, file: str, old: str, new: str, test: str) -> Mutant:
+    return Mutant(NUMBER, name, f"nefia/{file}", old, new, (f"tests/{test}",), simulated=False)
+
+
 PLACEMENT_MUTANTS = (
-    Mutant(
-        NUMBER,
+    _mutant(
         "a leader hands over to who is no better",
-        "nefia/raft/leader_preference.py",
-        "other.eligibility.fitness > leader.fitness]",
-        "other.eligibility.fitness >= leader.fitness]",
-        PREFERENCE,
-        simulated=False,
+        "node/placement/rule.py",
+        "other.fitness > own.fitness:",
+        "other.fitness >= own.fitness:",
+        "node/test_rule.py",
     ),
-    Mutant(
-        NUMBER,
+    _mutant(
         "a priority counts at once",
-        "nefia/raft/leader_preference.py",
-        "        and other.steady_seconds >= other.patience_seconds\n",
-        "",
-        PREFERENCE,
-        simulated=False,
+        "node/placement/rule.py",
+        "else delay - voter.steady_seconds",
+        "else 0.0",
+        "node/test_rule.py",
     ),
-    Mutant(
-        NUMBER,
+    _mutant(
         "who could serve waits for others too",
-        "nefia/raft/leader_preference.py",
+        "raft/leader_preference.py",
         "    return not own.is_eligible and max(others, default=own) > own\n",
         "    return max(others, default=own) >= own\n",
-        PREFERENCE,
-        simulated=False,
+        "raft/test_raft_preference.py",
     ),
-    Mutant(
-        NUMBER,
+    _mutant(
         "a drained leader starts services",
-        "nefia/services/turn.py",
+        "services/turn.py",
         "        return self._replica.raft.node_id in self._node.member_health.placement.drained\n",
         "        return False\n",
-        PLACEMENT,
-        simulated=False,
+        "node/test_node_placement.py::test_drained_while_it_waits_for_a_guard",
     ),
-    Mutant(
-        NUMBER,
+    _mutant(
         "who fails again and again is as good as any",
-        "nefia/node/placement/member_health.py",
+        "node/placement/member_health.py",
         "        if self.suspect_seconds(node_id) > 0:\n",
         "        if False:\n",
-        PLACEMENT,
-        simulated=False,
+        "node/test_node_placement.py::test_a_flapping_interface_rarely_moves_the_services",
     ),
-    Mutant(
-        NUMBER,
+    _mutant(
         "an operator's transfer is taken back for a priority",
-        "nefia/node/placement/leader_placement.py",
-        "        if voter in placement.passed_over:\n            return math.inf\n",
-        "",
-        PLACEMENT,
-        simulated=False,
+        "node/placement/evidence.py",
+        "node_id in health.placement.passed_over",
+        "False",
+        "node/test_node_resumed_placement.py::test_a_lapse_does_not_undo_a_switchover",
     ),
-    Mutant(
-        NUMBER,
+    _mutant(
         "a witness returns the leadership before the better server has caught up",
-        "nefia/node/placement/leader_placement.py",
-        "await self._complete_detour(onward)",
-        "pass",
-        (f"{NODE}detours.py",),
-        simulated=False,
+        "node/placement/rule.py",
+        "it.node_id == picture.onward",
+        "False",
+        "node/test_node_detours.py",
     ),
-    Mutant(
-        NUMBER,
+    _mutant(
         "a detour that fails is repeated at once",
-        "nefia/node/placement/leader_placement.py",
-        "        self._detours.note_taken()\n",
-        "",
-        (f"{NODE}detours.py",),
-        simulated=False,
+        "node/placement/leader_placement.py",
+        "self._detours.back_off()",
+        "pass",
+        "node/test_node_detours.py::test_a_detour_that_fails_is_repeated_ever_less",
     ),
-    Mutant(
-        NUMBER,
+    _mutant(
         "a weighted check that costs the leadership is no fault",
-        "nefia/node/placement/leader_placement.py",
+        "node/placement/records.py",
         "        if has_failed and ahead:\n",
         "        if False:\n",
-        (f"{NODE}checks.py",),
-        simulated=False,
+        "node/test_node_checks.py::test_a_flapping_check_that_moved_nothing_is_no_fault",
     ),
-    Mutant(
-        NUMBER,
+    _mutant(
         "services stop for a successor that lags",
-        "nefia/node/cluster/followers.py",
+        "node/cluster/followers.py",
         "        and progress.match_index >= enough\n",
         "",
-        PLACEMENT,
-        simulated=False,
+        "node/test_node_placement.py::test_nothing_stops_for_a_successor_that_lags",
     ),
-    Mutant(
-        NUMBER,
+    _mutant(
         "services: a removed service outlives the lease",
-        "nefia/services/supervisor.py",
+        "services/supervisor.py",
         "        for each in (*self._removed, *self.all):\n            each.is_kept =",
         "        for each in self.all:\n            each.is_kept =",
-        (f"{NODE}reload.py",),
-        simulated=False,
+        "node/test_node_reload.py",
     ),
-    Mutant(
-        NUMBER,
+    _mutant(
         "services: a removed service outlives a switchover",
-        "nefia/services/supervisor.py",
+        "services/supervisor.py",
         "(*self._removed, *reversed(self.all))",
         "reversed(self.all)",
-        (f"{NODE}reload.py",),
-        simulated=False,
+        "node/test_node_reload.py",
     ),
-    Mutant(
-        NUMBER,
+    _mutant(
         "services: a node that is held starts services",
-        "nefia/services/supervisor.py",
+        "services/supervisor.py",
         "each.is_wanted and (hold :=",
         "False and (hold :=",
-        (f"{NODE}reload.py",),
-        simulated=False,
+        "node/test_node_reload.py",
     ),
-    Mutant(
-        NUMBER,
+    _mutant(
         "services: a node with drift gets the services",
-        "nefia/node/placement/leader_placement.py",
-        "            candidates = without_drift\n",
-        "            pass\n",
-        (f"{NODE}drift.py",),
-        simulated=False,
+        "node/placement/rule.py",
+        "voters = same\n",
+        "pass\n",
+        "node/test_rule.py",
     ),
-    Mutant(
-        NUMBER,
+    _mutant(
         "services: a failing service stays on its node",
-        "nefia/services/reports.py",
+        "services/reports.py",
         "each.failures >= AUTO_FAILURES",
         "False",
-        (f"{NODE}auto.py",),
-        simulated=False,
+        "node/test_node_auto.py",
     ),
-    Mutant(
-        NUMBER,
+    _mutant(
         "services: two faults make two nodes take turns",
-        "nefia/node/placement/leader_placement.py",
+        "node/placement/rule.py",
         "return there < here and not",
         "return not",
-        (f"{NODE}auto.py",),
-        simulated=False,
+        "node/test_rule.py",
     ),
-    Mutant(
-        NUMBER,
+    _mutant(
         "services: the later services start without one that has never run",
-        "nefia/node/placement/leader_placement.py",
+        "node/placement/records.py",
         "return more.has_run and is_recorded",
         "return is_recorded",
-        (f"{NODE}auto.py",),
-        simulated=False,
+        "node/test_node_auto.py::test_later_services_wait_for_one_that_has_never_run",
     ),
-    Mutant(
-        NUMBER,
+    _mutant(
         "services: a late heartbeat shortens the downtime",
-        "nefia/node/placement/failovers.py",
+        "node/placement/failovers.py",
         "max(e.now_ms for e in sightings) - max(e.seen_ms for e in sightings)",
         "min(e.now_ms - e.seen_ms for e in sightings)",
-        (f"{NODE}failover_record.py",),
-        simulated=False,
+        "node/test_node_failover_record.py",
+    ),
+    _mutant(
+        "election: a timeout voids the votes that are being stored",
+        "raft/election.py",
+        "if self._raft.role is not Role.PRE_CANDIDATE:",
+        "if True:",
+        "raft/test_raft_slow_disks.py",
+    ),
+    _mutant(
+        "election: a slow write causes no back-off",
+        "raft/election.py",
+        "min(BACK_OFF_WRITES * write_seconds, limit)",
+        "0.0",
+        "raft/test_raft_slow_disks.py",
+    ),
+    _mutant(
+        "election: a voter that is storing its vote helps a rival",
+        "raft/election.py",
+        "            and raft.durability.hard_state_is_durable\n",
+        "",
+        "raft/test_raft_slow_disks.py",
     ),
 )

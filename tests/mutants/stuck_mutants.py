@@ -2,49 +2,109 @@
 
 from __future__ import annotations
 
+from attrs import evolve
+
 from tests.mutants.mistakes import Mutant
 from tests.mutants.placement_mutants import NUMBER
 
 STAYS = "the_leader_stays_unless_the_others_would_serve"
 
 
-def _mutant(name: str, module: str, old: str, new: str, test: str) -> Mutant:
+def _mutant(name: str, module: str, old: str, new: str, test: str, file: str = "stuck") -> Mutant:
     path, tests = (
         f"nefia/node/placement/{module}.py",
-        (f"tests/node/test_node_stuck.py::test_{test}",),
+        f"tests/node/test_node_{file}.py::test_{test}",
     )
-    return Mutant(NUMBER, f"stuck: {name}", path, old, new, tests, simulated=False)
+    return Mutant(NUMBER, f"stuck: {name}", path, old, new, (tests,), simulated=False)
 
 
 STUCK_MUTANTS = (
+    evolve(
+        _mutant(
+            "a leader with a hanging disk goes on",
+            "evidence",
+            "self._stalled_at = now",
+            "pass",
+            "a_stalled_leader_resigns_after_two_timeouts",
+            "results",
+        ),
+        mistake=14,
+    ),
     _mutant(
         "the leader resigns without evidence",
-        "stuck_leader",
-        "return reach.offers >= enough and",
-        "return",
+        "rule",
+        " if it.offers >= enough]",
+        "]",
         "black_holes_on_all_links_move_nothing",
     ),
     _mutant(
+        "the leader resigns for nodes that cannot serve",
+        "rule",
+        "it.offers >= enough",
+        "it.offers",
+        "the_leader_stays_unless_the_others_would_serve",
+    ),
+    _mutant(
         "the leader resigns for a voter that is as stuck",
-        "stuck_leader",
-        "resign(reason, successor)",
-        "resign(reason)",
+        "leader_placement",
+        "resign(move.cause, move.to.node_id)",
+        "resign(move.cause)",
         "the_successor_is_one_that_could_commit",
     ),
     _mutant(
         "the leader resigns although its links work again",
-        "stuck_leader",
-        "if survey.own.can_commit or not proven:",
-        "if not proven:",
+        "evidence",
+        ":= survey.why_no_commit(raft.node_id))",
+        ":= causes.EntriesNotStored(raft.node_id))",
         "a_leader_that_is_only_slow_stays",
+    ),
+    _mutant(
+        "an offer counts at once",
+        "evidence",
+        "since[peer] >= self._timeout",
+        "since[peer] >= 0",
+        "followers_that_stall_just_after_the_leader_are_found_out",
+        "results",
+    ),
+    _mutant(
+        "a leader with poor links never gives up",
+        "evidence",
+        "survey.own.lapses >= WARN_AFTER",
+        "False",
+        "the_third_interruption_moves_the_lead_and_is_a_warning",
+        "results",
+    ),
+    _mutant(
+        "a cut that all share counts against the leader",
+        "evidence",
+        " if it.reach.has_outlasted]",
+        "]",
+        "cuts_that_all_nodes_share_move_nothing",
+        "results",
+    ),
+    _mutant(
+        "a flapping voter counts as steady",
+        "evidence",
+        "[progress.heard_since]",
+        "True",
+        "a_priority_does_not_bring_the_lead_back_to_a_bad_link",
+        "results",
+    ),
+    _mutant(
+        "a voter counts although its answers are lost",
+        "reach",
+        "not self._hears(asker)",
+        "False",
+        "writes_return_soon_if_only_the_leaders_datagrams_pass",
+        "lasting_faults",
     ),
     _mutant("an idle disk is trusted", "reach", "await self._store.test_write()", "pass", STAYS),
     _mutant("longer logs elect too", "reach", " if it.log_end <= log_end]", "]", STAYS),
     _mutant(
         "a partition is taken for a black hole",
         "reach",
-        "is_lost and self._mesh.heard_at(peer) > self._clock.now() - seconds",
-        "is_lost",
+        "if not self._hears(peer):",
+        "if False:",
         "a_partition_is_no_black_hole",
     ),
     _mutant(

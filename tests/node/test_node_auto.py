@@ -6,7 +6,6 @@ from attrs import evolve
 
 from nefia.admin.why import explain
 from nefia.base.errors import GuardLost
-from nefia.node.placement import leader_placement
 from nefia.raft.effects import Role
 from nefia.state.cluster.events import shown
 from tests.admin.statuses import received
@@ -28,7 +27,6 @@ def short_waits(monkeypatch):
     monkeypatch.setattr("nefia.state.cluster.placement.FIRST_RECOVERY_MS", 3000, raising=False)
     monkeypatch.setattr("nefia.state.cluster.placement.ELSEWHERE_MS", 5000, raising=False)
     monkeypatch.setattr("nefia.state.cluster.placement.FIRST_FAILBACK_MS", 1000)
-    monkeypatch.setattr(leader_placement, "ATTEMPTS_CHECK_SECONDS", 1)
 
 
 async def fitness(services):

@@ -112,7 +112,7 @@ async def test_a_weighted_check_overrides_an_operators_switchover(nodes, nursery
 async def test_a_flapping_weighted_check_moves_the_services_once(nodes, nursery, monkeypatch):
     monkeypatch.setattr("nefia.state.cluster.placement.FIRST_FAILBACK_MS", 4000)
     monkeypatch.setattr("nefia.state.cluster.placement.SECOND_FAILBACK_MS", 4000)
-    monkeypatch.setattr("nefia.node.placement.leader_placement.ONE_FAULT_MS", 1000)
+    monkeypatch.setattr("nefia.node.placement.records.ONE_FAULT_MS", 1000)
     services = await form(nodes, nursery, proxy=-20, minor=-1)
     services.prefer("n1", 60)
     await fail(services, "minor", "n2", "n3")
@@ -133,7 +133,7 @@ async def flap(services, check, name, times):
 
 @pytest.fixture
 def short_faults(monkeypatch):
-    monkeypatch.setattr("nefia.node.placement.leader_placement.ONE_FAULT_MS", 500)
+    monkeypatch.setattr("nefia.node.placement.records.ONE_FAULT_MS", 500)
 
 
 @pytest.mark.parametrize("flapping", ["n1", "n2"])
@@ -150,9 +150,7 @@ async def test_a_flapping_check_that_moved_nothing_is_no_fault(
 
 
 async def test_many_faults_delay_a_failover_only_for_a_while(nodes, nursery, monkeypatch):
-    monkeypatch.setattr(
-        "nefia.node.placement.leader_placement.MAX_SUSPICION_MS", 3000, raising=False
-    )
+    monkeypatch.setattr("nefia.node.placement.rule.MAX_SUSPICION_MS", 3000)
     services = await form(nodes, nursery, proxy=-100)
     await nodes.ask("n1", "drain", id="n3")
     leader = nodes.up["n1"]

@@ -4,7 +4,6 @@ import pytest
 import trio
 from attrs import evolve
 
-from nefia.node.placement import detours, leader_placement
 from tests.node.service_stubs import ServiceCluster
 from tests.node.test_node_auto import break_on, leaders
 from tests.node.test_node_placement import known, run_on
@@ -110,8 +109,8 @@ async def test_nothing_stops_for_a_server_that_the_witness_has_just_lost(service
 
 
 async def test_a_detour_that_fails_is_repeated_ever_less(services, monkeypatch):
-    monkeypatch.setattr(detours, "FIRST_BACK_OFF_SECONDS", 3.0)
-    monkeypatch.setattr(leader_placement, "CATCH_UP_SECONDS", 0.5)
+    monkeypatch.setattr("nefia.state.cluster.placement.FIRST_SUSPICION_MS", 3000)
+    monkeypatch.setattr("nefia.node.placement.evidence.CATCH_UP_SECONDS", 0.5)
     services.cluster.cut("n1", "n2")
     for number in range(100):
         await services.cluster.push("n1", number)

@@ -109,6 +109,6 @@ async def test_no_greeting_is_expected_from_a_leader_without_a_commitment(
     cluster: Cluster, proofs: FenceProofs
 ) -> None:
     """This happens when `services:` is emptied: the last commitment stays in the state."""
-    await cluster.up["n1"].node.placement.transfer("n3", "")
+    await cluster.up["n1"].node.placement_requests.transfer("n3", "")
     await trio.sleep(2 * SILENCE_SECONDS)
     assert proofs.warning is None

@@ -133,7 +133,7 @@ async def test_a_cancelled_request_leaves_no_leader_without_services(
     monkeypatch.setattr(type(node.membership), "_change", hang)
     with trio.move_on_after(seconds):
         if "to" in request_:
-            await node.placement.transfer(request_["to"], "")
+            await node.placement_requests.transfer(request_["to"], "")
         else:
             await node.membership.remove(request_["id"])
     assert await moved(services, asked) < 4

@@ -439,22 +439,6 @@ def test_a_restarted_node_may_ask_once_it_has_tried_its_peers() -> None:
 # Disks.
 
 
-def test_a_leader_whose_write_hangs_transfers_leadership() -> None:
-    cluster = Cluster(members("abc"))
-    leader = cluster.elect("a")
-    cluster.slow_disks.add("a")
-    leader.propose(cluster.now, [b"one"])
-    cluster.deliver()
-    cluster.pass_time(1.9)
-    assert leader.leader, "the others have yet to show that their disks work"
-    cluster.pass_time(0.3)
-    assert leader.leader is None
-    assert cluster.said("a", TimeoutNow)
-    cluster.pass_time(0.2)
-    assert len(cluster.leaders()) == 1
-    assert cluster.commands(cluster.leaders()[0]) == [b"one"]
-
-
 def test_a_leader_whose_write_fails_transfers_leadership_and_says_nothing_more() -> None:
     cluster = Cluster(members("abc"))
     leader = cluster.elect("a")

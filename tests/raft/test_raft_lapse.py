@@ -312,19 +312,6 @@ def test_a_leader_that_resumes_in_vain_gives_up_and_the_others_campaign_at_once(
     assert cluster["b"].leader.predecessors_end_at > cluster.now + 0.9, "it still has to wait"
 
 
-def test_a_leader_that_keeps_losing_its_lease_gives_up() -> None:
-    cluster, leader = led_by_a()
-    returns = 0
-    while leader.leader:
-        cluster.cut("a", "bc")
-        cluster.pass_time(0.55)
-        cluster.dropped.clear()
-        cluster.pass_time(0.1)
-        returns += bool(leader.leader)
-        assert returns < 10
-    assert returns == 2
-
-
 def test_cuts_two_seconds_apart_never_cost_the_term() -> None:
     cluster, leader = led_by_a()
     term = leader.term

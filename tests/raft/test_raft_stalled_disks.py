@@ -1,13 +1,12 @@
-"""A stalled disk costs the leader its place only if other voters would do better."""
+"""A voter whose disk has stalled sustains the lease, but acknowledges nothing."""
 
 from __future__ import annotations
 
 import pytest
 
 from nefia.raft.core import Raft
-from nefia.raft.leader_preference import Ability, Eligibility
+from nefia.raft.leader_preference import Eligibility
 from nefia.raft.messages import Heartbeat, HeartbeatReply
-from nefia.raft.progress import Mode
 from tests.raft.raft_cluster import Cluster, members
 
 
@@ -46,70 +45,6 @@ def test_the_lease_lasts_while_nobody_could_commit(stalled: str, voters: str) ->
     assert raft.leader is leader
     assert not leader.stalled_voters
     assert cluster.commands("a") == [b"x"]
-
-
-def test_followers_that_stall_just_after_the_leader_are_found_out() -> None:
-    cluster, raft = stall("a")
-    cluster.pass_time(0.5)
-    cluster.slow_disks |= {"b", "c"}
-    cluster.pass_time(10.0)
-    assert raft.leader
-
-
-@pytest.mark.parametrize(("later_seconds", "stays"), [(0.8, True), (1.3, False)])
-def test_the_leader_s_disk_may_come_back_a_little_later(later_seconds: float, stays: bool) -> None:
-    cluster, raft = stall("abc")
-    cluster.pass_time(5.0)
-    recover(cluster, "bc")
-    cluster.pass_time(later_seconds)
-    recover(cluster, "a")
-    cluster.pass_time(3.0)
-    assert bool(raft.leader) is stays
-    assert len(cluster.leaders()) == 1
-
-
-@pytest.mark.parametrize("ability", [Ability.WITNESS, Ability.DRAINED, Ability.UNFIT])
-def test_it_stays_if_no_other_server_is_eligible(ability: Ability) -> None:
-    cluster, raft = stall("a")
-    raft.eligibility = {"b": Eligibility(ability), "c": Eligibility(Ability.WITNESS)}
-    last_index = raft.log.last_index
-    cluster.pass_time(10.0)
-    assert raft.leader
-    assert raft.log.last_index == last_index, "it has no reason to test their disks"
-
-
-@pytest.mark.parametrize("needs", [{"fetching": True}, {"mode": Mode.SNAPSHOT}])
-@pytest.mark.parametrize(("stalled", "stays"), [("a", False), ("ab", True)])
-def test_a_voter_that_waits_for_the_stalled_disk_does_not_keep_the_leader(needs, stalled, stays):
-    cluster = Cluster(members("abc"))
-    raft = cluster.elect("a")
-    cluster.pass_time(2.0)
-    for name, value in needs.items():
-        setattr(raft.leader.progress["c"], name, value)
-    cluster.slow_disks |= set(stalled)
-    raft.propose(cluster.now, [b"x"])
-    cluster.pass_time(10.0)
-    assert bool(raft.leader) is stays
-    assert cluster.commands("c") == ([] if stays else [b"x"])
-
-
-def test_it_resigns_if_every_write_is_that_slow() -> None:
-    cluster, raft = stall("a")
-    cluster.pass_time(1.5)
-    cluster.finish_write("a")
-    cluster.pass_time(1.2)
-    assert not raft.leader
-
-
-def test_the_test_of_the_disks_ends_with_the_stall() -> None:
-    cluster, raft = stall("a")
-    cluster.pass_time(1.5)
-    recover(cluster, "a")
-    cluster.pass_time(1.5)
-    last_index = raft.log.last_index
-    cluster.pass_time(5.0)
-    assert raft.leader
-    assert raft.log.last_index == last_index
 
 
 def test_a_stalled_follower_is_no_successor() -> None:

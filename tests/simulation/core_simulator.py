@@ -179,12 +179,12 @@ class Simulator:
         )
 
     def _unseat_stuck_leaders(self, quorum: set[str]) -> None:
-        """Stand in for `node.placement.stuck_leader`, which the core does not include.
+        """Stand in for `node.placement.rule`, which the core does not include.
 
-        Stalled followers can sustain the lease of a leader outside the healed majority.
+        A leader outside the healed majority can keep its lease although disks have stalled.
         """
         for node in self.leaders():
-            if node.id not in quorum and node.raft.leader.stalled_voters - {node.id}:
+            if node.id not in quorum and node.raft.leader.stalled_voters:
                 self.count("stuck leaders unseated")
                 node.input(lambda raft, now: raft.resign(now, "it cannot commit"))
 

@@ -141,17 +141,19 @@ class ClusterActions:
     @performs(api.TransferLeader)
     async def transfer_leader(self, request: api.TransferLeader) -> Transferred:
         log_request(request)
-        return await self._node.placement.transfer(request.to, request.reason)
+        return await self._node.placement_requests.transfer(request.to, request.reason)
 
     @performs(api.Drain)
     async def drain(self, request: api.Drain) -> Changed:
         log_request(request)
-        return await self._node.placement.drain(request.id, request.reason, force=request.force)
+        return await self._node.placement_requests.drain(
+            request.id, request.reason, force=request.force
+        )
 
     @performs(api.Resume)
     async def resume(self, request: api.Resume) -> Changed:
         log_request(request)
-        return await self._node.placement.resume(request.id, request.reason)
+        return await self._node.placement_requests.resume(request.id, request.reason)
 
     # The replicated state as a whole.
 

@@ -37,13 +37,13 @@ class ServiceActions:
     @performs(api.ServiceStop)
     async def stop(self, request: api.ServiceStop) -> api.ServiceChanged:
         log_request(request)
-        placement = self._node.placement
+        placement = self._node.placement_requests
         return await placement.set_service_running(request.name, runs=False, reason=request.reason)
 
     @performs(api.ServiceStart)
     async def start(self, request: api.ServiceStart) -> api.ServiceChanged:
         log_request(request)
-        placement = self._node.placement
+        placement = self._node.placement_requests
         return await placement.set_service_running(request.name, runs=True, reason=request.reason)
 
     @performs(api.ServiceRestart)

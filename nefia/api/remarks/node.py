@@ -164,6 +164,21 @@ class LeaseTooShort(StatusWarning, tag="lease_too_short"):
         )
 
 
+class ServicesInterrupted(StatusWarning, tag="services_interrupted"):
+    """This node's lease has lapsed again and again, and each time a service was stopped."""
+
+    times: int
+    """How often that has happened in the last `within_seconds`."""
+    within_seconds: float
+
+    def __str__(self) -> str:
+        return (
+            f"this node has lost its majority {self.times} times within "
+            f"{format_duration(self.within_seconds)}, and each time services stopped. Check its "
+            "links to the other nodes and its load, or raise the timeouts"
+        )
+
+
 class LeaseReturned(Notice, tag="lease_returned"):
     """The lease ran out and came back without an election."""
 

@@ -1,7 +1,8 @@
 """Reports leases that ran out and came back, and a shortened lease that is too short.
 
 A lease that comes back in the same term causes no election, and so would go unnoticed. It is only a
-notice, because a brief cut of the network is no fault of the cluster.
+notice, because a brief cut of the network is no fault of the cluster. Lapses that keep interrupting
+the services are a warning, and count against the leader (`placement.rule`).
 
 `status.slow_voters_warning` reports voters that are always late. A short lease is more often lost
 to an occasional pause of this process, its disk, the network or the voters. All of these show as a
@@ -13,7 +14,7 @@ from __future__ import annotations
 import math
 from collections import deque
 
-from nefia.api.remarks.node import LeaseReturned, LeaseTooShort
+from nefia.api.remarks.node import LeaseReturned, LeaseTooShort, ServicesInterrupted
 from nefia.raft.timing import Options
 
 CLOSE_FRACTION = 0.3
@@ -35,11 +36,25 @@ class LeaseMonitor:
         """The last term in which this node has had a lease."""
         self._returns: deque[float] = deque(maxlen=MAX_RETURNS)
         """When a lease came back in the same term."""
+        self._interruptions: deque[float] = deque(maxlen=MAX_RETURNS)
+        """Those of the last term's returns that found a service stopped."""
 
-    def leadership_begins(self, now: float, term: int) -> None:
+    def leadership_begins(self, now: float, term: int, *, is_down: bool = False) -> None:
         if term == self._term:
             self._returns.append(now)
+            if is_down:
+                self._interruptions.append(now)
+        else:
+            self._interruptions.clear()
         self._term = term
+
+    def interruptions(self, now: float) -> int:
+        """Return how many recent lapses have stopped a service."""
+        return sum(now <= each + WINDOW_SECONDS for each in self._interruptions)
+
+    def interruptions_warning(self, now: float) -> ServicesInterrupted | None:
+        count = self.interruptions(now)
+        return ServicesInterrupted(count, WINDOW_SECONDS) if count >= WARN_AFTER else None
 
     def lease_replaced(self, now: float, lease_end: float) -> None:
         """Note that the lease ending at `lease_end` (-infinity if none) is renewed or given up."""

@@ -14,23 +14,20 @@ from contextlib import suppress
 from itertools import product
 
 import trio
-from attrs import frozen
+from attrs import evolve, frozen
 
 from nefia.base.clock import NodeClock
 from nefia.base.errors import NefiaError
 from nefia.net.call import Call
 from nefia.net.calls import Calls
 from nefia.node.placement.member_health import MAX_REPORT_BYTES, HealthReport, MemberHealth
-from nefia.raft.leader_preference import Eligibility
+from nefia.node.placement.rule import Voter
+from nefia.state.cluster.placement import Faults
 
 HOP_SECONDS = 1.0
 """The time allowed for each of the two hops of a request, which includes a handshake."""
 SEARCH_SECONDS = 1.0
 """The least pause between two searches."""
-FIRST_BACK_OFF_SECONDS, MAX_BACK_OFF_SECONDS = 15.0, 600.0
-"""The pause after a detour doubles, because each stops the services that still run here."""
-FORGET_SECONDS = 3600.0
-"""After this long without a detour, the back-off begins again."""
 
 
 @frozen
@@ -50,56 +47,42 @@ class FetchedReport:
 FETCH_REPORT = Call(29, ReportWanted, FetchedReport, level=4, max_answer_bytes=MAX_REPORT_BYTES)
 
 
-@frozen
-class Detour:
-    """A voter through which the leader can reach a silent one, and how well that would lead."""
-
-    via: str
-    eligibility: Eligibility
-
-
 class Detours:
     """One node's side of it, as the leader and as a member that is asked."""
 
-    def __init__(
-        self,
-        member_health: MemberHealth,
-        clock: NodeClock,
-        calls: Calls,
-    ) -> None:
+    def __init__(self, member_health: MemberHealth, clock: NodeClock, calls: Calls) -> None:
         self._member_health = member_health
         self._clock = clock
         self._calls = calls
         self._next_search_at = -math.inf
-        self._taken_at = -math.inf
-        self._back_off_seconds = 0.0
+        self._taken = Faults()
         calls.serve(FETCH_REPORT, self._answer)
 
-    async def search(self, heard: Collection[str], silent: Collection[str]) -> dict[str, Detour]:
-        """Return a detour to each of `silent` that one of `heard` reaches, if a search is due."""
-        found: dict[str, Detour] = {}
-        health = self._member_health
-        able = [each for each in health.connected(FETCH_REPORT.level) if each in heard]
-        if not (able and silent) or self._clock.now() < self._next_search_at:
+    async def search(self, voters: Collection[Voter]) -> list[Voter]:
+        """Return each silent voter that another one reaches, as seen there, if a search is due."""
+        health, found = self._member_health, list[Voter]()
+        able = health.connected(FETCH_REPORT.level)
+        vias = [it.node_id for it in voters if it.is_caught_up and it.node_id in able]
+        silent = [it for it in voters if not it.is_heard]
+        if not (vias and silent) or self._clock.now() < self._next_search_at:
             return found
 
-        async def try_path(via: str, node_id: str) -> None:
-            report = await self._fetch(via, node_id, 2 * HOP_SECONDS)
+        async def try_path(via: str, voter: Voter) -> None:
+            report = await self._fetch(via, voter.node_id, 2 * HOP_SECONDS)
             if report is not None and report.is_examined:
-                found.setdefault(node_id, Detour(via, health.eligibility_with(node_id, report)))
+                eligibility = health.eligibility_with(voter.node_id, report)
+                found.append(evolve(voter, eligibility=eligibility, is_heard=True, via=via))
 
         async with trio.open_nursery() as nursery:
-            for via, node_id in product(able, sorted(silent)):
-                nursery.start_soon(try_path, via, node_id)
+            for via, voter in product(vias, silent):
+                nursery.start_soon(try_path, via, voter)
         self._next_search_at = self._clock.now() + SEARCH_SECONDS
         return found
 
-    def note_taken(self) -> None:
-        """Postpone the next search. It happens only if the leadership returns, or never leaves."""
-        now = self._clock.now()
-        doubled = 2 * self._back_off_seconds if now < self._taken_at + FORGET_SECONDS else 0.0
-        self._back_off_seconds = min(max(doubled, FIRST_BACK_OFF_SECONDS), MAX_BACK_OFF_SECONDS)
-        self._taken_at, self._next_search_at = now, now + self._back_off_seconds
+    def back_off(self) -> None:
+        """Count a detour as a fault, in case the lead returns. Each one stops the services."""
+        self._taken = self._taken.with_another(round(self._clock.now() * 1000), is_suspect=True)
+        self._next_search_at = self._taken.suspect_until_ms / 1000
 
     async def _answer(self, peer: str, request: ReportWanted) -> FetchedReport:
         """A request is passed only to the node it names, so it cannot loop."""

@@ -25,7 +25,7 @@ from nefia.node.history import EventRecorder
 from nefia.node.placement.reach import ReachSurvey
 from nefia.node.placement.services import LeaderServices, services_stopped
 from nefia.node.replication.replica import Replica
-from nefia.raft.leader_preference import UNKNOWN, best_first, rank
+from nefia.raft.leader_preference import UNKNOWN, rank, successor_among
 from nefia.raft.quorum import majority
 
 RECORD_SECONDS = 0.5
@@ -49,23 +49,29 @@ class LeadershipTransfer:
     survey: ReachSurvey
 
     async def transfer(
-        self, to: str | None, cause: Cause, *, leaves: bool = False, is_detour: bool = False
+        self,
+        to: str | None,
+        cause: Cause,
+        *,
+        leaves: bool = False,
+        is_detour: bool = False,
+        is_patient: bool = False,
     ) -> Transferred:
         """Stop the services, transfer the leadership (3.10) and wait for the new leader.
 
         `leaves` means that this node is shutting down, so an ineligible successor is accepted too.
-        So it is with `is_detour` (`detours`).
+        So it is with `is_detour` (`detours`). `is_patient` allows for slow disks.
 
         Raises ChangeInProgress and OutcomeUnknown, and like `require_successor` and
         `services_stopped`.
         """
         raft, able = self.replica.raft, not (leaves or is_detour)
-        _, enough = await self.require_successor(to, able=able)
+        _, enough = await self.require_successor(to, able=able, is_patient=is_patient)
         asked = self.clock.now()
         with self.clock.deadline_scope(asked + RECORD_SECONDS):
             await self.history.record(Switchover(raft.node_id, cause), to or "")
         if not leaves:  # A disk that has stalled while it was idle shows only with a new entry.
-            _, enough = await self.require_successor(to, able=able)
+            _, enough = await self.require_successor(to, able=able, is_patient=is_patient)
         self.replica.require_leader()
         recorded = self.clock.now()
         self.note_reason(cause)
@@ -79,7 +85,9 @@ class LeadershipTransfer:
         }
         return Transferred(raft.leader_id, raft.term, before | phases)
 
-    async def require_successor(self, to: str | None, *, able: bool) -> tuple[str, int]:
+    async def require_successor(
+        self, to: str | None, *, able: bool, is_patient: bool = False
+    ) -> tuple[str, int]:
         """Check that a transfer can succeed, before any service is stopped for it.
 
         Returns the target and an index that its log has reached. Raises NotMember,
@@ -95,7 +103,8 @@ class LeadershipTransfer:
         # A voter that reaches the current end of the log has a working disk. If that is committed
         # too, so has a majority, which `released` and the election need.
         enough = raft.log.last_index
-        with self.clock.deadline_scope(self.clock.now() + raft.options.heartbeat_timeout):
+        seconds = raft.options.heartbeat_timeout + (TRANSFER_SECONDS if is_patient else 0.0)
+        with self.clock.deadline_scope(self.clock.now() + seconds):
             while not self._has_caught_up(to, enough) or raft.commit_index < enough:
                 await sleep(self.clock, POLL_SECONDS)
         target = to or self._successor(enough)
@@ -170,9 +179,8 @@ class LeadershipTransfer:
 
     def _successor(self, enough: int) -> str | None:
         """Return the preferred voter among those that have reached `enough`."""
-        return next(
-            iter(best_first(self._able_to_lead(enough), self.replica.raft.eligibility)), None
-        )
+        voters = dict.fromkeys(self._able_to_lead(enough), 0)
+        return successor_among(voters, self.replica.raft.eligibility)
 
     async def _run_transfer(self, to: str | None, seconds: float) -> dict[str, int]:
         """Run the Raft transfer within `seconds`. Return its phases in milliseconds."""

@@ -3,7 +3,7 @@
 Each node checks itself (`services.checks.eligibility`). It sends its report to every other member
 whenever the report changes or a connection is new, and receives that member's report as the answer.
 Drains and past failures come from the replicated state (`state.cluster.placement`). The result goes
-into `Raft.eligibility`, from which `raft.leader_preference` decides who should lead.
+into `Raft.eligibility`, the one measure of fitness for `rule` and for the order of campaigns.
 """
 
 from __future__ import annotations
@@ -294,14 +294,8 @@ class MemberHealth:
         seen = here.rechecked.get(other, 0), there.rechecked.get(one, 0)
         return seen == (there.turns, here.turns)
 
-    def fails_less(self, one: str, other: str, *, by_weight: bool = False) -> bool:
-        """Return whether the last runs of `can_run` went better on `one` than on `other`."""
-        here, there = self.report_of(one), self.report_of(other)
-        if not (here and there and here.latest and there.latest):
-            return True
-        if by_weight:
-            return here.latest.weight < there.latest.weight
-        return here.latest.can_run < there.latest.can_run
+    def latest_of(self, node_id: str) -> FailedChecks | None:
+        return report.latest if (report := self.report_of(node_id)) else None
 
     def all_have(self, services: tuple[str, ...]) -> bool:
         """Return whether all voters have reported, and all but witnesses have these services."""

@@ -1,32 +1,32 @@
-"""Finds out which members could commit, and which links lose large messages.
+"""Lets every member try out whether it could commit and keep a lease, while there is a fault.
 
-Heartbeats prove neither: they pass an MTU black hole, and a member with a stalled disk answers
-them. So in a survey, a node sends each member a large probe, and the answer says whether that
-member's disk works. A probe has a connection of its own, because it would block a lane.
+Heartbeats pass an MTU black hole, and a member with a stalled disk answers them. So in a survey, a
+node sends each member a large probe, and the answer says whether that member's disk works. A probe
+has a connection of its own, because it would block a lane. The node then tells all members the
+result in a small note, which needs no new connection.
 
-The node then tells all members the result, in a small note on a lane. A request would not do,
-since the TLS handshake of its new connection may be lost too.
-
-A healthy cluster makes no surveys. A leader begins them when a follower stores nothing
-(`stuck_leader`), and any member when a request gets no connection to a peer whose lanes work.
-All members then repeat them for as long as any reports a fault, whoever leads.
+A healthy cluster makes no surveys. A leader begins them when its results are bad (`evidence`), and
+any member when a request gets no connection to a peer whose lanes work. All members then repeat
+them for as long as any reports a fault, whoever leads.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping
+from collections import Counter
+from collections.abc import Iterator
 from contextlib import suppress
 
 import structlog
 import trio
-from attrs import evolve, frozen
+from attrs import asdict, evolve, fields_dict, frozen
 
 from nefia.api.remarks import Cause, StatusWarning
 from nefia.api.remarks.causes import EntriesNotStored, NoWorkingMajority
 from nefia.api.remarks.node import LargeMessagesLost, LeaderStuck
-from nefia.base.clock import NodeClock
+from nefia.base.clock import NodeClock, sleep, tick
 from nefia.base.errors import NefiaError
+from nefia.net.bypass import NOTE_LEVEL
 from nefia.net.call import Call, UnknownCall
 from nefia.net.mesh import Mesh
 from nefia.node.placement.member_health import MemberHealth
@@ -41,15 +41,15 @@ PADDING_BYTES = 10_000
 """This fills a packet even on a link with jumbo frames."""
 PROBE_TIMEOUTS, MIN_PROBE_SECONDS = 1.5, 1.5
 """A probe may take this many heartbeat timeouts, and always longer than the interval of pings."""
-URGENT_PAUSE_SECONDS, PAUSE_SECONDS = 0.5, 2.0
-"""The pause between two surveys while the leader is stuck or a loss awaits confirmation, and
-otherwise."""
+URGENT_TIMEOUTS, PAUSE_SECONDS = 0.5, 2.0
+"""The interval of surveys while the leader is stuck or a loss is unconfirmed, and otherwise."""
 VALID_SURVEYS = 2.5
 """A result is ignored once this many later ones are missing."""
-TEST_WRITE_TIMEOUTS = 0.5
-"""A disk has stalled if a test write has taken this many heartbeat timeouts."""
-LASTING_TIMEOUTS = 4
-"""After this many heartbeat timeouts, a stuck leader is reported even if no cause is found."""
+TEST_WRITE_TIMEOUTS, MAX_SYNC_SECONDS, SYNCS_PER_WRITE = 0.5, 2.5, 3
+"""A disk has stalled if a test write takes this many heartbeat timeouts. One whose last test ended
+within `MAX_SYNC_SECONDS` is only slow, and gets that many of its own syncs on top."""
+GAP_LEASES = 0.7
+"""A majority that is silent for this fraction of a lease might have cost a leader its own."""
 MAX_NAMED = 7
 """The limit on each list in a note, which must pass a black hole itself."""
 MAX_MESSAGE_BYTES = 2048
@@ -70,22 +70,21 @@ class VoterState:
 
     is_stalled: bool = False
     counts: bool = True
-    """False if it can neither vote nor acknowledge entries, as after amnesia."""
+    """False if it can neither vote nor acknowledge entries, as after amnesia or without a lane."""
     log_end: tuple[int, ...] = ()
     """The term and the index of its last entry."""
 
 
 @frozen(kw_only=True)
-class Reach:
-    """The result of one node's survey."""
+class Level4Reach:
+    """The result of one node's survey, as members of feature level 4 read and send it."""
 
     is_stuck: bool = False
-    """True if the node leads, and its newest entries have been uncommitted for a while, or it
-    `is_handicapped`."""
+    """True if the node leads, and changes have been waiting for a while."""
     has_lasted: bool = False
-    """True if that has been so for `LASTING_TIMEOUTS`."""
+    """True if it has committed nothing for `evidence.LASTING_TIMEOUTS`."""
     can_commit: bool = True
-    """True if its large messages reach a majority of voters whose disks work."""
+    """True if its large messages reach a majority of voters whose disks work, with its own."""
     black_holes: tuple[str, ...] = ()
     """The members that answer its small messages, but not its large ones."""
     stalled: tuple[str, ...] = ()
@@ -96,6 +95,14 @@ class Reach:
     presumed: tuple[str, ...] = ()
     """The voters that it has counted although they are too old to describe their disk and log."""
 
+
+@frozen(kw_only=True)
+class Reach(Level4Reach):
+    lapses: int = 0
+    """If the node leads, how many recent lapses have interrupted its services."""
+    has_outlasted: bool = False
+    """True if a majority has kept answering it since before the leader's last such lapse."""
+
     @property
     def is_handicapped(self) -> bool:
         """Only a black hole makes one node worse than the others. Stalled disks hinder all."""
@@ -103,7 +110,7 @@ class Reach:
 
     @property
     def has_fault(self) -> bool:
-        return self.is_stuck or not self.can_commit or bool(self.black_holes)
+        return self.is_stuck or not self.can_commit or bool(self.black_holes or self.lapses)
 
 
 @frozen
@@ -112,6 +119,8 @@ class Heard:
 
     reach: Reach
     at: float
+    offers_since: float
+    """Since when all its results have had an offer, or infinity."""
 
 
 PROBE = Call(
@@ -123,7 +132,7 @@ PROBE = Call(
     max_answer_bytes=MAX_MESSAGE_BYTES,
     alone=True,
 )
-_NOTES: Codec[Reach] = Codec({1: Reach}, MAX_MESSAGE_BYTES)
+_NOTES: Codec[Level4Reach] = Codec({1: Level4Reach, 2: Reach}, MAX_MESSAGE_BYTES)
 
 
 class ReachSurvey:
@@ -135,6 +144,7 @@ class ReachSurvey:
         self.own = Reach()
         self.began_at = -math.inf
         """When the survey began whose result is `own`."""
+        self.stuck_since = math.inf
         self.lagging: frozenset[str] = frozenset()
         """On the leader, the members that answer heartbeats but store none of what they lack."""
         self._raft = raft
@@ -143,27 +153,36 @@ class ReachSurvey:
         self._mesh = mesh
         self._clock = clock
         self._heard: dict[str, Heard] = {}
-        self._unanswered: frozenset[str] = frozenset()
-        """The members that answered only small messages during the last survey."""
+        self._lost: Counter[str] = Counter()
+        """How many probes in a row each member has left unanswered, although it answers pings."""
         self._has_failed_connect = False
         """True if a request has got no connection since the last survey."""
         self._is_idle = True
-        self._stuck_since = math.inf
+        self._states: dict[str, VoterState] = {}
+        """The answers that have come during the last survey."""
+        self._probing: set[str] = set()
+        self._lapses_at_gap = 0
+        """The leader's last lapse that this node may have shared; 0 unless `_try_lease` runs."""
+        self._sync_seconds = 0.0
+        """How long the last test write has taken, unless it stalled."""
         self._wake = trio.Event()
         self._write_wanted = trio.Event()
         self._writing_since = math.inf
         """When the pending test write began."""
-        mesh.calls.serve(PROBE, lambda peer, probe: self._own_state())
+        mesh.calls.serve(PROBE, lambda peer, probe: self._own_state(peer))
         health.handicap_of = self._handicap_of
         mesh.on_connect_failed = self._on_connect_failed
 
     # Inputs.
 
-    def set_symptoms(self, lagging: frozenset[str], *, is_stuck: bool) -> None:
-        """Take what the leader sees of its own replication."""
-        if is_stuck != self.own.is_stuck:
-            self._stuck_since = self._clock.now() if is_stuck else math.inf
-            self._publish(evolve(self.own, is_stuck=is_stuck, has_lasted=False))
+    def set_symptoms(
+        self, lagging: frozenset[str], *, is_stuck: bool, has_lasted: bool, lapses: int
+    ) -> None:
+        """Take what the leader sees of its own results."""
+        self.stuck_since = min(self.stuck_since, self._clock.now()) if is_stuck else math.inf
+        own = evolve(self.own, is_stuck=is_stuck, has_lasted=has_lasted, lapses=lapses)
+        if own != self.own:
+            self._publish(own)
             self._wake.set()
         if lagging != self.lagging:
             self.lagging = lagging
@@ -178,11 +197,13 @@ class ReachSurvey:
 
     def receive(self, peer: str, note: bytes) -> None:
         """Store the result of `peer`. Raises Malformed."""
-        reach, was_needed, was_urgent = _NOTES.decode(note), self._is_needed, self._is_urgent
+        reach, now = Reach(**asdict(_NOTES.decode(note), recurse=False)), self._clock.now()
+        was_needed, before = self._is_needed, (self._is_urgent, self._lapses)
         if peer in self._health.members:
-            self._heard[peer] = Heard(reach, self._clock.now())
+            since = min(now, self._heard[peer].offers_since) if peer in self._heard else now
+            self._heard[peer] = Heard(reach, now, since if reach.offers else math.inf)
             self._health.refresh()
-        if self._is_needed > was_needed or self._is_urgent != was_urgent:
+        if self._is_needed > was_needed or (self._is_urgent, self._lapses) != before:
             self._wake.set()
 
     # Queries.
@@ -197,6 +218,10 @@ class ReachSurvey:
     @property
     def _results(self) -> dict[str, Reach]:
         return {peer: it.reach for peer, it in self.heard.items()} | {self._raft.node_id: self.own}
+
+    @property
+    def _lapses(self) -> int:
+        return max(it.lapses for it in self._results.values())
 
     def why_no_commit(self, node_id: str) -> Cause | None:
         """Return why the member could not commit as the leader, if anything suggests that."""
@@ -219,9 +244,11 @@ class ReachSurvey:
         return self.why_no_commit(node_id) if is_handicapped else None
 
     def warnings(self) -> Iterator[StatusWarning]:
-        """Yield the warnings. That of a stalled majority is left to `monitors.stalled_disks`."""
-        voters, stalled = self._raft.log.configuration.voters, self._health.stalled
-        if (cause := self.why_stuck()) and voters and len(voters - stalled) >= majority(voters):
+        """Yield the warnings, except what `monitors.stalled_disks` says already."""
+        voters = self._raft.log.configuration.voters
+        working = voters - self._health.stalled
+        have_disks = self._raft.leader_id in working and len(working) >= majority(voters)
+        if have_disks and (cause := self.why_stuck()):
             yield LeaderStuck(self._raft.leader_id or "", cause)
         links = {
             tuple(sorted((node_id, peer)))
@@ -240,60 +267,85 @@ class ReachSurvey:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._test_disk)
             while True:
-                self._wake = trio.Event()
+                self._wake, due = trio.Event(), math.inf
                 self._is_idle = not self._is_needed
-                if not self._is_idle:
-                    await self._survey()
-                    pause_seconds = URGENT_PAUSE_SECONDS if self._is_urgent else PAUSE_SECONDS
-                else:
-                    pause_seconds = math.inf
+                if self._is_idle:
+                    self._sync_seconds = 0.0
                     self._health.refresh()  # A result may have expired.
-                with self._clock.deadline_scope(self._clock.now() + pause_seconds):
+                else:
+                    if self._lapses and not self._lapses_at_gap:
+                        self._lapses_at_gap = self._lapses
+                        nursery.start_soon(self._try_lease)
+                    await self._survey(nursery)
+                    urgent = URGENT_TIMEOUTS * self._raft.options.heartbeat_timeout
+                    due = self.began_at + (urgent if self._is_urgent else PAUSE_SECONDS)
+                with self._clock.deadline_scope(due):
                     await self._wake.wait()
+
+    async def _try_lease(self) -> None:
+        """Ping the voters as a leader would, for as long as the leader reports lapses."""
+        raft, clock = self._raft, self._clock
+        began_at = polled_at = clock.now()
+        while self._lapses and (voters := raft.log.configuration.voters):
+            since = clock.now() - GAP_LEASES * raft.options.leader_lease
+            heard = {peer for peer, at in self._mesh.poll().items() if max(at, began_at) >= since}
+            if polled_at < since or len(voters & {raft.node_id, *heard}) < majority(voters):
+                self._lapses_at_gap = self._lapses + 1  # The leader may yet report this gap too.
+            polled_at = clock.now()
+            await tick(clock, raft.options.heartbeat_interval)
+        self._lapses_at_gap = 0
 
     @property
     def _is_needed(self) -> bool:
-        has_symptom = bool(self.lagging or self._unanswered or self._has_failed_connect)
+        has_symptom = bool(self.lagging or self._lost or self._has_failed_connect)
         return has_symptom or any(each.has_fault for each in self._results.values())
 
     @property
     def _is_urgent(self) -> bool:
-        is_unsure = bool(self._unanswered) and not self.own.black_holes
+        is_unsure = bool(self._lost) and not self.own.black_holes
         return is_unsure or any(each.is_stuck for each in self._results.values())
 
     @property
     def _probe_seconds(self) -> float:
         return max(PROBE_TIMEOUTS * self._raft.options.heartbeat_timeout, MIN_PROBE_SECONDS)
 
-    async def _survey(self) -> None:
-        began_at, own_id = self._clock.now(), self._raft.node_id
-        states, unanswered = {own_id: self._own_state()}, set[str]()
+    async def _survey(self, nursery: trio.Nursery) -> None:
+        """Probe the members, and publish once there is an offer, or no answer is outstanding."""
+        began_at, own_id, peers = self._clock.now(), self._raft.node_id, self._health.connected()
+        self._states, self._has_failed_connect = {own_id: self._own_state()}, False
+        self._lost = Counter({peer: n for peer, n in self._lost.items() if peer in peers})
+        for peer in sorted({*peers} - self._probing):
+            self._probing.add(peer)
+            nursery.start_soon(self._probe, peer)
+        while True:
+            await sleep(self._clock, self._raft.options.repeat_interval)
+            if (result := self._result()).offers or not self._probing:
+                self.began_at = began_at
+                return self._publish(result)
 
-        async def probe(peer: str) -> None:
-            request, seconds = Probe(bytes(PADDING_BYTES)), self._probe_seconds
-            timeout = self._clock.deadline_scope(began_at + seconds)
-            with timeout, suppress(NefiaError):
-                state = VoterState()
-                with suppress(UnknownCall):
-                    state = await self._mesh.calls.ask(peer, PROBE, request, 2 * seconds)
-                states[peer] = state
-                return
-            # A quick refusal says nothing new about large messages.
-            is_lost = timeout.cancelled_caught or peer in self._unanswered
-            if is_lost and self._mesh.heard_at(peer) > self._clock.now() - seconds:
-                unanswered.add(peer)
+    async def _probe(self, peer: str) -> None:
+        request, seconds = Probe(bytes(PADDING_BYTES)), self._probe_seconds
+        timeout = self._clock.deadline_scope(self._clock.now() + seconds)
+        with timeout, suppress(NefiaError):
+            state = VoterState()
+            with suppress(UnknownCall):
+                state = await self._mesh.calls.ask(peer, PROBE, request, 2 * seconds)
+            self._states[peer] = state
+            del self._lost[peer]
+        if not self._hears(peer):
+            del self._lost[peer]
+        elif timeout.cancelled_caught:  # A quick refusal says nothing about large messages.
+            self._lost[peer] += 1
+            self._wake.set()
+        self._probing.remove(peer)
 
-        async with trio.open_nursery() as nursery:
-            for peer in self._health.connected():
-                nursery.start_soon(probe, peer)
+    def _hears(self, peer: str) -> bool:
+        return self._mesh.heard_at(peer) > self._clock.now() - self._probe_seconds
+
+    def _result(self) -> Reach:
+        raft, states = self._raft, self._states
         # One lost probe may be bad luck, so it needs the one before, or lost entries, to agree.
-        black_holes = unanswered & (self._unanswered | self.lagging)
-        self._unanswered, self.began_at = frozenset(unanswered), began_at
-        self._has_failed_connect = False
-        self._publish(self._result_of(states, black_holes))
-
-    def _result_of(self, states: Mapping[str, VoterState], black_holes: set[str]) -> Reach:
-        raft = self._raft
+        black_holes = [peer for peer, n in self._lost.items() if n > 1 or peer in self.lagging]
         # Small entries may still commit, and the others' answers are newer than this node's state.
         log_end = max(states[raft.node_id].log_end, (raft.log.last_term, raft.log.last_index))
         voters = raft.log.configuration.voters
@@ -303,11 +355,10 @@ class ReachSurvey:
         needed = majority(voters) if voters else 1
         would_win = raft.node_id in working and len(electors) >= needed
         servers = working.keys() - {raft.leader_id} if would_win else ()
-        stuck_seconds = self._clock.now() - self._stuck_since
-        return Reach(
-            is_stuck=self.own.is_stuck,
-            has_lasted=stuck_seconds >= LASTING_TIMEOUTS * raft.options.heartbeat_timeout,
-            can_commit=len(working) >= needed,
+        return evolve(
+            self.own,
+            has_outlasted=0 < self._lapses_at_gap < self._lapses,
+            can_commit=len(working) >= needed and not self._states[raft.node_id].is_stalled,
             black_holes=tuple(sorted(black_holes))[:MAX_NAMED],
             stalled=tuple(node_id for node_id, it in states.items() if it.is_stalled)[:MAX_NAMED],
             offers=max((raft.eligibility.get(it, UNKNOWN).fitness for it in servers), default=()),
@@ -319,22 +370,33 @@ class ReachSurvey:
             _log.warning("large_messages_lost", peer=peer)
         self.own = reach
         self._health.refresh()
-        for peer in self._health.connected(FEATURE_LEVEL):
-            self._mesh.send_note(peer, _NOTES.encode(reach))
+        for peer in sorted(self._health.members):
+            if (level := self._mesh.shared_level(peer)) >= FEATURE_LEVEL:
+                kind = Reach if level >= NOTE_LEVEL else Level4Reach
+                note = kind(**{name: getattr(reach, name) for name in fields_dict(kind)})
+                self._mesh.send_note(peer, _NOTES.encode(note))
 
     # This node's disk.
 
-    def _own_state(self) -> VoterState:
+    @property
+    def is_disk_stalled(self) -> bool:
+        """True if a write takes far longer than this disk has just needed."""
+        limit = TEST_WRITE_TIMEOUTS * self._raft.options.heartbeat_timeout
+        since = min(self._writing_since, self._raft.writing_since + limit)
+        return self._clock.now() - since >= limit + SYNCS_PER_WRITE * self._sync_seconds
+
+    def _own_state(self, asker: str = "") -> VoterState:
         """Describe this node, and begin a test write, since a disk that gets no entry may hang too.
 
         Waiting for that write would make a stalled disk look like a black hole.
         """
         raft = self._raft
         self._write_wanted.set()
-        limit = TEST_WRITE_TIMEOUTS * raft.options.heartbeat_timeout
         return VoterState(
-            is_stalled=raft.disk_is_stalled or self._clock.now() - self._writing_since >= limit,
-            counts=not (raft.halted or raft.repair.has_amnesia),
+            is_stalled=self.is_disk_stalled,
+            counts=not (
+                raft.halted or raft.repair.has_amnesia or (asker and not self._hears(asker))
+            ),
             log_end=(raft.log.last_term, raft.log.last_index),
         )
 
@@ -343,4 +405,6 @@ class ReachSurvey:
             await self._write_wanted.wait()
             self._writing_since = self._clock.now()
             await self._store.test_write()
+            seconds = self._clock.now() - self._writing_since
+            self._sync_seconds = seconds if seconds <= MAX_SYNC_SECONDS else 0.0
             self._writing_since, self._write_wanted = math.inf, trio.Event()

@@ -1,0 +1,113 @@
+"""Performs the operators' requests: a switchover, a drain, and the stop of a service."""
+
+from __future__ import annotations
+
+import trio
+
+from nefia.api.cluster import ServiceChanged
+from nefia.api.history import Drained, Happening, ServiceSwitched, Undrained
+from nefia.api.members import Changed, Transferred
+from nefia.api.remarks import causes
+from nefia.base.errors import NefiaError, NotMember
+from nefia.node.cluster import followers
+from nefia.node.placement.leader_placement import LeaderPlacement
+from nefia.node.placement.leadership_transfer import LeadershipTransfer
+from nefia.node.placement.rule import Move
+from nefia.node.placement.services import require_fenced
+from nefia.state.cluster.placement import DRAINED, FAULTS, PASSED_OVER, STOPPED, YES
+from nefia.state.commands import Remember
+
+MOVE_SECONDS = 30.0
+"""How long `drain` waits for the leader to step down. Services may take a while to stop."""
+
+
+class PlacementRequests:
+    """Its methods raise NotLeader or NoLeader unless this node leads."""
+
+    def __init__(self, placement: LeaderPlacement, transfers: LeadershipTransfer) -> None:
+        self._placement, self._records, self._transfers = placement, placement.records, transfers
+        self._replica, self._health = transfers.replica, placement.records.health
+        self._lock = trio.Lock()
+
+    async def transfer(self, to: str | None, reason: str) -> Transferred:
+        """Run a switchover, after which this node's priority does not bring the leadership back.
+
+        Raises like `LeadershipTransfer.transfer`. A transfer to this node does nothing.
+        """
+        self._replica.require_leader()
+        if to == self._replica.raft.node_id:
+            return Transferred(to, self._replica.raft.term)
+        target, _ = await self._transfers.require_successor(to, able=True)
+        node_id, passed_over = self._replica.raft.node_id, self._health.placement.passed_over
+        self._placement.switchovers += 1
+        try:
+            await self._records.write(Remember(PASSED_OVER, node_id, YES))
+            # Clear the target's failures, or it would transfer the leadership back at once.
+            against = (FAULTS, self._health.placement.faults), (PASSED_OVER, passed_over)
+            await self._records.write(
+                *[Remember(of, target, "") for of, who in against if target in who]
+            )
+            await self._records.write(*self._health.placement.forgetting_attempts({target}))
+            return await self._transfers.transfer(to, causes.Requested(reason))
+        except NefiaError:
+            await self._records.write(Remember(PASSED_OVER, node_id, ""))
+            raise
+        finally:
+            self._placement.switchovers -= 1
+            self._health.notify()
+
+    async def drain(self, node_id: str, reason: str, *, force: bool) -> Changed:
+        """Keep the services off a member until `resume`. It leads only if no other node can.
+
+        If it leads now, wait until it has stepped down. Raises NotMember and CannotServe, and like
+        `require_fenced`.
+        """
+        self._require_member(node_id)
+        command, raft = Remember(DRAINED, node_id, YES), self._replica.raft
+        if not await self._set(command, Drained(node_id), reason, needs_another=not force):
+            return Changed(False)
+        services, term = self._transfers.services(), raft.term
+        ends = services.is_serving or isinstance(self._placement.decision, Move)
+        if node_id == raft.node_id and ends:
+            await self._replica.until(lambda: not raft.leader or raft.term > term, MOVE_SECONDS)
+            if not services.is_serving:
+                require_fenced(self._replica, services)
+        return Changed(True)
+
+    async def resume(self, node_id: str, reason: str) -> Changed:
+        """Undo `drain`. Raises NotMember."""
+        self._require_member(node_id)
+        return Changed(await self._set(Remember(DRAINED, node_id, ""), Undrained(node_id), reason))
+
+    async def set_service_running(self, name: str, *, runs: bool, reason: str) -> ServiceChanged:
+        """Start or stop a service, on this and all later leaders. Raises NotFound."""
+        self._replica.require_leader()
+        services = self._transfers.services()
+        services.view(name)
+        what = ServiceSwitched(name, "started" if runs else "stopped")
+        changed = await self._set(Remember(STOPPED, name, "" if runs else YES), what, reason)
+        await services.settle(name)
+        return ServiceChanged(changed, services.view(name))
+
+    async def _set(
+        self, command: Remember, what: Happening, reason: str, *, needs_another: bool = False
+    ) -> bool:
+        """Commit a request and record it in the history. Return False if it is in force already."""
+        async with self._lock:
+            in_force = (await self._replica.read()).service_lease.remembered(command.service)
+            if (command.key in in_force) == bool(command.value):
+                return False
+            if needs_another:
+                now = self._transfers.clock.now()
+                followers.require_other_eligible(self._replica.raft, now, command.key)
+            await self._records.commit(command)
+            node_id = command.key if command.service == DRAINED else None
+            await self._transfers.history.record(what, node_id, reason)
+            return True
+
+    def _require_member(self, node_id: str) -> None:
+        self._replica.require_leader()
+        if node_id not in self._replica.raft.log.configuration.ids:
+            raise NotMember(
+                f"{node_id} is not a member of this cluster", hint="see nefia cluster members"
+            )

@@ -1,0 +1,124 @@
+"""The rule for who leads, over random pictures and in single cases."""
+
+import math
+from itertools import product
+from random import Random
+
+import pytest
+from attrs import evolve
+
+from nefia.api.remarks import causes
+from nefia.node.placement.rule import Move, Picture, Stay, Voter, decide
+from nefia.raft.leader_preference import Ability, Eligibility, FailedChecks
+from nefia.state.cluster.placement import Faults
+
+FIT, UNFIT = Eligibility(), Eligibility(Ability.UNFIT)
+STALLED = causes.WriteStalled()
+NOW_MS = 1_000_000
+
+
+def decision(own, *others, **facts):
+    return decide(Picture(Voter("a", own), others, **facts))
+
+
+def leaders_from(first, voters):
+    """Follow the moves while nothing else changes, until one returns to an earlier leader."""
+    path = [first]
+    while path.count(leader := path[-1]) == 1:
+        others = tuple(it for it in voters if it is not leader)
+        move = decide(Picture(leader, others, NOW_MS, to_move=leader.given_up))
+        if isinstance(move, Stay):
+            break
+        path.append(move.to)
+    return path
+
+
+def random_voter(random, node_id):
+    ability = random.choice([*Ability, Ability.UNFIT, Ability.SUSPECT, Ability.FIT])
+    failed = FailedChecks(*(random.choice([0, 0, 1]) for _ in range(4)))
+    drift = random.choice(["", "", "services"])
+    return Voter(
+        node_id,
+        Eligibility(ability, random.choice([40, 50, 60]), drift=drift, failed=failed),
+        is_heard=random.random() < 0.9,
+        is_caught_up=random.random() < 0.9,
+        obstacle=causes.NoWorkingMajority(node_id) if random.random() < 0.1 else None,
+        offers=random.choice([(), UNFIT.fitness, FIT.fitness]),
+        steady_seconds=random.choice([0, 20, 1000]),
+        faults=Faults(random.randrange(4), NOW_MS - random.choice([0, 900_000])),
+        is_passed_over=random.random() < 0.2,
+        has_overtaken=random.random() < 0.2,
+        given_up=frozenset(random.sample("xy", random.randrange(3) * (ability is Ability.SUSPECT))),
+    )
+
+
+def random_clusters():
+    random = Random(1)
+    for _ in range(2000):
+        yield [random_voter(random, name) for name in "abcde"[: random.randint(2, 5)]]
+
+
+def test_the_lead_never_circulates_and_goes_only_to_ready_voters():
+    moves = 0
+    for voters in random_clusters():
+        path = leaders_from(voters[0], voters)
+        assert len({it.node_id for it in path}) == len(path)
+        assert all(it.is_heard and it.is_caught_up and not it.obstacle for it in path[1:])
+        fitness = [it.eligibility.fitness for it in path]
+        assert fitness == sorted(fitness)
+        moves += len(path) - 1
+    assert moves > 500
+
+
+def test_an_ineligible_leader_makes_way_for_any_sound_voter():
+    for leader, *others in random_clusters():
+        if not (leader.eligibility.ability.is_eligible or leader.obstacle):
+            sound = Voter("z", FIT, faults=Faults(9, NOW_MS), is_passed_over=True)
+            move = decide(Picture(leader, (*others, sound), NOW_MS))
+            assert isinstance(move, Move)
+            assert move.to.eligibility.ability is Ability.FIT
+
+
+@pytest.mark.parametrize("own", Ability)
+def test_one_move_reaches_the_best_node(own):
+    for abilities, priorities in product(product(Ability, repeat=2), product((40, 50), repeat=3)):
+        ranks = list(zip((own, *abilities), priorities, strict=True))
+        voters = [Voter(str(n), Eligibility(*it), steady_seconds=20) for n, it in enumerate(ranks)]
+        path, (ability, priority) = leaders_from(voters[0], voters), max(ranks)
+        assert len(path) <= 2
+        assert path[-1].eligibility.ability is ability
+        if ability is Ability.FIT:
+            assert path[-1].eligibility.priority == priority
+        elif own is ability:
+            assert len(path) == 1
+
+
+def test_a_lagging_voter_is_passed_over_or_awaited():
+    lagging, suspect = Voter("b", FIT, is_caught_up=False), Voter("c", Eligibility(Ability.SUSPECT))
+    assert decision(UNFIT, lagging, suspect).to == suspect
+    assert decision(UNFIT, lagging) == Stay(lagging)
+
+
+@pytest.mark.parametrize(("faults", "seconds"), [(0, 15), (1, 15), (2, 60), (3, 120), (7, 1920)])
+def test_a_priority_counts_only_after_the_failback_delay(faults, seconds):
+    early = Voter("b", Eligibility(priority=80), faults=Faults(faults), steady_seconds=seconds - 1)
+    assert decision(FIT, early) == Stay(early, 1)
+    due = evolve(early, steady_seconds=seconds)
+    assert decision(FIT, due) == Move(due, causes.HigherPriority("b"))
+    assert decision(FIT, evolve(due, is_passed_over=True)) == Stay(None, math.inf)
+
+
+def test_drift_is_the_last_resort():
+    drifted = Voter("b", Eligibility(priority=90, drift="services"), steady_seconds=20)
+    assert isinstance(decision(FIT, drifted), Stay)
+    assert isinstance(decision(UNFIT, drifted, Voter("c", FIT, is_caught_up=False)), Stay)
+    assert decision(UNFIT, drifted).to == drifted
+
+
+@pytest.mark.parametrize("ability", Ability)
+def test_a_failing_leader_resigns_only_if_the_services_can_follow(ability):
+    witness = Voter("b", Eligibility(Ability.WITNESS), offers=Eligibility(ability).fitness)
+    resigns = decision(FIT, witness, failure=STALLED) == Move(witness, STALLED, is_forced=True)
+    assert resigns == ability.is_eligible
+    assert isinstance(decision(FIT, witness), Stay)
+    assert isinstance(decision(FIT, Voter("b", FIT), failure=STALLED), Stay)
