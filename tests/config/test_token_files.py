@@ -123,7 +123,8 @@ def test_a_domain_name_is_no_token_even_before_a_passphrase(saved):
         ("//my-own-long-token", "is taken for a comment"),
         ("Production-Tokens:", "reads as words, and is a token for every host"),
         ("production-web-01 k3j4h5g6f7d8s9a0", "may have the host before the token"),
-        (f"{TOKEN},web-1", "has quotes or a separator"),
+        (f"{TOKEN},web-1", "has a comma or semicolon, so all of it is one token for every host"),
+        (f"{TOKEN}:web-1", "has quotes or a separator"),
         (f"{TOKEN}: web-1", "has quotes or a separator"),
         (f'"{TOKEN}"', "has quotes or a separator"),
         (f"TOKEN={TOKEN}", "has quotes or a separator"),
@@ -164,3 +165,14 @@ def test_another_encoding_is_named_unless_in_a_comment(saved, read, text):
 def test_a_private_key_is_no_list_of_tokens(saved):
     with pytest.raises(InvalidConfiguration, match="line 1"):
         read_tokens(saved(f"-----BEGIN PRIVATE KEY-----\n{TOKEN}\n-----END PRIVATE KEY-----\n"))
+
+
+def test_a_host_after_a_comma_is_a_warning_whatever_the_token(saved):
+    random = Random(1)
+    for _ in range(200):
+        alphabet = random.choice(("0123456789abcdef", "abcxyz019-_", "abcXYZ019+", "abcdefg."))
+        token = "k" + "".join(random.choices(alphabet, k=random.randint(15, 40)))
+        line, warnings = token + random.choice((",web-1", ";web-1", ",db-*,web-1")), []
+        assert read_tokens(saved(line), warnings.append) == {line.encode(): ("*",)}
+        assert "one token for every host" in "".join(warnings), line
+        assert token not in "".join(warnings)

@@ -19,7 +19,7 @@ _HEX_OR_UUID = re.compile(r"(?i)[0-9a-f]{16,}|[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-
 _PADDED = re.compile("[A-Za-z0-9+/]+={1,2}")
 _HOSTS = re.compile(r"[\w.*?:,;\[\]-]+")
 _DOMAIN = re.compile(r"(?i).+\.(?:com|net|org|local|internal|lan|corp|arpa|example|[a-z]{2}):?")
-_BESIDE_TOKEN = re.compile("""[,;"']|:$|=(?!=*$)""")
+_BESIDE_TOKEN = re.compile("""[,;:|"']|=(?!=*$)""")
 _RULER_CHARACTERS = 3
 _RUN = re.compile(r"(.)\1{3}")
 _HEX_LENGTHS, _BASE64_LENGTH = (32, 64, 128), 88
@@ -55,8 +55,14 @@ def has_host_first(first: str, others: list[str]) -> bool:
 
 def doubt_about(token: str, others: list[str]) -> str:
     """Return why a valid token may be something else, as words that follow its line, or ""."""
+    if not others and re.search("[,;]", token):
+        return (
+            "has a comma or semicolon, so all of it is one token for every host; put a space "
+            "before the hosts, or add the host * if it is meant so"
+        )
     if any(piece != token and _is_random(piece) for piece in _BESIDE_TOKEN.split(token)):
-        return "has quotes or a separator in its token, which count as a part of it"
+        scope = "" if others else ", and is a token for every host"
+        return f"has quotes or a separator in its token, which count as a part of it{scope}"
     if _reads_as_words(token) and not others:
         return "reads as words, and is a token for every host; begin it with # if it is a title"
     if _reads_as_words(token) and not all(map(_reads_as_words, filter(_could_be_token, others))):
