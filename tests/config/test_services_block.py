@@ -3,15 +3,22 @@
 from __future__ import annotations
 
 import json
+from pathlib import Path
+from random import Random
 
 import pytest
 
+from nefia.config.parsing.reader import parse_text
 from nefia.config.parsing.services_block import (
     _others,
     services_block,
     services_in,
     with_services_of,
 )
+from nefia.config.parsing.writer import shared_part
+from nefia.config.push.changes import describe
+from nefia.config.push.plan import PushPlan
+from nefia.config.report import Report
 
 OWN = """\
 # The second hub.
@@ -109,3 +116,31 @@ def test_every_form_of_file_takes_the_services(own):
         merged = with_services_of(FORMS[own], services_block(FORMS[name]))
         assert shared(merged) == shared(FORMS[name]), name
         assert _others(merged) == _others(FORMS[own]), name
+
+
+SPELLINGS = (
+    ("1234", "01234", "001234", "+1234", "+01234", "'01234'", "!!str 01234", "0x4d2", "1_234"),
+    ("0", "00", "-0", "+0", "-00", "'0'", "0.0"),
+    ("1.1", "1.10", "'1.10'", "11e-1", "2026-01-02", "2026-01-02T00:00:00Z"),
+)
+STYLES = (
+    "services:\n- name: a\n  kind: command\n  run: [a, %s]  # why\n  env:\n    %s: %s\n",
+    "services: [{name: a, kind: command, run: [a, %s], env: {%s: %s}}]\n",
+    "services:\n  - {name: a, kind: command, run: [a, &x %s], env: {%s: %s, B: *x}}\n",
+)
+
+
+def test_after_a_push_or_a_join_all_servers_load_equal_services() -> None:
+    def loaded(text: str) -> object:
+        return parse_text(text, Report(Path("nefia.yaml")))["services"]
+
+    for seed in range(30):
+        random = Random(seed)
+        values, names = random.choice(SPELLINGS), random.choice((["ZIP"], ["NULL", "Null", "TRUE"]))
+        own, pushed = (
+            random.choice(STYLES) % tuple(map(random.choice, (values, names, values)))
+            for _ in range(2)
+        )
+        merged = with_services_of(own, services_block(pushed))
+        assert loaded(merged) == loaded(shared_part(pushed, Path("/"))) == loaded(pushed), seed
+        assert loaded(own) == loaded(pushed) or describe(PushPlan(own, {}), PushPlan(merged, {}))

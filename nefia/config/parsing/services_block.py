@@ -18,6 +18,7 @@ from ruamel.yaml.error import YAMLError
 from ruamel.yaml.nodes import CollectionNode, MappingNode
 from ruamel.yaml.scalarbool import ScalarBoolean
 
+from nefia.config.parsing.spelling import parser
 from nefia.config.parsing.writer import dump, load_document
 from nefia.config.schema.keys import Pairs, all_settings
 from nefia.config.schema.services import KINDS
@@ -182,7 +183,7 @@ def _others(text: str) -> dict[str, Any]:
 
 
 def _parse(text: str) -> dict[str, Any]:
-    yaml = YAML(pure=True)
+    yaml = parser()
     yaml.composer.warn_double_anchors = False
     document = yaml.load(text)
     return document if isinstance(document, dict) else {}

@@ -135,11 +135,12 @@ def _paths_in(section: Any, of: type) -> Iterator[tuple[Any, str]]:
 
 def load_document(text: str) -> tuple[YAML, Any]:
     """Return a parser that indents lists as `text` does, and the parsed document."""
-    from ruamel.yaml import YAML
     from ruamel.yaml.comments import CommentedMap
     from ruamel.yaml.util import load_yaml_guess_indent
 
-    yaml = YAML()
+    from nefia.config.parsing.spelling import parser
+
+    yaml = parser()
     yaml.preserve_quotes = True
     yaml.width = LONG_LINE
     _, indent, offset = load_yaml_guess_indent(text)

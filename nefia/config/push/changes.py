@@ -16,6 +16,7 @@ from nefia.base.encodings import decode_text
 from nefia.base.text import printable
 from nefia.config.files.sets import FileSet
 from nefia.config.parsing.services_block import same
+from nefia.config.parsing.spelling import Spelled
 from nefia.config.push.plan import PushPlan
 from nefia.config.schema.systemd import ungated_warning
 from nefia.config.service_files import File
@@ -112,8 +113,8 @@ def _values(value: Any, key: str = "") -> Iterator[tuple[str, str]]:
     elif isinstance(value, list) and any(isinstance(item, dict) for item in value):
         for number, item in enumerate(value):
             yield from _values(item, f"{key}[{number}]")
-    elif isinstance(value, str) and not _NOT_TEXT.fullmatch(value):
-        yield key, value
+    elif isinstance(value, Spelled) or (isinstance(value, str) and not _NOT_TEXT.fullmatch(value)):
+        yield key, str(value)
     else:
         yield key, json.dumps(value, default=str)
 
