@@ -11,8 +11,8 @@ from pathlib import Path
 import msgspec
 
 from nefia.base.errors import InvalidConfiguration, Permission
-from nefia.config.files.places import failing_as, opened, real_path, resolve
-from nefia.config.files.reading import Reader
+from nefia.config.files.places import failing_as, normal, opened, real_path
+from nefia.config.files.reading import Reader, directories_above, narrowed
 from nefia.config.files.sets import MODES, Entry, FileSet
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import require_no_keys
@@ -81,17 +81,13 @@ def changes_of(config: Config, sets: Sequence[FileSet]) -> list[Change]:
     new: dict[Path, Entry] = {}
     parents: dict[Path, Entry] = {}
     reader = Reader()
-    for each in sets:
+    for each in narrowed(sets):
         require_no_keys(config, {Path(path): it.content for path, it in each.entries.items()})
         for path in (path for path in each.paths if path in each.entries):
             with failing_as(path, "read"):
-                real = real_path(config, _normal(path))
+                real = real_path(config, normal(path))
                 old |= {Path(name): it for name, it in reader.tree(str(real), real).items()}
-                parents |= {
-                    resolve(_normal(name)): it
-                    for name, it in each.parents.items()
-                    if it.kind == "directory"
-                }
+                parents |= directories_above(each)
             new |= _below(each, path, real)
             if real in old and old[real].kind != new[real].kind:
                 raise InvalidConfiguration(
@@ -101,17 +97,11 @@ def changes_of(config: Config, sets: Sequence[FileSet]) -> list[Change]:
     return changes_between(old, with_parents(new, parents))
 
 
-def _normal(path: str) -> str:
-    if not (path.isprintable() and path == os.path.abspath(path)):
-        raise InvalidConfiguration(f"the services' files have the invalid path {path!a}")
-    return path
-
-
 def _below(files: FileSet, path: str, real: Path) -> dict[Path, Entry]:
     """Return the entries at and below one path of a set, by their real paths."""
     found = {}
     for name, entry in files.entries.items():
-        if Path(_normal(name)).is_relative_to(path):
+        if Path(normal(name)).is_relative_to(path):
             above = files.entries.get(os.path.dirname(name))
             is_placed = (
                 entry.kind != "link" if name == path else above and above.kind == "directory"

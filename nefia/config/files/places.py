@@ -28,6 +28,13 @@ _KERNEL = (Path("/proc"), Path("/sys"), Path("/dev"))
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 
 
+def normal(path: str) -> str:
+    """Return a path from another node, or raise InvalidConfiguration."""
+    if not (path.isprintable() and path == os.path.abspath(path)):
+        raise InvalidConfiguration(f"the services' files have the invalid path {path!a}")
+    return path
+
+
 def resolve(path: str | Path) -> Path:
     """Return `path` without symlinks. It need not exist. Raises Permission and OSError."""
     place, names, links = Path("/"), [*reversed(Path(path).parts[1:])], 0

@@ -6,10 +6,11 @@ import grp
 import os
 import pwd
 import stat
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import cache
 from hashlib import sha256
+from operator import itemgetter
 from pathlib import Path
 
 import msgspec
@@ -21,10 +22,12 @@ from nefia.config.files.places import (
     failing_as,
     is_hidden,
     is_protected,
+    normal,
     opened,
     real_path,
     resolve,
 )
+from nefia.config.files.readers import as_copied, effective
 from nefia.config.files.sets import MAX_BYTES, MAX_ENTRIES, MODES, Entry, FileSet
 from nefia.config.schema.service_base import ServiceBase
 from nefia.config.schema.systemd import DROP_IN_NAME
@@ -63,6 +66,7 @@ def current(config: Config, sets: Iterable[FileSet]) -> tuple[FileSet, ...]:
     for each in sets:
         entries: dict[str, Entry] = {}
         parents: dict[str, Entry] = {}
+        links: dict[str, Entry] = {}
         for path in each.paths:
             with failing_as(path, "read"):
                 real = real_path(config, path)
@@ -70,9 +74,46 @@ def current(config: Config, sets: Iterable[FileSet]) -> tuple[FileSet, ...]:
                     entries |= tree
                     above = (*Path(path).parents[:-1], *real.parents[:-1])
                     parents |= {str(up): reader.parent(up) for up in above}
+                    if real != Path(path):
+                        links[path] = Entry.link_to(real)
         require_no_keys(config, {Path(path): it.content for path, it in entries.items()})
-        found.append(replace(each, entries=entries, parents=parents))
+        found.append(replace(each, entries=entries, parents=parents | links))
     return tuple(found)
+
+
+def narrowed(sets: Sequence[FileSet]) -> tuple[FileSet, ...]:
+    """Return the sets with owners and modes that let no more users read them here than at their
+    source. Raises NefiaError."""
+    reader, tops = Reader(), []
+    missing: dict[Path, Entry] = {}
+    coming: dict[Path, Entry] = {}
+    for each in sets:
+        for path in (path for path in each.paths if path in each.entries):
+            with failing_as(path, "read"):
+                tops.append((resolve(normal(path)), path, each))
+                missing |= directories_above(each)
+    copies: dict[str, Entry] = {}
+    # One path may be above another, and then brings its directories.
+    for real, path, each in sorted(tops, key=itemgetter(0)):
+        with failing_as(path, "read"):
+            here = [
+                coming.get(up) or (reader.parent(up) if up.exists() else missing.get(up))
+                for up in real.parents[:-1]
+            ]
+        inside = {Path(name): it for name, it in each.entries.items() if it.kind == "directory"}
+        coming |= {real / p.relative_to(path): inside[p] for p in inside if p.is_relative_to(path)}
+        copy = as_copied(each.entries[path], each.above(path), [*filter(None, here)])
+        coming[real] = copies[path] = copy
+    return tuple(
+        replace(each, entries={path: copies.get(path, it) for path, it in each.entries.items()})
+        for each in sets
+    )
+
+
+def directories_above(files: FileSet) -> dict[Path, Entry]:
+    """Return a set's `parents` by their real paths here. Raises NefiaError and OSError."""
+    found = files.parents.items()
+    return {resolve(normal(name)): it for name, it in found if it.kind == "directory"}
 
 
 def digests(service: ServiceBase) -> dict[str, bytes]:
@@ -85,7 +126,9 @@ def digests(service: ServiceBase) -> dict[str, bytes]:
         tree: dict[str, Entry] | str
         try:
             with failing_as(path, "read"):
-                tree = reader.tree("/", resolve(path))
+                real = resolve(path)
+                if tree := reader.tree("/", real):  # A copy that was made stricter is no drift.
+                    tree["/"] = effective(tree["/"], map(reader.parent, real.parents[:-1]))
         except NefiaError as error:
             tree = error.message
         found[path] = sha256(msgspec.msgpack.encode(tree)).digest()

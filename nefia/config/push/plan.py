@@ -72,6 +72,10 @@ class PushPlan:
         }
         services = there.sub(lambda _: here, bundle.services)
         sets = tuple(each.moved(bundle.directory, here) for each in bundle.file_sets)
+        with suppress(
+            NefiaError
+        ):  # This is for comparisons. The writer repeats it, or says why not.
+            sets = reading.narrowed(sets)
         try:
             text = with_services_of(current_text(config), services)
             return cls(text, files, bundle.mode, sets, directory_of(config))

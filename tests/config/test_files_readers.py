@@ -1,0 +1,137 @@
+"""A copy of `files:` is never readable by more users than its source. The kernel is the judge."""
+
+from __future__ import annotations
+
+import os
+import pwd
+import shutil
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from random import Random
+
+import pytest
+from msgspec.structs import replace
+
+from nefia.config.files.reading import collect, digests
+from nefia.config.files.writing import install
+from nefia.config.push.bundle import Bundle, pack
+from nefia.config.push.changes import describe
+from nefia.config.push.plan import PushPlan
+from tests.config.test_files import Pair, as_root, configure
+
+ACCOUNTS = ("root", "daemon", "bin")
+"""Each has a group of the same name."""
+
+
+@pytest.fixture
+def pair() -> Iterator[Pair]:
+    """Unlike `tmp_path`, its directories are open to all."""
+    with tempfile.TemporaryDirectory(dir="/tmp") as name:
+        made = Pair(Path(name))
+        for path in (Path(name), *Path(name).rglob("*")):
+            path.chmod(0o755 if path.is_dir() else 0o644)
+        yield made
+
+
+def mode_of(path: Path) -> int:
+    return path.stat().st_mode & 0o777
+
+
+def readers(path: Path) -> set[tuple[int, ...]]:
+    """Try the two accounts, and a stranger in each combination of their groups."""
+    one, other = (pwd.getpwnam(name)[2:4] for name in ACCOUNTS[1:])
+    strangers = [(4711, *gids) for gids in ([4711], one[1:], other[1:], (one[1], other[1]))]
+    found, groups = set(), os.getgroups()
+    for uid, *gids in (one, other, *strangers):
+        try:
+            os.setgroups(gids)
+            os.setegid(gids[0])
+            os.seteuid(uid)
+            path.read_bytes()
+            found.add((uid, *gids))
+        except PermissionError:
+            pass
+        finally:
+            os.seteuid(0)
+            os.setegid(0)
+            os.setgroups(groups)
+    return found
+
+
+def test_a_key_from_a_closed_directory_is_closed_in_an_open_one(pair: Pair) -> None:
+    pair.source.chmod(0o700)
+    source, target = (
+        configure(each.parent, files=[each / "main.cfg"]) for each in (pair.source, pair.target)
+    )
+    bundle = Bundle.decode(pack(source, b""))
+    for config in (source, target):
+        install(config, PushPlan.of(config, bundle).file_sets)
+        assert not describe(PushPlan.present(config), PushPlan.of(config, bundle))
+    modes = map(mode_of, (pair.source / "main.cfg", pair.target / "main.cfg", pair.target))
+    assert [*modes] == [0o644, 0o600, 0o755]
+
+    def has_drift() -> bool:
+        return len({it for of in (source, target) for it in digests(of.services[0]).values()}) > 1
+
+    assert not has_drift()
+    (pair.target / "main.cfg").chmod(0o644)
+    assert has_drift()
+
+
+@pytest.mark.parametrize("has_targets", [True, False])
+def test_only_the_link_into_a_closed_directory_is_closed(pair: Pair, has_targets: bool) -> None:
+    """Version 0.3 recorded no targets, so any path of its sets may have been that link."""
+    key, public, private = (pair.source / name for name in ("key", "main.cfg", "private"))
+    private.mkdir(mode=0o700)
+    key.symlink_to(shutil.copy(public, private))
+    config = configure(pair.source.parent, files=[key, public])
+    [saved] = collect(config)
+    if not has_targets:
+        directories = {path: it for path, it in saved.parents.items() if it.kind == "directory"}
+        saved = replace(saved, parents=directories)
+    shutil.rmtree(pair.source)
+    install(config, [saved])
+    assert (mode_of(key), mode_of(public)) == (0o600, 0o644 if has_targets else 0o600)
+
+
+@as_root
+@pytest.mark.parametrize(("mode", "user", "group"), [(0o700, "bin", "bin"), (0o710, "root", "bin")])
+def test_whom_the_directory_admits_can_read_the_copy(pair: Pair, mode, user, group) -> None:
+    shutil.chown(pair.source, user, group)
+    pair.source.chmod(mode)
+    install(pair.config, pair.sets("main.cfg"))
+    assert readers(pair.target / "main.cfg") == readers(pair.source / "main.cfg") != set()
+
+
+@as_root
+def test_no_copy_has_more_readers_than_its_source(pair: Pair) -> None:
+    names = ("a", "a/b", "a/b/c", "a/b/c/key")
+    (pair.source / "a/b/c").mkdir(parents=True)
+    (pair.source / names[-1]).write_text("secret")
+    (pair.source / "link").symlink_to("a/b/c")
+
+    def shuffle(path: Path) -> None:
+        shutil.chown(path, random.choice(ACCOUNTS), random.choice(ACCOUNTS))
+        mode = random.choice((0o755, 0o755, 0o755, 0o750, 0o750, 0o711, 0o710, 0o705, 0o700))
+        path.chmod(mode if path.is_dir() else mode & 0o666)
+
+    for seed in range(80):
+        random = Random(seed)
+        shutil.rmtree(pair.target)
+        pair.target.mkdir()
+        pair.target.chmod(0o755)
+        for name in names:
+            shuffle(pair.source / name)
+        existing = names[: random.randrange(4)]
+        for name in existing:
+            (pair.target / name).mkdir()
+            shuffle(pair.target / name)
+        sets = pair.sets(*random.sample([*names[1:], "link", "link/key"], random.randint(1, 2)))
+        install(pair.config, sets)
+        copies, allowed = [*pair.target.rglob("key")], readers(pair.source / names[-1])
+        assert copies, seed
+        for copy in copies:
+            assert readers(copy) <= allowed, seed
+            assert existing or copy.parent.name == "link" or readers(copy) == allowed, seed
+        assert not install(pair.config, sets), seed
