@@ -472,6 +472,7 @@ class Daemon:
                     own=self._embedded_services(nursery),
                     hold=provisioner.hold if provisioner else lambda: "",
                     is_installing=provisioner.is_installing if provisioner else lambda: False,
+                    raft_addresses=self._addresses,
                 )
                 nursery.start_soon(KnownPeers(self._config.state_dir, node.replica, members).run)
                 nursery.start_soon(node.run, listeners)

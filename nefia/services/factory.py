@@ -23,6 +23,7 @@ from nefia.services.interface import Guard, GuardedService, Service
 from nefia.services.kinds import Parts, kind_of
 from nefia.services.tenure import TenureManager
 from nefia.services.tunnel.access.enforcer import Enforcers
+from nefia.services.tunnel.access.member_ports import member_ports
 from nefia.services.tunnel.gateway.keeper import Gateways
 from nefia.services.tunnel.service import Tunnel, tunnels_among
 from nefia.services.virtual_ip.member_macs import MemberMacs
@@ -40,7 +41,8 @@ class ServiceFactory:
 
     `guard` is None if no service needs one. `network` must add no TLS of its own. `own` are the
     services of a program that embeds the node; they follow the configured ones. While `hold`
-    returns a reason, no service starts; if that lasts, the node is ineligible.
+    returns a reason, no service starts; if that lasts, the node is ineligible. `raft_addresses`
+    returns those of this node and of all members, which are closed to the peers of tunnels.
     """
 
     def __init__(
@@ -55,6 +57,7 @@ class ServiceFactory:
         own: Sequence[EmbeddedService] = (),
         hold: Callable[[], str] = lambda: "",
         is_installing: Callable[[], bool] = lambda: False,
+        raft_addresses: Callable[[], Iterable[str]] = tuple,
     ) -> None:
         self._node = node
         self._guard = guard
@@ -68,7 +71,9 @@ class ServiceFactory:
         self.addresses.configure(services)  # A witness must not have a virtual IP either.
         self.flows = ConntrackSync(node, clock, self._configs)
         self._gateways = Gateways(clock)
-        self._enforcers = Enforcers(clock, nursery)
+        self._enforcers = Enforcers(
+            clock, nursery, lambda: member_ports(raft_addresses(), node.resolver)
+        )
         self._tenures = node.services = TenureManager(
             node,
             clock,
@@ -163,7 +168,7 @@ class ServiceFactory:
     def annotate(self, status: Status) -> None:
         """Add what concerns no running service. Each of those has its remarks in its detail."""
         status.flows = self.flows.status()
-        status.add(*self.flows.remarks(), *self.addresses.remarks())
+        status.add(*self.flows.remarks(), *self.addresses.remarks(), *self._enforcers.remarks())
         status.add(*map(ServiceCannotStart, self._eligibility.problems))
         status.add(*self._guard.remarks() if self._guard else ())
 

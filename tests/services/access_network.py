@@ -71,8 +71,9 @@ class AccessNetwork(Opened):
         """Call a function in the host's network namespace."""
         return self._threads[host].submit(function, *arguments).result()
 
-    def put(self, wanted: Restriction) -> None:
-        self.on(self.hub, self.tables.put, layout_of("wg0", wanted))
+    def put(self, wanted: Restriction | None, *ports: tuple[str, int]) -> None:
+        put = self.tables.put if wanted else self.tables.put_plain
+        self.on(self.hub, put, layout_of("wg0", wanted, frozenset(ports)))
 
     def socket(self, host: Host, *kind: int) -> socket.socket:
         return self.on(host, socket.socket, *kind)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -17,6 +18,7 @@ from nefia.config.schema.services import ServiceConfig
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
 from nefia.services.interface import Tenure
 from nefia.services.tunnel.access import enforcer
+from nefia.services.tunnel.access.member_ports import member_ports
 from nefia.services.tunnel.access.restriction import Restriction
 from nefia.services.tunnel.admission import PeerRegistry
 from nefia.services.tunnel.service import Tunnel
@@ -52,6 +54,7 @@ class Tables:
     def __init__(self, steps: list[str]) -> None:
         self._steps = steps
         self.refuses = self.is_in_force = False
+        self.closed_ports = None
 
     def put(self, wanted: Restriction) -> None:
         if self.refuses:
@@ -59,7 +62,13 @@ class Tables:
         self.is_in_force = True
         self._steps.append(f"nft {wanted.groups.get(GUEST.allowed_ips[0])}")
 
+    def put_plain(self, ports: frozenset) -> None:
+        if self.refuses:
+            raise OSError(errno.EOPNOTSUPP, "Operation not supported")
+        self.is_in_force, self.closed_ports = False, ports
+
     def remove(self) -> None:
+        self.closed_ports = None
         self.is_in_force = False
 
     close = remove
@@ -71,16 +80,17 @@ class Hub:
         self.steps = tools.told = inner.calls
         self.tables = Tables(self.steps)
         monkeypatch.setattr(enforcer, "AccessTables", lambda _: self.tables)
-        monkeypatch.setattr(enforcer, "layout_of", lambda _, wanted: wanted)
+        monkeypatch.setattr(enforcer, "layout_of", lambda _, wanted, ports: wanted or ports)
         monkeypatch.setattr(enforcer, "link_exists", lambda _: "start" in self.steps)
         monkeypatch.setattr(enforcer.Enforcer, "_follow_ruleset", staticmethod(trio.sleep_forever))
-        self._enforcer = enforcer.Enforcer("wg0", clock)
-        self.tunnel = Tunnel(inner, self.store, clock, tools.run, enforcer=self._enforcer)
+        self.ports = frozenset({("192.0.2.1", 9700)})
+        self.enforcer = enforcer.Enforcer("wg0", clock, lambda: self.ports)
+        self.tunnel = Tunnel(inner, self.store, clock, tools.run, enforcer=self.enforcer)
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._enforcer.run)
+            nursery.start_soon(self.enforcer.run)
             yield
             nursery.cancel_scope.cancel()
 
@@ -158,6 +168,29 @@ async def test_a_renamed_tunnel_does_not_run_open_silently(inner, monkeypatch) -
         assert "access_rules_orphaned" in hub.warnings()
         hub.store.services = (evolve(hub.tunnel.config, name="former"),)
         assert "access_rules_orphaned" not in hub.warnings()
+
+
+@simulated
+async def test_a_tunnel_without_rules_closes_the_ports_of_all_members(inner, monkeypatch) -> None:
+    hub = Hub(inner, monkeypatch)
+    async with hub.running():
+        await hub.start()
+        for new in ("192.0.2.2", "192.0.2.3"):
+            await trio.sleep(3)
+            assert hub.tables.closed_ports == hub.ports
+            hub.ports |= {(new, 9700)}
+        hub.tables.refuses = True
+        await trio.sleep(3)
+        assert await hub.tunnel.sync_peers(), "it runs on a kernel without nftables"
+        assert hub.enforcer.why_ports_open == "Operation not supported"
+        hub.steps.clear()  # The link is gone.
+        await trio.sleep(3)
+        assert not hub.enforcer.why_ports_open
+
+
+def test_a_members_name_stands_for_all_its_addresses() -> None:
+    resolver = SimpleNamespace(known={"one": ("192.0.2.1", "fe80::1%eth0"), "two": ()}.get)
+    assert member_ports(["", "one:7", "two:8"], resolver) == {("192.0.2.1", 7), ("fe80::1", 7)}
 
 
 def test_a_network_that_changes_hands_is_blocked_meanwhile() -> None:

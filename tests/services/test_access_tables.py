@@ -3,6 +3,7 @@ that it is about, and sees the violation."""
 
 from __future__ import annotations
 
+import re
 import select
 import socket
 import subprocess
@@ -74,6 +75,54 @@ def test_the_default_is_only_for_known_peers_without_a_group(network: AccessNetw
         network.put(restriction(GROUPS | {f"{STAFF}/32": None}, "staff hub", default=default))
         assert [to for to in (SERVER, HUB) if network.passes(NOBODY, to)] == reached
         assert not any(network.passes(each, HUB) for each in (GUEST, STAFF, "10.77.0.99"))
+
+
+MEMBERS = ((SERVER, 9700), ("fd01::2", 9700), ("0.0.0.0", 9701))
+LINK_LOCAL = "169.254.77.7"
+"""An arbitrary address, which the tests give to their server."""
+TO_MEMBERS = [
+    *((GUEST, SERVER, "9700/tcp"), (GUEST, SERVER, "9700/udp"), (GUEST6, "fd01::2", "9700/tcp")),
+    *((GUEST, HUB, "9701/tcp"), (GUEST, "10.1.0.1", "9701/udp"), (GUEST6, "fd77::1", "9701/tcp")),
+]
+TO_LINK_LOCAL = [(GUEST, LINK_LOCAL, each) for each in ("80/tcp", "9700/tcp", "9/udp", "icmp")]
+
+
+def test_members_ports_and_link_local_addresses_need_a_rule_that_names_them(network) -> None:
+    network.server.run("ip", "address", "add", LINK_LOCAL, "dev", "eth0")
+    others = [(GUEST, SERVER, "9701/tcp"), (GUEST, "10.1.0.3", "9700/tcp"), (GUEST, HUB, "icmp")]
+    others += [(GUEST, LINK_LOCAL, "53/udp"), (GUEST, LINK_LOCAL, "53/tcp")]
+    for rules, opened in (
+        (None, []),
+        (["hub", f"{SERVER}/32 tcp", "any 9000-9999/tcp", "169.254.0.0/15", "any 80/tcp"], []),
+        (["any 9700/tcp", "hub 9701/udp"], TO_MEMBERS[::2]),
+        ([f"{LINK_LOCAL}/32 80/tcp"], TO_LINK_LOCAL[:1]),
+        (["169.254.0.0/16"], TO_LINK_LOCAL),
+        (None, []),
+    ):
+        wanted = rules and restriction(GROUPS, *(f"guests {each}" for each in ("any", *rules)))
+        network.put(wanted, *MEMBERS)
+        passed = [each for each in TO_MEMBERS + TO_LINK_LOCAL + others if network.passes(*each)]
+        assert passed == opened + others, rules
+    network.put(NOTHING, *MEMBERS)
+    assert not network.passes(GUEST, LINK_LOCAL, "53/udp")
+
+
+def test_a_tunnel_may_have_link_local_addresses_itself(network: AccessNetwork) -> None:
+    hub, peer = "169.254.78.1", "169.254.78.2"
+    network.server.run("ip", "address", "add", LINK_LOCAL, "dev", "eth0")
+    network.hub.run("ip", "address", "add", f"{hub}/30", "dev", "wg0")
+    network.put(None)
+    assert network.passes(peer, hub)
+    assert not network.passes(peer, LINK_LOCAL)
+    assert not network.passes(GUEST, hub)
+
+
+def test_the_table_of_a_tunnel_without_rules_may_be_saved(network: AccessNetwork) -> None:
+    network.put(None, *MEMBERS)
+    saved = network.hub.run("nft", "list ruleset")
+    assert not re.search(r"\bct\b", saved), "it turns no connection tracking on"
+    network.hub.run("nft", f"flush ruleset\n{saved}")
+    assert not any(network.passes(*each) for each in TO_MEMBERS)
 
 
 def test_a_rule_names_the_destination_after_dnat(network: AccessNetwork) -> None:

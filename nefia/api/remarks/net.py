@@ -17,3 +17,15 @@ class ClonedNode(StatusWarning, tag="cloned_node"):
     """The IP address from which the copy connects."""
     address: str
     """The member's recorded address."""
+
+
+class MemberPortsOpen(StatusWarning, tag="tunnel_reaches_member_ports"):
+    """A tunnel without access rules runs although the kernel has refused its table."""
+
+    says = (
+        "the peers of {interface} can reach the members' ports and link-local addresses, since "
+        "nftables refuses to close them ({error}); use Linux 5.12 or later with nf_tables, or "
+        "close them in your firewall"
+    )
+    interface: str
+    error: str

@@ -13,13 +13,23 @@
         ip saddr & 255.255.255.0 vmap @from/v4/24
         counter drop
     }
-    chain group/guests { ip daddr 10.1.0.0/16 tcp dport 443 accept; counter drop }
+    chain group/guests { ip daddr 10.1.0.0/16 jump unless/member_port/link_local; counter drop }
+    chain unless/member_port/link_local {
+        ip daddr 10.1.0.2 tcp dport 9700 return
+        udp dport 53 accept
+        ip daddr 169.254.0.0/16 return
+        accept
+    }
     chain postrouting {
         oifname "wg0" ct state new tcp flags & (syn | ack) != syn tcp sport < 32768 ct label set 127
     }
 
 There is one hash map for each prefix length in use, and the longest comes first. So the cost of a
 packet does not depend on the number of peers, and a peer is one element for each of its networks.
+
+A gateway's peers send from the leader's address, which the other members' firewalls and a cloud's
+link-local services trust. So a rule accepts through a chain that leaves out whichever of these it
+does not name. A tunnel without rules has only such a chain, and needs no conntrack.
 
 Every packet of a connection that a peer has opened goes through the rules, so a change applies to
 open connections. Only replies pass freely. But if conntrack lacks a connection, as after a failover
@@ -37,14 +47,17 @@ from collections import defaultdict
 from collections.abc import Iterator
 from hashlib import blake2b
 from ipaddress import ip_network
+from itertools import product
 from typing import NamedTuple
 
 from attrs import frozen
 
 from nefia.api import access as api
+from nefia.base.text import WILDCARDS
 from nefia.guard.linux import nftables as nft
 from nefia.guard.linux.netlink import attribute, packed
 from nefia.guard.linux.nftables import REGISTER, UNEQUAL, nest, number
+from nefia.services.tunnel.access.member_ports import MemberPorts
 from nefia.services.tunnel.access.restriction import Restriction
 from nefia.state.records import AccessRule
 
@@ -57,6 +70,9 @@ NOT_INTERNET = (
     *("192.168.0.0/16", "198.18.0.0/15", "224.0.0.0/3"),
 )
 IPV6_INTERNET = "2000::/3"
+LINK_LOCAL = "169.254.0.0/16"
+"""That of IPv6 needs no rule, since the kernel does not forward to it."""
+DNS_PORT = 53
 
 _FROM_PEER, _UNGROUPED = "from_peer", "ungrouped"
 _META_INPUT_NAME, _META_OUTPUT_NAME, _META_VRF_MEMBER_NAME, _NAME_BYTES = 6, 7, 34, 16
@@ -66,7 +82,9 @@ _REPLY = b"\1"
 _OPENER_UNKNOWN = (1 << 127).to_bytes(16, sys.byteorder)
 _TCP_FLAGS, _SYN, _SYN_AND_ACK = 13, b"\x02", b"\x12"
 _AT_MOST = 3
-_DROP, _GOTO = 0, -4
+_DROP, _JUMP, _GOTO, _RETURN = 0, -3, -4, -5
+_UNLESS_MEMBER_PORT, _UNLESS_LINK_LOCAL = "unless/member_port", "unless/link_local"
+_UNLESS_EITHER = "unless/member_port/link_local"
 _PROTOCOLS = {"tcp": socket.IPPROTO_TCP, "udp": socket.IPPROTO_UDP}
 _COUNTED_DROP = nft.expression("counter") + nft.drop()
 
@@ -116,9 +134,28 @@ class Layout:
     """The addresses in each set. In a map, each has its verdict."""
 
 
-def layout_of(interface: str, restriction: Restriction) -> Layout:
+def layout_of(
+    interface: str, restriction: Restriction | None, ports: MemberPorts = frozenset()
+) -> Layout:
     """Call it in a thread, since there may be thousands of peers."""
-    access, link = restriction.access, interface.encode().ljust(_NAME_BYTES, b"\0")
+    link = interface.encode().ljust(_NAME_BYTES, b"\0")
+    members, link_local = [*_except_member_ports(ports, link)], [*_except_link_local(link)]
+    enter = [
+        nft.load_meta(key) + nft.equals(link) + _decide(_GOTO, _FROM_PEER)
+        for key in (_META_INPUT_NAME, _META_VRF_MEMBER_NAME)
+    ]
+    chains = {"input": enter, "forward": enter}
+    chains[_UNLESS_EITHER] = [*members, *link_local, nft.accept()]
+    if restriction is None:
+        return Layout(chains | {_FROM_PEER: [_decide(_JUMP, _UNLESS_EITHER), _COUNTED_DROP]}, {})
+    chains[_UNLESS_MEMBER_PORT] = [*members, nft.accept()]
+    chains[_UNLESS_LINK_LOCAL] = [*link_local, nft.accept()]
+    groups = _layout_of_groups(restriction, link)
+    return Layout(chains | groups.chains, groups.sets)
+
+
+def _layout_of_groups(restriction: Restriction, link: bytes) -> Layout:
+    access = restriction.access
     chains = {
         _chain_of(group): [
             *(each for rule in access.rules_of(group) for each in _accepting(rule, link)),
@@ -127,14 +164,14 @@ def layout_of(interface: str, restriction: Restriction) -> Layout:
         for group in ("", *sorted(access.groups))
     }
     verdicts: dict[str | None, bytes] = {
-        group: _verdict(_chain_of(group)) for group in ("", *access.groups)
+        group: _verdict(_GOTO, _chain_of(group)) for group in ("", *access.groups)
     }
     targets = {rule.to for rule in access.rules if rule.to == api.PEERS or api.named_group(rule.to)}
     sets: dict[AddressSet, dict[bytes, bytes]] = {
         _addresses_of(to, version): {} for to in targets for version in (IPV4, IPV6)
     }
     sources: defaultdict[tuple[int, Version], dict[bytes, bytes]] = defaultdict(dict)
-    dropped = _verdict()
+    dropped = _verdict(_DROP)
     for network, group in restriction.groups.items():
         text, _, prefix = network.partition("/")
         address, version = packed(text), IPV6 if ":" in text else IPV4
@@ -149,11 +186,6 @@ def layout_of(interface: str, restriction: Restriction) -> Layout:
         source = nft.is_family(version.family) + version.source() + version.mask(length)
         lookups.append(source + _by_verdict_map(name))
     chains[_FROM_PEER] = [*_replies(), *lookups, _COUNTED_DROP]
-    enter = nft.expression("immediate", number(1, 0), _verdict(_FROM_PEER))
-    chains["input"] = chains["forward"] = [
-        nft.load_meta(key) + nft.equals(link) + enter
-        for key in (_META_INPUT_NAME, _META_VRF_MEMBER_NAME)
-    ]
     chains["postrouting"] = [_label_unknown_opener(link)]
     return Layout(chains, sets)
 
@@ -199,7 +231,39 @@ def _accepting(rule: AccessRule, link: bytes) -> Iterator[bytes]:
     for version in (IPV4, IPV6):
         if (target := _is_target(rule.to, version, link)) is not None:
             ports = _has_ports(rule.ports, version) if rule.ports else b""
-            yield nft.is_family(version.family) + target + ports + nft.accept()
+            yield nft.is_family(version.family) + target + ports + _accept_unless_unnamed(rule)
+
+
+def _accept_unless_unnamed(rule: AccessRule) -> bytes:
+    """A rule names a port by its own number, and link-local addresses by a network among them."""
+    first, last = api.parse_ports(rule.ports)[1:] if rule.ports else api.ALL_PORTS
+    if rule.to.startswith("169.254.") and ip_network(rule.to).is_link_local:
+        return nft.accept() if first == last else _decide(_JUMP, _UNLESS_MEMBER_PORT)
+    return _decide(_JUMP, _UNLESS_LINK_LOCAL if first == last else _UNLESS_EITHER)
+
+
+def _except_member_ports(ports: MemberPorts, link: bytes) -> Iterator[bytes]:
+    for (ip, port), version, protocol in product(sorted(ports), (IPV4, IPV6), _PROTOCOLS):
+        if target := _is_target(api.HUB if ip in WILDCARDS else ip, version, link):
+            is_port = _has_ports(f"{port}/{protocol}", version)
+            yield nft.is_family(version.family) + target + is_port + _decide(_RETURN)
+
+
+def _except_link_local(link: bytes) -> Iterator[bytes]:
+    """A peer whose own address is link-local, as for BGP, still reaches the hub and other peers."""
+    network = ip_network(LINK_LOCAL)
+    is_target = nft.is_family(IPV4.family) + _is_within(LINK_LOCAL, IPV4)
+    for protocol in _PROTOCOLS:
+        yield is_target + _has_ports(f"{DNS_PORT}/{protocol}", IPV4) + nft.accept()
+    source = IPV4.source() + IPV4.mask(network.prefixlen)
+    for is_closed in (_leaves(link), source + nft.compare(UNEQUAL, network.network_address.packed)):
+        yield is_target + is_closed + _decide(_RETURN)
+
+
+def _leaves(link: bytes) -> bytes:
+    """Match a packet that is for neither the hub nor a peer."""
+    is_forwarded = nft.load_meta(nft.META_OUTGOING_LINK) + nft.compare(UNEQUAL, bytes(4))
+    return is_forwarded + nft.load_meta(_META_OUTPUT_NAME) + nft.compare(UNEQUAL, link)
 
 
 def _is_target(to: str, version: Version, link: bytes) -> bytes | None:
@@ -211,7 +275,7 @@ def _is_target(to: str, version: Version, link: bytes) -> bytes | None:
     if to == api.HUB:
         return outgoing + nft.equals(bytes(4))
     if to == api.INTERNET:
-        leaves = outgoing + nft.compare(UNEQUAL, bytes(4)) + name + nft.compare(UNEQUAL, link)
+        leaves = _leaves(link)
         if version is IPV6:
             return leaves + _is_within(IPV6_INTERNET, version)
         return leaves + b"".join([_is_within(each, version, UNEQUAL) for each in NOT_INTERNET])
@@ -255,10 +319,13 @@ def _by_verdict_map(name: str) -> bytes:
     return nft.expression("lookup", named(1, name), number(2, REGISTER), number(3, 0))
 
 
-def _verdict(chain: str = "") -> bytes:
-    """Go to the chain, or drop without one. Elements and `immediate` have it as attribute 2."""
-    verdict = number(1, _GOTO) + named(2, chain) if chain else number(1, _DROP)
-    return nest(2, nest(2, verdict))
+def _decide(code: int, chain: str = "") -> bytes:
+    return nft.expression("immediate", number(1, 0), _verdict(code, chain))
+
+
+def _verdict(code: int, chain: str = "") -> bytes:
+    """Elements and `immediate` both have a verdict as attribute 2."""
+    return nest(2, nest(2, number(1, code), named(2, chain) if chain else b""))
 
 
 def named(kind: int, name: str) -> bytes:

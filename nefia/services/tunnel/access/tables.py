@@ -3,7 +3,7 @@
 `nefia_access/wg0` has the flag `owner` (Linux 5.12). Only the daemon's socket can change it, and
 `flush ruleset` passes over it. But the kernel deletes it when that socket closes, which can be
 before the guard has deleted the link of a killed daemon. `nefia_access_copy/wg0` is a plain table
-for that time.
+for that time. A tunnel without rules has only the plain one, which gets in no firewall's way.
 """
 
 from __future__ import annotations
@@ -143,6 +143,14 @@ class AccessTables:
             self._socket = self._socket or _Socket()
             self._owned.put(layout, self._socket)
             self._copy.put(layout, self._socket)
+
+    def put_plain(self, layout: Layout) -> None:
+        """Bring the plain table up to date, and only then delete the other."""
+        with self._lock:
+            self._socket = self._socket or _Socket()
+            self._copy.put(layout, self._socket)
+        if self.is_in_force:
+            self.close()
 
     def remove(self) -> None:
         """Delete both tables, even a copy that an earlier daemon or a saved ruleset has left."""

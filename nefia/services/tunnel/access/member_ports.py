@@ -1,0 +1,23 @@
+"""Finds the ports that the members use among themselves."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import TypeAlias
+
+from nefia.base.text import parse_address
+from nefia.net.resolver import Resolver
+
+MemberPorts: TypeAlias = frozenset[tuple[str, int]]
+"""IP addresses with ports, for both TCP and UDP. A wildcard stands for all addresses of the hub."""
+
+
+def member_ports(addresses: Iterable[str], resolver: Resolver) -> MemberPorts:
+    """A host name stands for its last known addresses, so no name server is waited for."""
+    found: set[tuple[str, int]] = set()
+    for address in addresses:
+        with suppress(ValueError):  # A node without a cluster has no address.
+            host, port = parse_address(address)
+            found |= {(ip.partition("%")[0], port) for ip in resolver.known(host)}
+    return frozenset(found)
