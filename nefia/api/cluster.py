@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Literal, TypeAlias, get_args
+from typing import Annotated, Literal, Self, TypeAlias, get_args
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
@@ -13,6 +13,7 @@ from nefia.api.members import Changed, Members, PeerAdded, PeerRemoved, Snapshot
 from nefia.api.services import ServiceStatus
 from nefia.api.status import Status
 from nefia.api.values import DEFAULT_PAGE_RECORDS, MAX_EVENTS, Name, Reason
+from nefia.base.errors import InvalidArgument
 
 MAX_SECOND = 2**33
 """The latest time that `first_second` accepts, in the year 2242."""
@@ -285,6 +286,30 @@ class SnapshotRestore(Change[Restored]):
     action = "snapshot_restore"
     step: str
     """An encoded command, in base64."""
+    keeps_rights: bool = False
+    """Refuse the last step if it would change a peer's group, extend its expiry, or replace a
+    tunnel's access rules."""
+
+
+class RightsPage(ReadResult):
+    records: list[str]
+    """Encoded records, in base64."""
+    cursor: str | None
+    """Where the next page begins. Null after the last one."""
+
+
+class SnapshotRights(Read[RightsPage]):
+    """Return a page of the access rules, groups and expiries that `nefia snapshot restore`
+    keeps."""
+
+    action = "snapshot_rights"
+    cursor: Annotated[str, Meta(max_length=16)] = "0"
+    """The `cursor` of the page before."""
+
+    def check(self) -> Self:
+        if not self.cursor.isdecimal():
+            raise InvalidArgument('"cursor" is not that of an earlier page.')
+        return self
 
 
 class Applied(Struct):

@@ -217,6 +217,10 @@ def _show(file: Path, manifest: Manifest, summary: Summary) -> None:
         "All later changes are lost: any other peer is dropped, and a peer that was removed since "
         "can connect again."
     )
+    line(
+        "Nothing newer is known, so the backup's rights apply: its access rules, groups, expiries "
+        "and disabled keys, even where that opens what was closed since."
+    )
     others = sorted(info.place.configuration.ids - {manifest.node_id})
     line(f"Members that are dropped: {named(others)}.")
 

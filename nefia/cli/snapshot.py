@@ -16,6 +16,7 @@ from nefia.api.cluster import (
     GetMembers,
     GetStatus,
     SnapshotRestore,
+    SnapshotRights,
     TakeSnapshot,
 )
 from nefia.api.members import SnapshotTaken
@@ -30,6 +31,7 @@ from nefia.base.errors import (
     OtherMachine,
     OutcomeUnknown,
     RecoveryRefused,
+    UnknownAction,
 )
 from nefia.base.text import format_duration
 from nefia.cli.framework import (
@@ -42,11 +44,12 @@ from nefia.cli.framework import (
 )
 from nefia.cli.options import forward_option, timeout_option
 from nefia.cli.output import joined, label_of, line, note, show, show_data, show_fields, show_table
-from nefia.cli.paging import all_peers
+from nefia.cli.paging import all_pages, all_peers
 
 if TYPE_CHECKING:
     from nefia.admin.client import Answer
     from nefia.api.status import Status
+    from nefia.state.tunnels.rights import Rights
     from nefia.storage.snapshot.backup import Summary
     from nefia.storage.snapshot.format import SnapshotInfo
 
@@ -60,6 +63,14 @@ RETRY_SECONDS = 0.5
 POLL_SECONDS = 0.02
 MAX_NAMES = 200
 MINUTES_PER_DAY = 24 * 60
+PRESENT_RIGHTS = (
+    "The present access rules and groups would stay, and of two expiries the earlier one. "
+    "--old-rights brings back those of the snapshot."
+)
+OLD_RIGHTS = (
+    "The access rules, groups and expiries would return to those of the snapshot, even where that "
+    "opens what was closed since."
+)
 
 _FILE = click.argument("file", type=click.Path(path_type=Path))
 
@@ -164,21 +175,30 @@ def inspect(file: Path) -> None:
 @_FILE
 @click.option("--dry-run", is_flag=True, help="Only check FILE and show what would be done.")
 @click.option("--force", is_flag=True, help="Restore even a snapshot of another cluster.")
+@click.option(
+    "--old-rights",
+    is_flag=True,
+    help="Also bring back the access rules, groups and expiries in FILE.",
+)
 @click.option("--yes", is_flag=True, help="Do not ask, even on a terminal.")
 @forward_option
 @timeout_option
 @pass_setup
-def restore(setup: Setup, file: Path, dry_run: bool, force: bool, yes: bool) -> None:
+def restore(
+    setup: Setup, file: Path, dry_run: bool, force: bool, old_rights: bool, yes: bool
+) -> None:
     """Replace all sessions, tasks and tunnel peers with those in FILE.
 
-    It shows the date of FILE and the tunnel peers that would be dropped, and asks if both stdin and
-    stdout are a terminal.
+    The present access rules and groups stay, and each peer gets the earlier of its two expiries.
+    It shows the date of FILE, the rights that differ and the tunnel peers that would be dropped,
+    and asks if both stdin and stdout are a terminal.
 
     The data goes through the Raft log in batches, and takes effect on all nodes at once with the
     last batch. Members and history are kept, and request ids are forgotten. A new epoch begins, so
     every later term and task token is larger than any earlier one. Tunnel peers that were removed
     stay removed.
     """
+    from nefia.cli.snapshot_rights import differences
     from nefia.state.restore import encode_step, steps
     from nefia.storage.snapshot.backup import opened, summarize
 
@@ -193,13 +213,17 @@ def restore(setup: Setup, file: Path, dry_run: bool, force: bool, yes: bool) -> 
         what = f"{peers} tunnel peers, {what}"
     tell = line if dry_run else note
     tell(f"{file} has the state of {dated(summary)}. All later changes would be lost.")
-    for sentence in _dropped_peers(setup, summary, status):
+    present = _present_rights(setup, summary, dry_run=dry_run, old_rights=old_rights)
+    kept = None if old_rights else present
+    for sentence in _dropped_peers(setup, summary, status, kept or ()):
         tell(sentence)
-    if status.feature_level >= 4 and counts.keys() & {"tunnel_peer", "tunnel_access"}:
-        tell(
-            "The access rules, groups and expiries would return to those in the file, even where "
-            "that opens what was closed since. All invitations and sign-ins would end."
-        )
+    saved, saved_ms = (*summary.peers, *summary.rights), info.described.cluster_ms
+    cases = [] if present is None else [*differences(saved, present, saved_ms)]
+    if saved or cases:
+        tell(OLD_RIGHTS if old_rights else PRESENT_RIGHTS)
+        for sentence in cases:
+            tell(f"  {sentence}")
+        tell("All invitations and sign-ins would end.")
     result = {"changed": not dry_run, "snapshot": described(summary)}
     if dry_run:
         replaced = "all sessions, tasks and tunnel peers"
@@ -209,16 +233,43 @@ def restore(setup: Setup, file: Path, dry_run: bool, force: bool, yes: bool) -> 
         confirm("Replace all sessions, tasks and tunnel peers?")
     restore_id, level = os.urandom(RESTORE_ID_BYTES).hex(), status.feature_level or 2
     with opened(file) as (_, records):
-        for number, step in enumerate(steps(restore_id, records, info.place.term, level)):
-            send = partial(setup.call, SnapshotRestore(encode_step(step)))
+        made = steps(restore_id, records, info.place.term, level, kept or ())
+        for number, step in enumerate(made):
+            send = partial(setup.call, SnapshotRestore(encode_step(step), kept is not None))
             with_retries(partial(send, request_id=f"restore-{restore_id}-{number}"))
     _await_epoch(setup, status.term)
     show(result, f"Restored {what}.")
 
 
-def _dropped_peers(setup: Setup, summary: Summary, status: Status) -> Iterator[str]:
-    """Yield a sentence for each tunnel with peers that are not active in the snapshot."""
-    kept = {(p.service, p.public_key) for p in summary.active_peers(time.time_ns() // 1_000_000)}
+def _present_rights(
+    setup: Setup, summary: Summary, *, dry_run: bool, old_rights: bool
+) -> list[Rights] | None:
+    """Return the cluster's rights, or None if an older daemon cannot tell and need not."""
+    from nefia.state.tunnels.rights import decode_rights
+
+    consistency = "local" if dry_run else "linearizable"  # A dry run needs no leader.
+    try:
+        pages = with_retries(partial(all_pages, setup, SnapshotRights(), consistency=consistency))
+    except UnknownAction as error:
+        if old_rights or not (summary.peers or summary.rights):
+            return None
+        error.hint = "finish the upgrade, or add --old-rights to accept the snapshot's rights"
+        raise
+    return decode_rights(pages.result.records)
+
+
+def _dropped_peers(
+    setup: Setup, summary: Summary, status: Status, rights: Sequence[Rights]
+) -> Iterator[str]:
+    """Yield a sentence for each tunnel with peers that are not active after the restore."""
+    from attrs import evolve
+
+    from nefia.state.records import TunnelPeer
+    from nefia.state.tunnels.rights import with_rights
+
+    merged = with_rights(summary.peers, rights, summary.info.described.cluster_ms)
+    after = evolve(summary, peers=tuple(each for each in merged if isinstance(each, TunnelPeer)))
+    kept = {(p.service, p.public_key) for p in after.active_peers(time.time_ns() // 1_000_000)}
     for name in (each.name for each in status.services):
         try:
             dropped = [

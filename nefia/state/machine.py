@@ -325,6 +325,10 @@ class Machine:
         return self._pending_restore is not None
 
     @property
+    def pending_restore(self) -> PendingRestore | None:
+        return self._pending_restore
+
+    @property
     def last_token(self) -> int:
         return self._queue.last_token
 

@@ -10,7 +10,7 @@ taken while it exists, so the log always has it.
 from __future__ import annotations
 
 from base64 import b64decode, b64encode
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import TypeAlias
 
 import msgspec
@@ -40,6 +40,7 @@ from nefia.state.records import (
     TunnelRecord,
 )
 from nefia.state.sessions import Sessions
+from nefia.state.tunnels.rights import Rights, with_rights
 from nefia.state.tunnels.validation import (
     MAX_ALL_KEYS,
     MAX_CLIENT_TEXTS,
@@ -82,13 +83,17 @@ def decode_step(text: str) -> Step:
 
 
 def steps(
-    restore_id: str, records: Iterable[tuple[str, Record]], term: int, level: int = 2
+    restore_id: str,
+    records: Iterable[tuple[str, Record]],
+    term: int,
+    level: int = 2,
+    rights: Sequence[Rights] = (),
 ) -> Iterator[Step]:
     """Yield the steps that restore the sessions, tasks and peers of a snapshot taken in `term`.
 
     Its history is left out, because it belongs to another time or cluster. So are its request ids,
-    whose changes may not have happened here. `level` is the cluster's feature level. Raises
-    DataDamaged.
+    whose changes may not have happened here. `level` is the cluster's feature level, and `rights`
+    are those of its rights that the restore keeps. Raises DataDamaged.
     """
     source = checked(records)
     _, counters = next(source)
@@ -102,12 +107,14 @@ def steps(
         ready_before_task=counters.ready_before_task,
     )
     number = 0
-    peers: list[TunnelPeer] = []
-    disabled: list[DisabledKey] = []
-    settings: list[PeerProfile | TunnelDefaults | TunnelAccess] = []
-    for sessions, tasks in _parts(source, peers, disabled, settings):
+    saved: list[TunnelRecord] = []
+    for sessions, tasks in _parts(source, saved):
         yield RestorePart(restore_id, number, _pack(sessions), _pack(tasks))
         number += 1
+    merged = with_rights(saved, rights, counters.time_ms)
+    peers = [each for each in merged if isinstance(each, TunnelPeer)]
+    disabled = [each for each in merged if isinstance(each, DisabledKey)]
+    settings = [each for each in merged if not isinstance(each, TunnelPeer | DisabledKey)]
     needs_level_3 = level >= 3 or bool(disabled) or not _valid_at_level_2(peers)
     for first in range(0, max(len(peers), len(disabled), needs_level_3), MAX_PART_PEERS):
         some = slice(first, first + MAX_PART_PEERS)
@@ -151,12 +158,9 @@ def _valid_at_level_2(peers: list[TunnelPeer]) -> bool:
 
 
 def _parts(
-    records: Iterable[tuple[str, Record]],
-    peers: list[TunnelPeer],
-    disabled: list[DisabledKey],
-    settings: list[PeerProfile | TunnelDefaults | TunnelAccess],
+    records: Iterable[tuple[str, Record]], of_tunnels: list[TunnelRecord]
 ) -> Iterator[tuple[list[Session], list[Task]]]:
-    """Yield the sessions and tasks of each part. Tunnel records go to the three lists."""
+    """Yield the sessions and tasks of each part. Tunnel records go to `of_tunnels`."""
     sessions: list[Session] = []
     tasks: list[Task] = []
     size_bytes = 0
@@ -168,12 +172,8 @@ def _parts(
             case Task():
                 tasks.append(record)
                 size_bytes += len(record.payload) + len(record.result) + len(record.error)
-            case TunnelPeer():
-                peers.append(record)
-            case DisabledKey():
-                disabled.append(record)
-            case PeerProfile() | TunnelDefaults() | TunnelAccess():
-                settings.append(record)
+            case TunnelPeer() | DisabledKey() | PeerProfile() | TunnelDefaults() | TunnelAccess():
+                of_tunnels.append(record)
             case _:
                 continue
         if size_bytes >= PART_BYTES or len(tasks) >= MAX_PART_TASKS:

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from nefia.admin.protocol import AdminRequest
 from nefia.base.errors import (
@@ -20,8 +21,10 @@ from nefia.base.errors import (
 )
 from nefia.state.commands import Change, EndRestore
 from nefia.state.machine import Machine
-from nefia.state.records import TunnelPeer
+from nefia.state.records import AccessRule, PeerProfile, TunnelAccess, TunnelPeer
 from nefia.state.restore import decode_step
+from nefia.state.tunnels.peers import Tunnels
+from nefia.state.tunnels.rights import PeerRights, TunnelRights, encode_rights
 from nefia.storage.snapshot.file_store import SnapshotDirectory
 from nefia.storage.snapshot.format import Encoder, Sealer, SnapshotInfo
 from tests import ROOT
@@ -293,11 +296,49 @@ class TestRestoring:
         services.append({"name": "app", "kind": "command"})
         status = {"cluster_id": "cluster-a", "services": services, "feature_level": 4}
         with FakeDaemon(tmp_path, status=status, tunnel_list=listed):
-            shown = run("snapshot", "restore", str(tmp_path / "f"), "--dry-run").stdout
+            command = ("snapshot", "restore", str(tmp_path / "f"), "--dry-run")
+            assert "or add --old-rights" in run(*command).stderr, "this daemon tells no rights"
+            shown = run(*command, "--old-rights").stdout
         assert "Peers of wg0 that would be dropped: phone, tablet.\n" in shown
         assert "The peers of wg1 cannot be compared: its file is missing.\n" in shown
         assert " app" not in shown
         assert "access rules, groups and expiries would return" in shown
+
+    @pytest.mark.parametrize("options", [(), ("--old-rights",)])
+    def test_it_lists_the_rights_that_differ(self, tmp_path: Path, directory, options) -> None:
+        def rights(hours: int, group: str, default: str, to: str) -> list[Any]:
+            return [
+                replace(PEER, expires_ms=2**41 + hours * 3_600_000),
+                PeerProfile("wg0", PEER.public_key, group=group),
+                TunnelAccess("wg0", default, (AccessRule("staff", to),)),
+            ]
+
+        then, now = rights(9, "staff", "any", "internet"), rights(1, "guests", "none", "hub")
+        other = TunnelPeer("wg0", "phone", "B" * 42 + "A=", ("10.77.0.3/32",))
+        make(directory, INDEX + 1, *Tunnels([*then, other]).records())
+        run("snapshot", "save", str(tmp_path / "f"))
+        cluster = Cluster()
+        cluster.machine.tunnels = Tunnels(now)
+        present = map(encode_rights, (PeerRights(*now[:2], False), TunnelRights(now[2])))
+        with FakeDaemon(
+            tmp_path,
+            status=lambda request: cluster.status(request) | {"cluster_id": "cluster-a"},
+            snapshot_rights={"records": [*present], "cursor": None},
+            snapshot_restore=cluster.restore,
+        ) as daemon:
+            shown = run("snapshot", "restore", str(tmp_path / "f"), *options).stderr
+        assert [line[2:] for line in shown.splitlines() if line.startswith("  ")] == [
+            "wg0: the default is none now, and any in the snapshot.",
+            "wg0: the group staff has since lost internet.",
+            "wg0: the group staff has since gained hub.",
+            "laptop of wg0 expires 8h later in the snapshot.",
+            "laptop of wg0 has the group guests now, and the group staff in the snapshot.",
+            "phone of wg0 is only in the snapshot, and gets the rights it had then.",
+        ]
+        restored = {record for _, record in cluster.machine.tunnels.records()}
+        assert restored == {other, *(then if options else now)}
+        *_, last = (each for each in daemon.requests if each.action == "snapshot_restore")
+        assert last.params.keeps_rights == (not options)
 
     def test_a_snapshot_of_another_cluster_is_refused(
         self, tmp_path: Path, directory: SnapshotDirectory

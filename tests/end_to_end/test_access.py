@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from nefia.base.text import parse_address
 from tests.end_to_end.tcp import connects, listen
 from tests.end_to_end.traffic import socket_on
 from tests.end_to_end.tunnels import HUB_IN_TUNNEL, needs_wireguard
@@ -107,8 +108,42 @@ def test_a_contractor_reaches_only_his_ports(tmp_path: Path) -> None:
         office.tunnel("access", "revoke", "contractors")
         assert not connects(laptop, SERVER, ALLOWED)
         office.tunnel("access", "off", "--yes")
-        assert not tables(office.hub())
+        assert tables(office.hub()) == 1
         until(lambda: connects(laptop, SERVER, DENIED), "all is open again")
         history = office.follower().cli("cluster", "history").stdout
         assert f"the group contractors of tunnel may reach {SERVER}/32" in history
         assert "the access rules of tunnel are deleted" in history
+
+
+def test_a_guest_reaches_raft_only_by_a_rule_that_no_restore_brings_back(tmp_path: Path) -> None:
+    with Office(tmp_path) as office:
+        laptop, hub, saved = office.laptop, office.hub(), str(tmp_path / "saved")
+        standby = office.follower()
+        host = office.network.hubs[office.cluster.daemons.index(standby)]
+        address, port = parse_address(standby.address)
+        nat = "type nat hook postrouting priority srcnat; iifname wg0 masquerade;"
+        hub.run("sysctl", "-qw", "net.ipv4.ip_forward=1")
+        hub.run("nft", f"table ip own {{ chain out {{ {nat} }}; }}")
+        file = str(office.laptop_file)
+        office.tunnel("add", "laptop", "--group", "guests", "--route", address, "--output", file)
+        laptop.run("wg-quick", "up", file)
+        listen(host, ALLOWED)
+        until(lambda: connects(laptop, address, ALLOWED), "the standby is reached")
+        assert not connects(laptop, address, port)
+        hub.run("nft", "delete table inet nefia_access_copy/wg0")
+        until(lambda: tables(hub), "the table is back")
+
+        office.tunnel("access", "allow", "guests", "any", "--default", "any")
+        assert not connects(laptop, address, port)
+        office.tunnel("access", "allow", "guests", address, "--port", f"{port}/tcp")
+        until(lambda: connects(laptop, address, port), "a rule names the port")
+
+        assert standby.cli("snapshot", "save", saved).returncode == 0
+        office.tunnel("access", "revoke", "guests", address)
+        office.tunnel("set", "laptop", "--expires", "1h")
+        for options in (["--dry-run"], [], ["--old-rights"]):
+            done = standby.cli("snapshot", "restore", saved, *options)
+            assert done.returncode == 0, done.stderr
+            assert f"guests has since lost {address}/32" in done.stdout + done.stderr
+            assert "laptop of tunnel has an expiry only now" in done.stdout + done.stderr
+            assert (address in office.tunnel("access", "show")) == ("--old-rights" in options)

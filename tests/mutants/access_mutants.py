@@ -1,4 +1,4 @@
-"""Mistakes that let a peer reach more than the access rules allow."""
+"""Mistakes that let a peer reach more than the access rules allow, or a user read a secret."""
 
 from __future__ import annotations
 
@@ -6,11 +6,32 @@ from tests.mutants.mistakes import Mutant
 
 SERVICE = "nefia/services/tunnel/service.py"
 ENFORCER = "nefia/services/tunnel/access/enforcer.py"
+LAYOUT = "nefia/services/tunnel/access/layout.py"
+RIGHTS = "nefia/state/tunnels/rights.py"
+READERS = "nefia/config/files/readers.py"
 
 
 def _mutant(name: str, file: str, old: str, new: str, test: str) -> Mutant:
     tests = (f"tests/services/test_access_order.py::test_{test}",)
     return Mutant(29, f"access: {name}", file, old, new, tests, simulated=False)
+
+
+def _unnamed(name: str, old: str, new: str) -> Mutant:
+    test = "members_ports_and_link_local_addresses_need_a_rule_that_names_them"
+    tests = (f"tests/services/test_access_tables.py::test_{test}",)
+    return Mutant(29, f"access: {name}", LAYOUT, old, new, tests, simulated=False)
+
+
+def _restore(
+    name: str, file: str, old: str, new: str, test: str = "a_restore_widens_nobodys_access"
+) -> Mutant:
+    tests = (f"tests/grants/test_restore.py::test_{test}",)
+    return Mutant(29, f"access: a restore {name}", file, old, new, tests, simulated=False)
+
+
+def _copy(name: str, file: str, old: str, new: str) -> Mutant:
+    tests = ("tests/config/test_files_readers.py",)
+    return Mutant(28, f"access: a copy {name}", file, old, new, tests, simulated=False)
 
 
 _ORDER = "rules_come_before_the_link_and_a_group_before_its_key"
@@ -27,4 +48,42 @@ ACCESS_MUTANTS = (
         "pass",
         "a_failed_change_adds_no_key_but_removes_one",
     ),
+    _mutant(
+        "a new member's port stays open",
+        ENFORCER,
+        "if self._ports is not None:",
+        "if False:",
+        "a_tunnel_without_rules_closes_the_ports_of_all_members",
+    ),
+    _unnamed("the members' ports are open", "[*members, *link_local,", "[*link_local,"),
+    _unnamed("the link-local range is open", "[*members, *link_local,", "[*members,"),
+    _unnamed("any rule names them", "ports + _accept_unless_unnamed(rule)", "ports + nft.accept()"),
+    _restore("brings back old rules", RIGHTS, "it.service in restricted", "False"),
+    _restore("brings back old groups", RIGHTS, '("group", "identity",', '("identity",'),
+    _restore("extends an expiry", RIGHTS, "replace(then, expires_ms=earlier_ms)", "then"),
+    _restore("frees a peer of the file", RIGHTS, "elif now.restricts_file:", "elif False:"),
+    _restore(
+        "lets a sign-in undo a limit",
+        RIGHTS,
+        ', "is_group_fixed", "is_expiry_fixed")',
+        ")",
+        "no_sign_in_undoes_what_an_administrator_has_set_since",
+    ),
+    _restore(
+        "ends unchecked",
+        "nefia/admin/actions/restore.py",
+        "if request.keeps_rights:",
+        "if False:",
+        "a_change_during_a_restore_is_not_undone",
+    ),
+    _restore(
+        "races with a change",
+        "nefia/admin/actions/context.py",
+        "isinstance(command, _MAY_TAKE_RIGHTS)",
+        "False",
+        "no_change_comes_between_the_check_and_the_last_step",
+    ),
+    _copy("keeps its mode", "nefia/config/files/changes.py", "in narrowed(sets):", "in sets:"),
+    _copy("trusts another user's directory", READERS, "one.user in (ROOT, other.user)", "True"),
+    _copy("trusts another group's directory", READERS, "not one.mode & stat.S_IXGRP", "True"),
 )

@@ -8,7 +8,6 @@ from typing import TypeAlias
 
 import trio
 from msgspec import to_builtins
-from msgspec.structs import replace
 
 from nefia.admin.actions.action import actions_of, performs, proposes
 from nefia.admin.actions.context import Context, log_request
@@ -21,11 +20,9 @@ from nefia.api.members import Changed, Members, PeerAdded, PeerRemoved, Snapshot
 from nefia.api.status import Status
 from nefia.base.errors import InvalidArgument, TLSFailed
 from nefia.base.fairness import turn
-from nefia.raft.timing import first_of_next_epoch
 from nefia.state.cluster.events import shown
-from nefia.state.commands import ApplicationCommand, Command, EndRestore
+from nefia.state.commands import ApplicationCommand, Command
 from nefia.state.records import ApplicationOutcome
-from nefia.state.restore import decode_step
 
 STATUSES_PER_ROUND = 16
 """The most `status` and `members` requests that are answered in one round of the event loop. They
@@ -161,16 +158,6 @@ class ClusterActions:
     async def snapshot(self, request: api.TakeSnapshot) -> SnapshotTaken:
         info = await self._node.snapshotter.take()
         return SnapshotTaken(info.place.index, info.place.term, info.data_bytes)
-
-    @performs(api.SnapshotRestore)
-    async def snapshot_restore(self, request: api.SnapshotRestore) -> api.Restored:
-        command = decode_step(request.step)
-        if isinstance(command, EndRestore):
-            raft, machine = self._node.replica.raft, self._node.replica.applier.machine
-            first = first_of_next_epoch(raft.term, machine.last_token, command.first)
-            command = replace(command, first=first)
-        await self._context.commit(command, request.request_id)
-        return api.Restored(changed=isinstance(command, EndRestore))
 
     @proposes(api.Apply, _applied)
     def apply(self, request: api.Apply) -> Command:

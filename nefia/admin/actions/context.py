@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from typing import Any
 
 import structlog
@@ -17,13 +18,21 @@ from nefia.base.caller import caller_key, describe_caller
 from nefia.base.errors import DataDamaged
 from nefia.base.fairness import turn
 from nefia.node.node import Node
-from nefia.state.commands import Command
+from nefia.state.commands import (
+    AddTunnelPeer,
+    AllowAccess,
+    ChangePeerByGrant,
+    Command,
+    RenewDevices,
+)
 from nefia.state.machine import Machine
 from nefia.state.records import Outcome, Refusal
 
 READS_PER_ROUND = 4
 """The most reads that are answered in one round of the event loop, for all clients together. A page
 of a list takes some milliseconds, and heartbeats must get through in between."""
+_MAY_TAKE_RIGHTS = (AddTunnelPeer, AllowAccess, ChangePeerByGrant, RenewDevices)
+"""The commands that can take away what a restore would give back."""
 
 _log = structlog.get_logger()
 
@@ -34,11 +43,14 @@ class Context:
     def __init__(self, node: Node) -> None:
         self.node = node
         self.reads = trio.Semaphore(READS_PER_ROUND)
+        self.changing_rights = trio.Lock()
+        """Keeps a change of rights from coming between a restore's check and its last step."""
         self._views = Views(0)
 
     async def commit(self, command: Command, request_id: str) -> Outcome:
         """Propose `command` and return its outcome. A refusal is raised as its NefiaError."""
-        outcome = await self.node.replica.change(command, request_id, caller_key())
+        async with self.changing_rights if isinstance(command, _MAY_TAKE_RIGHTS) else nullcontext():
+            outcome = await self.node.replica.change(command, request_id, caller_key())
         if isinstance(outcome, Refusal):
             raise outcome.to_error()
         return outcome

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from nefia.admin.actions import cluster, grants, portal, queue, service, session, tunnel
+from nefia.admin.actions import cluster, grants, portal, queue, restore, service, session, tunnel
 from nefia.admin.actions.action import Action
 from nefia.admin.actions.context import Context, to_forward
 from nefia.admin.actions.relay import forward_all, new_request_id, perform_all
@@ -62,6 +62,7 @@ class Dispatcher:
         granting = grants.GrantActions(context, hubs)
         subjects = (
             (cluster.ACTIONS, self._cluster),
+            (restore.ACTIONS, restore.RestoreActions(context, hubs)),
             (service.ACTIONS, service.ServiceActions(context)),
             (session.ACTIONS, self.sessions),
             (queue.ACTIONS, self._queue),

@@ -9,6 +9,7 @@ from nefia.admin.actions import (
     grants,
     portal,
     queue,
+    restore,
     service,
     session,
     statement,
@@ -17,7 +18,7 @@ from nefia.admin.actions import (
 from nefia.admin.actions.action import Action
 
 _SUBJECTS = (
-    *(cluster, service, session, queue, tunnel, grants),
+    *(cluster, restore, service, session, queue, tunnel, grants),
     *(statement, config, certificate, portal),
 )
 ACTIONS: dict[str, Action] = {

@@ -1,0 +1,62 @@
+"""Says where the rights in a snapshot differ from the cluster's, for the preview of a restore."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Sequence
+
+from nefia.api.access import described
+from nefia.base.text import format_duration
+from nefia.state.records import PeerState, TunnelAccess, TunnelRecord
+from nefia.state.tunnels.peers import Tunnels
+from nefia.state.tunnels.rights import PeerRights, Rights, TunnelRights
+
+
+def differences(
+    saved: Sequence[TunnelRecord], present: Sequence[Rights], saved_ms: int
+) -> Iterator[str]:
+    """Yield a sentence for each difference."""
+    then = Tunnels(saved)
+    rules = {it.access.service: it.access for it in present if isinstance(it, TunnelRights)}
+    peers = {it.place: it for it in present if isinstance(it, PeerRights)}
+    for service, access in sorted(then.access.table.records.items()):
+        yield from (f"{service}: {each}." for each in _of_rules(access, rules.get(service)))
+    found = [
+        f"{peer.name} of {peer.service} is only in the snapshot, and gets the rights it had then."
+        for place, peer in then.table.records.items()
+        if place not in peers and peer.state(saved_ms) is PeerState.ACTIVE
+    ]
+    for now in (it for it in peers.values() if not it.peer.is_removed):
+        found += [f"{now.peer.name} of {now.peer.service} {each}." for each in _of_peer(then, now)]
+    yield from sorted(found)
+
+
+def _of_rules(then: TunnelAccess, now: TunnelAccess | None) -> Iterator[str]:
+    if now is None:
+        yield "it has no access rules now, and gets those of the snapshot"
+        return
+    if then.default != now.default:
+        yield f"the default is {now.default} now, and {then.default} in the snapshot"
+    for group in sorted(then.groups | now.groups):
+        old, new = then.shown_for(group), now.shown_for(group)
+        for verb, these, others in (("lost", old, new), ("gained", new, old)):
+            if rules := [rule for rule in these if rule not in others]:
+                yield f"the group {group} has since {verb} {described(rules)}"
+
+
+def _of_peer(saved: Tunnels, now: PeerRights) -> Iterator[str]:
+    then = saved.table.records.get(now.place)
+    if then is None or then.is_undone:
+        if now.restricts_file:
+            yield "is not in the snapshot, and the tunnel's file gives it neither group nor expiry"
+        return
+    groups = now.profile.group, saved.profiles.of(*now.place).group
+    new, old = (f"the group {each}" if each else "no group" for each in groups)
+    if new != old:
+        yield f"has {new} now, and {old} in the snapshot"
+    new_ms, old_ms = now.peer.expires_ms, then.expires_ms
+    if bool(new_ms) != bool(old_ms):
+        yield f"has an expiry only {'now' if new_ms else 'in the snapshot'}"
+    elif new_ms != old_ms:
+        by = format_duration(math.ceil(abs(new_ms - old_ms) / 1000))
+        yield f"expires {by} {'later' if old_ms > new_ms else 'earlier'} in the snapshot"

@@ -1,0 +1,99 @@
+"""Keeps a restore from giving back the access that was taken away since its snapshot.
+
+`nefia snapshot restore` merges the present rights into the records that it sends, and the leader
+checks them before the last step. Nothing here runs when an entry is applied, so these rules may
+change without a new feature level.
+"""
+
+from __future__ import annotations
+
+from base64 import b64decode, b64encode
+from collections.abc import Iterable, Sequence
+from typing import TypeAlias
+
+from msgspec import Struct, msgpack
+from msgspec.structs import replace
+
+from nefia.state.records import PeerProfile, TunnelAccess, TunnelPeer, TunnelRecord
+from nefia.state.tunnels.peers import Tunnels
+
+LONG_AGO_MS = 1
+"""An expiry that has passed. 0 would mean never."""
+_RIGHTS_IN_PROFILE = ("group", "identity", "is_group_fixed", "is_expiry_fixed")
+"""Without the last three, the owner's next sign-in would undo what an administrator has set."""
+
+
+class PeerRights(Struct, frozen=True, tag="peer"):
+    """A peer as the cluster has it now. It may be removed, but is not undone."""
+
+    peer: TunnelPeer
+    profile: PeerProfile
+    is_in_file: bool
+    """The tunnel's file or a hook has its key too, or the file cannot be read."""
+
+    @property
+    def place(self) -> tuple[str, str]:
+        return self.peer.service, self.peer.public_key
+
+    @property
+    def restricts_file(self) -> bool:
+        """Without these records, the file would admit the peer with neither group nor expiry."""
+        return self.is_in_file and bool(self.peer.expires_ms or self.profile.group)
+
+
+class TunnelRights(Struct, frozen=True, tag="tunnel"):
+    """The access rules that a tunnel has now."""
+
+    access: TunnelAccess
+
+
+Rights: TypeAlias = PeerRights | TunnelRights
+
+
+def with_rights(
+    saved: Iterable[TunnelRecord], present: Sequence[Rights], saved_ms: int
+) -> list[TunnelRecord]:
+    """Return a snapshot's records with the present rules and groups, and the earlier expiries.
+
+    `saved_ms` is the snapshot's time. Merging the same rights into the result changes nothing.
+    """
+    # `Tunnels.replaced_by` keeps the rules of a tunnel for which the snapshot has none.
+    restricted = {it.access.service for it in present if isinstance(it, TunnelRights)}
+    kept = [it for it in saved if not (isinstance(it, TunnelAccess) and it.service in restricted)]
+    peers = {(it.service, it.public_key): it for it in kept if isinstance(it, TunnelPeer)}
+    profiles = {(it.service, it.public_key): it for it in kept if isinstance(it, PeerProfile)}
+    staying = []
+    for now in (it for it in present if isinstance(it, PeerRights) and not it.peer.is_removed):
+        place = now.place
+        if (then := peers.get(place)) and not then.is_undone:
+            earlier_ms = min(filter(None, (then.expires_ms, now.peer.expires_ms)), default=0)
+            peers[place] = replace(then, expires_ms=earlier_ms)
+            rights = {name: getattr(now.profile, name) for name in _RIGHTS_IN_PROFILE}
+            profiles[place] = replace(profiles.get(place) or PeerProfile(*place), **rights)
+        elif now.restricts_file:
+            peers[place], profiles[place] = replace(now.peer, expires_ms=LONG_AGO_MS), now.profile
+            staying.append(now.peer)
+    return [
+        *(_readmitted(staying, peers.values(), saved_ms) if staying else peers.values()),
+        *(it for place, it in profiles.items() if it != PeerProfile(*place)),
+        *(it for it in kept if not isinstance(it, TunnelPeer | PeerProfile)),
+    ]
+
+
+def _readmitted(
+    staying: Iterable[TunnelPeer], peers: Iterable[TunnelPeer], now: int
+) -> Iterable[TunnelPeer]:
+    """Return `peers` with the expiry of each `staying` one whose name and addresses are free."""
+    tunnels = Tunnels(peers)
+    # The longest-lived come first, so that an expired peer does not displace its successor.
+    for peer in sorted(staying, key=lambda it: (it.expires_ms > 0, -it.expires_ms)):
+        tunnels.set_expiry(peer, peer.expires_ms, now)
+    return [tunnels.table.records[place] for place in sorted(tunnels.table.records)]
+
+
+def encode_rights(rights: Rights) -> str:
+    return b64encode(msgpack.encode(rights)).decode()
+
+
+def decode_rights(texts: Iterable[str]) -> list[Rights]:
+    return [*map(msgpack.Decoder(Rights).decode, map(b64decode, texts))]
