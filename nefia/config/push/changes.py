@@ -18,7 +18,7 @@ from nefia.config.files.sets import FileSet
 from nefia.config.parsing.services_block import same
 from nefia.config.parsing.spelling import Spelled
 from nefia.config.push.plan import PushPlan
-from nefia.config.schema.systemd import ungated_warning
+from nefia.config.schema.systemd import full_unit_name, ungated_warning
 from nefia.config.service_files import File
 from nefia.config.tunnel.references import sections_of_tunnels
 
@@ -72,7 +72,7 @@ def describe(before: PushPlan, after: PushPlan, *, reveal: bool = False) -> list
 
 
 def _units(services: dict[Any, Any]) -> set[str]:
-    return {str(each["unit"]) for each in services.values() if "unit" in each}
+    return {full_unit_name(str(each["unit"])) for each in services.values() if "unit" in each}
 
 
 def _hub_identity(plan: PushPlan, services: dict[Any, Any]) -> set[tuple[object, ...]]:

@@ -21,13 +21,18 @@ _OTHER_TYPES = re.compile(r".*\.(socket|target|timer|path|mount|automount|swap|d
 _OWN = re.compile(r"nefia(-guard|-fence-.*)?\.service")
 
 
+def full_unit_name(unit: str) -> str:
+    """As for systemctl, `nginx` means `nginx.service`."""
+    return unit.removesuffix(".service") + ".service"
+
+
 def _unit(raw: Scalar) -> str:
-    """Return the unit's full name. As for systemctl, `nginx` means `nginx.service`."""
+    """Return the unit's full name."""
     if not isinstance(raw, str) or len(raw) > MAX_UNIT_CHARACTERS or not _NAME.fullmatch(raw):
         raise InvalidValue(f'{shown(raw)} is not a unit\'s name; write one such as "nginx.service"')
     if _OTHER_TYPES.fullmatch(raw):
         raise InvalidValue(f"{shown(raw)} is not a service unit; write the .service that it starts")
-    name = raw.removesuffix(".service") + ".service"
+    name = full_unit_name(raw)
     if name.endswith("@.service"):
         raise InvalidValue(
             f'{shown(raw)} is a template; write an instance, such as "app@a.service"'
