@@ -6,7 +6,6 @@ whatever compares or rewrites nefia.yaml has to tell them apart.
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import Any
 
 from attrs import field, frozen
@@ -33,10 +32,9 @@ class Spelled:
 
 class _Constructor(RoundTripConstructor):
     def construct_spelled(self, node: ScalarNode) -> object:
-        with suppress(ValueError):
-            value = RoundTripConstructor.yaml_constructors[str(node.tag)](self, node)
-            if repr(value) == node.value:
-                return value
+        value = RoundTripConstructor.yaml_constructors[str(node.tag)](self, node)
+        if repr(value) == node.value:
+            return value
         return Spelled(str(node.tag), node.value, node.anchor)
 
     def flatten_mapping(self, node: Any) -> Any:
@@ -48,7 +46,7 @@ class _Constructor(RoundTripConstructor):
 
 class _Representer(RoundTripRepresenter):
     def represent_spelled(self, value: Spelled) -> ScalarNode:
-        anchor = Anchor()
+        anchor: Any = Anchor()
         anchor.value, anchor.always_dump = value.anchor_name, True
         return self.represent_scalar(
             value.tag, value.text, anchor=anchor if value.anchor_name else None
