@@ -185,6 +185,7 @@ def test_a_lost_node_is_restored(machine: Machine, monkeypatch: pytest.MonkeyPat
     assert "Z (3 days ago).\n" in restored.stdout
     assert "tunnels' files: laptop.\n" in restored.stdout
     assert "expired since, and are dropped: visitor.\n" in restored.stdout
+    assert "the backup's rights apply" in restored.stdout
     assert "Members that are dropped: node-2.\n" in restored.stdout
 
     found = machine.files()

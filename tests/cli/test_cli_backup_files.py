@@ -233,3 +233,13 @@ def test_half_a_push_replaces_no_backup(machine: Machine, monkeypatch: pytest.Mo
     refused = machine.back_up()
     assert "only a part of the newest push" in refused.stderr
     assert "may be newer" in refused.stderr
+
+
+def test_what_a_directory_protected_stays_closed_in_an_open_one(machine: Machine, site) -> None:
+    site.chmod(0o755)
+    machine.root.chmod(0o700)
+    machine.lose()
+    machine.root.mkdir(exist_ok=True)
+    machine.root.chmod(0o755)
+    assert machine.restore("--yes").exit_code == 0
+    assert site.stat().st_mode & 0o777 == 0o700
