@@ -474,6 +474,8 @@ class Daemon:
                     is_installing=provisioner.is_installing if provisioner else lambda: False,
                     raft_addresses=self._addresses,
                 )
+                if self._guard is not None:
+                    nursery.start_soon(self._service_factory.enforcers.adopt_leftovers)
                 nursery.start_soon(KnownPeers(self._config.state_dir, node.replica, members).run)
                 nursery.start_soon(node.run, listeners)
                 if provisioner is not None:

@@ -71,7 +71,7 @@ class ServiceFactory:
         self.addresses.configure(services)  # A witness must not have a virtual IP either.
         self.flows = ConntrackSync(node, clock, self._configs)
         self._gateways = Gateways(clock)
-        self._enforcers = Enforcers(
+        self.enforcers = Enforcers(
             clock, nursery, lambda: member_ports(raft_addresses(), node.resolver)
         )
         self._tenures = node.services = TenureManager(
@@ -158,7 +158,7 @@ class ServiceFactory:
             network=self._network,
             nursery=self._nursery,
             gateways=self._gateways,
-            enforcers=self._enforcers,
+            enforcers=self.enforcers,
             guarded=guarded,
             is_started=lambda: self._tenures.supervisor.is_started(config.name),
             configured=lambda: self._configs,
@@ -168,7 +168,7 @@ class ServiceFactory:
     def annotate(self, status: Status) -> None:
         """Add what concerns no running service. Each of those has its remarks in its detail."""
         status.flows = self.flows.status()
-        status.add(*self.flows.remarks(), *self.addresses.remarks(), *self._enforcers.remarks())
+        status.add(*self.flows.remarks(), *self.addresses.remarks(), *self.enforcers.remarks())
         status.add(*map(ServiceCannotStart, self._eligibility.problems))
         status.add(*self._guard.remarks() if self._guard else ())
 

@@ -55,6 +55,13 @@ ACCESS_MUTANTS = (
         "if False:",
         "a_tunnel_without_rules_closes_the_ports_of_all_members",
     ),
+    _mutant(
+        "a late pass leaves a table",
+        ENFORCER,
+        "with self._turn:",
+        "if True:",
+        "a_pass_that_is_under_way_at_the_end_leaves_no_table",
+    ),
     _unnamed("the members' ports are open", "[*members, *link_local,", "[*link_local,"),
     _unnamed("the link-local range is open", "[*members, *link_local,", "[*members,"),
     _unnamed("any rule names them", "ports + _accept_unless_unnamed(rule)", "ports + nft.accept()"),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
@@ -10,6 +11,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 from attrs import evolve
+from trio.to_thread import run_sync as in_real_thread
 
 from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import ServiceFailed
@@ -186,6 +188,28 @@ async def test_a_tunnel_without_rules_closes_the_ports_of_all_members(inner, mon
         hub.steps.clear()  # The link is gone.
         await trio.sleep(3)
         assert not hub.enforcer.why_ports_open
+
+
+@pytest.mark.trio
+async def test_a_pass_that_is_under_way_at_the_end_leaves_no_table(inner, monkeypatch) -> None:
+    hub, begun, resumed, done = Hub(inner, monkeypatch), *(threading.Event() for _ in range(3))
+    put = hub.tables.put_plain
+    monkeypatch.setattr(trio.to_thread, "run_sync", in_real_thread)
+
+    def slowly(ports: frozenset) -> None:
+        begun.set()
+        resumed.wait()
+        put(ports)
+        done.set()
+
+    hub.tables.put_plain, hub.tables.close = slowly, lambda: None
+    with hub.enforcer.starting():
+        async with hub.running():
+            await hub.enforcer.apply(None)
+            await trio.to_thread.run_sync(begun.wait)
+            threading.Timer(0.1, resumed.set).start()
+    done.wait()
+    assert hub.tables.closed_ports is None
 
 
 def test_a_members_name_stands_for_all_its_addresses() -> None:

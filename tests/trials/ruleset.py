@@ -64,7 +64,7 @@ def load(vpn: Vpn, ranges: int) -> None:
             waited = longest_commit(hub, loading)
         assert loading.returncode == 0
         took = time.time() - started
-        at_leisure(lambda: hub.host.run("nft", "list tables").count("nefia_") == 4, "its tables")
+        at_leisure(lambda: hub.host.run("nft", "list tables").count("nefia_") == 6, "its tables")
         time.sleep(1)
         gap = longest_gap([started, *(each.at for each in vpn.network.captured()), time.time()])
         print(

@@ -23,7 +23,7 @@ from nefia.config.tunnel.wg_quick import WireguardPeer
 from nefia.services.tunnel.access.layout import Layout, layout_of
 from nefia.services.tunnel.access.member_ports import MemberPorts
 from nefia.services.tunnel.access.restriction import Restriction
-from nefia.services.tunnel.access.tables import AccessTables, explained
+from nefia.services.tunnel.access.tables import AccessTables, explained, interfaces_with_copy
 from nefia.services.tunnel.device import PeerStatus, link_exists
 from nefia.services.tunnel.gateway.watch import RulesetWatch
 
@@ -57,7 +57,9 @@ class Enforcer:
         self._pending_since = math.inf
         """Since when `_wanted` has waited for its pass."""
         self._error = ""
-        self._is_starting = False
+        self._is_starting = self._was_used = self._has_ended = False
+        self._turn = threading.Lock()
+        """The thread of a cancelled pass goes on, and must not undo the last removal."""
         self._asked, self._next_pass = trio.Event(), trio.Event()
         """The second is set at the end of a pass that has not begun yet."""
 
@@ -116,7 +118,7 @@ class Enforcer:
 
     def _follow_members(self) -> None:
         if (ports := self._find_ports()) != self._ports:
-            self._ports = ports
+            self._ports, self._was_used = ports, True
             self.check_soon()
 
     def _want(self, wanted: Restriction | None) -> None:
@@ -134,9 +136,10 @@ class Enforcer:
                     await self._asked.wait()
                     await self._make_pass()
         finally:
+            self._has_ended = True
             with self._clock.deadline_scope(self._clock.now() + SHUTDOWN_SECONDS) as scope:
                 scope.shield = True
-                if self._layout is not None and not link_exists(self._interface):
+                if self._was_used and not link_exists(self._interface):
                     await trio.to_thread.run_sync(self._put, None, None, abandon_on_cancel=True)
             threading.Thread(target=self._tables.close, daemon=True).start()
 
@@ -155,6 +158,10 @@ class Enforcer:
 
     def _put(self, wanted: Restriction | None, ports: MemberPorts | None) -> str:
         """Return the error, or ""."""
+        with self._turn:
+            return "" if self._has_ended and ports is not None else self._commit(wanted, ports)
+
+    def _commit(self, wanted: Restriction | None, ports: MemberPorts | None) -> str:
         if ports is None:
             self._layout = None
         elif self._layout is None or self._layout[:2] != (wanted, ports):
@@ -225,6 +232,15 @@ class Enforcers:
             self._by_interface[interface] = Enforcer(interface, self._clock, self._find_ports)
             self._nursery.start_soon(self._by_interface[interface].run)
         return self._by_interface[interface]
+
+    async def adopt_leftovers(self) -> None:
+        """Follow the tables that a killed daemon has left, also of tunnels that are not configured
+        any more, so that each goes with its link."""
+        with suppress(OSError):  # A kernel without nftables has no tables.
+            for interface in await trio.to_thread.run_sync(
+                interfaces_with_copy, [*self._by_interface], abandon_on_cancel=True
+            ):
+                self.of(interface)
 
     def remarks(self) -> Iterator[MemberPortsOpen]:
         for interface, each in self._by_interface.items():

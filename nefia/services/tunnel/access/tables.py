@@ -11,7 +11,7 @@ from __future__ import annotations
 import errno
 import socket
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing, suppress
 
 from nefia.guard.linux import nftables as nft
@@ -23,6 +23,7 @@ PREFIX = "nefia_access"
 PRIORITY = -10_010
 """Before a gateway's counters, which would take what the rules deny for a firewall's fault."""
 
+_COPY = f"{PREFIX}_copy/"
 _NEW_TABLE, _NEW_CHAIN, _DELETE_RULE, _NEW_SET, _DELETE_SET = 0, 3, 8, 9, 11
 _NEW_ELEMENT, _DELETE_ELEMENT = 12, 14
 _OWNER, _MAP, _VERDICTS = 0x2, 0x8, -0x100
@@ -126,9 +127,9 @@ class AccessTables:
     """Call its methods in a thread: they wait for other programs' commits, and raise OSError."""
 
     def __init__(self, interface: str) -> None:
-        name = table_name(interface).removeprefix(table_name(""))
+        name = _in_name(interface)
         self._owned = _Table(f"{PREFIX}/{name}", PRIORITY, _OWNER)
-        self._copy = _Table(f"{PREFIX}_copy/{name}", PRIORITY + 1)
+        self._copy = _Table(_COPY + name, PRIORITY + 1)
         self._socket: _Socket | None = None
         self._lock = threading.Lock()
 
@@ -165,6 +166,19 @@ class AccessTables:
             if self._socket is not None:
                 self._socket.close()
             self._socket = self._owned.layout = None
+
+
+def _in_name(interface: str) -> str:
+    return table_name(interface).removeprefix(table_name(""))
+
+
+def interfaces_with_copy(configured: Iterable[str]) -> set[str]:
+    """Return the interfaces that have a plain table, even if they are gone. Raises OSError."""
+    links = (name for _, name in socket.if_nameindex())
+    known = {_in_name(each): each for each in (*links, *configured)}
+    tables = (chain.table for chain in nft.base_chains(nft.FORWARD))
+    names = {table.removeprefix(_COPY) for table in tables if table.startswith(_COPY)}
+    return {known.get(name, name) for name in names}
 
 
 def probe(layout: Layout) -> None:
