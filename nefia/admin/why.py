@@ -222,7 +222,8 @@ def _leading(status: Status) -> Sentences:
             yield "It stays the leader as long as its services work."
     if _disk_hangs(status):
         yield _fault(_capitalized(_hung_disk(status)))
-    if evidence.decision:
+        yield "It keeps the services until other voters show that they could store changes."
+    elif evidence.decision:
         yield evidence.decision
     yield from map(_fault, (*_unreachable_voters(status), *_logs_in_repair(status)))
     yield _failure_tolerance(status)
