@@ -144,3 +144,12 @@ def test_after_a_push_or_a_join_all_servers_load_equal_services() -> None:
         merged = with_services_of(own, services_block(pushed))
         assert loaded(merged) == loaded(shared_part(pushed, Path("/"))) == loaded(pushed), seed
         assert loaded(own) == loaded(pushed) or describe(PushPlan(own, {}), PushPlan(merged, {}))
+
+
+@pytest.mark.parametrize("style", STYLES, ids=["block", "flow", "alias"])
+def test_one_more_leading_zero_is_a_change(style: str) -> None:
+    own, pushed = (style % ("007", "ZIP", digits) for digits in ("01234", "001234"))
+    merged = with_services_of(own, services_block(pushed))
+    [service] = parse_text(merged, Report(Path("nefia.yaml")))["services"]
+    assert (service["run"], service["env"][0]) == (("a", "007"), ("ZIP", "001234"))
+    assert "  + env.ZIP: 001234" in describe(PushPlan(own, {}), PushPlan(merged, {}), reveal=True)
