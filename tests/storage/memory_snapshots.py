@@ -69,8 +69,8 @@ class MemorySnapshots:
         await self.step()
         return _MemoryWriter(self, self._area, described)
 
-    async def step(self) -> None:
-        await self._store.step()
+    async def step(self, syncs: int = 0) -> None:
+        await self._store.step(syncs)
 
     async def reader(self, info: SnapshotInfo) -> _MemoryReader:
         await self.step()
@@ -126,7 +126,7 @@ class MemorySnapshots:
         return len(self._area.staged[1])
 
     async def adopt(self, info: SnapshotInfo) -> None:
-        await self.step()
+        await self.step(syncs=2)  # The file and its directory.
         if self._adopted(info):
             return
         assert self._area.staged is not None
@@ -156,7 +156,7 @@ class _MemoryWriter:
         self._data += self._sealer.seal(records)
 
     async def finish(self, kinds: tuple[KindSize, ...]) -> SnapshotInfo:
-        await self._store.step()
+        await self._store.step(syncs=2)
         info = self._sealer.info(self._described, kinds)
         self._area.snapshots[info.id] = info, bytes(self._data)
         return info

@@ -385,10 +385,10 @@ class MemoryStore:
             self._disk.owner = None
         await trio.lowlevel.checkpoint()
 
-    async def step(self) -> None:
+    async def step(self, syncs: int = 0) -> None:
         """Perform one step of a snapshot operation, which takes time and may fail like a write."""
         self._check_usable()
-        await sleep(self._clock, self._disk.sync_seconds or self._disk.write_latency())
+        await sleep(self._clock, syncs * self._disk.sync_seconds or self._disk.write_latency())
         await self._disk.moving()
         self._check_usable()
         self._disk.check_in_order()
