@@ -1,4 +1,4 @@
-"""Measure snapshots of a large state: `python -m benchmarks.snapshots` or `nox -s big`.
+"""Measure snapshots of a large state: `python -m benchmarks.snapshots`.
 
 Three daemons on loopback are filled with tasks of 256 bytes. While changes continue at a fixed
 rate, the leader takes a snapshot, and a follower is restarted, then emptied and added again. A

@@ -1,6 +1,6 @@
 """The services of two leaders never overlap, as measured from outside on real processes.
 
-`nox -s failovers` does the same a hundred times.
+`nox -s release -- failovers` does the same many times.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from tests.trials.failover_mutants import MUTANTS, Mutant
 from tests.trials.failovers import FAST, KINDS, Failover, kill, measure, staged, violation
 
 TRIALS = 1
-"""Trials of each kind. `nox -s failovers` runs many more."""
+"""Trials of each kind. The stage `failovers` runs many more."""
 WITHOUT_WAITING = "no wait for predecessors"
 PLAIN = ("kill", "stutter", "sigterm", "transfer")
 STUBBORN = ("kill_stubborn", "transfer_stubborn", "guard")
@@ -88,5 +88,5 @@ def test_the_daemons_run_the_mutant() -> None:
 
 
 def test_without_the_wait_for_predecessors_they_overlap() -> None:
-    """The other mutants take longer: `nox -s failovers -- --mutants`."""
+    """The other mutants take longer: `nox -s release -- failovers`."""
     assert violation(MUTANTS[WITHOUT_WAITING])

@@ -227,7 +227,7 @@ def test_a_unit_closes_the_state_directory_but_not_to_admin_group(
 
 
 def test_the_guard_may_raise_its_priority() -> None:
-    """`tests/trials/machines.py` checks that it does."""
+    """`tests/trials/shipped.py` checks that it does."""
     unit = settings(UNIT.with_name("nefia-guard.service"))
     assert unit["RestrictRealtime"] == "no"
     assert "CAP_SYS_NICE" in unit["CapabilityBoundingSet"]

@@ -1,4 +1,4 @@
-"""A short run of the fuzzer. `nox -s fuzz` runs the long one.
+"""A short run of the fuzzer. `nox -s release -- fuzz` runs the long one.
 
 Here Hypothesis drives the same mutations, so that it can shrink a failing input.
 """

@@ -37,6 +37,7 @@ SESSION = (
 PYTEST = (
     *("pytest", "-p", "no:cacheprovider", "-p", "tests.kernel.early_report"),
     *("--timeout=900", "--verbose", "--durations=25"),
+    *("-o", f"testpaths={' '.join(SESSION)}"),
 )
 PROGRAMS = ("mmdebstrap", "qemu-system-x86_64", "mke2fs")
 
@@ -60,7 +61,7 @@ def main() -> int:
     if os.geteuid() != 0:
         parser.error("building the guest's disks needs root")
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # So that qemu ends with us.
-    job = options.shell or shlex.join([*PYTEST, *(selection or SESSION)])
+    job = options.shell or shlex.join([*PYTEST, *selection])
     return run_in_guest(job, options.limit)
 
 

@@ -21,7 +21,7 @@ from tests.waiting import IN_GUEST, until
 
 DAEMON, GUARD = "nefia.service", "nefia-guard.service"
 
-needs_guest = pytest.mark.skipif(not IN_GUEST, reason="needs the guest: nox -s kernel")
+needs_guest = pytest.mark.skipif(not IN_GUEST, reason="needs the guest: nox -s release -- kernel")
 
 
 class UnitHub(Hub):

@@ -13,7 +13,7 @@ FILES = {
     "beacon.py": "tests/end_to_end/test_reactor.py",
     "signature.py": "tests/services/reactor/test_reactor_actions.py",
     "counter.py": "tests/end_to_end/test_embedding.py",
-    "upgrade.sh": "tests/trials/machines.py",
+    "upgrade.sh": "tests/trials/package_steps.py",
     "docs/addresses.md": "tests/trials/scenarios/addresses.py",
     "docs/files.md": "tests/manual/test_unit_with_files.py",
     "docs/portal.md": "tests/trials/shipped.py",
@@ -33,8 +33,8 @@ SYSTEM_COMMANDS = (
     "cp packaging/",
     'cp -rsf "$(dirname',
 )
-"""These need a package manager. `nox -s machines` installs the Debian package, and
-`nox -s install` runs the others."""
+"""These need a package manager. The stage `package` installs the Debian package, and
+the stage `install` runs the others."""
 
 
 def runnable(block: Block) -> list[tuple[str, str]]:

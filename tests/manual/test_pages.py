@@ -108,7 +108,7 @@ def test_paths_in_the_repository_exist(page):
 @EVERY_PAGE
 def test_developer_commands_name_real_sessions_and_options(page):
     sessions = re.findall(r"(?m)^def (\w+)\(session", (ROOT / "noxfile.py").read_text())
-    named = re.findall(r"(?m)^\| `(\w+)` \|", prose(page).partition("| nox session |")[2])
+    named = []
     for command in shown_commands(page) + code_spans(page):
         if found := re.search(r"nox -s ([\w ]+)", command):
             named += found[1].split()

@@ -16,7 +16,6 @@ import os
 import re
 import shutil
 import sys
-import tempfile
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -34,8 +33,8 @@ from tests.end_to_end.tcp import connects, listen
 from tests.end_to_end.tunnels import HUB_IN_TUNNEL, PORT
 from tests.hosts import Host, Switch
 from tests.trials.hub import VIRTUAL_IP, Hub, join, status_of
-from tests.trials.images import image_of_checkout, with_packages
-from tests.trials.shipped import CLUSTER, scratch
+from tests.trials.images import image_of_checkout, scratch, with_packages
+from tests.trials.shipped import CLUSTER
 from tests.waiting import at_leisure
 
 INSTALL = (
@@ -280,9 +279,7 @@ def main() -> int:
     chosen = {name: FIREWALLS[name] for name in options.names or FIREWALLS}
     os.environ["SYSTEMD_NSPAWN_API_VFS_WRITABLE"] = "network"  # Each machine has its own.
     with ExitStack() as stack:
-        directory = Path(
-            stack.enter_context(tempfile.TemporaryDirectory(prefix="nefia-", dir=scratch()))
-        )
+        directory = stack.enter_context(scratch())
         layers = (
             with_packages(options.release, "firewalls", INSTALL),
             image_of_checkout(options.release, directory),

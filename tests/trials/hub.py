@@ -1,4 +1,4 @@
-"""A hub on Debian machines with systemd, for `nox -s machines`, and what an operator does there.
+"""A hub on Debian machines with systemd, and what an operator does there.
 
 What is typed on the machines is printed with the time since the start. No two machines may ever
 have the virtual IP at once.

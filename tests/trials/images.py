@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import fcntl
 import hashlib
+import os
 import shutil
 import subprocess
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from tests.end_to_end.nspawn import ENVIRONMENT, base_image
@@ -23,15 +25,21 @@ INSTALL = "apt-get install --yes --no-install-recommends wireguard-tools wiregua
 RECIPE = (ROOT / "packaging/requirements.txt", *sorted(ROOT.glob("packaging/debian/*")))
 DOWNLOADED = "--no-install-recommends haproxy ufw openresolv"
 """The packages that a scenario may install, although its machines have no network."""
+MEMORY, NEEDED_BYTES = Path("/dev/shm"), 3 << 30
 
 
-def image_of_checkout(release: str, directory: Path, package: Path | None = None) -> Path:
-    """Return the layers for a `Machine`. Later edits of the checkout do not change them.
+@contextmanager
+def scratch() -> Iterator[Path]:
+    """Yield a directory for machines. In memory, one's `apt-get` delays no other's writes."""
+    is_usable = os.access(MEMORY, os.W_OK) and shutil.disk_usage(MEMORY).free > NEEDED_BYTES
+    with tempfile.TemporaryDirectory(prefix="nefia-", dir=MEMORY if is_usable else None) as name:
+        yield Path(name)
 
-    `package` is that of this checkout, if it is built already.
-    """
+
+def image_of_checkout(release: str, directory: Path) -> Path:
+    """Return the layers for a `Machine`. Later edits of the checkout do not change them."""
     base = base_image(release)
-    below = f"{_installed(release, base, package)}:{_downloaded(base)}:{base}"
+    below = f"{_installed(release, base)}:{_downloaded(base)}:{base}"
     root = directory / "checkout"
     with layer(Path(below), root):
         [program] = root.glob("usr/lib/nefia/lib/*/site-packages/nefia")
@@ -52,12 +60,11 @@ def with_packages(release: str, name: str, command: str) -> Path:
     return _cached(base, name, command.encode(), lambda root: _run_in(root, command))
 
 
-def _installed(release: str, base: Path, package: Path | None) -> Path:
+def _installed(release: str, base: Path) -> Path:
     """Return the layer that installing the package adds to `base`."""
 
     def install(root: Path) -> None:
-        place = root / "var/tmp"
-        built = Path(shutil.copy(package, place)) if package else build(ROOT, release, place)
+        built = build(ROOT, release, root / "var/tmp")
         _run_in(root, f"{INSTALL} /var/tmp/{built.name}")
 
     return _cached(base, "nefia", b"".join(path.read_bytes() for path in RECIPE), install)

@@ -1,4 +1,4 @@
-"""Install nefia with pipx and with uv, as docs/install.md says: `nox -s install`.
+"""Install nefia with pipx and with uv, as docs/install.md says.
 
 It needs root and a package index. Each installation has a mount namespace of its own, in which the
 directories that the manual writes to are overlays, so the machine stays as it is.

@@ -1,14 +1,14 @@
-"""CI's run of what is shipped: the Debian package and its units, on three machines with systemd.
+"""What is shipped: the Debian package and its units, on three machines with systemd.
 
-    python -m tests.trials.shipped [--packages EARLIER LATER]
+    python -m tests.trials.shipped [--release NAME] [--packages EARLIER LATER]
 
 The machines form the README's hub from the last release's package, with a command and a unit
-beside it. They are upgraded to this checkout's package by the manual's playbook, and go through a
-failover, a stuck guard, a reload, the portal's setup and access rules. No service may ever run on
-two of them. At last, the package is installed on a new machine.
+beside it. They are upgraded to this checkout's package by the manual's playbook, and go through
+failovers, a stuck guard, a reload, the portal's setup and access rules. No service may ever run on
+two of them. At last, the package is reinstalled, purged, and installed on a new machine.
 
-The exit status is `NOT_RUN` if this host cannot do all of that. It is decided by trying a bare
-Debian before nefia is built, so that no failure of nefia can be taken for it.
+It says `NOT TESTED` if this host cannot do all of that. That is decided by trying a bare Debian
+before nefia is built, so that no failure of nefia can be taken for it.
 """
 
 from __future__ import annotations
@@ -20,29 +20,33 @@ import shutil
 import signal
 import subprocess
 import sys
-import tempfile
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests import ROOT
 from tests.end_to_end.nspawn import Machine, base_image
 from tests.end_to_end.virtual_ip_watch import repeating
 from tests.freezer import has_freezer, unkillable
-from tests.hosts import TOOLS, Switch
+from tests.hosts import Switch
 from tests.manual.pages import blocks
+from tests.release_check.not_tested import not_tested
 from tests.releases import RELEASES
 from tests.services.reactor.certificates import certified
 from tests.trials.hub import VIRTUAL_IP, Hub, changes_go_on, join, listening, status_of
-from tests.trials.machines import install, packages, try_units, upgrade
+from tests.trials.images import scratch
+from tests.trials.package_steps import (
+    FAULTS,
+    install,
+    packages,
+    reinstall,
+    remove,
+    try_units,
+    upgrade,
+)
 from tests.waiting import at_leisure
 from tools.debian_package import build_system
 
-NOT_RUN = 77
-DEBIAN = "bookworm"
-PROGRAMS = (*TOOLS, "git", "mmdebstrap", "systemd-nspawn", "wg-quick", "wireguard-go")
-MEMORY, NEEDED_BYTES = Path("/dev/shm"), 3 << 30
 SAMPLE_SECONDS = 0.05
 """A shorter overlap may go unseen."""
 SLEEPERS = {"command": b"sleep\x007001\x00", "unit": b"sleep\x007002\x00"}
@@ -72,21 +76,13 @@ class CannotRun(Exception):
     """This host lacks something. The text says what."""
 
 
-def check_host(directory: Path) -> None:
+def check_host(release: str, directory: Path) -> None:
     """Build the bare systems, and boot one. Raises CannotRun."""
     if os.geteuid() != 0:
         raise CannotRun("containers need root")
-    if missing := [each for each in PROGRAMS if shutil.which(each) is None]:
-        raise CannotRun(f"these programs are missing: {', '.join(missing)}")
-    if " cgroup2 " not in Path("/proc/self/mounts").read_text():
-        raise CannotRun("cgroup v2 is not mounted")
-    if not Path("/dev/net/tun").exists():
-        raise CannotRun("wireguard-go needs /dev/net/tun")
-    if subprocess.run(["git", "cat-file", "-e", RELEASES[-1]], cwd=ROOT).returncode:
-        raise CannotRun(f"this clone lacks the last release, commit {RELEASES[-1]}")
     try:
         with ThreadPoolExecutor() as pool:
-            image, _ = pool.map(lambda make: make(DEBIAN), (base_image, build_system))
+            image, _ = pool.map(lambda make: make(release), (base_image, build_system))
     except subprocess.CalledProcessError as error:
         raise CannotRun("mmdebstrap could not build a bare Debian") from error
     try:
@@ -229,8 +225,8 @@ def install_anew(hub: Hub, package: Path) -> None:
     assert hub.type(machine, "stat --format=%a /var/lib/nefia") == "700\n"
 
 
-def run(earlier: Path, later: Path, directory: Path) -> None:
-    with Hub(directory, base_image(DEBIAN)) as hub:
+def run(earlier: Path, later: Path, release: str, directory: Path) -> None:
+    with Hub(directory, base_image(release)) as hub:
         form(hub, earlier)
         with changes_go_on(hub):
             with step(hub, "a rolling upgrade"):
@@ -239,6 +235,9 @@ def run(earlier: Path, later: Path, directory: Path) -> None:
                 hub.switch_off(leader)
                 await_successor(hub, leader)
                 hub.switch_on(leader)
+            for title, fault in FAULTS.items():
+                with step(hub, title) as leader:
+                    fault(hub, leader)
             if has_freezer():
                 with step(hub, "a stuck guard") as leader:
                     stick_guard(hub, leader)
@@ -247,35 +246,28 @@ def run(earlier: Path, later: Path, directory: Path) -> None:
             with step(hub, "the portal"):
                 portal(hub)
             restrict(hub)
+        hub.type(hub.settled(), "nefia drill --yes")
+        reinstall(hub, hub.follower())
+        remove(hub)
         install_anew(hub, later)
-
-
-def scratch() -> Path | None:
-    """Prefer memory, where one machine's `apt-get` does not delay the leader's writes."""
-    is_usable = os.access(MEMORY, os.W_OK) and shutil.disk_usage(MEMORY).free > NEEDED_BYTES
-    return MEMORY if is_usable else None
 
 
 def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.trials.shipped")
     parser.add_argument("--packages", type=Path, nargs=2, help="earlier and later, already built")
+    parser.add_argument("--release", default="bookworm", help="Debian's (default bookworm)")
     options = parser.parse_args(arguments)
-    with tempfile.TemporaryDirectory(prefix="nefia-shipped-", dir=scratch()) as name:
-        directory = Path(name)
+    with scratch() as directory:
         try:
-            check_host(directory / "bare")
+            check_host(options.release, directory / "bare")
         except CannotRun as lack:
-            return not_run("the package and its units", str(lack))
-        run(*options.packages or packages(RELEASES[-1], DEBIAN, directory), directory)
+            return not_tested(str(lack))
+        built = options.packages or packages(RELEASES[-1], options.release, directory)
+        run(*built, options.release, directory)
     if not has_freezer():
-        return not_run("the stuck guard", "it needs the freezer of cgroup v1. The rest has passed")
+        return not_tested("the stuck guard needs the freezer of cgroup v1; the rest has passed")
     print("The package and its units have passed.")
     return 0
-
-
-def not_run(what: str, reason: str) -> int:
-    print("!" * 100, f"NOT TESTED: {what}: {reason}.", "!" * 100, sep="\n", file=sys.stderr)
-    return NOT_RUN
 
 
 if __name__ == "__main__":

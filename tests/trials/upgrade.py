@@ -1,25 +1,28 @@
-"""Upgrades from the releases, which are installed from git history: `nox -s upgrade [-- TRIAL...]`.
+"""Upgrades from the releases, which are installed from git history.
+
+    python -m tests.trials.upgrade [--last] [TRIAL ...]
 
 | trial    | what it shows                                                                     |
 |----------|-----------------------------------------------------------------------------------|
 | rolling  | a rolling upgrade under load, with commands and snapshots both ways               |
 | repair   | a corrupt snapshot is repaired in a cluster of two versions                       |
 | guard    | a guard that was left running is named as the cause, and a restart cures it       |
+| setup    | a hub that relies on the release's behaviour works as before                      |
 | format3  | e82f0cb, killed under load, is migrated; mixed nodes refuse each other            |
 | killed   | a process that is killed at each step of the migration loses nothing              |
 | replay   | random entries make the same state as in each release                             |
 
-The first three run once for each release that can share a cluster with today's code.
+The first four run once for each release that can share a cluster with today's code.
 """
 
 from __future__ import annotations
 
+import argparse
 import json
 import os
 import shutil
 import signal
 import subprocess
-import sys
 import tempfile
 from contextlib import contextmanager
 from functools import partial
@@ -41,7 +44,7 @@ from nefia.storage.snapshot.backup import newest_in
 from tests.end_to_end.cluster import PATIENT, new_cluster
 from tests.releases import FIXTURES, RELEASES, data
 from tests.releases.crashing import crash_at
-from tests.releases.installed import ReleaseDaemon, install
+from tests.releases.installed import ReleaseDaemon
 from tests.releases.load import Load
 from tests.releases.record import stories_of
 from tests.releases.setups import SETUPS, SetUpHub
@@ -59,7 +62,11 @@ class Release:
 
 
 FIRST, TODAY = RELEASES[0], None
-MIXABLE = {"c22b662": Release("0.1.0", 2, 6), "6a9db37": Release("0.2.0", 3, 7)}
+MIXABLE = {
+    "c22b662": Release("0.1.0", 2, 6),
+    "6a9db37": Release("0.2.0", 3, 7),
+    "83fbd0e": Release("0.3.0", 4, 8),
+}
 """The releases whose nodes can run together with today's."""
 SERVICES = [{"name": "app", "kind": "command", "run": ["sleep", "3600"]}]
 SHORT_LOG = {"trailing_logs": 10}
@@ -392,27 +399,28 @@ def replay(_):
     return f"{states} states equal"
 
 
-TRIALS = {
-    **{
-        trial.__name__: {f"{trial.__name__} from {old}": partial(trial, old) for old in MIXABLE}
+def trials_from(releases):
+    """Return each trial's runs, by their titles."""
+    return {
+        trial.__name__: {f"{trial.__name__} from {old}": partial(trial, old) for old in releases}
         for trial in (rolling, repair, guard, setup)
-    },
-    **{trial.__name__: {trial.__name__: trial} for trial in (format3, killed, replay)},
-}
-"""Each trial's runs, by their titles."""
+    } | {trial.__name__: {trial.__name__: trial} for trial in (format3, killed, replay)}
 
 
-def main(names):
-    if unknown := set(names) - set(TRIALS):
-        sys.exit(f"no such trial: {', '.join(sorted(unknown))}; there are {', '.join(TRIALS)}")
+def main():
+    parser = argparse.ArgumentParser(prog="python -m tests.trials.upgrade")
+    parser.add_argument("names", nargs="*", metavar="TRIAL")
+    parser.add_argument("--last", action="store_true", help="mix only with the last release")
+    options = parser.parse_args()
+    trials = trials_from(RELEASES[-1:] if options.last else MIXABLE)
+    if unknown := set(options.names) - set(trials):
+        parser.error(f"no such trial: {', '.join(sorted(unknown))}; there are {', '.join(trials)}")
     assert (FIRST, *MIXABLE) == RELEASES, "a release is missing from MIXABLE"
-    for release in RELEASES:
-        install(release)
-    for name in names or TRIALS:
-        for title, trial in TRIALS[name].items():
+    for name in options.names or trials:
+        for title, trial in trials[name].items():
             with tempfile.TemporaryDirectory(prefix="nefia-upgrade-") as directory:
                 print(f"{title}: {trial(Path(directory))}", flush=True)
 
 
 if __name__ == "__main__":
-    main(sys.argv[1:])
+    main()

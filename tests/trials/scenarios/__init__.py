@@ -1,4 +1,4 @@
-"""Scenarios for `nox -s machines -- NAME`, where NAME is `MODULE`, `MODULE.FUNCTION` or `all`.
+"""Scenarios for `python -m tests.trials.machines`.
 
 Each module lists its functions in `SCENARIOS`. Each function gets a `hub.Hub` of its own, without
 machines. The machines that it adds have this checkout installed.

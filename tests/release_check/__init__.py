@@ -1,0 +1,1 @@
+"""The check of a release, `nox -s release`: everything that `.ci/run` leaves out, in stages."""

@@ -1,0 +1,67 @@
+"""Runs a stage's commands within its time limit, and judges how they ended."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import TextIO
+
+from tests.release_check import not_tested
+from tests.release_check.needs import environment
+from tests.release_check.record import FAILED, NOT_RUN, PASSED
+
+CLEAN_UP_SECONDS = 60
+"""An interrupted command has this long to end its daemons and containers."""
+MAX_REASON = 160
+
+
+def run_all(
+    commands: Sequence[list[str]], checkout: Path, log: Path, minutes: float
+) -> tuple[str, str]:
+    """Return the worst outcome, and its reasons. A failure does not stop the later commands."""
+    deadline = time.monotonic() + minutes * 60
+    failures, lacks = [], []
+    with log.open("w") as output, log.open(errors="replace") as written:
+        for module, *arguments in commands:
+            print(f"$ python -m {module} {shlex.join(arguments)}", file=output, flush=True)
+            written.read()
+            try:
+                status = _run([module, *arguments], checkout, output, deadline)
+            except subprocess.TimeoutExpired:
+                failures.append(f"{module} was stopped at the limit of {minutes:g} minutes")
+                break
+            lines = written.read().strip().splitlines() or ["no output"]
+            notices = [line for line in lines if line.startswith(not_tested.PREFIX)]
+            if status == not_tested.STATUS and notices:
+                lacks.append(notices[-1].removeprefix(not_tested.PREFIX))
+            elif status:
+                failures.append(f"{module} exited with {status}: {lines[-1][:MAX_REASON]}")
+    return FAILED if failures else NOT_RUN if lacks else PASSED, "; ".join(failures + lacks)
+
+
+def _run(command: list[str], checkout: Path, output: TextIO, deadline: float) -> int:
+    """Return the exit status. Raises TimeoutExpired. Nothing of its process group is left."""
+    with subprocess.Popen(
+        [sys.executable, "-m", *command],
+        cwd=checkout,
+        env=environment(),
+        stdin=subprocess.DEVNULL,
+        stdout=output,
+        stderr=output,
+        process_group=0,
+    ) as process:
+        try:
+            return process.wait(deadline - time.monotonic())
+        finally:
+            with suppress(ProcessLookupError, subprocess.TimeoutExpired):
+                os.killpg(process.pid, signal.SIGINT)
+                process.wait(CLEAN_UP_SECONDS)
+            with suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)

@@ -1,0 +1,139 @@
+"""Run the stages that have not yet passed on this source tree, and print the table of all.
+
+The exit status is 0 only if each chosen stage has passed on this tree, in the form asked for or a
+longer one. The results, the table and the logs are kept in .nox/release-check/.
+"""
+
+from __future__ import annotations
+
+import argparse
+import fcntl
+import os
+import shlex
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from tests import ROOT
+from tests.release_check.commands import run_all
+from tests.release_check.needs import first_unmet
+from tests.release_check.record import FAILED, NOT_RUN, PASSED, Record, Result
+from tests.release_check.stage import FULL, LIMIT_MINUTES, NORMAL, SHORT, Stage
+from tests.release_check.stages import STAGES
+
+DIRECTORY = Path(".nox/release-check")
+
+
+def source_tree(checkout: Path) -> str:
+    """Return git's id of the files as they are. Without changes, it is that of `HEAD^{tree}`."""
+    with tempfile.TemporaryDirectory() as directory:
+        environment = os.environ | {"GIT_INDEX_FILE": f"{directory}/index"}
+        script = "git read-tree HEAD && git add --all && git write-tree"
+        tree = subprocess.check_output(["sh", "-c", script], cwd=checkout, env=environment)
+    return tree.decode()[:10]
+
+
+def first_seed(tree: str) -> int:
+    """Each tree gets fresh seeds, and a second attempt cannot escape one that failed."""
+    return int(tree[:7], 16)
+
+
+def run_stage(stage: Stage, form: str, record: Record, checkout: Path) -> None:
+    """Run the stage and record its result, even if it is interrupted."""
+    log = DIRECTORY / f"{len(record.results) + 1:03}-{stage.name}.log"
+    print(f"{time.strftime('%H:%M')} {stage.name}: see {log}", flush=True)
+    began, outcome, reason = time.monotonic(), NOT_RUN, "interrupted"
+    try:
+        if need := first_unmet(stage.needs):
+            reason = f"needs {need.name}"
+            return
+        commands = stage.commands(form, first_seed(record.tree))
+        ended = run_all(commands, checkout, checkout / log, LIMIT_MINUTES[form])
+        if ended[0] == PASSED and source_tree(checkout) != record.tree:
+            ended = NOT_RUN, "the source tree changed while it ran"
+        outcome, reason = ended
+    finally:
+        if outcome == FAILED:
+            reason = f"{reason} ({log.name})"
+        record.add(Result(stage.name, record.tree, form, outcome, reason, time.monotonic() - began))
+        print(f"{time.strftime('%H:%M')} {stage.name}: {outcome}. {reason}".strip(), flush=True)
+
+
+def run_stages(stages: Sequence[Stage], form: str, record: Record, checkout: Path) -> None:
+    with (checkout / DIRECTORY / "lock").open("w") as lock, suppress(KeyboardInterrupt):
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            sys.exit("A check is already running in this checkout. --table shows its progress.")
+        for stage in stages:
+            record.tree = source_tree(checkout)
+            run_stage(stage, stage.form(form), record, checkout)
+    record.tree = source_tree(checkout)
+
+
+def named(name: str, stages: Sequence[Stage]) -> list[Stage]:
+    """Return the stage of this name, or the group: `mutants` means `mutants-1` and so on."""
+    return [stage for stage in stages if name in (stage.name, stage.name.partition("-")[0])]
+
+
+def parse(arguments: Sequence[str] | None, stages: Sequence[Stage]) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="nox -s release --", description=__doc__)
+    parser.add_argument("names", nargs="*", metavar="STAGE", help="or a group (default: all)")
+    forms, form = parser.add_mutually_exclusive_group(), {"dest": "form", "action": "store_const"}
+    forms.add_argument("--short", const=SHORT, help="only a sample of each stage", **form)
+    forms.add_argument("--full", const=FULL, help="soaks of an hour, and more rounds", **form)
+    modes = parser.add_mutually_exclusive_group()
+    modes.add_argument("--again", action="store_true", help="also the stages that have passed")
+    modes.add_argument("--table", action="store_true", help="only print the table")
+    modes.add_argument("--list", action="store_true", help="only print the commands and needs")
+    parser.set_defaults(form=NORMAL)
+    options = parser.parse_intermixed_args(arguments)
+    for name in options.names:
+        if not named(name, stages):
+            parser.error(f"no such stage: {name}; there are {', '.join(s.name for s in stages)}")
+    chosen = {stage.name: stage for name in options.names for stage in named(name, stages)}
+    options.stages = [*chosen.values()] or stages
+    return options
+
+
+def describe(stage: Stage, form: str, seed: int) -> None:
+    needs = ", ".join(dict.fromkeys(need.name for need in stage.needs))
+    print(f"{stage.name}, which needs {needs}" if needs else stage.name)
+    for command in stage.commands(form, seed):
+        print(f"    python -m {shlex.join(command)}")
+
+
+def main(
+    arguments: Sequence[str] | None = None, stages: Sequence[Stage] = STAGES, checkout: Path = ROOT
+) -> int:
+    options = parse(arguments, stages)
+    chosen, form = options.stages, options.form
+    (checkout / DIRECTORY).mkdir(parents=True, exist_ok=True)
+    record = Record(checkout / DIRECTORY / "results.json", source_tree(checkout))
+    if options.list:
+        for stage in chosen:
+            describe(stage, form, first_seed(record.tree))
+        return 0
+    if not options.table:
+        due = [stage for stage in chosen if options.again or not record.has_passed(stage, form)]
+        run_stages(due, form, record, checkout)
+    passed = [stage for stage in stages if record.has_passed(stage, form)]
+    summary = (
+        f"{record.table(stages)}\n\n{len(passed)} of {len(stages)} stages have passed "
+        f"in the {form} form on this source tree, {record.tree}.\n"
+    )
+    (checkout / DIRECTORY / "table.md").write_text(summary)
+    print(f"\n{summary}", end="")
+    return 0 if all(stage in passed for stage in chosen) else 1
+
+
+if __name__ == "__main__":
+    # A shell's background job ignores SIGINT, and the commands would inherit that.
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, signal.default_int_handler)
+    sys.exit(main())

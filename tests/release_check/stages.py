@@ -1,0 +1,199 @@
+"""The stages, in the order in which they run. docs/testing.md says what each one shows."""
+
+from __future__ import annotations
+
+from tests.release_check.needs import (
+    AS_ROOT,
+    CONTAINERS,
+    FREEZER,
+    GUEST,
+    HISTORY,
+    IMAGES,
+    NETWORK,
+    SUITE,
+    debian,
+    npm,
+)
+from tests.release_check.stage import Stage, shards
+
+PLUGIN = "-p tests.release_check.plugin"
+PARALLEL = f"{PLUGIN} --quiet {{|-n 2 --dist worksteal}}"
+OTHER_PYTHON = "tests.release_check.other_python"
+SIMULATE = "tests.simulation.run --first $SEED --kind"
+SCENARIOS = "tests.trials.machines"
+
+VERSION_SENSITIVE = (
+    "tests/base tests/cli/test_cli_event.py::test_over_tls tests/net/test_net_acceptor.py "
+    "tests/end_to_end/test_systemd.py::test_ready_and_stopping tests/state/test_codec.py "
+    "tests/tls/test_certificates.py"
+)
+"""Where versions of Python differ: ssl, what exceptions keep alive, recorded bytes, processes."""
+EVERY_DEPENDENCY = (
+    "tests/base tests/cli tests/config tests/daemon tests/portal tests/releases "
+    "tests/services/reactor tests/state/test_codec.py tests/tls"
+)
+"""Between them these tests use every dependency."""
+
+TESTS = (
+    Stage(
+        "tests-simulated",
+        [f"pytest {PARALLEL} -m 'release and not realtime' {{--shard 1/12|}}"],
+        SUITE,
+    ),
+    *shards("tests", 2, f"pytest {PARALLEL} -m 'release and realtime' --shard $I/{{30|$N}}", SUITE),
+    Stage(
+        "properties",
+        [f"pytest {PARALLEL} -m hypothesis --hypothesis-profile thorough {{--shard 1/20|}}"],
+    ),
+    *(
+        Stage(
+            f"python-{version}",
+            [
+                f"{OTHER_PYTHON} {version} {PARALLEL} {VERSION_SENSITIVE}",
+                f"{{|{OTHER_PYTHON} {version} {PLUGIN} --quiet -n 2 -m 'not release' "
+                "--ignore tests/test_scripts.py}",  # It imports what only the trials install.
+            ],
+            SUITE,
+        )
+        for version in ("3.12", "3.13")
+    ),
+    Stage(
+        "lowest",
+        [
+            f"{OTHER_PYTHON} 3.11 --lowest {PARALLEL} {{{VERSION_SENSITIVE}|{EVERY_DEPENDENCY}}}",
+            f"{{||{OTHER_PYTHON} 3.13 --lowest {PLUGIN} --quiet {EVERY_DEPENDENCY}}}",
+        ],
+        SUITE,
+    ),
+    Stage("i386", [f"tests.trials.i386 {PLUGIN} --quiet {{-k kill_timer|}}"], NETWORK + IMAGES),
+)
+
+SIMULATIONS = (
+    Stage("fuzz", ["tests.fuzz.run --seed $SEED --inputs {10000|500000|6000000}"]),
+    Stage("seeds-core", [f"{SIMULATE} core --seeds {{10|500|5000}} --hash-seeds {{1|50}}"]),
+    Stage(
+        "seeds-daemon",
+        [f"{SIMULATE} daemon --seconds 30 --seeds {{4|100|1000}} --hash-seeds {{1|20}}"],
+    ),
+    Stage("seeds-provisioning", [f"{SIMULATE} provisioning --seeds {{2|30|300}}"]),
+    Stage(
+        "seeds-hostile",
+        [
+            f"{SIMULATE} hostile --seconds 10 --seeds {{10|500|5000}}",
+            f"{SIMULATE} hostile-member --seconds 10 --seeds {{2|50|500}}",
+            f"{SIMULATE} hostile-clients --seconds 10 --seeds {{2|50|500}}",
+        ],
+    ),
+    Stage("oracle", [f"{SIMULATE} availability --seeds {{2|200}}"]),
+    Stage("model", ["tests.model.run"], (debian("spin"), debian("gcc"))),
+    *shards("mutants", 3, "tests.mutants.run --jobs 1 --shard $I/{200|$N}", NETWORK),
+)
+
+DAEMONS = (
+    Stage(
+        "upgrades",
+        ["tests.trials.upgrade {--last rolling repair guard setup|}"],
+        NETWORK + HISTORY,
+    ),
+    Stage(
+        "failovers",
+        [
+            "tests.trials.failovers --trials {1|4|100}",
+            "tests.trials.failovers --fast --trials {1|4|20} "
+            "--kinds kill freeze cut freeze_stubborn",
+            "tests.trials.failovers --mutants",
+        ],
+        NETWORK,
+    ),
+    Stage(
+        "placement",
+        [
+            "tests.trials.eligibility --count {1|3|20} clients frozen one drain newest preferred "
+            "{|kills|kills flapping}"
+        ],
+        NETWORK,
+    ),
+    Stage("addresses", ["tests.trials.virtual_ips --count {2|5|20} many services frozen"], NETWORK),
+    Stage("tunnels", ["tests.trials.tunnel_peers --trials {1|5|20} --peers {50|1000}"], NETWORK),
+    Stage(
+        "flows",
+        ["tests.trials.flows --trials {1|3|20} --sites nefia nefia-tunnel"],
+        (*NETWORK, debian("conntrackd"), debian("conntrack")),
+    ),
+    Stage(
+        "browser",
+        ["tests.trials.portal --rounds {1|6}"],
+        (*NETWORK, debian("chromium"), *npm("oidc-provider", "9")),
+    ),
+    Stage(
+        "queue",
+        [
+            "tests.trials.crowd {--workers 20 --tasks 200 --failovers 1|}",
+            "tests.trials.workers workers {||ticks}",
+        ],
+        (*NETWORK, debian("jq"), debian("systemd", "systemctl"), debian("dbus", "dbus-daemon")),
+    ),
+    Stage(
+        "reactor",
+        [
+            "tests.trials.reactor_load {--events 500 --failovers 1|}",
+            "tests.trials.webhooks outage --seconds {3|60|600} --events {10|100|300}",
+            "tests.trials.webhooks failovers --rounds {1|3|10}",
+        ],
+    ),
+    Stage(
+        "disks",
+        [
+            "tests.trials.disasters damage --seed $SEED --count {2|20|100}",
+            "tests.trials.disasters kill --seed $SEED --count {2|20|100}",
+            "tests.trials.corruption double --seed $SEED --count {2|20|200}",
+            "{|tests.trials.corruption snapshots}",
+        ],
+    ),
+    Stage(
+        "memory",
+        [
+            "tests.trials.memory resident {huge|huge tiny churn|}",
+            "tests.trials.memory small --seconds {20|60|120}",
+            "{|tests.trials.corruption memory}",
+        ],
+        NETWORK,
+    ),
+    Stage("overload", ["tests.trials.overload {many_requests small_events pings|}"]),
+    Stage("ruleset", ["tests.trials.ruleset {idle --seconds 5|idle load}"], NETWORK),
+    Stage(
+        "disturbances",
+        [
+            "tests.trials.disturbances --seed $SEED --minutes {0.5|5|60}",
+            "tests.trials.disturbances --seed $SEED --minutes {0.5|3|15} --old 1",
+        ],
+        NETWORK + HISTORY,
+    ),
+    Stage("soak", ["tests.trials.soak --minutes {5.25|7|60} --every {15|20|60}"], NETWORK),
+)
+
+DEBIAN = (
+    Stage("install", ["tests.trials.install"], AS_ROOT),
+    *(
+        Stage(f"package-{name}", [f"tests.trials.shipped --release {name}"], CONTAINERS + HISTORY)
+        for name in ("bookworm", "trixie")
+    ),
+    Stage(
+        "units",
+        ["tests.trials.units --count {1|4|20} {planned all_stopped stuck without_gate|}"],
+        CONTAINERS + FREEZER,
+    ),
+    Stage("machines-push", [f"{SCENARIOS} writer {{|push files secrets}}"], CONTAINERS),
+    Stage(
+        "machines-members",
+        [f"{SCENARIOS} backup {{|addresses certificates clocks}}"],
+        (*CONTAINERS, debian("faketime")),
+    ),
+    Stage("machines-services", [f"{SCENARIOS} {{services.reload|services tunnel}}"], CONTAINERS),
+    Stage("firewalls", ["tests.trials.firewalls {ufw|}"], CONTAINERS),
+    *shards(
+        "kernel", 2, f"tests.kernel {PLUGIN} --shard $I/$N {{-k 'lease or kill_timer'|}}", GUEST
+    ),
+)
+
+STAGES = (*TESTS, *SIMULATIONS, *DAEMONS, *DEBIAN)

@@ -1,0 +1,140 @@
+"""The runner, on stages of a few lines in a repository of their own."""
+
+import fcntl
+import subprocess
+
+import pytest
+
+from tests.release_check import commands, run
+from tests.release_check.needs import Need
+from tests.release_check.stage import Stage
+
+PROGRAM = """\
+import sys
+print(*sys.argv[1:], file=open(".nox/calls", "a"), flush=True)
+exec(sys.argv[1])
+"""
+PASSES, FAILS = "do pass", "do 'assert 0, \"two owners\"'"
+LACKS = "do 'print(\"NOT TESTED: needs a freezer\"); exit(77)'"
+
+
+class Check:
+    def __init__(self, checkout):
+        self.checkout = checkout
+
+    def __call__(self, arguments, *stages):
+        return run.main(arguments.split(), stages, self.checkout)
+
+    def calls(self):
+        return (self.checkout / ".nox/calls").read_text().splitlines()
+
+    def row(self, stage):
+        """Return the stage's tree, result and reason, as the table shows them."""
+        lines = (self.checkout / run.DIRECTORY / "table.md").read_text().splitlines()
+        [line] = [each for each in lines if each.startswith(f"| {stage} ")]
+        tree, result, _, reason = map(str.strip, line.split("|")[2:-1])
+        return tree, result, reason
+
+
+@pytest.fixture
+def check(tmp_path):
+    (tmp_path / "do.py").write_text(PROGRAM)
+    (tmp_path / ".gitignore").write_text(".nox\n__pycache__\n")
+    commit = "git -c user.name=test -c user.email=test@localhost -c commit.gpgSign=false commit"
+    script = f"git init -q && git add . && {commit} -qnm test"
+    subprocess.run(script, shell=True, cwd=tmp_path, check=True)
+    return Check(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("templates", "result", "reason"),
+    [
+        ([PASSES, PASSES], "passed", ""),
+        ([FAILS, PASSES], "failed", "do exited with 1: AssertionError: two owners (001-a.log)"),
+        ([LACKS, PASSES], "not run", "needs a freezer"),
+        ([LACKS, "do exit(77)"], "failed", "do exited with 77: no output; needs a freezer"),
+        (['do \'open("new", "w")\''], "not run", "the source tree changed while it ran"),
+    ],
+)
+def test_a_stage_ends_as_its_worst_command(check, monkeypatch, templates, result, reason):
+    monkeypatch.setenv("PYTHONOPTIMIZE", "1")
+    assert check("", Stage("a", templates)) == (result != "passed")
+    assert check.row("a")[1] == result
+    assert check.row("a")[2].startswith(reason)
+    assert len(check.calls()) == len(templates)
+
+
+def test_a_need_is_installed_or_named(check):
+    tool = check.checkout / ".nox/tool"
+    absent = Need("a browser", lambda: False, ("true",))
+    installable = Need("a tool", tool.exists, ("touch", str(tool)))
+    assert check("", Stage("a", ["do 1"], (absent,)), Stage("b", ["do 2"], (installable,))) == 1
+    assert check.row("a")[1:] == ("not run", "needs a browser")
+    assert check.calls() == ["2"]
+
+
+def test_it_resumes_after_an_interruption(check):
+    def interrupt():
+        raise KeyboardInterrupt
+
+    first, last = Stage("a", ["do 1"]), Stage("c", ["do 3"])
+    assert check("", first, Stage("b", ["do 2"], (Need("", interrupt),)), last) == 1
+    assert check.row("b")[1:] == ("not run", "interrupted")
+    assert check.row("c") == ("", "not run", "never started")
+    assert check("", first, Stage("b", ["do 2"]), last) == 0
+    assert check.calls() == ["1", "2", "3"]
+
+
+def test_a_pass_counts_only_for_its_tree_which_has_its_own_seed(check):
+    stage = Stage("a", ["do $SEED"])
+    check("", stage)
+    check("--again", stage)
+    tree = subprocess.check_output(["git", "rev-parse", "HEAD^{tree}"], cwd=check.checkout)
+    (check.checkout / "do.py").write_text(f"{PROGRAM}\n")
+    assert check("--table", stage) == 1
+    assert check.row("a")[0] == f"{tree.decode()[:10]} (outdated)"
+    assert check("", stage) == 0
+    first, second, third = check.calls()
+    assert first == second != third
+
+
+def test_a_pass_counts_only_for_forms_that_are_no_longer(check):
+    stages = Stage("a", ["do {1|2|3}"]), Stage("b", ["do 4"])
+    check("--short", *stages)
+    assert [check.row(name)[1] for name in "ab"] == ["passed (short)", "passed"]
+    assert check("--table", *stages) == 1
+    assert [check(form, *stages) for form in ("", "--short", "--full", "")] == [0] * 4
+    assert check.calls() == ["1", "4", "2", "3"]
+
+
+def test_a_second_attempt_does_not_hide_a_failure(check):
+    check("", Stage("a", [FAILS]))
+    check("", Stage("a", [PASSES]))
+    assert check.row("a")[1:] == ("passed", "earlier failures on this tree: 1")
+
+
+def test_a_name_selects_a_stage_or_its_group(check, capsys):
+    stages = Stage("a-1", ["do 1"]), Stage("a-2", ["do 2"]), Stage("ab", ["do 3"])
+    assert check("a-2 a", *stages) == 0
+    assert check.calls() == ["2", "1"]
+    assert "2 of 3 stages have passed" in capsys.readouterr().out
+    with pytest.raises(SystemExit):
+        check("b", *stages)
+    assert "no such stage: b" in capsys.readouterr().err
+
+
+def test_a_stage_fails_at_its_limit(check, monkeypatch):
+    monkeypatch.setitem(run.LIMIT_MINUTES, "normal", 0.002)
+    monkeypatch.setattr(commands, "CLEAN_UP_SECONDS", 0)
+    stubborn = "do 'from signal import *; signal(SIGINT, SIG_IGN); pause()'"
+    assert check("", Stage("a", [stubborn])) == 1
+    assert check.row("a")[1] == "failed"
+    assert "stopped at the limit" in check.row("a")[2]
+
+
+def test_two_checks_do_not_run_at_once(check):
+    check("--table")
+    with (check.checkout / run.DIRECTORY / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        with pytest.raises(SystemExit, match="already running"):
+            check("", Stage("a", [PASSES]))

@@ -1,0 +1,62 @@
+"""The stages leave nothing out, and the manual agrees with them."""
+
+import re
+from importlib.util import find_spec
+
+import pytest
+
+from tests import ROOT
+from tests.release_check.run import named
+from tests.release_check.stage import FORMS, NORMAL
+from tests.release_check.stages import SCENARIOS, STAGES
+from tests.simulation.run import SIMULATORS
+from tests.trials import machines
+
+COMMANDS = [command for stage in STAGES for command in stage.commands(NORMAL)]
+MEASUREMENTS = {"failover_time", "pause", "tls_matrix", "tunnel_outage"}
+"""These only print a table. Tests in tests/end_to_end/ assert the same behaviour."""
+
+
+def column(heading, number):
+    """Return the names in one column of a table in docs/testing.md."""
+    table = (ROOT / "docs/testing.md").read_text().partition(heading)[2].partition("\n\n")[0]
+    cells = [line.split("|")[number] for line in table.splitlines()[2:]]
+    return set(re.findall(r"`([^`]+)`", " ".join(cells)))
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_each_stage_has_commands_that_exist(form):
+    for stage in STAGES:
+        assert named(stage.name, STAGES) == [stage]
+        assert stage.commands(form), stage.name
+        for module, *arguments in stage.commands(form):
+            assert find_spec(module), module
+            assert not re.search(r"[{|}$]", " ".join(arguments)), arguments
+            paths = [each.partition("::")[0] for each in arguments if each.startswith("tests/")]
+            assert [path for path in paths if not (ROOT / path).exists()] == []
+
+
+def test_each_trial_has_a_stage():
+    paths = ROOT.glob("tests/trials/*.py")
+    trials = {path.stem for path in paths if f"-m tests.trials.{path.stem}" in path.read_text()}
+    staged = {command[0].removeprefix("tests.trials.") for command in COMMANDS}
+    assert trials - staged - {"lan_observer"} == MEASUREMENTS
+
+
+def test_each_scenario_runs_once():
+    names = [name for module, *names in COMMANDS if module == SCENARIOS for name in names]
+    staged = [scenario for name in names for scenario in machines.named(name)]
+    assert sorted(staged) == sorted(machines.all_scenarios())
+
+
+def test_each_simulator_gets_fresh_seeds():
+    kinds = {each[each.index("--kind") + 1] for each in COMMANDS if "--kind" in each}
+    assert kinds == set(SIMULATORS)
+
+
+def test_the_manual_has_each_stage_and_says_which_a_package_calls_for():
+    groups = {stage.name.partition("-")[0] for stage in STAGES}
+    assert column("| stage | what it shows |", 1) == groups
+    assert [name for name in column("| a change to |", 2) if not named(name, STAGES)] == []
+    packages = {f"{path.parent.name}/" for path in ROOT.glob("nefia/*/__init__.py")}
+    assert packages - column("| a change to |", 1) == set()
