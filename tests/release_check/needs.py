@@ -63,7 +63,13 @@ def debian(package: str, program: str = "") -> Need:
 def npm(package: str, version: str) -> tuple[Need, ...]:
     options = (f"--prefix={NODE_MODULES.parent}", "--no-package-lock", "--ignore-scripts")
     install = ("npm", "install", *options, f"{package}@{version}")
-    return debian("npm"), Need(f"npm's {package}", (NODE_MODULES / package).exists, install)
+    listing = NODE_MODULES.with_name("package.json")
+
+    def is_installed() -> bool:
+        # An interrupted installation leaves the package's directory, but does not list it.
+        return listing.exists() and f'"{package}"' in listing.read_text()
+
+    return debian("npm"), Need(f"npm's {package}", is_installed, install)
 
 
 def _has_releases() -> bool:
