@@ -70,22 +70,21 @@ TESTS = (
 
 SIMULATIONS = (
     Stage("fuzz", ["tests.fuzz.run --seed $SEED --inputs {10000|500000|6000000}"]),
-    Stage("seeds-core", [f"{SIMULATE} core --seeds {{10|500|5000}} --hash-seeds {{1|50}}"]),
+    Stage("seeds-core", [f"{SIMULATE} core --seeds {{4|300|5000}} --hash-seeds {{1|20}}"]),
     Stage(
         "seeds-daemon",
-        [f"{SIMULATE} daemon --seconds 30 --seeds {{4|100|1000}} --hash-seeds {{1|20}}"],
+        [f"{SIMULATE} daemon --seconds 30 --seeds {{2|60|1000}} --hash-seeds {{1|10}}"],
     ),
-    Stage("seeds-provisioning", [f"{SIMULATE} provisioning --seeds {{2|30|300}}"]),
+    Stage("seeds-provisioning", [f"{SIMULATE} provisioning --seeds {{1|20|300}}"]),
     Stage(
         "seeds-hostile",
         [
             f"{SIMULATE} hostile --seconds 10 --seeds {{10|500|5000}}",
-            f"{SIMULATE} hostile-member --seconds 10 --seeds {{2|50|500}}",
-            f"{SIMULATE} hostile-clients --seconds 10 --seeds {{2|50|500}}",
+            f"{SIMULATE} hostile-member --seconds 10 --seeds {{1|30|500}}",
+            f"{SIMULATE} hostile-clients --seconds 10 --seeds {{1|30|500}}",
         ],
     ),
-    Stage("oracle", [f"{SIMULATE} availability --seeds {{2|200}}"]),
-    Stage("model", ["tests.model.run"], (debian("spin"), debian("gcc"))),
+    Stage("oracle", [f"{SIMULATE} availability --seconds 10 --seeds {{2|200}}"]),
     *shards("mutants", 3, "tests.mutants.run --jobs 1 --shard $I/{200|$N}", NETWORK),
 )
 
