@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import inspect
 import signal
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -15,6 +16,7 @@ from nefia.guard.ipc import LOCK_NAME
 from nefia.guard.linux import cgroups
 from nefia.guard.linux.processes import recorded_cgroup
 from tests import fork_server, tiers
+from tests.node.simulated import run_simulated
 
 SCHEDULING_SEED = 0
 
@@ -34,6 +36,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         own = {marker.name for marker in item.iter_markers()}
         for name in tiers.markers_of(item.nodeid.removeprefix("tests/"), own):
             item.add_marker(name)
+        if "simulated" in own and inspect.iscoroutinefunction(item.obj):
+            item.add_marker(pytest.mark.trio(run=run_simulated), append=False)
 
 
 def pytest_collection_finish() -> None:

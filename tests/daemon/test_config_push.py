@@ -1,4 +1,4 @@
-"""`nefia config push`, `invite` and `join` against real daemons with TLS, in one event loop."""
+"""`nefia config push`, `invite` and `join` against real daemons with TLS, on simulated time."""
 
 from __future__ import annotations
 
@@ -22,17 +22,20 @@ from nefia.tls.keystore import OPERATOR_KEY, OPERATOR_PIN, STATEMENTS
 from nefia.tls.openssl import ed25519
 from nefia.tls.operator_key import new_files
 from tests.cli.fake_daemon import FakeDaemon, run
-from tests.end_to_end.cluster import PATIENT
 from tests.node.conftest import _few_logs  # noqa: F401 - logs would mix with the commands' output
 from tests.processes import free_ports
+from tests.simulation.blocking import run_blocking
 from tests.tls.cluster import Cluster, new_ca, soon, tls_cluster
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root may push")
+pytestmark = [
+    pytest.mark.simulated,
+    pytest.mark.skipif(os.geteuid() != 0, reason="only root may push"),
+]
 TOKEN = "t" * 40
 
 
 async def nefia(config, *words):
-    return await trio.to_thread.run_sync(partial(run, "--config", str(config), *words))
+    return await run_blocking(partial(run, "--config", str(config), *words))
 
 
 def add_reactor(member):
@@ -84,11 +87,7 @@ async def roll_back(config, member):
 
 
 async def test_a_push_and_the_nodes_that_join_afterwards(monkeypatch):
-    monkeypatch.setattr("nefia.cli.config.CALM_SECONDS", 0.2)
-    async with tls_cluster(formed=False) as cluster:
-        for member in cluster.members:
-            member.configure(raft=PATIENT)
-        await cluster.form()
+    async with tls_cluster() as cluster:
         first, second, without_key = cluster.members
         add_reactor(second)
         before = [member.contents() for member in cluster.members]

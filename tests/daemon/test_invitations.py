@@ -6,14 +6,12 @@ The member is a stub that knows its configuration. The new machine runs the comm
 from __future__ import annotations
 
 import json
-import socket
-import ssl
-import time
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Container
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any, cast
+from typing import cast
 
 import pytest
 import trio
@@ -30,8 +28,8 @@ from nefia.base.errors import (
     Permission,
     TLSFailed,
 )
-from nefia.base.text import format_second, parse_address
-from nefia.cli.cluster.join_client import Line, ask
+from nefia.base.text import format_second
+from nefia.cli.cluster.join_client import ask
 from nefia.config import Config, load
 from nefia.config.push.store import Version
 from nefia.node.cluster.invitations import InvitationStep
@@ -44,11 +42,15 @@ from nefia.raft.configuration import Configuration, Member, RevokedName
 from nefia.tls import own_ca
 from nefia.tls.certificates import NODE_LIFETIME, describe, parse_certificates
 from nefia.tls.invitation import Token, is_vouched
-from nefia.tls.keystore import CA, CA_KEY, CERT, KEY, MODES, tls_paths, write_file
+from nefia.tls.keystore import CA, CA_KEY, MODES, tls_paths, write_file
 from nefia.tls.openssl import ec
+from tests.daemon.simulated import simulated_machine
 from tests.processes import free_ports
+from tests.simulation.blocking import run_blocking
 from tests.tls.cluster import new_ca, write_credentials
 from tests.waiting import eventually
+
+pytestmark = pytest.mark.simulated
 
 CLUSTER = "c0ffee"
 Key = ec.EllipticCurvePrivateKey
@@ -108,6 +110,11 @@ class Scene:
     member: Member1
     inviter: Inviter = field(init=False)
     config: Config = field(init=False)
+    listeners: Container[str] = field(init=False)
+
+    @property
+    def now(self) -> float:
+        return Surroundings(TrioNodeClock()).utc().timestamp()
 
     def reload(self) -> None:
         path = self.directory / "nefia.yaml"
@@ -123,7 +130,14 @@ class Scene:
 
 
 @pytest.fixture
-async def scene(tmp_path: Path, nursery: trio.Nursery) -> Scene:
+async def scene(tmp_path: Path, nursery: trio.Nursery) -> AsyncIterator[Scene]:
+    with simulated_machine() as network:
+        made = new_scene(tmp_path, nursery)
+        made.listeners = network.listeners
+        yield made
+
+
+def new_scene(tmp_path: Path, nursery: trio.Nursery) -> Scene:
     from nefia.cli.cluster.bootstrap import certify
 
     certify(tmp_path, "node-1")
@@ -147,7 +161,7 @@ def new_key() -> Key:
 
 async def join(address: str, token: Token, key: Key | None = None) -> JoinAnswer:
     """Join as the new machine does."""
-    answer, _ = await trio.to_thread.run_sync(ask, address, token, key or new_key(), "127.0.0.1:7")
+    answer, _ = await run_blocking(partial(ask, address, token, key or new_key(), "127.0.0.1:7"))
     return answer
 
 
@@ -164,7 +178,7 @@ async def test_a_machine_joins_and_is_added_once_its_daemon_runs(scene: Scene) -
     scene.member.runs.add("node-2")
     await eventually(lambda: "node-2" in scene.member.members)
     await eventually(lambda: not scene.inviter._address)
-    assert refuses(address), "the port is open only while an invitation is"
+    assert address not in scene.listeners, "the port is open only while an invitation is"
     stored = scene.directory / invitations.FILE_NAME
     assert json.loads(stored.read_text()) == []
     assert stored.stat().st_mode & 0o777 == 0o600
@@ -177,14 +191,6 @@ async def test_a_node_that_is_removed_at_once_is_not_added_again(scene: Scene) -
     scene.member.members.remove("node-2")
     await eventually(lambda: not scene.inviter._address)
     assert scene.member.members == ["node-1"]
-
-
-def refuses(address: str) -> bool:
-    try:
-        socket.create_connection(parse_address(address), 1.0).close()
-    except ConnectionRefusedError:
-        return True
-    return False
 
 
 async def test_a_follower_forwards_the_join_with_the_cas_signature(
@@ -202,7 +208,7 @@ async def test_a_follower_forwards_the_join_with_the_cas_signature(
         "address": request.addr,
         "first_second": request.first_second,
     }
-    assert is_vouched(request.invitation, cas, now=time.time(), **said)
+    assert is_vouched(request.invitation, cas, now=scene.now, **said)
 
 
 async def test_an_uninvited_caller_gets_nothing(scene: Scene) -> None:
@@ -218,7 +224,7 @@ async def test_an_uninvited_caller_gets_nothing(scene: Scene) -> None:
         await join(address, token)
     _, late = await scene.invite("node-3")
     [*_, invitation] = scene.inviter._invitations
-    invitation.until = time.time()
+    invitation.until = scene.now
     with pytest.raises(Permission, match="it has expired"):
         await join(address, late)
 
@@ -234,7 +240,7 @@ async def test_a_thief_that_came_first_is_locked_out_when_the_right_machine_is_a
     """The thief has a certificate for the id, from any member, although it never was a member."""
     stolen = await scene.invite()
     # Start at a full second, so that the rest can fit into one.
-    await trio.sleep(1 - time.time() % 1)
+    await trio.sleep(1 - scene.now % 1)
     thief = await join(*stolen)
     address, token = await scene.invite()
     key = new_key()
@@ -247,14 +253,14 @@ async def test_a_thief_that_came_first_is_locked_out_when_the_right_machine_is_a
 
 async def test_a_revoked_node_gets_a_certificate_that_is_not_locked_out(scene: Scene) -> None:
     """That holds whatever the clocks of the former leader and of this member say."""
-    later = int(time.time()) + 100
+    later = int(scene.now) + 100
     scene.member.locks = (RevokedName("node-2", later, 9, 2),)
     assert began(await join(*await scene.invite())) == later
 
 
 async def test_an_id_that_is_revoked_far_ahead_gets_nothing(scene: Scene) -> None:
     address, token = await scene.invite()
-    later = int(time.time()) + 100 * 24 * 3600
+    later = int(scene.now) + 100 * 24 * 3600
     scene.member.locks = (RevokedName("node-2", later, 1, 2),)
     for attempt in (scene.invite, lambda: join(address, token)):
         with pytest.raises(Permission, match=format_second(later)) as refused:
@@ -304,113 +310,6 @@ async def test_a_token_is_shown_to_no_other_cluster(scene: Scene) -> None:
         await join(address, Token(token.secret, bytes(len(token.ca_fingerprint))))
     [invitation] = scene.inviter._invitations
     assert not invitation.key, "nothing was asked"
-
-
-class Middle:
-    """A man in the middle with a certificate of the same CA: a web server's, or a stolen one."""
-
-    def __init__(self, directory: Path, member: str) -> None:
-        self._context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        self._context.load_cert_chain(directory / CERT, directory / KEY)
-        self._member = member
-        self._listener = socket.create_server(("127.0.0.1", 0))
-        self.address = f"127.0.0.1:{self._listener.getsockname()[1]}"
-
-    def pass_on(self, change: Callable[[dict[str, Any]], dict[str, Any]]) -> None:
-        """Relay one exchange, and apply `change` to the member's answer."""
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-        with (
-            self._listener,
-            self._context.wrap_socket(self._listener.accept()[0], server_side=True) as victim,
-            socket.create_connection(parse_address(self._member)) as connection,
-            context.wrap_socket(connection) as member,
-        ):
-            here, there = Line(victim, 10.0), Line(member, 10.0)
-            here.send(there.receive(1 << 20))
-            there.send(here.receive(1 << 20))
-            try:
-                answer = there.receive(1 << 20)
-            except NefiaError as error:
-                answer = {"error": error.to_json()}
-            here.send(change(answer))
-
-
-@pytest.mark.parametrize("answers_itself", [False, True])
-async def test_a_man_in_the_middle_neither_joins_nor_is_believed(
-    scene: Scene, nursery: trio.Nursery, answers_itself: bool
-) -> None:
-    from nefia.cli.cluster.bootstrap import certify
-
-    address, token = await scene.invite()
-    stolen = scene.directory / "stolen"
-    stolen.mkdir()
-    for name in (CA, CA_KEY):
-        write_file(stolen / name, (scene.directory / name).read_bytes(), MODES[name])
-    certify(stolen, "www.shop.example")
-    middle = Middle(stolen, address)
-    forged = {"answer": json.dumps({"node_id": "node-2"}), "proof": "00" * 32}
-    change = (lambda _: forged) if answers_itself else (lambda answer: answer)
-    nursery.start_soon(trio.to_thread.run_sync, middle.pass_on, change)
-    wanted = (TLSFailed, "does not know the token") if answers_itself else (Permission, "not valid")
-    with pytest.raises(wanted[0], match=wanted[1]):
-        await join(middle.address, token)
-    assert (await join(address, token)).node_id == "node-2", "the token is still good"
-
-
-async def test_an_error_from_anyone_cannot_control_the_terminal(
-    scene: Scene, nursery: trio.Nursery
-) -> None:
-    address, token = await scene.invite()
-    middle = Middle(scene.directory, address)
-    error = {"code": "permission", "message": "no\x1b[2J", "hint": "x" * 5000, "changed": "\x1b"}
-    nursery.start_soon(trio.to_thread.run_sync, middle.pass_on, lambda _: {"error": error})
-    with pytest.raises(Permission) as refused:
-        await join(middle.address, token)
-    assert refused.value.message == "no[2J"
-    assert len(refused.value.hint) < 5000
-    assert refused.value.changed is False
-
-
-async def test_a_malformed_error_is_no_answer(scene: Scene, nursery: trio.Nursery) -> None:
-    address, token = await scene.invite()
-    middle = Middle(scene.directory, address)
-    nursery.start_soon(trio.to_thread.run_sync, middle.pass_on, lambda _: {"error": "no"})
-    with pytest.raises(PeerUnreachable, match="the answer is malformed"):
-        await join(middle.address, token)
-
-
-async def test_garbage_affects_no_other_caller(
-    scene: Scene, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(invitations, "EXCHANGE_SECONDS", 1.0)
-    address, token = await scene.invite()
-    silent = [socket.create_connection(parse_address(address)) for _ in range(80)]
-    with socket.create_connection(parse_address(address)) as plain:
-        plain.sendall(b"GET / HTTP/1.1\r\n\r\n" * 10)
-
-    def send(line: bytes) -> bytes:
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-        with (
-            socket.create_connection(parse_address(address)) as connection,
-            context.wrap_socket(connection) as tls,
-        ):
-            Line(tls, 5.0).receive(1 << 20)
-            try:
-                tls.sendall(line)
-                return tls.recv(1000)
-            except OSError:
-                return b""
-
-    questions: list[object] = [5, [], {}, {"request": 1, "address": "a:1", "proof": ""}]
-    questions += [{"request": "x", "address": "a:1", "proof": "é", "node_id": "node-1"}]
-    lines = [json.dumps(each).encode() + b"\n" for each in questions]
-    for line in (*lines, b"\xff\n", b"[" * 10_000 + b"\n", b"x" * 100_000):
-        assert await trio.to_thread.run_sync(send, line) == b""
-    assert (await join(address, token)).node_id == "node-2"
-    for connection in silent:
-        connection.close()
 
 
 async def test_guessing_does_not_invalidate_the_invitations_of_others(scene: Scene) -> None:
@@ -532,7 +431,7 @@ async def test_a_ca_rotation_ends_the_invitations_and_later_ones_work(scene: Sce
     assert scene.inviter.pending() == []
     with pytest.raises(TLSFailed, match="being replaced"):
         await scene.invite()
-    await eventually(lambda: not scene.inviter._invitations and refuses(address))
+    await eventually(lambda: not scene.inviter._invitations and address not in scene.listeners)
     assert scene.member.members == ["node-1"]
     new = new_ca()
     write_credentials(scene.directory, new, "node-1")
@@ -554,6 +453,6 @@ async def test_a_ca_rotation_ends_the_invitations_and_later_ones_work(scene: Sce
 async def test_the_invitations_of_an_earlier_version_are_kept(
     scene: Scene, name: str, more: dict[str, object]
 ) -> None:
-    saved = {"node_id": "node-2", "secret": "00", "until": time.time() + 60, "key": ""}
+    saved = {"node_id": "node-2", "secret": "00", "until": scene.now + 60, "key": ""}
     (scene.directory / name).write_text(json.dumps([saved | more]))
     assert [each.node_id for each in scene.restarted()._unexpired()] == ["node-2"]

@@ -27,7 +27,10 @@ from tests.node.conftest import _few_logs  # noqa: F401 - logs would mix with th
 from tests.processes import free_ports
 from tests.tls.cluster import soon, tls_cluster
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root may push and give files away")
+pytestmark = [
+    pytest.mark.simulated,
+    pytest.mark.skipif(os.geteuid() != 0, reason="only root may push and give files away"),
+]
 USER, GROUP = pwd.getpwuid(1).pw_name, grp.getgrgid(1).gr_name
 
 
@@ -43,8 +46,7 @@ async def invited(cluster, name):
     return new, [new.setup.config, *shlex.split(line)[1:], *place]
 
 
-async def test_a_joined_node_keeps_the_edits_since_the_last_push(monkeypatch):
-    monkeypatch.setattr("nefia.cli.config.CALM_SECONDS", 0.2)
+async def test_a_joined_node_keeps_the_edits_since_the_last_push():
     async with tls_cluster() as cluster:
         first = cluster.members[0]
         add_reactor(first)

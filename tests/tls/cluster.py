@@ -1,4 +1,4 @@
-"""Three daemons in one event loop, with real files, real TLS on loopback and an operator key."""
+"""Three daemons on simulated time, with real files, real TLS and an operator key."""
 
 import json
 import shutil
@@ -16,9 +16,7 @@ from nefia.cli import rotate_ca
 from nefia.cli.framework import Setup
 from nefia.config import load
 from nefia.daemon import daemon as daemon_module
-from nefia.net import link
 from nefia.node.replication.forwarding import result_of
-from nefia.provisioning import certificates, statements
 from nefia.tls import operator_key
 from nefia.tls.certificates import CA_LIFETIME, make_ca, make_node
 from nefia.tls.credentials import load_credentials
@@ -33,14 +31,16 @@ from nefia.tls.keystore import (
     write_files,
 )
 from nefia.tls.own_ca import key_of
+from tests.daemon.simulated import simulated_machine
 from tests.processes import free_ports
+from tests.simulation.blocking import run_blocking
 from tests.waiting import LIMIT_SECONDS
 
 LIFETIME = timedelta(days=100)
 DUE = timedelta(days=60)
 """The age of a certificate that is due for renewal."""
 LONG_LEASE = {"heartbeat_timeout": "10s", "election_timeout": "10s", "leader_lease": "5s"}
-"""All daemons share one event loop, in which a busy machine must not cost the lease."""
+"""Few heartbeats make simulated time cheap."""
 
 
 def ago(age):
@@ -60,9 +60,10 @@ def write_credentials(directory, ca, node_id, age=timedelta()):
 
 async def soon(condition):
     """Wait for `condition`, asking less often than `eventually` because it reads files."""
-    with trio.fail_after(LIMIT_SECONDS):
-        while not condition():  # noqa: ASYNC110
-            await trio.sleep(0.05)
+    deadline = trio.current_time() + LIMIT_SECONDS
+    while not condition():
+        assert trio.current_time() < deadline, f"not within {LIMIT_SECONDS:g} s: {condition}"
+        await trio.sleep(0.25)
 
 
 class Member:
@@ -107,7 +108,7 @@ class Member:
 
     async def rotate_ca(self, confirmed, *without, dry_run=False):
         run = partial(rotate_ca.rotate_ca, self.setup, confirmed, without, dry_run=dry_run)
-        await trio.to_thread.run_sync(run)
+        await run_blocking(run)
 
     @property
     def node(self):
@@ -178,13 +179,7 @@ class Cluster:
 async def tls_cluster(*, ca=None, age=timedelta(), holder=0, formed=True):
     directory = Path(tempfile.mkdtemp(prefix="nefia-"))  # A socket's path must be short.
     try:
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(certificates, "TICK_SECONDS", 0.1)
-            patch.setattr(certificates, "RECHECK_SECONDS", 1.0)
-            patch.setattr(certificates, "PATIENCE_SECONDS", 0.0)
-            patch.setattr(statements, "RETRY_SECONDS", 0.1)
-            patch.setattr(link, "RENEWAL_SECONDS", 0.02)
-            patch.setattr(daemon_module, "freeze_objects", lambda: None)
+        with simulated_machine():
             async with trio.open_nursery() as nursery:
                 cluster = Cluster(directory, nursery, ca or new_ca(), age, holder)
                 if formed:

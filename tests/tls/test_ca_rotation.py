@@ -19,6 +19,8 @@ from nefia.tls.own_ca import key_of, parse_certificate
 from tests.tls.certificates import bake, signer, write
 from tests.tls.cluster import LIFETIME, ago, error_of, new_ca, soon, tls_cluster, write_credentials
 
+pytestmark = pytest.mark.simulated
+
 NOW = timedelta()
 IDS = ("a", "b", "c")
 

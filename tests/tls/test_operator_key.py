@@ -115,6 +115,7 @@ def test_versions_only_grow_and_a_snapshot_restore_keeps_them():
     assert machine.statements.in_order() == [second]
 
 
+@pytest.mark.simulated
 async def test_nodes_accept_only_signed_statements_and_never_go_back():
     async with tls_cluster() as cluster:
         leader, follower, third = cluster.members

@@ -25,6 +25,8 @@ from tests.tls.cluster import (
     write_credentials,
 )
 
+pytestmark = pytest.mark.simulated
+
 NOW = timedelta()
 
 
