@@ -20,10 +20,16 @@ from tests.node.simulated import run_simulated
 
 SCHEDULING_SEED = 0
 
-# An example's duration must not fail a test, since the machine may be busy.
-settings.register_profile("patient", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+# An example's duration must not fail a test, since the machine may be busy. The release
+# check tries more examples, with the second profile.
+settings.register_profile(
+    "patient", max_examples=25, deadline=None, suppress_health_check=[HealthCheck.too_slow]
+)
 settings.register_profile("thorough", settings.get_profile("patient"), max_examples=300)
 settings.load_profile("patient")
+
+# With the default of 700, the collector would take a tenth of the time.
+gc.set_threshold(20_000)
 
 # A shell's background jobs ignore SIGINT, and the processes that the tests interrupt would inherit
 # that.

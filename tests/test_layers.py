@@ -243,9 +243,9 @@ def all_sources() -> list[Path]:
     return [ROOT / "noxfile.py", *MODULES.values(), *sorted((ROOT / "tests").rglob("*.py"))]
 
 
-@pytest.mark.parametrize("module", MODULES)
-def test_imports_go_down(module: str) -> None:
-    assert upward_imports(module, tree_of(MODULES[module])) == []
+def test_imports_go_down() -> None:
+    found = {module: upward_imports(module, tree_of(path)) for module, path in MODULES.items()}
+    assert {module: names for module, names in found.items() if names} == {}
 
 
 def test_modules_have_no_import_cycle() -> None:
@@ -290,11 +290,11 @@ def test_time_is_injected(module: str) -> None:
     assert uses_of_trio_time(tree_of(MODULES[module])) == []
 
 
-@pytest.mark.parametrize("module", MODULES)
-def test_only_the_wrapper_imports_openssl(module: str) -> None:
+def test_only_the_wrapper_imports_openssl() -> None:
     """OpenSSL reads its configuration at the first import, which the wrapper prepares."""
-    packages = {name.partition(".")[0] for name in imported(tree_of(MODULES[module]))}
-    assert bool(packages & OPENSSL_PACKAGES) == (module == OPENSSL_WRAPPER)
+    for module, path in MODULES.items():
+        packages = {name.partition(".")[0] for name in imported(tree_of(path))}
+        assert bool(packages & OPENSSL_PACKAGES) == (module == OPENSSL_WRAPPER), module
 
 
 def test_the_command_line_imports_no_slow_package() -> None:

@@ -84,7 +84,7 @@ async def test_an_answer_that_was_read_is_not_requeued(
     await client.send_all(CLAIM)
     assert json.loads(await client.receive_some())["result"] == TASK
     await client.aclose()
-    await trio.sleep(0.05)
+    await wait_all_tasks_blocked()
     assert shop.unread == []
 
 
@@ -98,11 +98,12 @@ async def test_an_answer_followed_by_another_is_not_requeued(
     await client.send_all(b'{"action":"queue_cancel","id":"1"}\n')
     await trio.lowlevel.wait_readable(client.socket)
     await client.aclose()
-    await trio.sleep(0.05)
+    await wait_all_tasks_blocked()
     assert shop.unread == []
 
 
 @pytest.mark.parametrize("claims", [WAITING * 3, WAITING + CLAIM])
+@pytest.mark.simulated
 async def test_all_claims_of_a_client_that_is_closing_are_detected(
     shop: ClaimServer,
     tmp_path: Path,
@@ -116,10 +117,10 @@ async def test_all_claims_of_a_client_that_is_closing_are_detected(
 
     client = await shop.client(nursery, tmp_path / "s")
     await client.send_all(claims)
-    await wait_all_tasks_blocked(0.01)
+    await trio.sleep(1)
     monkeypatch.setattr(YieldBudget, "spend", tasks_come_meanwhile)
     await client.aclose()
-    await wait_all_tasks_blocked(0.05)
+    await trio.sleep(1)
     assert sorted(shop.unread) == sorted(shop.asked) != []
 
 

@@ -33,6 +33,7 @@ from nefia.base.errors import (
     Permission,
     TooLarge,
 )
+from tests.waiting import LIMIT_SECONDS
 
 
 def echo(request: AdminRequest, reply: Reply) -> None:
@@ -426,7 +427,7 @@ class TestSocket:
             await stream.send_all(line("queue_claim", worker="w", seq=1))
             await trio.testing.wait_all_tasks_blocked()
             await stream.aclose()
-            with trio.fail_after(5):
+            with trio.fail_after(LIMIT_SECONDS):
                 await gate.cancelled_one.wait()
             assert gate.cancelled == [1]
 
@@ -505,9 +506,14 @@ class TestClient:
             assert read.value.changed is False
 
     def test_takes_no_late_answer_for_its_own(self, tmp_path: Path) -> None:
+        is_asked_again, is_answered = trio.Event(), trio.Event()
+
         async def late(request: AdminRequest, reply: Reply) -> None:
-            await trio.sleep(0.2 if request.seq == 1 else 0.4)
+            if request.seq == 2:
+                is_asked_again.set()
+            await (is_asked_again if request.seq == 1 else is_answered).wait()
             reply({"seq": request.seq})
+            is_answered.set()
 
         path = tmp_path / "admin.sock"
         with daemon(path, lambda *given: partial(late, *given)), AdminClient(path) as client:

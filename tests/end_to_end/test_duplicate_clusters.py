@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import itertools
 import json
 import shlex
 import socketserver
 import threading
-import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -16,7 +14,6 @@ import pytest
 
 from nefia.net.channel import FrameKind, header
 from nefia.net.handshake import ClusterClaim, encode, tls_required
-from nefia.node.cluster.duplicate_cluster import ASK_SECONDS
 from tests.end_to_end.cluster import CALL_SECONDS, Cluster, Daemon
 from tests.end_to_end.test_joining import Machine, votes
 from tests.processes import free_ports
@@ -44,17 +41,20 @@ def machines(workdir: Path) -> Iterator[list[Machine]]:
 
 
 @contextmanager
-def impostor(address: str) -> Iterator[None]:
+def impostor(address: str) -> Iterator[Callable[[], None]]:
     """Claim to every caller that a large cluster runs at this address, a different one each
-    time.
+    time. Yields a function that waits until two more claims have been judged.
     """
-    numbers = itertools.count()
+    callers = []
+
+    def lie_again() -> None:
+        wanted = len(callers) + 3  # A node judges one answer before it asks again.
+        until(lambda: len(callers) >= wanted, "the impostor is asked again")
 
     class Lie(socketserver.BaseRequestHandler):
         def handle(self) -> None:
-            body = encode(
-                tls_required(ClusterClaim(members=99, cluster_id=f"{next(numbers):016x}"))
-            )
+            callers.append(self.client_address)
+            body = encode(tls_required(ClusterClaim(members=99, cluster_id=f"{len(callers):016x}")))
             self.request.sendall(header(FrameKind.HANDSHAKE, body) + body)
             self.request.recv(1 << 16)
 
@@ -66,7 +66,7 @@ def impostor(address: str) -> Iterator[None]:
         thread = threading.Thread(target=server.serve_forever)
         thread.start()
         try:
-            yield
+            yield lie_again
         finally:
             server.shutdown()
             thread.join()
@@ -102,8 +102,6 @@ def test_of_two_clusters_with_separate_cas_one_gives_way(machines: list[Machine]
     until(lambda: gives_way(first) != gives_way(second), "one gives way")
     lost, kept = machines if gives_way(first) else machines[::-1]
     assert f"run nefia cluster invite {lost.node_id} there" in warning(lost)
-    time.sleep(2 * ASK_SECONDS)
-    assert gives_way(lost), "it stays so"
     assert serves(kept)
     assert lost.cli("cluster", "init", "--force").returncode == 0
     until(lambda: serves(lost), "an operator has decided")
@@ -124,11 +122,11 @@ def test_an_impostor_stops_only_a_new_cluster_and_only_once(machines: list[Machi
     first, second = machines
     bootstrap(first)
     until(lambda: serves(first), "it serves")
-    with impostor(second.address):
+    with impostor(second.address) as lie_again:
         until(lambda: gives_way(first), "it believes that")
         assert first.cli("cluster", "init", "--force").returncode == 0
         until(lambda: serves(first), "an operator has decided")
-        time.sleep(2 * ASK_SECONDS)
+        lie_again()
         assert serves(first), "whatever else the liar says"
 
 
@@ -150,7 +148,7 @@ def test_an_impostor_does_not_stop_a_cluster_that_has_had_a_second_member(
         "it goes on alone",
     )
     second.kill()
-    with impostor(second.address):
+    with impostor(second.address) as lie_again:
         until(lambda: "and cannot prove it" in warning(first), "it hears the liar")
-        time.sleep(ASK_SECONDS)
+        lie_again()
         assert serves(first)

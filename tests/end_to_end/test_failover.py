@@ -23,7 +23,10 @@ KILLS = 5
 
 @pytest.fixture(scope="module")
 def three() -> Iterator[Cluster]:
-    with tempfile.TemporaryDirectory(prefix="nefia-") as name, new_cluster(Path(name)) as made:
+    with (
+        tempfile.TemporaryDirectory(prefix="nefia-") as name,
+        new_cluster(Path(name), raft=PATIENT) as made,
+    ):
         yield made.form()
 
 

@@ -13,7 +13,7 @@ from nefia.raft.entries import Entry, HardState
 from nefia.raft.timing import epoch_of
 from nefia.storage.file_store import open_store
 from nefia.storage.wal.log_files import DIRECTORY
-from tests.end_to_end.cluster import Daemon, all_tasks, new_cluster
+from tests.end_to_end.cluster import PATIENT, Daemon, all_tasks, new_cluster
 from tests.waiting import until
 
 LOST = ("--lost", "node-3", "--lost", "node-4")
@@ -33,7 +33,7 @@ def follow_command(text: str) -> list[str]:
 
 
 def test_two_of_four_go_on_without_the_others(workdir: Path) -> None:
-    with new_cluster(workdir, 4) as cluster:
+    with new_cluster(workdir, 4, raft=PATIENT) as cluster:
         cluster.form()
         first, second, third, fourth = cluster.daemons
         pushed = [first.call("queue_push", payload=number)["task"]["id"] for number in range(3)]
@@ -103,7 +103,7 @@ def test_two_of_four_go_on_without_the_others(workdir: Path) -> None:
 
 
 def test_a_single_node_with_a_corrupt_log_continues_with_the_rest(workdir: Path) -> None:
-    with new_cluster(workdir, 1) as cluster:
+    with new_cluster(workdir, 1, raft=PATIENT) as cluster:
         cluster.form()
         (alone,) = cluster.daemons
         for number in range(5):
@@ -131,7 +131,7 @@ async def overwrite(data_dir: Path, index: int) -> None:
 
 
 def test_overwritten_tasks_come_back_from_the_log_that_was_set_aside(workdir: Path) -> None:
-    with new_cluster(workdir, 1) as cluster:
+    with new_cluster(workdir, 1, raft=PATIENT) as cluster:
         (alone,) = cluster.form().daemons
         alone.call("queue_push", payload="kept")
         kept_index = alone.status()["commit_index"]
@@ -163,7 +163,7 @@ async def forge_term(data_dir: Path, *, entry: bool) -> None:
 
 
 def test_a_cluster_with_an_absurd_term_can_be_recovered(workdir: Path) -> None:
-    with new_cluster(workdir) as cluster:
+    with new_cluster(workdir, raft=PATIENT) as cluster:
         first, second, third = cluster.form().daemons
         pushed = first.call("queue_push", payload="kept")["task"]["id"]
         cluster.wait_equal()

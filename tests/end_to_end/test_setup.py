@@ -61,7 +61,7 @@ def test_a_second_init_is_refused_and_names_the_cluster(cluster: Cluster) -> Non
 
 
 def test_init_while_the_daemon_runs(workdir: Path) -> None:
-    with new_cluster(workdir, 1) as cluster:
+    with new_cluster(workdir, 1, raft=PATIENT) as cluster:
         (node,) = cluster.daemons
         node.start()
         node.wait_ready()
@@ -83,7 +83,7 @@ def test_init_while_the_daemon_runs(workdir: Path) -> None:
 
 
 def test_a_waiting_node_says_how_it_is_added(workdir: Path) -> None:
-    with new_cluster(workdir, 2) as cluster:
+    with new_cluster(workdir, 2, raft=PATIENT) as cluster:
         first, second = cluster.daemons
         first.cli("cluster", "init")
         first.start()
@@ -106,7 +106,7 @@ def test_adding_again_changes_nothing(cluster: Cluster) -> None:
 
 
 def test_a_node_of_another_cluster_is_not_added(cluster: Cluster, tmp_path: Path) -> None:
-    with new_cluster(tmp_path, 1) as other:
+    with new_cluster(tmp_path, 1, raft=PATIENT) as other:
         (stranger,) = other.daemons
         stranger.cli("cluster", "init")
         stranger.start()
@@ -125,7 +125,7 @@ def test_a_node_of_another_cluster_is_not_added(cluster: Cluster, tmp_path: Path
 def test_bad_configurations_are_reported_at_once(workdir: Path) -> None:
     config = workdir / "nefia.yaml"
     config.write_text("cluster:\n  enabled: true\n  node_id: a b\n  bind_adr: x\n")
-    with new_cluster(workdir, 1) as cluster:
+    with new_cluster(workdir, 1, raft=PATIENT) as cluster:
         (node,) = cluster.daemons
         node.config = config
         for command in (("config", "check"), ("daemon",)):
@@ -138,7 +138,7 @@ def test_bad_configurations_are_reported_at_once(workdir: Path) -> None:
 
 
 def test_a_single_node_runs_without_a_cluster(workdir: Path) -> None:
-    with new_cluster(workdir, 1) as cluster:
+    with new_cluster(workdir, 1, raft=PATIENT) as cluster:
         (node,) = cluster.daemons
         node.config.write_text("cluster:\n  enabled: false\n")
         node.start()
@@ -152,7 +152,7 @@ def test_a_single_node_runs_without_a_cluster(workdir: Path) -> None:
 
 
 def test_a_node_with_other_settings_is_warned_of(workdir: Path) -> None:
-    with new_cluster(workdir, 2) as cluster:
+    with new_cluster(workdir, 2, raft=PATIENT) as cluster:
         first, second = cluster.daemons
         changed = json.loads(second.config.read_text())
         changed["cluster"]["raft"] = {"trailing_logs": 77}
@@ -167,7 +167,7 @@ def test_a_node_with_other_settings_is_warned_of(workdir: Path) -> None:
 
 
 def test_a_node_that_was_reloaded_alone_is_warned_of(workdir: Path) -> None:
-    with new_cluster(workdir, 2) as cluster:
+    with new_cluster(workdir, 2, raft=PATIENT) as cluster:
         cluster.form()
         second = cluster.daemons[1]
         equal = json.loads(second.config.read_text())
@@ -187,7 +187,7 @@ def test_a_node_that_was_reloaded_alone_is_warned_of(workdir: Path) -> None:
 
 def test_a_reload_reports_the_settings_that_it_did_not_apply(workdir: Path) -> None:
     """An invalid file changes nothing, and `raft:` needs a restart. Status reports both."""
-    with new_cluster(workdir, 1) as cluster:
+    with new_cluster(workdir, 1, raft=PATIENT) as cluster:
         cluster.form()
         (node,) = cluster.daemons
         sound = json.loads(node.config.read_text())

@@ -11,7 +11,7 @@ from nefia.base.errors import EXIT_CODES, NewerFormat
 from nefia.cli.drill.observers import Pusher
 from nefia.cli.node_client import NodeClient
 from nefia.state.codec import FEATURES
-from tests.end_to_end.cluster import CALL_SECONDS, Cluster, Daemon, all_tasks, new_cluster
+from tests.end_to_end.cluster import CALL_SECONDS, PATIENT, Cluster, Daemon, all_tasks, new_cluster
 from tests.end_to_end.patched import Patch, patched_tree
 from tests.waiting import until
 
@@ -159,7 +159,10 @@ def test_upgrade_while_changes_go_on(cluster: Cluster) -> None:
 
 def test_without_the_level_an_older_node_cannot_go_on(workdir: Path) -> None:
     """The previous test would fail this way if a leader did not wait for the feature level."""
-    with patched_tree(*NEWER_BUILD, UNGATED) as new, new_cluster(workdir, 2) as cluster:
+    with (
+        patched_tree(*NEWER_BUILD, UNGATED) as new,
+        new_cluster(workdir, 2, raft=PATIENT) as cluster,
+    ):
         leader, follower = cluster.form().daemons
         run_from(new, follower)
 

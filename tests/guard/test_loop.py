@@ -171,16 +171,15 @@ def test_a_frozen_daemon_renews_nothing(running: GuardProcess, tmp_path: Path) -
 
 def test_a_daemon_that_stops_in_the_middle_of_a_start_starts_nothing_more(tmp_path: Path) -> None:
     with guard(tmp_path) as process:
-        assert process.begin(lease=0.4) == ""
-        config = hook(f"sleep 0.8; touch {tmp_path}/started", f"touch {tmp_path}/demoted")
+        assert process.begin(lease=2.0) == ""
+        config = hook(f"echo $$ > {tmp_path}/pid; exec sleep 1000", f"touch {tmp_path}/demoted")
         seq = process.begin_start(config)
         answer = process.receive(Answered)
         assert answer.seq == seq
         assert "the lease has ended" in answer.error
         process.receive(Over)
         assert (tmp_path / "demoted").exists()
-        time.sleep(0.6)
-        assert not (tmp_path / "started").exists()
+        assert not lives(pid_in(tmp_path / "pid"))
 
 
 def test_a_daemon_that_has_gone_takes_its_services_along(

@@ -11,7 +11,7 @@ from shutil import which
 
 import pytest
 
-from tests.end_to_end.cluster import Daemon, new_cluster
+from tests.end_to_end.cluster import PATIENT, Daemon, new_cluster
 from tests.hosts import TOOLS, needs
 from tests.trials.workers import at_work, finished, ticks, workers
 from tests.waiting import until
@@ -28,7 +28,7 @@ def daemon(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Daemon]:
 
 @needs_jq
 def test_results_of_every_kind_through_a_crash(tmp_path: Path) -> None:
-    with new_cluster(tmp_path, 1) as cluster:
+    with new_cluster(tmp_path, 1, raft=PATIENT) as cluster:
         workers(cluster.form(), tmp_path, failovers=1, copies=1)
 
 
@@ -56,7 +56,7 @@ def test_failures_are_reported_and_retried_in_bulk(daemon: Daemon, tmp_path: Pat
 @pytest.mark.netns
 @needs(*TOOLS, "systemctl", "dbus-daemon")
 def test_one_task_a_tick(tmp_path: Path) -> None:
-    with new_cluster(tmp_path) as cluster:
+    with new_cluster(tmp_path, raft=PATIENT) as cluster:
         ticks(cluster.form(), tmp_path, count=1, seconds=4)
 
 

@@ -5,7 +5,7 @@ import pytest
 from nefia import __version__
 from nefia.base.build import build_id
 from nefia.state.codec import FEATURES
-from tests.end_to_end.cluster import all_tasks
+from tests.end_to_end.cluster import PATIENT, all_tasks
 from tests.releases import RELEASES, data
 from tests.releases.record import cluster_of
 from tests.waiting import until
@@ -48,7 +48,7 @@ def test_nodes_that_stopped_at_different_indexes_end_with_equal_state(release, t
     for keeps_tail in (True, False):
         directory = tmp_path / ("tail" if keeps_tail else "none")  # A socket's path is short.
         data.unpack(release, directory)
-        with cluster_of(release, directory) as cluster:
+        with cluster_of(release, directory, **PATIENT) as cluster:
             tails[keeps_tail] = start_and_check(cluster, release, keeps_tail=keeps_tail)
     assert tails[False] == []
     assert sorted(state for _, state in tails[True]) == ["leased", "pending"]

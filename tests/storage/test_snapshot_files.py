@@ -34,6 +34,7 @@ from nefia.storage.snapshot.format import (
 from nefia.storage.snapshot.interface import SnapshotStore, read_through
 from tests.storage.memory_store import Disk, open_memory
 from tests.storage.sample_snapshots import contents, described, make, state
+from tests.waiting import LIMIT_SECONDS
 
 STEPS = (
     "make_directory",
@@ -339,7 +340,7 @@ async def test_a_special_file_is_corruption(
     place = tmp_path / "snapshots" / info.id / name
     files.remove(place)
     make(place)
-    with trio.fail_after(5):
+    with trio.fail_after(LIMIT_SECONDS):
         store = await opened(tmp_path)
     assert store.available == ()
     assert os.listdir(tmp_path / "snapshots") == [f"damaged-{info.id}"]

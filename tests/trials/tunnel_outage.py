@@ -33,8 +33,8 @@ FROZEN_SECONDS = 2.5
 class Tunnelled(Opened):
     """Three nodes, each on a hub's host, with an address and a tunnel."""
 
-    def __init__(self, directory: Path) -> None:
-        self._directory = directory
+    def __init__(self, directory: Path, raft: dict[str, str] | None = None) -> None:
+        self._directory, self._raft = directory, raft
 
     def open(self, stack: ExitStack) -> None:
         self.network = stack.enter_context(Network(self._directory))
@@ -46,7 +46,9 @@ class Tunnelled(Opened):
 
     def _daemon(self, number: int) -> Daemon:
         host, address = self.network.hubs[number], f"10.231.8.{1 + number}:9700"
-        daemon = Daemon(self._directory, f"node-{1 + number}", address, prefix=host.prefix)
+        daemon = Daemon(
+            self._directory, f"node-{1 + number}", address, raft=self._raft, prefix=host.prefix
+        )
         values = json.loads(daemon.config.read_text()) | {"services": self._services()}
         daemon.config.write_text(json.dumps(values))
         return daemon

@@ -18,7 +18,7 @@ from pathlib import Path
 
 from nefia.base.errors import EXIT_DEGRADED
 from nefia.tls.tunnel_keys import new_private_key, public_key_of
-from tests.end_to_end.cluster import Daemon
+from tests.end_to_end.cluster import PATIENT, Daemon
 from tests.end_to_end.tunnels import HUB_IN_TUNNEL, Ping, longest_gap, write_tunnel
 from tests.hosts import Host
 from tests.trials.tunnel_outage import Tunnelled
@@ -34,6 +34,9 @@ def reaches(host: Host, address: str = HUB_IN_TUNNEL) -> bool:
 
 class Office(Tunnelled):
     """A hub with its three remote hosts, and a laptop."""
+
+    def __init__(self, directory: Path, raft: dict[str, str] | None = PATIENT) -> None:
+        super().__init__(directory, raft)
 
     def open(self, stack: ExitStack) -> None:
         super().open(stack)
@@ -206,7 +209,10 @@ def main() -> None:
     parser.add_argument("--peers", type=int, default=1000)
     options = parser.parse_args()
     for name in options.names:
-        with tempfile.TemporaryDirectory() as directory, Office(Path(directory)) as office:
+        with (
+            tempfile.TemporaryDirectory() as directory,
+            Office(Path(directory), raft=None) as office,
+        ):
             print(f"{name}:")
             TRIALS[name](office, options)
             print(f"at a load of {os.getloadavg()[0]:.0f}", flush=True)

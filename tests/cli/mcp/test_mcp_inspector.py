@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from tests.end_to_end.cluster import Daemon, new_cluster
+from tests.end_to_end.cluster import PATIENT, Daemon, new_cluster
 from tests.end_to_end.conftest import workdir  # noqa: F401
 
 INSPECTOR = shutil.which("mcp-inspector")
@@ -29,7 +29,7 @@ pytestmark = [
 
 @pytest.fixture
 def daemon(workdir: Path) -> Iterator[Daemon]:  # noqa: F811
-    with new_cluster(workdir, 1) as cluster:
+    with new_cluster(workdir, 1, raft=PATIENT) as cluster:
         [one] = cluster.daemons
         one.start()
         one.wait_ready()

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.daemon.http.browser import BROWSER, browse
-from tests.end_to_end.cluster import Cluster, Daemon, new_cluster, paused
+from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, new_cluster, paused
 from tests.end_to_end.conftest import workdir  # noqa: F401
 from tests.processes import free_ports
 from tests.waiting import until
@@ -126,7 +126,7 @@ def test_load_balancers_follow_the_leader(three: tuple[Cluster, dict[str, str]])
 
 
 def test_an_address_that_is_taken_is_waited_for(workdir: Path) -> None:  # noqa: F811
-    with new_cluster(workdir, 2) as cluster:
+    with new_cluster(workdir, 2, raft=PATIENT) as cluster:
         first, second = cluster.daemons
         observable(first, *free_ports(1))
         config = json.loads(second.config.read_text())

@@ -53,6 +53,7 @@ class FakeNode:
     loses: bool = False
     gate: trio.Event | None = None
     commands: list[Command] = field(factory=list)
+    attempts: int = 0
     leader: tuple[str | None, str | None] = ("n1", "10.0.0.1:9700")
     applied: trio.Event = field(factory=trio.Event)
     """This event is never set, because the fake has no history."""
@@ -76,6 +77,7 @@ class FakeNode:
     async def change(self, command: Command, client: object = None) -> Outcome:
         await trio.lowlevel.checkpoint()
         validate(command)
+        self.attempts += 1
         if self.gate is not None:
             await self.gate.wait()
         if self.error is not None:

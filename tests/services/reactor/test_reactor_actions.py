@@ -82,11 +82,20 @@ class TestCommands:
         assert len(said) == MAX_OUTPUT_BYTES
         assert said.endswith("y\nend\n")
 
-    async def test_a_timeout_kills_all_its_processes(self, tmp_path: Path) -> None:
+    async def test_a_timeout_kills_all_its_processes(
+        self, tmp_path: Path, nursery, mock_clock
+    ) -> None:
         pid = tmp_path / "pid"
         script = f"sleep 60 & echo $! > {pid}; wait"
+        mock_clock.rate = 1
+
+        async def skip_to_the_timeout() -> None:
+            await eventually(lambda: pid.exists() and pid.read_text())
+            mock_clock.jump(100)
+
+        nursery.start_soon(skip_to_the_timeout)
         with pytest.raises(ActionFailed, match="timeout"):
-            await run(shell(script, timeout=0.3))
+            await run(shell(script, timeout=100))
         await eventually(lambda: not lives(int(pid.read_text())))
 
     async def test_leftover_children_are_killed_at_its_exit(

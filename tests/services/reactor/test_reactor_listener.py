@@ -12,6 +12,7 @@ import msgspec
 import pytest
 import trio
 from structlog.testing import capture_logs
+from trio.testing import wait_all_tasks_blocked
 from trio_websocket import ConnectionClosed, WebSocketConnection
 
 from nefia.base.errors import OutcomeUnknown, ServiceFailed
@@ -54,6 +55,17 @@ async def closed_with(beacon: WebSocketConnection) -> tuple[int, str | None]:
     return caught.value.reason.code, caught.value.reason.reason
 
 
+async def is_waiting(wait, after=trio.lowlevel.checkpoint) -> bool:
+    """Return whether `wait()` has not returned once `after()` has, and all tasks are idle."""
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(wait)
+        await wait_all_tasks_blocked()
+        await after()
+        await wait_all_tasks_blocked()
+        nursery.cancel_scope.cancel()
+        return bool(nursery.child_tasks)
+
+
 async def raw_connection(address: str) -> trio.abc.Stream:
     """Return a raw connection after the handshake, on which a test can send invalid frames."""
     stream = await TcpNetwork(10.0).dial(address)
@@ -86,9 +98,8 @@ async def test_no_acknowledgement_before_the_commit() -> None:
     node = FakeNode(gate=trio.Event())
     async with started(node=node) as stage, connected(stage.url) as beacon:
         await say(beacon, EVENT)
-        with trio.move_on_after(0.2):
-            await beacon.get_message()
-            raise AssertionError("acknowledged what is not committed")
+        await eventually(lambda: node.attempts)
+        assert await is_waiting(beacon.get_message)
         assert node.gate is not None
         node.gate.set()
         assert await heard(beacon) == {"ack": "1"}
@@ -293,7 +304,8 @@ class TestStopping:
             nursery.start_soon(stage.reactor.stop, "SIGTERM")
             assert await closed_with(beacon) == (1012, '{"leader_id":null,"url":null}')
 
-    async def test_events_in_flight_are_answered_first(self) -> None:
+    async def test_events_in_flight_are_answered_first(self, monkeypatch) -> None:
+        monkeypatch.setattr(listener_module, "DRAIN_SECONDS", LIMIT_SECONDS)
         node = FakeNode(gate=trio.Event())
         async with (
             started(node=node) as stage,
@@ -301,9 +313,9 @@ class TestStopping:
             trio.open_nursery() as nursery,
         ):
             await say(beacon, EVENT)
-            await trio.sleep(0.05)
+            await eventually(lambda: node.attempts)
             nursery.start_soon(stage.reactor.stop, "SIGTERM")
-            await trio.sleep(0.02)
+            await wait_all_tasks_blocked()
             assert node.gate is not None
             node.gate.set()
             assert await heard(beacon) == {"ack": "1"}
@@ -317,7 +329,7 @@ class TestStopping:
             trio.open_nursery() as nursery,
         ):
             await say(beacon, EVENT)
-            await trio.sleep(0.05)
+            await eventually(lambda: node.attempts)
             nursery.start_soon(stage.reactor.stop, "the lease is lost")
             assert (await closed_with(beacon))[0] == 1012
 
@@ -336,8 +348,8 @@ class TestStopping:
         async with started() as stage, connected(stage.url) as beacon:
             await asked(beacon, EVENT)
             pending = await TcpNetwork(1.0).dial(stage.reactor.config.listen)
-            await trio.sleep(0.05)
-            assert sockets_at(stage.reactor.config.listen) == 3
+            await eventually(lambda: sockets_at(stage.reactor.config.listen) == 3)
+            await wait_all_tasks_blocked()
             stage.reactor.fence()
             assert sockets_at(stage.reactor.config.listen) == 0, "without a turn of the loop"
             with trio.fail_after(LIMIT_SECONDS):
@@ -357,7 +369,7 @@ class TestStopping:
                     await stage.reactor.stop("x")
                 else:
                     stage.reactor.fence()
-                    await trio.sleep(0.05)
+                    await wait_all_tasks_blocked()
                 assert stage.reactor.status().accepted == number
                 await stage.reactor.start(TENURE)
 
@@ -379,20 +391,15 @@ class TestFailures:
     async def test_it_says_when_its_listener_has_ended(self) -> None:
         async with started() as stage:
             [listener] = stage.network.listening
-            with trio.move_on_after(0.05):
-                await stage.reactor.failed()
-                raise AssertionError("it has not failed")
+            assert await is_waiting(stage.reactor.failed)
             listener.socket.close()
             with trio.fail_after(LIMIT_SECONDS):
                 failure = await stage.reactor.failed()
             assert "no longer accepts connections" in failure.message
 
     async def test_a_stop_is_no_failure(self) -> None:
-        async with started() as stage, trio.open_nursery() as nursery:
-            with trio.move_on_after(0.2) as waiting:
-                nursery.start_soon(stage.reactor.stop, "x")
-                await stage.reactor.failed()
-            assert waiting.cancelled_caught
+        async with started() as stage:
+            assert await is_waiting(stage.reactor.failed, after=lambda: stage.reactor.stop("x"))
 
 
 async def test_the_log_is_not_flooded() -> None:

@@ -16,6 +16,7 @@ from nefia.services.reactor.sender import Sender
 from tests.processes import free_ports
 from tests.services.reactor.certificates import certified
 from tests.services.reactor.driving import EVENT, FakeNode, reactor_config, started
+from tests.waiting import LIMIT_SECONDS, eventually
 
 TEXT = json.dumps(EVENT).encode()
 TOKEN = "0123456789abcdef"
@@ -28,7 +29,7 @@ def sender(*urls: str, **options: str) -> Sender:
 async def test_the_reactor_that_answers_gets_the_event() -> None:
     nobody = f"ws://127.0.0.1:{free_ports(1)[0]}"
     async with started() as stage:
-        assert await sender(nobody, stage.url).send(TEXT, 5) == stage.url
+        assert await sender(nobody, stage.url).send(TEXT, LIMIT_SECONDS) == stage.url
         assert len(stage.node.tasks("events")) == 1
 
 
@@ -40,7 +41,7 @@ async def test_a_former_leader_redirects_the_sender() -> None:
 
     async with trio.open_nursery() as nursery, started() as stage:
         server = await nursery.start(serve_websocket, gone, "127.0.0.1", 0, None)
-        await sender(f"ws://127.0.0.1:{server.port}", stage.url).send(TEXT, 5)
+        await sender(f"ws://127.0.0.1:{server.port}", stage.url).send(TEXT, LIMIT_SECONDS)
         assert len(stage.node.tasks("events")) == 1
         nursery.cancel_scope.cancel()
 
@@ -48,22 +49,40 @@ async def test_a_former_leader_redirects_the_sender() -> None:
 async def test_it_is_sent_again_until_it_is_committed() -> None:
     node = FakeNode(error=NoQuorum("no majority"))
     async with started(node=node) as stage, trio.open_nursery() as nursery:
-        nursery.start_soon(sender(stage.url).send, TEXT, 5)
-        await trio.sleep(0.3)
+        nursery.start_soon(sender(stage.url).send, TEXT, LIMIT_SECONDS)
+        await eventually(lambda: node.attempts > 1)
         node.error = None
     assert len(node.tasks("events")) == 1
 
 
-async def test_no_reactor_is_reachable() -> None:
+@pytest.fixture
+def only_pauses_take_time(mock_clock, monkeypatch):
+    """With this clock, a sender gives up between two attempts, however slow the machine is."""
+
+    async def pause(_clock, seconds):
+        mock_clock.jump(seconds)
+        await trio.lowlevel.checkpoint()
+
+    monkeypatch.setattr("nefia.services.reactor.sender.sleep", pause)
+    return mock_clock
+
+
+async def test_no_reactor_is_reachable(only_pauses_take_time) -> None:
     with pytest.raises(NoLeader, match="refused"):
         await sender(f"ws://127.0.0.1:{free_ports(1)[0]}").send(TEXT, 0.5)
 
 
-async def test_the_outcome_is_unknown() -> None:
-    node = FakeNode(gate=trio.Event())
+async def test_the_outcome_is_unknown(nursery, mock_clock) -> None:
+    node, mock_clock.rate = FakeNode(gate=trio.Event()), 1
+
+    async def skip_to_the_timeout() -> None:
+        await eventually(lambda: node.attempts)
+        mock_clock.jump(LIMIT_SECONDS)
+
+    nursery.start_soon(skip_to_the_timeout)
     async with started(node=node) as stage:
         with pytest.raises(OutcomeUnknown) as caught:
-            await sender(stage.url).send(TEXT, 0.3)
+            await sender(stage.url).send(TEXT, LIMIT_SECONDS)
         assert "same id" in caught.value.hint
 
 
@@ -80,16 +99,16 @@ async def test_the_token(tmp_path: Path) -> None:
     path.write_text(TOKEN)
     async with started(reactor_config(token_file=path)) as stage:
         with pytest.raises(Permission, match="token"):
-            await sender(stage.url, token="wrong").send(TEXT, 5)
-        await sender(stage.url, token=TOKEN).send(TEXT, 5)
+            await sender(stage.url, token="wrong").send(TEXT, LIMIT_SECONDS)
+        await sender(stage.url, token=TOKEN).send(TEXT, LIMIT_SECONDS)
 
 
-async def test_tls(tmp_path: Path) -> None:
+async def test_tls(tmp_path: Path, only_pauses_take_time) -> None:
     files = certified(tmp_path)
     config = reactor_config(tls_cert_file=files.cert, tls_key_file=files.key)
     async with started(config) as stage:
         clock = TrioNodeClock()
-        await Sender([stage.url], clock, context=files.context).send(TEXT, 5)
+        await Sender([stage.url], clock, context=files.context).send(TEXT, LIMIT_SECONDS)
         with pytest.raises(NoLeader, match="certificate"):
             await Sender([stage.url], clock, context=ssl.create_default_context()).send(TEXT, 1)
 
@@ -98,7 +117,9 @@ async def test_tls(tmp_path: Path) -> None:
     ("answer", "why"),
     [("{}", "not from a Reactor"), ("no", "not JSON"), (b'"\xff"', "not JSON")],
 )
-async def test_a_server_that_is_no_reactor(answer: str | bytes, why: str) -> None:
+async def test_a_server_that_is_no_reactor(
+    answer: str | bytes, why: str, only_pauses_take_time
+) -> None:
     async def other(request: WebSocketRequest) -> None:
         socket = await request.accept()
         try:
