@@ -28,7 +28,7 @@ from nefia.config.push.bundle import KIND
 from nefia.config.push.store import Version
 from nefia.config.service_files import File, directory_of, files_in_keys, files_of, read_files
 from nefia.state.cluster.statements import decode_statement
-from nefia.tls.certificates import untrusted
+from nefia.tls.certificates import describe, parse_certificates, untrusted
 from nefia.tls.invitation import MAX_ANSWER_BYTES
 from nefia.tls.keystore import OPERATOR_PIN, STATEMENTS, read_file
 
@@ -109,6 +109,8 @@ class JoinAnswer(Struct, kw_only=True):
     def version(self) -> Version:
         """Return the push that the files include. A member of 0.2.0 does not say, but it installs
         each one that it accepts."""
+        if describe(parse_certificates(self.certificate.encode())[0]).shown.is_witness:
+            return Version()  # It has got the statements, but no files.
         if self.installed is not UNSET:
             return self.installed
         saved = json.loads(self.trust.get(STATEMENTS, "{}"))

@@ -16,6 +16,7 @@ from nefia.api.status import ConfigVersions
 from nefia.base.errors import OutcomeUnknown, Permission
 from nefia.cli.cluster.join import _operator_files
 from nefia.config import load
+from nefia.config.push.store import PushStore, Version
 from nefia.provisioning.push.requirements import new_obstacles
 from nefia.tls.invitation import Token, seal_key
 from nefia.tls.keystore import OPERATOR_KEY, OPERATOR_PIN, STATEMENTS
@@ -124,6 +125,7 @@ async def test_a_push_and_the_nodes_that_join_afterwards(monkeypatch):
         assert OPERATOR_KEY not in witness
         path = cluster.directory / "witness/nefia.yaml"
         config = load(path, state_dir=None, environ={}, is_root=True)
+        assert PushStore(path).installed() == Version(), "it has none of the pushed files"
         assert (config.cluster.may_lead, config.services) == (False, ())
 
         os.chown(first.directory / OPERATOR_KEY, 1000, 0)
