@@ -14,14 +14,14 @@ from __future__ import annotations
 
 REALTIME = (
     "cli/test_cli_bench.py",
+    "cli/test_dev.py::test_a_daemon_that_cannot_start",
     "daemon/http/test_page.py",
-    "daemon/test_config_push.py",
     "daemon/test_embedding.py",
-    "daemon/test_invitations.py",
     "disturbed/",
     "end_to_end/",
     "guard/test_address",
     "guard/test_cgroups.py",
+    "guard/test_fence_proof.py",
     "guard/test_frozen_guard.py",
     "guard/test_guard_unit.py",
     "guard/test_kept.py",
@@ -32,12 +32,15 @@ REALTIME = (
     "guard/test_watchdog.py",
     "guard/test_wireguard.py",
     "kernel/",
+    "net/test_net_tcp.py::test_a_stopped_process",
+    "net/test_net_tcp.py::test_kill_9",
     "node/test_node_flows.py",
+    "services/test_factory.py",
     "services/test_guard_",
+    "services/test_kept_client.py",
+    "services/test_promotions.py",
     "simulation/test_pool.py",
     "simulation/test_run.py",
-    "tls/test_ca_rotation.py",
-    "tls/test_renewal.py",
 )
 """These wait for real processes or the kernel, as do all tests marked `end_to_end` or `netns`.
 Only those in `SMOKE` belong to the landing check."""
@@ -46,28 +49,70 @@ FAILOVER = "end_to_end/test_failover.py::test_a_killed_leader_is_replaced"
 """The one test on real time in the quick suite."""
 
 SMOKE = (
-    FAILOVER,
-    "end_to_end/test_access.py",
-    "end_to_end/test_failover.py::test_a_frozen_leader_",
-    "end_to_end/test_failover.py::test_a_partitioned_leader_",
+    "end_to_end/test_access.py::test_a_contractor_reaches",
+    "end_to_end/test_smoke.py",
     "releases/test_clusters.py",
     "releases/test_hubs.py",
     "test_surface.py",
 )
+"""A kill, a freeze, a cut, a virtual IP, a tunnel, an access rule, the portal and the releases."""
 
 SLOW = (
-    "cli/test_cli_backup",
+    "daemon/test_config_push.py",
+    "mutants/",
     "node/",
+    "release_check/",
     "simulation/",
     "storage/",
+    "tls/test_ca_rotation.py",
+    "tls/test_renewal.py",
 )
 """The quick suite leaves these to the rest of the landing check."""
 
 RELEASE = (
+    "admin/test_admin_parameters.py::test_both_decoders_agree_on_each_value",
     "fuzz/",
     "mutants/test_kills.py",
+    "net/test_net_mesh.py::test_a_peer_that_ends_every",
+    "net/test_net_mesh.py::test_two_nodes_that_reject",
+    "node/push/test_history.py",
+    "node/push/test_push.py::test_the_leader_is_killed_at_each_step",
+    "node/test_node_addresses.py",
+    "node/test_node_application.py",
+    "node/test_node_clock_skew.py",
+    "node/test_node_detours.py",
+    "node/test_node_events.py",
+    "node/test_node_failover_record.py",
+    "node/test_node_history.py",
+    "node/test_node_installs.py::test_it_catches_up_under",
+    "node/test_node_placement.py",
+    "node/test_node_queue.py::test_the_leaders_configuration",
+    "node/test_node_random.py",
+    "node/test_node_releases.py",
+    "node/test_node_snapshots.py::test_a_node_that_missed_many",
+    "node/test_node_snapshots.py::test_days_of",
+    "node/test_node_stalled_status.py",
+    "node/test_node_standbys.py",
+    "node/test_node_stuck.py",
+    "node/test_node_time.py",
+    "node/test_node_workers.py",
+    "simulation/test_corruptions.py",
+    "simulation/test_daemon.py::test_a_seed_is_deterministic",
+    "simulation/test_daemon.py::test_all_properties_hold[1]",
+    "simulation/test_daemon.py::test_all_properties_hold[2]",
+    "simulation/test_daemon.py::test_all_properties_hold[3]",
+    "simulation/test_daemon.py::test_the_state_does_not",
+    "simulation/test_daemon.py::test_workers_keep",
+    "simulation/test_hostile",
+    "simulation/test_late_renewal.py",
+    "simulation/test_provisioning.py",
+    "simulation/test_wrong_clocks.py",
     "state/test_footprint.py",
+    "state/test_model.py::test_behaviour_with_",
+    "storage/recovery/test_execute.py::test_a_crash_at_any_step",
+    "storage/test_store_equivalence.py",
     "test_packaging.py",
+    "tls/test_ca_rotation.py::test_the_rotation_finishes_when",
 )
 """These take too much CPU time for the landing check."""
 
