@@ -1,0 +1,1 @@
+"""A model of tenures for the model checker Spin, and its runner (docs/model.md)."""
