@@ -14,7 +14,10 @@ from __future__ import annotations
 
 REALTIME = (
     "cli/test_cli_bench.py",
+    "cli/test_completion.py::test_fish_",
+    "cli/test_completion.py::test_zsh_",
     "cli/test_dev.py::test_a_daemon_that_cannot_start",
+    "daemon/http/test_alert_rules.py",
     "daemon/http/test_page.py",
     "daemon/test_embedding.py",
     "disturbed/",
@@ -35,6 +38,7 @@ REALTIME = (
     "net/test_net_tcp.py::test_a_stopped_process",
     "net/test_net_tcp.py::test_kill_9",
     "node/test_node_flows.py",
+    "services/test_conntrackd_names.py",
     "services/test_factory.py",
     "services/test_guard_",
     "services/test_kept_client.py",
@@ -59,6 +63,7 @@ SMOKE = (
 
 SLOW = (
     "daemon/test_config_push.py",
+    "model/",
     "mutants/",
     "node/",
     "release_check/",
@@ -75,24 +80,31 @@ RELEASE = (
     "mutants/test_kills.py",
     "net/test_net_mesh.py::test_a_peer_that_ends_every",
     "net/test_net_mesh.py::test_two_nodes_that_reject",
-    "node/push/test_history.py",
-    "node/push/test_push.py::test_the_leader_is_killed_at_each_step",
+    "node/push/",
     "node/test_node_addresses.py",
     "node/test_node_application.py",
+    "node/test_node_auto.py",
+    "node/test_node_checks.py",
     "node/test_node_clock_skew.py",
+    "node/test_node_compatibility.py",
     "node/test_node_detours.py",
+    "node/test_node_discovery.py",
+    "node/test_node_drift.py",
     "node/test_node_events.py",
+    "node/test_node_failover.py::test_a_leader_that_leaves_costs",
     "node/test_node_failover_record.py",
     "node/test_node_history.py",
-    "node/test_node_installs.py::test_it_catches_up_under",
+    "node/test_node_installs.py",
     "node/test_node_placement.py",
-    "node/test_node_queue.py::test_the_leaders_configuration",
+    "node/test_node_queue.py",
     "node/test_node_random.py",
     "node/test_node_releases.py",
+    "node/test_node_reload.py",
     "node/test_node_snapshots.py::test_a_node_that_missed_many",
     "node/test_node_snapshots.py::test_days_of",
     "node/test_node_stalled_status.py",
     "node/test_node_standbys.py",
+    "node/test_node_state_limit.py",
     "node/test_node_stuck.py",
     "node/test_node_time.py",
     "node/test_node_workers.py",
@@ -101,11 +113,11 @@ RELEASE = (
     "simulation/test_daemon.py::test_all_properties_hold[1]",
     "simulation/test_daemon.py::test_all_properties_hold[2]",
     "simulation/test_daemon.py::test_all_properties_hold[3]",
+    "simulation/test_daemon.py::test_another_seed",
     "simulation/test_daemon.py::test_the_state_does_not",
     "simulation/test_daemon.py::test_workers_keep",
     "simulation/test_hostile",
     "simulation/test_late_renewal.py",
-    "simulation/test_provisioning.py",
     "simulation/test_wrong_clocks.py",
     "state/test_footprint.py",
     "state/test_model.py::test_behaviour_with_",
@@ -126,3 +138,7 @@ def markers_of(test: str, own: set[str]) -> set[str]:
     if test.startswith(RELEASE):
         return {"release"}
     return {"slow"} if test.startswith(SLOW) else set()
+
+
+if __name__ == "__main__":  # scripts/test collects only these files for --realtime.
+    print(*sorted({f"tests/{entry.partition('::')[0]}" for entry in SMOKE}))

@@ -155,7 +155,7 @@ def test_a_node_with_other_settings_is_warned_of(workdir: Path) -> None:
     with new_cluster(workdir, 2, raft=PATIENT) as cluster:
         first, second = cluster.daemons
         changed = json.loads(second.config.read_text())
-        changed["cluster"]["raft"] = {"trailing_logs": 77}
+        changed["cluster"]["raft"] |= {"trailing_logs": 77}
         second.config.write_text(json.dumps(changed))
         cluster.form()
         until(lambda: all("warning" in each.call("status") for each in cluster.daemons), "drift")
@@ -202,7 +202,7 @@ def test_a_reload_reports_the_settings_that_it_did_not_apply(workdir: Path) -> N
         reload("cluster: [")
         until(lambda: warned_of("the last reload changed nothing"), "it says so")
         assert node.cli("cluster", "status", "--check").returncode == 3
-        raft = sound["cluster"] | {"raft": {"apply_timeout": "9s"}}
+        raft = sound["cluster"] | {"raft": PATIENT | {"apply_timeout": "9s"}}
         reload(json.dumps(sound | {"cluster": raft}))
         until(lambda: warned_of("cluster.raft.apply_timeout changed in nefia.yaml"), "it says so")
         reload(json.dumps(sound))
