@@ -223,7 +223,7 @@ def _leading(status: Status) -> Sentences:
     if _disk_hangs(status):
         yield _fault(_capitalized(_hung_disk(status)))
         yield "It keeps the services until other voters show that they could store changes."
-    elif evidence.decision:
+    if evidence.decision:
         yield evidence.decision
     yield from map(_fault, (*_unreachable_voters(status), *_logs_in_repair(status)))
     yield _failure_tolerance(status)

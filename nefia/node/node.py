@@ -376,9 +376,7 @@ class Node:
         """Run the leader's tasks. This is the leadership scope, which the lease's end cancels."""
         set_caller("")  # Do not inherit the caller of the request that started this task.
         _log.info("leadership_begins", term=term)
-        own, stopped = self.member_health.own, self.member_health.placement.stopped
-        is_down = own.serving_term != term and not stopped.issuperset(own.services)
-        self.replica.lease_monitor.leadership_begins(self._clock.now(), term, is_down=is_down)
+        self.replica.lease_monitor.leadership_begins(self._clock.now(), term)
         self.services.leadership_begins()
         try:
             async with trio.open_nursery() as nursery:

@@ -147,6 +147,8 @@ class TenureManager(LeaderServices):
         """The time of the oldest renewal that the guard has not acknowledged."""
         self._lapsed_term = 0
         """The term of a lapsed tenure, until the next one runs or the term is over. Otherwise 0."""
+        self._were_up: list[str] = []
+        """The vital services that were starting or running when a tenure last ran."""
         self._inner_stop, self._inner_stop_due = trio.CancelScope(), math.inf
         """The scope in which the current tenure's services inside this process stop after a lost
         lease, and its deadline."""
@@ -177,6 +179,10 @@ class TenureManager(LeaderServices):
         if not self.supervisor.all:
             return
         self._replica.hold_proposals(HOLD_SECONDS)
+        leader = self._replica.raft.leader
+        is_resumed = self._lapsed_term == self._replica.raft.term
+        if leader and leader.lapse and is_resumed and not all(map(self._keeps, self._were_up)):
+            self._replica.lease_monitor.note_interruption(self._clock.now(), leader.term_start)
         if self._replica.raft.term == self._stop_term:
             # A sole voter leads on after a freeze, which has cancelled whoever asked for the stop.
             self.resign_when_stopped()
@@ -411,6 +417,9 @@ class TenureManager(LeaderServices):
             end = _End.NO_GUARD
         finally:
             is_lapse = end in (_End.EXPIRED, _End.LAPSED) and self._has_lapsed(term)
+            if self._scope is not None:
+                up = ServiceState.STARTING, ServiceState.RUNNING
+                self._were_up = [it.name for it in self.supervisor.vital if it.state in up]
             self._scope, self._begun = None, False
             self._lapsed_term = term if is_lapse else 0
             if end is _End.RELEASED:

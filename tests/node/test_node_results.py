@@ -9,7 +9,7 @@ from attrs import evolve
 from nefia.admin.why import explain
 from nefia.state.cluster import placement
 from tests.node.service_stubs import TUNNEL
-from tests.node.test_node_auto import leaders
+from tests.node.test_node_auto import break_on, leaders
 from tests.node.test_node_lapse import formed
 from tests.node.test_node_stuck import THREE, form, nothing_moves, serving, stall, warning
 
@@ -122,8 +122,34 @@ async def test_cuts_that_interrupt_nothing_never_count(nodes, nursery):
 
 async def test_a_priority_does_not_bring_the_lead_back_to_a_bad_link(services, nodes, monkeypatch):
     monkeypatch.setattr(placement, "FIRST_FAILBACK_MS", 4000)
+    monkeypatch.setattr(placement, "FIRST_SUSPICION_MS", 1000)
     services.prefer("n1", 90)
     await flap(nodes, 8, seconds=0.52, pause=1.48)
     assert leaders(services) == [*["n1"] * 4, "n2"]
     assert "It makes way for n1 in about" in str(explain(nodes.up[nodes.leader].node.status()))
     await nodes.until(lambda: serving(services) == {"n1"}, 6)
+
+
+async def test_a_shared_cut_neither_moves_the_lead_nor_excuses_later_ones(services, nodes):
+    await flap(nodes, 2)
+    await flap(nodes, 1, is_shared=True)
+    assert set(leaders(services)) == {"n1"}
+    await flap(nodes, 2)
+    assert serving(services) in ({"n2"}, {"n3"})
+
+
+async def test_a_service_that_is_down_anyway_is_not_interrupted(nodes, nursery):
+    services = await formed(nodes, nursery, TUNNEL, "a")
+    break_on(services, "a", *THREE)
+    await trio.sleep(12)
+    await nodes.ask(nodes.leader, "transfer_leader", to="n1")
+    await trio.sleep(5)
+    await flap(nodes, 4, seconds=0.55, pause=0.3)
+    assert leaders(services)[-5:] == ["n1"] * 5
+    assert "lost its majority" not in warning(nodes, "n1")
+
+
+async def test_a_leader_that_has_resigned_is_suspect(services, nodes):
+    """Otherwise a witness that succeeds it might hand the lead straight back."""
+    await flap(nodes, 3, pause=2)
+    assert nodes.up[nodes.leader].raft.eligibility["n1"].ability.name == "SUSPECT"

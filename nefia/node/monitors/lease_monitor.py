@@ -36,24 +36,23 @@ class LeaseMonitor:
         """The last term in which this node has had a lease."""
         self._returns: deque[float] = deque(maxlen=MAX_RETURNS)
         """When a lease came back in the same term."""
-        self._interruptions: deque[float] = deque(maxlen=MAX_RETURNS)
-        """Those of the last term's returns that found a service stopped."""
+        self._interruptions: deque[tuple[float, int]] = deque(maxlen=MAX_RETURNS)
 
-    def leadership_begins(self, now: float, term: int, *, is_down: bool = False) -> None:
+    def leadership_begins(self, now: float, term: int) -> None:
         if term == self._term:
             self._returns.append(now)
-            if is_down:
-                self._interruptions.append(now)
-        else:
-            self._interruptions.clear()
         self._term = term
 
-    def interruptions(self, now: float) -> int:
-        """Return how many recent lapses have stopped a service."""
-        return sum(now <= each + WINDOW_SECONDS for each in self._interruptions)
+    def note_interruption(self, now: float, index: int) -> None:
+        """Note that a lapse has stopped a service, and that the term was resumed at `index`."""
+        self._interruptions.append((now, index))
+
+    def interruptions(self, now: float) -> list[int]:
+        """Return the index of each recent interruption, the oldest first."""
+        return [index for at, index in self._interruptions if now <= at + WINDOW_SECONDS]
 
     def interruptions_warning(self, now: float) -> ServicesInterrupted | None:
-        count = self.interruptions(now)
+        count = len(self.interruptions(now))
         return ServicesInterrupted(count, WINDOW_SECONDS) if count >= WARN_AFTER else None
 
     def lease_replaced(self, now: float, lease_end: float) -> None:

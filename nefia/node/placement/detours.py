@@ -58,9 +58,9 @@ class Detours:
         self._taken = Faults()
         calls.serve(FETCH_REPORT, self._answer)
 
-    async def search(self, voters: Collection[Voter]) -> list[Voter]:
+    async def search(self, voters: Collection[Voter]) -> dict[str, Voter]:
         """Return each silent voter that another one reaches, as seen there, if a search is due."""
-        health, found = self._member_health, list[Voter]()
+        health, found = self._member_health, dict[str, Voter]()
         able = health.connected(FETCH_REPORT.level)
         vias = [it.node_id for it in voters if it.is_caught_up and it.node_id in able]
         silent = [it for it in voters if not it.is_heard]
@@ -70,8 +70,8 @@ class Detours:
         async def try_path(via: str, voter: Voter) -> None:
             report = await self._fetch(via, voter.node_id, 2 * HOP_SECONDS)
             if report is not None and report.is_examined:
-                eligibility = health.eligibility_with(voter.node_id, report)
-                found.append(evolve(voter, eligibility=eligibility, is_heard=True, via=via))
+                seen = health.eligibility_with(voter.node_id, report)
+                found[voter.node_id] = evolve(voter, eligibility=seen, is_heard=True, via=via)
 
         async with trio.open_nursery() as nursery:
             for via, voter in product(vias, silent):

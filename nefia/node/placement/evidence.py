@@ -63,13 +63,13 @@ class Evidence:
             frozenset(mute | still),
             is_stuck=is_stuck,
             has_lasted=waited >= LASTING_TIMEOUTS * raft.options.heartbeat_timeout,
-            lapses=self._replica.lease_monitor.interruptions(now) if leader.lapse else 0,
+            lapse=max(self._replica.lease_monitor.interruptions(now), default=0),
         )
 
     def forget(self) -> None:
         """Note that the term is over."""
         self._timers = Stopwatches(self._clock)
-        self._survey.set_symptoms(frozenset(), is_stuck=False, has_lasted=False, lapses=0)
+        self._survey.set_symptoms(frozenset(), is_stuck=False, has_lasted=False, lapse=0)
 
     def _failure(self, leader: Leader) -> tuple[Cause | None, list[str]]:
         """Return how this leader fails, and the members whose offers have stood meanwhile."""
@@ -84,9 +84,12 @@ class Evidence:
             # If this node's failed survey is the older one, a shared fault may just have ended.
             latest = survey.began_at + self._timeout / 2
             return causes.CannotCommit(cause), [peer for peer in steady if since[peer] <= latest]
-        if leader.lapse and survey.own.lapses >= WARN_AFTER:
+        too_many = self._replica.lease_monitor.interruptions(self._clock.now())[WARN_AFTER - 1 :]
+        outlasted = [peer for peer, it in heard.items() if it.reach.outlasted in too_many]
+        # The best voter may not be the first to report.
+        waited = self._timers.held("outlasted", bool(outlasted))
+        if leader.lapse and waited > raft.options.heartbeat_interval:
             seconds = round(leader.began_at - leader.lapse.contact_at, 2)
-            outlasted = [peer for peer, it in heard.items() if it.reach.has_outlasted]
             return causes.MajoritySilent(seconds), outlasted
         return None, []
 
@@ -115,7 +118,7 @@ class Evidence:
             is_outweighed = it.failed.weight and it.priority <= own.priority
             is_steady = is_ready and it.fitness >= own.fitness and not is_outweighed
             is_open = not health.are_comparable(node_id, raft.node_id)
-            open_seconds = self._timers.held(("recheck", node_id), is_open)
+            open_seconds = self._timers.held(("recheck", node_id), is_open and (own, it))
             return Voter(
                 node_id,
                 it,

@@ -25,7 +25,7 @@ from nefia.state.commands import Remember
 
 CHECK_SECONDS = 1.0
 URGENT_CHECK_SECONDS = 0.05
-"""The interval while a better voter only has to get ready."""
+"""The interval while this node is ineligible, and a better voter only has to get ready."""
 
 _log = structlog.get_logger("nefia.node")
 
@@ -73,7 +73,7 @@ class LeaderPlacement:
                 await self._replica.noticed.wait()
             self._evidence.observe(raft.leader)
             move = self._transfers.survey.own.has_fault and self.decision
-            if isinstance(move, Move) and move.is_forced:
+            if isinstance(move, Move) and move.is_forced and not raft.leader.transfer_sent:
                 _log.warning("leader_cannot_commit", to=move.to.node_id, reason=str(move.cause))
                 self._replica.resign(move.cause, move.to.node_id)
             is_calm = not move and clock.now() - raft.writing_since < timeout / 2
@@ -88,12 +88,12 @@ class LeaderPlacement:
             changed = self.records.health.changed
             await self.records.update()
             it = await self._decide_with_detours()
-            is_urgent = isinstance(it, Stay) and it.awaited and not it.seconds
             if isinstance(it, Move) and not (it.is_forced or self.switchovers):
                 await self._switch_over(it, is_retry=failed_to == it.to.node_id)
                 failed_to = it.to.node_id
             elif self.records.own.ability is Ability.DRAINED and not self.switchovers:
                 await self._stand_down()
+            is_urgent = not self.records.own.ability.is_eligible and self.has_better_leader
             pause = URGENT_CHECK_SECONDS if is_urgent else CHECK_SECONDS
             with self._clock.deadline_scope(next_tick(self._clock, pause)):
                 await changed.wait()
@@ -106,11 +106,12 @@ class LeaderPlacement:
             return decision
         found = await self._detours.search(picture.others)
         picture = self._evidence.picture(leader)  # The search may have taken seconds.
-        return decide(evolve(picture, others=(*picture.others, *found)))
+        others = (it if it.is_heard else found.get(it.node_id, it) for it in picture.others)
+        return decide(evolve(picture, others=tuple(others)))
 
     async def _switch_over(self, move: Move, *, is_retry: bool) -> None:
         records, to = self.records, move.to.via or move.to.node_id
-        is_detour, records.onward = bool(move.to.via or records.onward), ""
+        is_detour, records.onward = bool(move.to.via) or to == records.onward, ""
         _log.info("leader_makes_way", to=to, reason=str(move.cause))
         await records.blame()  # The results may have come since the last update.
         if move.to.via:

@@ -98,10 +98,10 @@ class Level4Reach:
 
 @frozen(kw_only=True)
 class Reach(Level4Reach):
-    lapses: int = 0
-    """If the node leads, how many recent lapses have interrupted its services."""
-    has_outlasted: bool = False
-    """True if a majority has kept answering it since before the leader's last such lapse."""
+    lapse: int = 0
+    """If the node leads, the index at which it resumed after a lapse last stopped a service."""
+    outlasted: int = 0
+    """The newest such `lapse` during which a majority has kept answering this node."""
 
     @property
     def is_handicapped(self) -> bool:
@@ -110,7 +110,7 @@ class Reach(Level4Reach):
 
     @property
     def has_fault(self) -> bool:
-        return self.is_stuck or not self.can_commit or bool(self.black_holes or self.lapses)
+        return self.is_stuck or not self.can_commit or bool(self.black_holes or self.lapse)
 
 
 @frozen
@@ -157,15 +157,13 @@ class ReachSurvey:
         """How many probes in a row each member has left unanswered, although it answers pings."""
         self._has_failed_connect = False
         """True if a request has got no connection since the last survey."""
-        self._is_idle = True
         self._states: dict[str, VoterState] = {}
         """The answers that have come during the last survey."""
         self._probing: set[str] = set()
-        self._lapses_at_gap = 0
-        """The leader's last lapse that this node may have shared; 0 unless `_try_lease` runs."""
         self._sync_seconds = 0.0
         """How long the last test write has taken, unless it stalled."""
         self._wake = trio.Event()
+        self._has_lapsed = trio.Event()
         self._write_wanted = trio.Event()
         self._writing_since = math.inf
         """When the pending test write began."""
@@ -176,11 +174,11 @@ class ReachSurvey:
     # Inputs.
 
     def set_symptoms(
-        self, lagging: frozenset[str], *, is_stuck: bool, has_lasted: bool, lapses: int
+        self, lagging: frozenset[str], *, is_stuck: bool, has_lasted: bool, lapse: int
     ) -> None:
         """Take what the leader sees of its own results."""
         self.stuck_since = min(self.stuck_since, self._clock.now()) if is_stuck else math.inf
-        own = evolve(self.own, is_stuck=is_stuck, has_lasted=has_lasted, lapses=lapses)
+        own = evolve(self.own, is_stuck=is_stuck, has_lasted=has_lasted, lapse=lapse)
         if own != self.own:
             self._publish(own)
             self._wake.set()
@@ -191,19 +189,22 @@ class ReachSurvey:
 
     def _on_connect_failed(self) -> None:
         """A TLS handshake is large, and may be all that meets a black hole."""
-        self._has_failed_connect = True
-        if self._is_idle:  # A flood of failures must not shorten the pause.
+        if not self._is_needed:  # A flood of failures must not shorten the pause.
             self._wake.set()
+        self._has_failed_connect = True
 
     def receive(self, peer: str, note: bytes) -> None:
         """Store the result of `peer`. Raises Malformed."""
         reach, now = Reach(**asdict(_NOTES.decode(note), recurse=False)), self._clock.now()
-        was_needed, before = self._is_needed, (self._is_urgent, self._lapses)
+        was_needed, was_urgent = self._is_needed, self._is_urgent
         if peer in self._health.members:
-            since = min(now, self._heard[peer].offers_since) if peer in self._heard else now
-            self._heard[peer] = Heard(reach, now, since if reach.offers else math.inf)
+            last = self._heard.get(peer)
+            since = last.offers_since if last and now - last.at <= self._probe_seconds else now
+            self._heard[peer] = Heard(reach, now, min(since, now) if reach.offers else math.inf)
             self._health.refresh()
-        if self._is_needed > was_needed or (self._is_urgent, self._lapses) != before:
+        if reach.lapse:
+            self._has_lapsed.set()
+        if self._is_needed > was_needed or self._is_urgent != was_urgent:
             self._wake.set()
 
     # Queries.
@@ -218,10 +219,6 @@ class ReachSurvey:
     @property
     def _results(self) -> dict[str, Reach]:
         return {peer: it.reach for peer, it in self.heard.items()} | {self._raft.node_id: self.own}
-
-    @property
-    def _lapses(self) -> int:
-        return max(it.lapses for it in self._results.values())
 
     def why_no_commit(self, node_id: str) -> Cause | None:
         """Return why the member could not commit as the leader, if anything suggests that."""
@@ -266,16 +263,13 @@ class ReachSurvey:
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._test_disk)
+            nursery.start_soon(self._try_lease)
             while True:
                 self._wake, due = trio.Event(), math.inf
-                self._is_idle = not self._is_needed
-                if self._is_idle:
+                if not self._is_needed:
                     self._sync_seconds = 0.0
                     self._health.refresh()  # A result may have expired.
                 else:
-                    if self._lapses and not self._lapses_at_gap:
-                        self._lapses_at_gap = self._lapses
-                        nursery.start_soon(self._try_lease)
                     await self._survey(nursery)
                     urgent = URGENT_TIMEOUTS * self._raft.options.heartbeat_timeout
                     due = self.began_at + (urgent if self._is_urgent else PAUSE_SECONDS)
@@ -285,15 +279,22 @@ class ReachSurvey:
     async def _try_lease(self) -> None:
         """Ping the voters as a leader would, for as long as the leader reports lapses."""
         raft, clock = self._raft, self._clock
-        began_at = polled_at = clock.now()
-        while self._lapses and (voters := raft.log.configuration.voters):
-            since = clock.now() - GAP_LEASES * raft.options.leader_lease
-            heard = {peer for peer, at in self._mesh.poll().items() if max(at, began_at) >= since}
-            if polled_at < since or len(voters & {raft.node_id, *heard}) < majority(voters):
-                self._lapses_at_gap = self._lapses + 1  # The leader may yet report this gap too.
-            polled_at = clock.now()
-            await tick(clock, raft.options.heartbeat_interval)
-        self._lapses_at_gap = 0
+        while True:
+            await self._has_lapsed.wait()
+            began_at = polled_at = clock.now()
+            seen, had_gap = 0, True  # It has not watched the first lapse.
+            while lapse := max(it.lapse for it in self._results.values()):
+                since = clock.now() - GAP_LEASES * raft.options.leader_lease
+                heard = {it for it, at in self._mesh.poll().items() if max(at, began_at) >= since}
+                voters = raft.log.configuration.voters | {raft.node_id}
+                had_gap |= polled_at < since or 1 + len(voters & heard) < majority(voters)
+                if lapse > seen:
+                    if not had_gap:
+                        self._publish(evolve(self.own, outlasted=lapse))
+                    seen, had_gap = lapse, False
+                polled_at = clock.now()
+                await tick(clock, raft.options.heartbeat_interval)
+            self._has_lapsed = trio.Event()
 
     @property
     def _is_needed(self) -> bool:
@@ -357,7 +358,6 @@ class ReachSurvey:
         servers = working.keys() - {raft.leader_id} if would_win else ()
         return evolve(
             self.own,
-            has_outlasted=0 < self._lapses_at_gap < self._lapses,
             can_commit=len(working) >= needed and not self._states[raft.node_id].is_stalled,
             black_holes=tuple(sorted(black_holes))[:MAX_NAMED],
             stalled=tuple(node_id for node_id, it in states.items() if it.is_stalled)[:MAX_NAMED],

@@ -112,7 +112,8 @@ class PlacementRecords:
         serves = node_id if self.own.ability.is_eligible else ""
         async with trio.open_nursery() as nursery:  # A second entry would delay the services.
             if machine.service_lease.held and served and not is_resumed:
-                nursery.start_soon(partial(self.note_fault, served, is_suspect=False))
+                has_resigned = isinstance(self.raft.campaign_cause, causes.ToldToCampaign)
+                nursery.start_soon(partial(self.note_fault, served, is_suspect=has_resigned))
             elif called not in ("", node_id) and not is_resumed:
                 nursery.start_soon(partial(self.note_fault, called, is_suspect=True))
             if called:
