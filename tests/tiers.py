@@ -95,6 +95,7 @@ RELEASE = (
     "node/test_node_failover_record.py",
     "node/test_node_history.py",
     "node/test_node_installs.py",
+    "node/test_node_leadership.py::test_leadership_scopes_never_overlap",
     "node/test_node_placement.py",
     "node/test_node_queue.py",
     "node/test_node_random.py",
