@@ -177,6 +177,10 @@ async def test_the_rotation_finishes_when_the_leader_is_killed_at_a_step(step, m
             await soon(lambda: has_finished(follower, cluster.ca))
         else:
             await soon(lambda: follower.warning)
+            await trio.sleep(3)
+            progress = progress_of(follower.credentials)
+            assert name_of(cluster.ca) in progress.trusted, "the leader still needs the old CA"
+            assert (progress.issuer == name_of(cluster.ca)) == (step is Step.TRUST)
         await leader.kill()
         said = "not known to be on" if step is Step.DISTRUST else "rotation waits for"
         await soon(lambda: f"{said} {leader.id}" in follower.warning)
