@@ -85,6 +85,7 @@ SIMULATIONS = (
         ],
     ),
     Stage("oracle", [f"{SIMULATE} availability --seconds 10 --seeds {{2|200}}"]),
+    Stage("model", ["tests.model.run {late services:safety|}"], (debian("spin"), debian("gcc"))),
     *shards("mutants", 3, "tests.mutants.run --jobs 1 --shard $I/{200|$N}", NETWORK),
 )
 
