@@ -273,13 +273,13 @@ class Raft:
         if is_possible and node_id in self.log.configuration.ids:
             self._follow_later_term(node_id, term, None)
 
-    def transfer(self, now: float, target: str | None) -> str:
-        """Start a leadership transfer to `target`, or to the best follower (3.10).
+    def transfer(self, now: float, target: str) -> None:
+        """Start a leadership transfer to `target` (3.10).
 
-        Returns the target. Proposals are refused until a new leader is elected or `TransferAborted`
-        is reported. Raises NotLeader, ChangeInProgress, NotMember or PeerUnreachable.
+        Proposals are refused until a new leader is elected or `TransferAborted` is reported. Raises
+        NotLeader, ChangeInProgress, NotMember or PeerUnreachable.
         """
-        return self._require_leader(now).begin_transfer(target)
+        self._require_leader(now).begin_transfer(target)
 
     def resign(self, now: float, reason: Cause, successor: str | None = None) -> None:
         """Step down for good, if this node leads, and have another campaign at once."""

@@ -136,7 +136,7 @@ class Leader:
     def begin(self) -> None:
         """Open the term with a no-op: only entries of this term commit by counting (5.4.2, 6.4)."""
         self.raft.store_tenure(self._tenure_ms)
-        self._track_members()
+        self._track_members(self.raft.log.configuration, self.term_start)
         self.append([None])
         self._begin_round()
         if self.lapse:
@@ -184,7 +184,13 @@ class Leader:
         if now >= self._quorum_deadline:
             self._lose_majority()
         elif self._transfer and now >= self._transfer.deadline:
-            self._abort_transfer("it took too long")
+            if self._transfer.sent:
+                # The target may still win at any moment, since its election ignores stickiness. No
+                # lease of this term is safe any more.
+                self._give_up(causes.TargetNotElected(self._transfer.target))
+            else:
+                self.raft.notice(TransferAborted(self._transfer.target, "it took too long"))
+                self._transfer = None
 
     def _lose_majority(self) -> None:
         raft, contact_at = self.raft, max(self._confirmed_at, self.began_at)
@@ -298,7 +304,7 @@ class Leader:
 
     def resign(self, reason: Cause, successor: str | None = None) -> None:
         """Step down and tell the best follower to campaign at once. This needs no disk write."""
-        target = successor or self._best_follower()
+        target = successor or self.best_follower()
         if target is None:
             self._give_up(reason)
         else:
@@ -560,12 +566,8 @@ class Leader:
         self._advance_commit()
         return index
 
-    def _track_members(
-        self, configuration: Configuration | None = None, index: int | None = None
-    ) -> None:
+    def _track_members(self, configuration: Configuration, index: int) -> None:
         """Keep a `Progress` for every other member, and a departure for every removed one."""
-        configuration = configuration or self.raft.log.configuration
-        index = index or self.raft.log.last_index + 1
         others = configuration.ids - {self.raft.node_id}
         for node_id in sorted(others):
             if self._departures.pop(node_id, None):
@@ -606,13 +608,9 @@ class Leader:
 
     # Leadership transfer (3.10).
 
-    def begin_transfer(self, target: str | None) -> str:
+    def begin_transfer(self, target: str) -> None:
         if self._transfer or self.changing:
             raise ChangeInProgress("another membership change or transfer is in progress")
-        if target is None:
-            target = self._best_follower()
-            if target is None:
-                raise PeerUnreachable("no other voter answers, so none can become the leader")
         if target not in self._voters or target == self.raft.node_id:
             raise NotMember(f"{target} is not another voter of this cluster")
         if not self.repairs.counts(target):
@@ -621,7 +619,6 @@ class Leader:
         self._transfer = _Transfer(target, deadline)
         self._send_batch()
         self._advance_transfer()
-        return target
 
     def _advance_transfer(self, *, again: bool = False) -> None:
         """Send TimeoutNow once the target has every entry. `again` repeats it in case of loss."""
@@ -634,22 +631,11 @@ class Leader:
             self._transfer = evolve(transfer, sent=True)
             self._send_timeout_now(transfer.target)
 
-    def _abort_transfer(self, reason: str) -> None:
-        transfer = self._transfer
-        assert transfer is not None
-        if transfer.sent:
-            # The target may still win at any moment, since its election ignores stickiness. No
-            # lease of this term is safe any more.
-            self._give_up(causes.TargetNotElected(transfer.target))
-        else:
-            self._transfer = None
-            self.raft.notice(TransferAborted(transfer.target, reason))
-
     def _send_timeout_now(self, target: str) -> None:
         self.raft.is_incumbent = self.may_resume = False
         self.raft.send(TimeoutNow(sender=self.raft.node_id, recipient=target, term=self.raft.term))
 
-    def _best_follower(self) -> str | None:
+    def best_follower(self) -> str | None:
         """Return the preferred voter among those that answer and can win an election at once."""
         since = self.raft.now - self.raft.options.heartbeat_timeout
         matched = {

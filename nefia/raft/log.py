@@ -49,8 +49,8 @@ class Log:
         self.memory_bytes = MEMORY_BYTES
         """A node with a small state limit lowers this, to keep less than `MEMORY_BYTES`."""
         self.last_index = self.base_index if last_index is None else last_index
-        self._tail_first = self._tail[0].index if self._tail else self.last_index + 1
-        assert self._tail_first + len(self._tail) == self.last_index + 1
+        self.first_in_memory = self._tail[0].index if self._tail else self.last_index + 1
+        assert self.first_in_memory + len(self._tail) == self.last_index + 1
         self._cache_end()
 
     def _cache_end(self) -> None:
@@ -68,14 +68,10 @@ class Log:
     def first_index(self) -> int:
         return self.base_index + 1
 
-    @property
-    def first_in_memory(self) -> int:
-        return self._tail_first
-
     def term_at(self, index: int) -> int | None:
         """Return the term of entry `index`, or None if it is compacted or beyond the end."""
-        if self._tail_first <= index <= self.last_index:
-            return self._tail[index - self._tail_first].term
+        if self.first_in_memory <= index <= self.last_index:
+            return self._tail[index - self.first_in_memory].term
         if index == self.base_index:
             return self.base_term
         if not self.first_index <= index <= self.last_index:
@@ -138,8 +134,8 @@ class Log:
 
     def in_memory(self, first: int, last: int, limit_bytes: int, limit: int) -> tuple[Entry, ...]:
         """Return at least one entry from `first` to `last`. `first` must be in memory."""
-        assert self._tail_first <= first <= last <= self.last_index
-        start = first - self._tail_first
+        assert self.first_in_memory <= first <= last <= self.last_index
+        start = first - self.first_in_memory
         if first == last:
             return (self._tail[start],)
         window = self._tail[start : start + min(last - first + 1, limit)]
@@ -152,8 +148,8 @@ class Log:
 
     def from_index(self, first: int) -> tuple[Entry, ...]:
         """Return all entries from `first` on. They must be in memory."""
-        assert first >= self._tail_first, f"entry {first} is no longer in memory"
-        return tuple(self._tail[first - self._tail_first :])
+        assert first >= self.first_in_memory, f"entry {first} is no longer in memory"
+        return tuple(self._tail[first - self.first_in_memory :])
 
     def append(self, entries: Sequence[Entry]) -> None:
         for entry in entries:
@@ -171,10 +167,10 @@ class Log:
     def truncate_from(self, index: int) -> None:
         """Drop the entries from `index` on, and roll back any configuration among them (4.1)."""
         assert self.first_index <= index <= self.last_index
-        keep = max(0, index - self._tail_first)
+        keep = max(0, index - self.first_in_memory)
         self._tail_bytes -= size_of(self._tail[keep:])
         del self._tail[keep:]
-        self._tail_first = min(self._tail_first, index)
+        self.first_in_memory = min(self.first_in_memory, index)
         self.last_index = index - 1
         while self._term_starts and self._term_starts[-1][0] >= index:
             self._term_starts.pop()
@@ -205,7 +201,7 @@ class Log:
         self._configurations.clear()
         self._tail.clear()
         self._tail_bytes = 0
-        self._tail_first = base.index + 1
+        self.first_in_memory = base.index + 1
         self._cache_end()
 
     def evict(self, through: int) -> None:
@@ -213,7 +209,7 @@ class Log:
         excess = self._tail_bytes - min(MEMORY_BYTES, self.memory_bytes)
         if excess <= EVICTION_BATCH_BYTES:
             return
-        last = self._tail_first - 1
+        last = self.first_in_memory - 1
         for entry in self._tail:
             if excess <= 0 or entry.index > through:
                 break
@@ -222,7 +218,7 @@ class Log:
         self._drop_from_memory(last)
 
     def _drop_from_memory(self, through: int) -> None:
-        count = min(max(0, through + 1 - self._tail_first), len(self._tail))
+        count = min(max(0, through + 1 - self.first_in_memory), len(self._tail))
         self._tail_bytes -= size_of(self._tail[:count])
         del self._tail[:count]
-        self._tail_first = self.last_index + 1 if not self._tail else self._tail[0].index
+        self.first_in_memory = self.last_index + 1 if not self._tail else self._tail[0].index

@@ -22,13 +22,9 @@ def vote_result(voters: AbstractSet[str], votes: Mapping[str, bool]) -> VoteResu
     """Tally `votes`, which maps node ids to their answers. Non-voters are ignored."""
     granted = sum(votes.get(voter) is True for voter in voters)
     refused = sum(votes.get(voter) is False for voter in voters)
-    if not voters:
-        return VoteResult.LOST
     if granted >= majority(voters):
         return VoteResult.WON
     if refused > len(voters) - majority(voters):
-        return VoteResult.LOST
-    if granted + refused == len(voters):
         return VoteResult.LOST
     return VoteResult.PENDING
 

@@ -179,9 +179,8 @@ class TenureManager(LeaderServices):
         if not self.supervisor.all:
             return
         self._replica.hold_proposals(HOLD_SECONDS)
-        leader = self._replica.raft.leader
-        is_resumed = self._lapsed_term == self._replica.raft.term
-        if leader and leader.lapse and is_resumed and not all(map(self._keeps, self._were_up)):
+        leader, are_kept = self._replica.raft.leader, all(map(self._keeps, self._were_up))
+        if leader and leader.lapse and self._lapsed_term and not are_kept:
             self._replica.lease_monitor.note_interruption(self._clock.now(), leader.term_start)
         if self._replica.raft.term == self._stop_term:
             # A sole voter leads on after a freeze, which has cancelled whoever asked for the stop.
@@ -371,7 +370,7 @@ class TenureManager(LeaderServices):
         """Tell the supervisor which services operators have stopped, until cancelled."""
         member_health = self._node.member_health
         while True:
-            changed = member_health.placement_changed
+            changed = member_health.changed
             self.supervisor.want(member_health.placement.stopped)
             await changed.wait()
 

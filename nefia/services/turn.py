@@ -74,7 +74,7 @@ class Turn:
         await self.await_guard()
         while self._is_drained:  # Checked last, since the wait for a guard may be long.
             with self.waiting_for(DRAINED):
-                await self._node.member_health.placement_changed.wait()
+                await self._node.member_health.changed.wait()
             await self.await_guard()
 
     @property

@@ -289,7 +289,7 @@ def test_a_node_under_repair_is_refused_as_transfer_target() -> None:
     cluster.pass_time(0.15)
     with pytest.raises(PeerUnreachable, match="b is still repairing"):
         leader.transfer(cluster.now, "b")
-    assert leader.transfer(cluster.now, None) == "c"
+    assert leader.leader.best_follower() == "c"
 
 
 def test_a_node_with_a_gap_is_not_chosen_as_successor() -> None:
@@ -306,7 +306,7 @@ def test_a_node_with_a_gap_is_not_chosen_as_successor() -> None:
         has_amnesia=False,
     )
     leader.step(cluster.now, reply)
-    assert leader.transfer(cluster.now, None) == "b"
+    assert leader.leader.best_follower() == "b"
 
 
 def test_a_member_that_a_repair_needs_cannot_be_removed() -> None:

@@ -53,7 +53,7 @@ def test_a_stalled_follower_is_no_successor() -> None:
     recover(cluster, "c")
     raft.eligibility = {"b": Eligibility(priority=90)}
     raft.commit_index = raft.applied_index = raft.leader.progress["b"].match_index
-    assert raft.transfer(cluster.now, None) == "c"
+    assert raft.leader.best_follower() == "c"
 
 
 @pytest.mark.parametrize(("later_term", "tenure_ms"), [(1, 1000), (0, 5000)])

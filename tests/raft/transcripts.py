@@ -287,7 +287,7 @@ def _change(cluster: TranscriptCluster, node_id: str, what: str, whom: str) -> N
     cluster.perform(node_id)
 
 
-def _transfer(cluster: TranscriptCluster, node_id: str, target: str | None = None) -> None:
+def _transfer(cluster: TranscriptCluster, node_id: str, target: str) -> None:
     cluster[node_id].transfer(cluster.now, target)
     cluster.perform(node_id)
 

@@ -230,12 +230,12 @@ class Workload:
         def transfer(node: SimulatedNode) -> None:
             assert node.raft
             others = sorted(node.raft.log.configuration.voters - {node.id})
-            target = self.world.random.choice([None, *others])
+            target = self.world.random.choice([None, *others]) or node.raft.leader.best_follower()
             try:
-                chosen = node.input(lambda raft, now: raft.transfer(now, target))
+                node.input(lambda raft, now: raft.transfer(now, target))
             except NefiaError:
                 return
-            self.world.record(node.id, f"hands over to {chosen}")
+            self.world.record(node.id, f"hands over to {target}")
             self.world.count("transfers begun")
 
         self._at_leader(transfer)

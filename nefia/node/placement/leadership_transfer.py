@@ -66,18 +66,18 @@ class LeadershipTransfer:
         `services_stopped`.
         """
         raft, able = self.replica.raft, not (leaves or is_detour)
-        _, enough = await self.require_successor(to, able=able, is_patient=is_patient)
+        target, enough = await self.require_successor(to, able=able, is_patient=is_patient)
         asked = self.clock.now()
         with self.clock.deadline_scope(asked + RECORD_SECONDS):
             await self.history.record(Switchover(raft.node_id, cause), to or "")
         if not leaves:  # A disk that has stalled while it was idle shows only with a new entry.
-            _, enough = await self.require_successor(to, able=able, is_patient=is_patient)
+            target, enough = await self.require_successor(to, able=able, is_patient=is_patient)
         self.replica.require_leader()
         recorded = self.clock.now()
         self.note_reason(cause)
         async with services_stopped(self.replica, self.services(), str(cause)):
             stopped = self.clock.now()
-            to = to or self._successor(enough)
+            to = to or self._successor(enough) or target
             phases = await self._run_transfer(to, LEAVING_SECONDS if leaves else TRANSFER_SECONDS)
         before = {
             "record_ms": _milliseconds(recorded - asked),
@@ -182,14 +182,14 @@ class LeadershipTransfer:
         voters = dict.fromkeys(self._able_to_lead(enough), 0)
         return successor_among(voters, self.replica.raft.eligibility)
 
-    async def _run_transfer(self, to: str | None, seconds: float) -> dict[str, int]:
+    async def _run_transfer(self, target: str, seconds: float) -> dict[str, int]:
         """Run the Raft transfer within `seconds`. Return its phases in milliseconds."""
         raft = self.replica.raft
         began = self.clock.now()
         await self.replica.until(lambda: raft.leader is None or not raft.leader.changing, seconds)
         self.replica.require_leader()
         term = raft.term
-        target = await self.replica.ask(lambda now: raft.transfer(now, to))
+        await self.replica.ask(lambda now: raft.transfer(now, target))
 
         def decided() -> bool:
             return raft.leader is None or raft.leader.transfer_sent or not raft.leader.transferring

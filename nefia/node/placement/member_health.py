@@ -193,9 +193,7 @@ class MemberHealth:
         self.placement = PlacementState()
         """The placement data of the replicated state."""
         self.changed = trio.Event()
-        """Set, and replaced, whenever a report, an eligibility or the configuration changes."""
-        self.placement_changed = trio.Event()
-        """Set, and replaced, whenever `placement` is reloaded."""
+        """Set, and replaced, whenever a report, an eligibility, `placement` or a member changes."""
         self.node_id = replica.raft.node_id
         self.leader_id = ""
         """The last known leader other than a witness. Drift is measured against it."""
@@ -252,12 +250,9 @@ class MemberHealth:
         service_lease = self._replica.applier.machine.service_lease
         seen = service_lease, service_lease.own_changes, self._replica.raft.log.configuration
         if self._seen is None or any(map(operator.is_not, self._seen, seen)):
-            if self._seen and self._seen[-1] is not seen[-1]:
-                self.notify()  # A promotion changes no eligibility, but matters to the waiters.
             self._seen = seen
             self.placement = PlacementState.of(service_lease)
-            self.placement_changed.set()
-            self.placement_changed = trio.Event()
+            self.notify()
             self.refresh()
             self._wake.set()
 
