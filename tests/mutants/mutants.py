@@ -506,7 +506,10 @@ MUTANTS = (
         "            self.supervisor.fence()\n",
         "                await self.supervisor.stop_at_once(reason)\n"
         "                self.supervisor.fence()\n        finally:\n            pass\n",
-        ("tests/simulation/test_daemon.py",),
+        (
+            "tests/node/test_node_pause.py"
+            "::test_a_service_in_the_daemon_is_fenced_although_its_stop_budget_has_passed",
+        ),
         simulated=False,
     ),
     Mutant(
@@ -518,6 +521,15 @@ MUTANTS = (
         "        await self.supervisor.stop(reason)\n",
         (f"{SERVICES}::test_a_crash_during_a_planned_stop_releases_nothing",),
         simulator="proof",
+    ),
+    Mutant(
+        19,
+        "a lapse at the start of the wait for earlier tenures skips it",
+        "nefia/services/turn.py",
+        "await trio.sleep_forever()",
+        "return",
+        ("tests/node/test_node_turn.py",),
+        simulated=False,
     ),
     *PROOF_MUTANTS,
     *FENCING_MUTANTS,

@@ -88,7 +88,7 @@ PAUSE_MUTANTS = (
         "nefia/node/node.py",
         "self._mesh.ping()",
         "pass",
-        f"{OF_NODE}::test_the_successor_notices_the_return_but_not_for_ever",
+        f"{OF_NODE}::test_a_leader_that_is_deposed_as_it_wakes_makes_itself_heard",
     ),
     _mutant(
         "a return does not make the successor announce its addresses",

@@ -25,14 +25,15 @@ PROVISIONING_MUTANTS = (
         "        answers = await self._ask_all(Store(statement))\n",
         "        await self._statements.submit(statement)\n"
         "        answers = await self._ask_all(Store(statement))\n",
-        f"{PUSHES}::test_a_push_that_one_node_refuses_changes_nothing",
+        f"{PUSHES}::test_files_must_be_durable_on_a_majority_of_the_servers",
     ),
     _mutant(
         "a step of a CA rotation waits for nobody",
         "nefia/provisioning/certificates.py",
         "plan.blockers(step, others)",
         "[]",
-        "tests/tls/test_ca_rotation.py",
+        "tests/tls/test_ca_rotation.py"
+        "::test_the_rotation_finishes_when_the_leader_is_killed_at_a_step",
     ),
     _mutant(
         "a token certifies any number of keys",

@@ -46,7 +46,7 @@ REPAIR_MUTANTS = (
         "                self._load_snapshot(snapshot)\n        elif",
         "                self.commit_index = 0\n"
         "                self.restore(snapshot)\n        elif",
-        f"{NODES}::test_two_corrupt_snapshots_and_a_third_node_that_lags",
+        f"{NODES}::test_a_member_applies_its_log_to_make_the_snapshot",
     ),
     simulated(
         "a node without a snapshot stands for election",
@@ -60,7 +60,7 @@ REPAIR_MUTANTS = (
         SNAPSHOT_REPAIR,
         "            if wanted is None:\n                break\n",
         "            if wanted is None or peer != self._raft.leader_id:\n                break\n",
-        f"{NODES}::test_two_corrupt_snapshots_and_a_third_node_that_lags",
+        f"{NODES}::test_a_member_applies_its_log_to_make_the_snapshot",
     ),
     tested(
         "a member does not learn from the question what is committed",

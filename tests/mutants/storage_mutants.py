@@ -82,10 +82,7 @@ STORAGE_MUTANTS = (
         "        self._then = lambda _: None\n"
         "        then(outcome.Value(None))\n"
         "        return True\n",
-        (
-            "tests/storage/test_direct_writer.py"
-            "::test_nothing_is_reported_before_the_write_has_ended",
-        ),
+        ("tests/storage/test_direct_writer.py::test_a_write_that_the_disk_refuses_is_an_error",),
         simulated=False,
     ),
     Mutant(

@@ -78,13 +78,13 @@ async def test_the_last_holder_of_committed_entries_reports_their_loss(
         await cluster.restart("n1")
     cluster.heal()
     await cluster.until(cluster.is_calm, 60)
-    (found,) = (await losses(cluster))["n1"]
+    found = (await losses(cluster)).get("n1")
     # A node that rejects a snapshot learns only that its last entry conflicts.
     rejected = compacts and not restarts and not later
-    assert found == (Loss(lost.first + 2, lost.last) if rejected else lost)
+    assert found == [Loss(lost.first + 2, lost.last) if rejected else lost]
     await cluster.restart("n1")
     await trio.sleep(5)
-    assert await losses(cluster) == {"n1": [found]}
+    assert await losses(cluster) == {"n1": found}
     assert "changes are lost" in cluster.up["n1"].node.status().warning
     assert "n1 knows of" in cluster.up["n3"].node.status().warning
     events = (await cluster.ask(await cluster.new_leader(), "history"))["events"]

@@ -115,6 +115,22 @@ async def test_a_service_in_the_daemon_gets_no_half_of_the_stop_budget(
     assert inner.end - services.guards["n1"].forced_at == pytest.approx(0.1, abs=MOMENT_SECONDS)
 
 
+async def test_a_service_in_the_daemon_is_fenced_although_its_stop_budget_has_passed(
+    nodes: Cluster, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The clocks show this pause, so the graceful stop is cancelled as soon as it begins."""
+    monkeypatch.setattr("tests.node.service_stubs.MAX_STOP_SECONDS", 1000.0)
+    lives = ServiceCluster(nodes, nursery, stops=lambda process: None).lives
+    await nodes.form("n1", "n2", "n3")
+    await nodes.until(lambda: len(lives.running()) == 3)
+    nodes.pause("n1")
+    await trio.sleep(3)
+    nodes.resume("n1")
+    await trio.sleep(MOMENT_SECONDS)
+    assert [life.node != "n1" for life in lives.running()] == [True] * 3
+    assert lives.overlaps() == []
+
+
 @pytest.mark.parametrize("ahead", [0, 1])
 @pytest.mark.parametrize(("kind", "more"), [(PreVote, {"round": 1}), (RequestVote, {})])
 async def test_a_request_that_stickiness_ignores_counts_if_its_term_is_later(
@@ -164,3 +180,19 @@ async def test_the_successor_notices_the_return_but_not_for_ever(
     await trio.sleep(20)
     assert noticed_at[-1] >= services.guards["n1"].forced_at
     assert len(noticed_at) <= 3
+
+
+async def test_a_leader_that_is_deposed_as_it_wakes_makes_itself_heard(
+    services: ServiceCluster,
+) -> None:
+    """It sends no further heartbeat, and no datagram has waited for its answer."""
+    cluster, noticed_at = services.cluster, []
+    cluster.net.blocks_udp = True
+    successor, old = cluster.up[await pause(services, 5)], cluster.up["n1"]
+    successor.node.returning_members.observers.append(
+        lambda: noticed_at.append(trio.current_time())
+    )
+    woke_at = wake(services)
+    old.node.on_member_heard(successor.name, successor.raft.term)
+    await trio.sleep(1)
+    assert min(noticed_at, default=math.inf) - woke_at < MOMENT_SECONDS

@@ -6,6 +6,7 @@ from random import Random
 
 import pytest
 
+from nefia.raft.messages import PreVote, PreVoteReply, RequestVote
 from nefia.raft.timing import Options
 from tests.raft.raft_cluster import Cluster, members
 
@@ -46,3 +47,15 @@ def test_slow_disks_cost_a_bounded_number_of_syncs(seed: int) -> None:
             raft.options = Options(heartbeat_timeout=1.5, election_timeout=1.5)
         raft.peer_lost(cluster.now, "a")
     assert seconds_until_a_commit(cluster, syncs) <= 9 * slowest + 1.0, syncs
+
+
+def test_a_voter_that_is_storing_its_vote_grants_no_pre_vote() -> None:
+    """Both answers would leave together, and the rival would depose the winner at once."""
+    cluster = Cluster(members("abc"))
+    cluster.slow_disks = {"a"}
+    asked = {"recipient": "a", "term": 2, "last_log_index": 1, "last_log_term": 1}
+    for message in RequestVote(sender="b", **asked), PreVote(sender="c", round=1, **asked):
+        cluster["a"].step(cluster.now, message)
+        cluster.perform("a")
+    cluster.finish_write("a")
+    assert [reply.granted for reply in cluster.said("a", PreVoteReply)] == [False]

@@ -211,6 +211,8 @@ class Faults:
         if node:
             node.disk.hung_until = self.world.now + self.world.random.uniform(0.2, 5.0)
             self.world.record(node.id, "its disk hangs")
+            if self.world.scenario.snapshot_rate:  # It then covers entries that are not stored.
+                node.after(self.world.random.uniform(0.1, 0.5), node.take_snapshot)
 
     def _slow_disk(self) -> None:
         node = self._anyone()

@@ -11,6 +11,7 @@ import trio
 from attrs import define
 
 from nefia.base.commitment import commitment_of
+from nefia.raft.timing import epoch_of
 from tests.node.cluster import Cluster
 from tests.node.service_stubs import Lives
 
@@ -53,6 +54,9 @@ class ProofCheckers:
             earlier = sorted(name for name, served in self._unsettled.items() if served < term)
             has_waited = process.clock.now() >= process.raft.leader.predecessors_end_at
             self._require(has_waited or not earlier, f"{node} begins without a proof of {earlier}")
+            # `recover` may have lost any entry, so nothing in the log shows what is over.
+            is_recovered = epoch_of(term) > epoch_of(process.machine.service_lease.term)
+            self._require(has_waited or not is_recovered, f"{node} trusts a log after recover")
             for name in earlier:
                 del self._unsettled[name]
 

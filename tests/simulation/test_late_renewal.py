@@ -91,8 +91,9 @@ def test_a_revoked_certificate_stays_out_although_its_key_is_a_members() -> None
         it.install("n3", old)
         await it.off_for_400_days([])
         await it.reboot(["n1"])
-        with pytest.raises(NotMember, match="were revoked"):
-            await ask(it, copy_of(it, "n3"), "n1", wants=True)
+        for wants in (False, True):
+            with pytest.raises(NotMember, match="were revoked"):
+                await ask(it, copy_of(it, "n3"), "n1", wants=wants)
 
     play(script)
 
