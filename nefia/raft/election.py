@@ -344,6 +344,7 @@ class Election:
         raft = self._raft
         granted = (
             not self.hears_leader
+            and not raft.disk_is_stalled  # It could not store the vote that it promises.
             and raft.durability.hard_state_is_durable
             and not (self._ballot and raft.now < self._back_off_until)
             and message.term >= raft.term

@@ -66,3 +66,14 @@ def test_a_stalled_follower_answers_only_for_a_term_and_tenure_that_it_has_store
     beat = Heartbeat(sender="a", recipient="b", term=term, round=99, tenure_ms=tenure_ms)
     cluster["b"].step(cluster.now, beat)
     assert not [m for m in cluster.collect("b") if isinstance(m, HeartbeatReply)]
+
+
+def test_a_stalled_voter_grants_no_pre_vote() -> None:
+    """Its promise would make a second candidate, who splits the vote of the others."""
+    cluster, _ = stall("c")
+    cluster.crash("a")
+    cluster.pass_time(3.0)
+    assert cluster["b"].election.tally == ("pre-vote", {"b": True, "c": False})
+    recover(cluster, "c")
+    cluster.pass_time(1.2)
+    assert cluster.leaders()
