@@ -103,7 +103,8 @@ class LeadershipTransfer:
         # A voter that reaches the current end of the log has a working disk. If that is committed
         # too, so has a majority, which `released` and the election need.
         enough = raft.log.last_index
-        seconds = raft.options.heartbeat_timeout + (TRANSFER_SECONDS if is_patient else 0.0)
+        stall_shows = raft.options.heartbeat_timeout + 2 * raft.options.heartbeat_interval
+        seconds = stall_shows + (TRANSFER_SECONDS if is_patient else 0.0)
         with self.clock.deadline_scope(self.clock.now() + seconds):
             while not self._has_caught_up(to, enough) or raft.commit_index < enough:
                 await sleep(self.clock, POLL_SECONDS)
