@@ -9,6 +9,7 @@ from attrs import evolve
 
 from nefia.base.errors import NefiaError, NewerFormat
 from nefia.services.tunnel.access.rule_admin import RuleAdmin
+from nefia.state.codec import FEATURES
 from tests.grants.office import ISSUER, refused
 from tests.node.test_node_from_backup import restore_n1
 from tests.node.test_node_split_brain import recover_alone
@@ -77,7 +78,7 @@ async def test_no_member_with_0_2_0_joins_a_cluster_with_rules(office):
     await office.tunnel("access_default", default="none")
     cluster.settings = evolve(cluster.settings, features=3)
     await cluster.start("n2")
-    with pytest.raises(NewerFormat, match="feature level 4"):
+    with pytest.raises(NewerFormat, match=f"feature level {FEATURES}"):
         await office.ask("add_peer", id="n2", addr="n2:9700")
     assert cluster.members() == {"n1": True}
 

@@ -230,7 +230,8 @@ class Workload:
         def transfer(node: SimulatedNode) -> None:
             assert node.raft
             others = sorted(node.raft.log.configuration.voters - {node.id})
-            target = self.world.random.choice([None, *others]) or node.raft.leader.best_follower()
+            best = node.raft.leader and node.raft.leader.best_follower()
+            target = self.world.random.choice([best or node.id, *others])
             try:
                 node.input(lambda raft, now: raft.transfer(now, target))
             except NefiaError:
