@@ -62,6 +62,7 @@ SMOKE = (
 """A kill, a freeze, a cut, a virtual IP, a tunnel, an access rule, the portal and the releases."""
 
 SLOW = (
+    "cli/test_cli_backup",
     "daemon/test_config_push.py",
     "model/",
     "mutants/",
