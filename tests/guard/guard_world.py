@@ -306,7 +306,7 @@ class World:
                 *(self.stop, self.begin_old, self.escape, self.crash) * 2,
                 *(self.end_tenure, self.disconnect, self.fence, self.freeze_long, self.clean),
                 *(self.lapse_with_link, self.begin_again) * 3,
-                *(self.lapse, self.end_by_force, self.toggle_nftables),
+                *(self.lapse, self.end_by_force, self.toggle_nftables, self.replace_daemon),
             ]
         random.choice([*choices, self.calls_return])()
         self.settle()
@@ -338,6 +338,12 @@ class World:
         self.machine.disconnect(self.now)
         if self.random.random() < 0.7:
             self.program_ends()
+
+    def replace_daemon(self) -> None:
+        """Let another daemon come and go at once, perhaps while the first one's process lives."""
+        for step in (self.disconnect, self.connect, self.disconnect):
+            step()
+            self.settle()
 
     def program_ends(self) -> None:
         """End the daemon's process, which may happen after its connection has closed."""

@@ -87,21 +87,23 @@ PLACEMENT_MUTANTS = (
         "services/supervisor.py",
         "        for each in (*self._removed, *self.all):\n            each.is_kept =",
         "        for each in self.all:\n            each.is_kept =",
-        "node/test_node_reload.py",
+        "node/test_node_reload.py"
+"::test_a_removed_service_that_is_still_stopping_ends_with_the_tenure",
     ),
     _mutant(
         "services: a removed service outlives a switchover",
         "services/supervisor.py",
         "(*self._removed, *reversed(self.all))",
         "reversed(self.all)",
-        "node/test_node_reload.py",
+        "node/test_node_reload.py"
+"::test_a_removed_service_that_is_still_stopping_ends_with_the_tenure",
     ),
     _mutant(
         "services: a node that is held starts services",
         "services/supervisor.py",
         "each.is_wanted and (hold :=",
         "False and (hold :=",
-        "node/test_node_reload.py",
+        "node/test_node_reload.py::test_a_short_hold_delays_starts_and_moves_nothing",
     ),
     _mutant(
         "services: a node with drift gets the services",
@@ -115,7 +117,7 @@ PLACEMENT_MUTANTS = (
         "services/reports.py",
         "each.failures >= AUTO_FAILURES",
         "False",
-        "node/test_node_auto.py",
+        "node/test_node_auto.py::test_a_node_that_cannot_start_a_service_makes_way",
     ),
     _mutant(
         "services: two faults make two nodes take turns",

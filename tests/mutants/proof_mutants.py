@@ -120,7 +120,7 @@ PROOF_MUTANTS = (
         '        self._end("the daemon has gone")\n',
         '        self._end("the daemon has gone")\n        self._proof.daemon_ended(now)\n',
     ),
-    _of_cluster(
+    _of_guard(
         "it goes out while the daemon runs a service of its own",
         PROOF,
         "        self._has_daemon = True\n",

@@ -31,6 +31,9 @@ from tests.simulation.report import Report
 
 REPAIR_SECONDS = 90.0
 STUCK_SECONDS = 40.0
+LEADERLESS_SHARE = 0.35
+"""The share of seeds in which two nodes with the newest entries lose a snapshot, while a
+minority lags. Random damage seldom does that, and with three nodes nobody can lead the repair."""
 
 
 class Corruptions:
@@ -38,17 +41,13 @@ class Corruptions:
         self.world = world
         self.random = Random(f"corruptions {world.scenario.seed}")
         self.acknowledged: set[str] = set()
+        self._is_leaderless = self.random.random() < LEADERLESS_SHARE
 
     async def run(self) -> str:
         """Run the scenario, and return how it ended."""
-        world, random = self.world, self.random
+        world = self.world
         await self._make_history()
-        victims = random.sample(world.names, 2)
-        for name in world.names:
-            if name in victims or random.random() < 0.8:
-                world.bring_down(name)
-        for name in victims:
-            world.journal.record(name, f"is corrupt: {corrupt(world.disks[name], random)}")
+        victims = await self._corrupt_snapshots() if self._is_leaderless else self._corrupt_any()
         # An uncommitted entry that both have lost counts too, as no node can know that it was
         # uncommitted.
         lost_by_both = {*world.disks[victims[0]].lost} & {*world.disks[victims[1]].lost}
@@ -67,6 +66,42 @@ class Corruptions:
             require(world.is_intact(name) or "cluster recover" in said[name], said[name])
         return "left for recover"
 
+    def _corrupt_any(self) -> list[str]:
+        world, random = self.world, self.random
+        victims = random.sample(world.names, 2)
+        for name in world.names:
+            if name in victims or random.random() < 0.8:
+                world.bring_down(name)
+        for name in victims:
+            world.journal.record(name, f"is corrupt: {corrupt(world.disks[name], random)}")
+        return victims
+
+    async def _corrupt_snapshots(self) -> list[str]:
+        world, random = self.world, self.random
+        lagging = random.sample(world.names, (len(world.names) - 1) // 2)
+        victims = random.sample([name for name in world.names if name not in lagging], 2)
+        for name in victims:
+            await world.order(name, "snapshot")
+        await world.until(world.is_calm)
+        for name in lagging:
+            world.bring_down(name)
+        await self._push_some()
+        for name in world.names:
+            world.bring_down(name)
+        for name in victims:
+            world.disks[name].snapshot_area.corrupt(random)
+            world.journal.record(name, "is corrupt: its newest snapshot")
+        for name in lagging:
+            await world.bring_up(name)
+        await trio.sleep(3)  # Otherwise they would copy the newest entries as they start.
+        return victims
+
+    async def _push_some(self) -> None:
+        leader = await self.world.new_leader()
+        for _ in range(self.random.randint(1, 8)):
+            answer = await self.world.order(leader, "queue_push", payload=1)
+            self.acknowledged.add(answer["task"]["id"])
+
     async def _make_history(self) -> None:
         world, random = self.world, self.random
         for name in world.names:
@@ -76,13 +111,9 @@ class Corruptions:
         for name in world.names[1:]:
             await world.order("n1", "add_peer", id=name, addr=world.addresses[name])
         await world.until(world.is_calm)
-        minority = (len(world.names) - 1) // 2
+        minority = 0 if self._is_leaderless else (len(world.names) - 1) // 2
         for _ in range(random.randint(3, 8)):
-            leader = await world.new_leader()
-            for _ in range(random.randint(1, 8)):
-                self.acknowledged.add(
-                    (await world.order(leader, "queue_push", payload=1))["task"]["id"]
-                )
+            await self._push_some()
             for name in sorted(world.up):
                 if random.random() < 0.5:
                     await world.order(name, "snapshot")
@@ -110,7 +141,7 @@ def simulate(seed: int, *, transcript: bool = False) -> Report:
     random = Random(f"corruption scenario {seed}")
     size = random.choice([3, 3, 3, 3, 4, 5])
     snapshots = SnapshotSettings(
-        threshold=1_000_000, retain=random.choice([1, 2]), trailing_logs=random.choice([1, 3, 10])
+        threshold=1_000_000, retain=random.choice([1, 1, 2]), trailing_logs=random.choice([1, 3, 10])
     )
     scenario = evolve(
         draw(seed, 0.0), size=size, rates=(1.0,) * size, snapshots=snapshots, stall_chance=0.0
