@@ -45,7 +45,7 @@ PLACEMENT_MUTANTS = (
         "node/placement/member_health.py",
         "        if self.suspect_seconds(node_id) > 0:\n",
         "        if False:\n",
-        "node/test_node_placement.py::test_a_flapping_interface_rarely_moves_the_services",
+        "node/test_node_placement.py::test_every_member_knows_why_another_is_ineligible",
     ),
     _mutant(
         "an operator's transfer is taken back for a priority",
@@ -88,7 +88,7 @@ PLACEMENT_MUTANTS = (
         "        for each in (*self._removed, *self.all):\n            each.is_kept =",
         "        for each in self.all:\n            each.is_kept =",
         "node/test_node_reload.py"
-"::test_a_removed_service_that_is_still_stopping_ends_with_the_tenure",
+        "::test_a_removed_service_that_is_still_stopping_ends_with_the_tenure",
     ),
     _mutant(
         "services: a removed service outlives a switchover",
@@ -96,7 +96,7 @@ PLACEMENT_MUTANTS = (
         "(*self._removed, *reversed(self.all))",
         "reversed(self.all)",
         "node/test_node_reload.py"
-"::test_a_removed_service_that_is_still_stopping_ends_with_the_tenure",
+        "::test_a_removed_service_that_is_still_stopping_ends_with_the_tenure",
     ),
     _mutant(
         "services: a node that is held starts services",

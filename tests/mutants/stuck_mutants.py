@@ -30,12 +30,14 @@ STUCK_MUTANTS = (
         ),
         mistake=14,
     ),
-    _mutant(
-        "the leader resigns without evidence",
-        "rule",
+    Mutant(
+        NUMBER,
+        "stuck: the leader resigns without evidence",
+        "nefia/node/placement/rule.py",
         " if it.offers >= enough]",
         "]",
-        "black_holes_on_all_links_move_nothing",
+        ("tests/node/test_rule.py::test_a_failing_leader_resigns_only_if_the_services_can_follow",),
+        simulated=False,
     ),
     _mutant(
         "the leader resigns for nodes that cannot serve",
@@ -105,7 +107,7 @@ STUCK_MUTANTS = (
         "reach",
         "if not self._hears(peer):",
         "if False:",
-        "a_partition_is_no_black_hole",
+        "a_partition_that_swallows_a_probe_is_no_black_hole",
     ),
     _mutant(
         "a switchover needs no commit",

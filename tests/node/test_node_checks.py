@@ -146,7 +146,7 @@ async def test_a_flapping_check_that_moved_nothing_is_no_fault(
     await flap(services, "minor", flapping, 3)
     await fail(services, "proxy", "n1")
     assert leaders(services) == ["n1", "n2"]
-    assert nodes.up["n2"].node.member_health.placement.faults["n1"].count == 1
+    assert nodes.up["n2"].node.member_health.placement.faults.get("n1", Faults()).count == 1
 
 
 async def test_many_faults_delay_a_failover_only_for_a_while(nodes, nursery, monkeypatch):

@@ -221,6 +221,18 @@ async def test_a_black_hole_beside_members_of_an_earlier_version(nodes, nursery,
 # Staying.
 
 
+async def test_a_partition_that_swallows_a_probe_is_no_black_hole(services, nodes):
+    """The member still counts as connected when the probe times out, but answers no ping."""
+    black_hole(nodes, "n1", "n3", both=False)
+    await nodes.push("n1", LARGE)
+    survey = nodes.up["n1"].node._survey
+    await nodes.until(lambda: "n3" in survey._probing)
+    nodes.isolate("n3")
+    for _ in range(40):
+        await trio.sleep(0.1)
+        assert not survey._lost, "one more lost probe would be reported as a black hole"
+
+
 async def test_one_black_hole_is_a_warning_while_commits_go_on(services, nodes):
     black_hole(nodes, "n1", "n3")
     await nodes.push("n1", LARGE)

@@ -141,7 +141,9 @@ def simulate(seed: int, *, transcript: bool = False) -> Report:
     random = Random(f"corruption scenario {seed}")
     size = random.choice([3, 3, 3, 3, 4, 5])
     snapshots = SnapshotSettings(
-        threshold=1_000_000, retain=random.choice([1, 1, 2]), trailing_logs=random.choice([1, 3, 10])
+        threshold=1_000_000,
+        retain=random.choice([1, 1, 2]),
+        trailing_logs=random.choice([1, 3, 10]),
     )
     scenario = evolve(
         draw(seed, 0.0), size=size, rates=(1.0,) * size, snapshots=snapshots, stall_chance=0.0
