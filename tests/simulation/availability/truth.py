@@ -129,7 +129,10 @@ class Truth:
 
     def must_go_on(self, owner: str) -> bool:
         """Return whether the owner keeps its lease, and no other node would do better."""
-        has_lease = all(self._majorities(owner, self._running, self._carries_heartbeats))
+        # A voter may not renew a lease before it has stored the term.
+        terms = {name: disk.hard_state.term for name, disk in self._world.disks.items()}
+        following = [name for name in self._running if terms[name] >= terms[owner]]
+        has_lease = all(self._majorities(owner, following, self._carries_heartbeats))
         if not has_lease or owner not in self.eligible or owner == self._world.leaving:
             return False
         # Nodes that can commit small changes do better than one that cannot write at all.
