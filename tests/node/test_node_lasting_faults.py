@@ -47,8 +47,9 @@ async def test_writes_return_soon_if_only_the_leaders_datagrams_pass(services, n
     for way in ways.split():
         nodes.net.no_tcp.update(pairs[way])
     nodes.begin("n1", "queue_push", payload="lost")
-    with trio.fail_after(Bounds(timeout=1.0, sync=0.0).writes):
+    with trio.move_on_after(Bounds(timeout=1.0, sync=0.0).writes) as bound:
         successor = await nodes.new_leader("n1")
         await nodes.push(successor, "stored")
+    assert not bound.cancelled_caught, "writes have not returned"
     await nodes.until(lambda: serving(services) == {successor}, 2)
     assert not services.lives.overlaps()
