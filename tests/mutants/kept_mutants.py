@@ -52,7 +52,6 @@ KEPT_MUTANTS = (
         "        await self._commit(acquired)\n",
         "        if not self._lapsed_term:\n            await self._commit(acquired)\n",
         OF_NODE + "test_with_stalled_disks_the_tunnel_goes_on_and_nothing_restarts",
-        simulator="proof",
     ),
     _mutant(
         "the lease of another term renews the kept services",

@@ -450,6 +450,7 @@ MUTANTS = (
         "        self.raft.store_tenure(self._tenure_ms)\n",
         "",
         TENURES,
+        simulated=False,
     ),
     Mutant(
         19,
