@@ -52,7 +52,7 @@ class Node:
     def replica(self) -> Node:
         return self
 
-    applier = history = membership = placement = bootstrapper = snapshotter = replica
+    applier = history = membership = placement_requests = bootstrapper = snapshotter = replica
     waiters = watchers = raft = repair = replica
     calls = forwarder = replica
     takes_batches = False
