@@ -33,6 +33,7 @@ EVERY_DEPENDENCY = (
     "tests/services/reactor tests/state/test_codec.py tests/tls"
 )
 """Between them these tests use every dependency."""
+KERNEL_FENCES = "tests/guard/test_kernel_lease.py tests/guard/test_kill_timer.py"
 
 TESTS = (
     Stage(
@@ -191,9 +192,7 @@ DEBIAN = (
     ),
     Stage("machines-services", [f"{SCENARIOS} {{services.reload|services tunnel}}"], CONTAINERS),
     Stage("firewalls", ["tests.trials.firewalls {ufw|}"], CONTAINERS),
-    *shards(
-        "kernel", 2, f"tests.kernel {PLUGIN} --shard $I/$N {{-k 'lease or kill_timer'|}}", GUEST
-    ),
+    *shards("kernel", 2, f"tests.kernel {PLUGIN} --shard $I/$N {{{KERNEL_FENCES}|}}", GUEST),
 )
 
 STAGES = (*TESTS, *SIMULATIONS, *DAEMONS, *DEBIAN)
