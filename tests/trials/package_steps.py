@@ -94,7 +94,7 @@ def reinstall(hub: Hub, machine: Machine) -> None:
 
 
 def remove(hub: Hub) -> None:
-    """Removal keeps data, keys and configuration; purge does not."""
+    """Removal keeps data, keys and configuration. A purge keeps only the services' files."""
     machine = hub.follower()
     data, configuration = machine.root / "var/lib/nefia", machine.root / "etc/nefia"
     hub.type(machine, "apt-get remove --yes nefia", shows=False)
@@ -103,7 +103,8 @@ def remove(hub: Hub) -> None:
     assert (configuration / "cluster-key.pem").is_file()
     hub.type(machine, "apt-get purge --yes nefia", shows=False)
     assert not data.exists()
-    assert not configuration.exists()
+    left = {path.name for path in configuration.iterdir()}
+    assert left == {"portal-cert.pem", "portal-key.pem"}, left
 
 
 # Faults.
