@@ -35,11 +35,13 @@ PROVISIONING_MUTANTS = (
         "tests/tls/test_ca_rotation.py"
         "::test_the_rotation_finishes_when_the_leader_is_killed_at_a_step",
     ),
-    _mutant(
-        "a token certifies any number of keys",
+    Mutant(
+        28,
+        "provisioning: a token certifies any number of keys",
         "nefia/provisioning/invitations.py",
         'if invitation.key not in ("", fingerprint_of(key)):',
         "if False:",
-        "tests/daemon/test_invitations.py::test_of_two_machines_with_one_token_one_gets_in",
+        ("tests/daemon/test_invitations.py::test_of_two_machines_with_one_token_one_gets_in",),
+        simulated=False,
     ),
 )
