@@ -51,11 +51,6 @@ class Lapse:
         """Why this node leads again."""
         return MajorityReturned(round(self._raft.now - self.contact_at, 2))
 
-    @property
-    def _is_log_untouched(self) -> bool:
-        raft = self._raft
-        return self._log_end == (raft.log.last_index, raft.log.last_term)
-
     def tick(self) -> None:
         raft = self._raft
         if raft.now < self.due:
@@ -82,7 +77,8 @@ class Lapse:
         since, voters = raft.now - raft.options.leader_lease, raft.log.configuration.voters
         heard = voters & {voter for voter, at in self._answered_at.items() if at >= since}
         has_majority = len(heard) >= majority(voters)
-        return has_majority and self._is_log_untouched and not raft.election.backs_another
+        is_log_untouched = self._log_end == (raft.log.last_index, raft.log.last_term)
+        return has_majority and is_log_untouched and not raft.election.backs_another
 
     def give_up(self) -> None:
         self._raft.lapse = None

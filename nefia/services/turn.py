@@ -15,6 +15,7 @@ from nefia.services.interface import Guard
 BETTER_LEADER_SECONDS = 1.0
 """A leader that is about to transfer leadership to a better voter starts nothing for this long."""
 BETTER_LEADER = "leadership is about to move to an eligible node"
+LONG_TENURE = "it may still run on an earlier leader with a longer heartbeat_timeout, so this waits"
 NO_GUARD = "the guard is missing or still cleaning up; see nefia cluster why"
 DRAINED = "this node is drained; run nefia cluster resume to use it again"
 
@@ -50,7 +51,12 @@ class Turn:
             before = machine.service_lease.term
             wait_seconds = max(0.0, raft.leader.predecessors_end_at - self._clock.now())
             _log.info("services_wait", for_term=before, seconds=round(wait_seconds, 3))
-            with self._clock.deadline_scope(raft.leader.predecessors_end_at):
+            # The usual wait is part of any failover, and no cause for an alarm.
+            reason = LONG_TENURE if wait_seconds > 2 * raft.options.heartbeat_timeout else ""
+            with (
+                self.waiting_for(reason),
+                self._clock.deadline_scope(raft.leader.predecessors_end_at),
+            ):
                 await self._node.fence_proofs.wait_for_proof(
                     machine.service_lease.commitment_for(raft.term)
                 )

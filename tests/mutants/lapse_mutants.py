@@ -106,7 +106,7 @@ LAPSE_MUTANTS = (
         21,
         "a term is resumed with a changed log",
         LAPSE,
-        "has_majority and self._is_log_untouched and",
+        "has_majority and is_log_untouched and",
         "has_majority and",
     ),
     _simulated(27, "a term is resumed before the lapse is seen", LAPSE, " and self._has_asked", ""),

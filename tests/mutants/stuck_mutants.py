@@ -71,7 +71,7 @@ STUCK_MUTANTS = (
     _mutant(
         "a leader with poor links never gives up",
         "evidence",
-        "waited > raft.options.heartbeat_interval",
+        "leader.lapse and outlasted",
         "False",
         "the_third_interruption_moves_the_lead_and_is_a_warning",
         "results",

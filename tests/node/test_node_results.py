@@ -153,3 +153,44 @@ async def test_a_leader_that_has_resigned_is_suspect(services, nodes):
     """Otherwise a witness that succeeds it might hand the lead straight back."""
     await flap(nodes, 3, pause=2)
     assert nodes.up[nodes.leader].raft.eligibility["n1"].ability.name == "SUSPECT"
+
+
+# Busy machines, and long waits.
+
+
+def delay_calls(calls, seconds):
+    ask = calls.ask
+
+    async def ask_late(*arguments):
+        await trio.sleep(seconds)
+        return await ask(*arguments)
+
+    calls.ask = ask_late
+
+
+async def test_a_late_probe_is_no_black_hole_while_disks_are_slow(services, nodes):
+    for name in THREE:
+        nodes.disks[name].sync_seconds = 2.0
+    for second in range(12):
+        if second == 5:
+            delay_calls(nodes.up["n1"].node.calls, 1.7)
+        nodes.begin("n1", "queue_push", payload=second)
+        await nothing_moves(services, 1)
+        assert "MTU" not in warning(nodes, "n1")
+
+
+async def test_a_resignation_waits_a_moment_for_the_better_voter(services, nodes):
+    await nodes.ask("n1", "drain", id="n2")
+    delay_calls(nodes.up["n3"].node.calls, 0.15)
+    stall(nodes, "n1")
+    await nodes.push("n1", 1)
+    assert await nodes.new_leader("n1") == "n3"
+
+
+async def test_the_status_explains_the_wait_for_a_long_tenure(services, nodes):
+    nodes.isolate("n1")
+    await trio.sleep(0.1)
+    nodes.up["n2"].raft.store_tenure(30_000)
+    leader = await nodes.new_leader("n1")
+    await trio.sleep(1)
+    assert "an earlier leader with a longer heartbeat_timeout" in warning(nodes, leader)

@@ -86,9 +86,7 @@ class Evidence:
             return causes.CannotCommit(cause), [peer for peer in steady if since[peer] <= latest]
         too_many = self._replica.lease_monitor.interruptions(self._clock.now())[WARN_AFTER - 1 :]
         outlasted = [peer for peer, it in heard.items() if it.reach.outlasted in too_many]
-        # The best voter may not be the first to report.
-        waited = self._timers.held("outlasted", bool(outlasted))
-        if leader.lapse and waited > raft.options.heartbeat_interval:
+        if leader.lapse and outlasted:
             seconds = round(leader.began_at - leader.lapse.contact_at, 2)
             return causes.MajoritySilent(seconds), outlasted
         return None, []
@@ -96,7 +94,12 @@ class Evidence:
     def _offers(self, leader: Leader, peers: list[str]) -> dict[str, tuple[int, ...]]:
         """Return the offers of those `peers` that the leader can tell to campaign."""
         working, offers = followers.caught_up(self._raft, self._clock.now(), 0), {}
-        for peer, it in self._survey.heard.items():
+        heard, waited = self._survey.heard, self._timers.held("offers", bool(peers))
+        if waited < self._timeout / 4 and any(
+            heard[it].reach.offers for it in heard.keys() - peers
+        ):
+            return {}  # The best voter may not be the first to report.
+        for peer, it in heard.items():
             # A voter of an earlier version with a longer log would refuse its vote, but can win.
             if peer in peers and working.issuperset(team := (peer, *it.reach.presumed)):
                 offers[max(team, key=lambda v: leader.progress[v].match_index)] = it.reach.offers

@@ -328,8 +328,7 @@ class MemberHealth:
         return [peer for peer, it in welcomes.items() if it and it.features >= feature_level]
 
     def report_of(self, node_id: str) -> HealthReport | None:
-        is_own = node_id == self._replica.raft.node_id
-        return self.own if is_own else self._reports.get(node_id)
+        return self.own if node_id == self.node_id else self._reports.get(node_id)
 
     # Exchanging reports.
 

@@ -46,8 +46,7 @@ URGENT_TIMEOUTS, PAUSE_SECONDS = 0.5, 2.0
 VALID_SURVEYS = 2.5
 """A result is ignored once this many later ones are missing."""
 TEST_WRITE_TIMEOUTS, MAX_SYNC_SECONDS, SYNCS_PER_WRITE = 0.5, 2.5, 3
-"""A disk has stalled if a test write takes this many heartbeat timeouts. One whose last test ended
-within `MAX_SYNC_SECONDS` is only slow, and gets that many of its own syncs on top."""
+"""A disk has stalled if a test write takes this many heartbeat timeouts, plus this many syncs."""
 GAP_LEASES = 0.7
 """A majority that is silent for this fraction of a lease might have cost a leader its own."""
 MAX_NAMED = 7
@@ -102,6 +101,8 @@ class Reach(Level4Reach):
     """If the node leads, the index at which it resumed after a lapse last stopped a service."""
     outlasted: int = 0
     """The newest such `lapse` during which a majority has kept answering this node."""
+    sync_ms: int = 0
+    """How long its last test write has taken."""
 
     @property
     def is_handicapped(self) -> bool:
@@ -152,6 +153,9 @@ class ReachSurvey:
         self._store = store
         self._mesh = mesh
         self._clock = clock
+        timeout = raft.options.heartbeat_timeout
+        self._probe_seconds = max(PROBE_TIMEOUTS * timeout, MIN_PROBE_SECONDS)
+        self._valid_seconds = VALID_SURVEYS * (self._probe_seconds + PAUSE_SECONDS)
         self._heard: dict[str, Heard] = {}
         self._lost: Counter[str] = Counter()
         """How many probes in a row each member has left unanswered, although it answers pings."""
@@ -160,8 +164,6 @@ class ReachSurvey:
         self._states: dict[str, VoterState] = {}
         """The answers that have come during the last survey."""
         self._probing: set[str] = set()
-        self._sync_seconds = 0.0
-        """How long the last test write has taken, unless it stalled."""
         self._wake = trio.Event()
         self._has_lapsed = trio.Event()
         self._write_wanted = trio.Event()
@@ -212,8 +214,7 @@ class ReachSurvey:
     @property
     def heard(self) -> dict[str, Heard]:
         """The recent results of the other members."""
-        since = self._clock.now() - VALID_SURVEYS * (self._probe_seconds + PAUSE_SECONDS)
-        members = self._health.members
+        since, members = self._clock.now() - self._valid_seconds, self._health.members
         return {peer: it for peer, it in self._heard.items() if it.at >= since and peer in members}
 
     @property
@@ -267,7 +268,6 @@ class ReachSurvey:
             while True:
                 self._wake, due = trio.Event(), math.inf
                 if not self._is_needed:
-                    self._sync_seconds = 0.0
                     self._health.refresh()  # A result may have expired.
                 else:
                     await self._survey(nursery)
@@ -306,13 +306,11 @@ class ReachSurvey:
         is_unsure = bool(self._lost) and not self.own.black_holes
         return is_unsure or any(each.is_stuck for each in self._results.values())
 
-    @property
-    def _probe_seconds(self) -> float:
-        return max(PROBE_TIMEOUTS * self._raft.options.heartbeat_timeout, MIN_PROBE_SECONDS)
-
     async def _survey(self, nursery: trio.Nursery) -> None:
         """Probe the members, and publish once there is an offer, or no answer is outstanding."""
         began_at, own_id, peers = self._clock.now(), self._raft.node_id, self._health.connected()
+        if began_at - self.began_at > self._valid_seconds:
+            self.own = evolve(self.own, sync_ms=0)
         self._states, self._has_failed_connect = {own_id: self._own_state()}, False
         self._lost = Counter({peer: n for peer, n in self._lost.items() if peer in peers})
         for peer in sorted({*peers} - self._probing):
@@ -325,7 +323,7 @@ class ReachSurvey:
                 return self._publish(result)
 
     async def _probe(self, peer: str) -> None:
-        request, seconds = Probe(bytes(PADDING_BYTES)), self._probe_seconds
+        request, seconds = Probe(bytes(PADDING_BYTES)), self._probe_seconds + self._sync_seconds
         timeout = self._clock.deadline_scope(self._clock.now() + seconds)
         with timeout, suppress(NefiaError):
             state = VoterState()
@@ -379,8 +377,14 @@ class ReachSurvey:
     # This node's disk.
 
     @property
+    def _sync_seconds(self) -> float:
+        """The slowest recent sync that counts as working. All members thus judge alike."""
+        syncs = (it.sync_ms / 1000 for it in self._results.values())
+        return max((it for it in syncs if 0 < it <= MAX_SYNC_SECONDS), default=0.0)
+
+    @property
     def is_disk_stalled(self) -> bool:
-        """True if a write takes far longer than this disk has just needed."""
+        """True if a write takes far longer than any disk has just needed."""
         limit = TEST_WRITE_TIMEOUTS * self._raft.options.heartbeat_timeout
         since = min(self._writing_since, self._raft.writing_since + limit)
         return self._clock.now() - since >= limit + SYNCS_PER_WRITE * self._sync_seconds
@@ -406,5 +410,5 @@ class ReachSurvey:
             self._writing_since = self._clock.now()
             await self._store.test_write()
             seconds = self._clock.now() - self._writing_since
-            self._sync_seconds = seconds if seconds <= MAX_SYNC_SECONDS else 0.0
+            self.own = evolve(self.own, sync_ms=round(seconds * 1000))
             self._writing_since, self._write_wanted = math.inf, trio.Event()
