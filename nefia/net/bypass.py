@@ -7,7 +7,7 @@ cut that it has met. A new connection does not wait. A lane is therefore rediall
 2. several datagrams in a row have just been lost, in either direction. A slow or stalled peer, a
    full lane, an MTU black hole and random loss all delay pings too, and a redial cures none;
 3. the peer answers a ping by datagram, so the network works again in both directions; and
-4. the lane is still silent a moment later.
+4. the lane is still silent a moment later. The control lane is then redialled with it.
 
 That happens once for each cut. While pings are answered in time, no datagram is sent from here.
 """
@@ -193,6 +193,9 @@ class Bypass:
             await sleep(clock, CALM_PING_SECONDS)
             return
         await sleep(clock, GRACE_SECONDS + self._round_trip_seconds)
-        for lane in self._lanes:
-            if self._overdue_at(lane) <= clock.now() and lane.redialled_at < cut_ended_at:
+        old = [lane for lane in self._lanes if lane.redialled_at < cut_ended_at]
+        silent = [lane for lane in old if self._overdue_at(lane) <= clock.now()]
+        for lane in old:
+            # The peer's keepalives reach a control lane even while it cannot send.
+            if lane in silent or (silent and lane is self._lanes[0]):
                 lane.redial()
