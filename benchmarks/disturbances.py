@@ -105,17 +105,23 @@ def trial(product: str, site: Site, event: Disturbance) -> Outcome:
 
 
 def measure(product: str, events: Sequence[str], trials: int, logs: Path | None) -> Results:
-    """Run the trials on one site. If it does not recover from one, return the results so far."""
+    """Run the trials. If a site does not recover from one, return the results so far.
+
+    Each round has a new site, because nefia moves the lead when cuts recur.
+    """
     results: Results = {event: [] for event in events}
-    with tempfile.TemporaryDirectory() as directory:
-        try:
-            with PRODUCTS[product](Path(directory)) as site:
-                for event in [*events] * trials:
-                    results[event].append(trial(product, site, EVENTS[event]))
-        except AssertionError:
-            traceback.print_exc()
-        for log in Path(directory).glob("*.log") if logs else ():
-            (logs / f"{product}-{log.name}").write_bytes(log.read_bytes())
+    for number in range(trials):
+        with tempfile.TemporaryDirectory() as directory:
+            try:
+                with PRODUCTS[product](Path(directory)) as site:
+                    for event in events:
+                        results[event].append(trial(product, site, EVENTS[event]))
+            except AssertionError:
+                traceback.print_exc()
+                break
+            finally:
+                for log in Path(directory).glob("*.log") if logs else ():
+                    (logs / f"{product}-{number}-{log.name}").write_bytes(log.read_bytes())
     return results
 
 
