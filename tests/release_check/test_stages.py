@@ -6,11 +6,12 @@ from importlib.util import find_spec
 import pytest
 
 from tests import ROOT
+from tests.end_to_end.patched import planted
 from tests.release_check.run import named
 from tests.release_check.stage import FORMS, NORMAL
 from tests.release_check.stages import SCENARIOS, STAGES
 from tests.simulation.run import SIMULATORS
-from tests.trials import machines
+from tests.trials import failover_mutants, machines
 
 COMMANDS = [command for stage in STAGES for command in stage.commands(NORMAL)]
 MEASUREMENTS = {"failover_time", "pause", "tls_matrix", "tunnel_outage"}
@@ -47,6 +48,11 @@ def test_each_scenario_runs_once():
     names = [name for module, *names in COMMANDS if module == SCENARIOS for name in names]
     staged = [scenario for name in names for scenario in machines.named(name)]
     assert sorted(staged) == sorted(machines.all_scenarios())
+
+
+def test_the_mutants_of_the_failovers_still_apply():
+    for mutant in failover_mutants.MUTANTS.values():
+        assert planted(mutant) != (ROOT / mutant.file).read_text()
 
 
 def test_each_simulator_gets_fresh_seeds():

@@ -36,7 +36,7 @@ MUTANTS = {
     ),
     "released is taken for granted": Mutant(
         "nefia/services/turn.py",
-        "if not machine.service_lease.is_released_for(raft.term) and raft.leader is not None:",
+        "if not machine.service_lease.is_released_for(raft.term):",
         "if False:",
         "kill_stubborn",
         LONG_BUDGET,
