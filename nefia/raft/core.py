@@ -327,7 +327,7 @@ class Raft:
         if self.durability.hard_state_is_durable and not was_durable:
             self.election.hard_state_stored(now - began_at)
         if self.leader:
-            self.leader.persisted()
+            self.leader.advance_commit()
 
     def write_failed(self, now: float) -> None:
         """Note that the pending write failed. A leader resigns, and the node halts."""

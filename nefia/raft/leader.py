@@ -340,9 +340,6 @@ class Leader:
             self._replicate_all()
         return first
 
-    def persisted(self) -> None:
-        self._advance_commit()
-
     def _send_batch(self) -> None:
         """Send every follower what it lacks. If there was anything, the next batch begins."""
         self.pacer.release()
@@ -432,7 +429,7 @@ class Leader:
             self._on_refusal(reply, progress)
         elif progress.matched(reply.match_index, self.rounds.latest):
             if reply.match_index > self.raft.commit_index:
-                self._advance_commit()
+                self.advance_commit()
             if self.raft.leader is not self:
                 return  # The leader has committed its own removal.
             if self._departures:
@@ -456,7 +453,7 @@ class Leader:
             first = min(reply.hint_index + 1, acknowledged)
             self.raft.notice(LogWentBack(Loss(first, acknowledged, reply.sender)))
 
-    def _advance_commit(self) -> None:
+    def advance_commit(self) -> None:
         """Commit the highest entry that a majority has stored, if it is of this term (5.4.2)."""
         raft = self.raft
         matched = {node_id: p.match_index for node_id, p in self.progress.items()}
@@ -563,7 +560,7 @@ class Leader:
         self._track_members(configuration, index)
         self.append([configuration])
         self._confirm()
-        self._advance_commit()
+        self.advance_commit()
         return index
 
     def _track_members(self, configuration: Configuration, index: int) -> None:

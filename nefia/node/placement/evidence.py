@@ -63,7 +63,8 @@ class Evidence:
             frozenset(mute | still),
             is_stuck=is_stuck,
             has_lasted=waited >= LASTING_TIMEOUTS * raft.options.heartbeat_timeout,
-            lapse=max(self._replica.lease_monitor.interruptions(now), default=0),
+            # The others need to watch only the lapse that could move the lead.
+            lapse=max(self._replica.lease_monitor.interruptions(now)[WARN_AFTER - 2 :], default=0),
         )
 
     def forget(self) -> None:

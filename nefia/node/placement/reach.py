@@ -270,6 +270,8 @@ class ReachSurvey:
                 if not self._is_needed:
                     self._health.refresh()  # A result may have expired.
                 else:
+                    if not self._is_urgent:  # After a lapse, the services' restart goes first.
+                        await sleep(self._clock, self._raft.options.leader_lease / 2)
                     await self._survey(nursery)
                     urgent = URGENT_TIMEOUTS * self._raft.options.heartbeat_timeout
                     due = self.began_at + (urgent if self._is_urgent else PAUSE_SECONDS)
