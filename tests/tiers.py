@@ -70,6 +70,7 @@ SLOW = (
     "release_check/",
     "simulation/",
     "storage/",
+    "test_layers.py",
     "tls/test_ca_rotation.py",
     "tls/test_renewal.py",
 )
@@ -77,6 +78,7 @@ SLOW = (
 
 RELEASE = (
     "admin/test_admin_parameters.py::test_both_decoders_agree_on_each_value",
+    "cli/test_cli_backup_",
     "fuzz/",
     "mutants/test_kills.py",
     "net/test_net_mesh.py::test_a_peer_that_ends_every",
@@ -97,7 +99,10 @@ RELEASE = (
     "node/test_node_history.py",
     "node/test_node_installs.py",
     "node/test_node_leadership.py::test_leadership_scopes_never_overlap",
+    "node/test_node_membership.py",
+    "node/test_node_pause.py",
     "node/test_node_placement.py",
+    "node/test_node_proofs.py",
     "node/test_node_queue.py",
     "node/test_node_random.py",
     "node/test_node_releases.py",
@@ -120,6 +125,7 @@ RELEASE = (
     "simulation/test_daemon.py::test_workers_keep",
     "simulation/test_hostile",
     "simulation/test_late_renewal.py",
+    "simulation/test_provisioning.py",
     "simulation/test_wrong_clocks.py",
     "state/test_footprint.py",
     "state/test_model.py::test_behaviour_with_",
