@@ -25,12 +25,10 @@ DECLARATIONS = (
 
 OWN_MODULES = {
     "wireguard": (
-        "nefia.cli.tunnel.gateway",
-        "nefia.cli.tunnel_init",
         "nefia.config.tunnel",
         "nefia.config.validation.wireguard",
         "nefia.guard.kinds.wireguard",
-        "nefia.services.tunnel",
+        "nefia.hub",
     ),
     "address": ("nefia.config.validation.virtual_ips", "nefia.services.virtual_ip"),
     "command": ("nefia.cli.dev.nodes", "nefia.config.validation.services"),
@@ -39,9 +37,7 @@ OWN_MODULES = {
     "portal": (
         "nefia.config.validation.portal",
         "nefia.services.portal",
-        "nefia.services.tunnel.people",
-        "nefia.admin.actions.grants",
-        "nefia.cli.portal_init",
+        "nefia.hub",
     ),
     "reactor": ("nefia.cli.event", "nefia.config.validation.reactor", "nefia.services.reactor"),
 }

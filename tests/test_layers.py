@@ -34,12 +34,14 @@ LAYERS = {
     "nefia.services": 7,
     "nefia.admin": 8,
     "nefia.provisioning": 8,
-    "nefia.daemon": 9,
-    "nefia.portal": 9,
-    "nefia.errors": 10,  # public module paths, which nefia itself does not import
-    "nefia.logs": 10,
-    "nefia.cli": 10,
-    "nefia.__main__": 10,
+    "nefia.hub": 9,
+    "nefia.features": 10,
+    "nefia.daemon": 10,
+    "nefia.portal": 10,
+    "nefia.errors": 11,  # public module paths, which nefia itself does not import
+    "nefia.logs": 11,
+    "nefia.cli": 11,
+    "nefia.__main__": 11,
 }
 """A module imports only from its own layer or a lower one."""
 
@@ -118,6 +120,7 @@ ON_INJECTED_TIME = (
     "nefia.node",
     "nefia.services",
     "nefia.provisioning",
+    "nefia.hub",
 )
 WITHOUT_A_NODE = "nefia.storage.recovery"
 """Recovery runs while no daemon does, so it may use the machine's own clock."""
@@ -158,9 +161,13 @@ def within(module: str, package: str) -> bool:
     return module == package or (package != "nefia" and module.startswith(package + "."))
 
 
+def package_of(module: str) -> str:
+    """A feature's commands are part of the command line."""
+    return "nefia.cli" if within(module, "nefia.hub.commands") else ".".join(module.split(".")[:2])
+
+
 def layer_of(module: str) -> int:
-    [layer] = [layer for package, layer in LAYERS.items() if within(module, package)]
-    return layer
+    return LAYERS[package_of(module)]
 
 
 def imported(tree: ast.AST) -> Iterator[str]:
@@ -260,12 +267,9 @@ def test_modules_have_no_import_cycle() -> None:
 
 
 def test_packages_have_no_import_cycle() -> None:
-    def package(module: str) -> str:
-        return ".".join(module.split(".")[:2])
-
-    graph = {package(module): set() for module in MODULES}
+    graph = {package_of(module): set() for module in MODULES}
     for module, others in import_graph().items():
-        graph[package(module)] |= set(map(package, others))
+        graph[package_of(module)] |= set(map(package_of, others))
     assert import_cycle(graph) == []
 
 
@@ -299,7 +303,7 @@ def test_only_the_wrapper_imports_openssl() -> None:
 
 def test_the_command_line_imports_no_slow_package() -> None:
     late = {module for module in MODULES if any(within(module, each) for each in LATE_IMPORTS)}
-    asking = (module for module in MODULES if within(module, "nefia.cli") and module not in late)
+    asking = (each for each in MODULES if package_of(each) == "nefia.cli" and each not in late)
     modules = [*asking, *CLI_IMPORTS]
     program = f"import sys, {', '.join(modules)}; print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
@@ -313,8 +317,8 @@ def test_every_top_level_package_has_a_layer() -> None:
     packages = {path.name for path in (ROOT / "nefia").iterdir() if (path / "__init__.py").exists()}
     modules = {path.name for path in (ROOT / "nefia").glob("*.py")}
     layers = {name.removeprefix("nefia.") for name in LAYERS if name.startswith("nefia.")}
-    assert packages == layers - {"__main__", "errors", "logs"}
-    assert modules == {"__init__.py", "__main__.py", "errors.py", "logs.py"}
+    assert packages == layers - {"__main__", "errors", "features", "logs"}
+    assert modules == {"__init__.py", "__main__.py", "errors.py", "features.py", "logs.py"}
 
 
 def test_functions_are_short() -> None:
@@ -347,6 +351,7 @@ class TestTheseTestsNotice:
             "from nefia.admin.client import AdminClient",
             "from nefia import daemon",
             "import nefia.cli.root",
+            "import nefia.hub.service",
             "def late():\n    from nefia.node.node import Node",
         ],
     )

@@ -255,7 +255,7 @@ def pages() -> dict[Path, str]:
 def _actions(objects: Objects) -> Iterator[str]:
     yield _INTRODUCTION
     for access, title in _TITLES.items():
-        declared = [action.declared for action in ACTIONS.values() if action.access is access]
+        declared = [action for _, action in sorted(ACTIONS.items()) if action.access is access]
         options = [*objects.parameters(declared[0].options)]
         note = _FORWARDED_MEMBERS if access is Access.MEMBERS else ""
         yield from section(f"## {title}", "All of these take:" if options else "", options, note)

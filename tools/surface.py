@@ -155,19 +155,19 @@ def configuration() -> Iterator[str]:
 
 def actions() -> Iterator[str]:
     """Unlike the rest, this needs 0.3.0 or later, where `nefia.api` declares the actions."""
-    from nefia.admin.actions.table import ACTIONS
+    from nefia.api.action import declarations
     from nefia.api.queue import QueuePush, QueuePushMany
 
-    for name, action in ACTIONS.items():
+    for name, action in declarations().items():
         forms: list[type] = [
-            action.declared,
-            *([QueuePushMany] if action.declared is QueuePush else []),
+            action,
+            *([QueuePushMany] if action is QueuePush else []),
         ]
         subject = f"action {name}"
         yield subject
         required = ({each.name for each in _parameters(form) if each.required} for form in forms)
         yield _requires(subject, set.intersection(*required))
-        for each in _parameters(*forms, action.declared.options):
+        for each in _parameters(*forms, action.options):
             yield f"{subject} takes {each.name}"
             default = getattr(each.default, "ms", each.default)
             if isinstance(default, str | int):
@@ -210,7 +210,7 @@ async def mcp() -> list[str]:
 
 def log_events() -> Iterator[str]:
     for path in PACKAGE.rglob("*.py"):
-        if "cli" in path.relative_to(PACKAGE).parts:
+        if path.is_relative_to(PACKAGE / "cli") or path.is_relative_to(PACKAGE / "hub/commands"):
             continue
         tree = ast.parse(path.read_text())
         for node in ast.walk(tree):

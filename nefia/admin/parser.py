@@ -118,7 +118,7 @@ def _request_of(raw: dict[str, Any], seq: Seq, line: bytes) -> AdminRequest:
     action = ACTIONS.get(name)
     if action is None:
         raise UnknownAction(f"there is no action {shown(name)}", hint=nearest(name, ACTIONS))
-    declared = _form_of_push(raw) if action.declared is QueuePush else action.declared
+    declared = _form_of_push(raw) if action is QueuePush else action
     given = {key: value for key, value in raw.items() if key not in ("action", "seq")}
     asked: Any = checked(wire_type(declared), given)
     asked.seq = seq
@@ -138,7 +138,7 @@ def _form_of_push(raw: dict[str, Any]) -> type[Request[Any]]:
 
 _DECODERS = [
     msgspec.json.Decoder(reduce(or_, map(wire_type, forms)), dec_hook=decode_custom).decode
-    for forms in ([action.declared for action in ACTIONS.values()], [QueuePushMany])
+    for forms in ([*ACTIONS.values()], [QueuePushMany])
 ]
 """One decoder for nearly all lines, and one for the second form of a push."""
 

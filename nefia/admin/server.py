@@ -26,7 +26,7 @@ import structlog
 import trio
 
 from nefia.admin.actions.requeue import with_delivery
-from nefia.admin.actions.table import ACTIONS
+from nefia.admin.actions.table import ACTIONS, COMMANDS
 from nefia.admin.parser import parse_request
 from nefia.admin.protocol import (
     AdminRequest,
@@ -54,7 +54,6 @@ from nefia.base.fairness import YieldBudget, turn
 from nefia.base.streams import peer_uid, receive, send_now
 
 CLAIM = "queue_claim"
-_COMMANDS = frozenset(name for name, action in ACTIONS.items() if action.view is not None)
 MAX_CONNECTIONS = 512
 MAX_IN_FLIGHT_PER_CONNECTION = 4096
 """The most requests that were read but whose answers are not yet in the socket. At this limit the
@@ -537,7 +536,7 @@ class _Connection:
 
 def is_one_command(request: AdminRequest) -> bool:
     """Return True if a leader needs no task for `request`: it is one command, and never waits."""
-    return request.action in _COMMANDS and not (request.action == CLAIM and request.wait_ms)
+    return request.action in COMMANDS and not (request.action == CLAIM and request.wait_ms)
 
 
 def _user_of(stream: trio.abc.Stream) -> str:

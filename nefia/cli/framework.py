@@ -233,13 +233,12 @@ class Group(click.Group):
 class Root(Group):
     """The top-level group, which turns every error into a message and an exit code.
 
-    Each name in `modules` is a module of `nefia.cli` with a command of the same name. It is
-    imported when that command is needed.
+    `modules` has the module of each command, which is imported when that command is needed.
     """
 
     group_class = Group
 
-    def __init__(self, *args: Any, modules: frozenset[str], **kwargs: Any) -> None:
+    def __init__(self, *args: Any, modules: dict[str, str], **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self._modules = modules
 
@@ -247,8 +246,8 @@ class Root(Group):
         return sorted(self.commands.keys() | self._modules)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        if cmd_name in self._modules - self.commands.keys():
-            self.add_command(getattr(import_module(f"nefia.cli.{cmd_name}"), cmd_name))
+        if cmd_name in self._modules.keys() - self.commands.keys():
+            self.add_command(getattr(import_module(self._modules[cmd_name]), cmd_name))
         return super().get_command(ctx, cmd_name)
 
     def main(self, *args: Any, **kwargs: Any) -> NoReturn:

@@ -11,33 +11,12 @@ from nefia import __version__
 from nefia.cli.framework import Root, Setup, pass_setup
 from nefia.cli.options import streaming
 from nefia.cli.output import is_data, note, show
+from nefia.features import command_modules
 
 MAX_DEV_NODES = 9
 
-MODULES = frozenset(
-    {
-        "backup",
-        "bench",
-        "cert",
-        "cluster",
-        "config",
-        "drill",
-        "event",
-        "mcp",
-        "portal",
-        "queue",
-        "restore",
-        "service",
-        "session",
-        "snapshot",
-        "tunnel",
-        "watch",
-    }
-)
-"""The commands that have a module of their name. Only the one that is called gets imported."""
 
-
-@click.group(cls=Root, modules=MODULES)
+@click.group(cls=Root, modules=command_modules())
 @click.version_option(__version__, message="nefia %(version)s")
 def root() -> None:
     """Active-passive high availability on Raft.

@@ -26,9 +26,6 @@ import trio
 from attrs import evolve
 
 from nefia.admin import SOCKET_NAME
-from nefia.admin.actions import certificate, statement
-from nefia.admin.actions import config as config_actions
-from nefia.admin.actions.action import Action
 from nefia.admin.actions.dispatcher import Dispatcher
 from nefia.admin.actions.requeue import ClaimRequeuer
 from nefia.admin.actions.session import SessionLifetimes
@@ -75,6 +72,7 @@ from nefia.daemon.runtime import (
     tune_interpreter,
 )
 from nefia.daemon.startup import take_deferred_reload
+from nefia.features import daemon_parts
 from nefia.net.dialer import look
 from nefia.net.handshake import LocalIdentity
 from nefia.net.interfaces import DialContext
@@ -110,6 +108,8 @@ cancelled.
 
 PROGRAM = "program"
 """The name of an embedding program's service."""
+
+_FEATURES = daemon_parts()
 
 _log = structlog.get_logger("nefia.daemon")
 
@@ -473,9 +473,8 @@ class Daemon:
                     hold=provisioner.hold if provisioner else lambda: "",
                     is_installing=provisioner.is_installing if provisioner else lambda: False,
                     raft_addresses=self._addresses,
+                    extensions=[each.extension for each in _FEATURES],
                 )
-                if self._guard is not None:
-                    nursery.start_soon(self._service_factory.enforcers.adopt_leftovers)
                 nursery.start_soon(KnownPeers(self._config.state_dir, node.replica, members).run)
                 nursery.start_soon(node.run, listeners)
                 if provisioner is not None:
@@ -631,15 +630,13 @@ def make_dispatcher(
     node: Node, lifetimes: SessionLifetimes, requeuer: ClaimRequeuer, parts: Provisioner | None
 ) -> Dispatcher:
     """Return the dispatcher for a node, with the actions of its provisioner if it has one."""
-    if parts is None:
-        return Dispatcher(node, lifetimes, requeue=requeuer.add)
-    subjects: list[tuple[Sequence[Action], object]] = [
-        (statement.ACTIONS, statement.StatementActions(parts.statements.commit)),
-        (certificate.ACTIONS, certificate.CertificateActions(parts.certificates)),
-    ]
-    if parts.sender is not None:
-        subjects.append((config_actions.ACTIONS, config_actions.ConfigActions(parts.sender)))
-    return Dispatcher(node, lifetimes, parts.inviter.invite, requeuer.add, subjects)
+    features = [each.owners for each in _FEATURES]
+    if parts is not None:
+        features.append(
+            lambda _: filter(None, [parts.statements, parts.certificates, parts.sender])
+        )
+    invite = parts.inviter.invite if parts else None
+    return Dispatcher(node, lifetimes, invite, requeuer.add, features)
 
 
 def _read_settings(config: Config) -> Settings:

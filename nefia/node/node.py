@@ -168,6 +168,8 @@ class Node:
     ) -> None:
         self.services = LeaderServices()
         """The services that run while this node leads. By default there are none."""
+        self.leader_tasks: list[Callable[[], Awaitable[None]]] = []
+        """What features run in each leadership scope. An exception in one ends the daemon."""
         self.annotate: Callable[[Status], None] = lambda status: None
         """Adds the daemon's own fields to a status."""
         self.resolver = Resolver(clock)
@@ -389,6 +391,8 @@ class Node:
                 nursery.start_soon(self.duplicates.serve, term)
                 nursery.start_soon(self.duplicates.run)
                 nursery.start_soon(self.placement.run)
+                for task in self.leader_tasks:
+                    nursery.start_soon(task)
         finally:
             _log.info("leadership_ends", term=term)
 

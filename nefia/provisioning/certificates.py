@@ -18,13 +18,16 @@ from functools import partial
 import structlog
 import trio
 
+from nefia.admin.actions.action import performs
 from nefia.api.action import R, Request
 from nefia.api.certificates import (
     CertificateReport,
+    CertificateSurvey,
     Progress,
     RenewCertificate,
     Renewed,
     Report,
+    Reported,
     Survey,
     SurveyedMember,
 )
@@ -212,7 +215,7 @@ class CertificateManager:
     async def _report_of(self, node_id: str) -> Report:
         """Raises NefiaError."""
         if node_id == self._node_id:
-            return await self.report()
+            return (await self.report(CertificateReport())).report
         self._require_may_ask()
         return (await self._ask(node_id, CertificateReport())).report
 
@@ -233,8 +236,9 @@ class CertificateManager:
                 nursery.start_soon(ask, node_id)
         return reports
 
-    async def report(self) -> Report:
-        return await self._outside.in_thread(self._read_report, self._invited())
+    @performs(CertificateReport)
+    async def report(self, request: CertificateReport) -> Reported:
+        return Reported(await self._outside.in_thread(self._read_report, self._invited()))
 
     def _read_report(self, invited: list[str]) -> Report:
         credentials, signs_for, pin = self._reloader.in_use, "", ""
@@ -278,7 +282,7 @@ class CertificateManager:
             return
         pem = own_ca.pem_of(loaded.certificate).decode()
         if self.holder == self._node_id:
-            renewed = await self.renew(pem)
+            renewed = await self.renew(RenewCertificate(pem))
         else:
             renewed = await self._ask(self.holder, RenewCertificate(pem))
         new = own_ca.parse_certificate(renewed.certificate.encode())
@@ -323,12 +327,13 @@ class CertificateManager:
         if is_certain and (self._was_held or is_expected):
             self._missed_since = min(self._missed_since, self._outside.clock.now())
 
-    async def renew(self, pem: str) -> Renewed:
+    @performs(RenewCertificate)
+    async def renew(self, request: RenewCertificate) -> Renewed:
         """Issue the successor of a member's certificate. Raises NefiaError.
 
         It does not matter who asks, because the result is of use only with the member's key.
         """
-        old = own_ca.parse_certificate(pem.encode())
+        old = own_ca.parse_certificate(request.certificate.encode())
         await self._late.poll()
         now = self._signing_time()  # Read first, so that a revocation after the check covers it.
         node_id = await self._require_current(describe(old))
@@ -512,7 +517,8 @@ class CertificateManager:
         ]
         return remarks.RotationLeftOut(left_out) if left_out else None
 
-    async def survey(self) -> Survey:
+    @performs(CertificateSurvey)
+    async def survey(self, request: CertificateSurvey) -> Survey:
         """Ask all members for their reports. Raises NefiaError."""
         node = self._node()
         node.replica.require_member()

@@ -17,6 +17,7 @@ from pathlib import Path
 import structlog
 import trio
 
+from nefia.admin.actions.action import performs
 from nefia.api import cluster as api
 from nefia.api.history import ConfigPushed
 from nefia.api.remarks.daemon import StatementRefused
@@ -77,6 +78,12 @@ class Statements:
             await self.commit(statement)
         except NotLeader:
             await self._node().forwarder.ask_leader(api.PutStatement(encode_statement(statement)))
+
+    @performs(api.PutStatement)
+    async def put_statement(self, request: api.PutStatement) -> api.Committed:
+        statement = decode_statement(request.statement)
+        await self.commit(statement)
+        return api.Committed(statement.version)
 
     async def commit(self, statement: Statement) -> None:
         """Commit `statement` on the leader, which verifies it so that no junk uses up versions.

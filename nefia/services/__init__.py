@@ -8,6 +8,6 @@
 * `guard_client` talks to the guard process, which alone starts and stops everything outside the
   daemon. `fencing_status` reports what fences each service.
 * `checks` has the health checks, and decides if this node is eligible to lead.
-* `virtual_ip`, `tunnel`, `conntrack` and `systemd_units` are the daemon's parts of those features.
+* `virtual_ip`, `conntrack` and `systemd_units` are the daemon's parts of those features.
 * `reactor` and `embedded` are services that run inside the daemon.
 """

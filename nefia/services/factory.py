@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from operator import attrgetter
+from typing import Protocol, TypeAlias
 
 import structlog
 import trio
+from attrs import frozen
 
 from nefia.api.services import ServiceCannotStart
 from nefia.api.status import Status
@@ -22,18 +24,35 @@ from nefia.services.guard_client.fence_peers import update_fence_peers
 from nefia.services.interface import Guard, GuardedService, Service
 from nefia.services.kinds import Parts, kind_of
 from nefia.services.tenure import TenureManager
-from nefia.services.tunnel.access.enforcer import Enforcers
-from nefia.services.tunnel.access.member_ports import member_ports
-from nefia.services.tunnel.gateway.keeper import Gateways
-from nefia.services.tunnel.service import Tunnel, tunnels_among
 from nefia.services.virtual_ip.member_macs import MemberMacs
 
 STRAYS_SECONDS = 10.0
-RECALL_PAUSES_SECONDS = (0.1, 1.0)
-"""The pauses before each packet that calls a tunnel's peers back. The first lets the returning
-member fence its own tunnel."""
 
 _log = structlog.get_logger("nefia.services")
+
+
+@frozen
+class Site:
+    """What an `Extension` is made from."""
+
+    node: Node
+    clock: NodeClock
+    nursery: trio.Nursery
+    raft_addresses: Callable[[], Iterable[str]]
+    """Returns those of this node and of all members."""
+    has_guard: bool
+
+
+class Extension(Protocol):
+    """A feature's part in the services of one node."""
+
+    def make(self, config: ServiceConfig, parts: Parts) -> Service | None:
+        """Return the service if it is of this feature's kind."""
+
+    def annotate(self, status: Status) -> None: ...
+
+
+MakeExtension: TypeAlias = Callable[[Site], Extension]
 
 
 class ServiceFactory:
@@ -41,8 +60,7 @@ class ServiceFactory:
 
     `guard` is None if no service needs one. `network` must add no TLS of its own. `own` are the
     services of a program that embeds the node; they follow the configured ones. While `hold`
-    returns a reason, no service starts; if that lasts, the node is ineligible. `raft_addresses`
-    returns those of this node and of all members, which are closed to the peers of tunnels.
+    returns a reason, no service starts; if that lasts, the node is ineligible.
     """
 
     def __init__(
@@ -58,6 +76,7 @@ class ServiceFactory:
         hold: Callable[[], str] = lambda: "",
         is_installing: Callable[[], bool] = lambda: False,
         raft_addresses: Callable[[], Iterable[str]] = tuple,
+        extensions: Iterable[MakeExtension] = (),
     ) -> None:
         self._node = node
         self._guard = guard
@@ -70,10 +89,8 @@ class ServiceFactory:
         self.addresses = self._health.addresses
         self.addresses.configure(services)  # A witness must not have a virtual IP either.
         self.flows = ConntrackSync(node, clock, self._configs)
-        self._gateways = Gateways(clock)
-        self.enforcers = Enforcers(
-            clock, nursery, lambda: member_ports(raft_addresses(), node.resolver)
-        )
+        site = Site(node, clock, nursery, raft_addresses, has_guard=guard is not None)
+        self._extensions = [make(site) for make in extensions]
         self._tenures = node.services = TenureManager(
             node,
             clock,
@@ -100,12 +117,10 @@ class ServiceFactory:
             nursery.start_soon(self._eligibility.run)
             nursery.start_soon(self.flows.run)
         nursery.start_soon(self._watch_for_strays)
-        nursery.start_soon(self._gateways.run)
         macs = MemberMacs(node, self._health.links)
         nursery.start_soon(self.addresses.run, lambda: self._tenures.is_serving, macs.is_member)
-        node.returning_members.observers.append(self._reclaim_clients)
-        self._recall_wanted = trio.Event()
-        nursery.start_soon(self._recall_tunnel_peers)
+        # A returning member may have captured clients as a stale leader.
+        node.returning_members.observers.append(self.addresses.reclaim)
         if guard is not None:
             nursery.start_soon(update_fence_peers, node, guard, clock)
 
@@ -157,39 +172,21 @@ class ServiceFactory:
             clock=self._clock,
             network=self._network,
             nursery=self._nursery,
-            gateways=self._gateways,
-            enforcers=self.enforcers,
             guarded=guarded,
             is_started=lambda: self._tenures.supervisor.is_started(config.name),
             configured=lambda: self._configs,
         )
-        return kind_of(config).make(parts)
+        made = (each.make(config, parts) for each in self._extensions)
+        return next(filter(None, made), None) or kind_of(config).make(parts)
 
     def annotate(self, status: Status) -> None:
         """Add what concerns no running service. Each of those has its remarks in its detail."""
         status.flows = self.flows.status()
-        status.add(*self.flows.remarks(), *self.addresses.remarks(), *self.enforcers.remarks())
+        status.add(*self.flows.remarks(), *self.addresses.remarks())
+        for each in self._extensions:
+            each.annotate(status)
         status.add(*map(ServiceCannotStart, self._eligibility.problems))
         status.add(*self._guard.remarks() if self._guard else ())
-
-    def _reclaim_clients(self) -> None:
-        """Take back the clients that a returning member may have captured as a stale leader."""
-        self.addresses.reclaim()
-        if self._running_tunnels():
-            self._recall_wanted.set()
-
-    def _running_tunnels(self) -> list[Tunnel]:
-        tunnels = tunnels_among(each.service for each in self._tenures.supervisor.all)
-        return [each for each in tunnels.values() if each.is_up]
-
-    async def _recall_tunnel_peers(self) -> None:
-        while True:
-            await self._recall_wanted.wait()
-            self._recall_wanted = trio.Event()
-            for seconds in RECALL_PAUSES_SECONDS:
-                await sleep(self._clock, seconds)
-                for tunnel in self._running_tunnels():
-                    await tunnel.recall_peers()
 
     async def _watch_for_strays(self) -> None:
         """Log once each service that is present although this node is a standby."""

@@ -1,6 +1,6 @@
 """Declares what the daemon does for each kind of service.
 
-Everything else in the daemon asks `kind_of`. Only a kind's own modules, such as `tunnel`, pick out
+Everything else in the daemon asks `kind_of`. Only a kind's own modules, such as `hub`, pick out
 its services.
 """
 
@@ -36,10 +36,6 @@ from nefia.services.guard_client.external_service import (
 )
 from nefia.services.interface import GuardedService, Service, Supervisable
 from nefia.services.portal import PortalService
-from nefia.services.tunnel.access.enforcer import Enforcers
-from nefia.services.tunnel.gateway.keeper import Gateways
-from nefia.services.tunnel.replicated_state import ReplicaTunnelStore
-from nefia.services.tunnel.service import Tunnel
 from nefia.services.virtual_ip.conflict_monitor import AddressMonitor
 
 
@@ -51,8 +47,6 @@ class Parts:
     clock: NodeClock
     network: Network
     nursery: trio.Nursery
-    gateways: Gateways
-    enforcers: Enforcers
     guarded: Callable[[], GuardedService]
     """Returns the part of this service that the guard runs."""
     is_started: Callable[[], bool]
@@ -69,7 +63,7 @@ class Kind:
     guarded: Callable[[GuardLink], ExternalService[ServiceConfig]] | None
     """Makes the object through which the guard runs it. None if it runs inside the daemon."""
     make: Callable[[Parts], Service] = lambda parts: parts.guarded()
-    """Makes the service."""
+    """Makes the service, unless a feature's `factory.Extension` does."""
     slow_module: str = ""
     """A module that `make` imports late."""
     ready: tuple[str, ...] = ()
@@ -114,7 +108,6 @@ def kind_of(config: Supervisable) -> Kind:
             return Kind(
                 fences=fencing_status.in_kernel,
                 guarded=partial(TunnelLink, config),
-                make=partial(_tunnel, config),
                 needs_right_clock=True,
                 watch=lambda monitor: monitor.links.failure(
                     lambda: monitor.links.why_down(config.interface)
@@ -162,12 +155,6 @@ def import_slow_modules(services: Iterable[ServiceConfig]) -> None:
             import_module("nefia.services.guard_client.client")
         if module := kind_of(each).slow_module:
             import_module(module)
-
-
-def _tunnel(config: WireguardConfig, parts: Parts) -> Service:
-    store = ReplicaTunnelStore(parts.node.replica, config.name, parts.configured, parts.is_started)
-    enforcer = parts.enforcers.of(config.interface)
-    return Tunnel(parts.guarded(), store, parts.clock, gateways=parts.gateways, enforcer=enforcer)
 
 
 def _reactor(config: ReactorConfig, parts: Parts) -> Service:

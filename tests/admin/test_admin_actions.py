@@ -13,7 +13,6 @@ from msgspec.structs import replace
 from nefia.admin import views
 from nefia.admin.actions.dispatcher import SLOW_ACTION_SECONDS
 from nefia.admin.actions.queue import CLAIM_SECONDS
-from nefia.admin.actions.table import ACTIONS
 from nefia.admin.parameters import json_bytes
 from nefia.admin.views import Views
 from nefia.base.errors import (
@@ -31,11 +30,6 @@ from nefia.base.errors import (
 from nefia.base.text import format_instant
 from nefia.state.commands import Change, RecordEvent
 from tests.admin.perfect_node import START_MS, WALL_MS, Node, ask
-
-
-def test_every_action_of_the_table_is_performed() -> None:
-    for action in ACTIONS.values():
-        assert (action.perform is None) != (action.view is None), action.name
 
 
 @pytest.mark.trio

@@ -56,7 +56,7 @@ RIGHT_BY_NAME = {"peers": '[{"name":"a","public_key":"k"}]', "default": '"none"'
 
 
 def forms(action: str) -> list[type]:
-    declared = ACTIONS[action].declared
+    declared = ACTIONS[action]
     return [declared, QueuePushMany] if declared is QueuePush else [declared]
 
 

@@ -290,7 +290,7 @@ json_values = st.recursive(
 )
 names = st.sampled_from(
     sorted(
-        {name for action in ACTIONS.values() for name in parameters_of(wire_type(action.declared))}
+        {name for action in ACTIONS.values() for name in parameters_of(wire_type(action))}
         | {"seq", "tasks"}
     )
 )

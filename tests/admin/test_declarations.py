@@ -1,16 +1,20 @@
 """The declarations of the actions, and what is derived from them."""
 
 from typing import get_args
+from unittest.mock import Mock
 
 import pytest
 
-from nefia.admin.actions.table import ACTIONS
+from nefia.admin.actions.table import ACTIONS, COMMANDS
 from nefia.admin.client import AdminClient
 from nefia.admin.parser import parse_request
 from nefia.api import cluster, queue, values
-from nefia.api.action import declarations
 from nefia.api.docstrings import field_doc
 from nefia.base.errors import Undecodable
+from nefia.daemon.daemon import make_dispatcher
+from nefia.provisioning.certificates import CertificateManager
+from nefia.provisioning.push.sender import Sender
+from nefia.provisioning.statements import Statements
 from nefia.state.records import TaskState
 from tests.cli.fake_daemon import FakeDaemon
 from tools import admin_api
@@ -19,7 +23,7 @@ from tools.declarations import doc_of, fields_of
 
 @pytest.mark.parametrize("name", ACTIONS)
 def test_every_action_and_parameter_is_described(name):
-    declared = ACTIONS[name].declared
+    declared = ACTIONS[name]
     assert doc_of(declared)
     assert [each.name for each in fields_of(declared) if not field_doc(declared, each)] == []
 
@@ -30,7 +34,13 @@ def test_the_reference_is_current():
 
 
 def test_every_declared_action_has_a_handler():
-    assert declarations().keys() == ACTIONS.keys()
+    blank = object.__new__
+    tls = Mock(
+        statements=blank(Statements), certificates=blank(CertificateManager), sender=blank(Sender)
+    )
+    actions = make_dispatcher(Mock(), Mock(), Mock(), tls).actions
+    assert actions.keys() == ACTIONS.keys()
+    assert {name for name, each in actions.items() if each.perform is None} == COMMANDS.keys()
 
 
 def test_the_states_of_a_task_are_those_of_the_state():

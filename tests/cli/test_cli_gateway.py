@@ -9,8 +9,8 @@ import pytest
 from nefia.api.tunnels import Hub
 from nefia.base.errors import Conflict, OutcomeUnknown
 from nefia.cli.config import push
-from nefia.cli.tunnel.gateway import note_without_gateway
 from nefia.config import load
+from nefia.hub.commands.tunnel.gateway import note_without_gateway
 from tests import ROOT
 from tests.cli.fake_daemon import FakeDaemon, run
 from tests.manual.pages import blocks

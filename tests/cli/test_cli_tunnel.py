@@ -17,9 +17,9 @@ from nefia.base.errors import (
     OutcomeUnknown,
     UnknownAction,
 )
-from nefia.cli import tunnel_init
 from nefia.config import load
 from nefia.config.tunnel.wg_quick import read_tunnel_file
+from nefia.hub.commands import tunnel_init
 from nefia.tls.tunnel_keys import public_key_of
 from tests.cli.fake_daemon import FakeDaemon, run
 from tests.manual.pages import blocks

@@ -11,9 +11,9 @@ from nefia.config.kinds import advice
 from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.wg_quick import read_tunnel_file
 from nefia.guard.kinds.wireguard import POST_UP
-from nefia.services.tunnel.admission import PeerRegistry, admit
-from nefia.services.tunnel.hook_overrides import HookOverrides
-from nefia.services.tunnel.hook_script import build_hook_script
+from nefia.hub.link.hook_overrides import HookOverrides
+from nefia.hub.peers.admission import PeerRegistry, admit
+from nefia.services.guard_client.hook_script import build_hook_script
 from tests.config.test_config_checks import Workspace
 from tests.config.test_config_checks import workspace as workspace
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from nefia.services.tunnel.gateway.keeper import RECHECK_SECONDS
+from nefia.hub.gateway.keeper import RECHECK_SECONDS
 from tests import ROOT
 from tests.end_to_end.cluster import Cluster, Daemon
 from tests.end_to_end.tcp import connects, listen

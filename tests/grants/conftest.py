@@ -5,9 +5,9 @@ from pathlib import Path
 import pytest
 import trio
 
+from nefia.hub.actions import peer_admin, peer_import
+from nefia.hub.hubs import Hubs
 from nefia.node.node import Node
-from nefia.services.tunnel import peer_admin
-from nefia.services.tunnel.hubs import Hubs
 from tests.grants.office import Office
 from tests.node.conftest import _few_logs  # noqa: F401
 from tests.node.simulated import run_simulated
@@ -29,9 +29,10 @@ async def unformed(nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch) -> Of
         return work()
 
     office = Office(nursery)
-    monkeypatch.setattr(Hubs, "tunnels", lambda self: office.tunnels_of(self._node))
+    monkeypatch.setattr(Hubs, "tunnels", lambda self: office.tunnels_of(self.node))
     monkeypatch.setattr(Hubs, "in_thread", without_thread)
-    monkeypatch.setattr(peer_admin, "protected_networks", lambda *_: {})
+    for module in (peer_admin, peer_import):
+        monkeypatch.setattr(module, "protected_networks", lambda *_: {})
     monkeypatch.setattr(Node, "wall_offset_ms", lambda _: 1_790_000_000_000)
     return office
 

@@ -18,10 +18,10 @@ from nefia.base.errors import NefiaError, ServiceFailed
 from nefia.config.schema.portal import OpenIdConfig, PortalConfig
 from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.wg_quick import TunnelFile, parse_tunnel_file
+from nefia.hub.link.device import PeerStatus
+from nefia.hub.link.hook_overrides import HookOverrides
+from nefia.hub.peers.replicated_state import ReplicaTunnelStore
 from nefia.node.node import Node
-from nefia.services.tunnel.device import PeerStatus
-from nefia.services.tunnel.hook_overrides import HookOverrides
-from nefia.services.tunnel.replicated_state import ReplicaTunnelStore
 from tests.node.cluster import Cluster
 from tests.state.test_state_tunnels import key
 

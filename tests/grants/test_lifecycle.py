@@ -8,7 +8,7 @@ import pytest
 from attrs import evolve
 
 from nefia.base.errors import NefiaError, NewerFormat
-from nefia.services.tunnel.access.rule_admin import RuleAdmin
+from nefia.hub.actions.rule_admin import RuleAdmin
 from nefia.state.codec import FEATURES
 from tests.grants.office import ISSUER, refused
 from tests.node.test_node_from_backup import restore_n1

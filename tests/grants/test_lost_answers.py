@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 import trio
 
-from nefia.admin.actions import receipts
 from nefia.base.errors import InvalidArgument
+from nefia.hub.actions import receipts
 from tests.grants.office import new_key, refused
 
 BROWSER, OTHER_BROWSER = "a" * 32, "b" * 32

@@ -11,10 +11,10 @@ import pytest
 import trio
 from attrs import evolve
 
-from nefia.admin.actions.restore import RestoreActions
 from nefia.base.errors import Conflict, InvalidArgument, NotFound
-from nefia.services.tunnel.admission import admit
-from nefia.services.tunnel.hook_overrides import HookOverrides
+from nefia.hub.actions.restore import RestoreActions
+from nefia.hub.link.hook_overrides import HookOverrides
+from nefia.hub.peers.admission import admit
 from nefia.state.restore import encode_step, steps
 from nefia.state.tunnels.rights import decode_rights
 from tests.grants.office import PRINTER, Office, new_key
@@ -91,7 +91,7 @@ async def import_printer(office: Office, **settings: str) -> None:
 
 @pytest.mark.parametrize("seed", range(12))
 async def test_a_restore_widens_nobodys_access(office: Office, seed: int, monkeypatch) -> None:
-    monkeypatch.setattr("nefia.admin.actions.restore.PAGE_BYTES", 300)
+    monkeypatch.setattr("nefia.hub.actions.restore.PAGE_BYTES", 300)
     random, history = Random(seed), [(save(office), access(office))]
     await import_printer(office, owner="it")
     for _ in range(5):

@@ -7,8 +7,9 @@ import trio
 from attrs import evolve
 from msgspec.structs import fields
 
-from nefia.admin.actions import portal
+from nefia.api.action import Access, declarations
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
+from nefia.hub.actions import portal
 from nefia.state.tunnels.grants import MAX_PER_PERSON
 from tests.grants.office import (
     BRANCH,
@@ -36,11 +37,13 @@ CHANGES_OF_A_PEER = {
 def requests():
     """Yield every action that takes a secret, with plausible parameters."""
     values = {"name": "printer", "who": "ada", "public_key": new_key()}
-    for action in portal.ACTIONS:
-        needed = {each.name for each in fields(action.declared) if each.required}
-        assert action.name == "portal_sign_in" or "secret" in needed
+    for name, action in sorted(declarations().items()):
+        if action.access is not Access.PORTAL:
+            continue
+        needed = {each.name for each in fields(action) if each.required}
+        assert name == "portal_sign_in" or "secret" in needed
         if "secret" in needed:
-            yield action.name.removeprefix("portal_"), {n: values[n] for n in needed - {"secret"}}
+            yield name.removeprefix("portal_"), {n: values[n] for n in needed - {"secret"}}
 
 
 async def test_a_link_signs_in_once_and_the_sign_in_survives_a_failover(three):

@@ -29,10 +29,10 @@ from nefia.guard.kinds.kernel_lease import LATE_MS
 from nefia.guard.kinds.virtual_ip import service as address
 from nefia.guard.linux.syscalls import boottime
 from nefia.guard.plan import Do, KernelLock, Plan, Step
-from nefia.services.tunnel.device import Device
-from nefia.services.tunnel.execute import execute
-from nefia.services.tunnel.hook_script import build_hook_script
-from nefia.services.tunnel.routes import Routes, routed_networks
+from nefia.hub.link.device import Device
+from nefia.hub.link.execute import execute
+from nefia.hub.link.routes import Routes, routed_networks
+from nefia.services.guard_client.hook_script import build_hook_script
 from tests.hosts import Host
 from tests.opened import Opened
 

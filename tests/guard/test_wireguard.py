@@ -21,7 +21,7 @@ from nefia.guard.kinds.wireguard_lease import TunnelLease
 from nefia.guard.linux import nftables
 from nefia.guard.linux.netlink import Netlink
 from nefia.guard.plan import Do, Plan, Run, Step
-from nefia.services.tunnel.hook_script import build_hook_script
+from nefia.services.guard_client.hook_script import build_hook_script
 from tests.end_to_end.tunnels import (
     HUB_IN_TUNNEL,
     PORT,
@@ -250,8 +250,8 @@ def test_a_lost_initiation_is_repeated_by_the_hub(network: Network) -> None:
 RESTORE_ROUTES = """
 import subprocess, trio
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
-from nefia.services.tunnel.execute import execute
-from nefia.services.tunnel.routes import Routes
+from nefia.hub.link.execute import execute
+from nefia.hub.link.routes import Routes
 def sh(line):
     return subprocess.check_output(line, shell=True, text=True)
 async def main():

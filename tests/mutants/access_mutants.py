@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from tests.mutants.mistakes import Mutant
 
-SERVICE = "nefia/services/tunnel/service.py"
-ENFORCER = "nefia/services/tunnel/access/enforcer.py"
-LAYOUT = "nefia/services/tunnel/access/layout.py"
+SERVICE = "nefia/hub/service.py"
+ENFORCER = "nefia/hub/access/enforcer.py"
+LAYOUT = "nefia/hub/access/layout.py"
 RIGHTS = "nefia/state/tunnels/rights.py"
 READERS = "nefia/config/files/readers.py"
 
@@ -78,7 +78,7 @@ ACCESS_MUTANTS = (
     ),
     _restore(
         "ends unchecked",
-        "nefia/admin/actions/restore.py",
+        "nefia/hub/actions/restore.py",
         "if request.keeps_rights:",
         "if False:",
         "a_change_during_a_restore_is_not_undone",

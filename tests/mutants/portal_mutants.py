@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from tests.mutants.mistakes import Mutant
 
-ACTIONS = "nefia/admin/actions/portal.py"
-VISIT = "nefia/admin/actions/visit.py"
+ACTIONS = "nefia/hub/actions/portal.py"
+GATE = "nefia/hub/actions/gate.py"
+VISIT = "nefia/hub/actions/visit.py"
 SERVER = "nefia/admin/server.py"
 GRANTS = "nefia/state/tunnels/grants.py"
 VISITORS = "nefia/state/tunnels/visitors.py"
 MIDDLEWARE = "nefia/portal/middleware.py"
-PEOPLE = "nefia/services/tunnel/people.py"
-RECEIPTS = "nefia/admin/actions/receipts.py"
+PEOPLE = "nefia/hub/peers/people.py"
+RECEIPTS = "nefia/hub/actions/receipts.py"
 SITE = "nefia/portal/site.py"
 
 
@@ -68,12 +69,12 @@ PORTAL_MUTANTS = (
         "configuration.note.kind == RECOVERED",
         "state",
     ),
-    _without("staff administer", ACTIONS, "admin and visit.is_staff", "sign_ins"),
-    _without("staff invite", ACTIONS, "not is_admin(grant, portal.openid)", "sign_ins"),
-    _without("another tunnel's link works", ACTIONS, "grant.service != service", "invitations"),
+    _without("staff administer", GATE, "admin and visit.is_staff", "sign_ins"),
+    _without("staff invite", GATE, "not is_admin(grant, portal.openid)", "sign_ins"),
+    _without("another tunnel's link works", GATE, "grant.service != service", "invitations"),
     _without(
         "any issuer is believed",
-        "nefia/admin/actions/grants.py",
+        "nefia/hub/actions/grants.py",
         "grant.identity.issuer != openid.issuer",
         "sign_ins",
     ),

@@ -31,6 +31,7 @@ from nefia.base.errors import (
     first_of,
 )
 from nefia.config import PeerConfig
+from nefia.daemon.daemon import make_dispatcher
 from nefia.node.node import Node, open_node
 from nefia.node.settings import Settings
 from nefia.raft.core import Raft
@@ -208,7 +209,7 @@ class Cluster:
             return await self._answer(name, line)
 
         requeuer = ClaimRequeuer(release)
-        actions = Dispatcher(node, lifetimes, requeue=requeuer.add)
+        actions = make_dispatcher(node, lifetimes, requeuer, None)
         process = Process(name, node, actions, clock, requeuer)
         self.up[name] = process
         self._watch_leaderships(process)

@@ -10,8 +10,8 @@ import trio
 
 from nefia.api.remarks.causes import NewerTerm, WriteFailed
 from nefia.base.errors import DiskFailed, NefiaError, NoLeader
+from nefia.hub.peers.replicated_state import ReplicaTunnelStore
 from nefia.raft.messages import HeartbeatReply
-from nefia.services.tunnel.replicated_state import ReplicaTunnelStore
 from tests.node.cluster import Cluster
 from tests.node.service_stubs import TUNNEL, Life, ServiceCluster
 

@@ -12,9 +12,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from typing import Any
 
-from nefia.services.tunnel.access.layout import layout_of
-from nefia.services.tunnel.access.restriction import Restriction
-from nefia.services.tunnel.access.tables import AccessTables
+from nefia.hub.access.layout import layout_of
+from nefia.hub.access.restriction import Restriction
+from nefia.hub.access.tables import AccessTables
 from nefia.state.records import AccessRule, TunnelAccess
 from tests.hosts import Host
 from tests.opened import Opened

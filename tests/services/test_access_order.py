@@ -18,12 +18,12 @@ from nefia.base.errors import ServiceFailed
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.services import ServiceConfig
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
+from nefia.hub.access import enforcer
+from nefia.hub.access.member_ports import member_ports
+from nefia.hub.access.restriction import Restriction
+from nefia.hub.peers.admission import PeerRegistry
+from nefia.hub.service import Tunnel
 from nefia.services.interface import Tenure
-from nefia.services.tunnel.access import enforcer
-from nefia.services.tunnel.access.member_ports import member_ports
-from nefia.services.tunnel.access.restriction import Restriction
-from nefia.services.tunnel.admission import PeerRegistry
-from nefia.services.tunnel.service import Tunnel
 from nefia.state.commands import AddTunnelPeerV4, AllowAccess, SetKeyDisabled
 from nefia.state.records import TunnelAccess
 from tests.services.test_tunnel import A, B, FakeStore, FakeTools, inner, peer, simulated

@@ -15,7 +15,7 @@ import pytest
 
 from nefia.guard.linux import nftables as nft
 from nefia.guard.linux.netlink import ACK, NETLINK_NETFILTER, Netlink, message
-from nefia.services.tunnel.access import layout, tables
+from nefia.hub.access import layout, tables
 from tests.hosts import Host, needs_hosts
 from tests.services.access_network import HUB, SERVER, WITNESS, AccessNetwork, restriction
 from tests.waiting import LIMIT_SECONDS, until

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
-from nefia.services.tunnel import forwarding
+from nefia.hub.link import forwarding
 
 HUB = parse_tunnel_file("[Interface]\nAddress = 10.77.0.1/24\n")
 DEFAULT, NETWORK = "00000000", "00FFFFFF"

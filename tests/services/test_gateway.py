@@ -9,9 +9,9 @@ from itertools import count
 import pytest
 
 from nefia.guard.linux.nftables import INET, Chain
-from nefia.services.tunnel.gateway import chains, firewalld, firewalls, iptables
-from nefia.services.tunnel.gateway.firewalld import Firewalld
-from nefia.services.tunnel.gateway.iptables import Iptables
+from nefia.hub.gateway import chains, firewalld, firewalls, iptables
+from nefia.hub.gateway.firewalld import Firewalld
+from nefia.hub.gateway.iptables import Iptables
 
 pytestmark = pytest.mark.trio
 

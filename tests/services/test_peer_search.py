@@ -7,8 +7,8 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from nefia.api.tunnels import TunnelList
-from nefia.services.tunnel.known_peer import KnownPeer
-from nefia.services.tunnel.peer_search import HubState, PeerSearch
+from nefia.hub.peers.known_peer import KnownPeer
+from nefia.hub.peers.peer_search import HubState, PeerSearch
 from nefia.state.records import PeerState
 
 WORDS = st.text("aSß", max_size=3)

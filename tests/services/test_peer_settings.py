@@ -10,12 +10,12 @@ from nefia.api import tunnels as api
 from nefia.api.values import Duration
 from nefia.base.errors import Conflict, InvalidArgument
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
-from nefia.services.tunnel import peer_settings
-from nefia.services.tunnel.address_reuse import reusable_addresses
-from nefia.services.tunnel.admission import PeerRegistry, admit
-from nefia.services.tunnel.hook_overrides import HookOverrides
-from nefia.services.tunnel.peer_directory import FilePeers, PeerDirectory
-from nefia.services.tunnel.peer_search import HubState
+from nefia.hub.link.hook_overrides import HookOverrides
+from nefia.hub.peers import peer_settings
+from nefia.hub.peers.address_reuse import reusable_addresses
+from nefia.hub.peers.admission import PeerRegistry, admit
+from nefia.hub.peers.peer_directory import FilePeers, PeerDirectory
+from nefia.hub.peers.peer_search import HubState
 from nefia.state.commands import AddTunnelPeerV3, RemoveTunnelPeerV3, SetKeyDisabled
 from nefia.state.records import Refusal, TunnelPeer
 from tests.state.state_driver import DAY_MS, Driver

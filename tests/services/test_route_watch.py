@@ -10,7 +10,7 @@ from tests.hosts import Host, needs_hosts
 
 PROGRAM = """
 import subprocess
-from nefia.services.tunnel.route_watch import RouteWatch
+from nefia.hub.link.route_watch import RouteWatch
 def ip(lines):
     subprocess.run(["ip", "-batch", "-"], input=lines, text=True, check=True)
 watch = RouteWatch("wg0")

@@ -23,15 +23,14 @@ from nefia.base.errors import NotLeader, ServiceFailed
 from nefia.config import ServiceConfig
 from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
-from nefia.services.interface import Tenure
-from nefia.services.tunnel import endpoints, forwarding
-from nefia.services.tunnel.admission import PeerRegistry
-from nefia.services.tunnel.device import PeerStatus, parse_dump
-from nefia.services.tunnel.endpoints import MAX_CHANGES, MAX_ENDPOINTS
-from nefia.services.tunnel.execute import execute
-from nefia.services.tunnel.replicated_state import ReplicaTunnelStore
-from nefia.services.tunnel.routes import routed_networks
-from nefia.services.tunnel.service import (
+from nefia.hub.link import endpoints, forwarding
+from nefia.hub.link.device import PeerStatus, parse_dump
+from nefia.hub.link.endpoints import MAX_CHANGES, MAX_ENDPOINTS
+from nefia.hub.link.execute import execute
+from nefia.hub.link.routes import routed_networks
+from nefia.hub.peers.admission import PeerRegistry
+from nefia.hub.peers.replicated_state import ReplicaTunnelStore
+from nefia.hub.service import (
     COMMAND_TIMEOUT_SECONDS,
     HUNG_SECONDS,
     LAST_ENDPOINT_SECONDS,
@@ -39,6 +38,7 @@ from nefia.services.tunnel.service import (
     POLL_SECONDS,
     Tunnel,
 )
+from nefia.services.interface import Tenure
 from nefia.state.commands import AdvanceTime, RecordSightings
 from nefia.state.records import Refusal
 from nefia.tls.tunnel_keys import seal

@@ -6,10 +6,11 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+import trio
 
 from nefia.api import tunnels
 from nefia.base.errors import Conflict, NoLeader
-from nefia.services.tunnel.peer_admin import PeerAdmin
+from nefia.hub.actions.peer_import import PeerImport
 from nefia.state.commands import AddTunnelPeer
 from nefia.state.records import TimeOutcome
 from tests.end_to_end.cluster import Cluster, Daemon
@@ -32,9 +33,9 @@ async def test_an_import_that_fails_says_whether_it_has_added_peers(
     async def change_all(commands, client):
         return [TimeOutcome()] * added + [shared] * (len(commands) - added)
 
-    monkeypatch.setattr(PeerAdmin, "_find_as_leader", prepared)
-    monkeypatch.setattr(PeerAdmin, "_prepare_import", prepared)
-    admin = PeerAdmin(SimpleNamespace(replica=SimpleNamespace(change_all=change_all)), None, None)
+    monkeypatch.setattr(PeerImport, "_prepare_import", prepared)
+    node = SimpleNamespace(replica=SimpleNamespace(change_all=change_all))
+    admin = PeerImport(SimpleNamespace(node=node, adding=trio.Lock(), find_as_leader=prepared))
     with pytest.raises(NoLeader) as failed:
         await admin.add_many(tunnels.TunnelImport(()))
     assert (failed.value.changed, shared.changed) == (changed, False)

@@ -9,8 +9,8 @@ import pytest
 import trio
 from structlog.testing import capture_logs
 
-from nefia.services.tunnel.corrections import EDIT_SECONDS, NOTICE_SECONDS
-from nefia.services.tunnel.service import LOOK_UP_AGAIN_SECONDS, POLL_SECONDS
+from nefia.hub.link.corrections import EDIT_SECONDS, NOTICE_SECONDS
+from nefia.hub.service import LOOK_UP_AGAIN_SECONDS, POLL_SECONDS
 from tests.services.test_tunnel import A, B, C, FakeStore, edit, simulated, started, watch
 from tests.services.test_tunnel import inner as inner
 from tests.services.test_tunnel_hooks import link as link

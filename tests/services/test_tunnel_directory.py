@@ -11,8 +11,8 @@ from nefia.base.errors import Conflict, InvalidArgument, NotFound
 from nefia.config.schema.services import AddressConfig, RouteConfig
 from nefia.config.tunnel.references import competing_routes
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
-from nefia.services.tunnel.admission import PeerRegistry
-from nefia.services.tunnel.peer_directory import FilePeers, PeerDirectory
+from nefia.hub.peers.admission import PeerRegistry
+from nefia.hub.peers.peer_directory import FilePeers, PeerDirectory
 from nefia.tls.tunnel_keys import public_key_of
 from tests.state.test_state_tunnels import addition, key
 

@@ -8,9 +8,9 @@ import pytest
 import trio
 
 from nefia.base.errors import ServiceFailed
-from nefia.services.tunnel import forwarding
-from nefia.services.tunnel.endpoints import HANDSHAKE_SECONDS, MAX_ENDPOINTS, EndpointRecorder
-from nefia.services.tunnel.service import POLL_SECONDS
+from nefia.hub.link import forwarding
+from nefia.hub.link.endpoints import HANDSHAKE_SECONDS, MAX_ENDPOINTS, EndpointRecorder
+from nefia.hub.service import POLL_SECONDS
 from nefia.state.commands import RecordSightings, SetKeyDisabled
 from nefia.state.records import PeerSighting
 from nefia.state.tunnels import peers as tunnels

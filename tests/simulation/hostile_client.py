@@ -81,7 +81,7 @@ class HostileClient:
         random = self._random
         values = {
             name: self._valid_value(action, name, label(parameter.type))
-            for name, parameter in parameters_of(wire_type(ACTIONS[action].declared)).items()
+            for name, parameter in parameters_of(wire_type(ACTIONS[action])).items()
             if parameter.required or random.random() < GIVEN_CHANCE
         }
         if action == "queue_push" and random.random() < GIVEN_CHANCE:

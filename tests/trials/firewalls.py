@@ -25,8 +25,8 @@ from pathlib import Path
 from attrs import frozen
 
 from nefia.config.parsing.writer import with_cluster
-from nefia.services.tunnel.gateway import firewalld
-from nefia.services.tunnel.gateway.keeper import RECORDS
+from nefia.hub.gateway import firewalld
+from nefia.hub.gateway.keeper import RECORDS
 from tests.end_to_end.cluster import EMULATED
 from tests.end_to_end.nspawn import Machine
 from tests.end_to_end.tcp import connects, listen

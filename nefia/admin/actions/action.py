@@ -10,9 +10,10 @@ from msgspec import Struct
 
 from nefia.admin.protocol import AdminRequest, JsonObject
 from nefia.admin.views import Views
-from nefia.api.action import Access, ReadResult, Request
+from nefia.api.action import ReadResult, Request
 from nefia.state.commands import Command
 
+Owner = TypeVar("Owner")
 Q = TypeVar("Q")
 R = TypeVar("R")
 S = TypeVar("S", bound=Struct)
@@ -50,24 +51,30 @@ class Action:
     def name(self) -> str:
         return self.declared.action
 
-    @property
-    def access(self) -> Access:
-        return self.declared.access
+
+class Binder(Protocol[Q, R]):
+    """A decorator that checks a method's signature against a declaration, and keeps it."""
+
+    def __call__(
+        self, method: Callable[[Owner, Q], Awaitable[R]]
+    ) -> Callable[[Owner, Q], Awaitable[R]]: ...
 
 
-def performs(
-    declared: type[Declared[Q, R]],
-) -> Callable[[Callable[[Any, Q], Awaitable[R]]], Action]:
-    """Bind an action to the async method that takes its request and returns its result."""
+def performs(declared: type[Declared[Q, R]]) -> Binder[Q, R]:
+    """Bind an action to the async method that takes its request and returns its result.
 
-    def bind(method: Callable[[Any, Q], Awaitable[Any]]) -> Action:
+    Other code can still call the method.
+    """
+
+    def bind(method: Any) -> Any:
         async def perform(handlers: object, request: AdminRequest) -> Any:
             result = await method(handlers, request.params)
             if request.consistency == "local" and isinstance(result, ReadResult):
                 result.consistency = "local"
             return result
 
-        return Action(_request_type(declared), perform)
+        method.action = Action(_request_type(declared), perform)
+        return method
 
     return bind
 
@@ -94,4 +101,5 @@ def _request_type(declared: type) -> type[Request[Any]]:
 
 def actions_of(handlers: type) -> tuple[Action, ...]:
     """Return the actions that a class binds, in order."""
-    return tuple(each for each in vars(handlers).values() if isinstance(each, Action))
+    members = (getattr(each, "action", each) for each in vars(handlers).values())
+    return tuple(each for each in members if isinstance(each, Action))

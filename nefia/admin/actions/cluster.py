@@ -9,7 +9,7 @@ from typing import TypeAlias
 import trio
 from msgspec import to_builtins
 
-from nefia.admin.actions.action import actions_of, performs, proposes
+from nefia.admin.actions.action import performs, proposes
 from nefia.admin.actions.context import Context, log_request
 from nefia.admin.protocol import AdminRequest, Stream
 from nefia.admin.views import Views
@@ -166,6 +166,3 @@ class ClusterActions:
             return ApplicationCommand(request.machine, b64decode(request.command, validate=True))
         except ValueError as error:
             raise InvalidArgument(f'"command" is not base64: {error}') from None
-
-
-ACTIONS = actions_of(ClusterActions)

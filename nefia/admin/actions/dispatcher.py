@@ -7,11 +7,11 @@ from functools import partial
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from nefia.admin.actions import cluster, grants, portal, queue, restore, service, session, tunnel
-from nefia.admin.actions.action import Action
+from nefia.admin.actions import cluster, queue, service, session
+from nefia.admin.actions.action import actions_of
 from nefia.admin.actions.context import Context, to_forward
 from nefia.admin.actions.relay import forward_all, new_request_id, perform_all
-from nefia.admin.actions.table import ACTIONS
+from nefia.admin.actions.table import ACTIONS, COMMANDS
 from nefia.admin.protocol import (
     AdminRequest,
     Answers,
@@ -28,8 +28,6 @@ from nefia.base.errors import NefiaError, NotLeader, OutcomeUnknown, TLSFailed
 from nefia.node.node import Node
 from nefia.node.replication.forwarding import CHANGES
 from nefia.node.replication.proposals import ChangeResult
-from nefia.services.tunnel.hubs import Hubs
-from nefia.services.tunnel.peer_admin import PeerAdmin
 from nefia.state.commands import Command
 from nefia.state.records import Refusal
 
@@ -40,8 +38,8 @@ SLOW_ACTION_SECONDS = 120.0
 class Dispatcher:
     """Performs the admin requests for one node.
 
-    `invite` creates invitations, and is None without TLS. `tls_subjects` are the actions that only
-    a daemon with TLS and a nefia.yaml performs, each with its handlers.
+    `invite` creates invitations, and is None without TLS. Each of `features` makes the owners of
+    further actions.
     """
 
     def __init__(
@@ -50,30 +48,22 @@ class Dispatcher:
         lifetimes: session.SessionLifetimes,
         invite: cluster.Invite | None = None,
         requeue: Requeue = lambda claim: None,
-        tls_subjects: Iterable[tuple[Iterable[Action], object]] = (),
+        features: Iterable[Callable[[Context], Iterable[object]]] = (),
     ) -> None:
         self._node = node
         self._context = context = Context(node)
         self._cluster = cluster.ClusterActions(context, invite)
         self._queue = queue.QueueActions(context, requeue)
         self.sessions = session.SessionActions(context, lifetimes)
-        hubs = Hubs(node)
-        peers = PeerAdmin(node, hubs, context.commit)
-        granting = grants.GrantActions(context, hubs)
-        subjects = (
-            (cluster.ACTIONS, self._cluster),
-            (restore.ACTIONS, restore.RestoreActions(context, hubs)),
-            (service.ACTIONS, service.ServiceActions(context)),
-            (session.ACTIONS, self.sessions),
-            (queue.ACTIONS, self._queue),
-            (tunnel.ACTIONS, tunnel.TunnelActions(context, hubs, peers)),
-            (grants.ACTIONS, granting),
-            (portal.ACTIONS, portal.PortalActions(context, hubs, peers, granting)),
-            *tls_subjects,
-        )
-        self._handlers: dict[str, object] = {
-            action.name: handlers for actions, handlers in subjects for action in actions
-        }
+        owners: list[object] = [
+            self._cluster,
+            self._queue,
+            self.sessions,
+            service.ServiceActions(context),
+        ]
+        owners += [owner for make in features for owner in make(context)]
+        self.actions = {each.name: each for owner in owners for each in actions_of(type(owner))}
+        self._handlers = {each.name: owner for owner in owners for each in actions_of(type(owner))}
         """For each action, the object whose method it is."""
         self._asked = 0
         """Numbers the changes of local clients, in the order of their arrival."""
@@ -150,7 +140,7 @@ class Dispatcher:
         changes: list[tuple[Command, str]] = []
         for request in requests:
             try:
-                command = ACTIONS[request.action].command(handlers[request.action], request)
+                command = COMMANDS[request.action].command(handlers[request.action], request)
             except NefiaError as error:
                 reply([(request, error)])
             else:
@@ -174,7 +164,7 @@ class Dispatcher:
             elif type(outcome) is Refusal:
                 answers.append((request, outcome.to_error()))
             else:
-                view = ACTIONS[request.action].view
+                view = COMMANDS[request.action].view
                 assert view is not None, request.action
                 answers.append((request, view(views, request, outcome)))
         reply(answers)
@@ -201,8 +191,8 @@ class Dispatcher:
         return await self._forward_change(request)
 
     async def _perform(self, request: AdminRequest) -> JsonObject:
-        action, handlers = ACTIONS[request.action], self._handlers.get(request.action)
-        if handlers is None:
+        action, handlers = self.actions.get(request.action), self._handlers.get(request.action)
+        if action is None:
             raise TLSFailed(
                 f"{request.action} needs TLS, which is not enabled on this node",
                 hint="enable TLS as docs/certificates.md describes",
@@ -223,5 +213,5 @@ class Dispatcher:
     async def _forward_change(self, request: AdminRequest) -> dict[str, Any]:
         """Forward a change once, under a request id."""
         added = new_request_id(request) | self._queue.delivery_of(request)
-        timeout_seconds = SLOW_ACTION_SECONDS if ACTIONS[request.action].declared.is_slow else None
+        timeout_seconds = SLOW_ACTION_SECONDS if ACTIONS[request.action].is_slow else None
         return await self._node.forwarder.forward(to_forward(request, **added), timeout_seconds)

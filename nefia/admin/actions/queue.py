@@ -12,7 +12,7 @@ import trio
 from msgspec.structs import replace
 
 from nefia.admin import MAX_LINE_BYTES
-from nefia.admin.actions.action import Action, actions_of, performs, proposes
+from nefia.admin.actions.action import Action, performs, proposes
 from nefia.admin.actions.context import Context, to_forward
 from nefia.admin.actions.requeue import with_delivery
 from nefia.admin.parameters import json_bytes
@@ -300,6 +300,3 @@ class QueueActions:
                 if following is None:
                     return queues, None
                 cursor = following
-
-
-ACTIONS = actions_of(QueueActions)

@@ -110,7 +110,7 @@ def perform_all(propose: Proposer, peer: str, changes: Forwarded, reply: Reply[b
         # The follower has checked each line, so only a liar or another version gets an error.
         if isinstance(request, BadLine):
             return reply(request.error)
-        if not (is_one_command(request) and ACTIONS[request.action].declared.members_may_ask):
+        if not (is_one_command(request) and ACTIONS[request.action].members_may_ask):
             return reply(Permission(f"no member can ask for {request.action} in a batch"))
         requests.append(request)
     results: dict[int, Result] = {}

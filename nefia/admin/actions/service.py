@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from nefia.admin.actions.action import Action, actions_of, performs
+from nefia.admin.actions.action import Action, performs
 from nefia.admin.actions.context import Context, log_request
 from nefia.admin.protocol import AdminRequest
 from nefia.api import cluster as api
@@ -62,9 +62,6 @@ class ServiceActions:
             return api.Reloaded(not_reloaded=reason)
         await self._node.history.record(ServiceRefreshed(request.name, "reloaded"))
         return api.Reloaded()
-
-
-ACTIONS = actions_of(ServiceActions)
 
 
 def _asks_for_the_leader(request: AdminRequest) -> bool:

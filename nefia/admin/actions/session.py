@@ -6,7 +6,7 @@ import secrets
 
 from attrs import frozen
 
-from nefia.admin.actions.action import actions_of, performs, proposes
+from nefia.admin.actions.action import performs, proposes
 from nefia.admin.actions.context import Context
 from nefia.admin.views import Views
 from nefia.api import sessions as api
@@ -72,6 +72,3 @@ class SessionActions:
         machine = await self._context.machine(request)
         sessions, cursor = machine.list_sessions(request.host, request.limit, request.cursor)
         return api.SessionPage([*map(self._context.views().session, sessions)], cursor)
-
-
-ACTIONS = actions_of(SessionActions)

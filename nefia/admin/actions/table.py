@@ -1,26 +1,18 @@
-"""The table of all admin actions with their handlers."""
+"""The tables of actions by which requests are parsed and routed, even while no node runs."""
 
 from __future__ import annotations
 
-from nefia.admin.actions import (
-    certificate,
-    cluster,
-    config,
-    grants,
-    portal,
-    queue,
-    restore,
-    service,
-    session,
-    statement,
-    tunnel,
-)
-from nefia.admin.actions.action import Action
+from nefia.admin.actions.action import actions_of
+from nefia.admin.actions.cluster import ClusterActions
+from nefia.admin.actions.queue import QueueActions
+from nefia.admin.actions.session import SessionActions
+from nefia.api.action import declarations
 
-_SUBJECTS = (
-    *(cluster, restore, service, session, queue, tunnel, grants),
-    *(statement, config, certificate, portal),
-)
-ACTIONS: dict[str, Action] = {
-    action.name: action for subject in _SUBJECTS for action in subject.ACTIONS
+ACTIONS = declarations()
+COMMANDS = {
+    action.name: action
+    for owner in (ClusterActions, QueueActions, SessionActions)
+    for action in actions_of(owner)
+    if action.view is not None
 }
+"""The actions that are proposed in batches, without a task."""

@@ -1,11 +1,11 @@
 """The guard's part of a WireGuard tunnel: its link, its lease in the kernel, and its hooks.
 
     guard    start    the lease, the link, PreUp
-    daemon            key, port, addresses, peers and routes (`services.tunnel.device`)
+    daemon            key, port, addresses, peers and routes (`hub.link.device`)
     guard    finish   DNS, PostUp
 
 The daemon composes a script that creates the link and runs the hooks
-(`services.tunnel.hook_script`). The guard keeps it in a file that only root can read. So no hook
+(`guard_client.hook_script`). The guard keeps it in a file that only root can read. So no hook
 shows in a command line, and a later guard can run the right PostDown even if the tunnel's file has
 changed. /run is in memory, so the guard never waits for a disk there.
 """

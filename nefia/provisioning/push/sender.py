@@ -10,10 +10,12 @@ from typing import TypeAlias
 import structlog
 import trio
 
-from nefia.api.pushes import PushChecked, Pushed
+from nefia.admin.actions.action import performs
+from nefia.api.pushes import ConfigCheck, ConfigPush, PushChecked, Pushed, SignedFiles
 from nefia.base.caller import caller_user, describe_caller, set_caller
 from nefia.base.errors import (
     Conflict,
+    InvalidArgument,
     InvalidConfiguration,
     NefiaError,
     NewerFormat,
@@ -78,8 +80,10 @@ class Sender:
         self._one_push = trio.Lock()
         self._interrupted = trio.Event()
 
-    async def check(self, statement: Statement, source: Source) -> PushChecked:
+    @performs(ConfigCheck)
+    async def check(self, request: ConfigCheck) -> PushChecked:
         """Have all reachable members check the files. Raises NefiaError if any refuses."""
+        statement, source = _arguments(request)
         await self._require_ready()
         async with self._one_push:
             await self._receiver.verify(statement, is_check=True)
@@ -151,8 +155,10 @@ class Sender:
             )
         return drafted
 
-    async def push(self, statement: Statement, source: Source) -> Pushed:
+    @performs(ConfigPush)
+    async def push(self, request: ConfigPush) -> Pushed:
         """Store and commit the files, and wait for the members. Raises NefiaError."""
+        statement, source = _arguments(request)
         await self._require_ready()
         version = version_of(statement)
         async with self._one_push:
@@ -338,3 +344,12 @@ def _listed(errors: Mapping[str, NefiaError]) -> str:
         return (error.message + (f"; {error.hint}" if error.hint else "")).splitlines()
 
     return "\n".join(f"  {name}: {line}" for name, error in errors.items() for line in lines(error))
+
+
+def _arguments(request: SignedFiles) -> tuple[Statement, Source]:
+    try:
+        salt = bytes.fromhex(request.salt)
+    except ValueError:
+        raise InvalidArgument('"salt" is not hex') from None
+    source = Source(salt, request.user, request.rollback_of, request.force)
+    return decode_statement(request.statement), source

@@ -32,9 +32,9 @@ from nefia.guard.ipc import (
 from nefia.guard.kinds.factory import removal_of, to_section
 from nefia.node.settings import script_digests
 from nefia.services import systemd_units
+from nefia.services.guard_client.hook_script import build_hook_script
 from nefia.services.guard_client.promotions import Promotions
 from nefia.services.interface import Remains, Tenure
-from nefia.services.tunnel.hook_script import build_hook_script
 
 T = TypeVar("T")
 C = TypeVar("C", bound=ServiceConfig, covariant=True)

@@ -9,15 +9,14 @@ from pathlib import Path
 import trio
 from attrs import define
 
-from nefia.admin.actions import statement as statement_actions
 from nefia.admin.actions.dispatcher import Dispatcher
 from nefia.admin.actions.session import SessionLifetimes
+from nefia.api.pushes import ConfigCheck, ConfigPush
 from nefia.base.errors import NefiaError, OutcomeUnknown
 from nefia.base.streams import PeerCertificate
 from nefia.config import Config, load
 from nefia.config.push.bundle import KIND, Origin, check_audience, digest_of, pack, repack
 from nefia.config.push.history import History
-from nefia.config.push.source import Source
 from nefia.daemon.startup import finish_push
 from nefia.provisioning.push.receiver import Receiver
 from nefia.provisioning.push.sender import Sender
@@ -25,6 +24,7 @@ from nefia.provisioning.statements import Statements
 from nefia.provisioning.surroundings import Surroundings
 from nefia.services.embedded import EmbeddedService
 from nefia.services.factory import ServiceFactory
+from nefia.state.cluster.statements import encode_statement
 from nefia.tls import operator_key
 from nefia.tls.keystore import OPERATOR_PIN, write_files
 from tests.node.cluster import Cluster, Process
@@ -118,8 +118,9 @@ class Machines(Cluster):
         parts = outside, lambda: daemon.config, lambda: node, statements
         daemon.receiver = Receiver(*parts, daemon.reload)
         daemon.sender = Sender(*parts, daemon.receiver)
-        subject = statement_actions.ACTIONS, statement_actions.StatementActions(statements.commit)
-        process.actions = Dispatcher(node, SessionLifetimes(1, 1), tls_subjects=[subject])
+        process.actions = Dispatcher(
+            node, SessionLifetimes(1, 1), features=[lambda _: [statements]]
+        )
         self.nursery.start_soon(self._run_parts, process, daemon, statements)
 
     def _certificate_of(self, node, name):
@@ -170,12 +171,12 @@ class Machines(Cluster):
 
     async def check(self, name, rollback_of="", force=False):
         statement = self.signed(name, 1, is_check=True, rollback_of=rollback_of)
-        source = Source(SALT, USER, rollback_of, force)
-        return await self._call(name, partial(self.daemons[name].sender.check, statement, source))
+        asked = ConfigCheck(encode_statement(statement), SALT.hex(), USER, rollback_of, force)
+        return await self._call(name, partial(self.daemons[name].sender.check, asked))
 
     async def send(self, name, statement, rollback_of="", force=False):
-        source = Source(SALT, USER, rollback_of, force)
-        return await self._call(name, partial(self.daemons[name].sender.push, statement, source))
+        asked = ConfigPush(encode_statement(statement), SALT.hex(), USER, rollback_of, force)
+        return await self._call(name, partial(self.daemons[name].sender.push, asked))
 
     async def push(self, name, rollback_of="", force=False):
         checked = await self.check(name, rollback_of, force)

@@ -1,0 +1,64 @@
+"""Says which group's rules apply to each source address.
+
+WireGuard accepts a packet only from the peer that has the longest prefix for its source address. So
+that prefix tells whose packet it is, and no peer can send as another.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from attrs import evolve, frozen
+
+from nefia.api.access import named_group
+from nefia.config.tunnel.wg_quick import WireguardPeer
+from nefia.hub.link.device import PeerStatus
+from nefia.state.records import PeerProfile, TunnelAccess
+from nefia.state.tunnels.validation import is_host, span_of
+
+
+@frozen(eq=False)
+class Restriction:
+    """All that the kernel has to know. Making one goes through all peers, so do it in a thread."""
+
+    access: TunnelAccess
+    groups: Mapping[str, str | None]
+    """The group for each network of a peer. It is "" without a group, and None if blocked."""
+    without_rules: frozenset[str]
+    """The groups that have peers, but that no rule mentions. Their names may be typos."""
+
+    @classmethod
+    def of(
+        cls,
+        access: TunnelAccess,
+        peers: Mapping[str, WireguardPeer],
+        profiles: Mapping[tuple[str, str], PeerProfile],
+    ) -> Restriction:
+        groups = {}
+        for key, peer in peers.items():
+            profile = profiles.get((access.service, key))
+            groups.update(dict.fromkeys(peer.networks, profile.group if profile else ""))
+        targets = {named_group(rule.to) for rule in access.rules}
+        used = {*groups.values(), named_group(access.default)}
+        return cls(access, groups, frozenset(used - access.groups - targets - {""}))
+
+    def while_changing(
+        self, wanted: Mapping[str, WireguardPeer], present: Mapping[str, PeerStatus]
+    ) -> Restriction:
+        """Block the networks that a peer on the link is about to lose.
+
+        nftables and WireGuard cannot change at the same instant. In between, that peer could send
+        with the rights of the next holder.
+        """
+        held = {ip: key for key in present.keys() & wanted.keys() for ip in present[key].networks}
+        holders = {ip: key for key, peer in wanted.items() for ip in peer.networks}
+        wide = {span_of(ip) for ip in held if not is_host(ip)}
+        masks = {last - first for first, last in wide}
+
+        def is_within_held(ip: str) -> bool:
+            first, last = span_of(ip)
+            return any((first & ~mask, last | mask) in wide for mask in masks)
+
+        lost = [ip for ip, key in held.items() if holders.get(ip) != key]
+        lost += filter(is_within_held, holders.keys() - held.keys() if wide else ())
+        return evolve(self, groups={**self.groups, **dict.fromkeys(lost)}) if lost else self

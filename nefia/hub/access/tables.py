@@ -1,0 +1,188 @@
+"""A tunnel's two tables of access rules. They have the same content, and a packet has to pass both.
+
+`nefia_access/wg0` has the flag `owner` (Linux 5.12). Only the daemon's socket can change it, and
+`flush ruleset` passes over it. But the kernel deletes it when that socket closes, which can be
+before the guard has deleted the link of a killed daemon. `nefia_access_copy/wg0` is a plain table
+for that time. A tunnel without rules has only the plain one, which gets in no firewall's way.
+"""
+
+from __future__ import annotations
+
+import errno
+import socket
+import threading
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import closing, suppress
+
+from nefia.guard.linux import nftables as nft
+from nefia.guard.linux.netlink import CREATE, NETLINK_NETFILTER, Netlink, attribute
+from nefia.guard.linux.nftables import Table, nest, number, table_name
+from nefia.hub.access.layout import HOOKS, AddressSet, Layout, named
+
+PREFIX = "nefia_access"
+PRIORITY = -10_010
+"""Before a gateway's counters, which would take what the rules deny for a firewall's fault."""
+
+_COPY = f"{PREFIX}_copy/"
+_NEW_TABLE, _NEW_CHAIN, _DELETE_RULE, _NEW_SET, _DELETE_SET = 0, 3, 8, 9, 11
+_NEW_ELEMENT, _DELETE_ELEMENT = 12, 14
+_OWNER, _MAP, _VERDICTS = 0x2, 0x8, -0x100
+_ELEMENTS = 200
+"""The most elements in one message. One takes up to 100 bytes, and an attribute up to 64 KiB."""
+_SO_SNDBUFFORCE, _SOL_NETLINK, _NETLINK_CAP_ACK = 32, 270, 10
+_MAX_BATCH_BYTES = 64 << 20
+_EMPTY = Layout({}, {})
+_HINTS = {errno.EMSGSIZE: "raise net.core.wmem_max on the container's host"}
+_USUAL_HINT = "they need Linux 5.12 or later, with nf_tables, nft_ct and conntrack labels"
+
+
+def explained(error: OSError) -> str:
+    hint = _HINTS.get(error.errno or 0, _USUAL_HINT)
+    return f"nftables refuses the access rules ({error.strerror or error}); {hint}"
+
+
+class _Socket(Netlink):
+    """A socket for large batches, since each is one datagram. Closing it waits like a commit."""
+
+    def __init__(self) -> None:
+        super().__init__(NETLINK_NETFILTER)
+        self._socket.setsockopt(_SOL_NETLINK, _NETLINK_CAP_ACK, 1)  # Errors do not quote the batch.
+        try:
+            self._socket.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, _MAX_BATCH_BYTES)
+        except PermissionError:  # In a user namespace, net.core.wmem_max is the limit.
+            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _MAX_BATCH_BYTES)
+
+
+class _Table(Table):
+    """One of the two tables, which remembers what it has."""
+
+    def __init__(self, name: str, priority: int, flags: int = 0) -> None:
+        super().__init__(name)
+        self._priority, self._flags = priority, flags
+        self.layout: Layout | None = None
+        self._identity = b""
+
+    def put(self, layout: Layout, through: Netlink) -> None:
+        """Make this the content, atomically. Nothing is committed if it is so already."""
+        if self.layout is not None and self._is_intact(self.layout):
+            with suppress(OSError):  # Somebody may have changed the elements of the plain table.
+                if self.layout != layout:
+                    through.request(nft.batch(*self._changes(self.layout, layout)))
+                self.layout = layout
+                return
+        self._identity = b""
+        through.request(nft.batch(*self.replacement(layout)))
+        self.layout, self._identity = layout, self.describe()
+
+    def _is_intact(self, layout: Layout) -> bool:
+        if not self._identity or self._identity != self.describe():
+            return False
+        return bool(self._flags) or len(self.rules()) == sum(map(len, layout.chains.values()))
+
+    def replacement(self, layout: Layout) -> Iterator[bytes]:
+        # Only a new table can get an owner.
+        yield self._message(_NEW_TABLE, CREATE) + self.delete()
+        yield self._message(_NEW_TABLE, CREATE, number(2, self._flags))
+        yield from self._changes(_EMPTY, layout)
+
+    def _changes(self, old: Layout, new: Layout) -> Iterator[bytes]:
+        """Yield the messages in an order in which nothing refers to what is missing."""
+        for chain in new.chains:
+            if chain in HOOKS and chain not in old.chains:
+                yield self.add_chain(chain, HOOKS[chain], self._priority)
+            elif chain not in old.chains:
+                yield self._message(_NEW_CHAIN, CREATE, named(3, chain))
+        for chain, rules in old.chains.items():
+            if rules != new.chains.get(chain):
+                yield self._message(_DELETE_RULE, 0, named(2, chain))
+        yield from (self._add_set(each) for each in new.sets if each not in old.sets)
+        for each in old.sets | new.sets:
+            before, after = old.sets.get(each, {}), new.sets.get(each, {})
+            gone = {key: b"" for key, verdict in before.items() if after.get(key) != verdict}
+            added = {key: verdict for key, verdict in after.items() if before.get(key) != verdict}
+            yield from self._elements(_DELETE_ELEMENT, 0, each, gone)
+            yield from self._elements(_NEW_ELEMENT, CREATE, each, added)
+        for chain, rules in new.chains.items():
+            if rules != old.chains.get(chain):
+                yield from (self.add_rule(chain, rule) for rule in rules)
+        for each in old.sets.keys() - new.sets.keys():
+            yield self._message(_DELETE_SET, 0, named(2, each.name))
+        yield from map(self.delete_chain, old.chains.keys() - new.chains.keys())
+
+    def _add_set(self, new: AddressSet) -> bytes:
+        key = number(4, new.version.key_type) + number(5, new.version.size)
+        data = number(3, _MAP) + number(6, _VERDICTS) if new.is_map else b""
+        return self._message(_NEW_SET, CREATE, named(2, new.name), key, data, number(10, 1))
+
+    def _elements(
+        self, kind: int, flags: int, of: AddressSet, elements: Mapping[bytes, bytes]
+    ) -> Iterator[bytes]:
+        encoded = [nest(1, nest(1, attribute(1, key)), data) for key, data in elements.items()]
+        for at in range(0, len(encoded), _ELEMENTS):
+            some = nest(3, *encoded[at : at + _ELEMENTS])
+            yield self._message(kind, flags, named(2, of.name), some)
+
+
+class AccessTables:
+    """Call its methods in a thread: they wait for other programs' commits, and raise OSError."""
+
+    def __init__(self, interface: str) -> None:
+        name = _in_name(interface)
+        self._owned = _Table(f"{PREFIX}/{name}", PRIORITY, _OWNER)
+        self._copy = _Table(_COPY + name, PRIORITY + 1)
+        self._socket: _Socket | None = None
+        self._lock = threading.Lock()
+
+    @property
+    def is_in_force(self) -> bool:
+        """Whether the kernel has rules from this object. Any thread may ask."""
+        return self._owned.layout is not None
+
+    def put(self, layout: Layout) -> None:
+        """Bring both tables up to date. While one is replaced, the other is in force."""
+        with self._lock:
+            self._socket = self._socket or _Socket()
+            self._owned.put(layout, self._socket)
+            self._copy.put(layout, self._socket)
+
+    def put_plain(self, layout: Layout) -> None:
+        """Bring the plain table up to date, and only then delete the other."""
+        with self._lock:
+            self._socket = self._socket or _Socket()
+            self._copy.put(layout, self._socket)
+        if self.is_in_force:
+            self.close()
+
+    def remove(self) -> None:
+        """Delete both tables, even a copy that an earlier daemon or a saved ruleset has left."""
+        self.close()
+        if self._copy.layout is not None or not nft.why_unusable():
+            nft.delete_table(self._copy)
+        self._copy.layout = None
+
+    def close(self) -> None:
+        """Close the socket, with which the owner's table goes. The copy stays."""
+        with self._lock:
+            if self._socket is not None:
+                self._socket.close()
+            self._socket = self._owned.layout = None
+
+
+def _in_name(interface: str) -> str:
+    return table_name(interface).removeprefix(table_name(""))
+
+
+def interfaces_with_copy(configured: Iterable[str]) -> set[str]:
+    """Return the interfaces that have a plain table, even if they are gone. Raises OSError."""
+    links = (name for _, name in socket.if_nameindex())
+    known = {_in_name(each): each for each in (*links, *configured)}
+    tables = (chain.table for chain in nft.base_chains(nft.FORWARD))
+    names = {table.removeprefix(_COPY) for table in tables if table.startswith(_COPY)}
+    return {known.get(name, name) for name in names}
+
+
+def probe(layout: Layout) -> None:
+    """Raise OSError if this kernel cannot have such a table. No packet ever sees it."""
+    table = _Table(f"{PREFIX}_probe", PRIORITY, _OWNER)
+    with closing(_Socket()) as through:
+        through.request(nft.batch(*table.replacement(layout), table.delete()))

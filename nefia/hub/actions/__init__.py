@@ -1,0 +1,1 @@
+"""The hub's actions. `hub.feature.owners` lists the objects that perform them."""

@@ -1,0 +1,247 @@
+"""The admin actions on invitations and sign-ins, which the portal's administrators share."""
+
+from __future__ import annotations
+
+import secrets
+from bisect import bisect_right
+from collections.abc import Callable, Iterable
+from hashlib import sha256
+
+from msgspec.structs import asdict, replace
+
+from nefia.admin.actions.action import performs
+from nefia.api import grants as api
+from nefia.api.history import InvitationChanged, SignInLinkChanged, SignInsEnded
+from nefia.api.portal import refusal
+from nefia.api.tunnels import Client
+from nefia.base.caller import describe_caller
+from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError, TooLarge
+from nefia.base.text import format_instant
+from nefia.config.schema.portal import EVERYBODY, OpenIdConfig, PortalConfig
+from nefia.config.tunnel.client_file import ClientFile, require_reachable
+from nefia.config.tunnel.peer_names import as_stored, composed
+from nefia.hub.hubs import Hubs, hub_of
+from nefia.hub.peers import peer_settings
+from nefia.state.commands import AddGrant, Command, RevokeGrants
+from nefia.state.limits import DAY_MS
+from nefia.state.records import Denial, Grant, GrantKind, Outcome, SweepOutcome
+from nefia.state.tables import page_of
+from nefia.state.tunnels.grants import MAX_INVITATIONS
+
+SECRET_BYTES = 16
+INVITATION_MS = DAY_MS
+LINK_MS = 15 * 60_000
+
+
+def new_secret() -> str:
+    """Return a secret in hex, which no chat program cuts off or takes for markup."""
+    return secrets.token_hex(SECRET_BYTES)
+
+
+def hash_of(secret: str) -> str:
+    return sha256(secret.encode()).hexdigest()
+
+
+def is_admin(grant: Grant, openid: OpenIdConfig | None) -> bool:
+    if grant.identity is None:
+        return True
+    return openid is not None and not {*grant.claims}.isdisjoint(openid.admins)
+
+
+def is_admitted(grant: Grant, openid: OpenIdConfig | None) -> bool:
+    """Judge a sign-in by the configuration as it is now, so that a reload applies at once."""
+    if grant.identity is None:
+        return True
+    if openid is None or grant.identity.issuer != openid.issuer:
+        return False
+    return is_admin(grant, openid) or not {EVERYBODY, *grant.claims}.isdisjoint(openid.staff)
+
+
+class GrantActions:
+    """`by` is the hash of the sign-in that asks, or "" on the admin socket."""
+
+    def __init__(self, hubs: Hubs) -> None:
+        self._context, self._node, self._hubs = hubs.context, hubs.node, hubs
+
+    @performs(api.TunnelInvite)
+    async def tunnel_invite(self, request: api.TunnelInvite) -> api.Invited:
+        try:
+            return await self.invite(request, new_secret())
+        except (Conflict, TooLarge) as error:
+            raise _for_operator(error, request.name) from None
+
+    @performs(api.TunnelInvitations)
+    async def tunnel_invitations(self, request: api.TunnelInvitations) -> api.InvitationPage:
+        await self._context.machine(request)
+        tunnel = self._hubs.tunnel(request.service or self._usual_tunnel())
+        return self.invitations(tunnel.config.name, request.limit, request.cursor)
+
+    @performs(api.TunnelUninvite)
+    async def tunnel_uninvite(self, request: api.TunnelUninvite) -> api.Revoked:
+        await self._node.replica.read()
+        tunnel = self._hubs.tunnel(request.service or self._usual_tunnel())
+        command = RevokeGrants(as_stored(request.name), tunnel.config.name)
+        return await self.revoke(command, request.request_id)
+
+    @performs(api.SignInLink)
+    async def sign_in_link(self, request: api.SignInLink) -> api.LoginLink:
+        await self._node.replica.read()
+        (portal, service), secret = self.portal(), new_secret()
+        link = Grant(hash_of(secret), GrantKind.LINK, service, composed(request.name))
+        link = await self.add(link, request.valid.ms if request.valid else LINK_MS)
+        await self._hubs.record(SignInLinkChanged(link.name, "made"))
+        url = portal.url + api.LOGIN_PATH + secret
+        return api.LoginLink(url, self.sign_in(link, portal), self._runs(portal))
+
+    @performs(api.SignInList)
+    async def sign_in_list(self, request: api.SignInList) -> api.SignInPage:
+        await self._context.machine(request)
+        return self.sign_ins(request.limit, request.cursor)
+
+    @performs(api.SignInRevoke)
+    async def sign_in_revoke(self, request: api.SignInRevoke) -> api.Revoked:
+        await self._node.replica.read()
+        who = "" if request.who == api.EVERYONE else composed(request.who)
+        return await self.revoke(RevokeGrants(who), request.request_id)
+
+    def portal(self) -> tuple[PortalConfig, str]:
+        """Return this node's portal and the name of its tunnel. Raises InvalidConfiguration."""
+        portal = self._configured()
+        if portal is None:
+            raise InvalidConfiguration(
+                f"{self._node.node_id} has no portal, on which a link could be opened",
+                hint="set one up with nefia portal init",
+            )
+        return portal, self._hubs.tunnel(portal.tunnel).config.name
+
+    def _configured(self) -> PortalConfig | None:
+        services = (each for t in self._hubs.tunnels().values() for each in t.store.configured())
+        return next((each for each in services if isinstance(each, PortalConfig)), None)
+
+    def _runs(self, portal: PortalConfig) -> bool:
+        services = self._node.services.status()
+        return any(each.name == portal.name and each.state == "running" for each in services)
+
+    def _usual_tunnel(self) -> str:
+        portal = self._configured()
+        return portal.tunnel if portal else ""
+
+    async def invite(self, request: api.TunnelInvite, secret: str, by: str = "") -> api.Invited:
+        await self._node.replica.read()
+        portal, service = self.portal()
+        if request.service not in ("", service):
+            hint = "add the peer with nefia tunnel add"
+            raise Conflict(f"the portal serves {service}, and no other tunnel", hint=hint)
+        self._hubs.require_level()
+        tunnel, directory = await self._hubs.find(service)
+        lifetime_ms = peer_settings.duration_ms("expires", request.expires)
+
+        def prepare() -> Grant:
+            hub = hub_of(tunnel, directory, peer_settings.LEVEL)
+            require_reachable(hub)
+            ClientFile.of(hub, request.client).check()
+            if directory.has_name(request.name):
+                raise refusal("name_taken")
+            return Grant(
+                *(hash_of(secret), GrantKind.INVITATION, service, as_stored(request.name)),
+                owner=composed(request.owner),
+                group=as_stored(request.group),
+                client=peer_settings.client_settings(request.client),
+                lifetime_ms=lifetime_ms,
+                never_expires=bool(request.unset),
+            )
+
+        grant = await self._hubs.in_thread(prepare)
+        grant = replace(grant, invited_by=describe_caller(self._node.node_id))
+        opened = self._node.machine.tunnels.grants.invitations(service, self._hubs.now())
+        before = [each.hash for each in opened if each.name == grant.name]
+        grant = await self.add(grant, request.valid.ms if request.valid else INVITATION_MS, by)
+        if grant.hash not in before:  # A retry adds no event.
+            await self._hubs.record(InvitationChanged(service, grant.name, "made"))
+        url = portal.url + api.INVITATION_PATH + secret
+        replaced = before not in ([], [grant.hash])
+        return api.Invited(url, self._invitation(grant), replaced, self._runs(portal))
+
+    async def add(self, grant: Grant, valid_ms: int, by: str = "") -> Grant:
+        """Store a grant, and return it with its times."""
+        await self.commit(AddGrant(grant, valid_ms, by))
+        # An entry after this one may have revoked it already.
+        return self._node.machine.tunnels.grants.table.records.get(grant.hash) or grant
+
+    async def revoke(self, command: RevokeGrants, request_id: str = "") -> api.Revoked:
+        is_retry = self._node.machine.remembers(request_id)
+        outcome = await self.commit(command, request_id)
+        assert isinstance(outcome, SweepOutcome)
+        if outcome.affected and not is_retry:
+            await self._hubs.record(
+                InvitationChanged(command.service, command.who, "revoked")
+                if command.service
+                else SignInsEnded(command.who or "all", outcome.affected)
+            )
+        return api.Revoked(outcome.affected)
+
+    async def commit(self, command: Command, request_id: str = "") -> Outcome:
+        """Like `Context.commit`, but a `Denial` is raised too."""
+        self._hubs.require_level()
+        outcome = await self._context.commit(command, request_id)
+        if isinstance(outcome, Denial):
+            raise refusal(outcome.reason)
+        return outcome
+
+    def invitations(self, service: str, limit: int, cursor: str) -> api.InvitationPage:
+        found = self._node.machine.tunnels.grants.invitations(service, self._hubs.now())
+        page, following = _page(found, lambda each: each.name, limit, cursor)
+        return api.InvitationPage([self._invitation(each) for each in page], following)
+
+    def sign_ins(self, limit: int, cursor: str) -> api.SignInPage:
+        found = self._node.machine.tunnels.grants.sign_ins(self._hubs.now())
+        portal = self._configured()
+        found = [each for each in found if is_admitted(each, portal.openid if portal else None)]
+        page, following = _page(found, lambda each: f"{each.name} {each.id}", limit, cursor)
+        return api.SignInPage([self.sign_in(each, portal) for each in page], following)
+
+    def sign_in(self, grant: Grant, portal: PortalConfig | None) -> api.SignIn:
+        is_unused = grant.kind is GrantKind.LINK
+        return api.SignIn(
+            id=grant.id,
+            kind="openid" if grant.identity else "unused_link" if is_unused else "link",
+            name=grant.name,
+            person=grant.person,
+            is_admin=is_admin(grant, portal.openid if portal else None),
+            created_at=self.instant(grant.created_ms),
+            expires_at=self.instant(grant.expires_ms),
+        )
+
+    def _invitation(self, grant: Grant) -> api.Invitation:
+        return api.Invitation(
+            name=grant.name,
+            owner=grant.owner or None,
+            group=grant.group or None,
+            client=Client(**asdict(grant.client)),
+            lifetime_ms=0 if grant.never_expires else grant.lifetime_ms or None,
+            expires_at=self.instant(grant.expires_ms),
+            invited_by=grant.invited_by,
+        )
+
+    def instant(self, cluster_ms: int) -> str:
+        return format_instant(cluster_ms + self._node.wall_offset_ms())
+
+
+def _for_operator(error: NefiaError, name: str) -> NefiaError:
+    """Reword a refusal that was written for the portal's visitors."""
+    match error.details.get("reason"):
+        case "name_taken":
+            hint = f"choose another name, or give it a new key with nefia tunnel rotate {name}"
+            return Conflict(f"there is a peer {name} already", hint=hint)
+        case "full":
+            hint = "revoke some with nefia tunnel uninvite"
+            return TooLarge(f"{MAX_INVITATIONS} invitations are open already", hint=hint)
+    return error
+
+
+def _page(
+    grants: Iterable[Grant], key: Callable[[Grant], str], limit: int, cursor: str
+) -> tuple[Iterable[Grant], str | None]:
+    ordered = sorted(grants, key=key)
+    page, more = page_of(ordered[bisect_right(ordered, cursor, key=key) :], limit)
+    return page, key(page[-1]) if more else None

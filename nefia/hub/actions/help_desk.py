@@ -1,0 +1,159 @@
+"""The actions of the portal's socket that only an administrator may ask for."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from nefia.admin.actions.action import performs
+from nefia.api import grants, tunnels
+from nefia.api import portal as api
+from nefia.api.portal import refusal
+from nefia.config.tunnel.peer_names import as_stored, composed
+from nefia.hub.actions.gate import Gate
+from nefia.hub.actions.grants import new_secret
+from nefia.hub.actions.peer_lookup import PeerLookup
+from nefia.hub.actions.visit import check, check_settings
+from nefia.hub.hubs import connected_keys, hub_of
+from nefia.hub.peers import peer_settings
+from nefia.state.commands import RevokeGrants
+from nefia.state.records import PeerState
+from nefia.state.tunnels import validation
+
+
+class HelpDesk:
+    def __init__(self, gate: Gate, lookup: PeerLookup) -> None:
+        self._gate, self._hubs, self._grants = gate, gate.hubs, gate.grants
+        self._node, self._lookup = gate.hubs.node, lookup
+
+    @performs(api.PortalOverview)
+    async def portal_overview(self, request: api.PortalOverview) -> api.Overview:
+        async with self._gate.visit(request, admin=True) as visit:
+            tunnel, directory, level = visit.tunnel, visit.directory, peer_settings.LEVEL
+            hub, counts, connected = await self._hubs.in_thread(
+                lambda: (hub_of(tunnel, directory, level), directory.counts, connected_keys(tunnel))
+            )
+            status, known = self._node.status(), visit.rules.tunnels.grants
+            return api.Overview(
+                tunnel=hub.service,
+                node_id=status.node_id,
+                up=hub.up,
+                endpoint=hub.endpoint,
+                failure_tolerance=status.failure_tolerance,
+                last_failover=status.last_failover,
+                peers=counts.total() - counts[PeerState.REMOVED],
+                connected=len(connected),
+                disabled=counts[PeerState.DISABLED],
+                expired=counts[PeerState.EXPIRED],
+                invitations=len(known.invitations(hub.service, self._hubs.now())),
+            )
+
+    @performs(api.PortalList)
+    async def portal_list(self, request: api.PortalList) -> api.DevicePage:
+        async with self._gate.visit(request, admin=True) as visit:
+            asked = tunnels.TunnelList(
+                service=visit.grant.service,
+                limit=request.limit,
+                cursor=request.cursor,
+                search=request.search,
+                group=request.group,
+                state=request.state,
+                connected=request.connected,
+                connected_first=True,
+            )
+            page = await self._lookup.page(asked)
+            return api.DevicePage([visit.device(each) for each in page.peers], page.cursor)
+
+    @performs(api.PortalGroups)
+    async def portal_groups(self, request: api.PortalGroups) -> api.Groups:
+        async with self._gate.visit(request, admin=True) as visit:
+            of_peers = await self._hubs.in_thread(lambda: visit.directory.groups)
+            mapped = visit.portal.openid.groups if visit.portal.openid else ()
+            access = visit.directory.registry.access.get(visit.directory.service)
+            of_rules = access.groups if access else ()
+            names = sorted({*of_peers, *of_rules, *[as_stored(group) for _, group in mapped]})
+            ungrouped = [""] if access and access.rules_of("") else []
+            with_access = [*ungrouped, *sorted(of_rules)] if access else None
+            return api.Groups(names[: api.MAX_GROUPS], with_access)
+
+    @performs(api.PortalAdd)
+    async def portal_add(self, request: api.PortalAdd) -> api.Handout:
+        async with self._gate.visit(request, admin=True) as visit:
+            asked = tunnels.TunnelAdd(
+                name=request.name,
+                public_key=request.public_key,
+                expires=request.expires,
+                owner=request.owner,
+                group=request.group,
+            )
+            return await visit.add(asked, request.retry_secret)
+
+    @performs(api.PortalSet)
+    async def portal_set(self, request: api.PortalSet) -> api.Changed:
+        async with self._gate.visit(request, admin=True) as visit:
+            peer = await visit.find(request.name)
+            changer = visit.changer(peer)
+            if visit.directory.only_in_file(peer.public_key):
+                raise refusal("in_file")
+            check_settings(request.owner, request.group)
+            # A form sends all its fields. An unchanged group must still follow its owner's claims.
+            asked = tunnels.TunnelSet(
+                name=peer.public_key,
+                service=visit.grant.service,
+                expires=request.expires,
+                owner=request.owner,
+                group="" if as_stored(request.group) == peer.group else request.group,
+                unset=tuple([each for each in request.unset if each != "group" or peer.group]),
+            )
+            return visit.changed(await changer.set(asked))
+
+    @performs(api.PortalDisable)
+    async def portal_disable(self, request: api.PortalDisable) -> api.Changed:
+        return await self._set_disabled(request, is_disabled=True)
+
+    @performs(api.PortalEnable)
+    async def portal_enable(self, request: api.PortalEnable) -> api.Changed:
+        return await self._set_disabled(request, is_disabled=False)
+
+    async def _set_disabled(self, request: api.OnDevice[Any], *, is_disabled: bool) -> api.Changed:
+        async with self._gate.visit(request, admin=True) as visit:
+            peer = await visit.find(request.name)
+            asked = tunnels.OnPeer(peer.public_key, visit.grant.service)
+            done = await visit.changer(peer).set_disabled(asked, is_disabled=is_disabled)
+            return visit.changed(done)
+
+    @performs(api.PortalInvite)
+    async def portal_invite(self, request: api.PortalInvite) -> grants.Invited:
+        async with self._gate.turn(request):
+            grant = await self._gate.admin(request.secret)
+            check("bad_name", validation.check_name, as_stored(request.name))
+            check_settings(request.owner, request.group)
+            asked = grants.TunnelInvite(
+                request.name, request.valid, request.expires, request.owner, request.group
+            )
+            secret = request.new_secret or new_secret()
+            return await self._grants.invite(asked, secret, grant.hash)
+
+    @performs(api.PortalInvitations)
+    async def portal_invitations(self, request: api.PortalInvitations) -> grants.InvitationPage:
+        async with self._gate.turn(request):
+            grant = await self._gate.admin(request.secret)
+            return self._grants.invitations(grant.service, request.limit, request.cursor)
+
+    @performs(api.PortalUninvite)
+    async def portal_uninvite(self, request: api.PortalUninvite) -> grants.Revoked:
+        async with self._gate.turn(request):
+            grant = await self._gate.admin(request.secret)
+            command = RevokeGrants(as_stored(request.name), grant.service, grant.hash)
+            return await self._grants.revoke(command)
+
+    @performs(api.PortalSignIns)
+    async def portal_sign_ins(self, request: api.PortalSignIns) -> grants.SignInPage:
+        async with self._gate.turn(request):
+            await self._gate.admin(request.secret)
+            return self._grants.sign_ins(request.limit, request.cursor)
+
+    @performs(api.PortalEndSignIns)
+    async def portal_end_sign_ins(self, request: api.PortalEndSignIns) -> grants.Revoked:
+        async with self._gate.turn(request):
+            grant = await self._gate.admin(request.secret)
+            return await self._grants.revoke(RevokeGrants(composed(request.who), by=grant.hash))

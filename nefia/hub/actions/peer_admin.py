@@ -1,0 +1,210 @@
+"""The actions that add, change or remove one peer, or change the defaults for peers."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Literal, TypeAlias
+
+from attrs import evolve
+from msgspec import UNSET
+
+from nefia.admin.actions.action import performs
+from nefia.api.history import (
+    PeerChanged,
+    PeerRotated,
+    PeerSwitched,
+    TunnelDefaultsChanged,
+)
+from nefia.api.tunnels import (
+    DefaultsResult,
+    OnPeer,
+    PeerResult,
+    TunnelAdd,
+    TunnelDisable,
+    TunnelEnable,
+    TunnelRemove,
+    TunnelRotate,
+    TunnelSet,
+    TunnelSetDefaults,
+)
+from nefia.hub.hubs import Hubs, hub_of
+from nefia.hub.peers import peer_settings
+from nefia.hub.peers.peer_directory import (
+    PeerDirectory,
+    protected_networks,
+)
+from nefia.hub.service import Tunnel
+from nefia.state.commands import (
+    AddTunnelPeer,
+    Command,
+    RemoveTunnelPeer,
+    RotateTunnelKey,
+    SetKeyDisabled,
+)
+from nefia.state.records import Outcome, TunnelOutcome
+
+Commit: TypeAlias = Callable[[Command, str], Awaitable[Outcome]]
+Verb: TypeAlias = Literal["added", "changed", "removed"]
+
+
+class PeerAdmin:
+    """`commit` takes a command and a request id. The portal's adds the visitor's grant."""
+
+    def __init__(self, hubs: Hubs, commit: Commit) -> None:
+        self._node, self._hubs, self._commit = hubs.node, hubs, commit
+
+    @performs(TunnelAdd)
+    async def add(self, request: TunnelAdd) -> PeerResult:
+        async with self._hubs.adding:
+            tunnel, directory = await self._hubs.find_as_leader(request.service)
+            if peer_settings.needs_level(request):
+                self._hubs.require_level()
+            asked = await self._hubs.in_thread(
+                lambda: peer_settings.with_stored_names(directory, request)
+            )
+            if request.if_needed and (found := await self._existing(tunnel, directory, asked)):
+                return found
+            return await self._add(tunnel, directory, asked, request.request_id)
+
+    @performs(TunnelSet)
+    async def set(self, request: TunnelSet) -> PeerResult:
+        async with self._hubs.adding:
+            tunnel, directory = await self._hubs.find_as_leader(request.service)
+            self._hubs.require_level()
+            asked = await self._hubs.in_thread(
+                lambda: peer_settings.with_stored_names(
+                    directory, peer_settings.as_addition(directory, request)
+                )
+            )
+            return await self._add(tunnel, directory, asked, request.request_id)
+
+    async def _add(
+        self, tunnel: Tunnel, directory: PeerDirectory, asked: TunnelAdd, request_id: str
+    ) -> PeerResult:
+        level, members, now = (
+            self._node.replica.feature_level,
+            self._hubs.member_ips(),
+            self._hubs.now(),
+        )
+
+        def complete() -> AddTunnelPeer:
+            hub, interface = hub_of(tunnel, directory, level), tunnel.config.interface
+            command = peer_settings.addition_command(directory, hub, asked, level, now)
+            protected = protected_networks(interface, members) if asked.allowed_ips else {}
+            return directory.addition(command, asked.preshared_key, protected)
+
+        command = await self._hubs.in_thread(complete)
+        what: Verb | None = "changed" if asked.public_key in directory.records else "added"
+        if directory.only_in_file(asked.public_key):
+            what = None  # Version 0.1 imports peer by peer, which would fill the history.
+        return await self._change(tunnel, directory, command, request_id, what)
+
+    @performs(TunnelRotate)
+    async def rotate(self, request: TunnelRotate) -> PeerResult:
+        async with self._hubs.removing:
+            tunnel, directory = await self._hubs.find_as_leader(request.service)
+            self._hubs.require_level()
+            key, members = request.public_key, self._hubs.member_ips()
+
+            def complete() -> RotateTunnelKey:
+                protected = protected_networks(tunnel.config.interface, members)
+                return directory.rotation(request.name, key, request.preshared_key, protected)
+
+            if self._node.machine.remembers(request.request_id):
+                # The old key is gone. This gets the first answer, and could change nothing itself.
+                command = RotateTunnelKey(directory.service, key, old_key=key)
+            else:
+                command = await self._hubs.in_thread(complete)
+            return await self._change(tunnel, directory, command, request.request_id, "changed")
+
+    @performs(TunnelSetDefaults)
+    async def set_defaults(self, request: TunnelSetDefaults) -> DefaultsResult:
+        async with self._hubs.adding:
+            tunnel, directory = await self._hubs.find_as_leader(request.service)
+            self._hubs.require_level()
+            hub = await self._hubs.in_thread(lambda: hub_of(tunnel, directory, peer_settings.LEVEL))
+            command = peer_settings.defaults_command(directory, hub, request)
+            await self._commit(command, request.request_id)
+            after = evolve(directory, registry=tunnel.store.registry()).defaults
+            if changed := after != directory.defaults:
+                await self._hubs.record(TunnelDefaultsChanged(directory.service))
+            return DefaultsResult(directory.service, peer_settings.shown_defaults(after), changed)
+
+    async def _existing(
+        self, tunnel: Tunnel, directory: PeerDirectory, request: TunnelAdd
+    ) -> PeerResult | None:
+        """Return the answer for a peer that has the name or the key already, if there is one."""
+        # A retry gets the first answer, since only the client that added the peer has its keys.
+        if self._node.machine.remembers(request.request_id):
+            return None
+        peer = await self._hubs.in_thread(lambda: directory.existing(request))
+        if peer is None:
+            return None
+        in_effect = await tunnel.sync_peers() and not tunnel.is_left_out(peer.public_key)
+        return PeerResult(
+            self._hubs.view(tunnel, peer), False, in_effect, peer.differences(request)
+        )
+
+    @performs(TunnelRemove)
+    async def remove(self, request: TunnelRemove) -> PeerResult:
+        request_id = request.request_id
+        async with self._hubs.removing:
+            tunnel, directory = await self._hubs.find_as_leader(request.service)
+            level = self._node.replica.feature_level
+            command = await self._hubs.in_thread(
+                lambda: directory.removal(request.name, force=request.force, level=level)
+            )
+            known = directory.records.get(command.public_key)
+            if known is not None and known.is_removed:
+                # Nothing changes, and the id may belong to an earlier peer of this name.
+                request_id = ""
+            return await self._change(tunnel, directory, command, request_id, "removed")
+
+    @performs(TunnelDisable)
+    async def disable(self, request: TunnelDisable) -> PeerResult:
+        return await self.set_disabled(request, is_disabled=True)
+
+    @performs(TunnelEnable)
+    async def enable(self, request: TunnelEnable) -> PeerResult:
+        return await self.set_disabled(request, is_disabled=False)
+
+    async def set_disabled(self, request: OnPeer, *, is_disabled: bool) -> PeerResult:
+        async with self._hubs.removing:
+            tunnel, directory = await self._hubs.find_as_leader(request.service)
+            peer = await self._hubs.in_thread(lambda: directory.require(request.name))
+            key = peer.public_key
+            await self._commit(SetKeyDisabled(key, is_disabled), request.request_id)
+            in_effect = await tunnel.sync_peers() and not tunnel.is_left_out(key)
+            after = evolve(directory, registry=tunnel.store.registry())
+            changed = (key in directory.registry.disabled) != (key in after.registry.disabled)
+            if changed:
+                what: Literal["disabled", "enabled"] = "disabled" if is_disabled else "enabled"
+                await self._hubs.record(PeerSwitched(directory.service, peer.name, what))
+            found = await self._hubs.in_thread(lambda: after.find(key))
+            return PeerResult(self._hubs.view(tunnel, found or peer), changed, in_effect)
+
+    async def _change(
+        self,
+        tunnel: Tunnel,
+        directory: PeerDirectory,
+        command: AddTunnelPeer | RemoveTunnelPeer | RotateTunnelKey,
+        request_id: str,
+        what: Verb | None,
+    ) -> PeerResult:
+        """Commit and apply a command. `what` is the verb for the history, if it gets an event."""
+        before = tunnel.store.registry()
+        outcome = await self._commit(command, request_id)
+        assert isinstance(outcome, TunnelOutcome)
+        peer, after = outcome.peer, tunnel.store.registry()
+        in_effect = await tunnel.sync_peers() and not tunnel.is_left_out(peer.public_key)
+        place = peer.service, peer.public_key
+        was, now = ((each.peers.get(place), each.profiles.get(place)) for each in (before, after))
+        if what and was != now:  # A retry adds no event.
+            if isinstance(command, RotateTunnelKey):
+                await self._hubs.record(PeerRotated(peer.service, peer.name))
+            else:
+                networks = command.allowed_ips or peer.allowed_ips
+                await self._hubs.record(PeerChanged(peer.service, peer.name, what, networks))
+        view = self._hubs.view(tunnel, evolve(directory, registry=after).of_record(peer))
+        rules = UNSET if peer.is_removed else after.may_reach(peer.service, view.group or "")
+        return PeerResult(view, outcome.changed, in_effect, may_reach=rules)

@@ -1,0 +1,56 @@
+"""The actions that list and show peers."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import trio
+
+from nefia.admin.actions.action import performs
+from nefia.api.tunnels import (
+    Hub,
+    PeerFile,
+    PeerPage,
+    TunnelList,
+    TunnelShow,
+)
+from nefia.config.tunnel.client_file import ClientFile, require_reachable
+from nefia.hub.hubs import Hubs, connected_keys, hub_of
+from nefia.hub.peers.known_peer import KnownPeer
+from nefia.hub.peers.peer_search import HubState
+
+
+class PeerLookup:
+    def __init__(self, hubs: Hubs) -> None:
+        self._node, self._hubs = hubs.node, hubs
+        self._listing = trio.Lock()
+        """Each request may go through all peers, so hundreds at once would delay heartbeats."""
+
+    @performs(TunnelList)
+    async def page(self, request: TunnelList) -> PeerPage:
+        await self._hubs.context.machine(request)
+        level = self._node.replica.feature_level
+        async with self._listing:
+            tunnel, directory = await self._hubs.find(request.service)
+            now = self._hubs.now()
+
+            def look_up() -> tuple[Sequence[KnownPeer], str | None, Hub]:
+                state = HubState(now, connected_keys(tunnel), tunnel.is_left_out)
+                return *directory.search.page(request, state), hub_of(tunnel, directory, level)
+
+            page, cursor, hub = await self._hubs.in_thread(look_up)
+        return PeerPage([self._hubs.view(tunnel, each) for each in page], cursor, hub)
+
+    @performs(TunnelShow)
+    async def show(self, request: TunnelShow) -> PeerFile:
+        await self._hubs.context.machine(request)
+        level = self._node.replica.feature_level
+        async with self._listing:
+            tunnel, directory = await self._hubs.find(request.service)
+            found, hub = await self._hubs.in_thread(
+                lambda: (directory.require(request.name), hub_of(tunnel, directory, level))
+            )
+        require_reachable(hub)
+        peer = self._hubs.view(tunnel, found)
+        text = ClientFile.of(hub, peer.client).text(peer)
+        return PeerFile(peer, hub, text, directory.registry.may_reach(hub.service, found.group))

@@ -1,0 +1,217 @@
+"""The actions of the portal's socket for invitations, sign-ins and people's own devices."""
+
+from __future__ import annotations
+
+import structlog
+from msgspec.structs import asdict
+
+from nefia.admin.actions.action import performs
+from nefia.api import grants, tunnels
+from nefia.api import portal as api
+from nefia.api.action import Done
+from nefia.api.history import PeerChanged, SignInLinkChanged
+from nefia.api.portal import refusal
+from nefia.api.values import Duration
+from nefia.base.text import printable
+from nefia.config.schema.portal import UNMATCHED, OpenIdConfig, PortalConfig
+from nefia.config.tunnel.peer_names import as_stored, composed
+from nefia.hub.actions.gate import INVITATIONS, Gate, act_as
+from nefia.hub.actions.grants import hash_of, is_admitted, new_secret
+from nefia.hub.actions.visit import Visit, active_peer, check
+from nefia.hub.peers import people
+from nefia.state.commands import RenewDevices, RevokeGrants
+from nefia.state.records import Grant, GrantKind, Identity
+from nefia.state.tunnels import validation
+from nefia.state.tunnels.visitors import Visitors
+
+SIGN_IN_MS = 12 * 3_600_000
+MAX_NAME_CHARACTERS = 100
+
+_log = structlog.get_logger()
+
+
+class PortalActions:
+    def __init__(self, gate: Gate) -> None:
+        self._gate, self._hubs, self._grants = gate, gate.hubs, gate.grants
+        self._node = gate.hubs.node
+
+    # Invitations.
+
+    @performs(api.PortalInvitation)
+    async def portal_invitation(self, request: api.PortalInvitation) -> api.InvitationStatus:
+        grant, _ = await self._gate.holder(request.secret, *INVITATIONS)
+        if grant.kind is GrantKind.INVITATION:
+            return api.InvitationStatus("open", grant.name, self._grants.instant(grant.expires_ms))
+        key = await self._invited_key(grant)
+        heard = self._hubs.heard(self._hubs.tunnel(grant.service), grant.name, key)
+        return api.InvitationStatus("connected" if heard.latest_handshake else "used")
+
+    async def _invited_key(self, used: Grant) -> str:
+        """Return the key that the invited peer has now. Only a rotation takes a key's addresses."""
+        first = self._node.machine.tunnels.table.records.get((used.service, used.public_key))
+        if first is None or first.allowed_ips:
+            return used.public_key
+        async with self._gate.reading:
+            _, directory = await self._hubs.find(used.service)
+            peer = await self._hubs.in_thread(lambda: active_peer(directory, used.name))
+        return (peer or used).public_key
+
+    @performs(api.PortalUseInvitation)
+    async def portal_use_invitation(self, request: api.PortalUseInvitation) -> api.Handout:
+        async with self._gate.visit(request, *INVITATIONS) as visit:
+            return await visit.add(_invited(visit.grant, request.public_key), request.retry_secret)
+
+    # Signing in and out.
+
+    @performs(api.PortalLink)
+    async def portal_link(self, request: api.PortalLink) -> grants.SignIn:
+        return self._grants.sign_in(*await self._gate.holder(request.secret, GrantKind.LINK))
+
+    @performs(api.PortalUseLink)
+    async def portal_use_link(self, request: api.PortalUseLink) -> api.SignedIn:
+        secret = request.new_secret or new_secret()
+        async with self._gate.turn(request):
+            if hash_of(secret) in (await self._node.replica.read()).tunnels.grants.table.records:
+                return self._signed_in(secret, *await self._gate.holder(secret))  # It is a retry.
+            link, portal = await self._gate.holder(request.secret, GrantKind.LINK)
+            grant = Grant(hash_of(secret), GrantKind.SIGN_IN, link.service, link.name)
+            grant = await self._grants.add(grant, SIGN_IN_MS, by=link.hash)
+            act_as(grant)
+            await self._hubs.record(SignInLinkChanged(link.name, "used"))
+            return self._signed_in(secret, grant, portal)
+
+    @performs(api.PortalSignIn)
+    async def portal_sign_in(self, request: api.PortalSignIn) -> api.SignedIn:
+        async with self._gate.turn(request):
+            known = (await self._node.replica.read()).tunnels.grants
+            (portal, service), secret = self._grants.portal(), new_secret()
+            check("not_admitted", validation.check_person, request.issuer, request.subject)
+            if portal.openid is None:
+                raise refusal("not_admitted")
+            grant = _asserted(request, portal.openid, hash_of(secret), service)
+            act_as(grant)
+            if not is_admitted(grant, portal.openid):
+                assert grant.person is not None
+                if known.sign_ins(self._hubs.now(), grant.person):  # The newest token counts.
+                    await self._grants.revoke(RevokeGrants(grant.person))
+                raise refusal("not_admitted")
+            grant = await self._grants.add(grant, SIGN_IN_MS)
+            _log.info("portal_signed_in", name=grant.name, person=grant.person)
+            await self._renew(await self._gate.visit_of(grant, portal), portal.openid)
+            return self._signed_in(secret, grant, portal)
+
+    async def _renew(self, visit: Visit, openid: OpenIdConfig) -> None:
+        devices = [each for each in visit.own_devices() if not visit.lock_of(each)]
+        if not devices:
+            return
+        grant, keys = visit.grant, tuple([each.public_key for each in devices])
+        lifetime_ms, group = round(openid.lifetime * 1000), self._group_of(grant, openid)
+        await self._grants.commit(RenewDevices(grant.hash, keys, lifetime_ms, group))
+        for each in devices:
+            if visit.rules.tunnels.profiles.of(grant.service, each.public_key).group != each.group:
+                moved = PeerChanged(grant.service, each.name, "changed", each.allowed_ips)
+                await self._hubs.record(moved)
+
+    def _group_of(self, grant: Grant, openid: OpenIdConfig) -> str:
+        tunnels = self._node.machine.tunnels
+        devices = Visitors(tunnels).devices(grant)
+        profiles = [tunnels.profiles.of(each.service, each.public_key) for each in devices]
+        return people.group_of(grant.claims, openid, profiles)
+
+    def _signed_in(self, secret: str, grant: Grant, portal: PortalConfig) -> api.SignedIn:
+        left_seconds = max(0, grant.expires_ms - self._hubs.now()) // 1000
+        return api.SignedIn(secret, left_seconds, self._me(grant, portal))
+
+    def _me(self, grant: Grant, portal: PortalConfig) -> api.Me:
+        openid = portal.openid if grant.identity else None
+        return api.Me(
+            **asdict(self._grants.sign_in(grant, portal)),
+            tunnel=grant.service,
+            group=(self._group_of(grant, openid) or None) if openid else None,
+            device_limit=openid.devices if openid else 0,
+        )
+
+    @performs(api.PortalMe)
+    async def portal_me(self, request: api.PortalMe) -> api.Me:
+        return self._me(*await self._gate.holder(request.secret))
+
+    @performs(api.PortalSignOut)
+    async def portal_sign_out(self, request: api.PortalSignOut) -> Done:
+        async with self._gate.turn(request):
+            grant, _ = await self._gate.holder(request.secret)
+            await self._grants.commit(RevokeGrants(grant.id))
+        return Done()
+
+    # Own devices, and for administrators any peer.
+
+    @performs(api.PortalDevices)
+    async def portal_devices(self, request: api.PortalDevices) -> api.OwnDevices:
+        async with self._gate.visit(request) as visit:
+            me = self._me(visit.grant, visit.portal)
+            limit, access = me.device_limit, visit.directory.registry.access.get(me.tunnel)
+            reason = visit.rules.cannot_add(visit.grant, limit, self._hubs.now())
+            devices = [visit.device(each) for each in visit.own_devices()]
+            is_unmatched = bool(me.group == UNMATCHED and access and not access.rules_of(UNMATCHED))
+            return api.OwnDevices(devices, reason if limit else "not_allowed", is_unmatched)
+
+    @performs(api.PortalAddDevice)
+    async def portal_add_device(self, request: api.PortalAddDevice) -> api.Handout:
+        async with self._gate.visit(request) as visit:
+            grant, openid = visit.grant, visit.portal.openid
+            if grant.identity is None or openid is None:
+                raise refusal("not_allowed")
+            # Nobody else has this suffix, so a name says nothing about other people's devices.
+            asked = tunnels.TunnelAdd(
+                name=f"{'-'.join(request.name.split())}@{grant.person}",
+                public_key=request.public_key,
+                expires=Duration(f"{round(openid.lifetime * 1000)}ms"),
+                owner=grant.name,
+                group=self._group_of(grant, openid),
+            )
+            return await visit.add(asked, request.retry_secret, openid.devices)
+
+    @performs(api.PortalShow)
+    async def portal_show(self, request: api.PortalShow) -> api.DeviceFile:
+        async with self._gate.visit(request) as visit:
+            device = visit.device(await visit.find(request.name))
+            access = visit.directory.registry.access.get(visit.directory.service)
+            may_reach = access.shown_for(as_stored(device.peer.group or "")) if access else None
+            return api.DeviceFile(device, (await visit.file())(device.peer, ""), may_reach)
+
+    @performs(api.PortalRotate)
+    async def portal_rotate(self, request: api.PortalRotate) -> api.Handout:
+        async with self._gate.visit(request) as visit:
+            return await visit.rotate(request.name, request.public_key)
+
+    @performs(api.PortalRemove)
+    async def portal_remove(self, request: api.PortalRemove) -> api.Changed:
+        async with self._gate.visit(request) as visit:
+            peer = await visit.find(request.name)
+            asked = tunnels.TunnelRemove(peer.public_key, visit.grant.service)
+            return visit.changed(await visit.changer(peer).remove(asked))
+
+
+def _asserted(request: api.PortalSignIn, openid: OpenIdConfig, hashed: str, service: str) -> Grant:
+    """Return the sign-in that the portal asks for, with only the claim values that matter."""
+    named = {*openid.staff, *[value for value, _ in openid.groups]}
+    for_admins = request.admin_claims if openid.admins_claim else request.claims
+    values = named.intersection(request.claims) | {*openid.admins}.intersection(for_admins)
+    name = " ".join(request.name[:MAX_NAME_CHARACTERS].split()) or request.subject
+    return Grant(
+        *(hashed, GrantKind.SIGN_IN, service, printable(composed(name), MAX_NAME_CHARACTERS)),
+        identity=Identity(request.issuer, request.subject),
+        claims=tuple(sorted(values)),
+    )
+
+
+def _invited(grant: Grant, public_key: str) -> tunnels.TunnelAdd:
+    """Return the request that adds the invited peer."""
+    return tunnels.TunnelAdd(
+        name=grant.name,
+        public_key=public_key,
+        expires=Duration(f"{grant.lifetime_ms}ms") if grant.lifetime_ms else None,
+        owner=grant.owner,
+        group=grant.group,
+        client=tunnels.ClientParams(**asdict(grant.client)),
+        unset=("expires",) if grant.never_expires else (),
+    )

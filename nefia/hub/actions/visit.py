@@ -1,0 +1,268 @@
+"""What one request of the portal may see of the peers, and do to them.
+
+The checks here need the configuration and the tunnels' files. The state repeats those that an
+earlier entry could have outdated (`state.tunnels.visitors`).
+"""
+
+from __future__ import annotations
+
+import hmac
+from base64 import b64decode, b64encode
+from collections.abc import Callable
+from typing import Literal
+
+from attrs import frozen
+from msgspec.structs import replace
+
+from nefia.api.portal import Changed, Device, Handout, Reason, refusal
+from nefia.api.tunnels import Peer, PeerResult, TunnelAdd, TunnelRotate
+from nefia.base.errors import InvalidArgument
+from nefia.config.schema.portal import PortalConfig
+from nefia.config.tunnel.client_file import ClientFile, require_reachable
+from nefia.config.tunnel.peer_names import as_stored, composed
+from nefia.hub.actions.grants import GrantActions, is_admin
+from nefia.hub.actions.peer_admin import PeerAdmin
+from nefia.hub.actions.receipts import Receipts
+from nefia.hub.hubs import Hubs, hub_of, is_connected
+from nefia.hub.peers import peer_settings
+from nefia.hub.peers.known_peer import KnownPeer
+from nefia.hub.peers.peer_directory import PeerDirectory
+from nefia.hub.service import Tunnel
+from nefia.state import commands
+from nefia.state.records import Grant, GrantKind, Outcome, PeerState
+from nefia.state.tunnels import validation
+from nefia.state.tunnels.visitors import Visitors
+
+
+def check(reason: Reason, rule: Callable[..., None], *values: str) -> None:
+    """Apply one of the state's rules to what a visitor has typed."""
+    try:
+        rule(*values)
+    except InvalidArgument:
+        raise refusal(reason) from None
+
+
+def check_settings(owner: str, group: str) -> None:
+    check("bad_owner", validation.check_owner_and_group, composed(owner), "")
+    check("bad_group", validation.check_owner_and_group, "", as_stored(group))
+
+
+def active_peer(directory: PeerDirectory, name: str) -> KnownPeer | None:
+    """Call it in a thread, since it goes through all peers."""
+    spelled = directory.spelled(name)
+    named = (each for each in directory.peers if each.name == spelled)
+    return next((each for each in named if each.state is PeerState.ACTIVE), None)
+
+
+@frozen
+class Visit:
+    """One request by the holder of `grant`. Its methods raise the errors of `portal.refusal`."""
+
+    grant: Grant
+    portal: PortalConfig
+    tunnel: Tunnel
+    directory: PeerDirectory
+    others: list[PeerDirectory]
+    """The directories of the other tunnels."""
+    rules: Visitors
+    hubs: Hubs
+    grants: GrantActions
+
+    @property
+    def is_staff(self) -> bool:
+        return not is_admin(self.grant, self.portal.openid)
+
+    def own_devices(self) -> list[KnownPeer]:
+        return [self.directory.of_record(each) for each in self.rules.devices(self.grant)]
+
+    async def find(self, wanted: str) -> KnownPeer:
+        """Return the peer with this name or key. For staff, only their own devices exist."""
+        if self.is_staff:
+            names = wanted, as_stored(wanted)
+            found = [p for p in self.own_devices() if p.public_key == wanted or p.name in names]
+            peer = found[0] if found else None
+        else:
+            peer = await self.hubs.in_thread(lambda: self.directory.find(wanted))
+        if peer is None or peer.state is PeerState.REMOVED:
+            raise refusal("no_such_peer")
+        return peer
+
+    def lock_of(self, peer: Peer | KnownPeer) -> Literal["routed", "shared"] | None:
+        """Return why the portal must leave a peer alone, whoever asks."""
+        key, directory = peer.public_key, self.directory
+        record = directory.registry.peers.get((directory.service, key))
+        in_file = directory.file.by_key.get(key)
+        networks = {*peer.allowed_ips, *(record.allowed_ips if record else ())}
+        networks.update([str(ip.network) for ip in in_file.allowed_ips] if in_file else ())
+        if not all(map(self._is_tunnel_address, networks)):
+            return "routed"
+        # Disabling or removing a key keeps it out of all tunnels.
+        elsewhere = self.rules.tunnels.tunnels_with(key)
+        is_shared = any(o.service in elsewhere or key in o.file.by_key for o in self.others)
+        return "shared" if is_shared else None
+
+    def _is_tunnel_address(self, network: str) -> bool:
+        own = self.directory.file.networks
+        return validation.is_host(network) and any(validation.overlap(network, n) for n in own)
+
+    def device(self, peer: Peer | KnownPeer) -> Device:
+        shown = self.hubs.view(self.tunnel, peer) if isinstance(peer, KnownPeer) else peer
+        profile = self.rules.tunnels.profiles.of(self.directory.service, peer.public_key)
+        person, lock = profile.identity.id if profile.identity else None, self.lock_of(peer)
+        is_disabled = shown.state == PeerState.DISABLED
+        return Device(
+            peer=shown,
+            label=peer.name.removesuffix(f"@{person}") if person else peer.name,
+            person=person,
+            connected=is_connected(self.tunnel, peer.public_key),
+            renews=bool(person) and not profile.is_expiry_fixed and not lock,
+            locked=lock or ("disabled" if is_disabled and self.is_staff else None),
+        )
+
+    def changed(self, result: PeerResult) -> Changed:
+        return Changed(self.device(result.peer), result.in_effect)
+
+    async def file(self) -> Callable[[Peer, str], str]:
+        """Return the function that makes a peer's file, given its preshared key if that is new.
+
+        Raises InvalidConfiguration, so call it before a key is used up.
+        """
+        level = peer_settings.LEVEL
+        hub = await self.hubs.in_thread(lambda: hub_of(self.tunnel, self.directory, level))
+        require_reachable(hub)
+        return lambda peer, preshared: ClientFile.of(hub, peer.client).text(peer, "", preshared)
+
+    async def add(self, asked: TunnelAdd, retry_secret: str, device_limit: int = 0) -> Handout:
+        """Add a peer. With a `device_limit`, it is the person's own device."""
+        name, key, file = as_stored(asked.name), asked.public_key, await self.file()
+        check("bad_name", validation.check_name, name)
+        check_settings(asked.owner, asked.group)
+        if first := self.rules.added_before(self.grant, name, key, is_own=bool(device_limit)):
+            return await self._again(self.directory.of_record(first))
+        receipts = Receipts(self.grant, name, retry_secret) if retry_secret else None
+        if receipts and (replaced := await self._replace_lost(receipts, key)):
+            return replaced
+        if self.grant.public_key:
+            raise refusal("used")
+        if device_limit:
+            if reason := self.rules.cannot_add(self.grant, device_limit, self.hubs.now()):
+                raise refusal(reason)
+            if any(each.name == name for each in self.own_devices()):
+                raise refusal("name_taken")  # Even if it has expired, since it may be renewed.
+        await self._require_unknown(key)
+        if await self.hubs.in_thread(lambda: self.directory.has_name(name)):
+            raise refusal("name_taken")
+
+        async def commit(command: commands.Command, _: str) -> Outcome:
+            assert isinstance(command, commands.AddTunnelPeerV4)
+            if receipts:
+                await self.grants.commit(receipts.first(key))
+            by_grant = commands.AddPeerByGrant(self.grant.hash, command, device_limit)
+            return await self.grants.commit(by_grant)
+
+        added = await PeerAdmin(self.hubs, commit).add(
+            replace(asked, service=self.directory.service)
+        )
+        return _handout(added.peer, file(added.peer, ""), in_effect=added.in_effect)
+
+    async def _replace_lost(self, receipts: Receipts, key: str) -> Handout | None:
+        """Give `key` to the peer that this browser has just added, if that has never connected."""
+        peer = await self.hubs.in_thread(lambda: active_peer(self.directory, receipts.name))
+        if peer is None:
+            return None
+        old = peer.public_key
+        receipt = receipts.following(old, key, self.rules.tunnels.grants, self.hubs.now())
+        if receipt is None:
+            return None
+        if old == key:
+            return await self._again(peer)
+        await self.tunnel.sync_peers()  # The hub may have had a handshake since it was last read.
+        if self.hubs.heard(self.tunnel, peer.name, old).latest_handshake:
+            return None
+        return await self._rotate(peer, key, receipt)
+
+    async def rotate(self, wanted: str, key: str) -> Handout:
+        if first := await self._rotated_before(wanted, key):
+            return await self._again(first)
+        return await self._rotate(await self.find(wanted), key)
+
+    async def _rotate(
+        self, peer: KnownPeer, key: str, receipt: commands.AddGrant | None = None
+    ) -> Handout:
+        file, changer = await self.file(), self.changer(peer)
+        if self.is_staff and (reason := self.rules.cannot_make_key(self.grant, self.hubs.now())):
+            raise refusal(reason)
+        await self._require_unknown(key)
+        if receipt:
+            await self.grants.commit(receipt)
+        preshared_key = self._preshared_key(key) if peer.has_preshared_key else ""
+        service = self.directory.service
+        done = await changer.rotate(
+            TunnelRotate(peer.public_key, service, public_key=key, preshared_key=preshared_key)
+        )
+        return _handout(done.peer, file(done.peer, preshared_key), in_effect=done.in_effect)
+
+    async def _rotated_before(self, wanted: str, key: str) -> KnownPeer | None:
+        """Return the peer if an earlier attempt has given it `key`. `wanted` may be its old key."""
+        service, records = self.directory.service, self.directory.registry.peers
+        old, new = records.get((service, wanted)), records.get((service, key))
+        name = old.name if old and old.is_removed else wanted
+        if new is None or new.is_removed or new.name not in (name, as_stored(name)):
+            return None
+        if self.is_staff and new not in self.rules.devices(self.grant):
+            return None
+        return await self.find(key)
+
+    async def _again(self, peer: KnownPeer) -> Handout:
+        """Repeat the answer to a change that was made already."""
+        shown, preshared_key = self.hubs.view(self.tunnel, peer), ""
+        if peer.has_preshared_key:
+            derived = self._preshared_key(peer.public_key)
+            record = self.directory.registry.peers[self.directory.service, peer.public_key]
+            if self.directory.sealed(derived, peer.public_key) == record.sealed_key:
+                preshared_key = derived
+        in_effect = await self.tunnel.sync_peers() and not self.tunnel.is_left_out(peer.public_key)
+        return _handout(shown, (await self.file())(shown, preshared_key), in_effect=in_effect)
+
+    def _preshared_key(self, public_key: str) -> str:
+        """Derive a new one, so that a retry by this sign-in gets it again and no other is read."""
+        secret, purpose = self.directory.hub.private_key, f"portal {self.grant.hash} {public_key}"
+        return b64encode(hmac.digest(secret.encode(), purpose.encode(), "sha256")).decode()
+
+    async def _require_unknown(self, key: str) -> None:
+        check("bad_key", validation.check_public_key, key)
+        if not any(b64decode(key)):  # No private key has it, so it would only use up a link.
+            raise refusal("bad_key")
+        everywhere = self.directory, *await self.hubs.other_directories(self.tunnel, strict=True)
+        in_files = await self.hubs.in_thread(lambda: any(d.file_has(key) for d in everywhere))
+        if in_files or self.rules.tunnels.knows(key):
+            raise refusal("key_known")
+
+    def changer(self, peer: KnownPeer) -> PeerAdmin:
+        """Return what changes this peer on the visitor's behalf, if the visitor may."""
+        if reason := self.device(peer).locked:
+            raise refusal(reason)
+        record = self.directory.registry.peers.get((self.directory.service, peer.public_key))
+
+        async def commit(command: commands.Command, _: str) -> Outcome:
+            assert isinstance(command, commands.PeerChange)
+            if self.grant.kind is GrantKind.USED_INVITATION:
+                # The state lets only sign-ins change peers. This fails if the old key is gone.
+                assert isinstance(command, commands.RotateTunnelKey)
+                return await self.grants.commit(command)
+            seen = record.allowed_ips if record else ()
+            by_grant = commands.ChangePeerByGrant(self.grant.hash, command, seen, self.is_staff)
+            return await self.grants.commit(by_grant)
+
+        return PeerAdmin(self.hubs, commit)
+
+
+def _handout(peer: Peer, config: str, *, in_effect: bool) -> Handout:
+    return Handout(
+        name=peer.name,
+        public_key=peer.public_key,
+        addresses=peer.allowed_ips,
+        expires_at=peer.expires_at,
+        config=config,
+        in_effect=in_effect,
+    )

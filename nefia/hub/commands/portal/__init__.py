@@ -1,0 +1,21 @@
+"""`nefia portal`: sets up the portal, and manages who is signed in to it."""
+
+from __future__ import annotations
+
+import click
+
+from nefia.cli.framework import Group
+from nefia.hub.commands.portal import sign_ins
+from nefia.hub.commands.portal_init import init
+
+COMMANDS = (
+    init,
+    sign_ins.list_sign_ins,
+    sign_ins.login,
+    sign_ins.sign_out,
+)
+
+
+@click.group(cls=Group, commands=COMMANDS)
+def portal() -> None:
+    """Set up the web pages on which people get their VPN access, and sign in to them."""

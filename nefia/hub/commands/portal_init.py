@@ -1,0 +1,94 @@
+"""`nefia portal init`: adds the portal to nefia.yaml, with a copy of its certificate."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from nefia.base.errors import Conflict, InvalidArgument, InvalidConfiguration
+from nefia.cli.framework import NefiaCommand, Setup, pass_setup
+from nefia.cli.output import note, show
+from nefia.hub.commands.tunnel_init import add_services
+
+if TYPE_CHECKING:
+    from nefia.config import Config
+
+NAME = "portal"
+COPIES = {"tls_cert_file": "portal-cert.pem", "tls_key_file": "portal-key.pem"}
+
+_FILE = click.Path(path_type=Path)
+
+
+@click.command(cls=NefiaCommand)
+@click.argument("url")
+@click.option("--cert", type=_FILE, metavar="FILE", help="The certificate for URL, with its chain.")
+@click.option("--key", type=_FILE, metavar="FILE", help="The certificate's private key.")
+@click.option(
+    "--listen",
+    metavar="ADDRESS",
+    help="HOST:PORT, or unix:PATH for a proxy. Default: the port of URL, on all addresses.",
+)
+@click.option("--tunnel", metavar="NAME", help="The tunnel, if there are several.")
+@click.option("--user", metavar="NAME", help="The account that it runs as. Default: nefia-portal.")
+@pass_setup
+def init(setup: Setup, /, url: str, cert: Path | None, key: Path | None, **keys: str) -> None:
+    """Set up the portal at URL, such as https://vpn.example.com.
+
+    Give --cert and --key, or --listen for a proxy that has the certificate. Both files are copied
+    beside nefia.yaml, from where they reach the other members. No file is overwritten.
+    """
+    from nefia.config.schema.portal import PROXY_SOCKET, PortalConfig
+    from nefia.config.service_files import directory_of, is_inside
+    from nefia.tls.keystore import read_file
+
+    if (cert is None) != (key is None):
+        raise click.UsageError(f"{'--key' if cert else '--cert'} is missing.")
+    if not (cert or keys["listen"]):
+        raise InvalidArgument(
+            "the portal needs a certificate, or a proxy that has one",
+            hint=f"give --cert and --key, or --listen {PROXY_SOCKET}",
+        )
+    config = setup.load()
+    assert config.path is not None
+    for each in config.services:
+        if isinstance(each, PortalConfig) or each.name == NAME:
+            raise Conflict(f"the service {each.name} exists already", hint=f"edit {config.path}")
+    section, files, originals = {"name": NAME, "kind": "portal", "url": url}, {}, {}
+    section |= {name: value for name, value in keys.items() if value}
+    for (name, copy), given in zip(COPIES.items(), (cert, key) if cert else (), strict=False):
+        assert given is not None
+        path = given.absolute() if is_inside(config, given) else directory_of(config) / copy
+        if path != given.absolute():
+            if os.path.lexists(path):
+                raise Conflict(f"{path} exists already", hint="remove it, or name that file")
+            files[path], originals[path] = read_file(given), given
+        section[name] = str(path)
+    check = partial(_require_working, originals)
+    portal = add_services(setup, config.path, [section], files, check).services[-1]
+    assert isinstance(portal, PortalConfig)
+    show(
+        {"url": portal.url, "files": [*files], "config": config.path, "services": [NAME]},
+        *(f"Wrote {path}." for path in files),
+        f"Added {NAME} to {config.path}.",
+    )
+    way = f"open TCP port {(portal.listen or f':{portal.port}').rpartition(':')[2]}"
+    note(
+        f"Next: point {portal.host} at the hub's virtual IP, "
+        f"{way if cert else f'have a proxy on each node pass it to {portal.listen}'}, and run "
+        "nefia config push, or reload a single node. Then nefia portal login NAME signs you in."
+    )
+
+
+def _require_working(originals: Mapping[Path, Path], config: Config) -> None:
+    """The error names the originals, since their copies are removed again."""
+    from nefia.config.kinds import kind_of
+
+    if found := "; ".join(kind_of(config.services[-1]).problems()):
+        for copy, original in originals.items():
+            found = found.replace(str(copy), str(original))
+        raise InvalidConfiguration(found)

@@ -1,0 +1,33 @@
+"""`nefia tunnel`: manages the peers of a WireGuard hub, which are replicated to all nodes."""
+
+from __future__ import annotations
+
+import click
+
+from nefia.cli.framework import Group
+from nefia.hub.commands import tunnel_init
+from nefia.hub.commands.tunnel import access, add, gateway, importing, invite, peers, settings
+
+COMMANDS = (
+    access.access,
+    add.add,
+    add.rotate,
+    gateway.gateway,
+    importing.import_peers,
+    invite.invitations,
+    invite.invite,
+    invite.uninvite,
+    peers.disable,
+    peers.enable,
+    peers.list_peers,
+    peers.remove,
+    settings.defaults,
+    settings.set_peer,
+    settings.show_peer,
+    tunnel_init.init,
+)
+
+
+@click.group(cls=Group, commands=COMMANDS)
+def tunnel() -> None:
+    """Create a WireGuard hub and manage its peers, from any node."""

@@ -1,0 +1,78 @@
+"""The commands that make, list and revoke invitations."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from nefia.api import grants as api
+from nefia.api.tunnels import PeerSetting
+from nefia.api.values import MAX_PAGE_RECORDS
+from nefia.base.errors import NotFound
+from nefia.cli.framework import NefiaCommand, Setup, pass_setup
+from nefia.cli.options import changing, reading_state, timeout_option
+from nefia.cli.output import note, show, show_data, show_records
+from nefia.cli.paging import all_pages
+from nefia.hub.commands.tunnel.options import (
+    profile_options,
+    service_option,
+    settings,
+    valid_option,
+)
+from nefia.hub.commands.tunnel.requests import PORTAL_DOWN, send
+
+
+@click.command(cls=NefiaCommand)
+@click.argument("name")
+@service_option
+@valid_option("a day")
+@settings(PeerSetting, profile_options)
+@timeout_option
+@pass_setup
+def invite(setup: Setup, /, unset: tuple[str, ...], **asked: Any) -> None:
+    """Print a link with which one person adds the peer NAME in the portal.
+
+    The link works once, and replaces an open invitation of this name. --expires counts from its
+    use.
+    """
+    answer = send(
+        setup, api.TunnelInvite(unset=("expires",) if "expires" in unset else (), **asked)
+    )
+    invited = answer.result
+    show(answer, invited.url)
+    until = invited.invitation.expires_at
+    note(f"Until {until}, whoever opens this link first can add {invited.invitation.name}.")
+    if invited.replaced:
+        note("The earlier link for this name no longer works.")
+    if not invited.portal_runs:
+        note(PORTAL_DOWN)
+
+
+@click.command(cls=NefiaCommand)
+@service_option
+@reading_state
+@pass_setup
+def invitations(setup: Setup, service: str) -> None:
+    """Show the invitations that are still open."""
+    answer = all_pages(setup, api.TunnelInvitations(service, MAX_PAGE_RECORDS))
+    if not show_data(answer):
+        rows = (
+            ((each.name, each.owner, each.group, each.expires_at, each.invited_by), ())
+            for each in answer.result.invitations
+        )
+        show_records("NAME OWNER GROUP EXPIRES-AT INVITED-BY", "", rows)
+
+
+@click.command(cls=NefiaCommand)
+@click.argument("name")
+@service_option
+@changing
+@pass_setup
+def uninvite(setup: Setup, name: str, service: str) -> None:
+    """Revoke an open invitation, so that its link no longer works."""
+    answer = setup.answer(api.TunnelUninvite(name, service))
+    if not answer.result.revoked:
+        hint = f"see nefia tunnel invitations; if it was used, run nefia tunnel remove {name}"
+        raise NotFound(f"there is no open invitation of {name}", hint=hint)
+    show(answer, f"The invitation of {name} is revoked.")

@@ -1,0 +1,139 @@
+"""`nefia tunnel show`, `set` and `defaults`: the settings of a peer and of a tunnel."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+from msgspec import to_builtins
+
+from nefia.api import tunnels as api
+from nefia.base.text import format_duration
+from nefia.cli.framework import NefiaCommand, Setup, pass_setup
+from nefia.cli.options import changing, reading_state
+from nefia.cli.output import line, note, show, show_data, write_data
+from nefia.config.tunnel.client_file import KEEPALIVE_SECONDS, ClientFile
+from nefia.hub.commands.tunnel.handout import note_pitfalls
+from nefia.hub.commands.tunnel.options import (
+    NEVER,
+    peer_argument,
+    peer_options,
+    period_option,
+    service_option,
+    settings,
+)
+from nefia.hub.commands.tunnel.requests import describe_hub, note_access, note_obstacles
+
+DAY_MS = 24 * 3600 * 1000
+
+
+@click.command("show", cls=NefiaCommand)
+@peer_argument
+@service_option
+@reading_state
+@pass_setup
+def show_peer(setup: Setup, name: str, service: str) -> None:
+    """Print a peer's configuration as it should be now, without its secret keys.
+
+    nefia does not have the private key. If that is lost, run `nefia tunnel rotate`.
+    """
+    answer = setup.answer(api.TunnelShow(name=name, service=service))
+    if not show_data(answer):
+        write_data(answer.result.config, end="")
+        note(_described(answer.result.peer))
+        note_access(answer.result)
+
+
+def _described(peer: api.Peer) -> str:
+    facts = {
+        "addresses": ", ".join(peer.allowed_ips),
+        "owner": peer.owner,
+        "group": peer.group,
+        "expired" if peer.state == "expired" else "expires": peer.expires_at or NEVER,
+    }
+    known = "; ".join(f"{name} {value}" for name, value in facts.items() if value)
+    return f"{peer.name} is {peer.state}: {known}."
+
+
+@click.command("set", cls=NefiaCommand)
+@peer_argument
+@service_option
+@settings(
+    api.PeerSetting,
+    peer_options,
+    unset="Delete this setting. The tunnel's default then applies, except for expires.",
+)
+@changing
+@pass_setup
+def set_peer(setup: Setup, /, allowed_ips: tuple[str, ...] | None, **asked: Any) -> None:
+    """Change the given settings of a peer, and keep all others.
+
+    A list replaces the former one, and an empty list such as --dns '' overrides the default.
+    """
+    request = api.TunnelSet(allowed_ips=allowed_ips or (), **asked)
+    if request == api.TunnelSet(name=request.name, service=request.service):
+        raise click.UsageError("Give a setting to change, such as --expires 30d.")
+    answer = setup.answer(request)
+    peer = answer.result.peer
+    show(answer, _described(peer) + " Nothing was changed." * (not answer.result.changed))
+    in_file = request.client or allowed_ips or {*request.unset} & {*api.Client.__struct_fields__}
+    if answer.result.changed and in_file:
+        note(f"Update the client's configuration too: nefia tunnel show {peer.name} prints it.")
+    if request.client and request.client.routes:
+        note_pitfalls(ClientFile.of(describe_hub(setup, request.service), peer.client))
+    note_obstacles(answer.result)
+
+
+@click.command(cls=NefiaCommand)
+@service_option
+@settings(
+    api.DefaultSetting,
+    period_option("--lifetime", "New peers expire after this long, such as 90d, or never."),
+    period_option(
+        "--reuse-addresses-after",
+        "If no unused address is left, assign that of a peer removed this long ago, or never.",
+    ),
+    unset="Delete this default.",
+)
+@changing
+@pass_setup
+def defaults(setup: Setup, /, **asked: Any) -> None:
+    """Show a tunnel's defaults, or change the given ones.
+
+    They apply to every configuration that is printed from now on, unless its peer has settings of
+    its own. Files that were handed out do not change.
+    """
+    request = api.TunnelSetDefaults(**asked)
+    hub = describe_hub(setup, request.service)
+    if hub.defaults is None:
+        raise api.needs_upgrade()
+    if request == api.TunnelSetDefaults(service=request.service):
+        data = to_builtins(api.DefaultsResult(hub.service, hub.defaults, changed=False))
+    else:
+        answer = setup.answer(request)
+        data, hub.defaults = answer.json, answer.result.defaults
+    if not show_data(data):
+        for name, value in _listed(hub, hub.defaults).items():
+            line(f"{name + ':':<23}{value}")
+    if request.client:
+        note_pitfalls(ClientFile.of(hub))
+
+
+def _listed(hub: api.Hub, of: api.Defaults) -> dict[str, object]:
+    client = of.client
+    keepalive = KEEPALIVE_SECONDS if client.keepalive is None else client.keepalive
+    return {
+        "Tunnel": hub.service,
+        "Routes": ", ".join(client.routes or ()) or "only the tunnel's networks",
+        "DNS": ", ".join(client.dns or ()) or "none",
+        "MTU": client.mtu or "as the hub's",
+        "Keepalive": f"{keepalive}s" if keepalive else "none",
+        "Lifetime": _period(of.lifetime_ms) or "unlimited",
+        "Reuse addresses after": _period(of.reuse_addresses_after_ms) or NEVER,
+    }
+
+
+def _period(ms: int | None) -> str:
+    if not ms:
+        return ""
+    return format_duration(ms / 1000) if ms % DAY_MS else f"{ms // DAY_MS}d"

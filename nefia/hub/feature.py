@@ -1,0 +1,94 @@
+"""What the hub adds to a daemon: the owners of its actions, and its services."""
+
+from __future__ import annotations
+
+import trio
+
+from nefia.admin.actions.context import Context
+from nefia.api.status import Status
+from nefia.base.clock import sleep
+from nefia.config.schema.services import ServiceConfig, WireguardConfig
+from nefia.hub.access.enforcer import Enforcers
+from nefia.hub.access.member_ports import member_ports
+from nefia.hub.actions.gate import Gate
+from nefia.hub.actions.grants import GrantActions
+from nefia.hub.actions.help_desk import HelpDesk
+from nefia.hub.actions.peer_admin import PeerAdmin
+from nefia.hub.actions.peer_import import PeerImport
+from nefia.hub.actions.peer_lookup import PeerLookup
+from nefia.hub.actions.portal import PortalActions
+from nefia.hub.actions.restore import RestoreActions
+from nefia.hub.actions.rule_admin import RuleAdmin
+from nefia.hub.gateway.keeper import Gateways
+from nefia.hub.hubs import Hubs, tunnels_of
+from nefia.hub.peers.replicated_state import ReplicaTunnelStore
+from nefia.hub.service import Tunnel
+from nefia.services.factory import Site
+from nefia.services.kinds import Parts
+
+RECALL_PAUSES_SECONDS = (0.1, 1.0)
+"""The pauses before each packet that calls a tunnel's peers back. The first lets the returning
+member fence its own tunnel."""
+
+
+def owners(context: Context) -> list[object]:
+    hubs = Hubs(context)
+    grants, lookup = GrantActions(hubs), PeerLookup(hubs)
+    gate = Gate(hubs, grants)
+    return [
+        PeerAdmin(hubs, context.commit),
+        PeerImport(hubs),
+        lookup,
+        RuleAdmin(hubs),
+        RestoreActions(hubs),
+        grants,
+        PortalActions(gate),
+        HelpDesk(gate, lookup),
+    ]
+
+
+class HubServices:
+    """Makes a node's tunnels, and keeps their gateways and access rules, which outlive a reload."""
+
+    def __init__(self, site: Site) -> None:
+        self._site = site
+        self._gateways = Gateways(site.clock)
+        self._enforcers = Enforcers(
+            site.clock,
+            site.nursery,
+            lambda: member_ports(site.raft_addresses(), site.node.resolver),
+        )
+        self._recall_wanted = trio.Event()
+        site.node.returning_members.observers.append(self._reclaim_peers)
+        site.nursery.start_soon(self._gateways.run)
+        site.nursery.start_soon(self._recall_peers)
+        if site.has_guard:
+            site.nursery.start_soon(self._enforcers.adopt_leftovers)
+
+    def make(self, config: ServiceConfig, parts: Parts) -> Tunnel | None:
+        if not isinstance(config, WireguardConfig):
+            return None
+        replica, gateways = parts.node.replica, self._gateways
+        store = ReplicaTunnelStore(replica, config.name, parts.configured, parts.is_started)
+        enforcer = self._enforcers.of(config.interface)
+        return Tunnel(parts.guarded(), store, parts.clock, gateways=gateways, enforcer=enforcer)
+
+    def annotate(self, status: Status) -> None:
+        status.add(*self._enforcers.remarks())
+
+    def _reclaim_peers(self) -> None:
+        """Take back the peers that a returning member may have captured as a stale leader."""
+        if self._running():
+            self._recall_wanted.set()
+
+    def _running(self) -> list[Tunnel]:
+        return [each for each in tunnels_of(self._site.node).values() if each.is_up]
+
+    async def _recall_peers(self) -> None:
+        while True:
+            await self._recall_wanted.wait()
+            self._recall_wanted = trio.Event()
+            for seconds in RECALL_PAUSES_SECONDS:
+                await sleep(self._site.clock, seconds)
+                for tunnel in self._running():
+                    await tunnel.recall_peers()

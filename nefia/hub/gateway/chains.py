@@ -1,0 +1,42 @@
+"""Judges the forward chains of an operator's own ruleset, which nefia does not change."""
+
+from __future__ import annotations
+
+import re
+from shlex import quote
+
+from nefia.guard.linux.nftables import Chain
+from nefia.hub.link.execute import Execute
+
+FAMILIES = {1: "inet", 2: "ip", 10: "ip6"}
+_COMMENT = re.compile(r' comment ".*"$')
+_DROPS_ALL = re.compile(r'((counter|log|prefix ".*"|level \w+|flags \w+) )*(drop|reject\b.*)')
+_MAY_ACCEPT = re.compile(r"\b(accept|jump|goto|vmap|queue|return|xt)\b")
+_NEVER_NEW = re.compile(r"\bct status dnat |\bct state (?!.*(\bnew\b|[!&@]))")
+_FROM_LINK = re.compile(r'\biif(?:name)? "([^"*]+)"')
+
+
+async def drops(chain: Chain, interface: str, run: Execute) -> bool:
+    """Return True if it is certain that no connection from the tunnel passes. Raises OSError."""
+    listing = await run(("nft", "--stateless", "list", "chain", *_name(chain).split()), "")
+    lines = [_COMMENT.sub("", line.strip()) for line in listing.splitlines()]
+    for rule in (line for line in lines if not line.startswith(("type ", "table ", "chain "))):
+        if _DROPS_ALL.fullmatch(rule):
+            return True
+        is_for_others = (link := _FROM_LINK.search(rule)) and link[1] != interface
+        if _MAY_ACCEPT.search(rule) and not (is_for_others or _NEVER_NEW.search(rule)):
+            return False
+    return "policy drop;" in listing
+
+
+def described(chain: Chain) -> str:
+    return f"the chain {_name(chain)}"
+
+
+def command(chain: Chain, interface: str) -> str:
+    rules = (f'iifname "{interface}"', f'oifname "{interface}" ct state established,related')
+    return "nft " + quote("; ".join(f"insert rule {_name(chain)} {it} accept" for it in rules))
+
+
+def _name(chain: Chain) -> str:
+    return f"{FAMILIES[chain.family]} {chain.table} {chain.name}"

@@ -1,0 +1,285 @@
+"""Keeps a node's gateways in force, and removes each when its link is gone.
+
+A tunnel can end without a call, as when the guard fences it or the daemon is killed. So a gateway
+follows its link, and leaves a record in /run by which the next daemon finds what is left.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import closing, suppress
+from functools import partial
+from pathlib import Path
+
+import structlog
+import trio
+
+from nefia.api import services as shown
+from nefia.api.remarks import Remark
+from nefia.base.clock import NodeClock, next_tick, sleep
+from nefia.guard.linux import nftables as nft
+from nefia.hub.access import tables as access
+from nefia.hub.gateway import firewalls, iptables
+from nefia.hub.gateway.firewalls import Findings
+from nefia.hub.gateway.table import PREFIX, GatewayTable
+from nefia.hub.link.device import link_exists
+from nefia.hub.link.execute import Execute, execute
+from nefia.hub.link.forwarding import turn_on
+from nefia.hub.link.ruleset_watch import RulesetWatch
+
+RECORDS = Path("/run/nefia-gateways")
+POLL_SECONDS = 1.0
+"""How often the link, the counters and the sysctls are read, which takes no program."""
+PASS_PAUSE_SECONDS = 0.5
+"""The shortest pause between passes over the firewalls."""
+RESTORE_PAUSE_SECONDS = 0.05
+"""The shortest pause between looks at the table. Open connections may be reset without it."""
+RECHECK_SECONDS = 60.0
+"""The longest pause between passes."""
+LEGACY_SECONDS = 1.5
+"""The pause between passes with iptables-legacy, which does not announce its changes."""
+QUIET_SECONDS = 1.0
+"""The rules of iptables-legacy have to stay the same for this long before nefia adds its own."""
+OPEN_SECONDS = 0.5
+"""How long a tunnel's start waits for its table."""
+PROGRAM_SECONDS = 30.0
+"""The time limit for a program, which may wait for a reload of firewalld."""
+SHUTDOWN_SECONDS = 3.0
+MAX_REMOVALS = 5
+"""The most attempts at removing a gateway. What is left then matches no link."""
+BLOCKED_PACKETS = 3
+"""Status warns if this many have tried to open a connection, and none has passed."""
+DENIED_PACKETS = 50
+"""The same where nefia has admitted the tunnel everywhere. A few are then denied on purpose."""
+
+_log = structlog.get_logger("nefia.services")
+
+
+class _Gateway:
+    """The state of one tunnel's gateway."""
+
+    def __init__(self, interface: str, versions: Collection[int]) -> None:
+        self.interface, self.versions = interface, versions
+        self.table = GatewayTable(interface)
+        self.table_error = ""
+        self.findings = Findings()
+        self.failures = 0
+        """The passes in a row that had an error. A firewall that is just starting causes one."""
+        self.due = -math.inf
+        """The time of the next pass."""
+        self.last_pass = -math.inf
+        self.baseline = self.counts = (0, 0)
+        """The table's counts when the ruleset last changed, and now."""
+
+    def is_due(self, now: float) -> bool:
+        may_poll = now >= self.last_pass + LEGACY_SECONDS
+        return now >= self.due or (may_poll and any(iptables.legacy_programs(self.versions)))
+
+    def remarks(self, service: str) -> Iterator[Remark]:
+        if self.table_error:
+            yield shown.GatewayWithoutNat(service, self.table_error)
+        arrived, passed = (now - then for now, then in zip(self.counts, self.baseline, strict=True))
+        closed = [each for each in self.findings.closed if self.failures > 1 or not each.error]
+        for each in closed:
+            yield shown.GatewayBlocked(service, each.firewall, each.command, each.error)
+        enough = BLOCKED_PACKETS if self.findings.has_foreign else DENIED_PACKETS
+        if arrived >= enough and not (passed or closed):
+            suspects = {each.firewall: each.command for each in self.findings.suspects}
+            yield shown.GatewayPassesNothing(service, arrived, suspects)
+
+
+class Gateways:
+    """The gateways of one node. No fault of theirs is raised: `remarks` has it."""
+
+    def __init__(self, clock: NodeClock, run: Execute = execute) -> None:
+        self._clock, self._run = clock, run
+        self._open: dict[str, _Gateway] = {}
+        self._left: dict[str, int] = {}
+        """The interfaces whose gateways are to be removed, with the failed attempts."""
+        self._woken = trio.Event()
+        self._commits = trio.CapacityLimiter(1)
+        """Keeps the commits in order, even those that nobody waits for any more."""
+
+    async def open(self, interface: str, versions: Collection[int]) -> None:
+        """Make an existing link a gateway for these IP versions.
+
+        The table is there on return, since a connection that begins without it is never translated.
+        """
+        gateway = self._open.setdefault(interface, _Gateway(interface, versions))
+        gateway.versions, gateway.due = versions, -math.inf
+        self._left.pop(interface, None)
+        self._woken.set()
+        _write_record(interface)
+        with self._clock.deadline_scope(self._clock.now() + OPEN_SECONDS):
+            await self._restore(gateway)
+
+    def close(self, interface: str) -> None:
+        """Have the link's gateway removed soon. A saved ruleset can bring one without a record."""
+        self._open.pop(interface, None)
+        if interface not in self._left:
+            self._left[interface] = 0
+            self._woken.set()
+
+    def remarks(self, service: str, interface: str) -> Iterator[Remark]:
+        if gateway := self._open.get(interface):
+            yield from gateway.remarks(service)
+
+    async def run(self) -> None:
+        """Keep the gateways until cancelled, and then remove them."""
+        try:
+            while True:
+                self._woken = trio.Event()
+                if not (self._open or self._left or _recorded()):
+                    await self._woken.wait()
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(self._follow_ruleset)
+                    await self._keep()
+                    nursery.cancel_scope.cancel()
+        finally:
+            with self._clock.deadline_scope(self._clock.now() + SHUTDOWN_SECONDS) as scope:
+                scope.shield = True
+                for interface in [*self._open]:
+                    self.close(interface)
+                for interface in [*self._left]:
+                    await self._remove(interface)
+
+    async def _keep(self) -> None:
+        """Return once no gateway is left."""
+        while True:
+            self._woken = trio.Event()
+            # A record whose link exists may be another daemon's.
+            recorded = {*self._open, *_recorded()}
+            for interface in recorded:
+                if not link_exists(interface):
+                    self.close(interface)
+            if not (recorded or self._left):
+                return
+            if await self._take_turn():
+                await sleep(self._clock, PASS_PAUSE_SECONDS)
+                continue
+            with self._clock.deadline_scope(next_tick(self._clock, POLL_SECONDS)):
+                await self._woken.wait()
+
+    async def _take_turn(self) -> bool:
+        """Do what is due, and return whether that took programs."""
+        left = [*self._left]
+        due = [each for each in self._open.values() if each.is_due(self._clock.now())]
+        for gateway in [*self._open.values()]:
+            await self._restore(gateway)
+        for gateway in due:
+            await self._admit(gateway)
+        for interface in left:
+            if interface in self._left:
+                await self._remove(interface)
+        return bool(left or due)
+
+    async def _follow_ruleset(self) -> None:
+        """Restore the tables at once after a change, even while a pass waits for a firewall."""
+        # Without nftables, the tables' errors say so.
+        with suppress(OSError), closing(RulesetWatch()) as watch:
+            while True:
+                await watch.changed()
+                for gateway in [*self._open.values()]:
+                    await self._restore(gateway)
+                    gateway.baseline, gateway.due = gateway.counts, -math.inf
+                self._woken.set()
+                await sleep(self._clock, RESTORE_PAUSE_SECONDS)
+
+    async def _restore(self, gateway: _Gateway) -> None:
+        """Put the table and the sysctls in force, and read the counters."""
+
+        def make() -> None:
+            if self._open.get(gateway.interface) is gateway and not gateway.table.is_intact():
+                gateway.table.make()
+                _log.info("gateway_set", interface=gateway.interface)
+
+        try:
+            # A commit that fails delays all others, so it is repeated only with each pass.
+            may_try = not gateway.table_error or gateway.due <= self._clock.now()
+            if may_try:
+                if not gateway.table.is_intact():
+                    await self._in_order(make)
+                    gateway.baseline = (0, 0)
+                gateway.table_error = ""
+            gateway.counts = gateway.table.counts()
+        except OSError as error:
+            gateway.table_error = error.strerror or str(error)
+        if gateway.interface in self._open:
+            turn_on(gateway.interface, gateway.versions)
+
+    async def _admit(self, gateway: _Gateway) -> None:
+        gateway.due = math.inf  # A change of the ruleset meanwhile asks for another pass.
+        # The first pass belongs to a failover, and does not wait.
+        quiet = (
+            None if math.isinf(gateway.last_pass) else partial(sleep, self._clock, QUIET_SECONDS)
+        )
+        with suppress(OSError):
+            present = await _forward_chains()
+            found = await firewalls.admit(
+                gateway.interface, gateway.versions, present, self._timed, quiet
+            )
+            gateway.findings = found
+        errors = [each.error for each in gateway.findings.closed if each.error]
+        gateway.failures = gateway.failures + 1 if errors else 0
+        if gateway.failures == 2:
+            _log.warning("gateway_not_admitted", interface=gateway.interface, error=errors[0])
+        pause = PASS_PAUSE_SECONDS * 2 ** min(gateway.failures - 1, 16) if errors else math.inf
+        gateway.last_pass = self._clock.now()
+        gateway.due = min(gateway.due, gateway.last_pass + min(pause, RECHECK_SECONDS))
+
+    async def _remove(self, interface: str) -> None:
+        def remove_table() -> None:
+            if interface in self._left:
+                GatewayTable(interface).remove()
+
+        try:
+            await self._in_order(remove_table)
+            errors = await firewalls.withdraw(interface, await _forward_chains(), self._timed)
+        except OSError as error:
+            errors = [str(error)]
+        if interface not in self._left:
+            return  # It has been opened again, and a pass is due.
+        self._left[interface] += 1
+        if errors and interface in _recorded():
+            if self._left[interface] < MAX_REMOVALS:
+                return
+            _log.warning("gateway_not_removed", interface=interface, error=errors[0])
+        del self._left[interface]
+        with suppress(OSError):
+            _record(interface).unlink()
+
+    async def _in_order(self, commit: Callable[[], None]) -> None:
+        await trio.to_thread.run_sync(commit, abandon_on_cancel=True, limiter=self._commits)
+
+    async def _timed(self, argv: Sequence[str], text: str) -> str:
+        with self._clock.deadline_scope(self._clock.now() + PROGRAM_SECONDS):
+            return await self._run(argv, text)
+        raise TimeoutError(f"{argv[0]} has not answered for {PROGRAM_SECONDS:g} s")
+
+
+async def _forward_chains() -> list[nft.Chain]:
+    """List the forward chains of other programs. A large ruleset takes a while."""
+    chains = await trio.to_thread.run_sync(nft.base_chains, nft.FORWARD, abandon_on_cancel=True)
+    return [each for each in chains if not each.table.startswith((PREFIX, access.PREFIX))]
+
+
+def _record(interface: str) -> Path:
+    """Several network namespaces may share /run."""
+    return RECORDS / f"{os.stat('/proc/self/ns/net').st_ino}-{interface}"
+
+
+def _write_record(interface: str) -> None:
+    with suppress(OSError):
+        RECORDS.mkdir(mode=0o700, exist_ok=True)
+        _record(interface).touch()
+
+
+def _recorded() -> list[str]:
+    with suppress(OSError):
+        prefix = _record("").name
+        return [
+            name.removeprefix(prefix) for name in os.listdir(RECORDS) if name.startswith(prefix)
+        ]
+    return []

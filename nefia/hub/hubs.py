@@ -1,0 +1,188 @@
+"""Finds a node's tunnels and their peers, for the actions on peers, rules and invitations."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import TypeVar
+
+import structlog
+import trio
+from msgspec.structs import replace
+
+from nefia.admin.actions.context import Context
+from nefia.api.history import Happening
+from nefia.api.services import Traffic
+from nefia.api.tunnels import Hub, Peer, needs_upgrade
+from nefia.base.caller import describe_caller
+from nefia.base.errors import InvalidArgument, NotFound, Overloaded, ServiceFailed
+from nefia.base.text import format_address, format_second
+from nefia.config.tunnel.references import competing_routes
+from nefia.config.tunnel.wg_quick import TunnelFile
+from nefia.hub.link.endpoints import CONNECTED_SECONDS
+from nefia.hub.link.forwarding import is_gateway
+from nefia.hub.peers import peer_settings
+from nefia.hub.peers.known_peer import KnownPeer
+from nefia.hub.peers.peer_directory import FilePeers, PeerDirectory
+from nefia.hub.peers.peer_search import LEFT_OUT
+from nefia.hub.service import Tunnel, tunnels_among
+from nefia.net.resolver import hosts_of
+from nefia.node.node import Node
+from nefia.services.tenure import TenureManager
+
+THREAD_SECONDS = 10.0
+MAX_THREADS = 2
+
+T = TypeVar("T")
+
+_log = structlog.get_logger()
+
+
+class Hubs:
+    """Looks up tunnels and peers, and records their changes in the history.
+
+    All actions share one, and with it the directories and the limit on threads.
+    """
+
+    def __init__(self, context: Context) -> None:
+        self.context, self.node = context, context.node
+        self.adding, self.removing = trio.Lock(), trio.Lock()
+        """Each change may go through all peers, so hundreds at once would delay heartbeats. One
+        addition and one removal or rotation run at a time, and neither waits for the other."""
+        self._threads = trio.CapacityLimiter(MAX_THREADS)
+        self._directories: dict[str, PeerDirectory] = {}
+        """The last of each tunnel. The pages of a list and the parts of an import share one."""
+
+    def tunnels(self) -> dict[str, Tunnel]:
+        return tunnels_of(self.node)
+
+    def tunnel(self, name: str) -> Tunnel:
+        """Return the tunnel with this name, or else the only one."""
+        tunnels = self.tunnels()
+        if not tunnels:
+            hint = "run nefia tunnel init, or add a wireguard service to nefia.yaml"
+            raise NotFound(f"{self.node.node_id} has no tunnel", hint=hint)
+        if not name and len(tunnels) == 1:
+            [name] = tunnels
+        if name not in tunnels:
+            cause = f"there is no tunnel {name}" if name else "no tunnel was named"
+            hint = "name one of them with --service"
+            raise InvalidArgument(f"{cause}; the tunnels are {', '.join(tunnels)}", hint=hint)
+        return tunnels[name]
+
+    async def find(self, name: str) -> tuple[Tunnel, PeerDirectory]:
+        tunnel = self.tunnel(name)
+        name, file = tunnel.config.name, FilePeers(await tunnel.file(), tunnel.overrides)
+        last = self._directories.get(name)
+        if last is not None and last.file.hub is file.hub and last.file.hooks is file.hooks:
+            file = last.file
+        registry = tunnel.store.registry()
+        routes = competing_routes(file.hub, tunnel.config.interface, tunnel.store.configured())
+        if (
+            last is None
+            or last.file is not file
+            or (last.registry, last.service_routes) != (registry, routes)
+        ):
+            last = self._directories[name] = PeerDirectory(name, file, registry, routes)
+        for gone in self._directories.keys() - self.tunnels().keys():
+            del self._directories[gone]
+        return tunnel, last
+
+    async def find_as_leader(self, name: str) -> tuple[Tunnel, PeerDirectory]:
+        await self.node.replica.read()
+        return await self.find(name)
+
+    def member_ips(self) -> dict[str, str]:
+        """Map the members' last addresses to their ids. One without any is unreachable anyway."""
+        return {
+            ip.partition("%")[0]: member.id
+            for member in self.node.configuration.members
+            for host in hosts_of([member.address])
+            for ip in self.node.resolver.known(host)
+        }
+
+    async def other_directories(self, but: Tunnel, *, strict: bool) -> list[PeerDirectory]:
+        """Unless `strict`, a file that cannot be read counts as it was last, or else as empty."""
+        found = []
+        for name in sorted(self.tunnels().keys() - {but.config.name}):
+            try:
+                found.append((await self.find(name))[1])
+            except ServiceFailed:
+                if strict:
+                    raise
+                empty = PeerDirectory(name, FilePeers(TunnelFile()), but.store.registry())
+                found.append(self._directories.get(name, empty))
+        return found
+
+    async def in_thread(self, work: Callable[[], T]) -> T:
+        clock = self.node.history.clock
+        with clock.deadline_scope(clock.now() + THREAD_SECONDS):
+            return await trio.to_thread.run_sync(
+                work, abandon_on_cancel=True, limiter=self._threads
+            )
+        raise Overloaded(
+            f"looking up the peers took more than {THREAD_SECONDS:g} s",
+            hint="check the machine's load",
+        )
+
+    def view(self, tunnel: Tunnel, peer: KnownPeer) -> Peer:
+        shown = peer.shown(
+            self.heard(tunnel, peer.name, peer.public_key), self.node.wall_offset_ms()
+        )
+        return replace(shown, state=LEFT_OUT) if tunnel.is_left_out(peer.public_key) else shown
+
+    def heard(self, tunnel: Tunnel, name: str, key: str) -> Traffic:
+        """Return the peer's traffic and last handshake, which may be with an earlier hub."""
+        status = tunnel.peer_status.get(key) if tunnel.is_up else None
+        heard = status.traffic(name) if status else Traffic(name=name, public_key=key)
+        sightings = self.node.machine.tunnels.sightings.records
+        last = sightings.get((tunnel.config.name, key))
+        if heard.latest_handshake or last is None:
+            return heard
+        handshake = format_second(last.handshake)
+        return replace(heard, endpoint=last.endpoint, latest_handshake=handshake)
+
+    def now(self) -> int:
+        """Return the cluster time. That of the state stands still between changes."""
+        return self.node.replica.cluster_ms(self.node.history.clock.now())
+
+    def require_level(self) -> None:
+        if self.node.replica.feature_level < peer_settings.LEVEL:
+            raise needs_upgrade()
+
+    async def record(self, what: Happening) -> None:
+        _log.info("tunnel_changed", what=str(what), by=describe_caller("this node"))
+        await self.node.history.record(what)
+
+
+def tunnels_of(node: Node) -> dict[str, Tunnel]:
+    services = node.services
+    supervised = services.supervisor.all if isinstance(services, TenureManager) else []
+    return tunnels_among(each.service for each in supervised)
+
+
+def is_connected(tunnel: Tunnel, key: str) -> bool:
+    heard = tunnel.peer_status.get(key) if tunnel.is_up else None
+    return heard is not None and heard.latest_handshake > time.time() - CONNECTED_SECONDS
+
+
+def connected_keys(tunnel: Tunnel) -> set[str]:
+    """Call it in a thread, since it goes through all peers."""
+    since, heard = time.time() - CONNECTED_SECONDS, tunnel.peer_status if tunnel.is_up else {}
+    return {key for key, each in heard.items() if each.latest_handshake > since}
+
+
+def hub_of(tunnel: Tunnel, directory: PeerDirectory, level: int) -> Hub:
+    sources, port = tunnel.config.sources, directory.hub.listen_port
+    virtual = format_address(sources[0], port) if sources and port else None
+    defaults = peer_settings.shown_defaults(directory.defaults)
+    return Hub(
+        service=directory.service,
+        public_key=directory.public_key,
+        endpoint=tunnel.config.endpoint or virtual,
+        networks=[*dict.fromkeys(str(each.network) for each in directory.hub.addresses)],
+        defaults=defaults if level >= peer_settings.LEVEL else None,
+        mtu=directory.hub.mtu or tunnel.client_mtu,
+        up=tunnel.is_up,
+        gateway=tunnel.config.gateway or is_gateway(directory.hub),
+    )

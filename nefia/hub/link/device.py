@@ -1,0 +1,375 @@
+"""Configures the link that the guard has created: its key, port, addresses and peers.
+
+A peer is always added together with its endpoint. A packet for a peer without one makes
+wireguard-go start a handshake that goes nowhere, and it starts no other for 5 s.
+
+Nothing here checks the lease: once the guard has deleted the link, there is nothing to change.
+"""
+
+from __future__ import annotations
+
+import errno
+import json
+import os
+import socket
+from base64 import b64encode
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
+from typing import TypeVar
+
+import trio
+from attrs import evolve, field, frozen
+
+from nefia.api.services import Traffic
+from nefia.base.text import format_second, parse_address
+from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer
+from nefia.hub.link.execute import Execute, execute
+from nefia.state.tunnels.validation import is_endpoint
+
+OVERHEAD_BYTES = 80
+"""IPv6, UDP and WireGuard add this much to a packet."""
+ETHERNET_MTU = 1500
+USUAL_MTU = ETHERNET_MTU - OVERHEAD_BYTES
+
+T = TypeVar("T")
+
+_PEER_FIELDS = 8
+_KEY_BYTES = 32
+_NONE = "(none)"
+_NO_KEY = "A" * 43 + "="
+_IP_MTU, _IPV6_MTU = 14, 24  # ip(7), ipv6(7)
+
+
+@frozen(kw_only=True)
+class PeerStatus:
+    """One peer in the output of `wg show INTERFACE dump`."""
+
+    public_key: str
+    endpoint: str
+    """Empty if wg knows none."""
+    latest_handshake: int
+    """Unix time in seconds, or 0 if there was no handshake."""
+    received_bytes: int
+    sent_bytes: int
+    networks: frozenset[str] = frozenset()
+    """The peer's allowed IPs."""
+    preshared_key: str = field(default="", repr=False)
+    keepalive: str = ""
+    """The interval in seconds, or "" if it is off."""
+
+    def is_silent_since(self, before: PeerStatus) -> bool:
+        """Return whether the hub has sent something since `before`, and has received nothing."""
+        return self.sent_bytes > before.sent_bytes and self.received_bytes == before.received_bytes
+
+    def traffic(self, name: str) -> Traffic:
+        handshake = self.latest_handshake
+        return Traffic(
+            name=name,
+            public_key=self.public_key,
+            endpoint=self.endpoint or None,
+            latest_handshake=format_second(handshake) if handshake else None,
+            received_bytes=self.received_bytes,
+            sent_bytes=self.sent_bytes,
+        )
+
+
+def parse_dump(text: str) -> tuple[PeerStatus, ...]:
+    """Parse the peers of `wg show INTERFACE dump`, whose first line describes the interface.
+
+    Lines in another format, which a later wg may write, are skipped.
+    """
+    lines = (line.split("\t") for line in text.splitlines()[1:])
+    return tuple(
+        PeerStatus(
+            public_key=public_key,
+            endpoint="" if endpoint == _NONE else endpoint,
+            latest_handshake=int(handshake),
+            received_bytes=int(received),
+            sent_bytes=int(sent),
+            networks=frozenset(() if networks == _NONE else networks.split(",")),
+            preshared_key="" if secret == _NONE else secret,
+            keepalive="" if keepalive == "off" else keepalive,
+        )
+        for public_key, secret, endpoint, networks, handshake, received, sent, keepalive in (
+            line for line in lines if len(line) == _PEER_FIELDS
+        )
+    )
+
+
+def link_exists(interface: str) -> bool:
+    try:
+        return bool(socket.if_nametoindex(interface))
+    except OSError as error:
+        return error.errno not in (None, errno.ENODEV)  # Such as too many open files.
+
+
+class Device:
+    """One link, for as long as it is up. Only one task may use it at a time.
+
+    `keepalive` is the interval in seconds for peers with which the hub starts a handshake. Methods
+    raise OSError. Secrets go through pipes, never into a command line.
+    """
+
+    def __init__(self, name: str, keepalive: int, run: Execute = execute) -> None:
+        self._name = name
+        self._keepalive = str(keepalive)
+        self._run = run
+        self._configured: Mapping[str, WireguardPeer] = {}
+        """What wg was last told, by public key."""
+        self._staged: set[str] = set()
+        """Staged peers with an endpoint. The next `set_peers` starts their handshakes."""
+        self._without_keepalive: set[str] = set()
+        """Peers whose keepalive is held back until their endpoint is known."""
+
+    async def bring_up(self, hub: TunnelFile) -> int:
+        """Apply the [Interface] of `hub`. Returns the link's MTU."""
+        own = {"PrivateKey": hub.private_key, "ListenPort": hub.listen_port, "FwMark": hub.fwmark}
+        await self._add(_section("Interface", own))
+        mtu = hub.mtu or await self._outer_mtu(hub.peers) - OVERHEAD_BYTES
+        lines = [f"address add {address} dev {self._name}\n" for address in hub.addresses]
+        lines.append(f"link set dev {self._name} mtu {mtu} up\n")
+        await self._run(("ip", "-batch", "-"), "".join(lines))
+        return mtu
+
+    async def _outer_mtu(self, peers: Iterable[WireguardPeer]) -> int:
+        """Return the MTU of the underlying network, in the way of wg-quick.
+
+        That is the smallest MTU towards any endpoint, or else that of the default route.
+        """
+        hosts = {parse_address(peer.endpoint)[0] for peer in peers if is_endpoint(peer.endpoint)}
+        if towards_peers := [mtu for mtu in map(_path_mtu, hosts) if mtu]:
+            return min(towards_peers)
+        said = await self._run(("ip", "-json", "-batch", "-"), "link show\nroute show default\n")
+        with suppress(ValueError, LookupError):
+            links, routes = map(json.loads, said.splitlines())
+            route = routes[0]
+            limits = [each["mtu"] for each in route.get("metrics", ()) if "mtu" in each]
+            name = route.get("nexthops", [route])[0]["dev"]
+            return int([*limits, *(each["mtu"] for each in links if each["ifname"] == name)][0])
+        return ETHERNET_MTU
+
+    async def read_peers(self) -> dict[str, PeerStatus]:
+        """Return the link's peers by public key."""
+        text = await self._dump()
+        return await _in_thread(lambda: {peer.public_key: peer for peer in parse_dump(text)})
+
+    async def changed_by_others(self, present: Mapping[str, PeerStatus]) -> set[str]:
+        """Return the keys of the peers that are not as this device has left them."""
+        told = self._configured
+
+        def compare() -> set[str]:
+            keys = told.keys() | present.keys()
+            return {key for key in keys if not is_as_told(told.get(key), present.get(key))}
+
+        return await _in_thread(compare)
+
+    async def identity(self) -> tuple[str, int]:
+        """Return the private key and the listen port that the link has now."""
+        private_key, _, port, *_ = (await self._dump()).split("\t", 3)
+        return "" if private_key == _NONE else private_key, int(port)
+
+    async def _dump(self) -> str:
+        return await self._run(("wg", "show", self._name, "dump"), "")
+
+    async def set_key(self, private_key: str) -> None:
+        await self._run(("wg", "set", self._name, "private-key", "/dev/stdin"), private_key)
+
+    async def remove(self, keys: Iterable[str]) -> None:
+        if words := [word for key in sorted(keys) for word in ("peer", key, "remove")]:
+            await self._run(("wg", "set", self._name, *words), "")
+
+    async def stage(
+        self,
+        wanted: Mapping[str, WireguardPeer],
+        dormant: Iterable[str],
+        endpoints: Mapping[str, str],
+        *,
+        with_keepalives: bool,
+    ) -> dict[str, WireguardPeer]:
+        """Add the peers so that PostUp can see them, and return them as they were added.
+
+        Unless `with_keepalives` is set, no handshake starts yet, since the hooks may still set a
+        key or open the firewall. `dormant` are the disabled and expired keys. A hook that gives
+        every peer a preshared key has to find them too, so they are added with a random preshared
+        key and without networks.
+        """
+
+        def compose() -> tuple[dict[str, WireguardPeer], str]:
+            unknown = b64encode(os.urandom(_KEY_BYTES)).decode()
+            staged = {
+                key: WireguardPeer(public_key=key, name="", preshared_key=unknown)
+                for key in dormant
+            }
+            for key, peer in wanted.items():
+                endpoint = _valid_endpoint(endpoints, key) or peer.endpoint
+                keepalive = peer.keepalive if with_keepalives else ""
+                staged[key] = evolve(peer, endpoint=endpoint, keepalive=keepalive)
+            return staged, _peer_sections(staged.values(), clears_key=False)
+
+        staged, sections = await _in_thread(compose)
+        await self._add(sections)
+        self._configured = staged
+        self._staged = {key for key, peer in staged.items() if peer.endpoint}
+        return staged
+
+    async def set_peers(
+        self,
+        wanted: Mapping[str, WireguardPeer],
+        present: Mapping[str, PeerStatus],
+        endpoints: Mapping[str, str],
+    ) -> None:
+        """Add or correct the `wanted` peers, and leave those alone that are already right.
+
+        The hub starts a handshake with each new peer that is in `endpoints`. All three mappings are
+        by public key.
+        """
+
+        def compose() -> tuple[set[str], set[str], str]:
+            due, held = dict(self._updates(wanted, present, endpoints)), set()
+            for key, peer in due.items():
+                # A keepalive without an endpoint would start a handshake that goes nowhere.
+                has_endpoint = peer.endpoint or (key in present and present[key].endpoint)
+                if peer.keepalive and not has_endpoint:
+                    due[key] = evolve(peer, keepalive="")
+                    held.add(key)
+            return set(due), held, _peer_sections(due.values(), clears_key=True)
+
+        due, held, sections = await _in_thread(compose)
+        if due:
+            # If wg fails halfway, the state of these peers is unknown.
+            self._configured = {
+                key: peer for key, peer in self._configured.items() if key not in due
+            }
+            await self._add(sections)
+        self._configured, self._staged = wanted, set()
+        self._without_keepalive = (self._without_keepalive - due) | held
+
+    def _updates(
+        self,
+        wanted: Mapping[str, WireguardPeer],
+        present: Mapping[str, PeerStatus],
+        endpoints: Mapping[str, str],
+    ) -> Iterator[tuple[str, WireguardPeer]]:
+        """Yield each peer that has to be written, as it should be written."""
+        for key, peer in wanted.items():
+            status = present.get(key)
+            if status is None:
+                yield key, self._with_handshake(peer, _valid_endpoint(endpoints, key))
+            elif key in self._staged:
+                heard = (
+                    status.endpoint if status.latest_handshake else _valid_endpoint(endpoints, key)
+                )
+                yield key, self._with_handshake(peer, heard)
+            elif self._differs(peer, status):
+                yield key, _keeping_roamed_endpoint(peer, self._configured.get(key), status)
+
+    def _differs(self, peer: WireguardPeer, status: PeerStatus) -> bool:
+        return (
+            not is_as_told(peer, status)
+            or not _is_equivalent(self._configured.get(peer.public_key), peer)
+            or (peer.public_key in self._without_keepalive and bool(status.endpoint))
+        )
+
+    async def _add(self, sections: str) -> None:
+        if sections:
+            await self._run(("wg", "addconf", self._name, "/dev/stdin"), sections)
+
+    async def prepare_keepalives(self, present: Mapping[str, PeerStatus]) -> None:
+        """Have the next `set_peers` send a packet to each peer that has been connected.
+
+        WireGuard sends a keepalive at once only when its interval changes from off to on.
+        """
+        keys = {key for key, each in present.items() if each.latest_handshake and each.endpoint}
+        self._staged |= keys
+        off = {"PersistentKeepalive": "off"}
+        await self._add("".join([_section("Peer", {"PublicKey": key} | off) for key in keys]))
+
+    def abandon_last_endpoints(self, present: Mapping[str, PeerStatus]) -> None:
+        """Have `set_peers` restore the configured endpoint of peers that have not answered."""
+        silent = {key: it.endpoint for key, it in present.items() if not it.latest_handshake}
+        self._configured = {
+            key: peer
+            for key, peer in self._configured.items()
+            if key not in silent or peer.endpoint in ("", silent[key])
+        }
+
+    def return_to_endpoints(self, lost: Iterable[PeerStatus]) -> None:
+        """Have `set_peers` restore the configured endpoint of these peers, if they have left it."""
+        self._configured = dict(self._configured) | {
+            each.public_key: evolve(self._configured[each.public_key], endpoint=each.endpoint)
+            for each in lost
+            if each.public_key in self._configured and each.endpoint
+        }
+
+    def _with_handshake(self, peer: WireguardPeer, endpoint: str) -> WireguardPeer:
+        """Give the peer this endpoint and a keepalive. An endpoint alone starts no handshake."""
+        if not endpoint:
+            return peer
+        return evolve(peer, endpoint=endpoint, keepalive=peer.keepalive or self._keepalive)
+
+
+def _valid_endpoint(endpoints: Mapping[str, str], key: str) -> str:
+    """Accept only an IP address and a port, since another node wrote the value and wg gets it."""
+    endpoint = endpoints.get(key, "")
+    return endpoint if is_endpoint(endpoint) else ""
+
+
+def _path_mtu(host: str) -> int | None:
+    """Return the MTU towards a host, or None without a route.
+
+    Connecting a UDP socket looks up the route and sends nothing.
+    """
+    is_ipv6 = ":" in host
+    family = socket.AF_INET6 if is_ipv6 else socket.AF_INET
+    option = (socket.IPPROTO_IPV6, _IPV6_MTU) if is_ipv6 else (socket.IPPROTO_IP, _IP_MTU)
+    with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
+        probe.connect((host, 1))
+        return probe.getsockopt(*option)
+    return None
+
+
+def is_as_told(peer: WireguardPeer | None, status: PeerStatus | None) -> bool:
+    """Compare what decides a peer's access. None stands for a peer that is absent."""
+    if peer is None or status is None:
+        return peer is None and status is None
+    secret = "" if peer.preshared_key == _NO_KEY else peer.preshared_key  # wg shows zeros as none.
+    return (status.networks, status.preshared_key) == (peer.networks, secret)
+
+
+def _keeping_roamed_endpoint(
+    peer: WireguardPeer, given: WireguardPeer | None, status: PeerStatus
+) -> WireguardPeer:
+    """Leave a connected peer at its current endpoint, unless the configured one has changed."""
+    has_moved = given is not None and given.endpoint not in ("", peer.endpoint)
+    return evolve(peer, endpoint="") if status.latest_handshake and not has_moved else peer
+
+
+def _is_equivalent(given: WireguardPeer | None, peer: WireguardPeer) -> bool:
+    """Compare two peers as wg sees them, without their names."""
+    return given is peer or (given is not None and evolve(given, name=peer.name) == peer)
+
+
+async def _in_thread(work: Callable[[], T]) -> T:
+    """Keep the event loop free: with 10,000 peers, it would miss its heartbeats."""
+    return await trio.to_thread.run_sync(work, abandon_on_cancel=True)
+
+
+def _peer_sections(peers: Iterable[WireguardPeer], *, clears_key: bool) -> str:
+    # wireguard-go takes a second for 1,000 peers, so those that await a handshake come first.
+    in_order = sorted(peers, key=lambda peer: not peer.endpoint)
+    return "".join([_peer_section(peer, clears_key) for peer in in_order])
+
+
+def _peer_section(peer: WireguardPeer, clears_key: bool) -> str:
+    values = {
+        "PublicKey": peer.public_key,
+        "PresharedKey": peer.preshared_key or (_NO_KEY if clears_key else ""),
+        "AllowedIPs": ",".join(sorted(peer.networks)),
+        "Endpoint": peer.endpoint,
+        "PersistentKeepalive": peer.keepalive or "off",
+    }
+    return _section("Peer", values)
+
+
+def _section(title: str, values: Mapping[str, object]) -> str:
+    return f"[{title}]\n" + "".join([f"{key}={value}\n" for key, value in values.items() if value])

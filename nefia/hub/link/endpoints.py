@@ -1,0 +1,167 @@
+"""Records in the replicated state where and when the hub last heard each peer.
+
+A peer keeps sending to a dead hub until it has heard nothing for 15 s (WireGuard paper, section
+6.2). A new hub that knows the peer's endpoint starts the handshake at once.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection, Container, Iterator, Mapping, Sequence
+from contextlib import suppress
+from heapq import nlargest
+from typing import Protocol
+
+from nefia.api.services import SourceMissing
+from nefia.base.errors import NefiaError, TooLarge
+from nefia.base.text import listed
+from nefia.config.schema.services import WireguardConfig
+from nefia.config.tunnel.wg_quick import WireguardPeer
+from nefia.hub.link.device import PeerStatus
+from nefia.state.records import PeerSighting
+from nefia.state.tunnels.validation import is_endpoint
+
+CONNECTED_SECONDS = 180
+"""A session ends this long after its handshake (WireGuard paper, 6.1: Reject-After-Time)."""
+SIGHTINGS_PER_COMMAND = 250
+HANDSHAKE_SECONDS = 60.0
+"""A handshake from a known endpoint is recorded within this time. A connected peer makes one every
+two minutes, and each alone is not worth a write to every disk."""
+MAX_ENDPOINTS = 1000
+"""Below feature level 3, only this many endpoints are kept: those heard last."""
+MAX_CHANGES = 100
+"""Below feature level 3, each endpoint needs a command. One update proposes at most this many."""
+
+
+class EndpointStore(Protocol):
+    """The endpoints of one tunnel in the replicated state, by public key.
+
+    Methods that change the state raise NefiaError.
+    """
+
+    @property
+    def service(self) -> str: ...
+
+    @property
+    def has_sightings(self) -> bool:
+        """False below feature level 3, where only endpoints are remembered."""
+
+    def sightings(self) -> Mapping[str, PeerSighting]:
+        """Return the endpoints and handshakes that were recorded at feature level 3."""
+
+    def orphaned_sightings(self) -> Sequence[PeerSighting]:
+        """Return the sightings of tunnels that were renamed, or removed from the configuration."""
+
+    async def record(self, sightings: Sequence[PeerSighting]) -> None:
+        """Commit the sightings. One without an endpoint deletes the peer's sighting."""
+
+    def remembered(self) -> Mapping[str, str]:
+        """Return the endpoints that were stored below feature level 3."""
+
+    async def remember(self, key: str, value: str) -> None:
+        """Commit one endpoint in the older form. An empty `value` deletes it."""
+
+
+def last_endpoints(memory: EndpointStore) -> dict[str, str]:
+    """Return each peer's last known endpoint. A sighting wins over the older form."""
+    sighted = {key: each.endpoint for key, each in memory.sightings().items()}
+    return {**memory.remembered(), **sighted}
+
+
+def missing_source(
+    config: WireguardConfig, heard: Mapping[str, PeerStatus], peers: Mapping[str, WireguardPeer]
+) -> Iterator[SourceMissing]:
+    """Warn of clients that a new hub would call from another address than the one they dial.
+
+    A hub without any `source` has its address moved in another way. A peer with a configured
+    endpoint expects calls from anywhere.
+    """
+    if len(config.sources) != 1:
+        return
+    lacks_ipv6 = ":" not in config.sources[0]
+    names = [
+        peers[key].name
+        for key, status in heard.items()
+        if status.latest_handshake and _is_ipv6(status.endpoint) == lacks_ipv6
+        if key in peers and not peers[key].endpoint
+    ]
+    if names:
+        yield SourceMissing(config.name, 6 if lacks_ipv6 else 4, listed(sorted(names)))
+
+
+def _is_ipv6(endpoint: str) -> bool:
+    return endpoint.startswith("[") and not endpoint.startswith("[::ffff:")
+
+
+class EndpointRecorder:
+    """Records the peers' endpoints. A change that cannot be committed waits for the next update."""
+
+    def __init__(self, memory: EndpointStore) -> None:
+        self._memory = memory
+        self._handshakes_due = -math.inf
+        self.problem = ""
+        """A clause for the status if some endpoints cannot be stored."""
+
+    async def update(self, peers: Collection[PeerStatus], kept: Container[str], now: float) -> None:
+        """Record `peers`, and delete the endpoints of all keys that are not in `kept`."""
+        # Only a handshake shows that a peer is where its endpoint says.
+        heard = [peer for peer in peers if peer.latest_handshake and peer.public_key in kept]
+        self.problem = ""
+        with suppress(NefiaError):
+            if self._memory.has_sightings:
+                await self._record(heard, kept, now)
+            else:
+                await self._remember(heard, kept)
+
+    async def _record(self, heard: list[PeerStatus], kept: Container[str], now: float) -> None:
+        memory, known = self._memory, self._memory.sightings()
+        are_due = now >= self._handshakes_due
+
+        def is_new(peer: PeerStatus) -> bool:
+            before = known.get(peer.public_key)
+            if before is None or before.endpoint != peer.endpoint:
+                return is_endpoint(peer.endpoint)
+            age = peer.latest_handshake - before.handshake
+            return age > CONNECTED_SECONDS or (are_due and age > 0)
+
+        changes = [PeerSighting(memory.service, key, "", 0) for key in known if key not in kept]
+        changes += [
+            PeerSighting(s.service, s.public_key, "", 0) for s in memory.orphaned_sightings()
+        ]
+        changes += [
+            PeerSighting(memory.service, peer.public_key, peer.endpoint, peer.latest_handshake)
+            for peer in filter(is_new, heard)
+        ]
+        try:
+            for first in range(0, len(changes), SIGHTINGS_PER_COMMAND):
+                await memory.record(changes[first : first + SIGHTINGS_PER_COMMAND])
+        except TooLarge as error:
+            self.problem = f"some endpoints will be lost at a failover: {error.message.rstrip('.')}"
+        if are_due:
+            self._handshakes_due = now + HANDSHAKE_SECONDS
+        superseded = [key for key in memory.remembered() if key in known or key not in kept]
+        for key in superseded[:MAX_CHANGES]:
+            await memory.remember(key, "")
+
+    async def _remember(self, heard: list[PeerStatus], kept: Container[str]) -> None:
+        if len(heard) > MAX_ENDPOINTS:
+            self.problem = f"only {MAX_ENDPOINTS} endpoints are kept until all members are upgraded"
+        for key, value in _changes(self._memory.remembered(), heard, kept)[:MAX_CHANGES]:
+            await self._memory.remember(key, value)
+
+
+def _changes(
+    known: Mapping[str, str], peers: Collection[PeerStatus], admitted: Container[str]
+) -> list[tuple[str, str]]:
+    """Return the changes as (public key, endpoint). "" deletes an unknown or displaced peer."""
+    heard = {peer.public_key: peer for peer in peers if peer.endpoint}
+    lately = max([peer.latest_handshake for peer in heard.values()], default=0) - CONNECTED_SECONDS
+
+    def rank(key: str) -> tuple[int, bool]:
+        """Connected peers rank equally, so that they do not displace each other all the time."""
+        return min(heard[key].latest_handshake, lately) if key in heard else 0, key in known
+
+    kept = nlargest(MAX_ENDPOINTS, [key for key in {**known, **heard} if key in admitted], rank)
+    found = {key: heard[key].endpoint for key in kept if key in heard}
+    forgotten = [(key, "") for key in sorted(known.keys() - kept)]
+    return forgotten + [(key, at) for key, at in found.items() if known.get(key) != at]

@@ -1,0 +1,1 @@
+"""Who is a peer of a tunnel, by its file and by the replicated state."""

@@ -1,0 +1,48 @@
+"""Finds the addresses of long-removed peers that a new peer may get.
+
+The leader searches in a thread, so that no node has to go through all peers while it applies an
+entry. The state still refuses an address that an active peer has.
+"""
+
+from __future__ import annotations
+
+from math import inf
+
+from nefia.hub.peers.peer_directory import PeerDirectory
+from nefia.state.records import TunnelPeer
+from nefia.state.tunnels.validation import Span, host_at, span_of
+
+
+def reusable_addresses(directory: PeerDirectory, now: int) -> tuple[str, ...]:
+    """Return for each IP version the address that has been unused the longest, if long enough.
+
+    Expired and disabled peers keep theirs, since they may be admitted again.
+    """
+    registry, defaults = directory.registry, directory.defaults
+    if not defaults.reuse_after_ms:
+        return ()
+
+    def used_until_ms(peer: TunnelPeer) -> float:
+        if not (peer.is_removed or peer.is_undone):
+            return inf
+        profile = registry.profiles.get((peer.service, peer.public_key))
+        return (profile and profile.removed_ms) or defaults.reuse_since_ms
+
+    # An address that was reused has several records, and the last of them counts.
+    used: dict[Span, float] = dict.fromkeys(map(span_of, directory.file.reserved), inf)
+    for peer in registry.peers.values():
+        for span in map(span_of, peer.allowed_ips) if peer.service == directory.service else ():
+            used[span] = max(used.get(span, 0), used_until_ms(peer))
+    latest_ms = now - defaults.reuse_after_ms
+    taken = {span for span, until_ms in used.items() if until_ms > latest_ms}
+    host_masks = {last - first for first, last in taken}
+    pools = [*map(span_of, directory.file.networks)]
+    found: dict[bool, str] = {}
+    for _, (number, end) in sorted((used[span], span) for span in used.keys() - taken):
+        is_assignable = number == end and any(first < number < last for first, last in pools)
+        if is_assignable and taken.isdisjoint(
+            (number & ~mask, number | mask) for mask in host_masks
+        ):
+            address = host_at(number)
+            found.setdefault(":" in address, address)
+    return tuple(found.values())

@@ -1,0 +1,112 @@
+"""Filters, orders and pages a tunnel's peers.
+
+A search does not look at each peer. It runs over one text of all their words, which `str.find`
+reads a hundred times as fast, and then checks only the peers that it has hit.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from functools import cached_property
+from itertools import accumulate, chain
+from operator import attrgetter
+
+from attrs import frozen
+from msgspec.structs import replace
+
+from nefia.api.tunnels import TunnelList
+from nefia.config.tunnel.peer_names import as_stored, composed
+from nefia.hub.peers.known_peer import KnownPeer
+from nefia.state.tables import page_of
+
+LEFT_OUT = "left_out"
+"""Shown as the state of an active peer that the hub cannot serve."""
+_AMONG_CONNECTED = "+"
+"""Begins a cursor that lies among the connected peers. No name begins like that."""
+
+
+@frozen
+class HubState:
+    """What only the running hub knows about its peers."""
+
+    now_ms: int
+    connected: Collection[str] = frozenset()
+    """The public keys of the peers with a recent handshake."""
+    is_left_out: Callable[[str], bool] = lambda public_key: False
+
+
+@frozen
+class PeerSearch:
+    """The indexes are built by the first request that needs them."""
+
+    peers: Sequence[KnownPeer]
+    """All peers, sorted by cursor. The indexes hold positions in this list."""
+
+    def page(self, request: TunnelList, hub: HubState) -> tuple[Sequence[KnownPeer], str | None]:
+        """Return the peers that the request asks for, and the cursor of the next page."""
+        texts = {name: composed(getattr(request, name)) for name in ("search", "owner")}
+        filters = replace(request, **texts, group=as_stored(request.group))
+        cursor = request.cursor.removeprefix(_AMONG_CONNECTED)
+        if not request.connected_first:
+            found = self._passing(filters, hub, cursor, connected=request.connected or None)
+        elif request.cursor and request.cursor == cursor:
+            found = self._passing(filters, hub, cursor, connected=False)
+        else:
+            first = self._passing(filters, hub, cursor, connected=True)
+            found = chain(first, self._passing(filters, hub, "", connected=False))
+        page, more = page_of(found, request.limit)
+        if not more:
+            return page, None
+        is_marked = request.connected_first and page[-1].public_key in hub.connected
+        return page, _AMONG_CONNECTED * is_marked + page[-1].cursor
+
+    def _passing(
+        self, filters: TunnelList, hub: HubState, cursor: str, *, connected: bool | None
+    ) -> Iterator[KnownPeer]:
+        """Yield the peers that pass. Unless `connected` is None, only those that are so, or not."""
+        if filters.connected and not connected:
+            return
+        start = bisect_right(self.peers, cursor, key=attrgetter("cursor"))
+        for peer in map(self.peers.__getitem__, self._candidates(filters, hub, start, connected)):
+            key = peer.public_key
+            state = LEFT_OUT if hub.is_left_out(key) else peer.state.value
+            is_wanted = connected in (None, key in hub.connected) and filters.state in (None, state)
+            if is_wanted and peer.passes(filters, hub.now_ms):
+                yield peer
+
+    def _candidates(
+        self, filters: TunnelList, hub: HubState, start: int, connected: bool | None
+    ) -> Iterable[int]:
+        """Return the positions from `start` on at which a peer may pass, in order."""
+        keys: Collection[str] | None = None
+        word = (filters.search or filters.owner or filters.group).casefold()
+        if filters.search and filters.search in self._positions:
+            keys = [filters.search]
+        elif connected and (not word or len(hub.connected) < self._text.count(word)):
+            keys = hub.connected
+        if keys is not None:
+            return sorted([at for key in keys if (at := self._positions.get(key, -1)) >= start])
+        return self._containing(word, start) if word else range(start, len(self.peers))
+
+    def _containing(self, word: str, start: int) -> Iterator[int]:
+        while (hit := self._text.find(word, self._offsets[start])) >= 0:
+            start = bisect_right(self._offsets, hit)
+            yield start - 1
+
+    @cached_property
+    def _positions(self) -> dict[str, int]:
+        return {peer.public_key: at for at, peer in enumerate(self.peers)}
+
+    @cached_property
+    def _words(self) -> list[str]:
+        return ["".join(peer.searched).casefold() for peer in self.peers]
+
+    @cached_property
+    def _text(self) -> str:
+        return "".join(self._words)
+
+    @cached_property
+    def _offsets(self) -> list[int]:
+        """Where each peer's words begin in `_text`, and where the last one's end."""
+        return [0, *accumulate(map(len, self._words))]

@@ -1,0 +1,127 @@
+"""Turns requests about the settings of peers and tunnels into commands of feature level 4."""
+
+from __future__ import annotations
+
+from msgspec.structs import asdict, replace
+
+from nefia.api.tunnels import (
+    Client,
+    ClientParams,
+    Defaults,
+    Hub,
+    TunnelAdd,
+    TunnelSet,
+    TunnelSetDefaults,
+)
+from nefia.api.values import Duration
+from nefia.base.errors import Conflict
+from nefia.config.tunnel.client_file import ClientFile
+from nefia.config.tunnel.peer_names import as_stored, composed
+from nefia.hub.peers.address_reuse import reusable_addresses
+from nefia.hub.peers.peer_directory import PeerDirectory, command_for
+from nefia.state.commands import AddTunnelPeer, AddTunnelPeerV4, SetTunnelDefaults
+from nefia.state.limits import MAX_LIFETIME_MS
+from nefia.state.records import ClientSettings, PeerProfile, TunnelDefaults
+from nefia.state.tunnels.profiles import changed_defaults, changed_profile
+
+LEVEL = AddTunnelPeerV4.level
+
+
+def needs_level(request: TunnelAdd) -> bool:
+    """Tell whether the request has anything that a lower level would lose."""
+    return bool(request.owner or request.group or request.unset or request.client)
+
+
+def as_addition(directory: PeerDirectory, request: TunnelSet) -> TunnelAdd:
+    """Return the request that makes this change. Raises NotFound and Conflict."""
+    peer = directory.require(request.name)
+    if directory.only_in_file(peer.public_key):
+        raise Conflict(
+            f"{peer.name} is only in the tunnel's file, which cannot hold these settings",
+            hint="run nefia tunnel import with that file first",
+        )
+    return TunnelAdd(
+        name=peer.name,
+        public_key=peer.public_key,
+        allowed_ips=request.allowed_ips,
+        expires=request.expires,
+        owner=request.owner,
+        group=request.group,
+        client=request.client,
+        unset=request.unset,
+    )
+
+
+def with_stored_names(directory: PeerDirectory, request: TunnelAdd) -> TunnelAdd:
+    """Return the request with its names in the form in which they are stored. Raises Conflict."""
+    former = directory.records.get(request.public_key)
+    is_same = former is not None and composed(former.name) == composed(request.name)
+    name = former.name if former and is_same else directory.spelled(request.name)
+    return replace(
+        request, name=name, owner=composed(request.owner), group=as_stored(request.group)
+    )
+
+
+def addition_command(
+    directory: PeerDirectory, hub: Hub, request: TunnelAdd, level: int, now: int
+) -> AddTunnelPeer:
+    """Build the command for `PeerDirectory.addition`, at the cluster time `now`.
+
+    Raises InvalidArgument.
+    """
+    lifetime_ms = duration_ms("expires", request.expires)
+    plain = replace(command_for(directory.service, request, level), lifetime_ms=lifetime_ms)
+    if level < LEVEL:
+        return plain
+    key = request.public_key
+    is_new = key not in directory.records and key not in directory.file.by_key
+    command = AddTunnelPeerV4(
+        **asdict(plain),
+        owner=request.owner,
+        group=request.group,
+        client=client_settings(request.client),
+        unset=tuple(sorted(set(request.unset))),
+        default_lifetime_ms=directory.defaults.lifetime_ms if is_new else 0,
+        reusable=reusable_addresses(directory, now) if is_new and not request.allowed_ips else (),
+    )
+    command.check()
+    place = directory.service, key
+    before = directory.registry.profiles.get(place) or PeerProfile(*place)
+    if (client := changed_profile(before, command).client) != before.client:
+        ClientFile.of(hub, client).check()
+    return command
+
+
+def defaults_command(
+    directory: PeerDirectory, hub: Hub, request: TunnelSetDefaults
+) -> SetTunnelDefaults:
+    """Raises InvalidArgument."""
+    command = SetTunnelDefaults(
+        service=directory.service,
+        client=client_settings(request.client),
+        lifetime_ms=duration_ms("lifetime", request.lifetime),
+        reuse_after_ms=duration_ms("reuse_addresses_after", request.reuse_addresses_after),
+        unset=tuple(sorted(set(request.unset))),
+    )
+    after = changed_defaults(directory.defaults, command, directory.registry.time_ms)
+    ClientFile.of(replace(hub, defaults=None), after.client).check()
+    return command
+
+
+def shown_defaults(defaults: TunnelDefaults) -> Defaults:
+    return Defaults(
+        client=Client(**asdict(defaults.client)),
+        lifetime_ms=defaults.lifetime_ms or None,
+        reuse_addresses_after_ms=defaults.reuse_after_ms or None,
+    )
+
+
+def client_settings(client: ClientParams | None) -> ClientSettings:
+    return ClientSettings(**asdict(client)) if client else ClientSettings()
+
+
+def duration_ms(name: str, duration: Duration | None) -> int:
+    if duration is None:
+        return 0
+    duration.at_most(name, MAX_LIFETIME_MS)
+    return duration.ms

@@ -1,0 +1,99 @@
+"""A tunnel's access to the replicated state."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from ipaddress import ip_network
+from typing import Protocol
+
+from attrs import frozen
+
+from nefia.base.text import parse_address
+from nefia.config import ServiceConfig
+from nefia.hub.link.endpoints import EndpointStore
+from nefia.hub.peers.admission import PeerRegistry
+from nefia.node.replication.replica import Replica
+from nefia.state.commands import Command, RecordSightings, Remember
+from nefia.state.records import PeerSighting, Refusal
+
+
+class TunnelStore(EndpointStore, Protocol):
+    """All that a `Tunnel` needs from the replicated state."""
+
+    @property
+    def configured(self) -> Callable[[], Iterable[ServiceConfig]]: ...
+
+    def registry(self) -> PeerRegistry:
+        """Return the peers of all tunnels, as this node has applied them."""
+
+    async def applied(self) -> None:
+        """Wait until this node applies more log entries."""
+
+    def leads_in(self, term: int) -> bool:
+        """Tell whether the leadership in which the service was started in that term goes on."""
+
+    def usage(self) -> list[tuple[int, int, str]]:
+        """See `Tunnels.usage`."""
+
+
+@frozen
+class ReplicaTunnelStore:
+    """The `TunnelStore` of one service on a real replica."""
+
+    replica: Replica
+    service: str
+    configured: Callable[[], Iterable[ServiceConfig]]
+    """Returns this node's services as they are configured now."""
+    is_started: Callable[[], bool] = lambda: True
+    """Returns False once a lapse has ended the service, since its term may go on."""
+
+    def remembered(self) -> Mapping[str, str]:
+        return self.replica.applier.machine.service_lease.remembered(self.service)
+
+    async def remember(self, key: str, value: str) -> None:
+        await self._change(Remember(self.service, key, value))
+
+    @property
+    def has_sightings(self) -> bool:
+        return self.replica.feature_level >= RecordSightings.level
+
+    def sightings(self) -> Mapping[str, PeerSighting]:
+        records = self.replica.applier.machine.tunnels.sightings.records
+        return {each.public_key: each for each in records.values() if each.service == self.service}
+
+    def orphaned_sightings(self) -> list[PeerSighting]:
+        names = {each.name for each in self.configured()}
+        records = self.replica.applier.machine.tunnels.sightings.records
+        return [each for each in records.values() if each.service not in names]
+
+    async def record(self, sightings: Sequence[PeerSighting]) -> None:
+        await self._change(RecordSightings(tuple(sightings)))
+
+    def usage(self) -> list[tuple[int, int, str]]:
+        return self.replica.applier.machine.tunnels.usage(self.replica.feature_level)
+
+    async def _change(self, command: Command) -> None:
+        outcome = await self.replica.change(command)
+        if isinstance(outcome, Refusal):
+            raise outcome.to_error()
+
+    def registry(self) -> PeerRegistry:
+        machine, members = self.replica.applier.machine, {}
+        for member in self.replica.raft.log.configuration.members:
+            with suppress(ValueError):  # The address is a host name.
+                host = parse_address(member.address)[0].partition("%")[0]
+                members[str(ip_network(host))] = member.id
+        tunnels, now = machine.tunnels, machine.time_ms
+        peers, disabled = tunnels.table.records, tunnels.disabled.records
+        profiles = tunnels.profiles
+        settings = profiles.table.records, profiles.defaults.records, tunnels.access.table.records
+        return PeerRegistry(peers, now, tunnels.next_expiry_ms(now), members, disabled, *settings)
+
+    async def applied(self) -> None:
+        await self.replica.applier.applied.wait()
+
+    def leads_in(self, term: int) -> bool:
+        raft = self.replica.raft
+        may_lead = raft.leader is not None or raft.lapse is not None
+        return may_lead and raft.term == term and self.is_started()

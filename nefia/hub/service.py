@@ -1,0 +1,634 @@
+"""The `wireguard` service: the guard creates the link, and this module keeps its peers in sync."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping
+from contextlib import closing, suppress
+from functools import partial
+from heapq import nlargest
+from operator import attrgetter
+from typing import TypeVar
+
+import structlog
+import trio
+from attrs import evolve
+from msgspec.structs import replace
+
+from nefia.api import services as shown
+from nefia.api.remarks import Remark
+from nefia.base.clock import NodeClock, sleep, tick
+from nefia.base.errors import ServiceFailed
+from nefia.base.text import listed
+from nefia.config import ServiceConfig
+from nefia.config.schema.portal import UNMATCHED
+from nefia.config.schema.services import WireguardConfig
+from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer, read_tunnel_file, without_keys
+from nefia.hub.access.enforcer import Enforcer
+from nefia.hub.gateway.keeper import Gateways
+from nefia.hub.link import quarantine
+from nefia.hub.link.corrections import Corrections
+from nefia.hub.link.device import USUAL_MTU, Device, PeerStatus
+from nefia.hub.link.endpoints import (
+    CONNECTED_SECONDS,
+    EndpointRecorder,
+    last_endpoints,
+    missing_source,
+)
+from nefia.hub.link.execute import Execute, execute
+from nefia.hub.link.forwarding import IPV4_FORWARDING, HookNat, forwarding_off, is_gateway
+from nefia.hub.link.hook_overrides import HookOverrides
+from nefia.hub.link.resolver import Resolver
+from nefia.hub.link.route_watch import RouteWatch
+from nefia.hub.link.routes import Routes, routed_networks
+from nefia.hub.peers import people
+from nefia.hub.peers.admission import Admission, PeerRegistry, admit, named_endpoints
+from nefia.hub.peers.replicated_state import TunnelStore
+from nefia.services.interface import GuardedService, Service, Tenure
+
+POLL_SECONDS = 3.0
+"""How often the link's peers and routes are read and corrected."""
+STATE_POLL_SECONDS = 0.2
+"""The pause between reads of the replicated state, which may change a thousand times a second."""
+RESOLVE_SECONDS = 2.0
+"""How long a reload waits for host names."""
+REREAD_SECONDS = 2.0
+"""How long a correction waits for the file."""
+LOOK_UP_AGAIN_SECONDS = 15.0
+"""A peer's host name is resolved again if it has not answered for this long."""
+COMMAND_TIMEOUT_SECONDS = 5.0
+"""The timeout for wg and ip, and for the disk that has the tunnel's file."""
+HUNG_SECONDS = 15.0
+"""The service fails if wg hangs for this long, since such a link forwards nothing either."""
+LAST_ENDPOINT_SECONDS = 10.0
+"""Time for two handshakes at a peer's last endpoint. Then its configured endpoint is used."""
+MAX_READS = 2
+"""The most threads that wait for the tunnel's file at a time."""
+MAX_SHOWN_PEERS = 100
+ROUTE_EXISTS = "File exists"
+"""What ip says about a route that is there already. Hooks run in the C locale."""
+NEARLY_FULL = 0.8
+"""Status warns when this fraction of a limit on peers is used."""
+
+T = TypeVar("T")
+
+_log = structlog.get_logger("nefia.services")
+
+
+class Tunnel:
+    """A `Service` that wraps the guard's service `inner`, and manages the link's peers."""
+
+    # These five are set by the first start.
+    _file: TunnelFile
+    """The settings of the file that are in force."""
+    _hub: TunnelFile
+    """`_file`, with the key and the port that the hooks have set."""
+    _device: Device
+    _routes: Routes
+    _hook_nat: HookNat
+
+    def __init__(
+        self,
+        inner: GuardedService,
+        store: TunnelStore,
+        clock: NodeClock,
+        run: Execute = execute,
+        gateways: Gateways | None = None,
+        enforcer: Enforcer | None = None,
+    ) -> None:
+        assert isinstance(inner.config, WireguardConfig)
+        self.config: WireguardConfig = inner.config
+        self._inner = inner
+        self.store = store
+        self._clock = clock
+        self._run = run
+        self._gateways = gateways or Gateways(clock, run)
+        self._enforcer = enforcer or Enforcer(self.config.interface, clock)
+        self._reads = trio.CapacityLimiter(MAX_READS)
+        self._device_lock, self._sync_lock = trio.Lock(), trio.Lock()
+        self.peer_status: Mapping[str, PeerStatus] = {}
+        """The link's peers by public key, as last read."""
+        self._term = 0
+        """The term in which the tunnel was started, or 0 if it is stopped."""
+        self._admission = Admission()
+        self._last_inputs: (
+            tuple[TunnelFile, PeerRegistry, Mapping[str, str], HookOverrides] | None
+        ) = None
+        """The inputs from which `_admission` was computed."""
+        self.overrides = HookOverrides()
+        self._forwarding_off: list[str] = []
+        self._recorder = EndpointRecorder(store)
+        self.client_mtu: int | None = None
+        """The link's MTU if it is less than usual. Clients get it unless the file has an MTU."""
+        self._resolver = Resolver()
+        self._corrections = Corrections(self.config.name, clock)
+        self._needs_restart = self._has_routes_for_post_up = False
+        self._unanswered_since = self._last_endpoints_deadline = math.inf
+        self._error = ""
+        """The error of wg or ip while they fail."""
+        self._has_warned = False
+
+    async def start(self, tenure: Tenure) -> None:
+        deadline = self._clock.now() + self.config.start_timeout
+        try:
+            await self._start(tenure, routes_first=True)
+        except ServiceFailed as failure:
+            # PostUp may add a route to a peer itself, since version 0.1 added none before it. A
+            # script may hide ip's error, so only a second attempt can tell.
+            if not self._has_routes_for_post_up or self._clock.now() >= deadline:
+                raise
+            await self.stop("it starts again, and adds its routes after PostUp")
+            try:
+                await self._start(tenure, routes_first=False)
+            except ServiceFailed as second:
+                raise (second if ROUTE_EXISTS in failure.message else failure) from None
+            _log.warning("hook_adds_route", service=self.config.name, error=failure.message)
+
+    async def _start(self, tenure: Tenure, *, routes_first: bool) -> None:
+        config, self.peer_status, self._term = self.config, {}, 0
+        self._error, self._forwarding_off = "", []
+        self._needs_restart = self._has_routes_for_post_up = False
+        self._unanswered_since = math.inf
+        self._resolver.keep(())
+        self.overrides = HookOverrides()
+        self._corrections = Corrections(config.name, self._clock)
+        try:
+            self._file = self._hub = await self._read()
+            with self._enforcer.starting():
+                await self._restrict()  # PreUp may already configure the link.
+                await _hiding_keys(self._inner.start(tenure))
+            async with self._device_lock:
+                self._device = Device(config.interface, math.ceil(config.keepalive), self._run)
+                self._routes = Routes(config.interface, self._file, self._run)
+                await self._apply_gateway()
+                present = await self._bring_up(routes_first=routes_first)
+                self._hook_nat = HookNat(config.interface, self._file)
+                self._term = tenure.term
+                await self._apply_peers(self._hub, present)
+                self._last_endpoints_deadline = self._clock.now() + LAST_ENDPOINT_SECONDS
+            self._enforcer.check_soon()
+        except (OSError, ValueError) as error:
+            raise self._failure("did not start", error) from None
+
+    async def _restrict(self) -> None:
+        """Put the access rules in force for a link that has no peers yet."""
+        has_rules = self.config.name in self.store.registry().access
+        if has_rules:
+            await self._admit(self._file)
+        await self._enforcer.apply(self._admission.restriction if has_rules else None)
+
+    async def _apply_gateway(self) -> None:
+        if self.config.gateway:
+            versions = {each.version for each in self._file.addresses}
+            await self._gateways.open(self.config.interface, versions or {4})
+        else:
+            self._gateways.close(self.config.interface)
+
+    async def _bring_up(self, *, routes_first: bool) -> Mapping[str, PeerStatus]:
+        """Configure the link and run PostUp. Return the peers that the link has afterwards."""
+        file, device = self._file, self._device
+        blocked = self.store.registry().blocked_keys(self.config.name)
+        if file.pre_up:
+            await self._adopt_hook_changes({}, blocked)
+        mtu = await device.bring_up(file)
+        self.client_mtu = mtu if mtu < USUAL_MTU else None
+        if not (file.pre_up or file.post_up):
+            if file.dns:
+                await _hiding_keys(self._inner.finish())
+            return {}
+        # PostUp finds the peers and the routes that it would find under wg-quick.
+        await self._admit(file)
+        admitted = self._admission
+        await self._enforcer.apply(admitted.restriction)
+        dormant = admitted.known - admitted.peers.keys() - admitted.left_out
+        # A hook that turns a keepalive off leaves a trace only if the keepalive was on.
+        sets_keepalives = any("keepalive" in hook.lower() for hook in file.post_up)
+        staged = await device.stage(
+            admitted.peers, dormant, last_endpoints(self.store), with_keepalives=sets_keepalives
+        )
+        if routes_first:
+            routes = await trio.to_thread.run_sync(routed_networks, file, file.peers)
+            await self._routes.route(routes & admitted.routes)
+            self._has_routes_for_post_up = bool(file.post_up and routes & admitted.routes)
+        is_quarantined = bool(blocked) and await self._quarantine()
+        await _hiding_keys(self._inner.finish())
+        self._has_routes_for_post_up = False
+        present = await self._adopt_hook_changes(staged, blocked)
+        if is_quarantined:
+            await trio.to_thread.run_sync(quarantine.end, self.config.interface)
+        await self._routes.accept_changes()
+        private_key, port = await device.identity()
+        self._hub = evolve(file, private_key=private_key, listen_port=port)
+        return present
+
+    async def _quarantine(self) -> bool:
+        """Begin the quarantine. Return False without nftables, which has its own warning."""
+        with suppress(OSError):
+            await trio.to_thread.run_sync(quarantine.begin, self.config.interface)
+            return True
+        return False
+
+    async def _adopt_hook_changes(
+        self, staged: Mapping[str, WireguardPeer], blocked: set[str]
+    ) -> dict[str, PeerStatus]:
+        """Record what the hooks changed in the `staged` peers, and return the peers that stay."""
+        present = await self._device.read_peers()
+        self.overrides = await trio.to_thread.run_sync(
+            self.overrides.after, staged, present, blocked, self._file.peers
+        )
+        # A handshake from before a hook set the preshared key has to be repeated.
+        rekeyed = {
+            key
+            for key, status in present.items()
+            if (status.received_bytes or status.sent_bytes)
+            and key in staged
+            and status.preshared_key != staged[key].preshared_key
+        }
+        out = rekeyed | (present.keys() & blocked)
+        await self._device.remove(out)
+        return {key: status for key, status in present.items() if key not in out}
+
+    async def failed(self) -> ServiceFailed:
+        """Keep the peers in sync until the tunnel fails, and return the failure."""
+        failures: list[ServiceFailed] = []
+
+        async def end_with(failure: Callable[[], Awaitable[ServiceFailed]]) -> None:
+            failures.append(await failure())
+            nursery.cancel_scope.cancel()
+
+        with closing(RouteWatch(self.config.interface)) as watch:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(end_with, self._inner.failed)
+                nursery.start_soon(end_with, partial(self._monitor, watch))
+                nursery.start_soon(self._follow_state)
+                nursery.start_soon(self._resolve)
+                nursery.start_soon(self._follow_names)
+        return failures[0]
+
+    async def _monitor(self, watch: RouteWatch) -> ServiceFailed:
+        """Correct the peers and record their endpoints, until the link hangs or lacks its rules.
+
+        This also undoes changes from outside that the file does not explain: a habitual
+        `wg syncconf` drops the cluster's peers, and admits removed ones.
+        """
+        while True:
+            if await self._try(partial(self._inspect, watch)):
+                heard, known = self.peer_status.values(), self._admission.known
+                await self._recorder.update(heard, known, self._clock.now())
+            elif self._enforcer.is_open:
+                self.fence()
+                return ServiceFailed(f"{self.config.name} has stopped: {self._enforcer.problem}")
+            elif self._clock.now() > self._unanswered_since + HUNG_SECONDS:
+                self.fence()  # A link that hangs does not stop by itself.
+                name = self.config.name
+                return ServiceFailed(f"{name} hangs: wg has not answered for {HUNG_SECONDS:g} s")
+            await sleep(self._clock, POLL_SECONDS)
+            self._warn_once()
+
+    async def _follow_state(self) -> None:
+        """Apply changes for which no request waits: expiries, and those whose client has gone."""
+        seen = self.store.registry()
+        while True:
+            while seen == (now := self.store.registry()):
+                await self.store.applied()
+                await sleep(self._clock, STATE_POLL_SECONDS)
+            seen = now
+            await self._sync_if_changed()
+
+    async def _resolve(self) -> None:
+        """Retry the lookups of unresolved endpoints until cancelled."""
+        while True:
+            await self._look_up(self._admission.unresolved)
+            await tick(self._clock, POLL_SECONDS)
+
+    async def _follow_names(self) -> None:
+        """Look for silent peers at their host names, as for dynamic DNS, until cancelled."""
+        while True:
+            before = self.peer_status
+            await sleep(self._clock, LOOK_UP_AGAIN_SECONDS)
+            names = await trio.to_thread.run_sync(named_endpoints, self._hub)
+            silent = [
+                now
+                for key in names.keys() & before.keys()
+                if (now := self.peer_status.get(key)) and now.is_silent_since(before[key])
+            ]
+            await self._look_up({names[each.public_key] for each in silent})
+            # A peer may have roamed to an address that it has left since.
+            since = time.time() - CONNECTED_SECONDS
+            async with self._device_lock:
+                lost = (each for each in silent if 0 < each.latest_handshake < since)
+                self._device.return_to_endpoints(lost)
+
+    async def _look_up(self, names: Iterable[str]) -> None:
+        async def look_up(name: str) -> None:
+            if await self._resolver.resolve(name):
+                await self._sync_if_changed()
+
+        async with trio.open_nursery() as nursery:
+            for name in names:
+                nursery.start_soon(look_up, name)
+
+    async def _sync_if_changed(self) -> None:
+        async with self._sync_lock:
+            if self._last_inputs != self._admission_inputs(self._hub):
+                await self.sync_peers()
+
+    def is_left_out(self, public_key: str) -> bool:
+        """Tell whether the hub cannot serve this active peer. `status` says why."""
+        return self.is_up and public_key in self._admission.left_out
+
+    @property
+    def is_up(self) -> bool:
+        return self.store.leads_in(self._term)
+
+    async def sync_peers(self) -> bool:
+        """Bring the link's peers up to date. Return False if the tunnel is down or wg fails."""
+        return await self._try(self._sync_peers)
+
+    async def recall_peers(self) -> None:
+        """Send each peer a packet, so that one that has roamed to another hub comes back."""
+        await self._try(self._recall_peers)
+
+    async def _recall_peers(self) -> None:
+        await self._sync_peers()  # The file may have been edited together with the link.
+        async with self._device_lock:
+            present = await self._read_peers()
+            await self._device.prepare_keepalives(present)
+            await self._apply_peers(self._hub, present)
+
+    async def _try(self, change: Callable[[], Awaitable[None]]) -> bool:
+        if not self.is_up:
+            return False
+        try:
+            await self._with_timeout(change)
+        except OSError as error:
+            if not self._error:
+                _log.error("peers_not_set", service=self.config.name, error=str(error))
+            self._error = str(error) or repr(error)
+            return False
+        self._error = ""
+        return True
+
+    async def _inspect(self, watch: RouteWatch) -> None:
+        await self._sync_peers()
+        if watch.take_change() or self._routes.missing:
+            try:
+                async with self._device_lock:
+                    await self._routes.restore()
+            except BaseException:
+                watch.close()
+                raise
+        self._forwarding_off = forwarding_off(
+            self.config.interface, self._hub, self._admission.routes, gateway=self.config.gateway
+        )
+        await self._hook_nat.check()
+
+    async def _sync_peers(self) -> None:
+        async with self._device_lock:
+            self.peer_status = found = await self._read_peers()
+            changed = await self._device.changed_by_others(found)
+            if self._corrections.expects_edit(changed):
+                await self._follow_file(found)
+            if self._clock.now() > self._last_endpoints_deadline:
+                self._last_endpoints_deadline = math.inf
+                self._device.abandon_last_endpoints(found)
+            await self._apply_peers(self._hub, found)
+            self._corrections.report(changed, found, self._admission.peers)
+
+    async def _follow_file(self, found: Container[str]) -> None:
+        """Take the peers that the file has now, unless it cannot be used.
+
+        Installers edit the file and run `wg syncconf`. Correcting the link by the old file would
+        admit a client that they have revoked.
+        """
+        with (
+            self._clock.deadline_scope(self._clock.now() + REREAD_SECONDS),
+            suppress(OSError, ValueError),
+        ):
+            file = await self._read()
+            peers = await trio.to_thread.run_sync(_changed_peers, file, self._file, found)
+            if peers is not None:
+                self._file = evolve(self._file, peers=peers, reserved=file.reserved)
+                self._hub = evolve(self._hub, peers=peers, reserved=file.reserved)
+                _log.info("tunnel_file_reread", service=self.config.name)
+
+    async def _read_peers(self) -> Mapping[str, PeerStatus]:
+        """Read the peers, and note for how long wg hangs.
+
+        An error counts as an answer: if wg cannot be run, that is no reason to end the tunnel.
+        """
+        self._unanswered_since = min(self._unanswered_since, self._clock.now())
+        try:
+            status = await self._device.read_peers()
+        except OSError:
+            self._unanswered_since = math.inf
+            raise
+        self._unanswered_since = math.inf
+        return status
+
+    async def file(self) -> TunnelFile:
+        """Return the settings in force, or the file's if the tunnel is down.
+
+        Raises ServiceFailed.
+        """
+        try:
+            return self._hub if self.is_up else await self._with_timeout(self._read)
+        except (OSError, ValueError) as error:
+            raise self._failure("cannot use its file", error) from None
+
+    def _warn_once(self) -> None:
+        # It is None until the guard has been asked.
+        if self._inner.status().lease_in_kernel is False and not self._has_warned:
+            self._has_warned = True
+            _log.warning(
+                "no_lease_in_kernel",
+                service=self.config.name,
+                hint="if the daemon and its guard froze together, the tunnel would keep sending; "
+                "load the kernel module nf_tables",
+            )
+
+    async def stop(self, reason: str) -> None:
+        self._term = 0
+        await self._inner.stop(reason)
+
+    def fence(self) -> None:
+        self._term = 0
+        self._inner.fence()
+
+    def adopt(self, config: ServiceConfig) -> bool:
+        """A change of `endpoint`, which is only for clients, or of `gateway` needs no restart."""
+        if not isinstance(config, WireguardConfig):
+            return False
+        if config != evolve(self.config, endpoint=config.endpoint, gateway=config.gateway):
+            return False
+        self.config = config
+        return True
+
+    async def refresh(self) -> bool:
+        await self._apply_gateway()
+        await self.reload()
+        self._enforcer.check_soon()
+        return not self._needs_restart and await self._inner.refresh()
+
+    async def reload(self) -> None:
+        """Apply the file's peers and private key. If that fails, the previous ones stay."""
+        try:
+            await self._with_timeout(self._reload_file)
+        except (OSError, ValueError) as error:
+            raise self._failure("was not reloaded", error) from None
+
+    async def _reload_file(self) -> None:
+        file = await self._read()
+        if mistake := next(file.peer_errors(), ""):
+            raise ValueError(mistake)
+        has_new_key = file.private_key not in ("", self._file.private_key)
+        key = file.private_key if has_new_key else self._hub.private_key
+        hub = evolve(self._hub, peers=file.peers, reserved=file.reserved, private_key=key)
+        names = {*named_endpoints(file).values()}
+        with self._clock.deadline_scope(self._clock.now() + RESOLVE_SECONDS):
+            async with trio.open_nursery() as nursery:
+                for name in names:
+                    nursery.start_soon(self._resolver.resolve, name)
+        async with self._device_lock:
+            await self._apply_peers(hub, await self._device.read_peers())
+            if has_new_key:
+                await self._device.set_key(key)
+                self._file = evolve(self._file, private_key=key)
+            self._file = evolve(self._file, peers=file.peers, reserved=file.reserved)
+            self._hub, self._needs_restart = hub, self._file != file
+            self._resolver.keep(names)
+
+    async def _apply_peers(self, hub: TunnelFile, present: Mapping[str, PeerStatus]) -> None:
+        """Make the link's peers, routes and access rules match.
+
+        Keys are removed first, whatever nftables does, and added only once it has their groups. New
+        peers are contacted at their last endpoint.
+        """
+        await self._admit(hub)
+        wanted, restriction = self._admission.peers, self._admission.restriction
+        await self._device.remove(present.keys() - wanted.keys())
+        await self._routes.route(self._admission.routes)
+        async with self._enforcer.changing_peers(restriction, wanted, present):
+            await self._device.set_peers(wanted, present, last_endpoints(self.store))
+
+    def _admission_inputs(
+        self, hub: TunnelFile
+    ) -> tuple[TunnelFile, PeerRegistry, Mapping[str, str], HookOverrides]:
+        """Return everything that decides which peers are admitted."""
+        return hub, self.store.registry(), self._resolver.addresses, self.overrides
+
+    async def _admit(self, hub: TunnelFile) -> None:
+        by = self._admission_inputs(hub)
+        if by != self._last_inputs:
+            admission = await trio.to_thread.run_sync(
+                admit, self.config.name, *by, abandon_on_cancel=True
+            )
+            self._admission, self._last_inputs = admission, by
+
+    async def _read(self) -> TunnelFile:
+        """Read the file in a thread, since a disk may hang. Raises OSError and ValueError."""
+        hub = await trio.to_thread.run_sync(
+            read_tunnel_file, self.config.config, abandon_on_cancel=True, limiter=self._reads
+        )
+        # A full disk leaves an empty file. wg-quick would bring up a tunnel without peers.
+        if hub == TunnelFile():
+            raise ValueError("is empty")
+        return hub
+
+    async def _with_timeout(self, do: Callable[[], Awaitable[T]]) -> T:
+        """Await `do` with a time limit. Raises TimeoutError, which is an OSError."""
+        with self._clock.deadline_scope(self._clock.now() + COMMAND_TIMEOUT_SECONDS):
+            return await do()
+        raise TimeoutError(f"wg or the disk has not answered for {COMMAND_TIMEOUT_SECONDS:g} s")
+
+    def _failure(self, what: str, error: Exception) -> ServiceFailed:
+        return ServiceFailed(f"{self.config.name} {what}: {self.config.config}: {error}")
+
+    def _remarks(self) -> Iterator[Remark]:
+        name, admitted = self.config.name, self._admission
+        if self._enforcer.problem:
+            yield shown.AccessNotApplied(name, self._enforcer.problem)
+        elif self._error:
+            yield shown.PeersNotSet(name, self._error)
+        yield from shown.PeersLeftOut.of(name, admitted.problems)
+        if admitted.locked_out_names:
+            file = str(self.config.config)
+            yield shown.FileNamesLockedOut(file, listed(admitted.locked_out_names))
+        if not self.is_up:
+            return
+        yield from self._access_remarks()
+        if self._inner.status().lacks_nat:
+            yield shown.NatMissing(name)
+        yield from missing_source(self.config, self.peer_status, admitted.peers)
+        if self._needs_restart:
+            yield shown.TunnelNeedsRestart(name)
+        if self._forwarding_off:
+            is_meant = is_gateway(self._hub) and IPV4_FORWARDING in self._forwarding_off
+            is_meant |= self.config.gateway
+            remark = shown.ForwardingOff if is_meant else shown.OnlyHubReachesPeers
+            yield remark(name, self._forwarding_off)
+        yield from self._gateways.remarks(name, self.config.interface)
+        if self._hook_nat.is_gone and not self.config.gateway:
+            yield shown.HookNatGone(name)
+        yield from self._corrections.notices()
+        if self._recorder.problem:
+            yield shown.EndpointsNotKept(name, self._recorder.problem)
+        for count, most, what in self.store.usage():
+            if count >= NEARLY_FULL * most:
+                yield shown.TunnelsNearlyFull(name, count, most, what)
+        yield from shown.EndpointsUnresolved.of(name, admitted.unresolved & self._resolver.failed)
+        yield from shown.RoutesMissing.of(name, self._routes.missing)
+
+    def _access_remarks(self) -> Iterator[Remark]:
+        name, restriction = self.config.name, self._admission.restriction
+        if restriction:
+            yield from shown.GroupsWithoutRules.of(name, restriction.without_rules - {UNMATCHED})
+            ungrouped = self._admission.ungrouped_people
+            yield from people.warnings(ungrouped, restriction.access, self.store.configured())
+        elif self._last_inputs and (stored := {*self._last_inputs[1].access}):
+            tunnels = {it.name for it in self.store.configured() if isinstance(it, WireguardConfig)}
+            for former in sorted(stored - tunnels):
+                yield shown.AccessRulesOrphaned(name, former)
+
+    def status(self) -> shown.ServiceDetail:
+        """Return the guard's status, and the peers as last read, newest handshake first."""
+        admitted = self._admission.peers
+        peers = [each for key, each in self.peer_status.items() if key in admitted]
+        newest = nlargest(MAX_SHOWN_PEERS, peers, attrgetter("latest_handshake"))
+        since = time.time() - CONNECTED_SECONDS
+        return replace(
+            self._inner.status(),
+            peer_count=len(admitted),
+            connected_count=sum([each.latest_handshake > since for each in peers]),
+            peers=tuple([each.traffic(admitted[each.public_key].name) for each in newest]),
+        ).with_remarks(*self._remarks())
+
+
+def tunnels_among(services: Iterable[Service]) -> dict[str, Tunnel]:
+    """Return the tunnels by name."""
+    return {each.config.name: each for each in services if isinstance(each, Tunnel)}
+
+
+def _changed_peers(
+    file: TunnelFile, before: TunnelFile, found: Container[str]
+) -> tuple[WireguardPeer, ...] | None:
+    """Return the peers to serve after an edit, or None if they are the same.
+
+    A file with a new mistake only revokes the keys that neither it nor the link has.
+    """
+    peers = file.peers
+    if not {*file.peer_errors()} <= {*before.peer_errors()}:
+        if evolve(file, peers=before.peers, reserved=before.reserved) != before:
+            return None  # Even its [Interface] differs, so it may be no more than a fragment.
+        kept = {peer.public_key for peer in peers}
+        peers = tuple([p for p in before.peers if p.public_key in kept or p.public_key in found])
+    return None if peers == before.peers else peers
+
+
+async def _hiding_keys(hooks: Awaitable[None]) -> None:
+    """Hide keys in the output of a failed hook, which goes into status and history."""
+    try:
+        await hooks
+    except ServiceFailed as error:
+        raise ServiceFailed(without_keys("; ".join(error.message.splitlines()))) from None
