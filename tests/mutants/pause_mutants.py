@@ -93,13 +93,13 @@ PAUSE_MUTANTS = (
     _mutant(
         "a return does not make the successor announce its addresses",
         FACTORY,
-        "        self.addresses.reclaim()\n",
+        "        node.returning_members.observers.append(self.addresses.reclaim)\n",
         "",
         OF_DAEMONS + "test_clients_are_taken_back_when_the_old_leader_returns",
     ),
     _mutant(
         "a tunnel's peers stay with the old leader",
-        FACTORY,
+        "nefia/hub/feature.py",
         "await tunnel.recall_peers()",
         "pass",
         OF_DAEMONS + "test_clients_are_taken_back_when_the_old_leader_returns",
