@@ -120,11 +120,11 @@ class Application:
     def _records(
         self, state: ApplicationState, chunks: Iterator[bytes]
     ) -> Iterator[tuple[str, ApplicationState | ApplicationPart]]:
-        yield "application", state
+        yield state.stored.kind, state
         try:
             for chunk in chunks:
                 for part in _parts(chunk):
-                    yield "application_part", part
+                    yield part.stored.kind, part
         except Exception as error:
             raise _failed(self.machine, "a snapshot", error) from error
 

@@ -1,6 +1,6 @@
 """The encoding of messages, log entries, commands, records and configurations. It does no I/O.
 
-A value is one type byte from an explicit table, followed by a msgpack body. A class is encoded as
+A value is one type byte from a table, followed by a msgpack body. A class is encoded as
 the list of its fields, so renaming a class or a field changes no byte. A new field must come last
 and have a default, so that older bytes still decode. A type byte is never reused for another class.
 fixtures/wire/ holds a recorded encoding of every class.
@@ -31,10 +31,10 @@ from nefia.raft.configuration import MAX_REVOCATIONS, Configuration
 from nefia.raft.entries import Entry
 from nefia.raft.leader import MAX_APPEND_BYTES, MAX_APPEND_ENTRIES
 from nefia.raft.messages import Message
-from nefia.state import records
-from nefia.state.commands import Batch, Change
+from nefia.state.commands import GROWN_COMMANDS, Batch, Change
 from nefia.state.format3 import Format3Batch
-from nefia.state.records import Record
+from nefia.state.levels import has_grown, trimmed
+from nefia.state.records import KINDS, Record
 
 MAX_ENCODED_BYTES = 64 * 1024 * 1024
 """The default size limit of `Codec.decode`."""
@@ -214,6 +214,10 @@ def _is_struct(kind: object) -> bool:
     return isinstance(kind, type) and issubclass(kind, msgspec.Struct)
 
 
+def _unstructure_struct(kind: Any) -> Hook:
+    return trimmed if has_grown(kind) else _unchanged
+
+
 def _strict_converter() -> Converter:
     converter = Converter()
     factories = (
@@ -227,7 +231,7 @@ def _strict_converter() -> Converter:
     for scalar in _SCALARS:
         converter.register_unstructure_hook(scalar, _unchanged)
         converter.register_structure_hook(scalar, _exactly(scalar))
-    converter.register_unstructure_hook_func(_is_struct, _unchanged)
+    converter.register_unstructure_hook_factory(_is_struct, _unstructure_struct)
     converter.register_structure_hook_func(_is_struct, msgspec.convert)
     converter.register_unstructure_hook(float, float)
     converter.register_structure_hook(float, _finite)
@@ -445,8 +449,9 @@ def decode_batch(payload: bytes) -> Batch:
     return _untrusted(parse, memoryview(payload)[1:])
 
 
-encode_change: Callable[[Change], bytes] = _pack
-"""Encodes a change for `batch_of`. Raises the same errors as `Codec.encode`."""
+def encode_change(change: Change) -> bytes:
+    """Encode a change for `batch_of`. Raises the same errors as `Codec.encode`."""
+    return _pack(trimmed(change) if type(change.command) in GROWN_COMMANDS else change)
 
 
 def batch_of(changes: Sequence[bytes]) -> bytes:
@@ -456,27 +461,7 @@ def batch_of(changes: Sequence[bytes]) -> bytes:
     return b"".join([BATCH_BYTE, placeholders[: len(placeholders) - count], *changes])
 
 
-RECORDS: Codec[Record] = Codec(
-    {
-        1: records.Counters,
-        2: records.Session,
-        3: records.Task,
-        4: records.Request,
-        5: records.Event,
-        6: records.Memory,
-        7: records.ApplicationState,
-        8: records.ApplicationPart,
-        9: records.TunnelPeer,
-        10: records.DisabledKey,
-        11: records.PeerSighting,
-        12: records.StateLimit,
-        13: records.Statement,
-        14: records.PeerProfile,
-        15: records.TunnelDefaults,
-        16: records.TunnelAccess,
-        20: records.Grant,
-    }
-)
+RECORDS: Codec[Record] = Codec({each.stored.type_byte: each for each in KINDS.values()})
 """The codec of the records in snapshots."""
 
 

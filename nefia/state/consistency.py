@@ -7,26 +7,18 @@ therefore change only with a new feature level.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Iterator
 
 from nefia.base.errors import DataDamaged, InvalidArgument, TooLarge
 from nefia.state.records import (
     Counters,
-    DisabledKey,
     Event,
-    Grant,
-    Memory,
-    PeerProfile,
-    PeerSighting,
     Record,
     Request,
     Session,
-    StateLimit,
-    Statement,
     Task,
     TaskState,
-    TunnelAccess,
-    TunnelDefaults,
     TunnelPeer,
 )
 from nefia.state.tunnels.peers import find_conflict
@@ -95,77 +87,37 @@ def _checked(
     records: Iterable[tuple[str, Record]], counters: Counters
 ) -> Iterator[tuple[str, Record]]:
     consistency = Consistency(counters.time_ms, counters.last_task, counters.last_token)
-    names: set[object] = {Counters}
-    peers: dict[tuple[str, str], TunnelPeer] = {}
+    keys: defaultdict[type[Record], set[object]] = defaultdict(set, {Counters: {()}})
+    peers: list[TunnelPeer] = []
     newest_event, last_expiry_ms = 0, 0
     for kind, record in records:
+        record.check()
+        if type(record) is not Task:  # Their order shows it, without a set of a million numbers.
+            check_unique(record, keys[type(record)])
         match record:
             case Task():
-                record.check()
                 consistency.check((), (record,))
             case Session():
-                record.check()
                 consistency.check((record,), ())
             case Request():
-                record.check()
-                if record.id in names or record.expires_ms < last_expiry_ms:
-                    raise InvalidArgument(f'Request "{record.id}" is there twice, or too late.')
-                names.add(record.id)
+                if record.expires_ms < last_expiry_ms:
+                    raise InvalidArgument(f'Request "{record.id}" comes too late.')
                 last_expiry_ms = record.expires_ms
             case Event():
-                record.check()
                 if newest_event and record.number != newest_event + 1:
                     raise InvalidArgument(f"Event {record.number} follows event {newest_event}.")
                 newest_event = record.number
-            case Memory() | PeerSighting() | DisabledKey() | PeerProfile() | TunnelDefaults():
-                _check_keyed(record, names)
-            case TunnelAccess():
-                _check_keyed(record, names)
             case TunnelPeer():
-                check_new_peer(record, peers)
-            case Counters() | StateLimit() | Statement() | Grant():
-                _check_single(kind, record, names)
+                peers.append(record)
         yield kind, record
-    _check_peer_conflicts(peers.values(), counters.time_ms)
-
-
-def _check_single(
-    kind: str, record: Counters | StateLimit | Statement | Grant, seen: set[object]
-) -> None:
-    """A state has at most one record of this class, statement of a kind, or grant with a hash."""
-    record.check()
-    place: object = (Statement, record.kind) if isinstance(record, Statement) else type(record)
-    if isinstance(record, Grant):
-        place = Grant, record.hash
-    if place in seen:
-        raise InvalidArgument(f'The record "{kind}" is there twice.')
-    seen.add(place)
-
-
-def _check_keyed(
-    record: Memory | PeerSighting | DisabledKey | PeerProfile | TunnelDefaults | TunnelAccess,
-    seen: set[object],
-) -> None:
-    """A state has at most one record of this class for a service and a key."""
-    record.check()
-    key = record.key if isinstance(record, Memory) else getattr(record, "public_key", "")
-    service = getattr(record, "service", "")
-    place = type(record), service, key
-    if place in seen:
-        raise InvalidArgument(f'"{key or service}" is remembered twice.')
-    seen.add(place)
-
-
-def check_new_peer(
-    peer: TunnelPeer, before: dict[tuple[str, str], TunnelPeer], level: int = 3
-) -> None:
-    """Check `peer` and add it to `before`. Raises InvalidArgument and TooLarge."""
-    peer.check(level)
-    if (peer.service, peer.public_key) in before:
-        raise InvalidArgument(f"The key of the peer {peer.name} is there twice.")
-    before[peer.service, peer.public_key] = peer
-
-
-def _check_peer_conflicts(peers: Iterable[TunnelPeer], time_ms: int) -> None:
-    if clash := find_conflict(peers, time_ms):
+    if clash := find_conflict(peers, counters.time_ms):
         raise InvalidArgument(clash)
+
+
+def check_unique(record: Record, keys: set[object]) -> None:
+    """Add the record's key to the `keys` of its class. Raises InvalidArgument if it is there."""
+    stored = record.stored
+    key = stored.key_of(record)
+    if key in keys and stored.key is not None:
+        raise InvalidArgument(f'The record "{stored.kind}" with the key {key!a} is there twice.')
+    keys.add(key)

@@ -14,9 +14,10 @@ nodes have the same applied index and different digests, one of them is wrong.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from itertools import islice
-from typing import TypeVar
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from itertools import chain, islice
+from typing import Any, TypeVar
 
 from nefia.base.errors import InvalidArgument, OtherMachine
 from nefia.raft.configuration import RECOVERED, Configuration
@@ -34,6 +35,7 @@ from nefia.state.memory_limit import Budget
 from nefia.state.queue.index import timer_ms
 from nefia.state.queue.tasks import Queue, interned
 from nefia.state.records import (
+    KINDS,
     ApplicationPart,
     ApplicationState,
     Counters,
@@ -45,6 +47,7 @@ from nefia.state.records import (
     Record,
     Refusal,
     Request,
+    Restore,
     Session,
     StateLimit,
     Statement,
@@ -64,6 +67,17 @@ from nefia.state.watch_events import WatchEvent, session_event, task_event
 T = TypeVar("T")
 
 INITIAL_COUNTERS = Counters(0, 0, 0, 0, 0, 0)
+
+_OWN_RECORDS: dict[Restore, tuple[type[Record], ...]] = {
+    Restore.REPLACE: (Session, Task),
+    Restore.KEEP: (Counters, StateLimit, Event, Memory, ApplicationState, ApplicationPart),
+    Restore.LOCAL: (Statement,),
+    Restore.VOID: (Request,),
+}
+"""The records that `Machine` loads, saves and restores by name, since each has its own part."""
+for _kind in KINDS.values():
+    if not issubclass(_kind, (TunnelRecord, *_OWN_RECORDS.get(_kind.stored.restore, ()))):
+        raise TypeError(f"no part of the state holds {_kind.__name__} by its rule for restores")
 
 ENVIRONMENT_ERRORS = (MemoryError, RecursionError, OSError, OtherMachine)
 """Errors that are specific to this node. Another node may apply the same command successfully."""
@@ -87,34 +101,31 @@ class Machine:
     def __init__(
         self,
         counters: Counters = INITIAL_COUNTERS,
-        sessions: Iterable[Session] = (),
-        tasks: Sequence[Task] = (),
-        requests: Iterable[Request] = (),
-        events: Iterable[Event] = (),
-        memories: Iterable[Memory] = (),
+        records: Mapping[type[Record], Sequence[Any]] | None = None,
         application: Application | None = None,
-        peers: Iterable[TunnelRecord] = (),
-        limit: StateLimit | None = None,
-        statements: Iterable[Statement] = (),
     ) -> None:
+        """`records` are those of a snapshot, by class."""
+        of = defaultdict(tuple, records or {})
         self.application = application
         """The machine of the program that embeds this node; None in a daemon."""
         self.applied_index = counters.applied_index
         self.time_ms = counters.time_ms
         """The cluster time of the state. It never decreases."""
         self._session_gc_ms = counters.session_gc_ms
-        self._sessions = Sessions(sessions)
-        self._queue = Queue(tasks, counters)
-        self._requests = RequestCache(requests, self._queue.table.get)
-        self._history = History(events)
-        self.service_lease = ServiceLease(counters, memories)
-        self.tunnels = Tunnels(peers)
-        self.statements = StatementTable(statements)
+        self._sessions = Sessions(of[Session])
+        self._queue = Queue(of[Task], counters)
+        self._requests = RequestCache(of[Request], self._queue.table.get)
+        self._history = History(of[Event])
+        self.service_lease = ServiceLease(counters, of[Memory])
+        self.tunnels = Tunnels(
+            it for kind in of if issubclass(kind, TunnelRecord) for it in of[kind]
+        )
+        self.statements = StatementTable(of[Statement])
         self._pending_restore: PendingRestore | None = None
         self.replaced = 0
         """Counts completed restores. Watchers get no events for the records that a restore
         replaces."""
-        self._connect(limit)
+        self._connect(next(iter(of[StateLimit]), None))
         self._nothing_overdue = False
         """True if expiry is complete at `time_ms`. It stays so after a push, and after a command
         whose `ends_later` is true."""
@@ -175,6 +186,7 @@ class Machine:
             commands.AddTunnelPeerV4: self.tunnels.add,
             commands.RemoveTunnelPeerV4: self.tunnels.remove,
             commands.RestoreTunnelPeersV4: self._restore_part,
+            commands.RestoreRecords: self._restore_part,
             commands.RotateTunnelKey: self.tunnels.rotate,
             commands.SetTunnelDefaults: self.tunnels.set_defaults,
             commands.AllowAccess: self.tunnels.access.change,
@@ -296,7 +308,7 @@ class Machine:
         self._queue.last_token = max(self._queue.last_token, first_of_epoch(term))
         self._history.configured(index, term, self.time_ms, configuration)
         if configuration.note.kind == RECOVERED:  # A restore from a backup begins like this too.
-            self.tunnels.grants.clear()
+            self.tunnels.void_after_recovery()
 
     def _set_retention(self, command: commands.SetRetention, _: int) -> Outcome:
         self._queue.retention_ms = max(command.task_retention_ms, 1)
@@ -567,31 +579,17 @@ class Machine:
         tasks, requests = self._queue.table.snapshot(), self._requests.table.snapshot()
         sessions, session_ids = self._sessions.table.records, list(self._sessions.ids)
         events, event_numbers = self._history.table.records, self._history.numbers()
-        memories, peers = self.service_lease.in_order(), self.tunnels.records()
+        own: Iterator[Record] = chain(
+            filter(None, (self._counters(), self.budget.limit)),
+            self.statements.in_order(),
+            map(sessions.__getitem__, session_ids),
+            tasks,
+            (without_texts(request, tasks.get) for request in requests),
+            map(events.__getitem__, event_numbers),
+            [memory for _, memory in self.service_lease.in_order()],
+        )
         application = self.application.records() if self.application else ()
-        counters, limit = self._counters(), self.budget.limit
-        statements = self.statements.in_order()
-
-        def records() -> Iterator[tuple[str, Record]]:
-            yield "counters", counters
-            if limit is not None:
-                yield "state_limit", limit
-            for statement in statements:
-                yield "statement", statement
-            for session_id in session_ids:
-                yield "session", sessions[session_id]
-            for task in tasks:
-                yield "task", task
-            for request in requests:
-                yield "request", without_texts(request, tasks.get)
-            for number in event_numbers:
-                yield "event", events[number]
-            for _, memory in memories:
-                yield "memory", memory
-            yield from peers
-            yield from application
-
-        return records()
+        return chain(((it.stored.kind, it) for it in own), self.tunnels.records(), application)
 
     @classmethod
     def from_records(
@@ -606,53 +604,20 @@ class Machine:
         source = checked(records)
         _, counters = next(source)
         assert isinstance(counters, Counters)
-        limit: StateLimit | None = None
-        sessions: list[Session] = []
+        of: defaultdict[type[Record], list[Any]] = defaultdict(list)
         tasks: dict[int, Task] = {}
-        requests: list[Request] = []
         orphans: dict[int, bytes] = {}
-        events: list[Event] = []
-        memories: list[Memory] = []
-        peers: list[TunnelRecord] = []
-        state: ApplicationState | None = None
-        parts: list[ApplicationPart] = []
-        statements: list[Statement] = []
         for _, record in source:
             match record:
                 case Task():
                     tasks[record.number] = interned(record)
                 case Request():
-                    requests.append(with_texts(record, tasks, orphans))
-                case StateLimit():
-                    limit = record
-                case Statement():
-                    statements.append(record)
-                case Session():
-                    sessions.append(record)
-                case Event():
-                    events.append(record)
-                case Memory():
-                    memories.append(record)
-                case _ if isinstance(record, TunnelRecord):
-                    peers.append(record)
-                case ApplicationState():
-                    state = record
-                case ApplicationPart():
-                    parts.append(record)
-        application = hosted(host, state, parts)
-        all_tasks = tuple(tasks.values())
-        return cls(
-            counters,
-            sessions,
-            all_tasks,
-            requests,
-            events,
-            memories,
-            application,
-            peers,
-            limit,
-            statements,
-        )
+                    of[Request].append(with_texts(record, tasks, orphans))
+                case _:
+                    of[type(record)].append(record)
+        of[Task] = list(tasks.values())
+        application = hosted(host, next(iter(of[ApplicationState]), None), of[ApplicationPart])
+        return cls(counters, of, application)
 
     def _counters(self) -> Counters:
         queue = self._queue

@@ -10,6 +10,7 @@ taken while it exists, so the log always has it.
 from __future__ import annotations
 
 from base64 import b64decode, b64encode
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from typing import TypeAlias
 
@@ -20,14 +21,17 @@ from nefia.state.commands import (
     BeginRestore,
     EndRestore,
     RestorePart,
+    RestoreRecords,
     RestoreTunnelPeers,
     RestoreTunnelPeersV3,
     RestoreTunnelPeersV4,
 )
-from nefia.state.consistency import Consistency, check_new_peer, checked
+from nefia.state.consistency import Consistency, check_unique, checked
+from nefia.state.levels import packer, trimmed
 from nefia.state.limits import MAX_GROWN_TASKS_BYTES, MAX_SESSIONS_BYTES
 from nefia.state.queue.tasks import Queue
 from nefia.state.records import (
+    KINDS,
     Counters,
     DisabledKey,
     PeerProfile,
@@ -50,7 +54,9 @@ from nefia.state.tunnels.validation import (
     MAX_NETWORKS_TO_REMOVE,
 )
 
-Part: TypeAlias = RestorePart | RestoreTunnelPeers | RestoreTunnelPeersV3 | RestoreTunnelPeersV4
+Part: TypeAlias = (
+    RestorePart | RestoreTunnelPeers | RestoreTunnelPeersV3 | RestoreTunnelPeersV4 | RestoreRecords
+)
 Step: TypeAlias = BeginRestore | Part | EndRestore
 
 PART_BYTES = 64 * 1024
@@ -70,7 +76,7 @@ IDLE_TIMEOUT_MS = 10 * 60_000
 
 
 def encode_step(step: Step) -> str:
-    return b64encode(_pack(step)).decode()
+    return b64encode(_pack(trimmed(step))).decode()
 
 
 def decode_step(text: str) -> Step:
@@ -109,12 +115,16 @@ def steps(
     number = 0
     saved: list[TunnelRecord] = []
     for sessions, tasks in _parts(source, saved):
-        yield RestorePart(restore_id, number, _pack(sessions), _pack(tasks))
+        yield RestorePart(
+            restore_id, number, packer(Session)(tuple(sessions)), packer(Task)(tuple(tasks))
+        )
         number += 1
     merged = with_rights(saved, rights, counters.time_ms)
     peers = [each for each in merged if isinstance(each, TunnelPeer)]
     disabled = [each for each in merged if isinstance(each, DisabledKey)]
-    settings = [each for each in merged if not isinstance(each, TunnelPeer | DisabledKey)]
+    settings = [
+        each for each in merged if isinstance(each, PeerProfile | TunnelDefaults | TunnelAccess)
+    ]
     needs_level_3 = level >= 3 or bool(disabled) or not _valid_at_level_2(peers)
     for first in range(0, max(len(peers), len(disabled), needs_level_3), MAX_PART_PEERS):
         some = slice(first, first + MAX_PART_PEERS)
@@ -132,6 +142,10 @@ def steps(
         access = tuple([each for each in part if isinstance(each, TunnelAccess)])
         yield RestoreTunnelPeersV4(restore_id, number, (), (), profiles, defaults, access)
         number += 1
+    for kind in filter(RestoreRecords.carries, KINDS.values()):
+        for part in filter(None, _by_size(each for each in merged if type(each) is kind)):
+            yield RestoreRecords(restore_id, number, kind.stored.kind, _pack(trimmed(tuple(part))))
+            number += 1
     yield EndRestore(restore_id, number, max(term, counters.last_token))
 
 
@@ -149,12 +163,8 @@ def _by_size(records: Iterable[Record]) -> Iterator[list[Record]]:
 
 
 def _valid_at_level_2(peers: list[TunnelPeer]) -> bool:
-    try:
-        for peer in peers:
-            peer.check(level=2)
-    except InvalidArgument:
-        return False
-    return sum([max(len(peer.allowed_ips), 1) for peer in peers]) <= MAX_NETWORKS_TO_REMOVE
+    networks = sum([max(len(peer.allowed_ips), 1) for peer in peers])
+    return networks <= MAX_NETWORKS_TO_REMOVE and not any(map(TunnelPeer.level_of_values, peers))
 
 
 def _parts(
@@ -172,7 +182,7 @@ def _parts(
             case Task():
                 tasks.append(record)
                 size_bytes += len(record.payload) + len(record.result) + len(record.error)
-            case TunnelPeer() | DisabledKey() | PeerProfile() | TunnelDefaults() | TunnelAccess():
+            case TunnelRecord() if record.stored.restore.takes_saved:
                 of_tunnels.append(record)
             case _:
                 continue
@@ -206,6 +216,8 @@ class PendingRestore:
         self._profiles: list[PeerProfile] = []
         self._defaults: list[TunnelDefaults] = []
         self._access: list[TunnelAccess] = []
+        self._others: list[TunnelRecord] = []
+        self._keys: defaultdict[str, set[object]] = defaultdict(set)
         self.level = 2
         """The feature level by whose limits the tunnels are restored."""
         self._peers_networks = self._client_texts = 0
@@ -218,6 +230,8 @@ class PendingRestore:
         """Raises InvalidArgument for invalid records. The restore cannot continue after that."""
         if isinstance(part, RestorePart):
             self._add_records(part)
+        elif isinstance(part, RestoreRecords):
+            self._add_others(part)
         else:
             self._add_peers(part)
         self.parts += 1
@@ -225,7 +239,10 @@ class PendingRestore:
 
     def _add_peers(self, part: RestoreTunnelPeers) -> None:
         for peer in part.peers:
-            check_new_peer(peer, self.peers, part.level)
+            peer.check(part.level)
+            if (peer.service, peer.public_key) in self.peers:
+                raise InvalidArgument(f"The key of the peer {peer.name} is there twice.")
+            self.peers[peer.service, peer.public_key] = peer
             self._peers_networks += len(peer.allowed_ips)
         most = MAX_NETWORKS_TO_REMOVE
         if isinstance(part, RestoreTunnelPeersV3):
@@ -253,9 +270,18 @@ class PendingRestore:
         ):
             raise InvalidArgument("The tunnels have more settings than those of any state.")
 
+    def _add_others(self, part: RestoreRecords) -> None:
+        part.check()
+        self._size_bytes += len(part.encoded)
+        for record in part.records():
+            check_unique(record, self._keys[part.kind])
+            self._others.append(record)
+        if len(self._keys[part.kind]) > MAX_ALL_KEYS or self._size_bytes > MAX_RESTORED_BYTES:
+            raise InvalidArgument("The tunnels have more records than those of any state.")
+
     def tunnel_records(self) -> list[TunnelRecord]:
         settings: list[TunnelRecord] = [*self._profiles, *self._defaults, *self._access]
-        return [*self.peers.values(), *self.disabled, *settings]
+        return [*self.peers.values(), *self.disabled, *settings, *self._others]
 
     def _add_records(self, part: RestorePart) -> None:
         sessions, tasks = part.records()

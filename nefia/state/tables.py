@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from hashlib import blake2b
 from itertools import chain
-from typing import Generic, Protocol, TypeVar, cast
+from typing import Any, Generic, Protocol, TypeVar, cast
 
 import attrs
 import msgspec
@@ -22,10 +22,13 @@ from immutables import Map
 from msgspec import Struct
 
 from nefia.base.errors import InvalidArgument
+from nefia.state.levels import packer
 from nefia.state.limits import MAX_ANSWER_BYTES, MAX_PAGE_RECORDS
+from nefia.state.records import TunnelRecord
 
 K = TypeVar("K", bound=Hashable)
 R = TypeVar("R", bound=attrs.AttrsInstance | Struct)
+T = TypeVar("T", bound=TunnelRecord)
 
 DIGEST_BYTES = 32
 DIGEST_MODULUS = 1 << (8 * DIGEST_BYTES)
@@ -98,10 +101,10 @@ def hash_sum(records: Iterable[attrs.AttrsInstance | Struct | None]) -> int:
     if not present:
         return 0
     begun = blake2b(type(present[0]).__name__.encode(), digest_size=DIGEST_BYTES)
-    total = 0
+    total, pack = 0, packer(type(present[0]))
     for record in present:
         try:
-            encoded = _pack(record)
+            encoded = pack(record)
         except (OverflowError, UnicodeEncodeError):
             encoded = canonical(record)
         hasher = begun.copy()
@@ -168,6 +171,17 @@ class Table(DigestedTable[K, R]):
         if len(self._unhashed) > MAX_UNHASHED_RECORDS:
             self.digest()
         return record
+
+
+class KeyedTable(Table[Any, T]):
+    """A table of the records of the class `kind`, by the key that it declares."""
+
+    def __init__(self, kind: type[T]) -> None:
+        super().__init__()
+        self.kind = kind
+
+    def store(self, record: T) -> None:
+        self.put(record.stored.key_of(record), record)
 
 
 BLOCK_SHIFT = 8

@@ -13,14 +13,19 @@ from nefia.state import records
 from nefia.state.commands import RevokeGrants
 from nefia.state.deduplication import RequestCache
 from nefia.storage.snapshot import format as snapshot_format
-from nefia.storage.snapshot.format import FORMAT_1_KINDS, LEVEL_4_KINDS, KindSize, SnapshotInfo
+from nefia.storage.snapshot.format import KindSize, SnapshotInfo
 from nefia.tls.invitation import EXCHANGE_VERSION, require_version
 from tests.releases import RELEASES, data
 from tests.releases.record import cluster_of
-from tests.storage.sample_snapshots import described
+from tests.storage.sample_snapshots import FORMAT_1_KINDS, described
+
+RELEASED_FORMATS = {
+    **dict.fromkeys(("disabled_key", "peer_sighting", "state_limit", "statement"), 2),
+    **dict.fromkeys(("peer_profile", "tunnel_defaults", "tunnel_access", "grant"), 3),
+}
 
 
-@pytest.mark.parametrize("kind", records.KINDS)
+@pytest.mark.parametrize("kind", [*records.KINDS, "level_5_values"])
 def test_the_previous_release_reads_a_snapshot_or_calls_it_newer(kind, monkeypatch):
     info = SnapshotInfo(described(9), (KindSize("counters", 1, 9), KindSize(kind, 1, 9)), 0, b"")
     metadata = snapshot_format.encode_metadata(info)
@@ -30,7 +35,7 @@ def test_the_previous_release_reads_a_snapshot_or_calls_it_newer(kind, monkeypat
         assert json.loads(metadata.splitlines()[0])["format"] == 1
         assert snapshot_format.read_metadata(BytesIO(metadata), "file") == info
     else:
-        with pytest.raises(NewerFormat, match=f"has format {3 if kind in LEVEL_4_KINDS else 2}"):
+        with pytest.raises(NewerFormat, match=f"has format {RELEASED_FORMATS.get(kind, 4)}"):
             snapshot_format.read_metadata(BytesIO(metadata), "file")
 
 
@@ -57,7 +62,7 @@ def request(peer):
     ],
 )
 def test_a_value_that_the_previous_release_would_call_corrupt_raises_the_format(record, expected):
-    written = [(snapshot_format.kind_of(record), record)]
+    written = [(record.stored.kind, record)]
     encoder, sealer = snapshot_format.Encoder(written), snapshot_format.Sealer()
     chunk = sealer.seal(encoder.next_chunk())
     info = sealer.info(described(9), encoder.kinds)
@@ -66,7 +71,7 @@ def test_a_value_that_the_previous_release_would_call_corrupt_raises_the_format(
 
 
 def test_a_request_record_holds_only_outcomes_of_format_1():
-    """A new outcome has to make its snapshot format 2: see `LEVEL_3_VALUES`."""
+    """A new outcome has to raise its snapshot's format: see `Request.level_of_values`."""
     tags = {outcome.__struct_config__.tag for outcome in get_args(records.Outcome)}
     assert tags == {1, 2, 3, 4, 5, 6, 10, records.Denial.__struct_config__.tag}
     cache = RequestCache(())

@@ -33,7 +33,7 @@ from nefia.state import codec
 from nefia.state import commands as c
 from nefia.state.codec import MESSAGES, RECORDS, Codec, Malformed, decode_batch
 from nefia.state.commands import Batch, Change
-from nefia.state.records import Outcome, Record, TaskState
+from nefia.state.records import KINDS, Outcome, TaskState
 from tests import ROOT
 from tests.state import wire_records
 
@@ -149,6 +149,7 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.AllowAccess("wg0", "staff", ("10.1.0.0/16", "hub"), ("443/tcp",), "none"),
     c.RevokeAccess("wg0", "staff", ("hub",), ("443/tcp",)),
     c.EndAccess("wg0"),
+    c.RestoreRecords("r-1", 1, "person", b"\x90"),
 )
 
 CHANGE_EXAMPLES = tuple(Change(1_234_567, "r-1", command) for command in COMMAND_EXAMPLES)
@@ -206,7 +207,7 @@ def test_one_value_that_does_not_decode_fails_those_beside_it() -> None:
 def test_every_class_has_an_example() -> None:
     assert {type(value) for value in MESSAGE_EXAMPLES} == set(get_args(m.Message))
     assert {type(value) for value in COMMAND_EXAMPLES} == set(c.COMMAND_KINDS)
-    assert {type(value) for value in wire_records.RECORDS} == set(get_args(Record))
+    assert {type(value) for value in wire_records.RECORDS} == set(KINDS.values())
     assert {type(value) for value in wire_records.OUTCOMES} == set(get_args(Outcome))
 
 

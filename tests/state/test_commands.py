@@ -78,6 +78,7 @@ GOOD: list[Command] = [
     commands.RecordSightings(()),
     commands.AddTunnelPeerV4("wg0", "laptop", "A" * 43 + "=", owner="Anna K", unset=("expires",)),
     commands.RemoveTunnelPeerV4("wg0", "laptop", "A" * 43 + "="),
+    commands.RestoreRecords("restore", 0, "person", b"\x90"),
     commands.RestoreTunnelPeersV4("restore", 0, ()),
     commands.RotateTunnelKey("wg0", "E" * 43 + "=", "A" * 43 + "="),
     commands.AllowAccess("wg0", "staff", ("::/0", "group:servers"), ("1-65535/udp",), "any"),

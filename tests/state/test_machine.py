@@ -29,7 +29,7 @@ from nefia.state.queue.index import TaskIndex
 from nefia.state.records import KINDS, Counters, DisabledKey, PeerSighting, Refusal, TimeOutcome
 from tests.hash_seeds import printed_under_hash_seeds
 from tests.state.state_driver import DAY_MS, HOUR_MS, NEW_SESSION, Driver
-from tests.state.wire_records import GRANT
+from tests.state.wire_records import GRANT, RECORDS
 from tests.state.words import Words
 
 
@@ -145,6 +145,9 @@ def test_kinds_name_the_classes_of_records() -> None:
     driver.do(commands.AddGrant(GRANT, 60_000))
     driver.do(commands.AllowAccess("wg0", "staff", ("hub",)))
     driver.do(commands.RecordSightings((PeerSighting("wg0", "A" * 43 + "=", "192.0.2.7:1", 1),)))
+    for record in RECORDS:
+        if record.stored.level >= 5:
+            driver.machine.tunnels.of(type(record)).store(record)
     records = list(driver.machine.snapshot_records())
     assert {kind for kind, _ in records} == set(KINDS)
     assert all(type(record) is KINDS[kind] for kind, record in records)
@@ -282,6 +285,7 @@ STRANGE: list[Command] = [
     commands.SetKeyDisabled(NO_TEXT, True),
     commands.AddTunnelPeerV4(NO_TEXT, NO_TEXT, NO_TEXT, owner=NO_TEXT, default_lifetime_ms=HUGE),
     commands.RemoveTunnelPeerV4(NO_TEXT, NO_TEXT, NO_TEXT),
+    commands.RestoreRecords(NO_TEXT, HUGE, NO_TEXT, b""),
     commands.RestoreTunnelPeersV4(NO_TEXT, HUGE, ()),
     commands.RotateTunnelKey(NO_TEXT, NO_TEXT, NO_TEXT),
     commands.AllowAccess(NO_TEXT, NO_TEXT, (NO_TEXT,), (NO_TEXT,), NO_TEXT),

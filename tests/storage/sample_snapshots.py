@@ -56,3 +56,9 @@ async def make(
 
 async def contents(store: SnapshotStore, info: SnapshotInfo) -> list[tuple[str, Record]]:
     return await store.restore(info, list)
+
+
+FORMAT_1_KINDS = {
+    *("counters", "session", "task", "request", "event", "memory", "tunnel_peer"),
+    *("application", "application_part"),
+}

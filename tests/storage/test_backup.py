@@ -8,11 +8,10 @@ from __future__ import annotations
 from nefia.state.commands import AckTask, AddTunnelPeer, ApplicationCommand, RecordEvent, Remember
 from nefia.state.records import Record
 from nefia.storage.snapshot.backup import opened, summarize
-from nefia.storage.snapshot.format import FORMAT_1_KINDS
 from tests import ROOT
 from tests.state.state_driver import Driver
 from tests.state.words import Words
-from tests.storage.sample_snapshots import described
+from tests.storage.sample_snapshots import FORMAT_1_KINDS, described
 
 
 def state() -> tuple[Record, ...]:

@@ -15,7 +15,7 @@ from nefia.raft.effects import Write
 from nefia.raft.entries import Entry, HardState, SnapshotMeta
 from nefia.raft.timing import first_of_next_epoch
 from nefia.state.cluster import placement
-from nefia.state.records import Counters, Memory, Record, Request, Statement
+from nefia.state.records import Counters, Memory, Record
 from nefia.storage.interface import LogStore
 from nefia.storage.snapshot.backup import Summary
 from nefia.storage.snapshot.format import Encoder, Records, SnapshotOrigin
@@ -69,13 +69,9 @@ def _carried_over(records: Records, time_ms: int) -> Iterator[tuple[str, Record]
         match record:
             case Counters():
                 yield kind, evolve(record, time_ms=time_ms)
-            case Request():
-                pass  # A client that retries a request did so with another cluster.
-            case Statement():
-                pass  # Its signature is valid only for the old cluster's id.
             case Memory() if (record.service, record.value) == (CLUSTERS, REPLACED):
                 yield kind, record  # The cluster in the backup was itself restored.
             case Memory() if record.service in _OF_OLD_MEMBERS:
                 pass
-            case _:
+            case _ if record.stored.restore.outlives_cluster:
                 yield kind, record

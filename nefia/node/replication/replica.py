@@ -56,7 +56,7 @@ from nefia.raft.entries import EMPTY_BASE
 from nefia.raft.messages import AppendEntries, InstallSnapshot, Message
 from nefia.raft.validation import CommitConflict, ProtocolViolation
 from nefia.state.cluster.clock import ClusterClock
-from nefia.state.commands import Command, PushTasks, validate
+from nefia.state.commands import GROWN_COMMANDS, Command, PushTasks, validate
 from nefia.state.machine import Machine
 from nefia.state.records import Outcome
 from nefia.storage.interface import LogStore
@@ -218,7 +218,7 @@ class Replica:
         for position, (command, request_id) in enumerate(changes):
             try:
                 validate(command, request_id)
-                if may_refuse or command.level > 1:
+                if may_refuse or command.level > 1 or type(command) in GROWN_COMMANDS:
                     self._require_possible(command, request_id)
             except NefiaError as error:
                 refused.append((position, error.with_traceback(None)))
@@ -230,7 +230,7 @@ class Replica:
 
     def _require_possible(self, command: Command, request_id: str) -> None:
         self.require_leader()
-        if command.level > max(1, self.feature_level):
+        if command.needed_level > max(1, self.feature_level):
             raise NewerFormat(
                 f"a member runs a version of nefia that does not know {command.action}",
                 hint="upgrade all members first; nefia cluster members -o json has their levels",

@@ -24,6 +24,7 @@ from nefia.state.commands.grants import *  # noqa: F403
 from nefia.state.commands.sessions import *  # noqa: F403
 from nefia.state.commands.tasks import *  # noqa: F403
 from nefia.state.commands.tunnels import *  # noqa: F403
+from nefia.state.levels import has_grown
 
 
 def _kinds_below(kind: type[Command]) -> list[type[Command]]:
@@ -31,6 +32,8 @@ def _kinds_below(kind: type[Command]) -> list[type[Command]]:
 
 
 COMMAND_KINDS = tuple(_kinds_below(Command))
+GROWN_COMMANDS = frozenset(filter(has_grown, COMMAND_KINDS))
+"""The commands that can have fields of a later level than their own (`state.levels`)."""
 
 if TYPE_CHECKING:
     AnyCommand: TypeAlias = Command

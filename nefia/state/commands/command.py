@@ -10,13 +10,14 @@ from typing import ClassVar
 from msgspec import Struct
 
 from nefia.state import limits
+from nefia.state.levels import has_grown, later_fields, level_of_fields, trimmed
 from nefia.state.validation import printable
 
 
 class CommandPart(Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
     """A struct that is encoded as the list of its fields. Decoding refuses wrong types.
 
-    A new field must come last, have a default, and require a new feature level.
+    A new field must come last, have a default, and be marked with `levels.Since`.
     """
 
 
@@ -38,6 +39,11 @@ class Command(CommandPart, frozen=True):
         """Raise InvalidArgument or TooLarge if the command must not be proposed."""
         raise NotImplementedError
 
+    @property
+    def needed_level(self) -> int:
+        """`level`, or that of a later field which this command sets."""
+        return max(self.level, level_of_fields(self))
+
     def content(self) -> object:
         """Return the caller's request as plain values. They are equal for a retry."""
         return _asked(type(self))(self)
@@ -55,8 +61,17 @@ class Command(CommandPart, frozen=True):
 
 @cache
 def _asked(kind: type[Command]) -> Callable[[Command], object]:
-    names = [name for name in kind.__struct_fields__ if name not in kind.may_differ]
-    return attrgetter(*names) if names else lambda _: ()
+    later = later_fields(kind)
+    names = [name for name in kind.__struct_fields__ if name not in {*kind.may_differ, *later}]
+    released: Callable[[Command], object] = attrgetter(*names) if names else lambda _: ()
+
+    def with_later(command: Command) -> object:
+        """An unset later field changes nothing: an upgrade can end between two attempts."""
+        asked = ((name, getattr(command, name)) for name in later if name not in kind.may_differ)
+        given = tuple([(name, value) for name, value in asked if value != later[name][1]])
+        return trimmed((released(command), given) if given else released(command))
+
+    return with_later if has_grown(kind) else released
 
 
 def validate(command: Command, request_id: str = "") -> None:

@@ -2,21 +2,29 @@
 
 from __future__ import annotations
 
+from typing import Any
+
+import msgspec
+
 from nefia.api.access import NONE, check_default
+from nefia.base.errors import InvalidArgument
 from nefia.state import limits
 from nefia.state.commands.command import Command
+from nefia.state.levels import trimmed
 from nefia.state.records import (
+    KINDS,
     ClientSettings,
     DisabledKey,
     PeerProfile,
     PeerSighting,
+    Record,
     TunnelAccess,
     TunnelDefaults,
     TunnelPeer,
     TunnelRecord,
 )
 from nefia.state.tunnels import validation
-from nefia.state.validation import between, lasts, not_empty
+from nefia.state.validation import at_most, between, lasts, not_empty
 
 _CLIENT_FIELDS = ClientSettings.__struct_fields__
 
@@ -177,7 +185,7 @@ class AddTunnelPeerV4(AddTunnelPeer, frozen=True, tag=70):
     def content(self) -> object:
         """Without a profile, it is that of level 3: an upgrade can end between two attempts."""
         asked, profile = Command.content(self), (self.owner, self.group, self.client, self.unset)
-        return asked if profile == ("", "", ClientSettings(), ()) else (asked, profile)
+        return asked if profile == ("", "", ClientSettings(), ()) else (asked, trimmed(profile))
 
 
 class RemoveTunnelPeerV4(RemoveTunnelPeer, frozen=True, tag=71):
@@ -202,6 +210,48 @@ class RestoreTunnelPeersV4(RestoreTunnelPeersV3, frozen=True, tag=72):
         between("profiles", len(records), 0, limits.MAX_PAGE_RECORDS)
         for record in records:
             record.check()
+
+
+class RestoreRecords(Command, frozen=True, tag=75):
+    """One part of a restore, with records of any one kind that is of feature level 5 or later."""
+
+    action = "restore_records"
+    level = 5
+    may_differ = frozenset({"encoded"})
+
+    restore_id: str
+    number: int
+    kind: str
+    encoded: bytes
+    """A msgpack list of the records."""
+
+    def check(self) -> None:
+        not_empty("restore_id", self.restore_id)
+        between("number", self.number, 0, limits.MAX_RESTORED)
+        not_empty("kind", self.kind)
+        at_most("records", len(self.encoded), limits.MAX_RESTORE_PART_BYTES)
+        for record in self.records():
+            record.check()
+
+    @classmethod
+    def carries(cls, kind: type[Record]) -> bool:
+        return kind.stored.level >= cls.level and kind.stored.restore.takes_saved
+
+    def records(self) -> list[TunnelRecord]:
+        """Decode the records. Raises InvalidArgument."""
+        kind: Any = KINDS.get(self.kind)
+        try:
+            items = msgspec.msgpack.decode(self.encoded, type=list[msgspec.Raw])
+            if items and not (kind and self.carries(kind)):
+                raise InvalidArgument("No such part of a restore has records of this kind.")
+            return [msgspec.msgpack.decode(item, type=kind) for item in items]
+        except (msgspec.MsgspecError, ValueError, RecursionError) as error:
+            raise InvalidArgument("These are no records of a snapshot.") from error
+
+    @property
+    def needed_level(self) -> int:
+        levels = [max(each.stored.level, each.level_of_values()) for each in self.records()]
+        return max(levels, default=self.level)
 
 
 class RotateTunnelKey(Command, frozen=True, tag=73):

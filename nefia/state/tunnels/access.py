@@ -13,7 +13,7 @@ from msgspec.structs import astuple, replace
 from nefia.base.errors import InvalidArgument, NotFound, TooLarge
 from nefia.state.commands import AllowAccess, EndAccess, RevokeAccess
 from nefia.state.records import AccessRule, Outcome, Refusal, TimeOutcome, TunnelAccess
-from nefia.state.tables import Table
+from nefia.state.tables import KeyedTable
 from nefia.state.tunnels.validation import MAX_RESTRICTED_TUNNELS
 
 
@@ -21,8 +21,7 @@ class Access:
     """The rules of all tunnels. They are too few to count against the state limit."""
 
     def __init__(self) -> None:
-        self.table: Table[str, TunnelAccess] = Table()
-        """The records, by service."""
+        self.table = KeyedTable(TunnelAccess)
 
     def change(self, command: AllowAccess | RevokeAccess | EndAccess, _: int) -> Outcome:
         service, stored = command.service, self.table.records

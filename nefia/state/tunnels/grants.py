@@ -1,6 +1,6 @@
 """The secrets that the portal accepts: invitations, administrators' links and sign-ins.
 
-Only their hashes are stored. No restore brings one back, and `Machine` voids them all at a
+Only their hashes are stored. No restore brings one back, and `Tunnels` voids them all at a
 recovery, since the entry that used or revoked one may have been lost.
 """
 
@@ -16,7 +16,7 @@ from sortedcontainers import SortedList
 from nefia.state import footprint
 from nefia.state.commands import AddGrant, RevokeGrants
 from nefia.state.records import Denial, Grant, GrantKind, Outcome, SweepOutcome, TimeOutcome
-from nefia.state.tables import Table
+from nefia.state.tables import KeyedTable
 
 MAX_INVITATIONS = 1_000
 """The most open invitations. Another is refused. As many used ones are remembered."""
@@ -48,7 +48,7 @@ class Grants:
     """The grants of all tunnels. `now` is the cluster time."""
 
     def __init__(self) -> None:
-        self.table: Table[str, Grant] = Table()
+        self.table = KeyedTable(Grant)
         """The grants, by hash. Expired ones may linger."""
         self.footprint_bytes = 0
         self._expiries: SortedList[tuple[int, str]] = SortedList()
@@ -90,7 +90,7 @@ class Grants:
             if not namesakes and len(everyone) >= MAX_INVITATIONS:
                 return Denial("full")
         elif by:
-            self._remove(by.hash)
+            self.remove(by.hash)
         for other in self._in(grant.identity, now) if grant.identity else ():
             self.replace(replace(other, claims=grant.claims))  # The newest token counts.
         self.replace(grant)
@@ -99,10 +99,10 @@ class Grants:
     def replace(self, grant: Grant) -> None:
         """Store a grant in place of that with its hash, or else of the oldest of a full pool."""
         if grant.hash in self.table.records:
-            self._remove(grant.hash)
+            self.remove(grant.hash)
         for pool, most in _pools(grant):
             if len(hashes := self._pools.get(pool, ())) >= most:
-                self._remove(min((self.table.records[h].created_ms, h) for h in hashes)[1])
+                self.remove(min((self.table.records[h].created_ms, h) for h in hashes)[1])
         self.put(grant)
 
     def revoke(self, command: RevokeGrants, now: int) -> Outcome:
@@ -113,12 +113,8 @@ class Grants:
         else:
             found = self.sign_ins(now, command.who)
         for grant in found:
-            self._remove(grant.hash)
+            self.remove(grant.hash)
         return SweepOutcome(len(found), len(found), None)
-
-    def clear(self) -> None:
-        for hashed in self.table.records:
-            self._remove(hashed)
 
     @property
     def next_expiry_ms(self) -> int | None:
@@ -130,7 +126,7 @@ class Grants:
             return True
         due = list(islice(self._expiries.irange(maximum=(now + 1, "")), EXPIRED_AT_ONCE + 1))
         for _, hashed in due[:EXPIRED_AT_ONCE]:
-            self._remove(hashed)
+            self.remove(hashed)
         return len(due) <= EXPIRED_AT_ONCE
 
     def put(self, grant: Grant) -> None:
@@ -141,7 +137,7 @@ class Grants:
         for pool, _ in _pools(grant):
             self._pools[pool].add(grant.hash)
 
-    def _remove(self, hashed: str) -> None:
+    def remove(self, hashed: str) -> None:
         grant = self.table.remove(hashed)
         self._expiries.remove((grant.expires_ms, hashed))
         self.footprint_bytes -= footprint.of_grant(grant)

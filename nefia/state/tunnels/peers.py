@@ -10,10 +10,10 @@ The texts of refusals are replicated with request ids, so rewording one needs a 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from heapq import merge
 from itertools import pairwise
-from typing import Any
+from typing import Any, TypeVar
 
 from msgspec.structs import replace
 from sortedcontainers import SortedList
@@ -30,6 +30,7 @@ from nefia.state.commands import (
     SetTunnelDefaults,
 )
 from nefia.state.records import (
+    KINDS,
     DisabledKey,
     Grant,
     Outcome,
@@ -37,14 +38,13 @@ from nefia.state.records import (
     PeerSighting,
     PeerState,
     Refusal,
+    Restore,
     TimeOutcome,
-    TunnelAccess,
-    TunnelDefaults,
     TunnelOutcome,
     TunnelPeer,
     TunnelRecord,
 )
-from nefia.state.tables import Table
+from nefia.state.tables import KeyedTable
 from nefia.state.tunnels.access import Access
 from nefia.state.tunnels.grants import Grants
 from nefia.state.tunnels.profiles import Profiles, changed_profile
@@ -60,6 +60,8 @@ from nefia.state.tunnels.validation import (
     is_host,
     span_of,
 )
+
+T = TypeVar("T", bound=TunnelRecord)
 
 
 class _Index:
@@ -108,11 +110,9 @@ class Tunnels:
     """
 
     def __init__(self, records: Iterable[TunnelRecord] = ()) -> None:
-        self.table: Table[tuple[str, str], TunnelPeer] = Table()
-        """The peers, by service and public key."""
-        self.disabled: Table[str, DisabledKey] = Table()
-        """The disabled keys, by public key."""
-        self.sightings: Table[tuple[str, str], PeerSighting] = Table()
+        self.table = KeyedTable(TunnelPeer)
+        self.disabled = KeyedTable(DisabledKey)
+        self.sightings = KeyedTable(PeerSighting)
         """Where and when each peer was last heard, by service and public key."""
         self.profiles = Profiles()
         self.grants = Grants()
@@ -120,39 +120,48 @@ class Tunnels:
         self._expiries: SortedList[int] = SortedList()
         self._indexes: defaultdict[str, _Index] = defaultdict(_Index)
         self._networks = self._live_networks = 0
+        named: list[KeyedTable[Any]] = [
+            self.table,
+            self.disabled,
+            self.sightings,
+            self.grants.table,
+        ]
+        named += self.profiles.table, self.profiles.defaults, self.access.table
+        self._tables = {each.kind: each for each in named}
+        """A table for each class of `TunnelRecord`, in the order of a snapshot."""
+        for kind in KINDS.values():
+            if issubclass(kind, TunnelRecord):
+                self._tables.setdefault(kind, KeyedTable(kind))
+        indexed: dict[type, Callable[[Any], None]] = {
+            TunnelPeer: self._put,
+            Grant: self.grants.put,
+            PeerProfile: self.profiles.put,
+        }
         for record in records:
-            match record:
-                case TunnelPeer():
-                    self._put(record)
-                case DisabledKey():
-                    self.disabled.put(record.public_key, record)
-                case PeerSighting():
-                    self.sightings.put((record.service, record.public_key), record)
-                case Grant():
-                    self.grants.put(record)
-                case PeerProfile():
-                    self.profiles.put(record)
-                case TunnelDefaults():
-                    self.profiles.defaults.put(record.service, record)
-                case TunnelAccess():
-                    self.access.table.put(record.service, record)
+            indexed.get(type(record), self.of(type(record)).store)(record)
+
+    def of(self, kind: type[T]) -> KeyedTable[T]:
+        """Return the table of this class. Peers, profiles and grants have indexes beside theirs."""
+        return self._tables[kind]
 
     def digest(self) -> int:
-        parts = self.table, self.disabled, self.sightings, self.grants.table, self.profiles
-        return sum([part.digest() for part in (*parts, self.access.table)])
+        return sum([table.digest() for table in self._tables.values()])
 
     def records(self) -> Iterator[tuple[str, TunnelRecord]]:
         """Iterate over all records for a snapshot. Later changes do not affect the iterator."""
-        kinds: dict[str, Mapping[Any, TunnelRecord]] = {
-            "tunnel_peer": self.table.records,
-            "disabled_key": self.disabled.records,
-            "peer_sighting": self.sightings.records,
-            "grant": self.grants.table.records,
-            "peer_profile": self.profiles.table.records,
-            "tunnel_defaults": self.profiles.defaults.records,
-            "tunnel_access": self.access.table.records,
-        }
+        kinds = {kind.stored.kind: table.records for kind, table in self._tables.items()}
         return ((kind, table[at]) for kind, table in kinds.items() for at in sorted(table))
+
+    def _under(self, *rules: Restore) -> list[TunnelRecord]:
+        """Return the records whose classes have one of these rules, in no order."""
+        tables = [table for kind, table in self._tables.items() if kind.stored.restore in rules]
+        return [record for table in tables for record in table.records.values()]
+
+    def void_after_recovery(self) -> None:
+        """Delete the records that do not outlive their cluster."""
+        for record in self._under(*(rule for rule in Restore if not rule.outlives_cluster)):
+            owner = self.grants if type(record) is Grant else self.of(type(record))
+            owner.remove(record.stored.key_of(record))
 
     def add(self, command: AddTunnelPeer, now: int) -> Outcome:
         try:
@@ -302,15 +311,14 @@ class Tunnels:
     def replaced_by(self, records: Iterable[TunnelRecord], level: int = 2, now: int = 0) -> Tunnels:
         """Return the state that results from restoring a snapshot with these records.
 
-        Keys that were removed or disabled since then stay so. Addresses that were assigned since
-        then stay reserved, as far as the limits allow. All invitations and sign-ins are void.
-        A tunnel without access rules in the snapshot keeps its present ones.
+        Each class follows its `Restore` rule. Besides, peers that were removed since then stay so,
+        and addresses that were assigned since then stay reserved, as far as the limits allow.
         """
         present = self.table.records
         removed = [each for each in present.values() if each.is_removed]
-        kept = (*removed, *self.disabled.records.values(), *self.sightings.records.values())
+        kept = (*removed, *self._under(Restore.PREFER_PRESENT, Restore.KEEP, Restore.LOCAL))
         profiles = [self.profiles.of(each.service, each.public_key) for each in removed]
-        new = Tunnels([*self.access.table.records.values(), *records, *kept, *profiles])
+        new = Tunnels([*self._under(Restore.PREFER_SAVED), *records, *kept, *profiles])
         for place in sorted(present):
             of = present[place]
             has_room = all(count + _counted(of) <= most for count, most, _ in new.usage(level))
@@ -320,7 +328,7 @@ class Tunnels:
                 )
                 if level >= 4:
                     undone_ms = (of.is_undone and self.profiles.of(*place).removed_ms) or now
-                    new.profiles.put(PeerProfile(*place, removed_ms=undone_ms))
+                    new.profiles.put(PeerProfile(of.service, of.public_key, removed_ms=undone_ms))
         return new
 
     @property

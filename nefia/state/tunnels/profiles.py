@@ -13,7 +13,7 @@ from nefia.base.errors import TooLarge
 from nefia.state import footprint
 from nefia.state.commands import AddTunnelPeerV4, SetTunnelDefaults
 from nefia.state.records import ClientSettings, Identity, PeerProfile, TunnelDefaults
-from nefia.state.tables import Table
+from nefia.state.tables import KeyedTable
 from nefia.state.tunnels.validation import MAX_CLIENT_TEXTS, MAX_DEFAULTS
 
 
@@ -21,17 +21,12 @@ class Profiles:
     """The profiles and defaults of all tunnels. `Tunnels` keeps them in step with the peers."""
 
     def __init__(self) -> None:
-        self.table: Table[tuple[str, str], PeerProfile] = Table()
-        """The profiles, by service and public key."""
-        self.defaults: Table[str, TunnelDefaults] = Table()
-        """The defaults, by service."""
+        self.table = KeyedTable(PeerProfile)
+        self.defaults = KeyedTable(TunnelDefaults)
         self.footprint_bytes = 0
         """What the profiles count against the state limit. The defaults are too few to count."""
         self._texts = 0
         self._made_by: dict[tuple[str, Identity | None], set[str]] = {}
-
-    def digest(self) -> int:
-        return self.table.digest() + self.defaults.digest()
 
     def of(self, service: str, public_key: str) -> PeerProfile:
         return self.table.records.get((service, public_key)) or PeerProfile(service, public_key)

@@ -14,6 +14,7 @@ from typing import TypeAlias
 from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
+from nefia.state.levels import trimmed
 from nefia.state.records import PeerProfile, TunnelAccess, TunnelPeer, TunnelRecord
 from nefia.state.tunnels.peers import Tunnels
 
@@ -92,7 +93,7 @@ def _readmitted(
 
 
 def encode_rights(rights: Rights) -> str:
-    return b64encode(msgpack.encode(rights)).decode()
+    return b64encode(msgpack.encode(trimmed(rights))).decode()
 
 
 def decode_rights(texts: Iterable[str]) -> list[Rights]:

@@ -15,40 +15,34 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from hashlib import blake2b
-from typing import Any, BinaryIO, TypeAlias
+from typing import Any, BinaryIO, TypeAlias, cast
 
 import zstandard
 from attrs import frozen
 
-from nefia.base.errors import DataDamaged, InvalidArgument, NewerFormat, NotFound, TooLarge
+from nefia.base.errors import DataDamaged, NewerFormat, NotFound
 from nefia.raft.entries import SnapshotMeta
-from nefia.state.codec import MAX_PLAIN_BYTES, RECORDS, Codec, Malformed
-from nefia.state.records import KINDS, Record, Request, TunnelOutcome, TunnelPeer
+from nefia.state.codec import FEATURES, MAX_PLAIN_BYTES, RECORDS, Codec, Malformed
+from nefia.state.levels import has_grown
+from nefia.state.records import KINDS, Record
 
-SNAPSHOT_FORMAT = 3
-"""The newest format. Raise it when this layout changes or a snapshot can hold something new."""
-FORMAT_1_KINDS = frozenset(
-    {
-        "counters",
-        "session",
-        "task",
-        "request",
-        "event",
-        "memory",
-        "tunnel_peer",
-        "application",
-        "application_part",
-    }
-)
-"""Format 2 adds the records of feature level 3. A snapshot without them is written as format 1, so
-that the previous release can read it. That release refuses format 2 as newer, whereas it would take
-an unknown record for corruption."""
-LEVEL_3_VALUES = "level_3_values"
-"""A kind without records. It marks a snapshot as format 2 if a record of a kind of format 1 has a
-value that only feature level 3 allows."""
-LEVEL_4_VALUES = "level_4_values"
-"""The same for format 3, which lets a request name its delivery, and adds `LEVEL_4_KINDS`."""
-LEVEL_4_KINDS = frozenset({"peer_profile", "tunnel_defaults", "tunnel_access", "grant"})
+FORMATS = {1: 1, 2: 1, 3: 2, 4: 3, 5: 4}
+"""The format that holds the records and values of each feature level. A snapshot is written in the
+oldest possible format, so that the previous release can read it. That release refuses a later
+format as newer, whereas it would take an unknown record for corruption."""
+SNAPSHOT_FORMAT = FORMATS[FEATURES]
+_MARKS = {level: f"level_{level}_values" for level in FORMATS}
+"""Kinds without records. Each says that a record of an older kind has a value of that level."""
+_FORMAT_OF_KIND = {name: FORMATS[kind.stored.level] for name, kind in KINDS.items()} | {
+    mark: FORMATS[level] for level, mark in _MARKS.items()
+}
+_MAY_NEED_MARK = {
+    name
+    for name, kind in KINDS.items()
+    if has_grown(cast(type, kind)) or kind.level_of_values is not Record.level_of_values
+}
+_LISTED_AT = {7: 11.1, 8: 11.2, 20: 15.1}
+"""The metadata list the kinds by type byte, except that the releases have put these elsewhere."""
 
 CHUNK_BYTES = 128 * 1024
 """A chunk ends with the record that reaches this size."""
@@ -61,7 +55,6 @@ DATA_CHECKSUM_BYTES = 32
 
 _CHUNK = struct.Struct(f">I{CHECKSUM_BYTES}s")
 _LENGTH = struct.Struct(">I")
-_NAMES = {kind: name for name, kind in KINDS.items()}
 
 Records: TypeAlias = Iterable[tuple[str, Record]]
 
@@ -111,10 +104,7 @@ class SnapshotInfo:
     @property
     def format(self) -> int:
         """The oldest format that can hold these records."""
-        kinds = {each.kind for each in self.kinds}
-        if kinds & {LEVEL_4_VALUES, *LEVEL_4_KINDS}:
-            return 3
-        return 1 if kinds <= FORMAT_1_KINDS else 2
+        return max([_FORMAT_OF_KIND.get(it.kind, SNAPSHOT_FORMAT) for it in self.kinds], default=1)
 
     @property
     def order(self) -> tuple[int, int]:
@@ -132,22 +122,6 @@ INFOS: Codec[SnapshotInfo] = Codec({1: SnapshotInfo}, MAX_PLAIN_BYTES)
 def encode_record(record: Record) -> bytes:
     body = RECORDS.encode(record)
     return _LENGTH.pack(len(body)) + body
-
-
-def kind_of(record: Record) -> str:
-    return _NAMES[type(record)]
-
-
-def _has_level_3_values(record: Record) -> bool:
-    peer: object = record
-    if type(record) is Request and type(record.outcome) is TunnelOutcome:
-        peer = record.outcome.peer
-    if type(peer) is TunnelPeer:
-        try:
-            peer.check(level=2)
-        except (InvalidArgument, TooLarge):
-            return True
-    return False
 
 
 def seal_chunk(number: int, records: bytes) -> bytes:
@@ -199,7 +173,7 @@ def read_records(file: BinaryIO, info: SnapshotInfo, where: str) -> Iterator[tup
         except (zstandard.ZstdError, struct.error, Malformed) as error:
             raise corrupt(where, f"chunk {number} does not decode: {error}") from error
         number += 1
-        kinds = [_NAMES[type(record)] for record in records]
+        kinds = [record.stored.kind for record in records]
         found.update(kinds)
         yield from zip(kinds, records, strict=True)
     expected = Counter({size.kind: size.count for size in info.kinds})
@@ -292,10 +266,11 @@ class Encoder:
 
     def __init__(self, records: Records) -> None:
         self._records = iter(records)
-        self._counts = dict.fromkeys(KINDS, 0)
+        stored = [kind.stored for kind in KINDS.values()]
+        stored.sort(key=lambda it: _LISTED_AT.get(it.type_byte, it.type_byte))
+        self._counts = {it.kind: 0 for it in stored}
         self._bytes = dict.fromkeys(KINDS, 0)
         self._marks: set[str] = set()
-        """Those of `LEVEL_3_VALUES` and `LEVEL_4_VALUES` that a record needs."""
 
     def next_chunk(self) -> bytes:
         """Return the encoded records of the next chunk, or nothing at the end. It takes 0.5 ms."""
@@ -306,10 +281,8 @@ class Encoder:
             parts.append(part)
             self._counts[kind] += 1
             self._bytes[kind] += len(part)
-            if kind in ("tunnel_peer", "request") and _has_level_3_values(record):
-                self._marks.add(LEVEL_3_VALUES)
-            if type(record) is Request and isinstance(record.delivery, str):
-                self._marks.add(LEVEL_4_VALUES)
+            if kind in _MAY_NEED_MARK and (level := record.level_of_values()):
+                self._marks.add(_MARKS[level])
             size_bytes += len(part)
             if size_bytes >= CHUNK_BYTES:
                 break

@@ -1,0 +1,82 @@
+"""The record of an invitation, a link or a sign-in."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+from nefia.state import limits, validation
+from nefia.state.records.record import (
+    Restore,
+    Stored,
+    TunnelRecord,
+    size_in_answer,
+)
+from nefia.state.records.tunnels import ClientSettings, Identity
+from nefia.state.tunnels import validation as tunnel_validation
+from nefia.state.validation import between
+
+
+class GrantKind(StrEnum):
+    INVITATION = "invitation"
+    USED_INVITATION = "used_invitation"
+    LINK = "link"
+    """Its holder can sign in once, as an administrator."""
+    SIGN_IN = "sign_in"
+
+
+class Grant(TunnelRecord, frozen=True):
+    """What the holder of a secret may do in the portal of the tunnel `service`."""
+
+    stored = Stored("grant", type_byte=20, level=4, key=("hash",), restore=Restore.VOID)
+
+    hash: str
+    """The SHA-256 of the secret, in hex. With 128 random bits, it needs no salt."""
+    kind: GrantKind
+    service: str
+    name: str
+    """The name of the invited peer, or else of the person."""
+    created_ms: int = 0
+    expires_ms: int = 0
+    identity: Identity | None = None
+    """The person, after OpenID Connect. Any other sign-in is an administrator's."""
+    claims: tuple[str, ...] = ()
+    """Those of the person's claim values that the configuration named at the sign-in."""
+    public_key: str = ""
+    """The key with which an invitation was used."""
+    invited_by: str = ""
+    owner: str = ""
+    """This and the rest are the settings of an invited peer, as in `AddTunnelPeerV4`."""
+    group: str = ""
+    client: ClientSettings = ClientSettings()
+    lifetime_ms: int = 0
+    never_expires: bool = False
+
+    def check(self) -> None:
+        validation.not_empty("service", self.service)
+        tunnel_validation.check_grant(self.hash, self.name, self.claims)
+        if self.kind is GrantKind.INVITATION:
+            tunnel_validation.check_name(self.name)
+        for label in ("created_ms", "expires_ms"):
+            between(label, getattr(self, label), 0, limits.MAX_TIME_MS)
+        if self.identity:
+            self.identity.check()
+        if self.public_key:
+            tunnel_validation.check_public_key(self.public_key)
+        validation.printable("invited_by", self.invited_by)
+        tunnel_validation.check_owner_and_group(self.owner, self.group)
+        self.client.check()
+        validation.lasts("expires", self.lifetime_ms, 0, limits.MAX_LIFETIME_MS)
+
+    @property
+    def id(self) -> str:
+        return self.hash[:12]
+
+    @property
+    def person(self) -> str | None:
+        return self.identity.id if self.identity else None
+
+    @property
+    def answer_bytes(self) -> int:
+        return size_in_answer(
+            self.name, self.invited_by, self.owner, self.group, *self.client.texts
+        )

@@ -1,0 +1,162 @@
+"""The outcomes of changes, and the record that remembers one under its request id.
+
+Each outcome is encoded with its tag first, and a tag is never reused.
+"""
+
+from __future__ import annotations
+
+from typing import TypeAlias
+
+from nefia.api.portal import Reason
+from nefia.base.errors import BY_CODE, InvalidArgument, NefiaError
+from nefia.state import limits, validation
+from nefia.state.records.record import (
+    RECORD_OVERHEAD_BYTES,
+    Record,
+    Restore,
+    Stored,
+    Value,
+)
+from nefia.state.records.tunnels import TunnelPeer
+from nefia.state.records.work import Session, Task
+from nefia.state.validation import between
+
+OUTCOME_OVERHEAD_BYTES = 512
+"""The overhead of a remembered outcome, and of each task in it. Names are shared, not copied."""
+
+
+class SessionOutcome(Value, frozen=True, tag=1):
+    """The session after the change, or its last value if it was closed."""
+
+    session: Session
+
+
+class TasksOutcome(Value, frozen=True, tag=2):
+    """The tasks after the change, and for each of them whether it was changed or added."""
+
+    tasks: tuple[Task, ...]
+    changed: tuple[bool, ...]
+
+
+class TimeOutcome(Value, frozen=True, tag=3):
+    """The outcome of a change that has no result, such as advancing the time."""
+
+
+class SweepOutcome(Value, frozen=True, tag=10):
+    """How many tasks a sweep matched and changed. `cursor` is None if no more match."""
+
+    matched: int
+    affected: int
+    cursor: str | None
+
+
+HINTS = {
+    "not_found": "Check the id. Finished tasks and expired sessions are removed after a while.",
+    "lease_lost": "Claim again; another worker may have the task by now.",
+    "overloaded": "Retry later with the same request id.",
+    "internal": "Nothing was changed, and the cluster still works. Report this with the log.",
+}
+"""The hint for each refusal code."""
+
+
+class Refusal(Value, frozen=True, tag=4):
+    """The outcome of a change that was refused and had no effect."""
+
+    code: str
+    """An error code of `nefia.base.errors`."""
+    message: str
+    """Complete sentences for the user. A remembered refusal is part of the digest, so its text must
+    be the same in all versions. Refusals with the code `overloaded` are never remembered."""
+
+    def to_error(self) -> NefiaError:
+        return BY_CODE[self.code](self.message, changed=False, hint=HINTS.get(self.code, ""))
+
+
+class ApplicationOutcome(Value, frozen=True, tag=5):
+    """The result from the embedding program's state machine."""
+
+    result: bytes
+
+
+class TunnelOutcome(Value, frozen=True, tag=6):
+    """The peer after the change, and whether the change altered it."""
+
+    peer: TunnelPeer
+    changed: bool
+
+
+class Denial(Value, frozen=True, tag=11):
+    """The outcome of a change that the holder of a `Grant` may not make. It had no effect."""
+
+    reason: Reason
+
+
+Outcome: TypeAlias = (
+    SessionOutcome
+    | TasksOutcome
+    | SweepOutcome
+    | TimeOutcome
+    | Refusal
+    | ApplicationOutcome
+    | TunnelOutcome
+    | Denial
+)
+
+
+UNNAMED, SEVERAL = False, True
+"""The values of `Request.delivery` besides a name. Below feature level 4 there are no others, and
+snapshots of those levels store a boolean in this field."""
+
+
+class Request(Value, Record, frozen=True):
+    """A request id that was used, with the request's fingerprint and outcome."""
+
+    stored = Stored("request", type_byte=4, level=1, key=("id",), restore=Restore.VOID)
+    """A restored state may lack the request's effect."""
+
+    id: str
+    fingerprint: bytes
+    expires_ms: int
+    outcome: Outcome
+    delivery: str | bool = UNNAMED
+    """The one delivery of a claim that was answered with its tasks (`ClaimTasksV4.delivery`), or
+    `SEVERAL` once a retry has got them too. Such a claim is never released."""
+
+    def check(self) -> None:
+        validation.not_empty("request_id", self.id, limits.MAX_REQUEST_ID_BYTES)
+        between("expires_ms", self.expires_ms, 0, limits.MAX_TIME_MS)
+        if isinstance(self.delivery, str):
+            validation.not_empty("delivery", self.delivery, limits.MAX_DELIVERY_BYTES)
+        match self.outcome:
+            case Refusal(code) if code not in BY_CODE:
+                raise InvalidArgument(f'"{code}" is no code of an error.')
+            case SessionOutcome(session):
+                session.check()
+            case TunnelOutcome(peer):
+                peer.check()
+            case TasksOutcome(tasks):
+                for task in tasks:
+                    task.check_times()
+
+    def level_of_values(self) -> int:
+        if isinstance(self.outcome, TunnelOutcome):
+            return self.outcome.peer.level_of_values()
+        return max(4 if isinstance(self.delivery, str) else 0, Record.level_of_values(self))
+
+    @property
+    def size_bytes(self) -> int:
+        """An upper bound of the outcome's size in a snapshot or in memory, ignoring shared data."""
+        outcome = self.outcome
+        if type(outcome) is TasksOutcome:  # The common case, for which `match` is too slow.
+            total = OUTCOME_OVERHEAD_BYTES * (1 + len(outcome.tasks))
+            for task in outcome.tasks:
+                total += len(task.payload) + len(task.result) + len(task.error)
+            return total
+        match outcome:
+            case SessionOutcome(session):
+                return session.size_bytes
+            case TunnelOutcome():
+                return RECORD_OVERHEAD_BYTES
+            case ApplicationOutcome(result):
+                return OUTCOME_OVERHEAD_BYTES + len(result)
+        return OUTCOME_OVERHEAD_BYTES

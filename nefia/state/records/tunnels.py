@@ -1,0 +1,245 @@
+"""The records of tunnels: their peers, defaults and access rules."""
+
+from __future__ import annotations
+
+from base64 import b32encode
+from collections import Counter
+from enum import StrEnum
+from hashlib import sha256
+
+from nefia.api import access
+from nefia.base.errors import InvalidArgument, TooLarge
+from nefia.state import limits, validation
+from nefia.state.records.record import (
+    Record,
+    Restore,
+    Stored,
+    TunnelRecord,
+    Value,
+)
+from nefia.state.tunnels import validation as tunnel_validation
+from nefia.state.validation import between
+
+TUNNEL = ("service",)
+PEER = ("service", "public_key")
+"""The keys of the records of which each tunnel, or each of its peers, has one."""
+
+
+class PeerState(StrEnum):
+    ACTIVE = "active"
+    DISABLED = "disabled"
+    EXPIRED = "expired"
+    REMOVED = "removed"
+
+
+class TunnelPeer(TunnelRecord, frozen=True):
+    """A peer of the tunnel `service`.
+
+    It overrides a peer with the same key in the tunnel's file. That is why the record stays after
+    the peer has expired or was removed.
+    """
+
+    stored = Stored("tunnel_peer", type_byte=9, level=2, key=PEER, restore=Restore.REPLACE)
+
+    service: str
+    name: str
+    public_key: str
+    allowed_ips: tuple[str, ...]
+    sealed_key: bytes = b""
+    """The encrypted preshared key (`tls.tunnel_keys`); may be empty."""
+    endpoint: str = ""
+    """Where the hub contacts the peer before it has heard from it; may be empty."""
+    keepalive_seconds: int = 0
+    expires_ms: int = 0
+    """0 means never."""
+    is_removed: bool = False
+    is_undone: bool = False
+    """True if restoring an earlier snapshot undid the peer. The record then only keeps its
+    addresses from being assigned again."""
+
+    def check(self, level: int = 3) -> None:
+        tunnel_validation.check_peer(self, level)
+        tunnel_validation.check_link(self.sealed_key, self.endpoint, self.keepalive_seconds, level)
+        between("expires_ms", self.expires_ms, 0, limits.MAX_TIME_MS)
+
+    def level_of_values(self) -> int:
+        try:
+            self.check(level=2)
+        except (InvalidArgument, TooLarge):
+            return max(3, Record.level_of_values(self))
+        return Record.level_of_values(self)
+
+    def state(self, now: int) -> PeerState:
+        """Return the peer's state. It is never DISABLED: that is a separate `DisabledKey`
+        record.
+        """
+        if self.is_removed:
+            return PeerState.REMOVED
+        is_over = self.is_undone or 0 < self.expires_ms <= now
+        return PeerState.EXPIRED if is_over else PeerState.ACTIVE
+
+
+class DisabledKey(TunnelRecord, frozen=True):
+    """A key that no tunnel admits, whether its peer is in a file or in the state."""
+
+    stored = Stored(
+        "disabled_key", type_byte=10, level=3, key=("public_key",), restore=Restore.PREFER_PRESENT
+    )
+
+    public_key: str
+
+    def check(self) -> None:
+        tunnel_validation.check_public_key(self.public_key)
+
+
+class PeerSighting(TunnelRecord, frozen=True):
+    """Where and when the tunnel `service` last had a handshake with a peer."""
+
+    stored = Stored("peer_sighting", type_byte=11, level=3, key=PEER, restore=Restore.KEEP)
+
+    service: str
+    public_key: str
+    endpoint: str
+    handshake: int
+    """Seconds of wall-clock time since 1970, as wg shows it."""
+
+    def check(self) -> None:
+        validation.not_empty("service", self.service)
+        tunnel_validation.check_public_key(self.public_key)
+        tunnel_validation.check_link(b"", self.endpoint, 0, level=3)
+        between("handshake", self.handshake, 0, limits.MAX_UTC_MS // 1000)
+
+
+class ClientSettings(Value, frozen=True):
+    """What a client's configuration says besides keys and addresses. None means not set here."""
+
+    routes: tuple[str, ...] | None = None
+    """The networks that it reaches through the hub, besides the tunnel's own."""
+    dns: tuple[str, ...] | None = None
+    mtu: int | None = None
+    keepalive: int | None = None
+    """In seconds; 0 means none."""
+
+    def check(self) -> None:
+        tunnel_validation.check_client(self.routes or (), self.dns or (), self.mtu, self.keepalive)
+
+    @property
+    def texts(self) -> tuple[str, ...]:
+        return *(self.routes or ()), *(self.dns or ())
+
+
+class Identity(Value, frozen=True):
+    """A person, as an OpenID provider identifies one."""
+
+    issuer: str
+    subject: str
+
+    def check(self) -> None:
+        tunnel_validation.check_person(self.issuer, self.subject)
+
+    @property
+    def id(self) -> str:
+        """Eight characters for names and lists. No permission depends on them."""
+        digest = sha256(f"{self.issuer}\n{self.subject}".encode(errors="replace")).digest()
+        return b32encode(digest[:5]).decode().lower()
+
+
+class PeerProfile(TunnelRecord, frozen=True):
+    """What is known about the `TunnelPeer` with this service and key, beyond what wg needs."""
+
+    stored = Stored("peer_profile", type_byte=14, level=4, key=PEER, restore=Restore.REPLACE)
+
+    service: str
+    public_key: str
+    owner: str = ""
+    group: str = ""
+    client: ClientSettings = ClientSettings()
+    """The settings in which the peer does not follow its `TunnelDefaults`."""
+    removed_ms: int = 0
+    """When the peer was removed or undone. It is 0 if that happened below feature level 4."""
+    identity: Identity | None = None
+    """Who has made it in the portal, as an own device. That person's sign-ins renew it."""
+    is_expiry_fixed: bool = False
+    """True if an administrator has set the expiry of such a peer, so that no sign-in does."""
+    is_group_fixed: bool = False
+
+    def check(self) -> None:
+        if self.identity:
+            self.identity.check()
+        validation.not_empty("service", self.service)
+        tunnel_validation.check_public_key(self.public_key)
+        tunnel_validation.check_owner_and_group(self.owner, self.group)
+        self.client.check()
+        between("removed_ms", self.removed_ms, 0, limits.MAX_TIME_MS)
+
+
+class TunnelDefaults(TunnelRecord, frozen=True):
+    """What applies to the peers of the tunnel `service`, unless they have their own settings."""
+
+    stored = Stored("tunnel_defaults", type_byte=15, level=4, key=TUNNEL, restore=Restore.REPLACE)
+
+    service: str
+    client: ClientSettings = ClientSettings()
+    lifetime_ms: int = 0
+    """How long a new peer is admitted; 0 means forever."""
+    reuse_after_ms: int = 0
+    """How long after its removal a peer's address may be assigned again; 0 means never."""
+    reuse_since_ms: int = 0
+    """When reuse was switched on. A removal of unknown time counts from then."""
+
+    def check(self) -> None:
+        validation.not_empty("service", self.service)
+        self.client.check()
+        validation.lasts("lifetime", self.lifetime_ms, 0, limits.MAX_LIFETIME_MS)
+        validation.lasts("reuse_addresses_after", self.reuse_after_ms, 0, limits.MAX_LIFETIME_MS)
+        between("reuse_since_ms", self.reuse_since_ms, 0, limits.MAX_TIME_MS)
+
+
+class AccessRule(Value, frozen=True):
+    """Lets the peers of `group` open connections. `api.access.Rule` describes the other fields."""
+
+    group: str
+    to: str
+    ports: str = ""
+
+    def shown(self) -> access.Rule:
+        return access.Rule(self.to, self.ports or None)
+
+
+class TunnelAccess(TunnelRecord, frozen=True):
+    """The peers of the tunnel `service` may reach nothing but what this record allows."""
+
+    stored = Stored(
+        "tunnel_access", type_byte=16, level=4, key=TUNNEL, restore=Restore.PREFER_SAVED
+    )
+
+    service: str
+    default: str = access.NONE
+    """What peers without a group may reach: `any`, `none` or `group:NAME`."""
+    rules: tuple[AccessRule, ...] = ()
+
+    def check(self) -> None:
+        validation.not_empty("service", self.service)
+        access.check_default(self.default)
+        if len(self.rules) > access.MAX_RULES:
+            raise TooLarge(f"A tunnel may have {access.MAX_RULES} access rules.")
+        for rule in self.rules:
+            ports = (rule.ports,) if rule.ports else ()
+            tunnel_validation.check_rules(rule.group, (rule.to,), ports)
+        for count in Counter([rule.group for rule in self.rules]).values():
+            tunnel_validation.check_group_size(count)
+
+    @property
+    def groups(self) -> set[str]:
+        """The groups that have rules."""
+        return {rule.group for rule in self.rules}
+
+    def rules_of(self, group: str) -> list[AccessRule]:
+        """Return the rules for a peer of this group, or for one without a group."""
+        if not group and self.default == access.ANY:
+            return [AccessRule("", access.ANY)]
+        group = group or access.named_group(self.default)
+        return [rule for rule in self.rules if rule.group == group]
+
+    def shown_for(self, group: str) -> tuple[access.Rule, ...]:
+        return tuple([rule.shown() for rule in self.rules_of(group)])

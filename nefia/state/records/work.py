@@ -1,0 +1,211 @@
+"""The records of SSH sessions and of the task queue."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+from attrs import frozen
+from msgspec.structs import force_setattr
+
+from nefia.base.errors import InvalidArgument
+from nefia.state import limits, validation
+from nefia.state.records.record import (
+    MAX_JSON_BYTES_PER_CHARACTER,
+    RECORD_OVERHEAD_BYTES,
+    Record,
+    Restore,
+    Stored,
+    Value,
+    size_in_answer,
+)
+from nefia.state.validation import between, sorted_labels
+
+
+class Session(Value, Record, frozen=True):
+    """An SSH session."""
+
+    stored = Stored("session", type_byte=2, level=1, key=("id",), restore=Restore.REPLACE)
+
+    id: str
+    host: str
+    root: str
+    cwd: str
+    user: str
+    shell: str
+    labels: dict[str, str]
+    created_ms: int
+    last_used_ms: int
+    ttl_end_ms: int
+    """The end of the session's lifetime. It is fixed when the session is opened."""
+    idle_timeout_ms: int
+    """The session also expires this long after `last_used_ms`."""
+
+    def __post_init__(self) -> None:
+        force_setattr(self, "labels", sorted_labels(self.labels))
+
+    def check(self) -> None:
+        validation.session_id(self.id)
+        validation.not_empty("host", self.host, limits.MAX_HOST_BYTES)
+        validation.printable("user", self.user)
+        for text in (self.root, self.cwd, self.shell):
+            validation.free_text("a path", text)
+        validation.labels(self.labels)
+        between("idle_timeout_ms", self.idle_timeout_ms, 0, limits.MAX_LIFETIME_MS)
+        if not 0 <= self.created_ms <= self.last_used_ms <= limits.MAX_TIME_MS:
+            raise InvalidArgument(f"Session {self.id} was used before it was opened.")
+        between("ttl_end_ms", self.ttl_end_ms, self.created_ms, limits.MAX_TIME_MS)
+
+    @property
+    def expires_ms(self) -> int:
+        """The time at which the session expires unless it is used before."""
+        return min(self.ttl_end_ms, self.last_used_ms + self.idle_timeout_ms)
+
+    @property
+    def answer_bytes(self) -> int:
+        """A close upper bound of the session's size in an answer."""
+        texts = self.id, self.host, self.root, self.cwd, self.user, self.shell
+        return size_in_answer(*texts, *self.labels, *self.labels.values())
+
+    @property
+    def size_bytes(self) -> int:
+        """The session's size for the fixed bounds."""
+        paths = len(self.root) + len(self.cwd) + len(self.shell)
+        labels = sum(len(name) + len(text) for name, text in self.labels.items())
+        return RECORD_OVERHEAD_BYTES + MAX_JSON_BYTES_PER_CHARACTER * (paths + labels)
+
+
+class TaskState(StrEnum):
+    PENDING = "pending"
+    LEASED = "leased"
+    DONE = "done"
+    DEAD = "dead"
+    CANCELLED = "cancelled"
+
+
+PENDING, LEASED, DONE, DEAD, CANCELLED = TaskState
+"""These names are faster to look up than the members of the enumeration."""
+_FINISHED = frozenset({TaskState.DONE, TaskState.DEAD, TaskState.CANCELLED})
+
+
+class Task(Value, Record, frozen=True):
+    """One task of a queue."""
+
+    stored = Stored("task", type_byte=3, level=1, key=("number",), restore=Restore.REPLACE)
+
+    number: int
+    queue: str
+    host: str
+    """The host that the task is for; "" if it is for any worker."""
+    payload: bytes
+    """JSON text in UTF-8."""
+    priority: int
+    run_at_ms: int
+    """The time from which a pending task is ready."""
+    attempt: int
+    """The number of claims since the task was pushed or last retried."""
+    max_attempts: int
+    key: str
+    """The idempotency key within the queue; "" if there is none."""
+    state: TaskState
+    worker: str
+    """The worker of the newest claim."""
+    token: int
+    """The fencing token of the newest claim; 0 if there was none."""
+    lease_expires_ms: int
+    """The end of the newest claim's lease. An ack, fail, cancel or retry sets it to 0. It stays
+    when the lease runs out, so that a late worker can be told what happened."""
+    result: bytes
+    """JSON text in UTF-8; empty unless the task is done."""
+    error: str
+    created_ms: int
+    updated_ms: int
+    finished_ms: int
+    """The time at which the task became done, dead or cancelled."""
+
+    def check(self) -> None:
+        validation.task_options(self.queue, self.host, self.priority, 0, self.max_attempts)
+        validation.json_text("payload", self.payload, limits.MAX_PAYLOAD_BYTES)
+        validation.json_depth("payload", self.payload)
+        if self.result:
+            validation.json_text("result", self.result, limits.MAX_RESULT_BYTES)
+            validation.json_depth("result", self.result)
+        if self.key:
+            validation.printable("key", self.key, limits.MAX_KEY_BYTES)
+        if self.error:
+            validation.text_bytes("error", self.error, limits.MAX_ERROR_BYTES)
+        if self.worker:
+            validation.printable("worker", self.worker)
+        self.check_times()
+        if not self._is_possible:
+            raise InvalidArgument(f"No task can be as task {self.number} is: {self.state.value}.")
+
+    def check_times(self) -> None:
+        """Check only the times. That suffices in a remembered outcome, which may lack the texts."""
+        times = self.created_ms, self.updated_ms, self.run_at_ms, self.lease_expires_ms
+        if min(times) < 0 or max(times) > limits.MAX_TIME_MS:
+            raise InvalidArgument(f"Task {self.number} has a time that is none.")
+
+    @property
+    def _is_possible(self) -> bool:
+        """True if the task's numbers are consistent with each other and with its state."""
+        claimed = self.token > 0
+        return (
+            0 < self.number <= limits.MAX_COUNTED
+            and 0 <= self.token <= limits.MAX_COUNTED
+            and 0 <= self.attempt <= self.max_attempts
+            and 0 <= self.created_ms <= self.updated_ms
+            and bool(self.worker) is claimed
+            and (claimed or not (self.attempt or self.lease_expires_ms))
+            and self.finished_ms == (self.updated_ms if self.is_finished else 0)
+            and bool(self.result) is (self.state is TaskState.DONE)
+            and (self.state is not TaskState.LEASED or self.attempt > 0)
+        )
+
+    @property
+    def id(self) -> str:
+        return str(self.number)
+
+    @property
+    def is_finished(self) -> bool:
+        """This goes by the state, since `finished_ms` can be 0 at the start of cluster time."""
+        return self.state in _FINISHED
+
+    @property
+    def answer_bytes(self) -> int:
+        """A close upper bound of the task's size in an answer."""
+        texts = self.queue, self.host, self.key, self.worker, self.error
+        return size_in_answer(*texts) + len(self.payload) + len(self.result)
+
+    @property
+    def size_bytes(self) -> int:
+        """The task's size for the fixed bounds."""
+        texts = len(self.payload) + len(self.result)
+        return RECORD_OVERHEAD_BYTES + texts + MAX_JSON_BYTES_PER_CHARACTER * len(self.error)
+
+
+@frozen
+class QueueStats:
+    """The number of a queue's tasks in each state, and the age of its backlog."""
+
+    pending: int
+    leased: int
+    done: int
+    dead: int
+    cancelled: int
+    oldest_pending_ms: int | None
+    """When the oldest pending task was pushed; None if none is pending."""
+    ready: int
+    """The number of pending tasks that are ready."""
+    oldest_ready_ms: int | None
+    """When the oldest ready task became ready; None if none is ready."""
+
+
+@frozen
+class QueueRates:
+    """Tasks per minute over the last minute, as this node has counted (`index.RateCounter`)."""
+
+    pushed: float
+    claimed: float
+    completed: float
+    failed: float
+    """Attempts that failed or whose lease ran out."""
