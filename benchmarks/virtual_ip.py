@@ -22,9 +22,9 @@ import sys
 import tempfile
 import time
 from abc import abstractmethod
-from collections.abc import Callable, Iterator
-from concurrent.futures import ProcessPoolExecutor
-from contextlib import ExitStack
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from itertools import pairwise
 from pathlib import Path
@@ -37,8 +37,8 @@ from tests.end_to_end.virtual_ip_watch import holders
 from tests.hosts import Host, Switch
 from tests.opened import Opened
 from tests.releases import RELEASES
-from tests.releases.installed import ReleaseDaemon
-from tests.waiting import at_leisure
+from tests.releases.installed import ReleaseDaemon, install
+from tests.waiting import at_leisure, until
 
 VIP = "192.0.2.10"
 FAULTS = {"kill": "`kill -9`", "vanish": "the machine vanishes", "stop": "planned stop"}
@@ -46,6 +46,8 @@ OVERLAPS = {"kill": "two owners after a kill", "stop": "two owners after a stop"
 SAMPLE_SECONDS = 0.02
 LIMIT_SECONDS = 6.0
 """A trial ends after this long even if two gateways still hold the address."""
+AFTER_SECONDS = 0.2
+"""The client is heard for this long after a move, in case the new owner falters."""
 SETTLE_SECONDS = (4.0, 5.0)
 """The pause before a fault. It outlasts the start-up timer of a restarted keepalived, and is random
 so that faults keep no step with the heartbeats."""
@@ -53,6 +55,8 @@ FAST_PROFILE = {"leader_lease": "150ms", "heartbeat_timeout": "350ms", "election
 VIP_PROFILE = {"leader_lease": "200ms", "heartbeat_timeout": "250ms", "election_timeout": "250ms"}
 REPORT_SECONDS = 300.0
 
+PYTHON = ("setsid", sys.executable, "-IS", "-c")
+"""With a session of their own, the instruments do not wait behind the load of `busy`."""
 SERVER = """
 import socket
 server = socket.socket(type=socket.SOCK_DGRAM)
@@ -60,13 +64,13 @@ server.bind(("", 7000))
 while True:
     server.sendto(*server.recvfrom(16))
 """
-CLIENT = f"""
-import contextlib, socket, time
+CLIENT = """
+import contextlib, socket, sys, time
 client = socket.socket(type=socket.SOCK_DGRAM)
 client.settimeout(0.002)
 while True:
     with contextlib.suppress(OSError):
-        client.sendto(b"?", ("{VIP}", 7000))
+        client.sendto(b"?", (sys.argv[1], 7000))
     with contextlib.suppress(OSError):
         client.recv(16)
         print(time.monotonic(), flush=True)
@@ -102,21 +106,35 @@ class Outcome:
 class Gateways(Opened):
     """Three gateways, numbered from 0, and a client."""
 
+    target = VIP
+    """The address that the client asks."""
+
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._answers = directory / "answers"
 
     def open(self, stack: ExitStack) -> None:
         self._switch = stack.enter_context(Switch())
-        self._client, *self._hosts = (stack.enter_context(Host()) for _ in range(4))
+        self._hosts = [self._gateway(stack, number) for number in (1, 2, 3)]
+        self._client = stack.enter_context(Host())
         self._switch.plug_in(self._client, "192.0.2.100/24")
-        self._ports = []
-        for number, host in enumerate(self._hosts, 1):
-            self._ports.append(self._switch.plug_in(host, f"192.0.2.{number}/24"))
-            host.keep(sys.executable, "-IS", "-c", SERVER)
+        for host in self._hosts:
+            host.keep(*PYTHON, SERVER)
 
-    def start_client(self) -> None:
-        self._client.keep(sys.executable, "-IS", "-c", CLIENT, output=self._answers)
+    def _gateway(self, stack: ExitStack, number: int) -> Host:
+        host = stack.enter_context(Host())
+        self._switch.plug_in(host, f"192.0.2.{number}/24")
+        return host
+
+    @contextmanager
+    def asking(self) -> Iterator[None]:
+        """Run the client during the block, which begins with its first answer."""
+        pid = self._client.keep(*PYTHON, CLIENT, self.target, output=self._answers)
+        try:
+            until(self._answer_times, "the client has an answer")
+            yield
+        finally:
+            os.kill(pid, signal.SIGKILL)
 
     @abstractmethod
     def signal(self, number: int, which: signal.Signals) -> None:
@@ -130,23 +148,40 @@ class Gateways(Opened):
         named = {str(number): host for number, host in enumerate(self._hosts)}
         return [int(name) for name in holders(named, VIP)]
 
+    def switch_over(self, number: int) -> None:
+        self.signal(number, signal.SIGTERM)
+
     def trial(self, fault: str) -> Outcome:
-        at_leisure(lambda: len(self._owners()) == 1, "one gateway has the address")
-        time.sleep(random.uniform(*SETTLE_SECONDS))
-        old, *_ = at_leisure(self._owners, "a gateway has the address")
+        with self.asking():
+            time.sleep(random.uniform(*SETTLE_SECONDS))
+            outcome = self.move(fault)
+        self.repair(fault)
+        return outcome
+
+    def move(self, fault: str) -> Outcome:
+        """Inflict the fault on the owner, and wait until the client has an answer from the next."""
+        self._old, *_ = at_leisure(self._owners, "a gateway has the address")
         began = time.monotonic()
         if fault == "vanish":
-            self._switch.set_port(self._ports[old], "down")
+            self._switch.set_port(f"port{self._old + 1}", "down")
+        elif fault == "switchover":
+            self.switch_over(self._old)
         else:
-            self.signal(old, signal.SIGKILL if fault == "kill" else signal.SIGTERM)
-        two_owners = self._watch(old, is_connected=fault != "vanish")
-        time.sleep(0.5)  # for the client to learn the new owner's MAC
-        silence = self._longest_silence(began)
+            self.signal(self._old, signal.SIGKILL if fault == "kill" else signal.SIGTERM)
+        two_owners = self._watch(self._old, is_connected=fault != "vanish")
+        moved = time.monotonic()
+        time.sleep(AFTER_SECONDS)
+        at_leisure(lambda: self._answer_times()[-1] > moved + AFTER_SECONDS, "it answers again")
+        times = [at for at in self._answer_times() if at > began]
+        return Outcome(max(b - a for a, b in pairwise([began, *times])), two_owners)
+
+    def repair(self, fault: str) -> None:
+        """Undo the fault of the last `move`."""
         if fault == "vanish":
-            self._switch.set_port(self._ports[old], "up")
+            self._switch.set_port(f"port{self._old + 1}", "up")
         else:
-            self.restart(old)
-        return Outcome(silence, two_owners)
+            self.restart(self._old)
+        at_leisure(lambda: len(self._owners()) == 1, "one gateway has the address")
 
     def idle(self, seconds: float) -> Iterator[tuple[float, int]]:
         """Yield the seconds and the needless failovers so far, at intervals and at the end."""
@@ -178,10 +213,9 @@ class Gateways(Opened):
             last = now
         return two_owners
 
-    def _longest_silence(self, since: float) -> float:
+    def _answer_times(self) -> list[float]:
         *lines, _unfinished = self._answers.read_text().split("\n")
-        times = [at for at in map(float, lines) if at > since]
-        return max(b - a for a, b in pairwise([since, *times, time.monotonic()]))
+        return [*map(float, lines)]
 
 
 class Nefia(Gateways):
@@ -201,10 +235,22 @@ class Nefia(Gateways):
         prefix = self._hosts[number].prefix
         daemon = ReleaseDaemon(self._directory, name, address, prefix=prefix, raft=self._raft)
         daemon.release = self._release
-        services = [{"name": "vip", "kind": "address", "address": f"{VIP}/24"}]
-        values = json.loads(daemon.config.read_text()) | {"services": services}
+        values = json.loads(daemon.config.read_text()) | {"services": self._services()}
         daemon.config.write_text(json.dumps(values))
         return daemon
+
+    def _services(self) -> list[dict[str, object]]:
+        return [{"name": "vip", "kind": "address", "address": f"{VIP}/24"}]
+
+    def switch_over(self, number: int) -> None:
+        """A starved cluster may give up, and is then asked again."""
+        ask = partial(self._daemons[number].ask, "transfer_leader", LIMIT_SECONDS)
+        at_leisure(lambda: ask() or {*self._owners()} - {number}, "the leader hands over")
+
+    def repair(self, fault: str) -> None:
+        if fault != "switchover":
+            super().repair(fault)
+        self._cluster.wait_healthy()
 
     def signal(self, number: int, which: signal.Signals) -> None:
         os.kill(self._daemons[number].pid, which)
@@ -213,13 +259,14 @@ class Nefia(Gateways):
         daemon = self._daemons[number]
         at_leisure(lambda: daemon not in self._cluster.running, "the daemon has ended")
         daemon.start()
-        self._cluster.wait_healthy()
 
 
 class Keepalived(Gateways):
-    def __init__(self, directory: Path, advert_seconds: float = 1) -> None:
+    def __init__(
+        self, directory: Path, advert_seconds: float = 1, prefix: tuple[str, ...] = ()
+    ) -> None:
         super().__init__(directory)
-        self._advert_seconds = advert_seconds
+        self._advert_seconds, self._prefix = advert_seconds, prefix
         self._pids: dict[int, int] = {}
 
     def open(self, stack: ExitStack) -> None:
@@ -243,7 +290,7 @@ class Keepalived(Gateways):
         values = {"priority": 100 - number, "advert_seconds": self._advert_seconds, "vip": VIP}
         config.write_text(KEEPALIVED.format(**values))
         options = ("--dont-fork", "--log-console", "--vrrp", "--use-file", str(config))
-        self._pids[number] = host.keep("keepalived", *options, output=log)
+        self._pids[number] = host.keep(*self._prefix, "keepalived", *options, output=log)
         at_leisure(lambda: "BACKUP STATE" in log.read_text(), "keepalived runs")
 
 
@@ -257,10 +304,44 @@ SYSTEMS: dict[str, Callable[[Path], Gateways]] = {
 }
 
 
+@contextmanager
+def side_by_side(
+    systems: Mapping[str, Callable[[Path], Gateways]],
+) -> Iterator[dict[str, Gateways]]:
+    """Start the systems, and yield them by name."""
+    with ExitStack() as stack:
+
+        def start(system: Callable[[Path], Gateways]) -> Gateways:
+            directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="nefia-"))
+            return stack.enter_context(system(Path(directory)))
+
+        install(RELEASES[-1])
+        with ThreadPoolExecutor(os.cpu_count()) as pool:
+            sites = dict(zip(systems, pool.map(start, systems.values()), strict=True))
+        yield sites
+
+
+def repair_all(sites: Iterable[Gateways], fault: str) -> None:
+    """Also pause at random, so that the next fault keeps no step with the heartbeats."""
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(lambda site: site.repair(fault), sites))
+    time.sleep(random.uniform(0.2, 1.2))
+
+
+def in_turn(sites: Mapping[str, Gateways], fault: str, trials: int) -> dict[str, list[float]]:
+    """Return each site's silences. Only one moves at a time, while the others are idle."""
+    silences: dict[str, list[float]] = {name: [] for name in sites}
+    for _ in range(trials):
+        for name in random.sample([*sites], len(sites)):
+            with sites[name].asking():
+                silences[name].append(sites[name].move(fault).silence)
+        repair_all(sites.values(), fault)
+    return silences
+
+
 def measure(system: str, trials: int, faults: list[str]) -> list[str]:
     """Return the system's row of the table."""
     with tempfile.TemporaryDirectory() as directory, SYSTEMS[system](Path(directory)) as gateways:
-        gateways.start_client()
         found = {fault: [gateways.trial(fault) for _ in range(trials)] for fault in faults}
     silences = [summary([each.silence for each in found[fault]]) for fault in faults]
     watched = [fault for fault in faults if fault in OVERLAPS]

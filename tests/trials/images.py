@@ -36,7 +36,7 @@ def scratch() -> Iterator[Path]:
         yield Path(name)
 
 
-def image_of_checkout(release: str, directory: Path) -> Path:
+def image_of_checkout(release: str, directory: Path, checkout: Path = ROOT) -> Path:
     """Return the layers for a `Machine`. Later edits of the checkout do not change them."""
     base = base_image(release)
     below = f"{_installed(release, base)}:{_downloaded(base)}:{base}"
@@ -44,9 +44,9 @@ def image_of_checkout(release: str, directory: Path) -> Path:
     with layer(Path(below), root):
         [program] = root.glob("usr/lib/nefia/lib/*/site-packages/nefia")
         shutil.rmtree(program)
-        shutil.copytree(ROOT / "nefia", program, ignore=shutil.ignore_patterns("__pycache__"))
+        shutil.copytree(checkout / "nefia", program, ignore=shutil.ignore_patterns("__pycache__"))
         _run_in(root, f"python3 -m compileall -q /{program.relative_to(root)}")
-        for unit in (*ROOT.glob("packaging/*.service"), *ROOT.glob("packaging/*.socket")):
+        for unit in (*checkout.glob("packaging/*.service"), *checkout.glob("packaging/*.socket")):
             # packaging/debian/rules makes the same two changes.
             text = unit.read_text().replace("/usr/local/bin/", "/usr/bin/")
             text = text.replace("ProtectHome=read-only", "ProtectHome=yes")
