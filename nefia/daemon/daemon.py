@@ -56,6 +56,7 @@ from nefia.base.errors import (
 )
 from nefia.base.errors import Permission as PermissionRefused
 from nefia.base.footprint import freeze_objects
+from nefia.base.protection import lock_loaded_code
 from nefia.base.streams import Network, TcpNetwork
 from nefia.base.text import format_address, parse_address
 from nefia.base.threads import in_thread
@@ -117,8 +118,10 @@ _log = structlog.get_logger("nefia.daemon")
 def run(config: Config) -> int:
     """Run the daemon until it is told to stop, and return the exit code. Raises NefiaError."""
     tune_interpreter()
+    daemon = Daemon(config)
+    lock_loaded_code()  # That includes TLS by now, but not yet the state.
     try:
-        trio.run(Daemon(config).main, clock=BootClock())
+        trio.run(daemon.main, clock=BootClock())
     except BaseExceptionGroup as group:
         raise unwrapped(group) from group
     return 0

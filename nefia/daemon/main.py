@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 
+from nefia.base.protection import protect_daemon
 from nefia.config import Config
 from nefia.daemon import daemon, logs
 from nefia.daemon.runtime import make_state_dir, require_assertions
@@ -13,5 +14,6 @@ def start(config: Config) -> int:
     """Run the daemon until it is told to stop, and return the exit code. Raises NefiaError."""
     require_assertions()
     make_state_dir(config)
+    protect_daemon()
     logs.configure(os.environ)
     return daemon.run(config)

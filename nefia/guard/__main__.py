@@ -24,6 +24,7 @@ import msgspec
 
 from nefia.base.errors import EXIT_FAILED, EXIT_USAGE
 from nefia.base.footprint import freeze_objects
+from nefia.base.protection import avoid_oom_killer, lock_memory
 from nefia.base.system import notify_manager
 from nefia.config import ServiceConfig
 from nefia.guard.identity import note_clean_exit
@@ -44,7 +45,7 @@ from nefia.guard.linux.processes import (
     recorded_cgroup,
 )
 from nefia.guard.linux.procfs import exiting
-from nefia.guard.linux.syscalls import become_subreaper, lock_memory, raise_priority, verify_timers
+from nefia.guard.linux.syscalls import become_subreaper, raise_priority, verify_timers
 from nefia.guard.logger import GuardLog
 from nefia.guard.loop import GuardLoop
 from nefia.guard.watchdog import Watchdog
@@ -215,6 +216,7 @@ def _make_responsive(log: GuardLog) -> None:
     """Lock the memory and raise the priority. Without privileges the guard runs, but may be
     late."""
     freeze_objects()
+    avoid_oom_killer()
     for what, act in (("memory_not_locked", lock_memory), ("not_urgent", raise_priority)):
         try:
             act()

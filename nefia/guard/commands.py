@@ -10,6 +10,7 @@ import os
 import pwd
 
 from nefia.base.program_output import cause_of_failure
+from nefia.base.protection import drop_protection
 from nefia.base.system import signal_name
 from nefia.guard import NODE_ID
 from nefia.guard.ipc import Account
@@ -36,6 +37,18 @@ def find_account(user: str | None, group: str | None) -> Account:
         except KeyError:  # A container's user may have a number and nothing else.
             name, home = str(uid), "/"
     return Account(name, uid, gid if group is None else grp.getgrnam(group).gr_gid, home)
+
+
+def become(account: Account | None) -> None:
+    """Drop nefia's protection in a forked child, and switch to the account. Raises OSError.
+
+    Without an account, or without root, the child keeps its user.
+    """
+    drop_protection()
+    if account is not None and os.geteuid() == 0:
+        os.setgroups(())
+        os.setresgid(account.gid, account.gid, account.gid)
+        os.setresuid(account.uid, account.uid, account.uid)
 
 
 def environment_for(account: Account | None) -> dict[str, str]:

@@ -24,13 +24,13 @@ from functools import partial
 from pathlib import Path
 from typing import NoReturn
 
+from nefia.base.protection import lock_memory
 from nefia.guard.kinds import systemd
 from nefia.guard.linux import cgroups
 from nefia.guard.linux.processes import MAX_KILL_PASSES, Children, kill_leftovers
 from nefia.guard.linux.syscalls import (
     BootTimer,
     boottime,
-    lock_memory,
     orphans_not_adopted,
     raise_priority,
     set_process_title,

@@ -10,6 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from nefia.base.linux import checked
+from nefia.base.protection import set_niceness, set_oom_score
 
 NICENESS = 5
 """A quarter of a contested CPU. With less, a start could exceed its timeout on a busy machine."""
@@ -24,12 +25,9 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 def lower_priority() -> None:
     """Yield the CPU to the daemon, and be the first to be killed when memory runs out."""
-    niceness = os.nice(NICENESS)
-    # With autogroups, niceness counts only within a session, and each service has its own.
-    for name, value in (("autogroup", niceness), ("oom_score_adj", OOM_SCORE)):
-        with suppress(OSError):
-            if name != "autogroup" or os.getsid(0) == os.getpid():
-                Path("/proc/self", name).write_text(str(value))
+    set_niceness(os.nice(NICENESS))
+    with suppress(OSError):
+        set_oom_score(OOM_SCORE)
 
 
 def hold_socket(path: Path, account: pwd.struct_passwd | None) -> Path:

@@ -14,10 +14,12 @@ import threading
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
+from functools import partial
 from io import FileIO
 
 from nefia.base.linux import pidfd_open
-from nefia.guard.commands import MAX_OUTPUT_BYTES
+from nefia.base.protection import is_protected
+from nefia.guard.commands import MAX_OUTPUT_BYTES, become
 from nefia.guard.ipc import Account
 
 PIPE_BYTES = 64 * 1024
@@ -73,18 +75,26 @@ class CommandRunner:
         return ends
 
     def _start(self, stdin: FileIO, output: FileIO) -> subprocess.Popen[bytes]:
-        account = self._account
-        return subprocess.Popen(
-            self._argv,
-            stdin=stdin if self._text else subprocess.DEVNULL,
-            stdout=output,
-            stderr=output,
-            start_new_session=True,
-            env=self._environment,
-            user=account.uid if account else None,
-            group=account.gid if account else None,
-            extra_groups=[] if account and os.geteuid() == 0 else None,
-        )
+        account, prepare = self._account, None
+        if is_protected():
+            prepare = partial(become, account)
+            if os.geteuid() == 0:
+                account = None  # Popen would switch to it too early for `become`.
+        try:
+            return subprocess.Popen(
+                self._argv,
+                stdin=stdin if self._text else subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                start_new_session=True,
+                env=self._environment,
+                user=account.uid if account else None,
+                group=account.gid if account else None,
+                extra_groups=[] if account and os.geteuid() == 0 else None,
+                preexec_fn=prepare,
+            )
+        except subprocess.SubprocessError:
+            raise PermissionError("its user, group or priority cannot be set") from None
 
     def kill(self) -> None:
         """Kill the process group, or do so as soon as it exists. Any thread may call this."""

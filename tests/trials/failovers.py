@@ -37,9 +37,12 @@ from tests.end_to_end.test_disk import SLOW, hung_disk
 from tests.hosts import Hosts
 from tests.trials.failover_mutants import MUTANTS, Mutant
 from tests.trials.failover_time import hosted_daemons
+from tests.trials.flood import flood
 from tests.waiting import until
 
 FROZEN_SECONDS = 5.0
+FENCED_SECONDS = 1.0
+"""The default lease and stop budget, after which a successor may start."""
 STUTTER_SECONDS = (0.3, 0.7)
 """The bounds of each stop of a stuttering daemon. There are at most MAX_STOPS of them."""
 RUN_BETWEEN_STOPS_SECONDS = (0.05, 0.3)
@@ -311,8 +314,8 @@ def stutter(scene: Scene, leader: Daemon) -> float:
 
 def _cut(*directions: str) -> Fault:
     def fault(scene: Scene, leader: Daemon) -> float:
-        at = boottime()
         scene.hosts.cut(scene.host_of(leader), *directions)
+        at = boottime()
         scene.await_successor()
         scene.hosts.heal(scene.host_of(leader))
         return at
@@ -366,6 +369,19 @@ def _signal_guard(number: signal.Signals) -> Fault:
     return fault
 
 
+def _flooded(fault: Fault) -> Fault:
+    """Clients keep all three daemons busy, at their raised priority, while the guard fences."""
+
+    def under_flood(scene: Scene, leader: Daemon) -> float:
+        with flood([daemon.socket for daemon in scene.cluster.daemons]):
+            at = fault(scene, leader)
+        lasted = scene.end_of_old() - at
+        assert lasted < FENCED_SECONDS, f"the service ran for {lasted:.3f} s after the fault"
+        return at
+
+    return under_flood
+
+
 @frozen
 class Kind:
     title: str
@@ -393,6 +409,18 @@ KINDS = {
     "guard": Kind("guard killed, stubborn service", _signal_guard(signal.SIGKILL), "stubborn"),
     "guard_frozen": Kind(
         "guard frozen, stubborn service", _signal_guard(signal.SIGSTOP), "stubborn"
+    ),
+    "flood_freeze": Kind("SIGSTOP in a flood, stubborn service", _flooded(freeze), "stubborn"),
+    "flood_guard": Kind(
+        "guard frozen in a flood, stubborn service",
+        _flooded(_signal_guard(signal.SIGSTOP)),
+        "stubborn",
+    ),
+    "flood_cut": Kind(
+        "cut off in a flood, stubborn service",
+        _flooded(_cut("incoming", "outgoing")),
+        "stubborn",
+        on_hosts=True,
     ),
 }
 

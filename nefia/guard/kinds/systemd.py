@@ -22,6 +22,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from nefia.base.protection import OOM_SCORE
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.guard.linux import cgroups
 from nefia.guard.linux.syscalls import is_locked
@@ -131,6 +132,8 @@ def _fence_unit(unit: _Unit) -> Run:
         "DefaultDependencies=no",  # At a shutdown, the switchover comes first.
         "KillSignal=SIGKILL",
         "Nice=-20",
+        "CPUWeight=10000",  # It competes with the units of the daemon and the guard.
+        f"OOMScoreAdjust={OOM_SCORE}",
         "StandardOutput=null",
         f"Environment=PATH={SYSTEM_PATH}",
         # The script comes first: on a busy machine each systemctl takes much of the stop budget.

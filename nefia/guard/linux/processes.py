@@ -24,9 +24,9 @@ from attrs import define, field
 
 from nefia.base.program_output import Mask
 from nefia.config.schema.service_base import SET_BY_NEFIA
-from nefia.guard.commands import MAX_OUTPUT_BYTES, environment_for
+from nefia.guard.commands import MAX_OUTPUT_BYTES, become, environment_for
 from nefia.guard.effects import Spawn
-from nefia.guard.ipc import LOCK_NAME, Account
+from nefia.guard.ipc import LOCK_NAME
 from nefia.guard.linux import cgroups, procfs
 from nefia.guard.linux.cgroups import ServiceGroups
 from nefia.guard.linux.procfs import Process
@@ -342,14 +342,6 @@ def _signal(pid: int, number: signal.Signals) -> None:
         os.kill(pid, number)
 
 
-def _become(account: Account) -> None:
-    """Switch a child to the account irreversibly. Without root, it keeps the guard's user."""
-    if os.geteuid() == 0:
-        os.setgroups(())
-        os.setresgid(account.gid, account.gid, account.gid)
-        os.setresuid(account.uid, account.uid, account.uid)
-
-
 def _execute(
     spawn: Spawn,
     environment: Mapping[str, str],
@@ -369,7 +361,7 @@ def _execute(
                 cgroups.join(cgroup)
         if spawn.account is not None:
             os.fchown(output, spawn.account.uid, -1)  # It may want to open /dev/stdout.
-            _become(spawn.account)
+        become(spawn.account)
         die_with(parent)  # A change of user would reset this.
         for number in _RESET_SIGNALS:
             signal.signal(number, signal.SIG_DFL)

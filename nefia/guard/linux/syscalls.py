@@ -1,4 +1,4 @@
-"""Linux calls that Python 3.11 lacks: timers on CLOCK_BOOTTIME, prctl and memory locking."""
+"""Linux calls that Python 3.11 lacks: timers on CLOCK_BOOTTIME, and prctl."""
 
 from __future__ import annotations
 
@@ -15,17 +15,16 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from nefia.base.linux import checked
+from nefia.base.protection import GUARD_NICENESS, set_niceness
 
-# linux/prctl.h, linux/timerfd.h, linux/time.h, sys/mman.h, linux/sched.h, asm-generic/siginfo.h
+# linux/prctl.h, linux/timerfd.h, linux/time.h, linux/sched.h, asm-generic/siginfo.h
 _PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER, _PR_GET_CHILD_SUBREAPER = 36, 37
 _TFD_TIMER_ABSTIME = _TIMER_ABSTIME = 1
 _TFD_FLAGS = os.O_NONBLOCK | os.O_CLOEXEC
 _SIGEV_SIGNAL = 0
-_MCL_CURRENT, _MCL_FUTURE, _MCL_ONFAULT = 1, 2, 4
 _SCHED_RESET_ON_FORK = 0x40000000
 
-NICENESS = -20
 NANOSECONDS = 1_000_000_000
 TEST_DELAY_SECONDS = 0.001
 TEST_TIMEOUT_SECONDS = 2.0
@@ -189,24 +188,11 @@ def is_locked(path: Path) -> bool:
     return True
 
 
-def lock_memory(*, keeps_sharing: bool = False) -> None:
-    """Lock all memory, so that paging from a hung disk cannot block the guard. Raises OSError.
-
-    With `keeps_sharing`, a forked process does not copy the pages that its parent has locked.
-    """
-    checked(_libc.mlockall(_MCL_CURRENT | _MCL_FUTURE | (_MCL_ONFAULT if keeps_sharing else 0)))
-
-
 def raise_priority() -> None:
     """Give this thread, but not its children, the highest ordinary priority. Raises OSError."""
     policy = os.SCHED_OTHER | _SCHED_RESET_ON_FORK
     os.sched_setscheduler(0, policy, os.sched_param(0))
-    os.setpriority(os.PRIO_PROCESS, 0, NICENESS)
-    # With autogroups, niceness counts only within a session, and each service has its own
-    # session: sched(7), "The autogroup feature".
-    if os.getsid(0) == os.getpid():
-        with suppress(OSError), open("/proc/self/autogroup", "wb") as session:
-            session.write(b"%d" % NICENESS)
+    set_niceness(GUARD_NICENESS)
 
 
 def detach_thread_from_files() -> None:

@@ -1,0 +1,71 @@
+"""Who has nefia's priority, and who does not. tests/kernel/test_pressure.py shows its effect."""
+
+import json
+import os
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.end_to_end.cluster import PATIENT, new_cluster
+from tests.hosts import needs
+from tests.processes import pid_in, rollup_kib
+from tests.trials.failovers import guard_of
+from tests.waiting import until
+
+pytestmark = [needs("choom", "setpriv"), pytest.mark.executes]
+
+REPORT = "echo $(nice) $(cat /proc/self/oom_score_adj) $(id -un) >"
+UNPRIVILEGED = ("setpriv", "--bounding-set=-sys_nice,-sys_resource,-ipc_lock")
+
+
+def standing(pid):
+    """Return the niceness of all threads, and the OOM score."""
+    threads = map(int, os.listdir(f"/proc/{pid}/task"))
+    score = int(Path(f"/proc/{pid}/oom_score_adj").read_text())
+    return {os.getpriority(os.PRIO_PROCESS, each) for each in threads}, score
+
+
+def lowered_score():
+    """A container usually lacks CAP_SYS_RESOURCE. The guest of tests/kernel has it."""
+    is_refused = subprocess.run(["choom", "-n", "-900", "true"], capture_output=True).returncode
+    return standing(os.getpid())[1] or (0 if is_refused else -900)
+
+
+@pytest.mark.parametrize("user", ["root", "nobody"])
+def test_nefia_is_protected_but_not_its_services_and_checks(workdir, user):
+    (reports := workdir / "reports").mkdir()
+    reports.chmod(0o777)
+    workdir.chmod(0o755)
+    service = {
+        "name": "app",
+        "kind": "command",
+        "user": user,
+        "run": ["sh", "-c", f"{REPORT} {reports}/run; echo $$ > {reports}/pid; exec sleep 100"],
+        "check": ["sh", "-c", f"{REPORT} {reports}/check"],
+    }
+    with new_cluster(workdir, 1, raft=PATIENT) as cluster:
+        [daemon] = cluster.daemons
+        values = json.loads(daemon.config.read_text()) | {"services": [service]}
+        daemon.config.write_text(json.dumps(values))
+        cluster.form()
+        pid_in(reports / "pid")
+        assert standing(daemon.pid) == ({-15}, lowered_score())
+        assert standing(guard_of(daemon)) == ({-20}, lowered_score())
+        assert rollup_kib(daemon.pid, "Locked") > 10_000
+        for path in (reports / "run", reports / "check"):
+            said = until(lambda path=path: path.exists() and path.read_text(), f"{path} is written")
+            assert said == f"0 {max(lowered_score(), 0)} {user}\n"
+
+
+@pytest.mark.parametrize(
+    ("prefix", "niceness", "score"),
+    [(UNPRIVILEGED, 0, None), (("nice", "-n3", "choom", "-n700", "--"), 3, 700)],
+    ids=["without the privileges", "with the operator's values"],
+)
+def test_a_daemon_may_stay_as_it_was_started(workdir, prefix, niceness, score):
+    with new_cluster(workdir, 1, raft=PATIENT) as cluster:
+        [daemon] = cluster.daemons
+        daemon.prefix = prefix
+        cluster.form()
+        assert standing(daemon.pid) == ({niceness}, score or standing(os.getpid())[1])
