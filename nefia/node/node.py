@@ -170,6 +170,8 @@ class Node:
         """The services that run while this node leads. By default there are none."""
         self.leader_tasks: list[Callable[[], Awaitable[None]]] = []
         """What features run in each leadership scope. An exception in one ends the daemon."""
+        self.annotators: list[Callable[[Status], None]] = []
+        """They add the warnings of features to a status."""
         self.annotate: Callable[[Status], None] = lambda status: None
         """Adds the daemon's own fields to a status."""
         self.resolver = Resolver(clock)
@@ -512,7 +514,8 @@ class Node:
         shown.last_failover = self.failovers.last()
         self.placement.annotate(shown)
         self._snapshot_repair.annotate(shown)
-        self.annotate(shown)
+        for annotate in (*self.annotators, self.annotate):
+            annotate(shown)
         return shown
 
     def _warnings(self, now: float) -> tuple[Remark | None, ...]:

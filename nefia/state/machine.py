@@ -60,6 +60,7 @@ from nefia.state.restore import Part, PendingRestore
 from nefia.state.sessions import Sessions
 from nefia.state.tables import DIGEST_BYTES, DIGEST_MODULUS, hash_sum
 from nefia.state.tunnels.peers import Tunnels, find_conflict
+from nefia.state.tunnels.secrets import store_secret
 from nefia.state.tunnels.visitors import Visitors
 from nefia.state.validation import task_number
 from nefia.state.watch_events import WatchEvent, session_event, task_event
@@ -193,6 +194,7 @@ class Machine:
             commands.RevokeAccess: self.tunnels.access.change,
             commands.EndAccess: self.tunnels.access.change,
             commands.SetKeyDisabled: self.tunnels.set_disabled,
+            commands.StoreSecret: lambda command, _: store_secret(self.tunnels, command),
             commands.RecordSightings: self.tunnels.record_sightings,
             commands.AddGrant: self.tunnels.grants.add,
             commands.RevokeGrants: self.tunnels.grants.revoke,

@@ -1,9 +1,9 @@
-"""Generates WireGuard keys, and encrypts ("seals") preshared keys for the Raft log.
+"""Generates WireGuard keys, and encrypts ("seals") secrets for the Raft log.
 
-All keys are in base64. A preshared key is sealed with AES-SIV (RFC 5297), under a key that HKDF
-(RFC 5869) derives from the tunnel's private key. Every hub has that private key, but no log,
-snapshot or backup does. The result is bound to one peer. It is deterministic, so that a retried
-request equals the first.
+All keys are in base64. A secret is sealed with AES-SIV (RFC 5297), under a key that HKDF (RFC 5869)
+derives from the tunnel's private key. Every hub has that private key, but no log or snapshot does.
+The result is bound to a name, which for a preshared key is its peer's public key. It is
+deterministic, so that a retried request equals the first.
 """
 
 from __future__ import annotations
@@ -14,7 +14,8 @@ from base64 import b64decode, b64encode
 from nefia.tls.openssl import AESSIV, HKDF, InvalidTag, hashes, x25519
 
 KEY_BYTES = 32
-_PURPOSE = b"nefia: preshared keys of a tunnel's peers, 1"
+SECRETS = b"nefia: sealed secrets, 1"
+PRESHARED_KEYS = b"nefia: preshared keys of a tunnel's peers, 1"
 
 
 def new_private_key() -> str:
@@ -32,16 +33,28 @@ def public_key_of(private_key: str) -> str:
 
 def seal(preshared_key: str, *, hub_key: str, peer_key: str) -> bytes:
     """Encrypt a preshared key. `hub_key` is the tunnel's private key, `peer_key` a public key."""
-    return _cipher(hub_key).encrypt(b64decode(preshared_key), [peer_key.encode()])
+    return Seal(hub_key, PRESHARED_KEYS).encrypt(b64decode(preshared_key), peer_key)
 
 
 def unseal(sealed: bytes, *, hub_key: str, peer_key: str) -> str | None:
     """Decrypt a preshared key. Return None if it was sealed with other keys."""
-    try:
-        return b64encode(_cipher(hub_key).decrypt(sealed, [peer_key.encode()])).decode()
-    except InvalidTag:
-        return None
+    key = Seal(hub_key, PRESHARED_KEYS).decrypt(sealed, peer_key)
+    return None if key is None else b64encode(key).decode()
 
 
-def _cipher(hub_key: str) -> AESSIV:
-    return AESSIV(HKDF(hashes.SHA256(), 2 * KEY_BYTES, None, _PURPOSE).derive(b64decode(hub_key)))
+class Seal:
+    """The cipher of one tunnel for one purpose."""
+
+    def __init__(self, hub_key: str, purpose: bytes) -> None:
+        key = HKDF(hashes.SHA256(), 2 * KEY_BYTES, None, purpose).derive(b64decode(hub_key))
+        self._cipher = AESSIV(key)
+
+    def encrypt(self, secret: bytes, name: str) -> bytes:
+        return self._cipher.encrypt(secret, [name.encode()])
+
+    def decrypt(self, sealed: bytes, name: str) -> bytes | None:
+        """Return None if it was sealed with another key, or under another name."""
+        try:
+            return self._cipher.decrypt(sealed, [name.encode()])
+        except InvalidTag:
+            return None

@@ -149,6 +149,7 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.AllowAccess("wg0", "staff", ("10.1.0.0/16", "hub"), ("443/tcp",), "none"),
     c.RevokeAccess("wg0", "staff", ("hub",), ("443/tcp",)),
     c.EndAccess("wg0"),
+    c.StoreSecret("acme/account", b"s"),
     c.RestoreRecords("r-1", 1, "person", b"\x90"),
 )
 

@@ -89,6 +89,7 @@ GOOD: list[Command] = [
     commands.RevokeGrants(""),
     commands.AddPeerByGrant(GRANT.hash, commands.AddTunnelPeerV4("wg0", "a", "A" * 43 + "=")),
     commands.ChangePeerByGrant(GRANT.hash, commands.SetKeyDisabled("A" * 43 + "=", True), (), True),
+    commands.StoreSecret("a", b""),
     commands.RenewDevices(GRANT.hash, (), 1, ""),
     commands.ClaimOldestTasks("worker", "", "", limits.MIN_LEASE_MS, 1),
     RetryTask("1"),

@@ -144,6 +144,7 @@ def test_kinds_name_the_classes_of_records() -> None:
     driver.do(commands.SetTunnelDefaults("wg0", lifetime_ms=1))
     driver.do(commands.AddGrant(GRANT, 60_000))
     driver.do(commands.AllowAccess("wg0", "staff", ("hub",)))
+    driver.do(commands.StoreSecret("a", b"s"))
     driver.do(commands.RecordSightings((PeerSighting("wg0", "A" * 43 + "=", "192.0.2.7:1", 1),)))
     for record in RECORDS:
         if record.stored.level >= 5:
@@ -295,6 +296,7 @@ STRANGE: list[Command] = [
     commands.AddGrant(GRANT, HUGE),
     commands.AddPeerByGrant(GRANT.hash, commands.AddTunnelPeerV4("wg0", NO_TEXT, NO_TEXT), HUGE),
     commands.ChangePeerByGrant(GRANT.hash, commands.SetKeyDisabled(NO_TEXT, True), (), False),
+    commands.StoreSecret(NO_TEXT, b"s"),
     commands.RenewDevices(GRANT.hash, (NO_TEXT,), HUGE, NO_TEXT),
     commands.RevokeGrants(NO_TEXT),
     commands.RecordSightings((PeerSighting(NO_TEXT, NO_TEXT, NO_TEXT, HUGE),)),

@@ -24,6 +24,7 @@ from nefia.state.records import (
     Record,
     Refusal,
     Request,
+    SealedSecret,
     Session,
     SessionOutcome,
     StateLimit,
@@ -119,4 +120,5 @@ RECORDS: tuple[Record, ...] = (
     DEFAULTS,
     GRANT,
     ACCESS,
+    SealedSecret("acme/account", b"\x04" * 17),
 )

@@ -1,0 +1,31 @@
+"""Stores sealed secrets, within bounds."""
+
+from __future__ import annotations
+
+from nefia.base.errors import InvalidArgument, TooLarge
+from nefia.base.text import format_size
+from nefia.state.commands import StoreSecret
+from nefia.state.records import Outcome, Refusal, SealedSecret, TimeOutcome
+from nefia.state.tunnels.peers import Tunnels
+
+MAX_SECRETS = 20_000
+MAX_SECRETS_BYTES = 64 << 20
+
+
+def store_secret(tunnels: Tunnels, command: StoreSecret) -> Outcome:
+    try:
+        command.check()
+    except (InvalidArgument, TooLarge) as error:
+        return Refusal(error.code, error.message)
+    table = tunnels.of(SealedSecret)
+    old = table.records.get(command.name)
+    if len(command.sealed) > (len(old.sealed) if old else 0):
+        others = [len(each.sealed) for each in table.records.values() if each is not old]
+        if len(others) >= MAX_SECRETS or sum(others) + len(command.sealed) > MAX_SECRETS_BYTES:
+            most = f"{MAX_SECRETS} secrets, of {format_size(MAX_SECRETS_BYTES)} in all"
+            return Refusal("too_large", f"The cluster stores at most {most}.")
+    if command.sealed:
+        table.store(SealedSecret(command.name, command.sealed))
+    elif old:
+        table.remove(command.name)
+    return TimeOutcome()
