@@ -53,6 +53,8 @@ class Invited(Struct):
     """An earlier link for this name no longer works."""
     portal_runs: bool
     """The portal is running. Otherwise the link cannot be opened yet."""
+    warnings: tuple[str, ...] = ()
+    """Why the file that it leads to may not work as expected."""
 
 
 class NewInvitation(Params):

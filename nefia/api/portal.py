@@ -394,6 +394,8 @@ class Overview(Struct, kw_only=True):
     """How many have expired."""
     invitations: int
     """The number of open invitations."""
+    warnings: tuple[str, ...] = ()
+    """Why a file with the tunnel's defaults may not work as expected."""
 
 
 class PortalOverview(WithSecret[Overview]):

@@ -381,6 +381,10 @@ class Hub(Struct, kw_only=True):
     """Whether the tunnel runs on the node that has answered."""
     gateway: bool | None = None
     """Whether its `gateway` setting or its hooks let peers reach other networks."""
+    sources: tuple[str, ...] = ()
+    """The virtual IPs from which it sends."""
+    portal_host: str | None = None
+    """The host in the URL of its portal, if it has one."""
 
 
 class PeerPage(ReadResult):

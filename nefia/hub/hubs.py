@@ -17,6 +17,7 @@ from nefia.api.tunnels import Hub, Peer, needs_upgrade
 from nefia.base.caller import describe_caller
 from nefia.base.errors import InvalidArgument, NotFound, Overloaded, ServiceFailed
 from nefia.base.text import format_address, format_second
+from nefia.config.schema.portal import PortalConfig
 from nefia.config.tunnel.references import competing_routes
 from nefia.config.tunnel.wg_quick import TunnelFile
 from nefia.hub.link.endpoints import CONNECTED_SECONDS
@@ -176,6 +177,7 @@ def hub_of(tunnel: Tunnel, directory: PeerDirectory, level: int) -> Hub:
     sources, port = tunnel.config.sources, directory.hub.listen_port
     virtual = format_address(sources[0], port) if sources and port else None
     defaults = peer_settings.shown_defaults(directory.defaults)
+    portals = (each for each in tunnel.store.configured() if isinstance(each, PortalConfig))
     return Hub(
         service=directory.service,
         public_key=directory.public_key,
@@ -185,4 +187,6 @@ def hub_of(tunnel: Tunnel, directory: PeerDirectory, level: int) -> Hub:
         mtu=directory.hub.mtu or tunnel.client_mtu,
         up=tunnel.is_up,
         gateway=tunnel.config.gateway or is_gateway(directory.hub),
+        sources=tuple(sources),
+        portal_host=next((p.host for p in portals if p.tunnel in ("", directory.service)), None),
     )

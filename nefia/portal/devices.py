@@ -60,7 +60,9 @@ async def add(visit: Visit) -> Response:
             settings = visit.expires(), visit.owner(), visit.form["group"]
             request = api.PortalAdd(visit.secret, name, keys.public, *settings, keys.retry_secret)
             return await _hand_out(visit, request, keys)
-    return visit.seeded_page("add", wrong, groups=await visit.groups())
+    return visit.seeded_page(
+        "add", wrong, warnings=await visit.warnings(), groups=await visit.groups()
+    )
 
 
 async def add_mine(visit: Visit) -> Response:

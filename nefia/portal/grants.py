@@ -41,7 +41,14 @@ async def invite(visit: Visit) -> Response:
             reaches_nothing = with_access is not None and group not in with_access
             return visit.page("invited", invited=invited, reaches_nothing=reaches_nothing)
     groups = await visit.groups()
-    return visit.seeded_page("invite", wrong, groups=groups, valid=VALID_DAYS, lasts=ACCESS_DAYS)
+    return visit.seeded_page(
+        "invite",
+        wrong,
+        warnings=await visit.warnings(),
+        groups=groups,
+        valid=VALID_DAYS,
+        lasts=ACCESS_DAYS,
+    )
 
 
 async def invitations(visit: Visit) -> Response:

@@ -55,6 +55,10 @@ class Visit:
     async def groups(self) -> list[str]:
         return (await self.site.ask(api.PortalGroups(self.secret))).groups
 
+    async def warnings(self) -> tuple[str, ...]:
+        """Return what an administrator should know before a file is handed out."""
+        return (await self.site.ask(api.PortalOverview(self.secret))).warnings
+
     # The fields that several forms have. Each raises Invalid.
 
     def name(self, most: int) -> str:

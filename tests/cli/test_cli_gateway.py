@@ -6,11 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from nefia.api.tunnels import Hub
 from nefia.base.errors import Conflict, OutcomeUnknown
 from nefia.cli.config import push
 from nefia.config import load
-from nefia.hub.commands.tunnel.gateway import note_without_gateway
 from tests import ROOT
 from tests.cli.fake_daemon import FakeDaemon, run
 from tests.manual.pages import blocks
@@ -91,19 +89,3 @@ def test_a_refused_push_undoes_the_edits(files, tmp_path, monkeypatch, error, st
     with FakeDaemon(tmp_path, status={"feature_level": 4}):
         assert files.run("gateway", "--yes").exit_code == error.exit_code
     assert (files.read() != before) == stays
-
-
-@pytest.mark.parametrize(
-    ("gateway", "route", "warns"),
-    [
-        (False, "0.0.0.0/0", True),
-        (False, "fd00::/64", True),
-        (False, "10.0.0.128/25", False),
-        (True, "0.0.0.0/0", False),
-        (None, "0.0.0.0/0", False),
-    ],
-)
-def test_a_route_that_leads_nowhere_is_named(capsys, gateway, route, warns) -> None:
-    hub = Hub(service="wg0", public_key="", endpoint="", networks=["10.0.0.0/24"], gateway=gateway)
-    note_without_gateway(hub, [route])
-    assert ("nefia tunnel gateway wg0" in capsys.readouterr().err) == warns

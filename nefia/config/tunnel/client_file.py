@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from ipaddress import ip_network
 from typing import Any, Protocol
 
@@ -10,14 +10,14 @@ from attrs import frozen
 
 from nefia.api.tunnels import Hub, Peer
 from nefia.base.errors import InvalidArgument, InvalidConfiguration
+from nefia.base.text import format_address, parse_address
+from nefia.config.tunnel.client_routes import EVERYTHING, is_private, is_within, routes_for
 
 KEEPALIVE_SECONDS = 25
 """The interval that wg(8) recommends. A new hub reaches a client only while its NAT mapping
 lasts.
 """
 MIN_IPV6_MTU = 1280
-EVERYTHING = ("0.0.0.0/0", "::/0")
-"""A full tunnel has both IP versions, since IPv6 traffic would otherwise bypass an IPv4 tunnel."""
 
 
 class Settings(Protocol):
@@ -54,10 +54,9 @@ class ClientFile:
             values = (getattr(each, name) for each in layers)
             return next((value for value in values if value is not None), otherwise)
 
-        routes = (*hub.networks, *_excluding_hub(hub.endpoint or "", first("routes", ())))
         return cls(
             hub,
-            routes=simplified(routes),
+            routes=routes_for(hub, first("routes", ()), first("dns", ())),
             dns=first("dns", ()),
             mtu=first("mtu", None),
             keepalive=first("keepalive", KEEPALIVE_SECONDS),
@@ -76,19 +75,47 @@ class ClientFile:
                 hint="give a larger --mtu",
             )
 
+    def warnings(self) -> Iterator[str]:
+        """Yield what an administrator should know before this file is handed out."""
+        hub = self.hub
+        if hub.endpoint and hub.portal_host and not is_private(hub.portal_host):
+            host, port = parse_address(hub.endpoint)
+            if is_private(host):
+                public = format_address(hub.portal_host, port)
+                yield (
+                    f"Devices dial the private address {host}, so they cannot connect from "
+                    f'outside. In nefia.yaml, give {hub.service} the line endpoint: "{public}", '
+                    "and run nefia config push."
+                )
+        if all(is_within(route, hub.networks) for route in self.routes):
+            yield (
+                "The file has no route beyond the tunnel's own network. For your other networks, "
+                "run nefia tunnel defaults --route NETWORKS."
+            )
+        elif hub.gateway is False:
+            yield (
+                f"{hub.service} is no gateway, so the client reaches nothing beyond the hub "
+                f"unless you route for it. Run nefia tunnel gateway {hub.service}"
+            )
+
     def text(self, peer: Peer, private_key: str = "", preshared_key: str = "") -> str:
         """Return the file, with a placeholder for each key that the peer has and the caller not."""
+        behind, tunnel = _behind(peer), self.hub.networks
+        routes = [each for each in self.routes if each in tunnel or not is_within(each, behind)]
+        mtu = self.mtu or self.hub.mtu
+        if mtu and any(":" in each for each in (*routes, *own_addresses(peer))):
+            mtu = max(mtu, MIN_IPV6_MTU)  # The two may have been set, and checked, separately.
         own = {
             "PrivateKey": private_key or "<its own>",
             "Address": ", ".join(own_addresses(peer)),
             "DNS": ", ".join(self.dns),
-            "MTU": self.mtu or self.hub.mtu,
+            "MTU": mtu,
         }
         of_hub = {
             "PublicKey": self.hub.public_key,
             "PresharedKey": preshared_key or ("<as before>" if peer.has_preshared_key else ""),
             "Endpoint": self.hub.endpoint,
-            "AllowedIPs": ", ".join(self.routes),
+            "AllowedIPs": ", ".join(routes),
             "PersistentKeepalive": self.keepalive,
         }
         return "\n".join(
@@ -107,28 +134,11 @@ def require_reachable(hub: Hub) -> None:
         raise InvalidConfiguration(f"the public_key of {hub.service} is not known", hint=hint)
 
 
+def _behind(peer: Peer) -> list[str]:
+    """Return the networks that the peer serves. It would lose them by a route into the tunnel."""
+    return [each for each in peer.allowed_ips if each not in EVERYTHING]
+
+
 def own_addresses(peer: Peer) -> list[str]:
     """Return the peer's single addresses, without the networks behind it."""
     return [each for each in peer.allowed_ips if ip_network(each).num_addresses == 1]
-
-
-def simplified(routes: Iterable[str]) -> tuple[str, ...]:
-    """Return each route once. A full tunnel needs no others."""
-    unique = dict.fromkeys(routes)
-    return EVERYTHING if all(each in unique for each in EVERYTHING) else tuple(unique)
-
-
-def _excluding_hub(endpoint: str, routes: Iterable[str]) -> Iterator[str]:
-    """Yield the routes without the hub's own address, which cannot be reached through the tunnel.
-
-    wg-quick and the apps exclude it only from a default route.
-    """
-    try:
-        hub: Any = ip_network(endpoint.rpartition(":")[0].strip("[]"))
-    except ValueError:  # The endpoint is a host name.
-        hub = None
-    for network in map(ip_network, routes):
-        if hub and network.prefixlen and hub.network_address in network:
-            yield from map(str, sorted(network.address_exclude(hub)))
-        else:
-            yield str(network)

@@ -136,13 +136,14 @@ class GrantActions:
         tunnel, directory = await self._hubs.find(service)
         lifetime_ms = peer_settings.duration_ms("expires", request.expires)
 
-        def prepare() -> Grant:
+        def prepare() -> tuple[tuple[str, ...], Grant]:
             hub = hub_of(tunnel, directory, peer_settings.LEVEL)
             require_reachable(hub)
-            ClientFile.of(hub, request.client).check()
+            file = ClientFile.of(hub, request.client)
+            file.check()
             if directory.has_name(request.name):
                 raise refusal("name_taken")
-            return Grant(
+            return tuple(file.warnings()), Grant(
                 *(hash_of(secret), GrantKind.INVITATION, service, as_stored(request.name)),
                 owner=composed(request.owner),
                 group=as_stored(request.group),
@@ -151,7 +152,7 @@ class GrantActions:
                 never_expires=bool(request.unset),
             )
 
-        grant = await self._hubs.in_thread(prepare)
+        warnings, grant = await self._hubs.in_thread(prepare)
         grant = replace(grant, invited_by=describe_caller(self._node.node_id))
         opened = self._node.machine.tunnels.grants.invitations(service, self._hubs.now())
         before = [each.hash for each in opened if each.name == grant.name]
@@ -160,7 +161,7 @@ class GrantActions:
             await self._hubs.record(InvitationChanged(service, grant.name, "made"))
         url = portal.url + api.INVITATION_PATH + secret
         replaced = before not in ([], [grant.hash])
-        return api.Invited(url, self._invitation(grant), replaced, self._runs(portal))
+        return api.Invited(url, self._invitation(grant), replaced, self._runs(portal), warnings)
 
     async def add(self, grant: Grant, valid_ms: int, by: str = "") -> Grant:
         """Store a grant, and return it with its times."""

@@ -8,6 +8,7 @@ from nefia.admin.actions.action import performs
 from nefia.api import grants, tunnels
 from nefia.api import portal as api
 from nefia.api.portal import refusal
+from nefia.config.tunnel.client_file import ClientFile
 from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.grants import new_secret
@@ -32,6 +33,7 @@ class HelpDesk:
             hub, counts, connected = await self._hubs.in_thread(
                 lambda: (hub_of(tunnel, directory, level), directory.counts, connected_keys(tunnel))
             )
+            warnings = await self._hubs.in_thread(lambda: tuple(ClientFile.of(hub).warnings()))
             status, known = self._node.status(), visit.rules.tunnels.grants
             return api.Overview(
                 tunnel=hub.service,
@@ -45,6 +47,7 @@ class HelpDesk:
                 disabled=counts[PeerState.DISABLED],
                 expired=counts[PeerState.EXPIRED],
                 invitations=len(known.invitations(hub.service, self._hubs.now())),
+                warnings=warnings,
             )
 
     @performs(api.PortalList)

@@ -21,7 +21,8 @@ from nefia.cli.options import if_needed_option, timeout_option
 from nefia.cli.output import note, show
 from nefia.cli.paging import all_peers
 from nefia.cli.turns import turn_in
-from nefia.config.tunnel.client_file import ClientFile, require_reachable, simplified
+from nefia.config.tunnel.client_file import ClientFile, require_reachable
+from nefia.config.tunnel.client_routes import simplified
 from nefia.hub.commands.tunnel.handout import Handout
 from nefia.hub.commands.tunnel.options import (
     key_options,
@@ -85,7 +86,7 @@ def add(
         note(f"{what} Nothing was changed, and its configuration is not written again.")
     else:
         note(what)
-        handout.explain(peer, ClientFile.of(hub, client, peer.client))
+        handout.explain(peer)
         if client and not request.client:
             note("Its settings are only in this configuration, since a member runs an old version.")
     note_obstacles(answer.result)
@@ -211,9 +212,9 @@ def rotate(
     with handout.opened(f"run nefia tunnel rotate {old.peer.name} again") as deliver:
         answer = send(setup, request)
         peer = answer.result.peer
-        deliver(answer, file := ClientFile.of(old.hub, peer.client))
+        deliver(answer, ClientFile.of(old.hub, peer.client))
     note(f"{peer.name} has a new key. Its old key is revoked permanently.")
     if old.peer.source == "file":
         note("It is now a peer of the cluster, so its entry in the tunnel's file is ignored.")
-    handout.explain(peer, file)
+    handout.explain(peer)
     note_obstacles(answer.result)

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from contextlib import ExitStack, suppress
-from ipaddress import ip_network
 from typing import TYPE_CHECKING
 
 import click
 
-from nefia.api import tunnels as api
 from nefia.api.cluster import GetStatus
 from nefia.base.errors import (
     InvalidArgument,
@@ -128,17 +125,3 @@ def _push(undo: ExitStack, yes: bool) -> None:
         if getattr(error, "changed", True):
             undo.pop_all()
         raise
-
-
-def note_without_gateway(hub: api.Hub, routes: Iterable[str]) -> None:
-    """Say so if a client gets routes beyond the tunnel, and the hub is no gateway."""
-    if hub.gateway is False and not all(_is_inside(route, hub) for route in routes):
-        note(
-            f"warning: {hub.service} is no gateway, so the client reaches nothing beyond the hub "
-            f"unless you route for it. Run nefia tunnel gateway {hub.service}"
-        )
-
-
-def _is_inside(route: str, hub: api.Hub) -> bool:
-    inner = ip_network(route)
-    return any(inner[0] in it and inner[-1] in it for it in map(ip_network, hub.networks))

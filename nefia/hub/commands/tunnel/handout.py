@@ -17,7 +17,6 @@ from nefia.api import tunnels as api
 from nefia.base.errors import DiskFailed, InvalidArgument, OutcomeUnknown
 from nefia.cli.output import is_data, line, note, show, show_qr_code, write_data
 from nefia.config.tunnel.client_file import ClientFile, own_addresses
-from nefia.hub.commands.tunnel.gateway import note_without_gateway
 
 
 @frozen
@@ -72,6 +71,7 @@ class Handout:
     def _deliver(
         self, write: Callable[[str], object], answer: Answer[api.PeerResult], file: ClientFile
     ) -> None:
+        note_pitfalls(file)
         text = file.text(answer.result.peer, self.private_key, self.preshared_key)
         if self.path or not (self.qr or is_data()):
             write(text)
@@ -80,12 +80,11 @@ class Handout:
             _show_code(text)
         sys.stdout.flush()
 
-    def explain(self, peer: api.Peer, file: ClientFile) -> None:
+    def explain(self, peer: api.Peer) -> None:
         """Say where the private key is, and what may surprise in the configuration."""
         if self.private_key:
             where = self.path or "the output above"
             note(f"Its private key is in {where}. There is no other copy.")
-        note_pitfalls(file)
         if not own_addresses(peer):
             note("Its configuration has no Address, since --allowed-ips names no single address.")
 
@@ -93,7 +92,8 @@ class Handout:
 def note_pitfalls(file: ClientFile) -> None:
     if file.is_full_tunnel and not file.dns:
         note("Without --dns, the client uses its local name server, outside the tunnel.")
-    note_without_gateway(file.hub, file.routes)
+    for warning in file.warnings():
+        note(f"warning: {warning}")
 
 
 @contextmanager

@@ -40,6 +40,8 @@ def invite(setup: Setup, /, unset: tuple[str, ...], **asked: Any) -> None:
         setup, api.TunnelInvite(unset=("expires",) if "expires" in unset else (), **asked)
     )
     invited = answer.result
+    for warning in invited.warnings:
+        note(f"warning: {warning}")
     show(answer, invited.url)
     until = invited.invitation.expires_at
     note(f"Until {until}, whoever opens this link first can add {invited.invitation.name}.")

@@ -15,7 +15,7 @@ from nefia.api import tunnels as api
 from nefia.api.values import Duration
 from nefia.cli.completion import peer_names, service_names
 from nefia.cli.options import F, api_duration
-from nefia.config.tunnel.client_file import EVERYTHING
+from nefia.config.tunnel.client_routes import EVERYTHING
 
 NEVER = "never"
 
