@@ -295,8 +295,6 @@ class Election:
                 self.retry_soon()
             case VoteResult.PENDING if not granted:
                 self._retry_split_vote()
-            case VoteResult.PENDING:
-                pass
 
     def on_pre_vote_reply(self, message: PreVoteReply) -> None:
         removal, request = self._raft.removal, self._campaign and self._campaign.request

@@ -87,6 +87,20 @@ async def test_a_dead_interface_of_a_follower_moves_nothing(services: ServiceClu
     await run_on(services, "n3")
 
 
+async def test_a_suspect_successor_does_not_wait_for_the_leader_that_vanished(
+    services: ServiceCluster,
+) -> None:
+    """The old leader's connection is still open, and its last report says that it is fit."""
+    for name in ("n2", "n3"):
+        services.links_down[name].set(True)
+        await known(services, name, "UNFIT")
+        services.links_down[name].set(False)
+        await known(services, name, "SUSPECT")
+    vanished = trio.current_time()
+    services.cluster.isolate("n1")
+    assert await moved(services, vanished) < 1.2
+
+
 async def test_the_only_eligible_node_serves(nodes: Cluster, nursery: trio.Nursery) -> None:
     """The other nodes are a witness and a node whose guard never comes."""
     nodes.witnesses = {"witness"}

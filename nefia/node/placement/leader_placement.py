@@ -13,6 +13,7 @@ from nefia.api.remarks.node import TakeoverDelayed
 from nefia.api.status import Status
 from nefia.base.clock import next_tick, sleep
 from nefia.base.errors import NefiaError
+from nefia.node.cluster import followers
 from nefia.node.placement.detours import Detours
 from nefia.node.placement.evidence import Evidence
 from nefia.node.placement.leadership_transfer import LeadershipTransfer
@@ -50,9 +51,11 @@ class LeaderPlacement:
 
     @property
     def has_better_leader(self) -> bool:
-        """True if the lead moves as soon as its successor is ready."""
-        decision = self.decision
-        return isinstance(decision, Move) or (bool(decision.awaited) and not decision.seconds)
+        """True if the lead moves as soon as a successor that has answered is ready."""
+        if isinstance(it := self.decision, Move):
+            return True
+        heard = followers.answering(self._raft, self._clock.now())
+        return it.awaited is not None and it.awaited.node_id in heard and not it.seconds
 
     def annotate(self, status: Status) -> None:
         """Add the decision to a leader's status, unless all is as it should be."""
