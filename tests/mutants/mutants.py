@@ -450,7 +450,6 @@ MUTANTS = (
         "        self.raft.store_tenure(self._tenure_ms)\n",
         "",
         TENURES,
-        simulated=False,
     ),
     Mutant(
         19,
@@ -460,7 +459,6 @@ MUTANTS = (
         "                tenure_ms=self._tenure_ms",
         "term=raft.term, round=self.rounds.latest, tenure_ms=raft.options.tenure_ms",
         TENURES,
-        simulated=False,
     ),
     Mutant(
         19,
@@ -470,7 +468,6 @@ MUTANTS = (
         "                tenure_ms=self._tenure_ms",
         "snapshot, round=self.rounds.latest, tenure_ms=self.raft.options.tenure_ms",
         TENURES,
-        simulated=False,
     ),
     Mutant(
         19,
@@ -479,7 +476,6 @@ MUTANTS = (
         "elif clear and tenure_ms <",
         "elif tenure_ms <",
         TENURES,
-        simulated=False,
     ),
     Mutant(
         19,

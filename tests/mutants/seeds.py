@@ -25,7 +25,7 @@ class Simulator:
     module: str
     seeds: int
     """The most that a mutant gets. This is several times what any needs, because each change to
-    the protocol's timing draws the schedules anew."""
+    the protocol's timing draws the schedules again."""
     violation: Callable[..., str] = lambda simulate, seed, _: simulate(seed).violation
     """Returns or raises the violation, given the module's `simulate`, a seed and the seconds."""
 

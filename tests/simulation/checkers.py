@@ -194,6 +194,7 @@ class Checkers:
     def heard(self, raft: Raft, message: Message, before: HardState) -> None:
         """A node adopts any newer term (paper 5.1), except from a vote request (dissertation 4.2.3,
         9.6)."""
+        self.promises.heard(raft, message, before)
         if isinstance(message, PreVote):
             require(raft.hard_state == before, f"{raft.node_id} is changed by a pre-vote: {before}")
         if message.term > raft.term and not raft.halted:

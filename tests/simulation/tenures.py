@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING
 from attrs import define
 
 from nefia.raft.core import Raft
+from nefia.raft.entries import HardState
 from nefia.raft.messages import (
     AppendEntries,
     AppendReply,
@@ -117,6 +118,7 @@ class Promises:
     def sending(self, node: SimulatedNode, raft: Raft, message: Message, now: float) -> None:
         match message:
             case AppendEntries() | InstallSnapshot() | Heartbeat():
+                self._passes_on_its_wait(node, raft, message)
                 if (message.term, message.round) not in self._rounds:
                     own_end = now + raft.options.heartbeat_timeout / node.rate
                     end = max(own_end, self._tenures.end_before(message.term))
@@ -127,6 +129,23 @@ class Promises:
                 self._sustains(node, message.term, message.round, now)
             case VoteReply(granted=True):
                 self._votes(node, message, now)
+
+    @staticmethod
+    def _passes_on_its_wait(
+        node: SimulatedNode, raft: Raft, message: AppendEntries | InstallSnapshot | Heartbeat
+    ) -> None:
+        """The leader cannot know whether anybody still runs the services that it waits for."""
+        if raft.leader and raft.term == message.term:
+            wait_ms = int((raft.leader.predecessors_end_at - raft.now) * 1000)
+            stored_ms, kind = node.disk.hard_state.tenure_ms, type(message).__name__
+            require(left_ms(message.tenure_ms, 0) >= wait_ms, f"{node.id}'s {kind} omits its wait")
+            require(left_ms(stored_ms, 0) >= wait_ms, f"{node.id} has not stored its wait")
+
+    @staticmethod
+    def heard(raft: Raft, message: Message, before: HardState) -> None:
+        if not raft.leader and raft.hard_state.tenure_ms < before.tenure_ms:
+            is_over = type(message) is AppendEntries and message.clear
+            require(is_over, f"{raft.node_id} forgets a tenure that may not be over")
 
     def _sustains(self, node: SimulatedNode, term: int, round_: int, now: float) -> None:
         tenure_ms, end = self._rounds[term, round_]
