@@ -8,20 +8,33 @@ from __future__ import annotations
 import subprocess
 import sys
 from collections.abc import Sequence
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
 
+from nefia.guard.linux.syscalls import boottime
 from tests import ROOT
 from tests.end_to_end.cluster import PATIENT
 from tests.end_to_end.patched import patched_tree, planted
-from tests.end_to_end.test_disk import needs_strace
+from tests.end_to_end.test_disk import hung_disk, needs_strace
 from tests.hosts import needs_hosts
 from tests.trials.failover_mutants import MUTANTS, Mutant
-from tests.trials.failovers import FAST, KINDS, Failover, kill, measure, staged, violation
+from tests.trials.failovers import (
+    FAST,
+    KINDS,
+    Failover,
+    kill,
+    measure,
+    overlaps_of,
+    staged,
+    violation,
+)
+from tests.waiting import until
 
 TRIALS = 1
 """Trials of each kind. The stage `failovers` runs many more."""
+SYNC_SECONDS = 2
 WITHOUT_WAITING = "no wait for predecessors"
 PLAIN = ("kill", "stutter", "sigterm", "transfer")
 STUBBORN = ("kill_stubborn", "transfer_stubborn", "guard")
@@ -65,6 +78,36 @@ def test_stubborn_services_of_two_leaders_never_overlap() -> None:
 @needs_strace
 def test_a_hung_disk_causes_no_overlap() -> None:
     exclusive(["disk"])
+
+
+@contextmanager
+def slow_disks(calls: str):
+    with staged("polite", on_hosts=False) as scene, ExitStack() as disks:
+        leader, run = scene.settle()
+        for daemon in scene.cluster.daemons:
+            disks.enter_context(hung_disk(daemon, f"{calls}:delay_enter={SYNC_SECONDS}s"))
+        yield scene, leader, run
+
+
+@needs_strace
+def test_disks_that_are_all_slow_move_nothing() -> None:
+    with slow_disks("pwrite64,fdatasync,fsync") as (scene, leader, first):
+        for number in range(15):
+            leader.call("queue_push", payload=number)
+        assert [(run.key, run.lives_on) for run in scene.runs()] == [(first.key, True)]
+
+
+@needs_strace
+def test_slow_disks_give_services_within_ten_syncs_and_two_election_timeouts() -> None:
+    # Each durable write has one pwrite. Delaying its fdatasync too would count it twice.
+    with slow_disks("pwrite64,fsync") as (scene, leader, _):
+        leader.call("queue_push", payload="before")
+        killed_at = boottime()
+        leader.kill()
+        [new] = until(lambda: scene.runs()[1:], "the service runs again")
+        print(f"The service ran again after {new.began - killed_at:.1f} s.")
+        assert new.began - killed_at < 10 * SYNC_SECONDS + 2
+        assert overlaps_of(scene.runs()) == ()
 
 
 @pytest.mark.netns
