@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import itertools
 import os
+import signal
 import socket
+from contextlib import suppress
 from pathlib import Path
 from random import SystemRandom
 
-from tests.waiting import until
+from nefia.cli.processes import cpu_seconds
+from tests.waiting import at_leisure, until
 
 FIRST_PORT = 10_000
 PORT_COUNT = 10_000
@@ -51,6 +54,25 @@ def state_of(pid: int) -> str:
 def lives(pid: int) -> bool:
     """Return whether the process runs. A zombie does not, as an orphan may wait to be reaped."""
     return state_of(pid) not in ("", "Z", "X")
+
+
+def obeys_a_stop(pid: int) -> bool:
+    """Stop the process, and return whether it lives. A SIGKILL that was on its way comes first."""
+    with suppress(ProcessLookupError):
+        os.kill(pid, signal.SIGSTOP)
+    until(lambda: state_of(pid) == "T" or not lives(pid), "the process stops or ends")
+    return lives(pid)
+
+
+def wait_idle(pid: int) -> None:
+    """Wait until the process has done its work, and sleeps from one look to the next."""
+    spent = [-1.0]
+
+    def rests() -> bool:
+        spent.append(cpu_seconds(pid))
+        return spent[-1] == spent[-2] and state_of(pid) == "S"
+
+    at_leisure(rests, "the process is idle")
 
 
 def pid_in(path: Path) -> int:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.end_to_end.cluster import Cluster, new_cluster
+from tests.end_to_end.cluster import PATIENT, Cluster, new_cluster
 
 
 @pytest.fixture
@@ -21,7 +21,7 @@ def workdir() -> Iterator[Path]:
 @pytest.fixture
 def cluster(workdir: Path) -> Iterator[Cluster]:
     """A formed cluster of three nodes."""
-    with new_cluster(workdir) as three:
+    with new_cluster(workdir, raft=PATIENT) as three:
         yield three.form()
 
 

@@ -7,7 +7,6 @@ from __future__ import annotations
 import json
 import socket
 import tempfile
-import time
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -22,7 +21,7 @@ from nefia.raft.messages import AppendEntries, Message
 from nefia.raft.timing import EPOCH_SHIFT
 from nefia.state.codec import MESSAGES
 from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, new_cluster
-from tests.processes import memory_kib, open_files
+from tests.processes import memory_kib, open_files, wait_idle
 from tests.waiting import until
 
 STRANGERS = 60
@@ -281,6 +280,6 @@ def test_endless_lines_and_clients_that_do_not_read(cluster: Cluster) -> None:
                 deaf.sendall(b'{"action": "status"}\n' * 5000)
         except OSError:
             pass
-        time.sleep(0.5)
+        wait_idle(leader.pid)
         assert leader.status()["is_leader"]
         assert memory_kib(leader.pid) - before < 2 * MAX_GROWTH_KIB

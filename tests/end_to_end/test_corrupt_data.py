@@ -11,7 +11,7 @@ from pathlib import Path
 from nefia.storage.wal.format import BLOCK_BYTES
 from nefia.storage.wal.log_files import DIRECTORY
 from nefia.storage.wal.stable_store import IDENTITY_FILE, NAMES
-from tests.end_to_end.cluster import Daemon, all_tasks, new_cluster
+from tests.end_to_end.cluster import PATIENT, Daemon, all_tasks, new_cluster
 
 
 def newest_segment(log: Path) -> Path:
@@ -75,7 +75,7 @@ def put_back(sound: Path, log: Path) -> None:
 
 
 def test_a_log_that_cannot_be_this_nodes_is_refused(workdir: Path) -> None:
-    with new_cluster(workdir) as cluster:
+    with new_cluster(workdir, raft=PATIENT) as cluster:
         cluster.form()
         leader, follower, _ = cluster.daemons
         leader.call("queue_push", payload=1)

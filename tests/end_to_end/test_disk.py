@@ -95,7 +95,7 @@ def test_a_full_disk_on_a_single_node(workdir: Path) -> None:
 @needs_mount
 def test_a_leader_with_a_full_disk_resigns(workdir: Path) -> None:
     cluster: Cluster
-    with new_cluster(workdir) as cluster:
+    with new_cluster(workdir, raft=PATIENT) as cluster:
         first = cluster.daemons[0]
         with small_disk(first.state_dir / "cluster"):
             cluster.form()
@@ -137,7 +137,7 @@ def test_a_follower_with_a_full_disk_blocks_no_commit_and_recovers(workdir: Path
 def test_a_leader_whose_file_system_is_frozen_resigns_and_recovers(workdir: Path) -> None:
     """As during a virtual machine's snapshot, every writer blocks."""
     cluster: Cluster
-    with new_cluster(workdir) as cluster:
+    with new_cluster(workdir, raft=PATIENT) as cluster:
         first = cluster.daemons[0]
         data_dir = first.state_dir / "cluster"
         with small_disk(data_dir):

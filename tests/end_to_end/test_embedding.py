@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from nefia.base.errors import NefiaError, Refused
-from tests.end_to_end.cluster import Cluster, Daemon, new_cluster
+from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, new_cluster
 from tests.end_to_end.embedded import COUNTER
 from tests.manual.pages import program
 from tests.waiting import until
@@ -51,7 +51,7 @@ def test_the_document_shows_the_example() -> None:
 
 
 def test_the_example(workdir: Path) -> None:
-    with new_cluster(workdir, of=Counting) as cluster:
+    with new_cluster(workdir, of=Counting, raft=PATIENT) as cluster:
         cluster.form()
         leader = cluster.wait_leader()
         follower = next(node for node in cluster.daemons if node is not leader)

@@ -15,7 +15,7 @@ import pytest
 
 from nefia.cli.processes import cpu_seconds
 from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, new_cluster
-from tests.processes import memory_kib, open_files
+from tests.processes import memory_kib, open_files, wait_idle
 from tests.trials.reactor_load import with_reactors
 from tests.waiting import until
 
@@ -146,7 +146,7 @@ def test_long_lists_are_made_in_turns_with_all_else(cluster: Cluster) -> None:
         began = worked(leader)
         leader.status()
         assert worked(leader) - began < STATUS_SECONDS, "a load balancer would drop the leader"
-        time.sleep(0.5)
+        wait_idle(leader.pid)
         assert memory_kib(leader.pid) - before < MAX_GROWTH_KIB
     until(lambda: memory_kib(leader.pid) - before < MAX_GROWTH_KIB // 4, "the memory is back")
     assert leader.status()["term"] == term

@@ -5,13 +5,10 @@ from __future__ import annotations
 import json
 import socket
 from collections import Counter
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-import pytest
-
-from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, new_cluster, paused
+from tests.end_to_end.cluster import Cluster, Daemon, paused
 
 CONNECTIONS = 5
 PER_CONNECTION = 4096
@@ -42,12 +39,6 @@ def flood(leader: Daemon) -> Counter[str]:
         for client in clients:
             client.close()
     return answers
-
-
-@pytest.fixture
-def cluster(workdir: Path) -> Iterator[Cluster]:
-    with new_cluster(workdir, raft=PATIENT) as three:
-        yield three.form()
 
 
 def test_a_flood_is_answered_and_the_leader_stays(cluster: Cluster) -> None:

@@ -46,7 +46,7 @@ STOP_BUDGET_SECONDS = 0.5
 
 def test_events_through_failovers(workdir: Path) -> None:
     """On every node, each acknowledged event has exactly one task."""
-    with new_cluster(workdir) as cluster:
+    with new_cluster(workdir, raft=PATIENT) as cluster:
         urls = with_reactors(cluster)
         cluster.form()
         beacons = Beacons(urls, BEACONS, EVENTS)

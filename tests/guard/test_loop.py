@@ -8,7 +8,6 @@ import signal
 import stat
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -32,7 +31,7 @@ from nefia.guard.linux.processes import EXIT_TOO_LATE, MAX_OUTPUT_BYTES, Childre
 from nefia.guard.linux.syscalls import boottime
 from tests.guard import guard_driver
 from tests.guard.guard_driver import GuardProcess, guard, hook, shell
-from tests.processes import lives, pid_in
+from tests.processes import lives, obeys_a_stop, pid_in
 from tests.waiting import until
 
 DETACH = """
@@ -522,8 +521,7 @@ class TestTheseTestsNotice:
         unarmed = "processes.die_with = processes.GroupDeathSignal.arm = lambda _: None"
         without(monkeypatch, f"{NO_WATCHDOG}; {unarmed}")
         orphan, child = left_by_a_killed_guard(tmp_path)
-        time.sleep(0.2)
-        assert lives(child)
+        assert obeys_a_stop(child)
         for pid in (orphan, child):
             os.kill(pid, signal.SIGKILL)
 

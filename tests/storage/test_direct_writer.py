@@ -308,8 +308,8 @@ async def test_a_write_waits_for_the_threads_writes(
     monkeypatch.setattr(StableStore, "write", wait)
     nursery.start_soon(store.write, Write(1, hard_state=HardState(5)))
     await wait_all_tasks_blocked()
+    monkeypatch.setattr(DirectWriter, "begin", lambda *_: pytest.fail("the append overtakes"))
     ends = extend(store, 1)
-    await trio.sleep(0.02)
     assert not ends.told
     go_on.set()
     assert await ends.wait(1) == [None]

@@ -36,7 +36,7 @@ def three() -> Iterator[tuple[Cluster, dict[str, str]]]:
     """A formed cluster and its HTTP addresses. All tests share it, and the last one kills it."""
     with (
         tempfile.TemporaryDirectory(prefix="nefia-") as directory,
-        new_cluster(Path(directory)) as cluster,
+        new_cluster(Path(directory), raft=PATIENT) as cluster,
     ):
         [port] = free_ports(1)
         at = {daemon.node_id: observable(daemon, port) for daemon in cluster.daemons}
