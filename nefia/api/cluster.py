@@ -286,9 +286,9 @@ class SnapshotRestore(Change[Restored]):
     action = "snapshot_restore"
     step: str
     """An encoded command, in base64."""
-    keeps_rights: bool = False
-    """Refuse the last step if it would change a peer's group, extend its expiry, or replace a
-    tunnel's access rules."""
+    old_rights: bool = False
+    """Accept the last step even if it changes a person or a peer's group, extends a peer's expiry,
+    or replaces a tunnel's access rules."""
 
 
 class RightsPage(ReadResult):

@@ -86,6 +86,8 @@ class TunnelInvite(NewInvitation, Change[Invited]):
     """The peer's own settings, which take the place of the tunnel's defaults."""
     unset: tuple[Literal["expires"], ...] = ()
     """With `expires`, the peer never expires, even if the tunnel has a `lifetime`."""
+    person: Annotated[str, Meta(max_length=MAX_PERSON_CHARACTERS)] = ""
+    """Whose device it will be, as in `person_show`. By default a guest's, who is called `name`."""
 
     def check(self) -> Self:
         check_change(self.client, self.unset, expires=self.expires)

@@ -408,6 +408,25 @@ class SignInsEnded(Happening, tag="sign_ins_ended"):
     count: int
 
 
+class PersonChanged(Happening, tag="person_changed"):
+    """An administrator or the provider has decided about a person."""
+
+    group, says = "tunnel", "the person {name} ({person}) is {change}"
+    name: str
+    """The person's name."""
+    person: str
+    """The person's id."""
+    change: Literal["added", "changed", "suspended", "resumed", "removed", "refused", "readmitted"]
+
+
+class DeviceAssigned(Happening, tag="device_assigned"):
+    group, says = "tunnel", "{peer} of {service} belongs to {person}"
+    service: str
+    peer: str
+    person: str
+    """The person's id, or `nobody`."""
+
+
 class AccessAllowed(Happening, tag="access_allowed"):
     group, says = "tunnel", "the group {peer_group} of {service} may reach {rules}"
     service: str

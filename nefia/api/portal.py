@@ -16,6 +16,7 @@ from msgspec import Meta, Struct
 from nefia.api.access import Rule
 from nefia.api.action import Access, Done, Request
 from nefia.api.grants import (
+    MAX_PERSON_CHARACTERS,
     InvitationPage,
     Invited,
     NewInvitation,
@@ -84,6 +85,11 @@ Reason: TypeAlias = Literal[
     "routed",
     "shared",
     "in_file",
+    "no_such_person",
+    "namesakes",
+    "suspended",
+    "bound",
+    "no_room",
 ]
 
 _NAMED = "begins with a letter or digit, and has only letters, digits and ._@-"
@@ -108,12 +114,18 @@ REFUSALS: dict[Reason, tuple[type[errors.NefiaError], str]] = {
     "routed": (errors.Permission, "Networks are routed to this peer. Use the command line."),
     "shared": (errors.Permission, "Another tunnel has this peer too. Use the command line."),
     "in_file": (errors.Conflict, "This peer is in the tunnel's file, which holds no settings."),
+    "no_such_person": (errors.NotFound, "There is no such person."),
+    "namesakes": (errors.Conflict, "Several people have this name. Give the id of one."),
+    "suspended": (errors.Conflict, "This person's access is suspended or has ended."),
+    "bound": (errors.Conflict, "The person's group applies to all their devices. Change that one."),
+    "no_room": (errors.Conflict, "This person has as many devices as they may. Remove one first."),
 }
 
 
 def refusal(reason: Reason) -> errors.NefiaError:
     kind, message = REFUSALS[reason]
-    return kind(message, reason=reason)
+    is_of_person = reason in ("suspended", "bound", "no_room")
+    return kind(message, reason=reason, hint="see nefia person show" if is_of_person else "")
 
 
 def _check_secret(text: str, name: str = "new_secret") -> None:
@@ -274,7 +286,7 @@ class Device(Struct, kw_only=True):
     label: str
     """The name that its owner has given to a self-made peer, or else the peer's name."""
     person: str | None
-    """The `person` who has made it, if it is self-made."""
+    """The id of the person whose device it is."""
     connected: bool
     """It has had a handshake with the running hub in the last 3 minutes."""
     renews: bool
@@ -504,6 +516,8 @@ class PortalInvite(NewInvitation, PortalRequest[Invited], kw_only=True):
 
     secret: Secret
     new_secret: NewSecret = ""
+    person: Annotated[str, Meta(max_length=MAX_PERSON_CHARACTERS)] = ""
+    """Whose device it will be, as in `person_show`. By default a guest's, who is called `name`."""
 
     def check(self) -> Self:
         _check_secret(self.new_secret)

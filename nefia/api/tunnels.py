@@ -173,6 +173,8 @@ class Peer(Traffic, kw_only=True):
     """Its group."""
     client: Client = Client()
     """Its own settings, which take the place of the tunnel's defaults."""
+    person: str | None = None
+    """The id of the person whose device it is. `state`, `group` and `expires_at` follow them."""
 
 
 class Difference(Struct):

@@ -64,12 +64,12 @@ POLL_SECONDS = 0.02
 MAX_NAMES = 200
 MINUTES_PER_DAY = 24 * 60
 PRESENT_RIGHTS = (
-    "The present access rules and groups would stay, and of two expiries the earlier one. "
+    "The present people, access rules and groups would stay, and of two expiries the earlier one. "
     "--old-rights brings back those of the snapshot."
 )
 OLD_RIGHTS = (
-    "The access rules, groups and expiries would return to those of the snapshot, even where that "
-    "opens what was closed since."
+    "The people, access rules, groups and expiries would return to those of the snapshot, even "
+    "where that opens what was closed since."
 )
 
 _FILE = click.argument("file", type=click.Path(path_type=Path))
@@ -189,7 +189,7 @@ def restore(
 ) -> None:
     """Replace all sessions, tasks and tunnel peers with those in FILE.
 
-    The present access rules and groups stay, and each peer gets the earlier of its two expiries.
+    The present people, access rules and groups stay, and a peer gets the earlier of two expiries.
     It shows the date of FILE, the rights that differ and the tunnel peers that would be dropped,
     and asks if both stdin and stdout are a terminal.
 
@@ -232,10 +232,11 @@ def restore(
     if not yes and is_terminal():
         confirm("Replace all sessions, tasks and tunnel peers?")
     restore_id, level = os.urandom(RESTORE_ID_BYTES).hex(), status.feature_level or 2
+    says_so = old_rights and present is not None  # An older daemon lacks the parameter.
     with opened(file) as (_, records):
         made = steps(restore_id, records, info.place.term, level, kept or ())
         for number, step in enumerate(made):
-            send = partial(setup.call, SnapshotRestore(encode_step(step), kept is not None))
+            send = partial(setup.call, SnapshotRestore(encode_step(step), says_so))
             with_retries(partial(send, request_id=f"restore-{restore_id}-{number}"))
     _await_epoch(setup, status.term)
     show(result, f"Restored {what}.")

@@ -7,9 +7,9 @@ from collections.abc import Iterator, Sequence
 
 from nefia.api.access import described
 from nefia.base.text import format_duration
-from nefia.state.records import PeerState, TunnelAccess, TunnelRecord
+from nefia.state.records import PeerState, Person, TunnelAccess, TunnelRecord
 from nefia.state.tunnels.peers import Tunnels
-from nefia.state.tunnels.rights import PeerRights, Rights, TunnelRights
+from nefia.state.tunnels.rights import PeerRights, PersonRights, Rights, TunnelRights
 
 
 def differences(
@@ -28,7 +28,28 @@ def differences(
     ]
     for now in (it for it in peers.values() if not it.peer.is_removed):
         found += [f"{now.peer.name} of {now.peer.service} {each}." for each in _of_peer(then, now)]
+    for person in (it.person for it in present if isinstance(it, PersonRights)):
+        old = then.people.records.get((person.issuer, person.subject))
+        cases = _of_person(old or then.person(person.identity), person)
+        stays = "" if old else " The snapshot has no record of this person, so that always stays."
+        found += [f"{person.name} ({person.id}) {each}.{stays}" for each in cases]
     yield from sorted(found)
+
+
+def _of_person(then: Person, now: Person) -> Iterator[str]:
+    def facts(person: Person) -> tuple[str, ...]:
+        group, limit = person.group or person.claimed_group, person.device_limit
+        return (
+            "is suspended" if person.is_suspended else "is not suspended",
+            "is refused by the provider" if person.is_refused else "is not refused",
+            f"has the group {group}" if group else "has no group",
+            "has no limit on devices" if limit is None else f"has a device limit of {limit}",
+        )
+
+    for old, new in zip(facts(then), facts(now), strict=True):
+        if old != new:
+            yield f"{new} now, and {old} in the snapshot"
+    yield from _of_expiry(then.expires_ms, now.expires_ms)
 
 
 def _of_rules(then: TunnelAccess, now: TunnelAccess | None) -> Iterator[str]:
@@ -54,7 +75,14 @@ def _of_peer(saved: Tunnels, now: PeerRights) -> Iterator[str]:
     new, old = (f"the group {each}" if each else "no group" for each in groups)
     if new != old:
         yield f"has {new} now, and {old} in the snapshot"
-    new_ms, old_ms = now.peer.expires_ms, then.expires_ms
+    owners = now.profile.identity, saved.profiles.of(*now.place).identity
+    new, old = (each.id if each else "nobody" for each in owners)
+    if new != old:
+        yield f"belongs to {new} now, and to {old} in the snapshot"
+    yield from _of_expiry(then.expires_ms, now.peer.expires_ms)
+
+
+def _of_expiry(old_ms: int, new_ms: int) -> Iterator[str]:
     if bool(new_ms) != bool(old_ms):
         yield f"has an expiry only {'now' if new_ms else 'in the snapshot'}"
     elif new_ms != old_ms:

@@ -16,6 +16,7 @@ from nefia.hub.actions.help_desk import HelpDesk
 from nefia.hub.actions.peer_admin import PeerAdmin
 from nefia.hub.actions.peer_import import PeerImport
 from nefia.hub.actions.peer_lookup import PeerLookup
+from nefia.hub.actions.person_admin import PersonAdmin
 from nefia.hub.actions.portal import PortalActions
 from nefia.hub.actions.restore import RestoreActions
 from nefia.hub.actions.rule_admin import RuleAdmin
@@ -42,6 +43,7 @@ def owners(context: Context) -> list[object]:
         RuleAdmin(hubs),
         RestoreActions(hubs),
         grants,
+        PersonAdmin(gate),
         PortalActions(gate),
         HelpDesk(gate, lookup),
     ]

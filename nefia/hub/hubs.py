@@ -15,7 +15,7 @@ from nefia.api.history import Happening
 from nefia.api.services import Traffic
 from nefia.api.tunnels import Hub, Peer, needs_upgrade
 from nefia.base.caller import describe_caller
-from nefia.base.errors import InvalidArgument, NotFound, Overloaded, ServiceFailed
+from nefia.base.errors import InvalidArgument, NewerFormat, NotFound, Overloaded, ServiceFailed
 from nefia.base.text import format_address, format_second
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.tunnel.references import competing_routes
@@ -30,6 +30,7 @@ from nefia.hub.service import Tunnel, tunnels_among
 from nefia.net.resolver import hosts_of
 from nefia.node.node import Node
 from nefia.services.tenure import TenureManager
+from nefia.state.records import Person
 
 THREAD_SECONDS = 10.0
 MAX_THREADS = 2
@@ -150,6 +151,24 @@ class Hubs:
     def require_level(self) -> None:
         if self.node.replica.feature_level < peer_settings.LEVEL:
             raise needs_upgrade()
+
+    @property
+    def has_people(self) -> bool:
+        return self.node.replica.feature_level >= Person.stored.level
+
+    def require_people(self) -> None:
+        if not self.has_people:
+            raise NewerFormat(
+                "a member runs nefia 0.3 or older, which cannot store what binds a person",
+                changed=False,
+                hint="upgrade all members; until then, nefia tunnel disable keeps a device out, "
+                "and its owner from adding another",
+            )
+
+    async def sync_all(self) -> bool:
+        """Bring all hubs up to date, since several may have a key. Return False if one is not."""
+        done = [await tunnel.sync_peers() for tunnel in self.tunnels().values()]
+        return all(done)
 
     async def record(self, what: Happening) -> None:
         _log.info("tunnel_changed", what=str(what), by=describe_caller("this node"))

@@ -42,9 +42,9 @@ from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.link.resolver import Resolver
 from nefia.hub.link.route_watch import RouteWatch
 from nefia.hub.link.routes import Routes, routed_networks
-from nefia.hub.peers import people
 from nefia.hub.peers.admission import Admission, PeerRegistry, admit, named_endpoints
 from nefia.hub.peers.replicated_state import TunnelStore
+from nefia.hub.people import claims
 from nefia.services.interface import GuardedService, Service, Tenure
 
 POLL_SECONDS = 3.0
@@ -585,7 +585,7 @@ class Tunnel:
         if restriction:
             yield from shown.GroupsWithoutRules.of(name, restriction.without_rules - {UNMATCHED})
             ungrouped = self._admission.ungrouped_people
-            yield from people.warnings(ungrouped, restriction.access, self.store.configured())
+            yield from claims.warnings(ungrouped, restriction.access, self.store.configured())
         elif self._last_inputs and (stored := {*self._last_inputs[1].access}):
             tunnels = {it.name for it in self.store.configured() if isinstance(it, WireguardConfig)}
             for former in sorted(stored - tunnels):

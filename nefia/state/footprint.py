@@ -18,6 +18,7 @@ from nefia.state.records import (
     Identity,
     Outcome,
     PeerProfile,
+    Person,
     Refusal,
     Session,
     SessionOutcome,
@@ -96,7 +97,8 @@ def of_profile(profile: PeerProfile) -> int:
     texts = profile.client.texts
     text_bytes = sum(map(of_text, (profile.service, profile.owner, profile.group, *texts)))
     fixed_bytes = PROFILE_BYTES + CLIENT_TEXT_BYTES * len(texts)
-    return fixed_bytes + weighted(text_bytes) + _of_identity(profile.identity)
+    people = profile.identity, profile.admitted_by
+    return fixed_bytes + weighted(text_bytes) + sum(map(_of_identity, people))
 
 
 def of_grant(grant: Grant) -> int:
@@ -104,7 +106,13 @@ def of_grant(grant: Grant) -> int:
     names = grant.service, grant.name, grant.invited_by, grant.owner, grant.group
     text_bytes = sum(map(of_text, (*names, *texts)))
     fixed_bytes = GRANT_BYTES + CLIENT_TEXT_BYTES * len(texts)
-    return fixed_bytes + weighted(text_bytes) + _of_identity(grant.identity)
+    people = grant.identity, grant.invitee, grant.sponsor
+    return fixed_bytes + weighted(text_bytes) + sum(map(_of_identity, people))
+
+
+def of_person(person: Person) -> int:
+    texts = person.name, person.group, person.claimed_group or ""
+    return _of_identity(person.identity) + weighted(sum(map(of_text, texts)))
 
 
 def _of_identity(who: Identity | None) -> int:

@@ -60,6 +60,7 @@ from nefia.state.restore import Part, PendingRestore
 from nefia.state.sessions import Sessions
 from nefia.state.tables import DIGEST_BYTES, DIGEST_MODULUS, hash_sum
 from nefia.state.tunnels.peers import Tunnels, find_conflict
+from nefia.state.tunnels.people import People
 from nefia.state.tunnels.secrets import store_secret
 from nefia.state.tunnels.visitors import Visitors
 from nefia.state.validation import task_number
@@ -147,7 +148,7 @@ class Machine:
         self._connect(self.budget.limit)
 
     def _bound_handlers(self) -> dict[type[Command], Callable[..., Outcome]]:
-        queue, visitors = self._queue, Visitors(self.tunnels)
+        queue, visitors, people = self._queue, Visitors(self.tunnels), People(self.tunnels)
         return {
             commands.OpenSession: self._sessions.open,
             commands.TouchSession: self._sessions.touch,
@@ -196,11 +197,14 @@ class Machine:
             commands.SetKeyDisabled: self.tunnels.set_disabled,
             commands.StoreSecret: lambda command, _: store_secret(self.tunnels, command),
             commands.RecordSightings: self.tunnels.record_sightings,
-            commands.AddGrant: self.tunnels.grants.add,
+            commands.AddGrant: people.add_grant,
             commands.RevokeGrants: self.tunnels.grants.revoke,
             commands.AddPeerByGrant: visitors.add,
             commands.ChangePeerByGrant: visitors.change,
             commands.RenewDevices: visitors.renew,
+            commands.ChangePerson: people.change,
+            commands.VouchForPerson: people.vouch,
+            commands.AssignDevice: people.assign,
             commands.PutStatement: self.statements.store,
             commands.ApplicationCommand: self._apply_to_application,
         }

@@ -338,7 +338,7 @@ class TestRestoring:
         restored = {record for _, record in cluster.machine.tunnels.records()}
         assert restored == {other, *(then if options else now)}
         *_, last = (each for each in daemon.requests if each.action == "snapshot_restore")
-        assert last.params.keeps_rights == (not options)
+        assert last.params.old_rights == bool(options)
 
     def test_a_snapshot_of_another_cluster_is_refused(
         self, tmp_path: Path, directory: SnapshotDirectory

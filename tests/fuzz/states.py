@@ -119,12 +119,12 @@ NESTED = {
     "addition": (commands.AddTunnelPeerV4,),
     "change": get_args(commands.PeerChange),
 }
+IDENTITIES = Identity("https://id", "7"), Identity.local("a"), Identity("", "\n")
 ONLY: dict[str, Sequence[Any]] = {
     **dict.fromkeys(("allowed_ips", "networks", "reserved", "reusable"), NETWORKS),
     **dict.fromkeys(("hash", "by"), ("0" * 64, "1" * 64, "")),
     "client": CLIENTS,
     "unset": ((), (), ("dns",), ("expires", "owner"), ("lifetime",), ("",)),
-    "identity": (None, Identity("https://id", "7"), Identity("", "\n")),
     "claims": ((), ("staff",)),
     "public_keys": ((), tuple(SENSIBLE["public_key"])),
 }
@@ -170,6 +170,7 @@ class Choices:
         if "None" in text and self.of((True, False)):
             return None
         pools = {"bool": (False, True), "int": NUMBERS, "bytes": BYTES, "dict": LABELS}
+        pools["Identity"] = IDENTITIES
         return self.of(next((pool for name, pool in pools.items() if name in text), TEXTS))
 
     def part(self, kind: type[P]) -> P:

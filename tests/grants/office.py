@@ -14,14 +14,19 @@ import pytest
 import trio
 from attrs import evolve
 
+from nefia.admin.actions.context import Context
 from nefia.base.errors import NefiaError, ServiceFailed
 from nefia.config.schema.portal import OpenIdConfig, PortalConfig
 from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.wg_quick import TunnelFile, parse_tunnel_file
+from nefia.hub.actions.grants import GrantActions
+from nefia.hub.actions.provider import Provider
+from nefia.hub.hubs import Hubs
 from nefia.hub.link.device import PeerStatus
 from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.peers.replicated_state import ReplicaTunnelStore
 from nefia.node.node import Node
+from nefia.state.records import Identity
 from tests.node.cluster import Cluster
 from tests.state.test_state_tunnels import key
 
@@ -159,6 +164,12 @@ class Office:
         asserted = {"issuer": ISSUER, "subject": subject, "name": subject.title()} | params
         signed_in = await self.ask("portal_sign_in", claims=claims or ["staff"], **asserted)
         return Visitor(self, signed_in["secret"])
+
+    async def recheck(self, subject: str, *claims: str) -> None:
+        """Let the provider answer without a sign-in. With no claims, it refuses the person."""
+        hubs = Hubs(Context(self.cluster.up[await self.cluster.new_leader()].node))
+        provider, who = Provider(hubs, GrantActions(hubs)), Identity(ISSUER, subject)
+        await (provider.vouch(who, "", claims, ()) if claims else provider.refuse(who))
 
     async def history(self) -> list[tuple[str, str]]:
         events = (await self.ask("history", limit=1000))["events"]

@@ -39,7 +39,7 @@ async def begin_restore(office: Office, saved: list):
         await office.ask("snapshot_restore", step=part)
 
     async def finish() -> None:
-        await office.ask("snapshot_restore", step=last, keeps_rights=True, request_id=name)
+        await office.ask("snapshot_restore", step=last, request_id=name)
         await trio.sleep(3)  # A new epoch begins with an election.
 
     return finish
@@ -152,7 +152,7 @@ async def test_a_change_during_a_restore_is_not_undone(three: Office) -> None:
     finish = await begin_restore(three, saved)
     await three.tunnel("set", name="ann", group="guests")
     await three.fail_over()
-    with pytest.raises(Conflict, match="changed during the restore"):
+    with pytest.raises(Conflict, match="would undo a change"):
         await finish()
     finish = await begin_restore(three, saved)
     await finish()

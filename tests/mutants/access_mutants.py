@@ -65,7 +65,7 @@ ACCESS_MUTANTS = (
     _unnamed("the members' ports are open", "[*members, *link_local,", "[*link_local,"),
     _unnamed("the link-local range is open", "[*members, *link_local,", "[*members,"),
     _unnamed("any rule names them", "ports + _accept_unless_unnamed(rule)", "ports + nft.accept()"),
-    _restore("brings back old rules", RIGHTS, "it.service in restricted", "False"),
+    _restore("brings back old rules", RIGHTS, "in (rules, people)", "in (people,)"),
     _restore("brings back old groups", RIGHTS, '("group", "identity",', '("identity",'),
     _restore("extends an expiry", RIGHTS, "replace(then, expires_ms=earlier_ms)", "then"),
     _restore("frees a peer of the file", RIGHTS, "elif now.restricts_file:", "elif False:"),
@@ -79,7 +79,7 @@ ACCESS_MUTANTS = (
     _restore(
         "ends unchecked",
         "nefia/hub/actions/restore.py",
-        "if request.keeps_rights:",
+        "if not request.old_rights:",
         "if False:",
         "a_change_during_a_restore_is_not_undone",
     ),

@@ -11,7 +11,7 @@ SERVER = "nefia/admin/server.py"
 GRANTS = "nefia/state/tunnels/grants.py"
 VISITORS = "nefia/state/tunnels/visitors.py"
 MIDDLEWARE = "nefia/portal/middleware.py"
-PEOPLE = "nefia/hub/peers/people.py"
+PEOPLE = "nefia/hub/people/claims.py"
 RECEIPTS = "nefia/hub/actions/receipts.py"
 SITE = "nefia/portal/site.py"
 
@@ -38,7 +38,7 @@ PORTAL_MUTANTS = (
     _without("an invitation stays open", VISITORS, "grant.kind is GrantKind.INVITATION", "state"),
     _without("a used one adds", VISITORS, "grant.kind is GrantKind.USED_INVITATION", "state"),
     _without("the state takes a known key", VISITORS, "tunnels.knows(key)", "state"),
-    _without("no limit of devices", VISITORS, "len(devices) >= limit", "state"),
+    _without("no limit of devices", VISITORS, "len(devices) < limit", "state", "True"),
     _without("the state lets others in", VISITORS, "peer not in self.devices(grant)", "state"),
     _without(
         "networks that were routed meanwhile are changed",
@@ -203,9 +203,9 @@ PORTAL_MUTANTS = (
     ),
     _without(
         "either claim makes an administrator",
-        ACTIONS,
-        "request.admin_claims if",
+        PEOPLE,
+        "admin_claims if",
         "groups",
-        "(*request.claims, *request.admin_claims) if",
+        "(*claims, *admin_claims) if",
     ),
 )

@@ -150,6 +150,9 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.RevokeAccess("wg0", "staff", ("hub",), ("443/tcp",)),
     c.EndAccess("wg0"),
     c.StoreSecret("acme/account", b"s"),
+    c.ChangePerson(wire_records.IDENTITY, "Anna", "staff", 7, 2, ("group",), True, True, "1f"),
+    c.VouchForPerson(wire_records.IDENTITY, "Anna", "staff", ("it",)),
+    c.AssignDevice("wg0", "k=", wire_records.IDENTITY, "1f"),
     c.RestoreRecords("r-1", 1, "person", b"\x90"),
 )
 

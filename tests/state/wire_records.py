@@ -21,6 +21,7 @@ from nefia.state.records import (
     Outcome,
     PeerProfile,
     PeerSighting,
+    Person,
     Record,
     Refusal,
     Request,
@@ -121,4 +122,5 @@ RECORDS: tuple[Record, ...] = (
     GRANT,
     ACCESS,
     SealedSecret("acme/account", b"\x04" * 17),
+    Person("https://id", "7", "Anna", "guests", 9, 2, True, True, "staff"),
 )

@@ -21,9 +21,13 @@ from nefia.node.node import Node
 from nefia.state.commands import (
     AddTunnelPeer,
     AllowAccess,
+    AssignDevice,
     ChangePeerByGrant,
+    ChangePerson,
     Command,
     RenewDevices,
+    RevokeAccess,
+    VouchForPerson,
 )
 from nefia.state.machine import Machine
 from nefia.state.records import Outcome, Refusal
@@ -31,7 +35,16 @@ from nefia.state.records import Outcome, Refusal
 READS_PER_ROUND = 4
 """The most reads that are answered in one round of the event loop, for all clients together. A page
 of a list takes some milliseconds, and heartbeats must get through in between."""
-_MAY_TAKE_RIGHTS = (AddTunnelPeer, AllowAccess, ChangePeerByGrant, RenewDevices)
+_MAY_TAKE_RIGHTS = (
+    AddTunnelPeer,
+    AllowAccess,
+    RevokeAccess,
+    ChangePeerByGrant,
+    RenewDevices,
+    ChangePerson,
+    VouchForPerson,
+    AssignDevice,
+)
 """The commands that can take away what a restore would give back."""
 
 _log = structlog.get_logger()

@@ -13,7 +13,7 @@ from attrs import evolve, frozen
 from nefia.api.access import named_group
 from nefia.config.tunnel.wg_quick import WireguardPeer
 from nefia.hub.link.device import PeerStatus
-from nefia.state.records import PeerProfile, TunnelAccess
+from nefia.state.records import TunnelAccess
 from nefia.state.tunnels.validation import is_host, span_of
 
 
@@ -32,12 +32,11 @@ class Restriction:
         cls,
         access: TunnelAccess,
         peers: Mapping[str, WireguardPeer],
-        profiles: Mapping[tuple[str, str], PeerProfile],
+        group_by_key: Mapping[str, str],
     ) -> Restriction:
         groups = {}
         for key, peer in peers.items():
-            profile = profiles.get((access.service, key))
-            groups.update(dict.fromkeys(peer.networks, profile.group if profile else ""))
+            groups.update(dict.fromkeys(peer.networks, group_by_key.get(key, "")))
         targets = {named_group(rule.to) for rule in access.rules}
         used = {*groups.values(), named_group(access.default)}
         return cls(access, groups, frozenset(used - access.groups - targets - {""}))

@@ -4,16 +4,18 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Any
+from typing import Any, TypeAlias
 
 import trio
 
 from nefia.api import portal as api
+from nefia.api.people import PortalOnPerson, PortalPeople, PortalSetPerson
 from nefia.api.portal import refusal
 from nefia.base.caller import set_caller
 from nefia.base.errors import OutcomeUnknown
 from nefia.config.schema.portal import PortalConfig
-from nefia.hub.actions.grants import GrantActions, hash_of, is_admin, is_admitted
+from nefia.hub.actions.grants import GrantActions, hash_of, is_admin
+from nefia.hub.actions.provider import Provider
 from nefia.hub.actions.visit import Visit
 from nefia.hub.hubs import Hubs
 from nefia.state.records import Grant, GrantKind
@@ -25,6 +27,9 @@ NAME_BYTES_IN_HISTORY = 38
 
 INVITATIONS = GrantKind.INVITATION, GrantKind.USED_INVITATION
 
+Asked: TypeAlias = api.WithSecret[Any] | PortalPeople | PortalOnPerson | PortalSetPerson
+"""A request with a secret. A struct can take its fields from only one base."""
+
 
 class Gate:
     """One change and one read of peers run at a time. However many the portal sends, an operator's
@@ -32,6 +37,7 @@ class Gate:
 
     def __init__(self, hubs: Hubs, grants: GrantActions) -> None:
         self._node, self.hubs, self.grants = hubs.node, hubs, grants
+        self.provider = Provider(hubs, grants)
         self._changing, self.reading = trio.Lock(), trio.Lock()
 
     async def holder(self, secret: str, *kinds: GrantKind) -> tuple[Grant, PortalConfig]:
@@ -39,7 +45,7 @@ class Gate:
         known = (await self._node.replica.read()).tunnels.grants
         portal, service = self.grants.portal()
         grant = known.get(hash_of(secret), self.hubs.now(), *(kinds or [GrantKind.SIGN_IN]))
-        if grant is None or grant.service != service or not is_admitted(grant, portal.openid):
+        if grant is None or grant.service != service or not self.grants.counts(grant):
             raise refusal("bad_link" if kinds else "signed_out")
         act_as(grant)
         return grant, portal
@@ -63,7 +69,7 @@ class Gate:
 
     @asynccontextmanager
     async def visit(
-        self, request: api.WithSecret[Any], *kinds: GrantKind, admin: bool = False
+        self, request: Asked, *kinds: GrantKind, admin: bool = False
     ) -> AsyncIterator[Visit]:
         await self.holder(request.secret, *kinds)  # A stranger takes nobody's turn.
         async with self.turn(request):

@@ -17,15 +17,18 @@ from nefia.api.tunnels import Client
 from nefia.base.caller import describe_caller
 from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError, TooLarge
 from nefia.base.text import format_instant
-from nefia.config.schema.portal import EVERYBODY, OpenIdConfig, PortalConfig
+from nefia.config.schema.portal import OpenIdConfig, PortalConfig
 from nefia.config.tunnel.client_file import ClientFile, require_reachable
 from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.hub.hubs import Hubs, hub_of
 from nefia.hub.peers import peer_settings
+from nefia.hub.people import claims
+from nefia.hub.people.roster import find_person
 from nefia.state.commands import AddGrant, Command, RevokeGrants
 from nefia.state.limits import DAY_MS
 from nefia.state.records import Denial, Grant, GrantKind, Outcome, SweepOutcome
 from nefia.state.tables import page_of
+from nefia.state.tunnels import rule
 from nefia.state.tunnels.grants import MAX_INVITATIONS
 
 SECRET_BYTES = 16
@@ -45,16 +48,7 @@ def hash_of(secret: str) -> str:
 def is_admin(grant: Grant, openid: OpenIdConfig | None) -> bool:
     if grant.identity is None:
         return True
-    return openid is not None and not {*grant.claims}.isdisjoint(openid.admins)
-
-
-def is_admitted(grant: Grant, openid: OpenIdConfig | None) -> bool:
-    """Judge a sign-in by the configuration as it is now, so that a reload applies at once."""
-    if grant.identity is None:
-        return True
-    if openid is None or grant.identity.issuer != openid.issuer:
-        return False
-    return is_admin(grant, openid) or not {EVERYBODY, *grant.claims}.isdisjoint(openid.staff)
+    return openid is not None and claims.administer(grant.claims, openid)
 
 
 class GrantActions:
@@ -114,6 +108,17 @@ class GrantActions:
             )
         return portal, self._hubs.tunnel(portal.tunnel).config.name
 
+    def counts(self, grant: Grant) -> bool:
+        """Judge a secret by its people, and a sign-in by the present configuration too."""
+        if not rule.counts(grant, self._node.machine.tunnels.people.records, self._hubs.now()):
+            return False
+        if grant.identity is None:
+            return True
+        openid = portal.openid if (portal := self._configured()) else None
+        if openid is None or grant.identity.issuer != openid.issuer:
+            return False
+        return claims.admit(grant.claims, openid)
+
     def _configured(self) -> PortalConfig | None:
         services = (each for t in self._hubs.tunnels().values() for each in t.store.configured())
         return next((each for each in services if isinstance(each, PortalConfig)), None)
@@ -154,6 +159,7 @@ class GrantActions:
 
         warnings, grant = await self._hubs.in_thread(prepare)
         grant = replace(grant, invited_by=describe_caller(self._node.node_id))
+        grant = await self._with_people(grant, request.person, by)
         opened = self._node.machine.tunnels.grants.invitations(service, self._hubs.now())
         before = [each.hash for each in opened if each.name == grant.name]
         grant = await self.add(grant, request.valid.ms if request.valid else INVITATION_MS, by)
@@ -162,6 +168,15 @@ class GrantActions:
         url = portal.url + api.INVITATION_PATH + secret
         replaced = before not in ([], [grant.hash])
         return api.Invited(url, self._invitation(grant), replaced, self._runs(portal), warnings)
+
+    async def _with_people(self, invitation: Grant, who: str, by: str) -> Grant:
+        if who:
+            self._hubs.require_people()
+            invitation = replace(invitation, invitee=(await find_person(self._hubs, who)).identity)
+        tunnels = self._node.machine.tunnels
+        peer_settings.require_unbound(tunnels.person(invitation.holder), invitation.group or None)
+        sponsor = tunnels.grants.table.records.get(by) if self._hubs.has_people else None
+        return replace(invitation, sponsor=sponsor.holder) if sponsor else invitation
 
     async def add(self, grant: Grant, valid_ms: int, by: str = "") -> Grant:
         """Store a grant, and return it with its times."""
@@ -197,7 +212,7 @@ class GrantActions:
     def sign_ins(self, limit: int, cursor: str) -> api.SignInPage:
         found = self._node.machine.tunnels.grants.sign_ins(self._hubs.now())
         portal = self._configured()
-        found = [each for each in found if is_admitted(each, portal.openid if portal else None)]
+        found = [each for each in found if self.counts(each)]
         page, following = _page(found, lambda each: f"{each.name} {each.id}", limit, cursor)
         return api.SignInPage([self.sign_in(each, portal) for each in page], following)
 

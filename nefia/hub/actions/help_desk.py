@@ -131,7 +131,12 @@ class HelpDesk:
             check("bad_name", validation.check_name, as_stored(request.name))
             check_settings(request.owner, request.group)
             asked = grants.TunnelInvite(
-                request.name, request.valid, request.expires, request.owner, request.group
+                request.name,
+                request.valid,
+                request.expires,
+                request.owner,
+                request.group,
+                person=request.person,
             )
             secret = request.new_secret or new_secret()
             return await self._grants.invite(asked, secret, grant.hash)

@@ -15,6 +15,7 @@ from nefia.api.history import (
     PeerSwitched,
     TunnelDefaultsChanged,
 )
+from nefia.api.portal import refusal
 from nefia.api.tunnels import (
     DefaultsResult,
     OnPeer,
@@ -42,6 +43,7 @@ from nefia.state.commands import (
     SetKeyDisabled,
 )
 from nefia.state.records import Outcome, TunnelOutcome
+from nefia.state.tunnels import rule
 
 Commit: TypeAlias = Callable[[Command, str], Awaitable[Outcome]]
 Verb: TypeAlias = Literal["added", "changed", "removed"]
@@ -173,6 +175,9 @@ class PeerAdmin:
             tunnel, directory = await self._hubs.find_as_leader(request.service)
             peer = await self._hubs.in_thread(lambda: directory.require(request.name))
             key = peer.public_key
+            owner = peer.identity and self._node.machine.tunnels.person(peer.identity)
+            if owner and not is_disabled and rule.standing(owner, self._hubs.now()) != "active":
+                raise refusal("suspended")  # Enabling the key would not admit it.
             await self._commit(SetKeyDisabled(key, is_disabled), request.request_id)
             in_effect = await tunnel.sync_peers() and not tunnel.is_left_out(key)
             after = evolve(directory, registry=tunnel.store.registry())

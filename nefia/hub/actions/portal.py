@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import structlog
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from nefia.admin.actions.action import performs
 from nefia.api import grants, tunnels
@@ -12,20 +12,17 @@ from nefia.api.action import Done
 from nefia.api.history import PeerChanged, SignInLinkChanged
 from nefia.api.portal import refusal
 from nefia.api.values import Duration
-from nefia.base.text import printable
 from nefia.config.schema.portal import UNMATCHED, OpenIdConfig, PortalConfig
-from nefia.config.tunnel.peer_names import as_stored, composed
+from nefia.config.tunnel.peer_names import as_stored
 from nefia.hub.actions.gate import INVITATIONS, Gate, act_as
-from nefia.hub.actions.grants import hash_of, is_admitted, new_secret
+from nefia.hub.actions.grants import hash_of, new_secret
+from nefia.hub.actions.provider import name_of
 from nefia.hub.actions.visit import Visit, active_peer, check
-from nefia.hub.peers import people
 from nefia.state.commands import RenewDevices, RevokeGrants
 from nefia.state.records import Grant, GrantKind, Identity
-from nefia.state.tunnels import validation
-from nefia.state.tunnels.visitors import Visitors
+from nefia.state.tunnels import rule, validation
 
 SIGN_IN_MS = 12 * 3_600_000
-MAX_NAME_CHARACTERS = 100
 
 _log = structlog.get_logger()
 
@@ -83,17 +80,16 @@ class PortalActions:
     @performs(api.PortalSignIn)
     async def portal_sign_in(self, request: api.PortalSignIn) -> api.SignedIn:
         async with self._gate.turn(request):
-            known = (await self._node.replica.read()).tunnels.grants
+            await self._node.replica.read()
             (portal, service), secret = self._grants.portal(), new_secret()
             check("not_admitted", validation.check_person, request.issuer, request.subject)
-            if portal.openid is None:
-                raise refusal("not_admitted")
-            grant = _asserted(request, portal.openid, hash_of(secret), service)
+            who = Identity(request.issuer, request.subject)
+            name = name_of(request.name) or name_of(request.subject) or who.id
+            grant = Grant(hash_of(secret), GrantKind.SIGN_IN, service, name, identity=who)
             act_as(grant)
-            if not is_admitted(grant, portal.openid):
-                assert grant.person is not None
-                if known.sign_ins(self._hubs.now(), grant.person):  # The newest token counts.
-                    await self._grants.revoke(RevokeGrants(grant.person))
+            said = await self._gate.provider.vouch(who, name, request.claims, request.admin_claims)
+            grant = replace(grant, claims=said.claims)
+            if portal.openid is None or not said.is_admitted or not self._grants.counts(grant):
                 raise refusal("not_admitted")
             grant = await self._grants.add(grant, SIGN_IN_MS)
             _log.info("portal_signed_in", name=grant.name, person=grant.person)
@@ -107,16 +103,13 @@ class PortalActions:
         grant, keys = visit.grant, tuple([each.public_key for each in devices])
         lifetime_ms, group = round(openid.lifetime * 1000), self._group_of(grant, openid)
         await self._grants.commit(RenewDevices(grant.hash, keys, lifetime_ms, group))
-        for each in devices:
+        for each in () if self._hubs.has_people else devices:  # Otherwise the person has an event.
             if visit.rules.tunnels.profiles.of(grant.service, each.public_key).group != each.group:
                 moved = PeerChanged(grant.service, each.name, "changed", each.allowed_ips)
                 await self._hubs.record(moved)
 
     def _group_of(self, grant: Grant, openid: OpenIdConfig) -> str:
-        tunnels = self._node.machine.tunnels
-        devices = Visitors(tunnels).devices(grant)
-        profiles = [tunnels.profiles.of(each.service, each.public_key) for each in devices]
-        return people.group_of(grant.claims, openid, profiles)
+        return self._gate.provider.group_of(grant.holder, grant.claims, openid)
 
     def _signed_in(self, secret: str, grant: Grant, portal: PortalConfig) -> api.SignedIn:
         left_seconds = max(0, grant.expires_ms - self._hubs.now()) // 1000
@@ -124,11 +117,12 @@ class PortalActions:
 
     def _me(self, grant: Grant, portal: PortalConfig) -> api.Me:
         openid = portal.openid if grant.identity else None
+        person = self._node.machine.tunnels.person(grant.holder)
         return api.Me(
             **asdict(self._grants.sign_in(grant, portal)),
             tunnel=grant.service,
-            group=(self._group_of(grant, openid) or None) if openid else None,
-            device_limit=openid.devices if openid else 0,
+            group=(person.group or self._group_of(grant, openid) or None) if openid else None,
+            device_limit=rule.device_limit(person, openid.devices) if openid else 0,
         )
 
     @performs(api.PortalMe)
@@ -166,7 +160,7 @@ class PortalActions:
                 public_key=request.public_key,
                 expires=Duration(f"{round(openid.lifetime * 1000)}ms"),
                 owner=grant.name,
-                group=self._group_of(grant, openid),
+                group=await self._gate.provider.apply(grant.identity, grant.claims, openid),
             )
             return await visit.add(asked, request.retry_secret, openid.devices)
 
@@ -189,19 +183,6 @@ class PortalActions:
             peer = await visit.find(request.name)
             asked = tunnels.TunnelRemove(peer.public_key, visit.grant.service)
             return visit.changed(await visit.changer(peer).remove(asked))
-
-
-def _asserted(request: api.PortalSignIn, openid: OpenIdConfig, hashed: str, service: str) -> Grant:
-    """Return the sign-in that the portal asks for, with only the claim values that matter."""
-    named = {*openid.staff, *[value for value, _ in openid.groups]}
-    for_admins = request.admin_claims if openid.admins_claim else request.claims
-    values = named.intersection(request.claims) | {*openid.admins}.intersection(for_admins)
-    name = " ".join(request.name[:MAX_NAME_CHARACTERS].split()) or request.subject
-    return Grant(
-        *(hashed, GrantKind.SIGN_IN, service, printable(composed(name), MAX_NAME_CHARACTERS)),
-        identity=Identity(request.issuer, request.subject),
-        claims=tuple(sorted(values)),
-    )
 
 
 def _invited(grant: Grant, public_key: str) -> tunnels.TunnelAdd:

@@ -14,7 +14,14 @@ from nefia.raft.timing import first_of_next_epoch
 from nefia.state.commands import EndRestore
 from nefia.state.records import PeerProfile
 from nefia.state.restore import decode_step
-from nefia.state.tunnels.rights import PeerRights, Rights, TunnelRights, encode_rights, with_rights
+from nefia.state.tunnels.rights import (
+    PeerRights,
+    PersonRights,
+    Rights,
+    TunnelRights,
+    encode_rights,
+    with_rights,
+)
 
 PAGE_BYTES = 256 * 1024
 """A page ends with the record that reaches this size."""
@@ -43,7 +50,7 @@ class RestoreActions:
             await self._context.commit(command, request.request_id)
             return api.Restored(changed=False)
         async with self._context.changing_rights:
-            if request.keeps_rights:
+            if not request.old_rights:
                 await self._require_present_rights(command.restore_id)
             raft, machine = self._node.replica.raft, self._node.replica.applier.machine
             first = first_of_next_epoch(raft.term, machine.last_token, command.first)
@@ -58,9 +65,8 @@ class RestoreActions:
         present = await self._present_rights()
         if await self._hubs.in_thread(lambda: {*with_rights(sent, present, saved_ms)} != {*sent}):
             raise Conflict(
-                "a group, an expiry or the access rules have changed during the restore, which "
-                "would undo that",
-                hint="run it again",
+                "the restore would undo a change of a person, a group, an expiry or a rule",
+                hint="run nefia snapshot restore again, in the leader's version",
             )
 
     async def _present_rights(self) -> list[Rights]:
@@ -70,7 +76,7 @@ class RestoreActions:
                 files[name] = (await self._hubs.find(name))[1].file
         tunnels = self._node.machine.tunnels
         peers, profiles = tunnels.table.records, tunnels.profiles.table.records
-        access = tunnels.access.table.records
+        access, people = tunnels.access.table.records, tunnels.people.records
 
         def of_peer(service: str, key: str) -> PeerRights:
             is_in_file = key in files[service].by_key if service in files else service in configured
@@ -80,6 +86,7 @@ class RestoreActions:
         return await self._hubs.in_thread(
             lambda: [
                 *(TunnelRights(access[name]) for name in sorted(access)),
+                *(PersonRights(people[key]) for key in sorted(people)),
                 *(of_peer(*place) for place in sorted(peers) if not peers[place].is_undone),
             ]
         )

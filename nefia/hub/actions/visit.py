@@ -110,12 +110,13 @@ class Visit:
         profile = self.rules.tunnels.profiles.of(self.directory.service, peer.public_key)
         person, lock = profile.identity.id if profile.identity else None, self.lock_of(peer)
         is_disabled = shown.state == PeerState.DISABLED
+        signs_in = profile.identity is not None and not profile.identity.is_local
         return Device(
             peer=shown,
             label=peer.name.removesuffix(f"@{person}") if person else peer.name,
             person=person,
             connected=is_connected(self.tunnel, peer.public_key),
-            renews=bool(person) and not profile.is_expiry_fixed and not lock,
+            renews=signs_in and not profile.is_expiry_fixed and not lock,
             locked=lock or ("disabled" if is_disabled and self.is_staff else None),
         )
 
@@ -157,7 +158,9 @@ class Visit:
             assert isinstance(command, commands.AddTunnelPeerV4)
             if receipts:
                 await self.grants.commit(receipts.first(key))
-            by_grant = commands.AddPeerByGrant(self.grant.hash, command, device_limit)
+            by_grant = commands.AddPeerByGrant(
+                self.grant.hash, command, device_limit, self.hubs.has_people
+            )
             return await self.grants.commit(by_grant)
 
         added = await PeerAdmin(self.hubs, commit).add(
@@ -251,7 +254,10 @@ class Visit:
                 assert isinstance(command, commands.RotateTunnelKey)
                 return await self.grants.commit(command)
             seen = record.allowed_ips if record else ()
-            by_grant = commands.ChangePeerByGrant(self.grant.hash, command, seen, self.is_staff)
+            admits = self.hubs.has_people and peer.identity != self.grant.holder
+            by_grant = commands.ChangePeerByGrant(
+                self.grant.hash, command, seen, self.is_staff, admits
+            )
             return await self.grants.commit(by_grant)
 
         return PeerAdmin(self.hubs, commit)

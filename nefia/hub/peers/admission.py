@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Container, Iterable, Iterator, Mapping
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from ipaddress import ip_interface
 from types import MappingProxyType
 
@@ -15,8 +15,9 @@ from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer, network_text
 from nefia.hub.access.restriction import Restriction
 from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.link.routes import routed_networks
-from nefia.hub.peers import people
+from nefia.hub.people import claims
 from nefia.state.records import PeerProfile, PeerState, TunnelAccess, TunnelDefaults, TunnelPeer
+from nefia.state.tunnels import rule
 from nefia.state.tunnels.validation import MAX_LIVE_NETWORKS, is_endpoint, overlap
 
 
@@ -44,6 +45,19 @@ class PeerRegistry:
     """The tunnels' defaults, by service."""
     access: Mapping[str, TunnelAccess] = field(default=MappingProxyType({}), eq=id)
     """The access rules of the tunnels that have some, by service."""
+    people: rule.PersonRecords = field(default=MappingProxyType({}), eq=id)
+
+    def terms(self, peer: TunnelPeer) -> rule.Terms:
+        profile = self.profiles.get((peer.service, peer.public_key))
+        return rule.terms(peer, profile, self.people, self.time_ms)
+
+    @cached_property
+    def barred(self) -> frozenset[str]:
+        """The keys that no tunnel admits: disabled ones, and those of people without access."""
+        now = self.time_ms
+        out = {it.identity for it in self.people.values() if rule.standing(it, now) != "active"}
+        profiles = self.profiles.values() if out else ()
+        return frozenset({*self.disabled, *(p.public_key for p in profiles if p.identity in out)})
 
     def may_reach(self, service: str, group: str) -> tuple[Rule, ...] | UnsetType:
         """Return the rules for a peer of this group, or UNSET if the tunnel is not restricted."""
@@ -55,7 +69,7 @@ class PeerRegistry:
         own = {p.public_key: p for p in peers if p.service == service and not p.is_undone}
         out = {key for key, p in own.items() if p.state(self.time_ms) is not PeerState.ACTIVE}
         removed = {p.public_key for p in peers if p.is_removed and p.public_key not in own}
-        return out.union(removed, self.disabled)
+        return out.union(removed, self.barred)
 
     def records_for(self, service: str, in_file: Container[str]) -> dict[str, TunnelPeer]:
         """Return the records that apply to a tunnel, by public key.
@@ -109,7 +123,7 @@ def admit(
     in_file = {peer.public_key: peer for peer in hub.peers}
     records = registry.records_for(service, in_file)
     valid = {k: p for k, p in records.items() if p.state(registry.time_ms) is PeerState.ACTIVE}
-    active = {key: peer for key, peer in valid.items() if key not in registry.disabled}
+    active = {key: peer for key, peer in valid.items() if key not in registry.barred}
     peers: dict[str, WireguardPeer] = {}
     problems, unresolved, members = [], set(), tuple(registry.members.items())
     for key, record in active.items():
@@ -124,7 +138,7 @@ def admit(
                 f"{record.name} is not admitted: its preshared key needs the old PrivateKey"
             )
     own = [peer for key, peer in in_file.items() if key not in records]
-    own = [peer for peer in own if peer.public_key not in registry.disabled]
+    own = [peer for peer in own if peer.public_key not in registry.barred]
     faulty = [peer for peer in own if peer.error]
     problems += _mistakes(own)
     own = [peer for peer in own if not peer.error]
@@ -147,10 +161,10 @@ def admit(
             unresolved.add(peer.endpoint)
         peers[peer.public_key] = given
     locked_out = [records[key].name for key in in_file if key in records and key not in valid]
-    removed = {key for key, record in records.items() if record.is_removed}
     left_out = frozenset(active.keys() - peers.keys()) | {peer.public_key for peer in faulty}
     admitted = hooks.apply(peers, registry.blocked_keys(service) if hooks.added else ())
     access = registry.access.get(service)
+    groups = {key: registry.terms(it).group for key, it in records.items() if not it.is_removed}
     return Admission(
         peers=admitted,
         locked_out_names=tuple(locked_out),
@@ -159,10 +173,17 @@ def admit(
         unresolved=frozenset(unresolved),
         # The routes ignore the hooks' changes, since wg-quick adds them before PostUp.
         routes=frozenset(routed_networks(hub, peers.values())),
-        known=frozenset({*in_file, *hooks.added, *records} - removed),
-        restriction=Restriction.of(access, admitted, registry.profiles) if access else None,
-        ungrouped_people=people.ungrouped(records.values(), registry.profiles),
+        known=frozenset(({*in_file, *hooks.added} - records.keys()) | groups.keys()),
+        restriction=Restriction.of(access, admitted, groups) if access else None,
+        ungrouped_people=_ungrouped_people(service, groups, registry),
     )
+
+
+def _ungrouped_people(
+    service: str, groups: Mapping[str, str], registry: PeerRegistry
+) -> tuple[str, ...]:
+    keys = (key for key, group in groups.items() if not group and key not in registry.barred)
+    return claims.ungrouped(registry.profiles.get((service, key)) for key in keys)
 
 
 def _mistakes(of_file: Iterable[WireguardPeer]) -> Iterator[str]:

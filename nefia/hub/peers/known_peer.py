@@ -11,7 +11,8 @@ from nefia.base.text import format_instant
 from nefia.config.tunnel.client_file import Settings
 from nefia.config.tunnel.peer_names import composed
 from nefia.config.tunnel.wg_quick import WireguardPeer
-from nefia.state.records import ClientSettings, PeerProfile, PeerState, TunnelPeer
+from nefia.state.records import ClientSettings, Identity, PeerProfile, PeerState, TunnelPeer
+from nefia.state.tunnels.rule import Terms
 
 FILE, CLUSTER = "file", "cluster"
 PEER_BYTES, NETWORK_BYTES, CHARACTER_BYTES = 768, 48, 12
@@ -36,6 +37,7 @@ class KnownPeer:
     owner: str = ""
     group: str = ""
     client: ClientSettings = field(factory=ClientSettings)
+    identity: Identity | None = None
 
     @classmethod
     def of_file(cls, peer: WireguardPeer) -> KnownPeer:
@@ -49,13 +51,18 @@ class KnownPeer:
         )
 
     @classmethod
-    def of_record(cls, peer: TunnelPeer, profile: PeerProfile | None, now: int) -> KnownPeer:
+    def of_record(cls, peer: TunnelPeer, profile: PeerProfile | None, in_force: Terms) -> KnownPeer:
         who = peer.name, peer.public_key, peer.allowed_ips
         link = peer.endpoint, str(peer.keepalive_seconds or "")
-        terms = peer.state(now), bool(peer.sealed_key), peer.expires_ms
+        terms = in_force.state, bool(peer.sealed_key), in_force.expires_ms
         if profile is None:
             return cls(*who, CLUSTER, *terms, *link)
-        return cls(*who, CLUSTER, *terms, *link, profile.owner, profile.group, profile.client)
+        owner, client, identity = profile.owner, profile.client, profile.identity
+        return cls(*who, CLUSTER, *terms, *link, owner, in_force.group, client, identity)
+
+    @property
+    def person(self) -> str | None:
+        return self.identity.id if self.identity else None
 
     def shown(self, heard: Traffic, wall_offset_ms: int) -> Peer:
         expires_ms = self.expires_ms and self.expires_ms + wall_offset_ms
@@ -69,6 +76,7 @@ class KnownPeer:
             owner=self.owner or None,
             group=self.group or None,
             client=Client(**asdict(self.client)),
+            person=self.person,
         )
 
     def differences(self, asked: TunnelAdd) -> list[Difference]:

@@ -197,7 +197,7 @@ class PeerDirectory:
     def of_record(self, record: TunnelPeer) -> KnownPeer:
         """Describe a replicated peer, with the settings that hooks have changed."""
         profile = self.registry.profiles.get((record.service, record.public_key))
-        peer = KnownPeer.of_record(record, profile, self.registry.time_ms)
+        peer = KnownPeer.of_record(record, profile, self.registry.terms(record))
         by_hook = self.file.hooks.settings.get(peer.public_key, {})
         if "preshared_key" in by_hook:
             peer = evolve(peer, has_preshared_key=bool(by_hook["preshared_key"]))
@@ -206,7 +206,9 @@ class PeerDirectory:
         return self._shown(peer)
 
     def _shown(self, peer: KnownPeer) -> KnownPeer:
-        is_disabled = peer.public_key in self.registry.disabled
+        # The state of a person's device follows that person already.
+        keys = self.registry.disabled if peer.identity else self.registry.barred
+        is_disabled = peer.public_key in keys
         if is_disabled and peer.state is not PeerState.REMOVED:
             return evolve(peer, state=PeerState.DISABLED)
         return peer

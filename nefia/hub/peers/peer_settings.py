@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import asdict, replace
 
+from nefia.api.portal import refusal
 from nefia.api.tunnels import (
     Client,
     ClientParams,
@@ -18,10 +19,12 @@ from nefia.base.errors import Conflict
 from nefia.config.tunnel.client_file import ClientFile
 from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.hub.peers.address_reuse import reusable_addresses
+from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.peer_directory import PeerDirectory, command_for
 from nefia.state.commands import AddTunnelPeer, AddTunnelPeerV4, SetTunnelDefaults
 from nefia.state.limits import MAX_LIFETIME_MS
-from nefia.state.records import ClientSettings, PeerProfile, TunnelDefaults
+from nefia.state.records import ClientSettings, PeerProfile, Person, TunnelDefaults
+from nefia.state.tunnels import rule
 from nefia.state.tunnels.profiles import changed_defaults, changed_profile
 
 LEVEL = AddTunnelPeerV4.level
@@ -32,14 +35,27 @@ def needs_level(request: TunnelAdd) -> bool:
     return bool(request.owner or request.group or request.unset or request.client)
 
 
-def as_addition(directory: PeerDirectory, request: TunnelSet) -> TunnelAdd:
-    """Return the request that makes this change. Raises NotFound and Conflict."""
-    peer = directory.require(request.name)
+def require_in_cluster(directory: PeerDirectory, name: str) -> KnownPeer:
+    """Return a peer that can have settings. Raises NotFound and Conflict."""
+    peer = directory.require(name)
     if directory.only_in_file(peer.public_key):
         raise Conflict(
             f"{peer.name} is only in the tunnel's file, which cannot hold these settings",
             hint="run nefia tunnel import with that file first",
+            reason="in_file",
         )
+    return peer
+
+
+def require_unbound(person: Person, group: str | None) -> None:
+    """Refuse to give a device a group that its person's would override. None changes nothing."""
+    if person.group and group not in (None, person.group):
+        raise refusal("bound")
+
+
+def as_addition(directory: PeerDirectory, request: TunnelSet) -> TunnelAdd:
+    """Return the request that makes this change. Raises NotFound and Conflict."""
+    peer = require_in_cluster(directory, request.name)
     return TunnelAdd(
         name=peer.name,
         public_key=peer.public_key,
@@ -87,6 +103,9 @@ def addition_command(
     command.check()
     place = directory.service, key
     before = directory.registry.profiles.get(place) or PeerProfile(*place)
+    if before.identity:
+        person = rule.person_of(before.identity, directory.registry.people)
+        require_unbound(person, "" if "group" in request.unset else request.group or None)
     if (client := changed_profile(before, command).client) != before.client:
         ClientFile.of(hub, client).check()
     return command

@@ -88,7 +88,8 @@ class ReplicaTunnelStore:
         peers, disabled = tunnels.table.records, tunnels.disabled.records
         profiles = tunnels.profiles
         settings = profiles.table.records, profiles.defaults.records, tunnels.access.table.records
-        return PeerRegistry(peers, now, tunnels.next_expiry_ms(now), members, disabled, *settings)
+        next_ms, people = tunnels.next_expiry_ms(now), tunnels.people.records
+        return PeerRegistry(peers, now, next_ms, members, disabled, *settings, people)
 
     async def applied(self) -> None:
         await self.replica.applier.applied.wait()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TypeAlias
+from typing import Annotated, TypeAlias
 
 from nefia.api.grants import MAX_PERSON_CHARACTERS, MAX_VALID_MS
 from nefia.state import limits
@@ -13,6 +13,7 @@ from nefia.state.commands.tunnels import (
     RotateTunnelKey,
     SetKeyDisabled,
 )
+from nefia.state.levels import Since
 from nefia.state.records import Grant
 from nefia.state.tunnels import validation
 from nefia.state.validation import between, lasts, printable, text_bytes
@@ -70,6 +71,8 @@ class AddPeerByGrant(Command, frozen=True, tag=92):
     addition: AddTunnelPeerV4
     device_limit: int = 0
     """If not 0, the peer is the person's own device, of which there may be this many."""
+    names_people: Annotated[bool, Since(5)] = False
+    """Record whose an invited peer is, and who has admitted it."""
 
     def check(self) -> None:
         printable("by", self.by)
@@ -89,6 +92,8 @@ class ChangePeerByGrant(Command, frozen=True, tag=93):
     """Those of the peer's record, as the leader saw it. Empty if there was none."""
     is_staff: bool
     """The person may change only own devices that are not disabled."""
+    names_people: Annotated[bool, Since(5)] = False
+    """Record the administrator who makes a peer's new key, and so has seen it."""
 
     def check(self) -> None:
         printable("by", self.by)

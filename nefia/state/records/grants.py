@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from enum import StrEnum
+from typing import Annotated
 
 from nefia.state import limits, validation
+from nefia.state.levels import Since
 from nefia.state.records.record import (
     Restore,
     Stored,
@@ -50,6 +52,10 @@ class Grant(TunnelRecord, frozen=True):
     client: ClientSettings = ClientSettings()
     lifetime_ms: int = 0
     never_expires: bool = False
+    invitee: Annotated[Identity | None, Since(5)] = None
+    """Whose device an invitation adds, instead of a guest who is named like the peer."""
+    sponsor: Annotated[Identity | None, Since(5)] = None
+    """The portal's administrator who has made an invitation."""
 
     def check(self) -> None:
         validation.not_empty("service", self.service)
@@ -58,8 +64,8 @@ class Grant(TunnelRecord, frozen=True):
             tunnel_validation.check_name(self.name)
         for label in ("created_ms", "expires_ms"):
             between(label, getattr(self, label), 0, limits.MAX_TIME_MS)
-        if self.identity:
-            self.identity.check()
+        for identity in filter(None, (self.identity, self.invitee, self.sponsor)):
+            identity.check()
         if self.public_key:
             tunnel_validation.check_public_key(self.public_key)
         validation.printable("invited_by", self.invited_by)
@@ -70,6 +76,17 @@ class Grant(TunnelRecord, frozen=True):
     @property
     def id(self) -> str:
         return self.hash[:12]
+
+    @property
+    def holder(self) -> Identity:
+        return self.identity or self.invitee or Identity.local(self.name)
+
+    @property
+    def people(self) -> tuple[Identity, ...]:
+        """Those with whom it ends. A receipt has none: it counts only beside another grant."""
+        if self.kind is GrantKind.USED_INVITATION and not self.public_key:
+            return ()
+        return (self.holder, self.sponsor) if self.sponsor else (self.holder,)
 
     @property
     def person(self) -> str | None:

@@ -6,10 +6,12 @@ from base64 import b32encode
 from collections import Counter
 from enum import StrEnum
 from hashlib import sha256
+from typing import Annotated
 
 from nefia.api import access
 from nefia.base.errors import InvalidArgument, TooLarge
 from nefia.state import limits, validation
+from nefia.state.levels import Since
 from nefia.state.records.record import (
     Record,
     Restore,
@@ -128,11 +130,24 @@ class ClientSettings(Value, frozen=True):
         return *(self.routes or ()), *(self.dns or ())
 
 
+LOCAL_ISSUER = "local"
+"""No provider has this issuer, since it is no URL."""
+
+
 class Identity(Value, frozen=True):
-    """A person, as an OpenID provider identifies one."""
+    """A person, as an OpenID provider identifies one, or else by name."""
 
     issuer: str
     subject: str
+
+    @classmethod
+    def local(cls, name: str) -> Identity:
+        """Return that of a guest, or of an administrator who signs in without the provider."""
+        return cls(LOCAL_ISSUER, name)
+
+    @property
+    def is_local(self) -> bool:
+        return self.issuer == LOCAL_ISSUER
 
     def check(self) -> None:
         tunnel_validation.check_person(self.issuer, self.subject)
@@ -158,14 +173,16 @@ class PeerProfile(TunnelRecord, frozen=True):
     removed_ms: int = 0
     """When the peer was removed or undone. It is 0 if that happened below feature level 4."""
     identity: Identity | None = None
-    """Who has made it in the portal, as an own device. That person's sign-ins renew it."""
+    """The person whose device it is. Their sign-ins at the provider renew it."""
     is_expiry_fixed: bool = False
     """True if an administrator has set the expiry of such a peer, so that no sign-in does."""
     is_group_fixed: bool = False
+    admitted_by: Annotated[Identity | None, Since(5)] = None
+    """The portal's administrator who has last added, invited or assigned it, or made its key."""
 
     def check(self) -> None:
-        if self.identity:
-            self.identity.check()
+        for identity in filter(None, (self.identity, self.admitted_by)):
+            identity.check()
         validation.not_empty("service", self.service)
         tunnel_validation.check_public_key(self.public_key)
         tunnel_validation.check_owner_and_group(self.owner, self.group)

@@ -15,7 +15,15 @@ from sortedcontainers import SortedList
 
 from nefia.state import footprint
 from nefia.state.commands import AddGrant, RevokeGrants
-from nefia.state.records import Denial, Grant, GrantKind, Outcome, SweepOutcome, TimeOutcome
+from nefia.state.records import (
+    Denial,
+    Grant,
+    GrantKind,
+    Identity,
+    Outcome,
+    SweepOutcome,
+    TimeOutcome,
+)
 from nefia.state.tables import KeyedTable
 
 MAX_INVITATIONS = 1_000
@@ -68,6 +76,10 @@ class Grants:
         pools = GrantKind.LINK, GrantKind.SIGN_IN, "openid"
         found = [each for pool in pools for each in self._in(pool, now)]
         return [each for each in found if not who or who in (each.id, each.name, each.person)]
+
+    def signed_in_as(self, identity: Identity, now: int) -> list[Grant]:
+        """Return a person's sign-ins by OpenID Connect, in no order."""
+        return self._in(identity, now)
 
     def _in(self, pool: Hashable, now: int) -> list[Grant]:
         grants = (self.table.records[hashed] for hashed in self._pools.get(pool, ()))

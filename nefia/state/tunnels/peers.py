@@ -33,10 +33,12 @@ from nefia.state.records import (
     KINDS,
     DisabledKey,
     Grant,
+    Identity,
     Outcome,
     PeerProfile,
     PeerSighting,
     PeerState,
+    Person,
     Refusal,
     Restore,
     TimeOutcome,
@@ -48,6 +50,7 @@ from nefia.state.tables import KeyedTable
 from nefia.state.tunnels.access import Access
 from nefia.state.tunnels.grants import Grants
 from nefia.state.tunnels.profiles import Profiles, changed_profile
+from nefia.state.tunnels.rule import person_of
 from nefia.state.tunnels.validation import (
     MAX_ALL_KEYS,
     MAX_KEPT_ADDRESSES,
@@ -118,8 +121,9 @@ class Tunnels:
         self.grants = Grants()
         self.access = Access()
         self._expiries: SortedList[int] = SortedList()
+        """Those of peers and of people."""
         self._indexes: defaultdict[str, _Index] = defaultdict(_Index)
-        self._networks = self._live_networks = 0
+        self._networks = self._live_networks = self._people_bytes = 0
         named: list[KeyedTable[Any]] = [
             self.table,
             self.disabled,
@@ -132,9 +136,11 @@ class Tunnels:
         for kind in KINDS.values():
             if issubclass(kind, TunnelRecord):
                 self._tables.setdefault(kind, KeyedTable(kind))
+        self.people = self.of(Person)
         indexed: dict[type, Callable[[Any], None]] = {
             TunnelPeer: self._put,
             Grant: self.grants.put,
+            Person: self.put_person,
             PeerProfile: self.profiles.put,
         }
         for record in records:
@@ -212,6 +218,22 @@ class Tunnels:
 
     def tunnels_with(self, key: str) -> set[str]:
         return {service for service in self._indexes if (service, key) in self.table.records}
+
+    def person(self, identity: Identity) -> Person:
+        return person_of(identity, self.people.records)
+
+    def put_person(self, person: Person) -> None:
+        if former := self.people.records.get((person.issuer, person.subject)):
+            self._expiries.remove(former.expires_ms)
+            self._people_bytes -= footprint.of_person(former)
+        self._expiries.add(person.expires_ms)
+        self._people_bytes += footprint.of_person(person)
+        self.people.store(person)
+
+    def owned_by(self, identity: Identity) -> list[TunnelPeer]:
+        """Return a person's peers in all tunnels, removed ones too, in no order."""
+        places = ((it, key) for it in self._indexes for key in self.profiles.made_by(it, identity))
+        return [self.table.records[place] for place in places if place in self.table.records]
 
     def has_active(self, service: str, name: str, now: int) -> bool:
         index = self._indexes.get(service) or _Index()
@@ -335,7 +357,7 @@ class Tunnels:
     def footprint_bytes(self) -> int:
         """What the peers count against the state limit, removed ones too."""
         beside_bytes = self.profiles.footprint_bytes + self.grants.footprint_bytes
-        return self._networks * footprint.NETWORK_BYTES + beside_bytes
+        return self._networks * footprint.NETWORK_BYTES + self._people_bytes + beside_bytes
 
     def next_expiry_ms(self, now: int) -> int | None:
         return next(self._expiries.irange(max(now, 0), inclusive=(False, True)), None)

@@ -15,13 +15,14 @@ from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
 from nefia.state.levels import trimmed
-from nefia.state.records import PeerProfile, TunnelAccess, TunnelPeer, TunnelRecord
+from nefia.state.records import PeerProfile, Person, TunnelAccess, TunnelPeer, TunnelRecord
 from nefia.state.tunnels.peers import Tunnels
+from nefia.state.tunnels.rule import earlier
 
 LONG_AGO_MS = 1
 """An expiry that has passed. 0 would mean never."""
-_RIGHTS_IN_PROFILE = ("group", "identity", "is_group_fixed", "is_expiry_fixed")
-"""Without the last three, the owner's next sign-in would undo what an administrator has set."""
+_RIGHTS_IN_PROFILE = ("group", "identity", "admitted_by", "is_group_fixed", "is_expiry_fixed")
+"""Without the last two, the owner's next sign-in would undo what an administrator has set."""
 
 
 class PeerRights(Struct, frozen=True, tag="peer"):
@@ -38,8 +39,10 @@ class PeerRights(Struct, frozen=True, tag="peer"):
 
     @property
     def restricts_file(self) -> bool:
-        """Without these records, the file would admit the peer with neither group nor expiry."""
-        return self.is_in_file and bool(self.peer.expires_ms or self.profile.group)
+        """Without these records, the file would admit the peer with no group, expiry or person."""
+        return self.is_in_file and any(
+            (self.peer.expires_ms, self.profile.group, self.profile.identity)
+        )
 
 
 class TunnelRights(Struct, frozen=True, tag="tunnel"):
@@ -48,26 +51,30 @@ class TunnelRights(Struct, frozen=True, tag="tunnel"):
     access: TunnelAccess
 
 
-Rights: TypeAlias = PeerRights | TunnelRights
+class PersonRights(Struct, frozen=True, tag="person"):
+    """What is decided about a person now."""
+
+    person: Person
+
+
+Rights: TypeAlias = PeerRights | TunnelRights | PersonRights
 
 
 def with_rights(
     saved: Iterable[TunnelRecord], present: Sequence[Rights], saved_ms: int
 ) -> list[TunnelRecord]:
-    """Return a snapshot's records with the present rules and groups, and the earlier expiries.
+    """Return a snapshot's records with the present rules, people and groups, and earlier expiries.
 
     `saved_ms` is the snapshot's time. Merging the same rights into the result changes nothing.
     """
-    # `Tunnels.replaced_by` keeps the rules of a tunnel for which the snapshot has none.
-    restricted = {it.access.service for it in present if isinstance(it, TunnelRights)}
-    kept = [it for it in saved if not (isinstance(it, TunnelAccess) and it.service in restricted)]
+    kept = _without_outdated(saved, present)
     peers = {(it.service, it.public_key): it for it in kept if isinstance(it, TunnelPeer)}
     profiles = {(it.service, it.public_key): it for it in kept if isinstance(it, PeerProfile)}
     staying = []
     for now in (it for it in present if isinstance(it, PeerRights) and not it.peer.is_removed):
         place = now.place
         if (then := peers.get(place)) and not then.is_undone:
-            earlier_ms = min(filter(None, (then.expires_ms, now.peer.expires_ms)), default=0)
+            earlier_ms = earlier(then.expires_ms, now.peer.expires_ms)
             peers[place] = replace(then, expires_ms=earlier_ms)
             rights = {name: getattr(now.profile, name) for name in _RIGHTS_IN_PROFILE}
             profiles[place] = replace(profiles.get(place) or PeerProfile(*place), **rights)
@@ -79,6 +86,20 @@ def with_rights(
         *(it for place, it in profiles.items() if it != PeerProfile(*place)),
         *(it for it in kept if not isinstance(it, TunnelPeer | PeerProfile)),
     ]
+
+
+def _without_outdated(
+    saved: Iterable[TunnelRecord], present: Sequence[Rights]
+) -> list[TunnelRecord]:
+    """Leave out the rules and people that differ now. A restore keeps those that it is not sent."""
+
+    def place(record: TunnelRecord) -> object:
+        return type(record), record.stored.key_of(record)
+
+    rules = [it.access for it in present if isinstance(it, TunnelRights)]
+    people = [it.person for it in present if isinstance(it, PersonRights)]
+    now: dict[object, TunnelRecord] = {place(it): it for some in (rules, people) for it in some}
+    return [it for it in saved if now.get(place(it), it) == it]
 
 
 def _readmitted(

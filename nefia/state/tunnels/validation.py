@@ -194,6 +194,10 @@ def check_grant(hashed: str, name: str, claims: tuple[str, ...]) -> None:
     if not _HASH.fullmatch(hashed):
         raise InvalidArgument("The hash of a secret is 64 hex digits.")
     check_person(name)
+    check_claims(claims)
+
+
+def check_claims(claims: tuple[str, ...]) -> None:
     between("claims", len(claims), 0, MAX_CLAIMS)
     between("a claim", max(map(len, claims), default=0), 0, MAX_PERSON_CHARACTERS)
     for claim in claims:

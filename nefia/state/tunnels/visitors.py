@@ -25,12 +25,14 @@ from nefia.state.records import (
     Grant,
     GrantKind,
     Outcome,
+    PeerProfile,
     Refusal,
     TimeOutcome,
     TunnelOutcome,
     TunnelPeer,
 )
 from nefia.state.tunnels.peers import Tunnels
+from nefia.state.tunnels.people import People
 
 USED_INVITATION_MS = DAY_MS
 """How long the holder of a used invitation can ask whether the device has connected."""
@@ -57,7 +59,10 @@ class Visitors:
         devices = self.devices(grant)
         if any(each.public_key in self.tunnels.disabled.records for each in devices):
             return "disabled"  # Otherwise a new device would take the place of that one.
-        return "limit" if len(devices) >= limit else self.cannot_make_key(grant, now)
+        has_room = len(devices) < limit
+        if self.tunnels.person(grant.holder).device_limit is not None:
+            has_room = People(self.tunnels).has_room(grant.holder)
+        return self.cannot_make_key(grant, now) if has_room else "limit"
 
     def cannot_make_key(self, grant: Grant, now: int) -> Reason | None:
         retired = (each for each in self._ever_made(grant) if each.is_removed)
@@ -89,17 +94,23 @@ class Visitors:
             return Denial("key_known")
         if limit and (reason := self.cannot_add(grant, limit, now)):
             return Denial(reason)
+        is_invited = grant.kind is GrantKind.INVITATION
+        if is_invited and command.names_people and not People(tunnels).has_room(grant.holder):
+            return Denial("no_room")
         if tunnels.has_active(addition.service, addition.name, now):
             return Denial("name_taken")
         outcome = tunnels.add(addition, now)
         if isinstance(outcome, Refusal):
             return _explained(outcome, "no_address")
+        profile = tunnels.profiles.of(grant.service, key)
         if limit:
-            profile = tunnels.profiles.of(grant.service, key)
             tunnels.profiles.put(replace(profile, identity=grant.identity))
-        if grant.kind is GrantKind.INVITATION:
+        elif command.names_people:
+            tunnels.profiles.put(_admitted(profile, grant))
+        if is_invited:
             end_ms = now + USED_INVITATION_MS
             used = Grant(grant.hash, GrantKind.USED_INVITATION, grant.service, grant.name)
+            used = replace(used, invitee=grant.invitee, sponsor=grant.sponsor)
             tunnels.grants.replace(replace(used, created_ms=now, expires_ms=end_ms, public_key=key))
         return outcome
 
@@ -113,7 +124,10 @@ class Visitors:
             case AddTunnelPeerV4():
                 return _explained(self.tunnels.add(change, now), "name_taken")
             case RotateTunnelKey():
-                return _explained(self.tunnels.rotate(change, now), "name_taken")
+                outcome, profiles = self.tunnels.rotate(change, now), self.tunnels.profiles
+                if command.names_people and isinstance(outcome, TunnelOutcome):
+                    profiles.put(_admitted(profiles.of(change.service, change.public_key), grant))
+                return _explained(outcome, "name_taken")
             case RemoveTunnelPeerV4():
                 return self.tunnels.remove(change, now)
             case SetKeyDisabled():
@@ -149,6 +163,19 @@ class Visitors:
             if not profile.is_expiry_fixed:
                 self.tunnels.set_expiry(peer, now + command.lifetime_ms, now)
         return TimeOutcome()
+
+
+def _admitted(profile: PeerProfile, grant: Grant) -> PeerProfile:
+    """Return the profile of a peer that an administrator's sign-in or invitation has let in."""
+    if grant.kind is GrantKind.SIGN_IN:
+        return replace(profile, admitted_by=grant.holder)
+    return replace(
+        profile,
+        identity=grant.holder,
+        admitted_by=grant.sponsor,
+        is_group_fixed=bool(grant.group),
+        is_expiry_fixed=bool(grant.lifetime_ms) or grant.never_expires,
+    )
 
 
 def _explained(outcome: Outcome, conflict: Reason) -> Outcome:

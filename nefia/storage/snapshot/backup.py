@@ -19,7 +19,15 @@ from nefia.base.errors import DataDamaged, InvalidArgument, NefiaError, NotFound
 from nefia.base.text import format_second
 from nefia.state.consistency import checked
 from nefia.state.limits import MAX_UTC_MS
-from nefia.state.records import Counters, Event, PeerProfile, PeerState, TunnelAccess, TunnelPeer
+from nefia.state.records import (
+    Counters,
+    Event,
+    PeerProfile,
+    PeerState,
+    Person,
+    TunnelAccess,
+    TunnelPeer,
+)
 from nefia.storage import files
 from nefia.storage.snapshot.file_store import DATA_FILE, METADATA_FILE, SNAPSHOTS_DIRECTORY
 from nefia.storage.snapshot.format import (
@@ -44,7 +52,7 @@ class Summary:
     """The UTC time of the state's last change, or 0 if the state has no history."""
     last_token: int
     peers: tuple[TunnelPeer, ...]
-    rights: tuple[PeerProfile | TunnelAccess, ...] = ()
+    rights: tuple[PeerProfile | TunnelAccess | Person, ...] = ()
 
     @property
     def date(self) -> str:
@@ -131,7 +139,7 @@ def replacing(target: Path, parts: Iterable[bytes]) -> Iterator[Path]:
 def summarize(source: Path | bytes) -> Summary:
     """Read and check a whole snapshot, as `opened` finds it. Raises the errors of `save`."""
     peers, last_token, utc_ms = [], 0, 0
-    rights: list[PeerProfile | TunnelAccess] = []
+    rights: list[PeerProfile | TunnelAccess | Person] = []
     with opened(source) as (info, records):
         for _, record in records:
             match record:
@@ -141,7 +149,7 @@ def summarize(source: Path | bytes) -> Summary:
                     utc_ms = record.utc_ms - record.time_ms + info.described.cluster_ms
                 case TunnelPeer():
                     peers.append(record)
-                case PeerProfile() | TunnelAccess():
+                case PeerProfile() | TunnelAccess() | Person():
                     rights.append(record)
     with _metadata_file(source) as file:
         saved_ms = json.loads(file.readline()).get("saved_ms")

@@ -27,6 +27,7 @@ from nefia.hub.commands.tunnel.requests import PORTAL_DOWN, send
 @click.argument("name")
 @service_option
 @valid_option("a day")
+@click.option("--person", default="", metavar="WHO", help="Whose it is, instead of a guest NAME.")
 @settings(PeerSetting, profile_options)
 @timeout_option
 @pass_setup

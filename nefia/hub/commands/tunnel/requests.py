@@ -48,6 +48,8 @@ def note_obstacles(result: api.PeerResult) -> None:
     """Say why a peer that was just changed cannot connect, if there is a reason."""
     name = result.peer.name
     note_access(result)
+    if result.peer.person and result.peer.state in ("expired", "disabled"):
+        note(f"First see whether its owner has access: nefia person show {result.peer.person}.")
     if result.peer.state == "expired":
         note(f"{name} has expired. To renew it, run nefia tunnel set {name} --expires DURATION.")
     elif result.peer.state == "disabled":

@@ -48,6 +48,7 @@ def _described(peer: api.Peer) -> str:
     facts = {
         "addresses": ", ".join(peer.allowed_ips),
         "owner": peer.owner,
+        "person": peer.person,
         "group": peer.group,
         "expired" if peer.state == "expired" else "expires": peer.expires_at or NEVER,
     }
@@ -81,6 +82,10 @@ def set_peer(setup: Setup, /, allowed_ips: tuple[str, ...] | None, **asked: Any)
         note(f"Update the client's configuration too: nefia tunnel show {peer.name} prints it.")
     if request.client and request.client.routes:
         note_pitfalls(ClientFile.of(describe_hub(setup, request.service), peer.client))
+    if peer.person and (request.group or request.expires):
+        note(
+            f"To bind all devices of its owner, later ones too, use nefia person set {peer.person}."
+        )
     note_obstacles(answer.result)
 
 

@@ -1,0 +1,239 @@
+"""The actions on people, for operators and for the portal's administrators."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal, Self, TypeAlias
+
+from msgspec import Meta, Struct
+
+from nefia.api.access import Rule
+from nefia.api.action import Change, Params, Read, ReadResult
+from nefia.api.grants import MAX_PERSON_CHARACTERS, PersonName
+from nefia.api.portal import Changed, OnDevice, PortalRequest, Secret, SmallPageLimit
+from nefia.api.tunnels import OnPeer, check_change
+from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, Duration, NextCursor
+
+MAX_LISTED_NAMES = 1_000
+
+Standing: TypeAlias = Literal["active", "suspended", "refused", "expired"]
+GroupSource: TypeAlias = Literal["person", "device", "provider"]
+PersonSetting: TypeAlias = Literal["group", "expires", "device_limit"]
+ShortText: TypeAlias = Annotated[str, Meta(max_length=MAX_PERSON_CHARACTERS)]
+
+
+class Person(Struct, kw_only=True):
+    """Somebody who owns devices, sign-ins and invitations."""
+
+    id: str
+    """Identifies the person."""
+    name: str
+    """A name to show, which need not be unique."""
+    issuer: str | None
+    """The provider. Null for a guest, and for an administrator who signs in by a link."""
+    subject: str
+    """The person's `sub` there, or else the name."""
+    state: Standing
+    """Only the `active` have access. An administrator suspends, and the provider refuses."""
+    group: str | None
+    """The group that an administrator has set for all of the person's devices."""
+    claimed_group: str | None
+    """The group that the provider's claims gave last."""
+    expires_at: str | None
+    """When all of the person's access ends."""
+    device_limit: int | None
+    """The most devices, if an administrator has set that."""
+    devices: int
+    """How many the person has."""
+
+
+class PersonDevice(Struct, kw_only=True):
+    """A person's device, with what is in force for it."""
+
+    service: str
+    """Its tunnel."""
+    name: str
+    """The peer's name."""
+    public_key: str
+    """Its public key."""
+    state: str
+    """`active`, `disabled` or `expired`."""
+    group: str | None
+    """Its group."""
+    group_from: GroupSource
+    """Whether that is set for the person, set for the device, or given by the claims."""
+    expires_at: str | None
+    """The earlier of its own expiry and the person's."""
+    may_reach: tuple[Rule, ...] | None
+    """What the access rules open to it while it is active. Null if its tunnel has none."""
+
+
+class PersonDetail(ReadResult, kw_only=True):
+    """A person, with all that they own."""
+
+    person: Person
+    """The person."""
+    devices: list[PersonDevice]
+    """The devices that are not removed, sorted by name."""
+    sign_ins: int
+    """The number of sign-ins and unused links."""
+    invitations: list[str]
+    """The names in the open invitations to and by the person."""
+    admitted: list[str]
+    """The first 1000 peers of others that the person has added, invited, assigned or given a key
+    in the portal. They do not end with the person."""
+    admitted_count: int
+    """How many such peers there are."""
+    changed: bool = False
+    """The request has changed something."""
+    in_effect: bool = True
+    """If false, the change is committed, but a hub is down or has not applied it yet."""
+
+
+class PersonPage(ReadResult):
+    people: list[Person]
+    """The people, sorted by name."""
+    cursor: NextCursor
+
+
+class PersonFilter(Params):
+    search: ShortText = ""
+    """Only people with this text in their name, subject or id."""
+    state: Standing | None = None
+    """Only the people in this state."""
+    limit: SmallPageLimit = DEFAULT_PAGE_RECORDS
+    cursor: Cursor = ""
+
+
+class Who(Params):
+    who: PersonName
+    """A person's `id`, or a name or subject that only one person has."""
+
+
+class PersonSettings(Who):
+    group: str = ""
+    """The group of all of the person's devices, whatever they or the claims say."""
+    expires: Duration | None = None
+    """How long from now until all of the person's access ends."""
+    device_limit: Annotated[int, Meta(ge=0, le=100)] | None = None
+    """The most devices. Those beyond it stay, but the person gets no other."""
+    unset: tuple[PersonSetting, ...] = ()
+    """Settings to delete."""
+
+    def check(self) -> Self:
+        limit = None if self.device_limit is None else str(self.device_limit)
+        check_change(None, self.unset, group=self.group, expires=self.expires, device_limit=limit)
+        return self
+
+
+class PersonList(PersonFilter, Read[PersonPage]):
+    """List the people."""
+
+    action = "person_list"
+
+
+class PersonShow(Who, Read[PersonDetail]):
+    """Return a person, and what each of their devices may reach."""
+
+    action = "person_show"
+
+
+class PersonAdd(Change[PersonDetail]):
+    """Add a person who has neither signed in nor been invited. A known one stays unchanged."""
+
+    action = "person_add"
+
+    name: PersonName
+    """The person's name."""
+    subject: ShortText = ""
+    """The person's `sub` at the portal's provider. Without it, the person has no provider."""
+
+
+class PersonSet(PersonSettings, Change[PersonDetail]):
+    """Change what binds all of a person's devices. What is left out keeps its value."""
+
+    action = "person_set"
+
+
+class PersonSuspend(Who, Change[PersonDetail]):
+    """Keep a person and their devices out until `person_resume`. Their sign-ins and links end, as
+    do the invitations to and by them."""
+
+    action = "person_suspend"
+
+
+class PersonResume(Who, Change[PersonDetail]):
+    """End an administrator's suspension of a person."""
+
+    action = "person_resume"
+
+
+class PersonRemove(Who, Change[PersonDetail]):
+    """Suspend a person, and revoke the keys of their devices permanently."""
+
+    action = "person_remove"
+
+
+class PersonAssign(OnPeer, kw_only=True):
+    """Give a peer to a person, so that its access ends with theirs."""
+
+    action = "person_assign"
+
+    who: ShortText
+    """The person, as in `person_show`. If empty, the peer belongs to nobody."""
+
+
+class PortalPeople(PersonFilter, PortalRequest[PersonPage], kw_only=True):
+    """Like `person_list`. For administrators."""
+
+    action = "portal_people"
+    reads_only = True
+
+    secret: Secret
+
+
+class PortalOnPerson(Who, PortalRequest[PersonDetail], kw_only=True):
+    """A change of oneself is `permission`. So is any but a suspension, if a device is `locked`."""
+
+    secret: Secret
+
+
+class PortalPerson(PortalOnPerson):
+    """Like `person_show`. For administrators."""
+
+    action = "portal_person"
+    reads_only = True
+
+
+class PortalSetPerson(PersonSettings, PortalRequest[PersonDetail], kw_only=True):
+    """Like `person_set`. For administrators."""
+
+    action = "portal_set_person"
+
+    secret: Secret
+
+
+class PortalSuspendPerson(PortalOnPerson):
+    """Like `person_suspend`. For administrators."""
+
+    action = "portal_suspend_person"
+
+
+class PortalResumePerson(PortalOnPerson):
+    """Like `person_resume`. For administrators."""
+
+    action = "portal_resume_person"
+
+
+class PortalRemovePerson(PortalOnPerson):
+    """Like `person_remove`. For administrators."""
+
+    action = "portal_remove_person"
+
+
+class PortalAssign(OnDevice[Changed]):
+    """Like `person_assign`. For administrators."""
+
+    action = "portal_assign"
+
+    who: ShortText
+    """The person, as in `person_show`. If empty, the peer belongs to nobody."""

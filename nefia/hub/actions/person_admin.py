@@ -1,0 +1,220 @@
+"""The actions on people. The portal's administrators share them, within limits."""
+
+from __future__ import annotations
+
+from typing import Literal, TypeAlias
+
+from msgspec.structs import replace
+
+from nefia.admin.actions.action import performs
+from nefia.api import people as api
+from nefia.api.history import DeviceAssigned, PersonChanged
+from nefia.api.portal import Changed, refusal
+from nefia.api.tunnels import PeerResult
+from nefia.base.errors import InvalidConfiguration
+from nefia.config.tunnel.peer_names import as_stored, composed
+from nefia.hub.actions.gate import Gate
+from nefia.hub.actions.visit import check_settings
+from nefia.hub.peers.peer_settings import duration_ms, require_in_cluster
+from nefia.hub.people.roster import Roster, find_person
+from nefia.state.commands import AssignDevice, ChangePerson
+from nefia.state.records import GrantKind, Identity, PeerState, Person, TunnelPeer
+from nefia.state.tunnels import rule
+from nefia.state.tunnels.people import People
+
+Verb: TypeAlias = Literal["added", "changed", "suspended", "resumed", "removed"]
+
+
+class PersonAdmin:
+    def __init__(self, gate: Gate) -> None:
+        self._gate, self._hubs, self._grants = gate, gate.hubs, gate.grants
+        self._node = gate.hubs.node
+
+    @performs(api.PersonList)
+    async def person_list(self, request: api.PersonList) -> api.PersonPage:
+        await self._hubs.context.machine(request)
+        return await self._page(request)
+
+    @performs(api.PersonShow)
+    async def person_show(self, request: api.PersonShow) -> api.PersonDetail:
+        await self._hubs.context.machine(request)
+        return await self._detail(await find_person(self._hubs, request.who))
+
+    @performs(api.PersonAdd)
+    async def person_add(self, request: api.PersonAdd) -> api.PersonDetail:
+        await self._node.replica.read()
+        name = composed(request.name)
+        identity = Identity.local(name)
+        if request.subject:
+            if (openid := self._grants.portal()[0].openid) is None:
+                hint = "leave out the subject, or add openid to the portal"
+                raise InvalidConfiguration("the portal has no provider", hint=hint)
+            identity = Identity(openid.issuer, request.subject)
+        return await self._change(ChangePerson(identity, name), "added", request.request_id)
+
+    @performs(api.PersonSet)
+    async def person_set(self, request: api.PersonSet) -> api.PersonDetail:
+        return await self._for_operator(request, "changed", request.request_id)
+
+    @performs(api.PersonSuspend)
+    async def person_suspend(self, request: api.PersonSuspend) -> api.PersonDetail:
+        return await self._for_operator(request, "suspended", request.request_id)
+
+    @performs(api.PersonResume)
+    async def person_resume(self, request: api.PersonResume) -> api.PersonDetail:
+        return await self._for_operator(request, "resumed", request.request_id)
+
+    @performs(api.PersonRemove)
+    async def person_remove(self, request: api.PersonRemove) -> api.PersonDetail:
+        return await self._for_operator(request, "removed", request.request_id)
+
+    @performs(api.PersonAssign)
+    async def person_assign(self, request: api.PersonAssign) -> PeerResult:
+        return await self._assign(request)
+
+    @performs(api.PortalPeople)
+    async def portal_people(self, request: api.PortalPeople) -> api.PersonPage:
+        async with self._gate.visit(request, admin=True):
+            return await self._page(request)
+
+    @performs(api.PortalPerson)
+    async def portal_person(self, request: api.PortalPerson) -> api.PersonDetail:
+        async with self._gate.visit(request, admin=True) as visit:
+            person = await find_person(self._hubs, request.who)
+            return _within(visit.grant.service, await self._detail(person))
+
+    @performs(api.PortalSetPerson)
+    async def portal_set_person(self, request: api.PortalSetPerson) -> api.PersonDetail:
+        check_settings("", request.group)
+        return await self._for_visitor(request, "changed")
+
+    @performs(api.PortalSuspendPerson)
+    async def portal_suspend_person(self, request: api.PortalSuspendPerson) -> api.PersonDetail:
+        return await self._for_visitor(request, "suspended")
+
+    @performs(api.PortalResumePerson)
+    async def portal_resume_person(self, request: api.PortalResumePerson) -> api.PersonDetail:
+        return await self._for_visitor(request, "resumed")
+
+    @performs(api.PortalRemovePerson)
+    async def portal_remove_person(self, request: api.PortalRemovePerson) -> api.PersonDetail:
+        return await self._for_visitor(request, "removed")
+
+    @performs(api.PortalAssign)
+    async def portal_assign(self, request: api.PortalAssign) -> Changed:
+        async with self._gate.visit(request, admin=True) as visit:
+            peer = await visit.find(request.name)
+            if reason := visit.lock_of(peer):
+                raise refusal(reason)
+            if peer.identity == visit.grant.holder:
+                raise refusal("not_allowed")
+            asked = api.PersonAssign(peer.public_key, visit.grant.service, who=request.who)
+            return visit.changed(await self._assign(asked, visit.grant.hash))
+
+    async def _for_operator(self, asked: api.Who, verb: Verb, request_id: str) -> api.PersonDetail:
+        await self._node.replica.read()
+        person = await find_person(self._hubs, asked.who)
+        return await self._change(_command(person, asked, verb), verb, request_id)
+
+    async def _for_visitor(
+        self, asked: api.PortalOnPerson | api.PortalSetPerson, verb: Verb
+    ) -> api.PersonDetail:
+        async with self._gate.visit(asked, admin=True) as visit:
+            person, grant = await find_person(self._hubs, asked.who), visit.grant
+            if person.identity == grant.holder:
+                raise refusal("not_allowed")  # Nobody lifts their own limits.
+            # A suspension opens nothing and destroys nothing, so it may reach locked peers too.
+            for peer in self._people.devices(person.identity) if verb != "suspended" else ():
+                if peer.service != grant.service:
+                    raise refusal("shared")
+                if reason := visit.lock_of(visit.directory.of_record(peer)):
+                    raise refusal(reason)
+            command = replace(_command(person, asked, verb), by=grant.hash)
+            return _within(grant.service, await self._change(command, verb))
+
+    @property
+    def _people(self) -> People:
+        return People(self._node.machine.tunnels)
+
+    async def _change(
+        self, command: ChangePerson, verb: Verb, request_id: str = ""
+    ) -> api.PersonDetail:
+        def stored() -> tuple[Person, list[TunnelPeer]]:
+            people = self._people
+            return people.tunnels.person(command.identity), people.devices(command.identity)
+
+        self._hubs.require_people()
+        before = stored()
+        await self._grants.commit(command, request_id)
+        person, _ = after = stored()
+        in_effect = await self._hubs.sync_all()
+        if after != before:
+            await self._hubs.record(PersonChanged(person.name, person.id, verb))
+        return replace(await self._detail(person), changed=after != before, in_effect=in_effect)
+
+    async def _assign(self, asked: api.PersonAssign, by: str = "") -> PeerResult:
+        hubs = self._hubs
+        tunnel, directory = await hubs.find_as_leader(asked.service)
+        hubs.require_people()
+        peer = await hubs.in_thread(lambda: require_in_cluster(directory, asked.name))
+        identity = (await find_person(hubs, asked.who)).identity if asked.who else None
+        service, key = directory.service, peer.public_key
+        await self._grants.commit(AssignDevice(service, key, identity, by), asked.request_id)
+        in_effect = await hubs.sync_all() and not tunnel.is_left_out(key)
+        _, after = await hubs.find(service)
+        now = after.of_record(after.registry.peers[service, key])
+        if changed := now.identity != peer.identity:
+            await hubs.record(DeviceAssigned(service, now.name, now.person or "nobody"))
+        rules = after.registry.may_reach(service, now.group)
+        return PeerResult(hubs.view(tunnel, now), changed, in_effect, may_reach=rules)
+
+    async def _page(self, asked: api.PersonFilter) -> api.PersonPage:
+        roster = Roster.of(self._hubs)
+        return await self._hubs.in_thread(lambda: roster.page(asked))
+
+    async def _detail(self, person: Person) -> api.PersonDetail:
+        roster, who = Roster.of(self._hubs), person.identity
+        devices = [self._device(each, roster) for each in self._people.devices(who)]
+        grants = self._people.grants(who, roster.now)
+        admitted = await self._hubs.in_thread(lambda: roster.admitted_by(who))
+        return api.PersonDetail(
+            person=roster.shown(person, len(devices)),
+            devices=devices,
+            sign_ins=sum(each.kind in (GrantKind.LINK, GrantKind.SIGN_IN) for each in grants),
+            invitations=sorted(each.name for each in grants if each.kind is GrantKind.INVITATION),
+            admitted=admitted[: api.MAX_LISTED_NAMES],
+            admitted_count=len(admitted),
+        )
+
+    def _device(self, peer: TunnelPeer, roster: Roster) -> api.PersonDevice:
+        tunnels, key = self._node.machine.tunnels, peer.public_key
+        terms = rule.terms(peer, roster.profiles[peer.service, key], roster.records, roster.now)
+        access = tunnels.access.table.records.get(peer.service)
+        return api.PersonDevice(
+            service=peer.service,
+            name=peer.name,
+            public_key=key,
+            state=(PeerState.DISABLED if key in tunnels.disabled.records else terms.state).value,
+            group=terms.group or None,
+            group_from=terms.group_from,
+            expires_at=roster.instant(terms.expires_ms),
+            may_reach=access.shown_for(terms.group) if access else None,
+        )
+
+
+def _command(person: Person, asked: api.Who, verb: Verb) -> ChangePerson:
+    command = ChangePerson(person.identity, person.name)
+    if not isinstance(asked, api.PersonSettings):
+        return replace(command, is_suspended=verb != "resumed", removes_devices=verb == "removed")
+    return replace(
+        command,
+        group=as_stored(asked.group),
+        lifetime_ms=duration_ms("expires", asked.expires),
+        device_limit=asked.device_limit,
+        unset=tuple(sorted(set(asked.unset))),
+    )
+
+
+def _within(service: str, detail: api.PersonDetail) -> api.PersonDetail:
+    """The portal sees the peers of its own tunnel only."""
+    return replace(detail, devices=[each for each in detail.devices if each.service == service])

@@ -1,0 +1,103 @@
+"""Applies what the provider says of a person, at a sign-in or when it is asked again."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Literal, NamedTuple
+
+from nefia.api.history import PersonChanged
+from nefia.base.text import printable
+from nefia.config.schema.portal import OpenIdConfig
+from nefia.config.tunnel.peer_names import composed
+from nefia.hub.actions.grants import GrantActions
+from nefia.hub.hubs import Hubs
+from nefia.hub.people import claims as by_claims
+from nefia.state.commands import RevokeGrants, VouchForPerson
+from nefia.state.records import Identity, PeerProfile
+from nefia.state.tunnels.people import People, vouched
+
+MAX_NAME_CHARACTERS = 100
+
+
+def name_of(claimed: str) -> str:
+    return printable(composed(" ".join(claimed[:MAX_NAME_CHARACTERS].split())), MAX_NAME_CHARACTERS)
+
+
+class Verdict(NamedTuple):
+    is_admitted: bool
+    """The claims admit the person, whom an administrator may have suspended all the same."""
+    claims: tuple[str, ...] = ()
+    """The values that the configuration names."""
+
+
+class Provider:
+    """Call its coroutines within `Gate.turn`, so that the provider's last word is stored last."""
+
+    def __init__(self, hubs: Hubs, grants: GrantActions) -> None:
+        self._hubs, self._node, self._grants = hubs, hubs.node, grants
+
+    async def vouch(
+        self, who: Identity, name: str, claims: Collection[str], admin_claims: Collection[str]
+    ) -> Verdict:
+        """Apply these claims to the person's devices and sign-ins. No expiry moves."""
+        await self._node.replica.read()
+        openid = self._grants.portal()[0].openid
+        if openid is None or who.issuer != openid.issuer:
+            return Verdict(is_admitted=False)
+        values = by_claims.named(claims, admin_claims, openid)
+        if not by_claims.admit(values, openid):
+            await self.refuse(who)
+            return Verdict(is_admitted=False)
+        await self.apply(who, values, openid, name_of(name))
+        return Verdict(True, values)
+
+    async def apply(
+        self, who: Identity, claims: tuple[str, ...], openid: OpenIdConfig, name: str = ""
+    ) -> str:
+        """Give an admitted person the group for these claims, and return it."""
+        group = self.group_of(who, claims, openid)
+        if self._hubs.has_people:
+            await self._store(VouchForPerson(who, name or self._known_name(who), group, claims))
+        return group
+
+    async def refuse(self, who: Identity) -> None:
+        """End the person's sign-ins, and keep their devices out until the next `vouch`."""
+        people, now = People((await self._node.replica.read()).tunnels), self._hubs.now()
+        if not self._hubs.has_people:
+            if people.tunnels.grants.signed_in_as(who, now):
+                await self._grants.revoke(RevokeGrants(who.id))
+        # A stranger gets no record, since anybody may have an account at the provider.
+        elif people.tunnels.person(who).name or people.devices(who) or people.grants(who, now):
+            await self._store(VouchForPerson(who, self._known_name(who), None))
+
+    def group_of(self, who: Identity, claims: Collection[str], openid: OpenIdConfig) -> str:
+        person = self._node.machine.tunnels.person(who)
+        return by_claims.group_of(claims, openid, person, self._devices(who))
+
+    def _devices(self, who: Identity) -> list[PeerProfile]:
+        tunnels = self._node.machine.tunnels
+        return [tunnels.profiles.of(p.service, p.public_key) for p in People(tunnels).devices(who)]
+
+    def _known_name(self, who: Identity) -> str:
+        owners = (each.owner for each in self._devices(who) if each.owner)
+        return self._node.machine.tunnels.person(who).name or next(owners, who.subject)
+
+    async def _store(self, command: VouchForPerson) -> None:
+        tunnels = self._node.machine.tunnels
+        old = tunnels.person(command.identity)
+        new = vouched(old, command)
+        sign_ins = tunnels.grants.signed_in_as(command.identity, self._hubs.now())
+        if new == old and all(each.claims == command.claims for each in sign_ins):
+            return
+        had = (
+            {each.group for each in self._devices(old.identity)}
+            if old.claimed_group is None
+            else {old.claimed_group}
+        )
+        await self._grants.commit(command)
+        what: Literal["refused", "readmitted", "changed"] = "changed"
+        if new.is_refused != old.is_refused:
+            what = "refused" if new.is_refused else "readmitted"
+        elif had <= {new.claimed_group}:
+            return
+        await self._hubs.record(PersonChanged(new.name, new.id, what))

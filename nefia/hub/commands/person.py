@@ -1,0 +1,181 @@
+"""`nefia person`: sets and ends the access of people."""
+
+from __future__ import annotations
+
+from typing import Any, get_args
+
+import click
+
+from nefia.admin.client import Answer
+from nefia.api import people as api
+from nefia.api.access import described
+from nefia.cli.completion import peer_names
+from nefia.cli.framework import Group, NefiaCommand, Setup, pass_setup
+from nefia.cli.options import changing, reading_state
+from nefia.cli.output import line, note, show, show_data, show_records
+from nefia.cli.paging import all_pages
+from nefia.hub.commands.tunnel.options import NEVER, period_option, service_option
+from nefia.hub.commands.tunnel.requests import NOT_IN_EFFECT, note_obstacles
+
+_who = click.argument("who")
+_device = click.argument("device", shell_complete=peer_names)
+_SETTINGS = click.Choice([name.replace("_", "-") for name in get_args(api.PersonSetting)])
+
+
+@click.group(cls=Group)
+def person() -> None:
+    """Set and end the VPN access of people, with all their devices.
+
+    WHO is an id from nefia person list, or a name or subject that only one person has.
+    """
+
+
+@person.command("list", cls=NefiaCommand)
+@click.option("--search", default="", metavar="TEXT", help="Only people with this in their name.")
+@click.option("--state", type=click.Choice(get_args(api.Standing)), help="Only these people.")
+@reading_state
+@pass_setup
+def list_people(setup: Setup, search: str, state: api.Standing | None) -> None:
+    """Show the staff, guests and administrators."""
+    answer = all_pages(setup, api.PersonList(search, state))
+    if not show_data(answer):
+        rows = (
+            (
+                (it.id, it.name, it.state, it.devices, it.group or it.claimed_group, it.expires_at),
+                (it.device_limit, it.issuer, it.subject),
+            )
+            for it in answer.result.people
+        )
+        show_records("ID NAME STATE DEVICES GROUP EXPIRES-AT", "LIMIT ISSUER SUBJECT", rows)
+
+
+@person.command("show", cls=NefiaCommand)
+@_who
+@reading_state
+@pass_setup
+def show_person(setup: Setup, who: str) -> None:
+    """Show what a person may reach and why, and the peers that they have admitted."""
+    _report(setup.answer(api.PersonShow(who)))
+
+
+@person.command(cls=NefiaCommand)
+@click.argument("name")
+@click.option("--subject", default="", metavar="SUB", help="Their subject at the provider.")
+@changing
+@pass_setup
+def add(setup: Setup, name: str, subject: str) -> None:
+    """Add a person to assign devices to. A sign-in or an invitation adds one by itself."""
+    _report(setup.answer(api.PersonAdd(name, subject)))
+
+
+@person.command("set", cls=NefiaCommand)
+@_who
+@click.option("--group", metavar="NAME", help="The group of all their devices.")
+@period_option("--expires", "All their access ends after this long, such as 30d, or never.")
+@click.option("--device-limit", type=int, metavar="COUNT", help="The most devices.")
+@click.option("--unset", multiple=True, type=_SETTINGS, help="Delete this setting.")
+@changing
+@pass_setup
+def set_person(setup: Setup, /, who: str, unset: tuple[str, ...], **given: Any) -> None:
+    """Change what binds all of a person's devices, later ones too."""
+    cleared = [name for name, none in (("group", ""), ("expires", NEVER)) if given[name] == none]
+    asked = {name: it for name, it in given.items() if it is not None and name not in cleared}
+    if deleted := (*cleared, *(name.replace("-", "_") for name in unset)):
+        asked["unset"] = deleted
+    if not asked:
+        raise click.UsageError("Give a setting to change, such as --expires 30d.")
+    _report(setup.answer(api.PersonSet(who, **asked)))
+
+
+@person.command(cls=NefiaCommand)
+@_who
+@changing
+@pass_setup
+def suspend(setup: Setup, who: str) -> None:
+    """End a person's connections, sign-ins and invitations, and keep them out until resume."""
+    _report(setup.answer(api.PersonSuspend(who)))
+
+
+@person.command(cls=NefiaCommand)
+@_who
+@changing
+@pass_setup
+def resume(setup: Setup, who: str) -> None:
+    """Admit a suspended or removed person again."""
+    _report(setup.answer(api.PersonResume(who)))
+
+
+@person.command(cls=NefiaCommand)
+@_who
+@changing
+@pass_setup
+def remove(setup: Setup, who: str) -> None:
+    """Suspend a person, and revoke the keys of all their devices permanently.
+
+    The peers that they have admitted for others are listed, and stay.
+    """
+    _report(setup.answer(api.PersonRemove(who)))
+
+
+@person.command(cls=NefiaCommand)
+@_who
+@_device
+@service_option
+@changing
+@pass_setup
+def assign(setup: Setup, who: str, device: str, service: str) -> None:
+    """Give an existing peer to a person, so that its access ends with theirs."""
+    if not who:  # An unset variable in a script must not free a leaver's device.
+        raise click.UsageError("WHO is empty. To free a peer, use nefia person unassign.")
+    answer = setup.answer(api.PersonAssign(device, service, who=who))
+    show(answer, f"{answer.result.peer.name} belongs to {who}.")
+    note_obstacles(answer.result)
+
+
+@person.command(cls=NefiaCommand)
+@_device
+@service_option
+@changing
+@pass_setup
+def unassign(setup: Setup, device: str, service: str) -> None:
+    """Let a peer belong to nobody. It keeps its present group and its own expiry."""
+    answer = setup.answer(api.PersonAssign(device, service, who=""))
+    show(answer, f"{answer.result.peer.name} belongs to nobody.")
+    note_obstacles(answer.result)
+
+
+def _report(answer: Answer[api.PersonDetail]) -> None:
+    detail, who = answer.result, answer.result.person
+    if not show_data(answer):
+        line(
+            f"{who.name} ({who.id}) is {who.state}{' by the provider' * (who.state == 'refused')}."
+        )
+        facts = {
+            "Group": who.group,
+            "Expires": who.expires_at,
+            "Device limit": who.device_limit,
+            "Sign-ins": detail.sign_ins,
+            "Invitations": ", ".join(detail.invitations) or 0,
+            "Devices": who.devices,
+        }
+        for name, value in facts.items():
+            if value is not None:
+                line(f"{name + ':':<14}{value}")
+        for device in detail.devices:
+            line(f"  {device.name} of {device.service} {_access_of(device)}.")
+        if detail.admitted:
+            more = detail.admitted_count - len(detail.admitted)
+            names = ", ".join(detail.admitted) + f" and {more} more" * bool(more)
+            line(f"They have admitted these peers, which do not end with them: {names}.")
+    if not detail.in_effect:
+        note(NOT_IN_EFFECT)
+
+
+def _access_of(device: api.PersonDevice) -> str:
+    if device.state != "active":
+        return f"is {device.state}"
+    reach = "everything" if device.may_reach is None else described(device.may_reach)
+    why = (
+        f"in the {device.group_from}'s group {device.group}" if device.group else "without a group"
+    )
+    return f"may reach {reach}, {why}" + f", until {device.expires_at}" * bool(device.expires_at)

@@ -1,0 +1,1 @@
+"""Finds and describes people. `state.tunnels.rule` decides who has access."""

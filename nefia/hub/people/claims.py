@@ -1,0 +1,66 @@
+"""Decides by the provider's claims whether a person is admitted, and in which group.
+
+A device without a group gets the tunnel's default, which may be `any`. So losing a claim must
+never leave a device without one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+
+from nefia.api.services import PeopleUngrouped
+from nefia.base.text import listed
+from nefia.config import ServiceConfig
+from nefia.config.schema.portal import EVERYBODY, UNMATCHED, OpenIdConfig, PortalConfig
+from nefia.config.tunnel.peer_names import as_stored
+from nefia.state.records import PeerProfile, Person, TunnelAccess
+
+
+def named(
+    claims: Collection[str], admin_claims: Collection[str], openid: OpenIdConfig
+) -> tuple[str, ...]:
+    """Return the values that matter to the configuration."""
+    wanted = {*openid.staff, *[value for value, _ in openid.groups]}
+    for_admins = admin_claims if openid.admins_claim else claims
+    return tuple(sorted(wanted.intersection(claims) | {*openid.admins}.intersection(for_admins)))
+
+
+def administer(claims: Collection[str], openid: OpenIdConfig) -> bool:
+    return not {*claims}.isdisjoint(openid.admins)
+
+
+def admit(claims: Collection[str], openid: OpenIdConfig) -> bool:
+    return administer(claims, openid) or not {EVERYBODY, *claims}.isdisjoint(openid.staff)
+
+
+def group_of(
+    claims: Collection[str], openid: OpenIdConfig, person: Person, devices: Iterable[PeerProfile]
+) -> str:
+    """Return the group for a person who has these claim values and devices, or "" for none."""
+    matches = (group for value, group in openid.groups if value in claims)
+    if group := next(matches, openid.fallback_group):
+        return as_stored(group)
+    # Neither an upgrade nor the first entry of `groups` locks out a person who has had no group.
+    last = person.claimed_group
+    had = {each.group if last is None else last for each in devices if not each.is_group_fixed}
+    is_ungrouped = had == {""}
+    return UNMATCHED if openid.groups and not is_ungrouped else ""
+
+
+def ungrouped(devices: Iterable[PeerProfile | None]) -> tuple[str, ...]:
+    """Name the staff who own these devices without a group, unless an administrator chose that."""
+    owners = {
+        each.identity.id: each.owner
+        for each in devices
+        if each and each.identity and not (each.identity.is_local or each.is_group_fixed)
+    }
+    return tuple(sorted(f"{owner} ({person})".lstrip() for person, owner in owners.items()))
+
+
+def warnings(
+    people: tuple[str, ...], access: TunnelAccess, services: Iterable[ServiceConfig]
+) -> Iterator[PeopleUngrouped]:
+    """Warn if the default opens anything to these people, although `groups` is meant to decide."""
+    portals = (each for each in services if isinstance(each, PortalConfig))
+    if people and access.rules_of("") and any(p.openid and p.openid.groups for p in portals):
+        yield PeopleUngrouped(access.service, listed(people), len(people))

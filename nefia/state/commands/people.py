@@ -1,0 +1,81 @@
+"""Commands for people (`state.tunnels.people`). `by` is the hash of the sign-in that asks."""
+
+from __future__ import annotations
+
+from nefia.state import limits
+from nefia.state.commands.command import Command
+from nefia.state.records import Identity
+from nefia.state.tunnels import validation
+from nefia.state.validation import between, lasts, not_empty, printable
+
+
+class ChangePerson(Command, frozen=True, tag=100):
+    """Store an administrator's decision. What is neither given nor in `unset` is kept."""
+
+    action = "change_person"
+    level = 5
+    may_differ = frozenset({"name"})
+
+    identity: Identity
+    name: str
+    """It is used if the person has no record yet."""
+    group: str = ""
+    lifetime_ms: int = 0
+    device_limit: int | None = None
+    unset: tuple[str, ...] = ()
+    is_suspended: bool | None = None
+    """True also deletes the person's sign-ins, links and invitations."""
+    removes_devices: bool = False
+    by: str = ""
+
+    def check(self) -> None:
+        self.identity.check()
+        validation.check_person(self.name)
+        validation.check_owner_and_group("", self.group)
+        lasts("expires", self.lifetime_ms, 0, limits.MAX_LIFETIME_MS)
+        between("device_limit", self.device_limit or 0, 0, validation.MAX_DEVICES)
+        validation.check_unset(self.unset, ("group", "expires", "device_limit"))
+        printable("by", self.by)
+
+    @property
+    def weight(self) -> int:
+        return limits.MAX_PAGE_RECORDS
+
+
+class VouchForPerson(Command, frozen=True, tag=101):
+    """Store what the provider has said of a person. It undoes no `ChangePerson`."""
+
+    action = "vouch_for_person"
+    level = 5
+
+    identity: Identity
+    name: str
+    group: str | None
+    """The group that the claims give, or None if the person is refused."""
+    claims: tuple[str, ...] = ()
+    """They replace those of the person's sign-ins."""
+
+    def check(self) -> None:
+        self.identity.check()
+        validation.check_person(self.name)
+        validation.check_owner_and_group("", self.group or "")
+        validation.check_claims(self.claims)
+
+
+class AssignDevice(Command, frozen=True, tag=102):
+    """Give a peer to a person, or to nobody."""
+
+    action = "assign_device"
+    level = 5
+
+    service: str
+    public_key: str
+    identity: Identity | None
+    by: str = ""
+
+    def check(self) -> None:
+        not_empty("service", self.service)
+        validation.check_public_key(self.public_key)
+        if self.identity:
+            self.identity.check()
+        printable("by", self.by)

@@ -1,0 +1,49 @@
+"""The record of a person."""
+
+from __future__ import annotations
+
+from nefia.state import limits
+from nefia.state.records.record import Restore, Stored, TunnelRecord
+from nefia.state.records.tunnels import Identity
+from nefia.state.tunnels import validation as tunnel_validation
+from nefia.state.validation import between
+
+
+class Person(TunnelRecord, frozen=True):
+    """What was decided about the owner of devices and grants (`state.tunnels.rule`).
+
+    Administrators and the provider write different fields, so neither undoes the other.
+    """
+
+    stored = Stored(
+        "person", type_byte=30, level=5, key=("issuer", "subject"), restore=Restore.PREFER_SAVED
+    )
+
+    issuer: str
+    subject: str
+    name: str = ""
+    """It is empty only while the person has no stored record."""
+    group: str = ""
+    """This and the next three are an administrator's."""
+    expires_ms: int = 0
+    device_limit: int | None = None
+    is_suspended: bool = False
+    is_refused: bool = False
+    """This and `claimed_group` are the provider's last word."""
+    claimed_group: str | None = None
+    """None until the provider has vouched for the person. "" means no group."""
+
+    def check(self) -> None:
+        tunnel_validation.check_person(self.issuer, self.subject, self.name)
+        for group in (self.group, self.claimed_group or ""):
+            tunnel_validation.check_owner_and_group("", group)
+        between("expires_ms", self.expires_ms, 0, limits.MAX_TIME_MS)
+        between("device_limit", self.device_limit or 0, 0, tunnel_validation.MAX_DEVICES)
+
+    @property
+    def identity(self) -> Identity:
+        return Identity(self.issuer, self.subject)
+
+    @property
+    def id(self) -> str:
+        return self.identity.id

@@ -1,0 +1,26 @@
+"""Nobody reaches more than was last granted, and nobody who is entitled is locked out."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.grants.entitlement import Company
+from tests.grants.test_lifecycle import without_kernel  # noqa: F401
+
+STEPS = 150
+
+
+@pytest.fixture(autouse=True)
+def without_daily_limit(monkeypatch):
+    monkeypatch.setattr("nefia.state.tunnels.visitors.MAX_RETIRED_PER_DAY", 10 * STEPS)
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_access_is_what_was_last_granted(office, seed):
+    await Company(office, seed).run(STEPS)
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("seed", range(100, 130))
+async def test_access_is_what_was_last_granted_through_failovers(three, seed):
+    await Company(three, seed).run(STEPS)
