@@ -32,7 +32,7 @@ OWN_MODULES = {
     ),
     "address": ("nefia.config.validation.virtual_ips", "nefia.services.virtual_ip"),
     "command": ("nefia.cli.dev.nodes", "nefia.config.validation.services"),
-    "hook": ("nefia.services.guard_client.promotions",),
+    "hook": ("nefia.services.guarded.promotions",),
     "systemd": ("nefia.config.validation.services",),
     "portal": (
         "nefia.config.validation.portal",

@@ -273,6 +273,15 @@ def test_packages_have_no_import_cycle() -> None:
     assert import_cycle(graph) == []
 
 
+@pytest.mark.parametrize("package", ["nefia.services", "nefia.hub"])
+def test_the_parts_of_a_package_have_no_import_cycle(package: str) -> None:
+    part = {each: ".".join(each.split(".")[:3]) for each in MODULES if within(each, package)}
+    imports, graph = import_graph(), {each: set() for each in part.values()}
+    for module, name in part.items():
+        graph[name] |= {part[other] for other in imports[module] & part.keys()}
+    assert import_cycle(graph) == []
+
+
 @pytest.mark.parametrize(
     "module", [module for module in MODULES if any(within(module, pure) for pure in PURE_IMPORTS)]
 )

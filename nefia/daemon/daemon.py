@@ -89,7 +89,7 @@ from nefia.node.node import Node, open_node
 from nefia.node.settings import Settings
 from nefia.services.embedded import PROGRAM_STOP_SECONDS, EmbeddedService, Serve
 from nefia.services.factory import ServiceFactory
-from nefia.services.guard_client import promotion_file
+from nefia.services.guarded import promotion_file
 from nefia.services.systemd_units import remove_gates
 from nefia.storage.file_store import FileStore, open_store
 

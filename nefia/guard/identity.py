@@ -1,7 +1,7 @@
 """Tells one guard process from every other, so that a daemon knows whose hooks are still promoted.
 
 A guard runs the `on_demote` of each hook that it has started, unless it dies. So a daemon that
-finds recorded hooks (`services.guard_client.promotions`) need not have them demoted if their guard
+finds recorded hooks (`services.guarded.promotions`) need not have them demoted if their guard
 still runs, or has exited cleanly.
 """
 

@@ -6,8 +6,9 @@
 * `kinds` declares each kind of service, and nothing else tells them apart.
 * `factory` creates the services of a node, and the tasks around them.
 * `guard_client` talks to the guard process, which alone starts and stops everything outside the
-  daemon. `fencing_status` reports what fences each service.
+  daemon. `guarded` represents those services, and `fencing_status` reports what fences each.
 * `checks` has the health checks, and decides if this node is eligible to lead.
+* `links` follows the state of the network interfaces.
 * `virtual_ip`, `conntrack` and `systemd_units` are the daemon's parts of those features.
 * `reactor` and `embedded` are services that run inside the daemon.
 """

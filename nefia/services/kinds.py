@@ -24,7 +24,7 @@ from nefia.config.schema.systemd import SystemdConfig
 from nefia.guard.kinds.virtual_ip.service import remove_by_force
 from nefia.node.node import Node
 from nefia.services import fencing_status, systemd_units
-from nefia.services.guard_client.external_service import (
+from nefia.services.guarded.external_service import (
     AddressService,
     ExternalService,
     GuardLink,

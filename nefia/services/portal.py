@@ -39,7 +39,7 @@ from nefia.config.service_files import files_in_keys
 from nefia.guard.commands import find_account
 from nefia.guard.ipc import Start
 from nefia.guard.kinds.factory import to_section
-from nefia.services.guard_client.external_service import ExternalService, GuardLink
+from nefia.services.guarded.external_service import ExternalService, GuardLink
 
 if TYPE_CHECKING:
     from nefia.config.parsing.portal_files import Certificate

@@ -13,7 +13,7 @@ from nefia.config.tunnel.wg_quick import read_tunnel_file
 from nefia.guard.kinds.wireguard import POST_UP
 from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.peers.admission import PeerRegistry, admit
-from nefia.services.guard_client.hook_script import build_hook_script
+from nefia.services.guarded.hook_script import build_hook_script
 from tests.config.test_config_checks import Workspace
 from tests.config.test_config_checks import workspace as workspace
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from nefia.services.guard_client import promotion_file
+from nefia.services.guarded import promotion_file
 from tests.end_to_end.cluster import PATIENT, Daemon, new_cluster
 from tests.processes import lives
 from tests.services.test_guard_client import guard_of

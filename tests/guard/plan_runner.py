@@ -32,7 +32,7 @@ from nefia.guard.plan import Do, KernelLock, Plan, Step
 from nefia.hub.link.device import Device
 from nefia.hub.link.execute import execute
 from nefia.hub.link.routes import Routes, routed_networks
-from nefia.services.guard_client.hook_script import build_hook_script
+from nefia.services.guarded.hook_script import build_hook_script
 from tests.hosts import Host
 from tests.opened import Opened
 

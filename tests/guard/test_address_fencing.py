@@ -154,7 +154,7 @@ from nefia.base.clock import TrioNodeClock
 from nefia.config.schema.services import AddressConfig
 from nefia.services.virtual_ip.conflict_monitor import AddressMonitor
 from nefia.guard.kinds.virtual_ip import service as address
-from nefia.services.checks.links import Links
+from nefia.services.links import Links
 config = AddressConfig(name="ip", addresses=tuple(sys.argv[1:]))
 plan = address.removal_of(config)
 for step in plan.leftovers:

@@ -21,7 +21,7 @@ from nefia.guard.kinds.wireguard_lease import TunnelLease
 from nefia.guard.linux import nftables
 from nefia.guard.linux.netlink import Netlink
 from nefia.guard.plan import Do, Plan, Run, Step
-from nefia.services.guard_client.hook_script import build_hook_script
+from nefia.services.guarded.hook_script import build_hook_script
 from tests.end_to_end.tunnels import (
     HUB_IN_TUNNEL,
     PORT,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.mutants.mistakes import Mutant
 
 LOSSES = "nefia/node/monitors/losses.py"
-PROMOTIONS = "nefia/services/guard_client/promotions.py"
+PROMOTIONS = "nefia/services/guarded/promotions.py"
 
 LOSS_TESTS = "tests/node/test_node_losses.py"
 HOLDER = (f"{LOSS_TESTS}::test_the_last_holder_of_committed_entries_reports_their_loss",)

@@ -21,9 +21,9 @@ from nefia.guard.state_machine import KEPT_BUDGET, extension_of
 from nefia.raft.leader_preference import DEFAULT_PRIORITY
 from nefia.services.checks.eligibility import EligibilityCheck
 from nefia.services.checks.health import Health
-from nefia.services.checks.links import Links
 from nefia.services.embedded import EmbeddedConfig
 from nefia.services.interface import Service, Tenure
+from nefia.services.links import Links
 from nefia.services.tenure import TenureManager
 from tests.node.cluster import Cluster, Process
 

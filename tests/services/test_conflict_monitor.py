@@ -8,7 +8,7 @@ from nefia.base.clock import TrioNodeClock
 from nefia.config.schema.services import AddressConfig
 from nefia.guard.kinds.virtual_ip.address_table import AddressTable
 from nefia.guard.linux.netlink import Address, packed
-from nefia.services.checks.links import Links
+from nefia.services.links import Links
 from nefia.services.virtual_ip import conflict_monitor
 from nefia.services.virtual_ip.claims import Claim
 from nefia.services.virtual_ip.conflict_monitor import AddressMonitor

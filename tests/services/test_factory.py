@@ -8,7 +8,7 @@ from pathlib import Path
 from nefia.config import ServiceConfig
 from nefia.config.schema.services import AddressConfig, CommandConfig, WireguardConfig
 from nefia.services.factory import strays
-from nefia.services.guard_client.external_service import TunnelLink
+from nefia.services.guarded.external_service import TunnelLink
 from tests.hosts import Host, needs_hosts
 
 FOUND = """

@@ -24,14 +24,14 @@ from nefia.config.schema.services import CommandConfig, HookConfig, WireguardCon
 from nefia.guard.ipc import SOCKET_NAME, VERSION, GuardHello, encode
 from nefia.guard.linux.syscalls import boottime
 from nefia.services.guard_client import client as guard_client
-from nefia.services.guard_client import external_service
 from nefia.services.guard_client.client import (
     RETRY_SECONDS,
     UNIT_ONLY,
     GuardClient,
     open_guard,
 )
-from nefia.services.guard_client.external_service import MAX_READS
+from nefia.services.guarded import external_service
+from nefia.services.guarded.external_service import MAX_READS
 from nefia.services.interface import Guard, Service, Tenure
 from tests import ROOT, fork_server
 from tests.guard.guard_driver import GuardProcess, hook, shell

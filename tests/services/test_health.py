@@ -15,7 +15,8 @@ import trio
 from nefia.base.clock import TrioNodeClock
 from nefia.config.schema.services import CommandConfig, WireguardConfig
 from nefia.config.validation.service_programs import unconditional_commands
-from nefia.services.checks import client, health, links
+from nefia.services import links
+from nefia.services.checks import client, health
 from nefia.services.checks.client import Checks
 from nefia.services.checks.eligibility import why_unreadable
 from nefia.services.interface import Tenure
@@ -210,7 +211,7 @@ def test_a_hook_needs_the_programs_without_which_bash_fails_it(hook: str, is_nee
 WATCH = """
 import trio
 from nefia.base.clock import TrioNodeClock
-from nefia.services.checks.links import Links
+from nefia.services.links import Links
 async def main():
     links = Links(TrioNodeClock())
     async with trio.open_nursery() as nursery:

@@ -20,9 +20,9 @@ from structlog.testing import capture_logs
 from nefia.config import ServiceConfig
 from nefia.config.schema.services import HookConfig
 from nefia.guard.identity import RECORD_NAME
-from nefia.services.guard_client import promotion_file, promotions
 from nefia.services.guard_client.client import GuardClient, open_guard
-from nefia.services.guard_client.promotions import Promotions
+from nefia.services.guarded import promotion_file, promotions
+from nefia.services.guarded.promotions import Promotions
 from nefia.storage import files
 from tests.guard.guard_driver import shell
 from tests.services.remarks import warning_of

@@ -15,7 +15,7 @@ from nefia.base.errors import ServiceFailed
 from nefia.config.schema.services import CommandConfig
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.services import systemd_units
-from nefia.services.guard_client.external_service import (
+from nefia.services.guarded.external_service import (
     ExternalService,
     ProgramService,
     UnitService,

@@ -5,7 +5,7 @@
     guard    finish   DNS, PostUp
 
 The daemon composes a script that creates the link and runs the hooks
-(`guard_client.hook_script`). The guard keeps it in a file that only root can read. So no hook
+(`guarded.hook_script`). The guard keeps it in a file that only root can read. So no hook
 shows in a command line, and a later guard can run the right PostDown even if the tunnel's file has
 changed. /run is in memory, so the guard never waits for a disk there.
 """

@@ -2,5 +2,4 @@
 
 * `health` judges running services, and `eligibility` whether this node could run them.
 * `client` has the `helper` process run check commands; `network` has the TCP and HTTP checks.
-* `links` follows the state of the network interfaces.
 """

@@ -15,10 +15,10 @@ from nefia.base.clock import NodeClock, sleep
 from nefia.config.schema.service_base import ServiceBase
 from nefia.guard import NODE_ID
 from nefia.services.checks.client import Checks
-from nefia.services.checks.links import Links
 from nefia.services.checks.network import check_http, check_tcp, shown_url
 from nefia.services.interface import HealthSource, Supervisable, Tenure
 from nefia.services.kinds import kind_of
+from nefia.services.links import Links
 from nefia.services.virtual_ip.conflict_monitor import AddressMonitor
 
 

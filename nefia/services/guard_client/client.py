@@ -55,9 +55,9 @@ from nefia.services.guard_client.connection import (
     connect_guard,
     start_guard,
 )
-from nefia.services.guard_client.external_service import ExternalService
 from nefia.services.guard_client.fallback_fencing import fence_without_guard, may_be_stuck
-from nefia.services.guard_client.promotions import Promotions
+from nefia.services.guarded.external_service import ExternalService
+from nefia.services.guarded.promotions import Promotions
 from nefia.services.interface import Remains
 from nefia.services.kinds import kind_of
 

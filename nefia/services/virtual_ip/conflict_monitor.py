@@ -30,7 +30,7 @@ from nefia.guard.kinds.virtual_ip.announcements import ETH_ARP, ETH_IPV6, announ
 from nefia.guard.kinds.virtual_ip.records import DIRECTORY, in_use
 from nefia.guard.linux.netlink import IPV4_BYTES, NETLINK_ROUTE, Address, Netlink, unpacked
 from nefia.node.placement.member_health import Attachment
-from nefia.services.checks.links import Links
+from nefia.services.links import Links
 from nefia.services.virtual_ip.attachments import attachments
 from nefia.services.virtual_ip.claims import PAUSE_SECONDS, Claim, listen
 from nefia.services.virtual_ip.conflicts import WARNING_SECONDS, Conflicts, IsMember

@@ -7,7 +7,7 @@ import trio
 from nefia.base.errors import NefiaError
 from nefia.net.call import RAW, Call, UnknownCall
 from nefia.node.node import Node
-from nefia.services.checks.links import Links
+from nefia.services.links import Links
 
 HAS_MAC = Call(7, RAW, bool, level=4, max_bytes=64)
 ASK_SECONDS = 1.0

@@ -30,8 +30,8 @@ from nefia.guard.commands import find_account
 from nefia.guard.identity import last_clean_exit
 from nefia.guard.ipc import Account, Start
 from nefia.guard.kinds.factory import to_section
-from nefia.services.guard_client import promotion_file
-from nefia.services.guard_client.promotion_file import Promotion
+from nefia.services.guarded import promotion_file
+from nefia.services.guarded.promotion_file import Promotion
 from nefia.storage.io_thread import IoThread
 
 WRITE_SECONDS = 0.25

@@ -32,8 +32,8 @@ from nefia.guard.ipc import (
 from nefia.guard.kinds.factory import removal_of, to_section
 from nefia.node.settings import script_digests
 from nefia.services import systemd_units
-from nefia.services.guard_client.hook_script import build_hook_script
-from nefia.services.guard_client.promotions import Promotions
+from nefia.services.guarded.hook_script import build_hook_script
+from nefia.services.guarded.promotions import Promotions
 from nefia.services.interface import Remains, Tenure
 
 T = TypeVar("T")
