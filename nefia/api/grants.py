@@ -132,7 +132,7 @@ class SignIn(Struct, kw_only=True):
 
     id: str
     """Identifies it. It is no secret."""
-    kind: Literal["unused_link", "link", "openid"]
+    kind: Literal["unused_link", "link", "openid", "passkey"]
     """How the person has signed in, if at all."""
     name: str
     """The person's name, which need not be unique."""
@@ -144,6 +144,10 @@ class SignIn(Struct, kw_only=True):
     """When it was made."""
     expires_at: str
     """When it ends."""
+    may_enrol: bool = False
+    """It is an unused link that can enrol a passkey."""
+    passkey: str | None = None
+    """The id of the passkey that has made it."""
 
 
 class LoginLink(Struct):
@@ -167,6 +171,8 @@ class SignInLink(Change[LoginLink]):
     """The name under which the history records the person's changes."""
     valid: Duration | None = None
     """How long the link works: 15 minutes by default, and 30 days at most."""
+    passkey: bool = False
+    """The link can also enrol a passkey. The portal's `url` must have a host name."""
 
     def check(self) -> Self:
         check_change(None, (), valid=self.valid)

@@ -399,6 +399,25 @@ class SignInLinkChanged(Happening, tag="sign_in_link"):
     change: Literal["made", "used"]
 
 
+class PasskeyEnrolled(Happening, tag="passkey_enrolled"):
+    group, says = "portal", "{name} enrols the passkey {passkey}"
+    name: str
+    passkey: str
+
+
+class PasskeyUsed(Happening, tag="passkey_used"):
+    group, says = "portal", "{name} signs in with the passkey {passkey}"
+    name: str
+    passkey: str
+
+
+class PasskeysRevoked(Happening, tag="passkeys_revoked"):
+    group, says = "portal", "passkeys are revoked: {who} ({count})"
+    who: str
+    """An id, a person or a name."""
+    count: int
+
+
 class SignInsEnded(Happening, tag="sign_ins_ended"):
     """Sign-ins to the portal were ended, or their links revoked."""
 

@@ -13,6 +13,7 @@ from nefia.hub.access.member_ports import member_ports
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.grants import GrantActions
 from nefia.hub.actions.help_desk import HelpDesk
+from nefia.hub.actions.passkeys import PasskeyActions
 from nefia.hub.actions.peer_admin import PeerAdmin
 from nefia.hub.actions.peer_import import PeerImport
 from nefia.hub.actions.peer_lookup import PeerLookup
@@ -45,6 +46,7 @@ def owners(context: Context) -> list[object]:
         grants,
         PersonAdmin(gate),
         PortalActions(gate),
+        PasskeyActions(gate),
         HelpDesk(gate, lookup),
     ]
 

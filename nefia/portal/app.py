@@ -15,7 +15,7 @@ from starlette.types import ASGIApp
 from nefia.admin.typed_client import TRANSIENT
 from nefia.api.grants import INVITATION_PATH, LOGIN_PATH
 from nefia.base.errors import InvalidArgument, NefiaError, Overloaded
-from nefia.portal import devices, grants, links, words
+from nefia.portal import devices, grants, links, passkeys, words
 from nefia.portal.daemon import Daemon, over_socket
 from nefia.portal.middleware import Checked
 from nefia.portal.settings import Settings
@@ -56,6 +56,8 @@ ROUTES = (
     ("/invitations/revoke", signed(grants.revoke), FORM),
     ("/invitations/new", signed(grants.invite), FORM),
     ("/sign-ins", signed(grants.sign_ins), FORM),
+    ("/passkey", passkeys.ceremony, CHANGE),
+    ("/passkeys", signed(passkeys.passkeys), FORM),
     ("/sign-out", signed(grants.sign_out), CHANGE),
 )
 

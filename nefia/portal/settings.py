@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from pathlib import Path
+from urllib.parse import urlsplit
 
 from attrs import field, frozen
+
+from nefia.base.text import ip_of
 
 
 @frozen(kw_only=True)
@@ -35,6 +38,11 @@ class Settings:
     def host(self) -> str:
         """The value that `Host` must have."""
         return self.url.partition("://")[2]
+
+    @property
+    def allows_passkeys(self) -> bool:
+        """Browsers make none for an IP address."""
+        return ip_of(urlsplit(self.url).hostname or "") is None
 
     @property
     def is_https(self) -> bool:

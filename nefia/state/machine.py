@@ -59,6 +59,7 @@ from nefia.state.records import (
 from nefia.state.restore import Part, PendingRestore
 from nefia.state.sessions import Sessions
 from nefia.state.tables import DIGEST_BYTES, DIGEST_MODULUS, hash_sum
+from nefia.state.tunnels.passkeys import Passkeys
 from nefia.state.tunnels.peers import Tunnels, find_conflict
 from nefia.state.tunnels.people import People
 from nefia.state.tunnels.secrets import store_secret
@@ -149,6 +150,7 @@ class Machine:
 
     def _bound_handlers(self) -> dict[type[Command], Callable[..., Outcome]]:
         queue, visitors, people = self._queue, Visitors(self.tunnels), People(self.tunnels)
+        passkeys = Passkeys(self.tunnels)
         return {
             commands.OpenSession: self._sessions.open,
             commands.TouchSession: self._sessions.touch,
@@ -205,6 +207,9 @@ class Machine:
             commands.ChangePerson: people.change,
             commands.VouchForPerson: people.vouch,
             commands.AssignDevice: people.assign,
+            commands.AddPasskey: passkeys.add,
+            commands.UsePasskey: passkeys.use,
+            commands.RevokePasskeys: passkeys.revoke,
             commands.PutStatement: self.statements.store,
             commands.ApplicationCommand: self._apply_to_application,
         }

@@ -38,6 +38,7 @@ from nefia.state.records import (
     Grant,
     GrantKind,
     Identity,
+    Passkey,
     PeerProfile,
     PeerSighting,
     Record,
@@ -116,6 +117,8 @@ CLIENTS = (
 )
 NESTED = {
     "grant": (Grant,),
+    "enrolled": (Passkey,),
+    "sign_in": (commands.AddGrant,),
     "addition": (commands.AddTunnelPeerV4,),
     "change": get_args(commands.PeerChange),
 }

@@ -23,6 +23,7 @@ from tests.grants.office import (
 )
 from tests.state.test_state_tunnels import key
 
+WITHOUT_SECRET = {"portal_sign_in", "portal_challenge", "portal_use_passkey"}
 OF_LINKS = {"invitation", "use_invitation", "link", "use_link"}
 OF_STAFF = {"me", "sign_out", "devices", "add_device", "show", "rotate", "remove"}
 CHANGES_OF_A_PEER = {
@@ -41,7 +42,7 @@ def requests():
         if action.access is not Access.PORTAL:
             continue
         needed = {each.name for each in fields(action) if each.required}
-        assert name == "portal_sign_in" or "secret" in needed
+        assert name in WITHOUT_SECRET or "secret" in needed
         if "secret" in needed:
             yield name.removeprefix("portal_"), {n: values[n] for n in needed - {"secret"}}
 

@@ -153,6 +153,9 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.ChangePerson(wire_records.IDENTITY, "Anna", "staff", 7, 2, ("group",), True, True, "1f"),
     c.VouchForPerson(wire_records.IDENTITY, "Anna", "staff", ("it",)),
     c.AssignDevice("wg0", "k=", wire_records.IDENTITY, "1f"),
+    c.AddPasskey(wire_records.PASSKEY, c.AddGrant(wire_records.GRANT, 7, "1f")),
+    c.UsePasskey(c.AddGrant(wire_records.GRANT, 7), 5, 8),
+    c.RevokePasskeys("ada", "1f"),
     c.RestoreRecords("r-1", 1, "person", b"\x90"),
 )
 

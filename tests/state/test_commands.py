@@ -28,7 +28,7 @@ from nefia.state.commands import (
 from nefia.state.deduplication import fingerprint
 from nefia.state.machine import Machine
 from tests.state.state_driver import NEW_SESSION
-from tests.state.wire_records import GRANT
+from tests.state.wire_records import GRANT, PASSKEY
 
 CLAIM = ClaimTasks("worker", "default", "", 30_000, 1)
 TASK = NewTask(b"1")
@@ -78,6 +78,9 @@ GOOD: list[Command] = [
     commands.RecordSightings(()),
     commands.AddTunnelPeerV4("wg0", "laptop", "A" * 43 + "=", owner="Anna K", unset=("expires",)),
     commands.RemoveTunnelPeerV4("wg0", "laptop", "A" * 43 + "="),
+    commands.AddPasskey(PASSKEY, commands.AddGrant(GRANT, 1)),
+    commands.UsePasskey(commands.AddGrant(GRANT, 1), 1, 1),
+    commands.RevokePasskeys("ada"),
     commands.RestoreRecords("restore", 0, "person", b"\x90"),
     commands.RestoreTunnelPeersV4("restore", 0, ()),
     commands.RotateTunnelKey("wg0", "E" * 43 + "=", "A" * 43 + "="),

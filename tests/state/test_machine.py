@@ -29,7 +29,7 @@ from nefia.state.queue.index import TaskIndex
 from nefia.state.records import KINDS, Counters, DisabledKey, PeerSighting, Refusal, TimeOutcome
 from tests.hash_seeds import printed_under_hash_seeds
 from tests.state.state_driver import DAY_MS, HOUR_MS, NEW_SESSION, Driver
-from tests.state.wire_records import GRANT, RECORDS
+from tests.state.wire_records import GRANT, PASSKEY, RECORDS
 from tests.state.words import Words
 
 
@@ -286,6 +286,9 @@ STRANGE: list[Command] = [
     commands.SetKeyDisabled(NO_TEXT, True),
     commands.AddTunnelPeerV4(NO_TEXT, NO_TEXT, NO_TEXT, owner=NO_TEXT, default_lifetime_ms=HUGE),
     commands.RemoveTunnelPeerV4(NO_TEXT, NO_TEXT, NO_TEXT),
+    commands.AddPasskey(PASSKEY, commands.AddGrant(GRANT, HUGE)),
+    commands.UsePasskey(commands.AddGrant(GRANT, 1), HUGE, HUGE),
+    commands.RevokePasskeys(NO_TEXT),
     commands.RestoreRecords(NO_TEXT, HUGE, NO_TEXT, b""),
     commands.RestoreTunnelPeersV4(NO_TEXT, HUGE, ()),
     commands.RotateTunnelKey(NO_TEXT, NO_TEXT, NO_TEXT),

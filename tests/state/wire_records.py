@@ -19,6 +19,7 @@ from nefia.state.records import (
     Identity,
     Memory,
     Outcome,
+    Passkey,
     PeerProfile,
     PeerSighting,
     Person,
@@ -101,6 +102,7 @@ OUTCOMES: tuple[Outcome, ...] = (
     Denial("used"),
 )
 
+PASSKEY = Passkey("1f", Identity.local("ada"), "vpn.example.com", b"key", 7, 1, 2)
 RECORDS: tuple[Record, ...] = (
     Counters(90, 80_000, 12, 2**41, 80_001, 3, 3_600_000, 60_000, 2, True),
     SESSION,
@@ -120,6 +122,7 @@ RECORDS: tuple[Record, ...] = (
     PROFILE,
     DEFAULTS,
     GRANT,
+    PASSKEY,
     ACCESS,
     SealedSecret("acme/account", b"\x04" * 17),
     Person("https://id", "7", "Anna", "guests", 9, 2, True, True, "staff"),

@@ -6,6 +6,7 @@ import secrets
 from bisect import bisect_right
 from collections.abc import Callable, Iterable
 from hashlib import sha256
+from typing import Literal
 
 from msgspec.structs import asdict, replace
 
@@ -16,7 +17,7 @@ from nefia.api.portal import refusal
 from nefia.api.tunnels import Client
 from nefia.base.caller import describe_caller
 from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError, TooLarge
-from nefia.base.text import format_instant
+from nefia.base.text import format_instant, ip_of
 from nefia.config.schema.portal import OpenIdConfig, PortalConfig
 from nefia.config.tunnel.client_file import ClientFile, require_reachable
 from nefia.config.tunnel.peer_names import as_stored, composed
@@ -81,7 +82,13 @@ class GrantActions:
     async def sign_in_link(self, request: api.SignInLink) -> api.LoginLink:
         await self._node.replica.read()
         (portal, service), secret = self.portal(), new_secret()
-        link = Grant(hash_of(secret), GrantKind.LINK, service, composed(request.name))
+        if request.passkey and ip_of(portal.host):
+            raise InvalidConfiguration(
+                f"browsers make passkeys only for a host name, and the portal is at {portal.url}",
+                hint="put a name into its url, or make the link without a passkey",
+            )
+        name = composed(request.name)
+        link = Grant(hash_of(secret), GrantKind.LINK, service, name, may_enrol=request.passkey)
         link = await self.add(link, request.valid.ms if request.valid else LINK_MS)
         await self._hubs.record(SignInLinkChanged(link.name, "made"))
         url = portal.url + api.LOGIN_PATH + secret
@@ -218,9 +225,12 @@ class GrantActions:
 
     def sign_in(self, grant: Grant, portal: PortalConfig | None) -> api.SignIn:
         is_unused = grant.kind is GrantKind.LINK
+        local: Literal["passkey", "link"] = "passkey" if grant.passkey else "link"
         return api.SignIn(
             id=grant.id,
-            kind="openid" if grant.identity else "unused_link" if is_unused else "link",
+            kind="openid" if grant.identity else "unused_link" if is_unused else local,
+            may_enrol=grant.may_enrol,
+            passkey=grant.passkey or None,
             name=grant.name,
             person=grant.person,
             is_admin=is_admin(grant, portal.openid if portal else None),

@@ -21,6 +21,7 @@ from nefia.state.commands.command import Command as Command
 from nefia.state.commands.command import CommandPart
 from nefia.state.commands.command import validate as validate
 from nefia.state.commands.grants import *  # noqa: F403
+from nefia.state.commands.passkeys import *  # noqa: F403
 from nefia.state.commands.people import *  # noqa: F403
 from nefia.state.commands.secrets import *  # noqa: F403
 from nefia.state.commands.sessions import *  # noqa: F403

@@ -56,8 +56,13 @@ class Grant(TunnelRecord, frozen=True):
     """Whose device an invitation adds, instead of a guest who is named like the peer."""
     sponsor: Annotated[Identity | None, Since(5)] = None
     """The portal's administrator who has made an invitation."""
+    may_enrol: Annotated[bool, Since(5)] = False
+    """The holder of this link may enrol a passkey."""
+    passkey: Annotated[str, Since(5)] = ""
+    """The id of the passkey that has made this sign-in."""
 
     def check(self) -> None:
+        validation.printable("passkey", self.passkey)
         validation.not_empty("service", self.service)
         tunnel_validation.check_grant(self.hash, self.name, self.claims)
         if self.kind is GrantKind.INVITATION:

@@ -21,6 +21,7 @@ from nefia.state.records import (
     GrantKind,
     Identity,
     Outcome,
+    Passkey,
     Person,
     Refusal,
     TimeOutcome,
@@ -56,6 +57,9 @@ class People:
         grants = self.tunnels.grants.table.records.values()
         return [each for each in grants if now < each.expires_ms and is_theirs(each)]
 
+    def passkeys(self, identity: Identity) -> list[Passkey]:
+        return [it for it in self.tunnels.of(Passkey).records.values() if it.holder == identity]
+
     def has_room(self, identity: Identity) -> bool:
         """Tell whether the person may get one more device."""
         limit = rule.device_limit(self.tunnels.person(identity), MAX_DEVICES)
@@ -80,6 +84,8 @@ class People:
     def _end_grants(self, identity: Identity, now: int) -> None:
         for grant in self.grants(identity, now):
             self.tunnels.grants.remove(grant.hash)
+        for passkey in self.passkeys(identity):
+            self.tunnels.of(Passkey).remove(passkey.id)
 
     def vouch(self, command: VouchForPerson, now: int) -> Outcome:
         grants = self.tunnels.grants

@@ -19,19 +19,22 @@ from nefia.hub.commands.tunnel.requests import PORTAL_DOWN, send
 
 @click.command(cls=NefiaCommand)
 @click.argument("name", default="")
+@click.option("--passkey", is_flag=True, help="The link can enrol a passkey, for later sign-ins.")
 @valid_option("15 minutes")
 @timeout_option
 @pass_setup
-def login(setup: Setup, name: str, valid: Duration | None) -> None:
+def login(setup: Setup, name: str, valid: Duration | None, passkey: bool) -> None:
     """Print a link that signs an administrator in to the portal once.
 
     The history records that person's changes under NAME, which is your user name by default.
     """
     name = name or os.environ.get("SUDO_USER") or os.environ.get("USER") or "administrator"
-    answer = send(setup, api.SignInLink(name, valid))
+    answer = send(setup, api.SignInLink(name, valid, passkey))
     show(answer, answer.result.url)
     until = answer.result.sign_in.expires_at
     note(f"Until {until}, whoever opens this link first administers the peers as {name}.")
+    if passkey:
+        note("They can also enrol a passkey, which signs them in until it is revoked.")
     if not answer.result.portal_runs:
         note(PORTAL_DOWN)
 
@@ -60,8 +63,8 @@ def _cells(each: api.SignIn) -> tuple[object, ...]:
 def sign_out(setup: Setup, who: str, everybody: bool) -> None:
     """End sign-ins to the portal, and revoke the links that would make one.
 
-    WHO is an id, a person or a name, as nefia portal sign-ins shows them. Devices and invitations
-    are not affected.
+    WHO is an id, a person or a name, as nefia portal sign-ins shows them. Devices, invitations
+    and passkeys are not affected.
     """
     if bool(who) == everybody:
         raise click.UsageError("Give either WHO or --all.")
