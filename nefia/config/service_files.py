@@ -12,6 +12,7 @@ from pathlib import Path
 
 from attrs import frozen
 
+from nefia.base.atomic_files import sync_directory
 from nefia.base.errors import InvalidConfiguration, Permission
 from nefia.config.kinds import kind_of
 from nefia.config.parsing.reader import yaml_text
@@ -88,14 +89,6 @@ class File:
                 shutil.chown(path, group=self.group)
         except OSError as error:
             raise Permission(f"{path} cannot be written: {error.strerror}") from None
-
-
-def sync_directory(directory: Path) -> None:
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def directory_of(config: Config) -> Path:

@@ -19,6 +19,7 @@ import structlog
 import trio
 
 from nefia.api.services import UnitUngated
+from nefia.base.atomic_files import write_atomically
 from nefia.base.clock import NodeClock
 from nefia.base.errors import ServiceFailed
 from nefia.base.program_output import Mask, cause_of_failure
@@ -109,10 +110,7 @@ def write_gates(state_dir: Path, units: Collection[str], reset: Collection[str] 
         with suppress(FileExistsError):
             path.parent.mkdir()
             path.parent.chmod(0o755)  # The daemon's umask would hide the operator's later drop-ins.
-        beside = path.with_suffix(".new")
-        beside.write_text(texts[unit])
-        beside.chmod(0o644)
-        beside.replace(path)
+        write_atomically(path, texts[unit].encode(), 0o644)
     unwanted = found.keys() - set(units)
     for path in map(_path_of, unwanted):
         path.unlink()

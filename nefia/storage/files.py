@@ -15,7 +15,7 @@ from pathlib import Path
 from tempfile import TemporaryFile
 from typing import TypeVar
 
-from nefia.base import errors
+from nefia.base import atomic_files, errors
 
 PART_BYTES = 1024 * 1024
 UNREADABLE = b"\xff" * mmap.PAGESIZE
@@ -202,12 +202,7 @@ def sync_data(fd: int) -> None:
     os.fdatasync(fd)
 
 
-def sync_directory(path: Path) -> None:
-    fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(fd)
-    finally:
-        os.close(fd)
+sync_directory = atomic_files.sync_directory
 
 
 def rename(old: Path, new: Path) -> None:

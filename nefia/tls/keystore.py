@@ -12,6 +12,7 @@ from pathlib import Path
 from attrs import frozen
 
 from nefia.base import secret_files
+from nefia.base.atomic_files import write_atomically
 from nefia.base.encodings import decode_text
 from nefia.base.errors import Conflict, Permission, TLSFailed
 from nefia.base.text import printable
@@ -109,7 +110,7 @@ def write_files(directory: Path, files: Mapping[str, bytes], *, replace: bool = 
     try:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         for name, content in files.items():
-            _write(directory / name, content, MODES[name])
+            write_atomically(directory / name, content, MODES[name])
     except OSError as error:
         raise Permission(
             f"{directory} cannot be written to: {error.strerror}", changed="unknown"
@@ -123,7 +124,7 @@ def write_file(path: Path, content: bytes, mode: int, *, owner_of: Path | None =
     """
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        _write(path, content, mode, owner_of)
+        write_atomically(path, content, mode, owner_of)
     except OSError as error:
         raise Permission(f"{path} cannot be written: {error.strerror}", changed="unknown") from None
 
@@ -136,22 +137,3 @@ def replace_file(path: Path, content: bytes) -> None:
     except OSError as error:
         raise Permission(f"{path} cannot be read: {error.strerror}") from None
     write_file(target, content, mode, owner_of=target)
-
-
-def _write(path: Path, content: bytes, mode: int, owner_of: Path | None = None) -> None:
-    temporary = path.with_name(f".{path.name}.new")
-    temporary.unlink(missing_ok=True)
-    with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
-        if owner_of is not None and os.geteuid() == 0:
-            found = owner_of.stat()
-            os.fchown(file.fileno(), found.st_uid, found.st_gid)
-        os.fchmod(file.fileno(), mode)
-        file.write(content)
-        file.flush()
-        os.fsync(file.fileno())
-    temporary.rename(path)
-    directory = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(directory)
-    finally:
-        os.close(directory)

@@ -14,6 +14,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from random import Random
 
+from nefia.base.atomic_files import write_atomically
 from nefia.base.errors import InvalidConfiguration, NoDaemon, Permission
 from nefia.cli.dev.process import DevNode
 from nefia.cli.output import note
@@ -123,8 +124,7 @@ def _install_web_service(root: Path, port: int) -> list[str]:
 
 
 def write_private(path: Path, text: str) -> None:
-    path.touch(mode=0o600)
-    path.write_text(text, encoding="utf-8")
+    write_atomically(path, text.encode(), 0o600)
 
 
 def _issue_certificate(root: Path, node: DevNode) -> None:

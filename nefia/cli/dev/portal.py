@@ -103,9 +103,7 @@ def _new_services(root: Path) -> list[dict[str, Any]]:
 
 def _reload(texts: dict[DevNode, str], added: list[dict[str, Any]]) -> None:
     for node, text in texts.items():
-        draft = _file_of(node).with_suffix(".new")  # An earlier reload may be reading the file.
-        write_private(draft, with_services(text, added) if added else text)
-        draft.rename(_file_of(node))
+        write_private(_file_of(node), with_services(text, added) if added else text)
         if node.pid:
             os.kill(node.pid, signal.SIGHUP)
 

@@ -23,9 +23,10 @@ from typing import NamedTuple
 import msgspec
 from attrs import frozen
 
+from nefia.base.atomic_files import sync_directory
 from nefia.base.errors import Permission
 from nefia.config.push import DIRECTORY
-from nefia.config.service_files import File, sync_directory
+from nefia.config.service_files import File
 from nefia.tls.keystore import write_file
 
 INSTALLED, JOURNAL, PENDING = "installed.json", "journal.json", "pending.json"

@@ -21,6 +21,7 @@ from pathlib import Path
 import trio
 from attrs import evolve, frozen
 
+from nefia.base.atomic_files import write_atomically
 from nefia.base.errors import ServiceFailed
 from nefia.base.program_output import cause_of_failure
 from nefia.config.schema.services import CONNTRACK_PROGRAMS
@@ -251,12 +252,8 @@ def _has(path: Path, text: str) -> bool:
 
 
 def _write(path: Path, text: str) -> None:
-    """Replace a file atomically, since it may be read at any time."""
     path.parent.mkdir(mode=0o700, exist_ok=True)
-    beside = path.with_suffix(".new")
-    beside.write_text(text)
-    beside.chmod(0o644)  # systemd warns about a stricter mode.
-    beside.replace(path)
+    write_atomically(path, text.encode(), 0o644)  # systemd warns about a stricter mode.
 
 
 async def _installed(program: str) -> str:
