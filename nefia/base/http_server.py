@@ -1,4 +1,9 @@
-"""An HTTP server: hypercorn's protocol on the caller's sockets, with limits on clients."""
+"""An HTTP server: hypercorn's protocol on the caller's sockets, with limits on clients.
+
+This needs hypercorn's private names, so its version is pinned. Its public `serve` can neither limit
+connections nor close one. A server on h11 alone is no shorter, since it has to implement ASGI and
+notice clients that leave, and it lacks the HTTP/2 that the daemon's listener speaks.
+"""
 
 from __future__ import annotations
 

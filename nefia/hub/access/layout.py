@@ -35,6 +35,10 @@ Every packet of a connection that a peer has opened goes through the rules, so a
 open connections. Only replies pass freely. But if conntrack lacks a connection, as after a failover
 or a reset that only the hub has seen, it takes the first sender for the opener. A server's packet
 would then turn all that the peer sends into replies. The label marks such connections.
+
+libnftables could load the text above, but is less safe inside a daemon (tried with 1.0.6). It ends
+the process if it gets no socket, and the socket that owns the table is not closed on exec. It would
+also be a new requirement for hubs that need only the kernel.
 """
 
 from __future__ import annotations
