@@ -1,18 +1,17 @@
 """Checks JSON values against the declarations in `nefia.api`, and encodes JSON.
 
-There are two ways from a JSON object to a request, with the same results. msgspec decodes into
-`wire_type` in one step, which handles nearly all requests but may reject a valid one. `checked`
-goes through one parameter after the other, and says what is wrong.
+msgspec alone decides whether a value fits its type. It decodes nearly all requests into `wire_type`
+in one step. `checked` hands it one parameter after the other, in order to say what is wrong.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from difflib import get_close_matches
 from functools import cache, lru_cache
 from types import NoneType, UnionType
-from typing import Annotated, Any, TypeAlias, TypeVar, Union, get_args, get_origin
+from typing import Annotated, Any, TypeAlias, TypeVar, Union, cast, get_args, get_origin
 
 import msgspec
 from msgspec import Meta, defstruct, inspect
@@ -93,8 +92,6 @@ def brackets(text: bytes) -> int:
     return text.count(b"{") + text.count(b"[")
 
 
-# The fast way.
-
 WireSeq: TypeAlias = int | float | Annotated[str, Meta(max_length=MAX_SEQ_CHARACTERS)] | None
 
 
@@ -140,9 +137,6 @@ _copied = b"%b"
 """Copies bytes that are kept for long, since the encoder's buffer is half as large again."""
 
 
-# The careful way.
-
-
 @cache
 def parameters_of(kind: type[Params]) -> dict[str, inspect.Field]:
     """Return the parameters by name. For a `wire_type`, `seq` is not among them."""
@@ -151,103 +145,76 @@ def parameters_of(kind: type[Params]) -> dict[str, inspect.Field]:
     return {each.name: each for each in info.fields if each.name != "seq"}
 
 
-def checked(kind: type[P], raw: dict[str, Any]) -> P:
+@cache
+def _types_of(kind: type[Params]) -> dict[str, Any]:
+    return {each.name: each.type for each in fields(kind)}
+
+
+def checked(kind: type[P], raw: Mapping[str, object]) -> P:
     """Convert a JSON object, or raise InvalidArgument with the first thing that is wrong."""
     known = parameters_of(kind)
     values = {}
     for name, value in raw.items():
         if name not in known:
             raise InvalidArgument(f"unknown parameter {shown(name)}", hint=nearest(name, known))
-        values[name] = _value(name, known[name].type, value)
+        values[name] = _value(name, _types_of(kind)[name], value)
     if missing := sorted(name for name in known.keys() - raw.keys() if known[name].required):
         raise InvalidArgument("missing: " + ", ".join(f'"{name}"' for name in missing))
     return kind(**values).check()
 
 
-def _value(name: str, kind: inspect.Type, value: Any) -> Any:
+def _value(name: str, declared: Any, value: object) -> Any:
+    try:
+        converted = msgspec.convert(value, declared, dec_hook=_custom)
+        msgspec.json.encode(converted, enc_hook=id)  # Only a `Json` may have lone surrogates.
+    except (msgspec.ValidationError, UnicodeEncodeError) as error:
+        wanted = _wanted(name, declared, value, error)
+    else:
+        return converted
+    raise InvalidArgument(f'"{name}" must be {wanted}, not {shown(value)}')
+
+
+def _custom(kind: type, value: Any) -> Json | Duration:
+    return Json(_copied % json_bytes(value)) if kind is Json else _duration(value)
+
+
+def _wanted(name: str, declared: Any, value: object, error: Exception) -> str:
+    """Say what a rejected value must be, or raise InvalidArgument for its part that is wrong."""
+    kind = inspect.type_info(declared)
+    while isinstance(kind, inspect.Metadata | inspect.UnionType):
+        kind = kind.type if isinstance(kind, inspect.Metadata) else kind.types[0]
     match kind:
-        case inspect.Metadata():
-            return _value(name, kind.type, value)
-        case inspect.UnionType(types=(given, inspect.NoneType())):  # It is within an object.
-            return None if value is None else _value(name, given, value)
-        case inspect.StrType():
-            return _text(name, value, kind.min_length, kind.max_length)
-        case inspect.IntType():
-            return _integer(name, value, kind.ge, kind.le)
-        case inspect.BoolType():
-            _require(isinstance(value, bool), name, "true or false", value)
         case inspect.LiteralType():
-            _require(isinstance(value, str) and value in kind.values, name, _one(kind), value)
-        case inspect.DictType():
-            return _labels(name, value)
-        case inspect.VarTupleType() | inspect.ListType():
-            return _list(name, kind, value)
-        case inspect.StructType():
-            return _object(name, kind.cls, value)
-        case inspect.CustomType():
-            return _custom(name, kind.cls, value)
-        case _:
-            assert isinstance(kind, inspect.AnyType), f"{name} has a type that no parameter can"
-    return value
+            return "one of " + ", ".join(str(each) for each in kind.values if each)
+        case inspect.StrType() | inspect.DictType() if isinstance(error, UnicodeEncodeError):
+            return "valid Unicode"
+        case inspect.StrType(max_length=most) if isinstance(value, str):
+            return f"at most {most} characters long" if value else "a string that is not empty"
+        case inspect.IntType() if type(value) is int:
+            return f"from {kind.ge} to {kind.le}"
+        case inspect.CustomType() if isinstance(value, str):
+            raise InvalidArgument(f'"{name}": {error}')
+        case inspect.CollectionType(max_length=most) if isinstance(value, list):
+            while get_origin(declared) not in (list, tuple):
+                declared = get_args(declared)[0]
+            for place, item in enumerate(value[:most]):
+                _value(f"{name}[{place}]", get_args(declared)[0], item)
+            return f"a list of at most {most}" if value else "a list of at least one"
+        case inspect.StructType() if isinstance(value, dict):
+            try:
+                checked(cast(type[Params], kind.cls), value)
+            except InvalidArgument as cause:
+                raise InvalidArgument(f'in "{name}": {cause.message}', hint=cause.hint) from None
+    return next(words for each, words in _IN_WORDS.items() if isinstance(kind, each))
 
 
-def _require(holds: bool, name: str, wanted: str, value: Any) -> None:
-    if not holds:
-        raise InvalidArgument(f'"{name}" must be {wanted}, not {shown(value)}')
-
-
-def _one(kind: inspect.LiteralType) -> str:
-    return "one of " + ", ".join(str(each) for each in kind.values if each)
-
-
-def _text(name: str, value: Any, least: int | None = None, most: int | None = None) -> Any:
-    _require(isinstance(value, str), name, "a string", value)
-    is_valid = value.isascii() or value.encode(errors="replace").decode() == value
-    _require(is_valid, name, "valid Unicode", value)
-    _require(len(value) >= (least or 0), name, "a string that is not empty", value)
-    _require(most is None or len(value) <= most, name, f"at most {most} characters long", value)
-    return value
-
-
-def _integer(name: str, value: Any, lowest: int | None, highest: int | None) -> Any:
-    assert lowest is not None, f"{name} needs bounds, such as those of Integer"
-    assert highest is not None, f"{name} needs bounds, such as those of Integer"
-    _require(type(value) is int and -(2**63) <= value < 2**63, name, "an integer", value)
-    _require(lowest <= value <= highest, name, f"from {lowest} to {highest}", value)
-    return value
-
-
-def _labels(name: str, value: Any) -> Any:
-    _require(isinstance(value, dict), name, "an object of strings", value)
-    for label, text in value.items():
-        _text(name, label)
-        _text(f"{name}.{label[:MAX_SHOWN_CHARACTERS]}", text)
-    return value
-
-
-def _list(name: str, kind: inspect.VarTupleType | inspect.ListType, value: Any) -> Any:
-    _require(isinstance(value, list), name, "a list", value)
-    choices = _one(kind.item_type) if isinstance(kind.item_type, inspect.LiteralType) else "one"
-    _require(len(value) >= (kind.min_length or 0), name, f"a list of at least {choices}", value)
-    if kind.max_length is not None and len(value) > kind.max_length:
-        raise InvalidArgument(f'"{name}" must be a list of at most {kind.max_length}')
-    items = [_value(f"{name}[{place}]", kind.item_type, item) for place, item in enumerate(value)]
-    return items if isinstance(kind, inspect.ListType) else tuple(items)
-
-
-def _object(name: str, kind: Any, value: Any) -> Any:
-    _require(isinstance(value, dict), name, "an object", value)
-    try:
-        return checked(kind, value)
-    except InvalidArgument as error:
-        raise InvalidArgument(f'in "{name}": {error.message}', hint=error.hint) from None
-
-
-def _custom(name: str, kind: type, value: Any) -> Json | Duration:
-    if kind is Json:
-        return Json(_copied % json_bytes(value))
-    _require(isinstance(value, str), name, 'a duration such as "30s" or "1m30s"', value)
-    try:
-        return _duration(value)
-    except ValueError as error:
-        raise InvalidArgument(f'"{name}": {error}') from None
+_IN_WORDS = {
+    inspect.StrType: "a string",
+    inspect.IntType: "an integer",
+    inspect.BoolType: "true or false",
+    inspect.DictType: "an object of strings",
+    inspect.CollectionType: "a list",
+    inspect.StructType: "an object",
+    inspect.CustomType: 'a duration such as "30s" or "1m30s"',
+    inspect.Type: "of the type that the reference gives",
+}

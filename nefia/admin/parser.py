@@ -1,8 +1,7 @@
 """Turns a line into an `AdminRequest` with checked parameters, or into a `BadLine`.
 
-There are two parsers with the same results. msgspec decodes nearly all lines in one step. A line
-that it rejects goes to `parse_carefully`, which accepts it after all or says what is wrong. No
-input makes `parse_request` raise.
+msgspec decodes nearly all lines in one step. A line that it rejects goes to `parse_carefully`,
+which accepts it after all or says what is wrong. No input makes `parse_request` raise.
 """
 
 from __future__ import annotations

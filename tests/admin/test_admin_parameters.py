@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 from typing import Any
 
@@ -132,6 +133,31 @@ def test_both_decoders_agree_on_each_value(name: str) -> None:
 @example(b'{"action":"queue_push","payload":[1.0,1e2,-0.0,1E-7,"\\u00e9\\/"],"seq":1.0}')
 def test_both_decoders_agree_on_combined_values(line: bytes) -> None:
     assert told(parse_request(line)) == told(parse_carefully(line))
+
+
+@pytest.mark.parametrize(
+    ("given", "message"),
+    [
+        ({"priority": True}, '"priority" must be an integer, not true'),
+        ({"queue": ""}, '"queue" must be a string that is not empty, not ""'),
+        ({"host": "\ud800"}, '"host" must be valid Unicode, not "\\ud800"'),
+        ({"delay": 5}, '"delay" must be a duration such as "30s" or "1m30s", not 5'),
+        ({"hots": "h"}, 'unknown parameter "hots"'),
+    ],
+)
+def test_a_mistake_is_named_with_its_place(given, message) -> None:
+    task = {"payload": "\ud800"} | given
+    for fields, place in ((task, ""), ({"tasks": [{"payload": 1}, task]}, 'in "tasks[1]": ')):
+        error = parse_request(json.dumps({"action": "queue_push"} | fields).encode()).error
+        assert error.message == place + message
+        assert error.hint == ('did you mean "host"?' if "hots" in given else "")
+
+
+def test_every_integer_has_bounds() -> None:
+    """MessagePack holds only 64 bits."""
+    for form in (form for action in ACTIONS for form in forms(action)):
+        for bounds in re.findall(r"IntType\(.*?\)", repr(parameters_of(form))):
+            assert not re.search("[gl]e=None", bounds), form
 
 
 USUAL: list[dict[str, Any]] = [
