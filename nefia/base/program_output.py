@@ -9,6 +9,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator
 
+MAX_OUTPUT_BYTES = 4096
+"""How much of the end of a command's output is kept."""
 MAX_CAUSE_CHARACTERS = 400
 SEARCHED_LINES = 20
 """An error that is followed by more lines than this did not end the program."""

@@ -1,6 +1,6 @@
 """What all of an operator's commands have in common: account, environment and error text.
 
-The guard starts its commands by `linux.processes`, and the daemon by `services.command_runner`.
+The guard starts its commands by `linux.processes`, and the daemon by `base.command_runner`.
 """
 
 from __future__ import annotations
@@ -9,14 +9,10 @@ import grp
 import os
 import pwd
 
+from nefia.base.accounts import Account
 from nefia.base.program_output import cause_of_failure
-from nefia.base.protection import drop_protection
 from nefia.base.system import signal_name
 from nefia.guard import NODE_ID
-from nefia.guard.ipc import Account
-
-MAX_OUTPUT_BYTES = 4096
-"""How much of the end of a command's output is kept."""
 
 _INHERITED = ("PATH", "LANG", "LC_ALL", "TZ", NODE_ID, "HOME", "USER", "LOGNAME")
 
@@ -37,18 +33,6 @@ def find_account(user: str | None, group: str | None) -> Account:
         except KeyError:  # A container's user may have a number and nothing else.
             name, home = str(uid), "/"
     return Account(name, uid, gid if group is None else grp.getgrnam(group).gr_gid, home)
-
-
-def become(account: Account | None) -> None:
-    """Drop nefia's protection in a forked child, and switch to the account. Raises OSError.
-
-    Without an account, or without root, the child keeps its user.
-    """
-    drop_protection()
-    if account is not None and os.geteuid() == 0:
-        os.setgroups(())
-        os.setresgid(account.gid, account.gid, account.gid)
-        os.setresuid(account.uid, account.uid, account.uid)
 
 
 def environment_for(account: Account | None) -> dict[str, str]:

@@ -19,7 +19,8 @@ from typing import TypeAlias
 
 from attrs import define, field, frozen
 
-from nefia.guard.ipc import Account, Answered, FromGuard
+from nefia.base.accounts import Account
+from nefia.guard.ipc import Answered, FromGuard
 from nefia.guard.plan import Do, Plan
 
 TOO_LATE = "the lease has ended"

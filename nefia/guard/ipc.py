@@ -12,6 +12,7 @@ from typing import Any, TypeAlias
 import msgspec
 from msgspec import Struct
 
+from nefia.base.accounts import Account
 from nefia.base.errors import NefiaError
 
 VERSION = 8
@@ -98,15 +99,6 @@ class HubFacts(Struct, frozen=True, forbid_unknown_fields=True, gc=False):
     """A shell script that creates the interface and runs the hooks."""
     stages: tuple[str, ...] = ()
     """The stages of the script that do anything."""
-
-
-class Account(Struct, frozen=True, forbid_unknown_fields=True, gc=False):
-    """The user that a command runs as. The daemon looks it up, because that may block."""
-
-    name: str
-    uid: int
-    gid: int
-    home: str
 
 
 class Start(_Message, frozen=True, tag="start"):

@@ -12,7 +12,7 @@ from typing import Any, TypeAlias
 
 from attrs import field, frozen
 
-from nefia.guard.ipc import Account
+from nefia.base.accounts import Account
 
 
 class KernelLock(Enum):

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import json
 import math
-import subprocess
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -22,6 +21,7 @@ from nefia.api.services import UnitUngated
 from nefia.base.atomic_files import write_atomically
 from nefia.base.clock import NodeClock
 from nefia.base.errors import ServiceFailed
+from nefia.base.execute import execute
 from nefia.base.program_output import Mask, cause_of_failure
 from nefia.config.schema.service_base import ServiceBase
 from nefia.config.schema.systemd import DROP_IN_NAME, ungated_warning
@@ -325,8 +325,8 @@ async def logged_cause(unit: str, seconds: float, mask: Mask) -> str:
     """Return the cause of a failure from what the unit has printed within the last `seconds`."""
     match = (f"_SYSTEMD_UNIT={unit}", f"--since=-{math.ceil(seconds)}s")
     try:
-        output = await _run("journalctl", "--quiet", "--output=cat", "--lines=20", *match)
-    except ServiceFailed:
+        output = await execute(("journalctl", "--quiet", "--output=cat", "--lines=20", *match))
+    except OSError:
         return ""
     return cause_of_failure(mask.output(output.rpartition(_SKIPPED)[2]))
 
@@ -359,17 +359,8 @@ async def show(units: Sequence[str], *names: str) -> list[dict[str, str]]:
 
 async def systemctl(*arguments: str) -> str:
     """Run systemctl, and return its output. Raises ServiceFailed."""
-    return await _run("systemctl", *arguments, "--no-ask-password")
-
-
-async def _run(*argv: str) -> str:
     try:
-        done = await trio.run_process(
-            argv, capture_stdout=True, stderr=subprocess.STDOUT, check=False
-        )
+        return await execute(("systemctl", *arguments, "--no-ask-password"))
     except OSError as error:
-        raise ServiceFailed(f"cannot run {argv[0]}: {error.strerror}") from None
-    output = done.stdout.decode(errors="replace")
-    if done.returncode:
-        raise ServiceFailed(f"{argv[0]} {argv[1]} failed: {' '.join(output.split())}")
-    return output
+        cause = str(error).removeprefix("systemctl: ")
+        raise ServiceFailed(f"systemctl {arguments[0]} failed: {cause}") from None

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from nefia.base.program_output import MIN_SECRET_CHARACTERS, Mask
-from nefia.guard.commands import MAX_OUTPUT_BYTES
+from nefia.base.program_output import MAX_OUTPUT_BYTES, MIN_SECRET_CHARACTERS, Mask
 
 TOKEN = "Zq7Xw9Kp2Vb5Nj8Rt4Ym6Hg3"
 VALUES = (

@@ -13,8 +13,8 @@ from attrs import evolve
 
 from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import ServiceFailed
+from nefia.base.program_output import MAX_OUTPUT_BYTES
 from nefia.config.schema.services import CommandConfig, HookConfig
-from nefia.guard.commands import MAX_OUTPUT_BYTES
 from nefia.services.checks.health import Health
 from nefia.services.guard_client.client import open_guard
 from nefia.services.reactor.actions import ActionFailed

@@ -20,13 +20,13 @@ from structlog.testing import capture_logs
 from nefia.api.services import ServiceDetail
 from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import NotLeader, ServiceFailed
+from nefia.base.execute import execute
 from nefia.config import ServiceConfig
 from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
 from nefia.hub.link import endpoints, forwarding
 from nefia.hub.link.device import PeerStatus, parse_dump
 from nefia.hub.link.endpoints import MAX_CHANGES, MAX_ENDPOINTS
-from nefia.hub.link.execute import execute
 from nefia.hub.link.routes import routed_networks
 from nefia.hub.peers.admission import PeerRegistry
 from nefia.hub.peers.replicated_state import ReplicaTunnelStore

@@ -3,19 +3,16 @@
 from __future__ import annotations
 
 import os
-import select
-import signal
-import subprocess
 import tempfile
+import threading
 import time
 from collections.abc import Sequence
-from contextlib import ExitStack, suppress
 
 import msgspec
 
+from nefia.base.command_runner import CommandRunner
 from nefia.base.errors import InvalidConfiguration
-from nefia.base.linux import memfd_create, pidfd_open
-from nefia.base.program_output import Mask, cause_of_failure
+from nefia.base.program_output import MAX_OUTPUT_BYTES, Mask, cause_of_failure
 from nefia.base.system import module_command
 from nefia.base.text import printable
 from nefia.config.files import view
@@ -24,7 +21,6 @@ from nefia.config.files.places import failing_as
 from nefia.config.files.sets import FileSet
 
 VALIDATE_SECONDS = 10.0
-KEPT_OUTPUT_BYTES = 16 * 1024
 INHERITED = ("PATH", "LANG", "LC_ALL", "TZ", "HOME", "USER", "LOGNAME")
 
 
@@ -42,48 +38,18 @@ def run_validator(files: FileSet, changes: Sequence[Change]) -> None:
     else:
         outcome = "cannot be run" if code == view.NOT_RUN else "refuses the files"
     # The output may quote a secret, so it is not in the first line, which the status shows.
-    cause = printable(cause_of_failure(Mask(files.env).output(output)), KEPT_OUTPUT_BYTES)
+    cause = printable(cause_of_failure(Mask(files.env).output(output)), MAX_OUTPUT_BYTES)
     raise InvalidConfiguration(f"validate of {files.service} {outcome}\n{cause}".strip())
 
 
 def _run(job: bytes) -> tuple[int | None, bytes]:
     """Return the exit code, which is None after the time limit, and the end of the output."""
-    with ExitStack() as stack:
-        given = stack.enter_context(open(memfd_create("job"), "w+b"))
-        os.set_inheritable(given.fileno(), False)
-        given.write(job)
-        given.seek(0)
-        process = subprocess.Popen(
-            module_command(view.__name__),
-            stdin=given,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            start_new_session=True,
-        )
-        stack.enter_context(process)
-        stack.callback(_kill_group, process.pid)
-        stack.callback(os.close, ended := pidfd_open(process.pid))
-        assert process.stdout is not None
-        has_ended, output = _follow(ended, process.stdout.fileno())
-    return process.returncode if has_ended else None, output
-
-
-def _follow(ended: int, pipe: int) -> tuple[bool, bytes]:
-    """Read until the process ends. Its children may keep the pipe open for longer."""
-    deadline, output, poll = time.monotonic() + VALIDATE_SECONDS, b"", select.poll()
-    for descriptor in (ended, pipe):
-        poll.register(descriptor, select.POLLIN)
-    while (seconds := deadline - time.monotonic()) > 0:
-        ready = dict(poll.poll(1000 * seconds))
-        if pipe in ready:
-            if not (chunk := os.read(pipe, 4 * KEPT_OUTPUT_BYTES)):
-                poll.unregister(pipe)
-            output = (output + chunk)[-KEPT_OUTPUT_BYTES:]
-        if ended in ready:
-            return True, output
-    return False, output
-
-
-def _kill_group(pid: int) -> None:
-    with suppress(ProcessLookupError):
-        os.killpg(pid, signal.SIGKILL)
+    runner = CommandRunner(module_command(view.__name__), os.environ, text=job)
+    limit = threading.Timer(VALIDATE_SECONDS, runner.kill)
+    deadline = time.monotonic() + VALIDATE_SECONDS
+    limit.start()
+    try:
+        code = runner.run()
+    finally:
+        limit.cancel()
+    return None if code < 0 and time.monotonic() >= deadline else code, runner.output

@@ -22,9 +22,10 @@ from typing import NoReturn
 
 from attrs import define, field
 
-from nefia.base.program_output import Mask
+from nefia.base.accounts import become
+from nefia.base.program_output import MAX_OUTPUT_BYTES, Mask
 from nefia.config.schema.service_base import SET_BY_NEFIA
-from nefia.guard.commands import MAX_OUTPUT_BYTES, become, environment_for
+from nefia.guard.commands import environment_for
 from nefia.guard.effects import Spawn
 from nefia.guard.ipc import LOCK_NAME
 from nefia.guard.linux import cgroups, procfs

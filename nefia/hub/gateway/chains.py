@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from shlex import quote
 
+from nefia.base.execute import Execute
 from nefia.guard.linux.nftables import Chain
-from nefia.hub.link.execute import Execute
 
 FAMILIES = {1: "inet", 2: "ip", 10: "ip6"}
 _COMMENT = re.compile(r' comment ".*"$')

@@ -16,8 +16,8 @@ from typing import Any
 import trio
 from attrs import frozen
 
+from nefia.base.execute import Execute
 from nefia.guard.linux.nftables import INET, Chain
-from nefia.hub.link.execute import Execute
 
 CHAIN = Chain(INET, "firewalld", "filter_FORWARD")
 """With its older back end, firewalld has no such chain, and `iptables` admits the tunnel."""

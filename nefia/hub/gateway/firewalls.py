@@ -7,11 +7,11 @@ from contextlib import suppress
 
 from attrs import define, field, frozen
 
+from nefia.base.execute import Execute
 from nefia.guard.linux.nftables import INET, Chain
 from nefia.hub.gateway import chains, firewalld, iptables
 from nefia.hub.gateway.firewalld import Firewalld
 from nefia.hub.gateway.iptables import Iptables
-from nefia.hub.link.execute import Execute
 
 
 @frozen

@@ -19,13 +19,13 @@ import trio
 from nefia.api import services as shown
 from nefia.api.remarks import Remark
 from nefia.base.clock import NodeClock, next_tick, sleep
+from nefia.base.execute import Execute, execute
 from nefia.guard.linux import nftables as nft
 from nefia.hub.access import tables as access
 from nefia.hub.gateway import firewalls, iptables
 from nefia.hub.gateway.firewalls import Findings
 from nefia.hub.gateway.table import PREFIX, GatewayTable
 from nefia.hub.link.device import link_exists
-from nefia.hub.link.execute import Execute, execute
 from nefia.hub.link.forwarding import turn_on
 from nefia.hub.link.ruleset_watch import RulesetWatch
 

@@ -21,9 +21,9 @@ import trio
 from attrs import evolve, field, frozen
 
 from nefia.api.services import Traffic
+from nefia.base.execute import Execute, execute
 from nefia.base.text import format_second, parse_address
 from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer
-from nefia.hub.link.execute import Execute, execute
 from nefia.state.tunnels.validation import is_endpoint
 
 OVERHEAD_BYTES = 80

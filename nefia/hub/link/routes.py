@@ -9,9 +9,9 @@ from typing import TypeAlias
 
 import structlog
 
+from nefia.base.execute import Execute
 from nefia.config.schema.services import MAIN_TABLE
 from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer, network_text
-from nefia.hub.link.execute import Execute
 from nefia.state.tunnels.validation import is_host, span_of
 
 _FAMILIES = {False: ("-4", "0.0.0.0/0", 32), True: ("-6", "::/0", 128)}

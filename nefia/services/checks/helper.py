@@ -24,9 +24,9 @@ from contextlib import suppress
 from queue import Empty, SimpleQueue
 from typing import TypedDict
 
+from nefia.base.command_runner import CommandRunner
 from nefia.base.program_output import Mask
 from nefia.guard.commands import describe_exit, environment_for, find_account
-from nefia.services.command_runner import CommandRunner
 
 READY = 0
 """No request has this `seq`."""

@@ -10,7 +10,6 @@ from __future__ import annotations
 import re
 import shutil
 import struct
-import subprocess
 from collections.abc import Iterable
 from contextlib import closing, suppress
 from enum import IntEnum
@@ -23,7 +22,7 @@ from attrs import evolve, frozen
 
 from nefia.base.atomic_files import write_atomically
 from nefia.base.errors import ServiceFailed
-from nefia.base.program_output import cause_of_failure
+from nefia.base.execute import execute
 from nefia.config.schema.services import CONNTRACK_PROGRAMS
 from nefia.guard.linux.netlink import (
     NETLINK_ROUTE,
@@ -266,10 +265,10 @@ async def _installed(program: str) -> str:
 
 
 async def _run(*argv: str) -> None:
-    done = await trio.run_process(argv, capture_stdout=True, stderr=subprocess.STDOUT, check=False)
-    if done.returncode:
-        cause = cause_of_failure(done.stdout).rstrip(".")
-        raise ServiceFailed(f"{argv[0]} failed: {cause}", hint="fix that, and nefia will retry")
+    try:
+        await execute(argv)
+    except OSError as error:
+        raise ServiceFailed(str(error).rstrip("."), hint="fix that, and nefia will retry") from None
 
 
 def restart_hint() -> str:

@@ -15,8 +15,8 @@ from pathlib import Path
 
 import msgspec
 
+from nefia.base.accounts import Account
 from nefia.guard.identity import RECORD_NAME
-from nefia.guard.ipc import Account
 from nefia.storage import files
 
 VERSION = 1

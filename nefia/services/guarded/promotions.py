@@ -21,6 +21,7 @@ import trio
 
 from nefia.api.remarks import Remark
 from nefia.api.services import DemotionFailed, PromotionNotRecorded
+from nefia.base.accounts import Account
 from nefia.base.clock import NodeClock
 from nefia.base.program_output import Mask
 from nefia.base.text import printable
@@ -28,7 +29,7 @@ from nefia.config import ServiceConfig
 from nefia.config.schema.services import HookConfig
 from nefia.guard.commands import find_account
 from nefia.guard.identity import last_clean_exit
-from nefia.guard.ipc import Account, Start
+from nefia.guard.ipc import Start
 from nefia.guard.kinds.factory import to_section
 from nefia.services.guarded import promotion_file
 from nefia.services.guarded.promotion_file import Promotion

@@ -21,7 +21,9 @@ from attrs import field, frozen
 from outcome import Outcome
 
 from nefia import __version__
+from nefia.base.accounts import Account
 from nefia.base.clock import NodeClock
+from nefia.base.command_runner import CommandRunner
 from nefia.base.errors import NefiaError
 from nefia.base.program_output import Mask, cause_of_failure
 from nefia.base.text import format_duration
@@ -35,8 +37,6 @@ from nefia.config.schema.reactor import (
     ReactorConfig,
 )
 from nefia.guard.commands import describe_exit, environment_for, find_account
-from nefia.guard.ipc import Account
-from nefia.services.command_runner import CommandRunner
 from nefia.services.reactor.events import HostEvent
 from nefia.services.reactor.rules import rendered_argument, rendered_values
 

@@ -18,8 +18,8 @@ import trio
 
 from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import InvalidArgument
+from nefia.base.program_output import MAX_OUTPUT_BYTES
 from nefia.config.schema.reactor import AlertConfig, ExecConfig, parse_template
-from nefia.guard.commands import MAX_OUTPUT_BYTES
 from nefia.services.reactor import actions
 from nefia.services.reactor.actions import ActionFailed, AlertSender, Commands, Secrets
 from nefia.services.reactor.events import parse_event

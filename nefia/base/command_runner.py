@@ -1,4 +1,4 @@
-"""Runs an operator's command to its end, for health checks and for the Reactor.
+"""Runs an operator's command to its end, for health checks, validators and the Reactor.
 
 The runner blocks, so each caller gives it a thread. Only the guard starts commands in another way,
 because it must never block and has no threads (`guard.linux.processes`).
@@ -17,10 +17,10 @@ from contextlib import ExitStack, suppress
 from functools import partial
 from io import FileIO
 
+from nefia.base.accounts import Account, become
 from nefia.base.linux import pidfd_open
+from nefia.base.program_output import MAX_OUTPUT_BYTES
 from nefia.base.protection import is_protected
-from nefia.guard.commands import MAX_OUTPUT_BYTES, become
-from nefia.guard.ipc import Account
 
 PIPE_BYTES = 64 * 1024
 

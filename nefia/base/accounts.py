@@ -1,0 +1,30 @@
+"""The account under which an operator's command runs."""
+
+from __future__ import annotations
+
+import os
+
+from msgspec import Struct
+
+from nefia.base.protection import drop_protection
+
+
+class Account(Struct, frozen=True, forbid_unknown_fields=True, gc=False):
+    """The user that a command runs as. The daemon looks it up, because that may block."""
+
+    name: str
+    uid: int
+    gid: int
+    home: str
+
+
+def become(account: Account | None) -> None:
+    """Drop nefia's protection in a forked child, and switch to the account. Raises OSError.
+
+    Without an account, or without root, the child keeps its user.
+    """
+    drop_protection()
+    if account is not None and os.geteuid() == 0:
+        os.setgroups(())
+        os.setresgid(account.gid, account.gid, account.gid)
+        os.setresuid(account.uid, account.uid, account.uid)
