@@ -167,7 +167,10 @@ def _value(name: str, declared: Any, value: object) -> Any:
     try:
         converted = msgspec.convert(value, declared, dec_hook=_custom)
         msgspec.json.encode(converted, enc_hook=id)  # Only a `Json` may have lone surrogates.
-    except (msgspec.ValidationError, UnicodeEncodeError) as error:
+        for each in converted if isinstance(converted, list | tuple) else (converted,):
+            if isinstance(each, Params):
+                each.check()
+    except (msgspec.ValidationError, UnicodeEncodeError, InvalidArgument) as error:
         wanted = _wanted(name, declared, value, error)
     else:
         return converted
