@@ -12,6 +12,7 @@ import os
 import socket
 import struct
 from collections.abc import Iterator
+from contextlib import closing
 from ipaddress import IPv4Interface, IPv6Interface, ip_interface
 from typing import NamedTuple, TypeAlias
 
@@ -359,3 +360,10 @@ class Netlink:
             except BlockingIOError:
                 return
             yield from each_message(self._answer, size)
+
+
+def named_addresses() -> list[tuple[str, int, Interface]]:
+    """Return this machine's addresses, each with its interface's name and index. Raises OSError."""
+    names = dict(socket.if_nameindex())
+    with closing(Netlink(NETLINK_ROUTE)) as netlink:
+        return [(names[index], index, at) for index, at in netlink.addresses() if index in names]

@@ -25,7 +25,7 @@ from nefia.hub.access.member_ports import MemberPorts
 from nefia.hub.access.restriction import Restriction
 from nefia.hub.access.tables import AccessTables, explained, interfaces_with_copy
 from nefia.hub.link.device import PeerStatus, link_exists
-from nefia.hub.link.ruleset_watch import RulesetWatch
+from nefia.services.kernel_events import ruleset_events
 
 POLL_SECONDS = 1.0
 """How often a link and the members' ports are looked at, which takes no program."""
@@ -210,7 +210,7 @@ class Enforcer:
         """Restore the plain table after a firewall's reload."""
         while True:
             await self._needs_table()
-            with suppress(OSError), closing(RulesetWatch()) as watch:  # `_error` has the cause.
+            with suppress(OSError), closing(ruleset_events()) as watch:  # `_error` has the cause.
                 while self._ports is not None:
                     self.check_soon()
                     await sleep(self._clock, RESTORE_PAUSE_SECONDS)

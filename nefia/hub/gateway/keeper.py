@@ -27,7 +27,7 @@ from nefia.hub.gateway.firewalls import Findings
 from nefia.hub.gateway.table import PREFIX, GatewayTable
 from nefia.hub.link.device import link_exists
 from nefia.hub.link.forwarding import turn_on
-from nefia.hub.link.ruleset_watch import RulesetWatch
+from nefia.services.kernel_events import ruleset_events
 
 RECORDS = Path("/run/nefia-gateways")
 POLL_SECONDS = 1.0
@@ -178,7 +178,7 @@ class Gateways:
     async def _follow_ruleset(self) -> None:
         """Restore the tables at once after a change, even while a pass waits for a firewall."""
         # Without nftables, the tables' errors say so.
-        with suppress(OSError), closing(RulesetWatch()) as watch:
+        with suppress(OSError), closing(ruleset_events()) as watch:
             while True:
                 await watch.changed()
                 for gateway in [*self._open.values()]:

@@ -22,7 +22,7 @@ from nefia.base.errors import ServiceFailed
 from nefia.base.text import parse_address
 from nefia.config import ServiceConfig
 from nefia.config.schema.services import with_flows
-from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink
+from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink, named_addresses
 from nefia.net.resolver import Resolver
 from nefia.node.node import Node
 from nefia.services.conntrack import conntrackd
@@ -232,10 +232,7 @@ class ConntrackSync:
 
 def _local_links(cluster_id: str) -> list[SyncLink]:
     """Return a link for each address of this machine. Raises OSError."""
-    names = dict(socket.if_nameindex())
-    with closing(Netlink(NETLINK_ROUTE)) as netlink:
-        found = netlink.addresses()
-    return [SyncLink(cluster_id, names[index], index, at) for index, at in found if index in names]
+    return [SyncLink(cluster_id, *each) for each in named_addresses()]
 
 
 def _main_name(name: str) -> str:

@@ -1,0 +1,75 @@
+"""Listens to the kernel's announcements on netlink, so that an idle daemon need not poll."""
+
+from __future__ import annotations
+
+import socket
+import threading
+from collections.abc import Collection
+
+import trio
+
+from nefia.guard.linux.netlink import LINK_EVENTS, NETLINK_NETFILTER, NETLINK_ROUTE, each_message
+
+# The groups of linux/rtnetlink.h and linux/netfilter/nfnetlink.h.
+_ADDRESS_EVENTS, _ROUTE_EVENTS, _NFTABLES_EVENTS = 0x10 | 0x100, 0x40 | 0x400, 1 << 6
+_NEW_ADDRESS = 20
+"""This event costs no route, and comes for each virtual IP every second."""
+_OF_NO_RULE = {12, 14, 15}
+"""New and deleted elements of sets, as from fail2ban, and the generation that ends each commit."""
+BUFFER_BYTES = 96 * 1024
+"""The size of a socket's buffer, and how much of it is read at a time. The kernel drops the rest
+of a flood."""
+
+
+class KernelEvents:
+    """A subscription to `groups`, in which the message types `ignored` are no change.
+
+    Raises OSError if the kernel lacks the subsystem.
+    """
+
+    def __init__(self, subsystem: int, groups: int, ignored: Collection[int]) -> None:
+        self._ignored = ignored
+        kind = socket.SOCK_RAW | socket.SOCK_NONBLOCK
+        self._socket = socket.socket(socket.AF_NETLINK, kind, subsystem)
+        try:
+            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, BUFFER_BYTES)
+            self._socket.bind((0, groups))
+        except OSError:
+            self.close()
+            raise
+
+    async def changed(self) -> None:
+        """Return once something may have changed since the last return."""
+        while True:
+            await trio.lowlevel.wait_readable(self._socket)
+            if self.take_change():
+                return
+
+    def take_change(self) -> bool:
+        """Read the waiting events, and return False only if it is certain that none matters."""
+        kinds: set[int] = set()
+        read = 0
+        try:
+            while read < BUFFER_BYTES:
+                read += len(data := self._socket.recv(BUFFER_BYTES))
+                kinds.update(kind & 0xFF for kind, _, _ in each_message(data, len(data)))
+        except OSError as error:  # Any other error means that events were lost.
+            return not (isinstance(error, BlockingIOError) and kinds.issubset(self._ignored))
+        return True
+
+    def close(self) -> None:
+        if self._socket.proto == NETLINK_NETFILTER:  # This waits for other programs' commits.
+            threading.Thread(target=self._socket.close, daemon=True).start()
+        else:
+            self._socket.close()
+
+
+def ruleset_events() -> KernelEvents:
+    """Subscribe to changes of nftables' tables, chains and rules."""
+    return KernelEvents(NETLINK_NETFILTER, _NFTABLES_EVENTS, _OF_NO_RULE)
+
+
+def route_events() -> KernelEvents:
+    """Subscribe to changes of routes, and of what takes IPv4 routes with it unannounced."""
+    groups = LINK_EVENTS | _ADDRESS_EVENTS | _ROUTE_EVENTS
+    return KernelEvents(NETLINK_ROUTE, groups, {_NEW_ADDRESS})
