@@ -188,7 +188,7 @@ def _wanted(name: str, declared: Any, value: object, error: Exception) -> str:
         kind = kind.type if isinstance(kind, inspect.Metadata) else kind.types[0]
     match kind:
         case inspect.LiteralType():
-            return "one of " + ", ".join(str(each) for each in kind.values if each)
+            return "one of " + ", ".join(filter(None, map(str, kind.values)))
         case inspect.StrType() | inspect.DictType() if isinstance(error, UnicodeEncodeError):
             return "valid Unicode"
         case inspect.StrType(max_length=most) if isinstance(value, str):

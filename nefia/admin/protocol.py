@@ -34,7 +34,7 @@ Seq: TypeAlias = int | float | str | None
 """The value by which a client matches answers to requests, or None if it gave none."""
 
 
-JsonObject: TypeAlias = dict[str, Any] | Struct
+JsonObject: TypeAlias = dict[str, object] | Struct
 """An object that can be encoded as JSON."""
 
 Result: TypeAlias = JsonObject | Raw | NefiaError
@@ -86,7 +86,7 @@ class BadLine:
     error: NefiaError
 
 
-Stream: TypeAlias = AsyncGenerator[list[dict[str, Any]], None]
+Stream: TypeAlias = AsyncGenerator[list[dict[str, object]], None]
 """Batches of events. The generator raises NefiaError to end the stream with an error."""
 
 Handler: TypeAlias = Callable[[AdminRequest, Reply], Callable[[], Awaitable[None]] | Stream | None]
@@ -183,7 +183,7 @@ def encode_answers(answers: Answers) -> bytes:
     return b"".join([encode_answer(request.seq, result) for request, result in answers])
 
 
-def encode_event(seq: Seq, event: dict[str, Any]) -> bytes:
+def encode_event(seq: Seq, event: dict[str, object]) -> bytes:
     """Return one event of a stream as a line. Events are far smaller than `MAX_LINE_BYTES`."""
     return json_bytes({"seq": seq} | event) + b"\n"
 

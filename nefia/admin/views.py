@@ -104,7 +104,7 @@ class Views:
             per_minute=queue.Rates(*(round(rate, 1) for rate in per_minute)),
         )
 
-    def event(self, event: WatchEvent | NodeEvent) -> dict[str, Any]:
+    def event(self, event: WatchEvent | NodeEvent) -> dict[str, object]:
         """Convert an event of `watch`."""
         shown = self._change(event) if isinstance(event, WatchEvent) else event
         return dict(to_builtins(shown))

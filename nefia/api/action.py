@@ -108,7 +108,7 @@ class Request(Params, Generic[R]):
         return result
 
     @classmethod
-    def result_of(cls, answered: dict[str, Any]) -> R:
+    def result_of(cls, answered: dict[str, object]) -> R:
         """Decode a result. Keys of a newer daemon are ignored. Raises Undecodable."""
         try:
             return msgspec.convert(answered, cls.result_type())

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from enum import Enum
-from typing import Any
 
 FORM = "NEFIA_LOG"
 """The environment variable that, set to `json`, selects JSON lines, even under journald."""
@@ -27,14 +26,14 @@ def choose_log_format(environ: Mapping[str, str]) -> LogFormat:
     return LogFormat.JOURNAL if "JOURNAL_STREAM" in environ else LogFormat.PLAIN
 
 
-def in_order(event: Mapping[str, Any]) -> dict[str, Any]:
+def in_order(event: Mapping[str, object]) -> dict[str, object]:
     return {name: event[name] for name in HEAD if name in event} | without_head(event)
 
 
-def without_head(event: Mapping[str, Any]) -> dict[str, Any]:
+def without_head(event: Mapping[str, object]) -> dict[str, object]:
     return {name: value for name, value in event.items() if name not in HEAD}
 
 
-def journal_head(event: Mapping[str, Any]) -> str:
+def journal_head(event: Mapping[str, object]) -> str:
     """Return the start of a line for journald, such as `<6>leader_changed `."""
     return f"<{PRIORITIES.get(str(event['level']), PRIORITIES['info'])}>{event['event']} "

@@ -12,12 +12,11 @@ from __future__ import annotations
 import json
 import math
 import ssl
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import structlog
 import trio
@@ -61,6 +60,7 @@ from nefia.tls.invitation import (
     JOIN,
     MAX_QUESTION_BYTES,
     WELCOME,
+    Greeting,
     Token,
     fingerprint_of,
     is_proved,
@@ -392,10 +392,12 @@ class Inviter:
         if self._log_throttle.should_log(reason):
             _log.warning(event, remote=remote, reason=reason)
 
-    async def _answer(self, tls: Stream, proof: ServerIdentity, remote: str) -> dict[str, Any]:
+    async def _answer(
+        self, tls: Stream, proof: ServerIdentity, remote: str
+    ) -> Mapping[str, object]:
         """Redeem a token. Raises NefiaError for an invalid token, and ValueError for garbage."""
         port = parse_address(self._config.cluster.advertise_addr)[1]
-        await _send(tls, {"version": EXCHANGE_VERSION, "presented": proof.presented, "port": port})
+        await _send(tls, Greeting(version=EXCHANGE_VERSION, presented=proof.presented, port=port))
         question = Question.parse(await _receive_line(tls))
         said = (proof.leaf, question.request.encode(), question.address.encode())
         invitation = next(
@@ -549,7 +551,7 @@ def _read(path: Path | None) -> list[Invitation]:
         return []
 
 
-async def _send(tls: Stream, message: dict[str, Any]) -> None:
+async def _send(tls: Stream, message: Mapping[str, object]) -> None:
     await tls.send_all(json.dumps(message).encode() + b"\n")
 
 

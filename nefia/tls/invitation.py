@@ -25,7 +25,7 @@ import secrets
 from base64 import b64decode, b64encode, urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Iterable, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, NotRequired, TypedDict
 
 from attrs import field, frozen
 
@@ -157,7 +157,16 @@ def require_ca(token: Token, leaf: bytes, presented: Sequence[bytes]) -> None:
         )
 
 
-def require_version(greeting: dict[str, Any]) -> None:
+class Greeting(TypedDict):
+    """What the inviting member says first."""
+
+    version: NotRequired[int]
+    presented: Sequence[str]
+    """The certificates in PEM with which the new machine verifies the member's."""
+    port: int
+
+
+def require_version(greeting: Greeting) -> None:
     """Raise NewerFormat if the member speaks a later version of the exchange."""
     if (version := int(greeting.get("version", 1))) > EXCHANGE_VERSION:
         raise NewerFormat(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
 from functools import partial
-from typing import Any
 from weakref import WeakKeyDictionary
 
 from nefia.admin.actions import cluster, queue, service, session
@@ -203,14 +202,14 @@ class Dispatcher:
         outcome = await self._context.commit(action.command(handlers, request), request.request_id)
         return action.view(self._context.views(), request, outcome)
 
-    async def _forward_read(self, request: AdminRequest) -> dict[str, Any]:
+    async def _forward_read(self, request: AdminRequest) -> dict[str, object]:
         try:
             return await self._node.forwarder.forward(to_forward(request))
         except OutcomeUnknown as error:
             hint = "retry, or read this node's own state with consistency local"
             raise OutcomeUnknown(error.message, changed=False, hint=hint) from error
 
-    async def _forward_change(self, request: AdminRequest) -> dict[str, Any]:
+    async def _forward_change(self, request: AdminRequest) -> dict[str, object]:
         """Forward a change once, under a request id."""
         added = new_request_id(request) | self._queue.delivery_of(request)
         timeout_seconds = SLOW_ACTION_SECONDS if ACTIONS[request.action].is_slow else None

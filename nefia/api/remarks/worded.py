@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, ClassVar, TypeAlias
+from typing import Annotated, ClassVar, TypeAlias
 
 import msgspec
 from msgspec import Meta, Struct
@@ -26,8 +26,8 @@ class Worded(Struct, tag_field="code", tag=""):
     def code(cls) -> str:
         return str(cls.__struct_config__.tag)
 
-    def data(self) -> dict[str, Any]:
-        data: dict[str, Any] = msgspec.to_builtins(self)
+    def data(self) -> dict[str, object]:
+        data: dict[str, object] = msgspec.to_builtins(self)
         del data["code"]
         return data
 

@@ -8,7 +8,7 @@ import ssl
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from nefia.base.errors import NefiaError, PeerUnreachable, TLSFailed
 from nefia.base.text import format_address, parse_address, printable
@@ -95,6 +95,7 @@ def ask(
         MAX_ANSWER_BYTES,
         MAX_GREETING_BYTES,
         WELCOME,
+        Greeting,
         ask_for_certificate,
         is_proved,
         prove,
@@ -105,7 +106,7 @@ def ask(
     request = ask_for_certificate(key)
     with _connect(address) as tls:
         exchange = Line(tls, EXCHANGE_SECONDS)
-        greeting = exchange.receive(MAX_GREETING_BYTES)
+        greeting = cast(Greeting, exchange.receive(MAX_GREETING_BYTES))
         leaf = tls.getpeercert(binary_form=True) or b""
         require_ca(token, leaf, [str(pem).encode() for pem in greeting["presented"]])
         require_version(greeting)

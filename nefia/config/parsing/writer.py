@@ -30,7 +30,7 @@ SHARED_KEYS = (
 LONG_LINE = 4096
 
 
-def with_cluster(text: str, values: Mapping[str, Any], state_dir: Path | None = None) -> str:
+def with_cluster(text: str, values: Mapping[str, object], state_dir: Path | None = None) -> str:
     """Return `text` with `values` set in its `cluster:` section."""
     yaml, document = load_document(text)
     if state_dir is not None:
@@ -47,14 +47,14 @@ def with_cluster(text: str, values: Mapping[str, Any], state_dir: Path | None = 
     return dump(yaml, document)
 
 
-def with_section(text: str, key: str, values: Mapping[str, Any]) -> str:
+def with_section(text: str, key: str, values: Mapping[str, object]) -> str:
     """Return `text` with one more top-level section, which comes first."""
     yaml, document = load_document(text)
     document.insert(0, key, dict(values))
     return dump(yaml, document)
 
 
-def with_services(text: str, services: Sequence[Mapping[str, Any]]) -> str:
+def with_services(text: str, services: Sequence[Mapping[str, object]]) -> str:
     """Return `text` with `services` appended to its list of services."""
     yaml, document = load_document(text)
     if not document.get("services"):

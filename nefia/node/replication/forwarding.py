@@ -1,6 +1,7 @@
 """Forwards a client's request from a follower to the leader."""
 
 from __future__ import annotations
+from typing import cast
 
 import json
 import math
@@ -116,15 +117,19 @@ class Forwarder:
         return request.result_of(await self.forward(_fields(request), timeout_seconds))
 
     async def forward(
-        self, request: dict[str, Any], timeout_seconds: float | None = None, *, waits: bool = False
-    ) -> dict[str, Any]:
+        self,
+        request: dict[str, object],
+        timeout_seconds: float | None = None,
+        *,
+        waits: bool = False,
+    ) -> dict[str, object]:
         """Forward a client's request to the leader, and return the result for that client.
 
         `request` is as a client would send it, without `seq` and `forward`. The default timeout is
         as long as a change may take. `waits` marks a long poll, which the leader cancels if it is
         cancelled here. Raises the leader's error, NoLeader or OutcomeUnknown.
         """
-        leader_id, request_id = self._other_leader, request.get("request_id")
+        leader_id, request_id = self._other_leader, cast(str | None, request.get("request_id"))
         if leader_id is None:
             raise self._replica.not_leader()
         call, seconds = WAITING_CLAIM if waits else ACTION, timeout_seconds or self._change_seconds
@@ -216,16 +221,16 @@ class Forwarder:
                     give_up()
 
 
-def _fields(request: Request[Any]) -> dict[str, Any]:
+def _fields(request: Request[Any]) -> dict[str, object]:
     return {"action": request.action} | request.params()
 
 
-def _one(request: dict[str, Any]) -> Forwarded:
+def _one(request: dict[str, object]) -> Forwarded:
     """The values of `request` may be `Raw` JSON."""
     return Forwarded(caller_user(), [msgspec.json.encode(request)])
 
 
-def _result_from(who: str, line: bytes, request_id: str | None = None) -> dict[str, Any]:
+def _result_from(who: str, line: bytes, request_id: str | None = None) -> dict[str, object]:
     """Like `result_of`. This node has parsed the request, so an unknown name is no typing error."""
     try:
         return result_of(line, request_id)
@@ -273,7 +278,7 @@ def _results_in(answer: bytes, request_ids: Sequence[str]) -> list[Raw | NefiaEr
     return results
 
 
-def result_of(line: bytes, request_id: str | None = None) -> dict[str, Any]:
+def result_of(line: bytes, request_id: str | None = None) -> dict[str, object]:
     """Decode the leader's answer to a result that is safe to encode as JSON again.
 
     Raises the leader's error, or OutcomeUnknown.
