@@ -188,8 +188,8 @@ def _wanted(name: str, declared: Any, value: object, error: Exception) -> str:
         kind = kind.type if isinstance(kind, inspect.Metadata) else kind.types[0]
     match kind:
         case inspect.LiteralType():
-            return "one of " + ", ".join(filter(None, map(str, kind.values)))
-        case inspect.StrType() | inspect.DictType() if isinstance(error, UnicodeEncodeError):
+            return _one(kind)
+        case inspect.StrType() if isinstance(error, UnicodeEncodeError):
             return "valid Unicode"
         case inspect.StrType(max_length=most) if isinstance(value, str):
             return f"at most {most} characters long" if value else "a string that is not empty"
@@ -202,16 +202,24 @@ def _wanted(name: str, declared: Any, value: object, error: Exception) -> str:
                 declared = get_args(declared)[0]
             for place, item in enumerate(value[:most]):
                 _value(f"{name}[{place}]", get_args(declared)[0], item)
-            return f"a list of at most {most}" if value else "a list of at least one"
+            one = _one(kind.item_type) if isinstance(kind.item_type, inspect.LiteralType) else "one"
+            return f"a list of at most {most}" if value else f"a list of at least {one}"
+        case inspect.DictType() if isinstance(value, dict):
+            for label, text in value.items():
+                _value(f"{name}.{_value(name, str, label)[:MAX_SHOWN_CHARACTERS]}", str, text)
         case inspect.StructType() if isinstance(value, dict):
             try:
                 checked(cast(type[Params], kind.cls), value)
             except InvalidArgument as cause:
                 raise InvalidArgument(f'in "{name}": {cause.message}', hint=cause.hint) from None
-    return next(words for each, words in _IN_WORDS.items() if isinstance(kind, each))
+    return next(filter(None, map(_IN_WORDS.get, type(kind).__mro__)))
 
 
-_IN_WORDS = {
+def _one(kind: inspect.LiteralType) -> str:
+    return "one of " + ", ".join(str(each) for each in kind.values if each)
+
+
+_IN_WORDS: dict[type, str] = {
     inspect.StrType: "a string",
     inspect.IntType: "an integer",
     inspect.BoolType: "true or false",
