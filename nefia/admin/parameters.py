@@ -7,11 +7,12 @@ in one step. `checked` hands it one parameter after the other, in order to say w
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable, Iterable, Mapping
 from difflib import get_close_matches
 from functools import cache, lru_cache
 from types import NoneType, UnionType
-from typing import Annotated, Any, TypeAlias, TypeVar, Union, cast, get_args, get_origin
+from typing import Annotated, Any, TypeAlias, TypeVar, Union, get_args, get_origin
 
 import msgspec
 from msgspec import Meta, defstruct, inspect
@@ -171,47 +172,53 @@ def _value(name: str, declared: Any, value: object) -> Any:
             if isinstance(each, Params):
                 each.check()
     except (msgspec.ValidationError, UnicodeEncodeError, InvalidArgument) as error:
-        wanted = _wanted(name, declared, value, error)
-    else:
-        return converted
-    raise InvalidArgument(f'"{name}" must be {wanted}, not {shown(value)}')
+        _check_parts(name, declared, value, error)
+        wanted = _wanted(inspect.type_info(declared), value, error)
+        raise InvalidArgument(f'"{name}" must be {wanted}, not {shown(value)}') from None
+    return converted
 
 
 def _custom(kind: type, value: Any) -> Json | Duration:
     return Json(_copied % json_bytes(value)) if kind is Json else _duration(value)
 
 
-def _wanted(name: str, declared: Any, value: object, error: Exception) -> str:
-    """Say what a rejected value must be, or raise InvalidArgument for its part that is wrong."""
-    kind = inspect.type_info(declared)
-    while isinstance(kind, inspect.Metadata | inspect.UnionType):
-        kind = kind.type if isinstance(kind, inspect.Metadata) else kind.types[0]
+def _check_parts(name: str, declared: Any, value: object, error: Exception) -> None:
+    """Raise InvalidArgument if a rejected value has the right form, and a mistake within."""
+    while get_origin(declared) in (Annotated, Union, UnionType):
+        declared = get_args(declared)[0]
+    if isinstance(value, str) and declared is Duration:
+        raise InvalidArgument(f'"{name}": {error}')
+    if isinstance(value, list) and get_origin(declared) in (list, tuple):
+        places: Iterable[int] = range(len(value))
+        if isinstance(error, msgspec.ValidationError):  # It ends with a path such as `$[7].host`.
+            places = map(int, re.findall(r"`\$\[(\d+)\][^`]*`$", str(error)))
+        for place in places:
+            _value(f"{name}[{place}]", get_args(declared)[0], value[place])
+    elif isinstance(value, dict) and get_origin(declared) is dict:
+        for label, text in value.items():
+            _value(f"{name}.{_value(name, str, label)[:MAX_SHOWN_CHARACTERS]}", str, text)
+    elif isinstance(value, dict) and isinstance(declared, type) and issubclass(declared, Params):
+        try:
+            checked(declared, value)
+        except InvalidArgument as cause:
+            raise InvalidArgument(f'in "{name}": {cause.message}', hint=cause.hint) from None
+
+
+def _wanted(kind: inspect.Type, value: object, error: Exception) -> str:
+    """Say what a rejected value must be."""
     match kind:
+        case inspect.Metadata(type=inner) | inspect.UnionType(types=(inner, *_)):
+            return _wanted(inner, value, error)
         case inspect.LiteralType():
             return _one(kind)
-        case inspect.StrType() if isinstance(error, UnicodeEncodeError):
-            return "valid Unicode"
         case inspect.StrType(max_length=most) if isinstance(value, str):
-            return f"at most {most} characters long" if value else "a string that is not empty"
+            size = f"at most {most} characters long" if value else "a string that is not empty"
+            return "valid Unicode" if isinstance(error, UnicodeEncodeError) else size
         case inspect.IntType() if type(value) is int:
             return f"from {kind.ge} to {kind.le}"
-        case inspect.CustomType() if isinstance(value, str):
-            raise InvalidArgument(f'"{name}": {error}')
         case inspect.CollectionType(max_length=most) if isinstance(value, list):
-            while get_origin(declared) not in (list, tuple):
-                declared = get_args(declared)[0]
-            for place, item in enumerate(value[:most]):
-                _value(f"{name}[{place}]", get_args(declared)[0], item)
             one = _one(kind.item_type) if isinstance(kind.item_type, inspect.LiteralType) else "one"
             return f"a list of at most {most}" if value else f"a list of at least {one}"
-        case inspect.DictType() if isinstance(value, dict):
-            for label, text in value.items():
-                _value(f"{name}.{_value(name, str, label)[:MAX_SHOWN_CHARACTERS]}", str, text)
-        case inspect.StructType() if isinstance(value, dict):
-            try:
-                checked(cast(type[Params], kind.cls), value)
-            except InvalidArgument as cause:
-                raise InvalidArgument(f'in "{name}": {cause.message}', hint=cause.hint) from None
     return next(filter(None, map(_IN_WORDS.get, type(kind).__mro__)))
 
 
