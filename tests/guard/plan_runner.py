@@ -21,6 +21,7 @@ import outcome
 import trio
 from attrs import evolve
 
+from nefia.base.execute import execute
 from nefia.config.schema.services import AddressConfig, WireguardConfig
 from nefia.config.tunnel.wg_quick import read_tunnel_file
 from nefia.guard import workers
@@ -30,7 +31,6 @@ from nefia.guard.kinds.virtual_ip import service as address
 from nefia.guard.linux.syscalls import boottime
 from nefia.guard.plan import Do, KernelLock, Plan, Step
 from nefia.hub.link.device import Device
-from nefia.hub.link.execute import execute
 from nefia.hub.link.routes import Routes, routed_networks
 from nefia.services.guarded.hook_script import build_hook_script
 from tests.hosts import Host

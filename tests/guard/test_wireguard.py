@@ -250,7 +250,7 @@ def test_a_lost_initiation_is_repeated_by_the_hub(network: Network) -> None:
 RESTORE_ROUTES = """
 import subprocess, trio
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
-from nefia.hub.link.execute import execute
+from nefia.base.execute import execute
 from nefia.hub.link.routes import Routes
 def sh(line):
     return subprocess.check_output(line, shell=True, text=True)

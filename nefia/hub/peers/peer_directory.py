@@ -8,8 +8,6 @@ Call it in a thread: there may be thousands of peers, and host names to look up.
 
 from __future__ import annotations
 
-import json
-import subprocess
 from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping
@@ -25,6 +23,7 @@ from nefia.base.errors import Conflict, InvalidArgument, NotFound, ServiceFailed
 from nefia.base.text import listed
 from nefia.config.tunnel.peer_names import as_name, as_stored, composed
 from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer, name_for
+from nefia.guard.linux.netlink import named_addresses
 from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.peers.admission import PeerRegistry
 from nefia.hub.peers.known_peer import KnownPeer
@@ -47,8 +46,6 @@ from nefia.state.tunnels.validation import (
     overlap,
     span_of,
 )
-
-IP_SECONDS = 2.0
 
 _BY_PRECEDENCE = (
     (PeerState.ACTIVE, PeerState.DISABLED),
@@ -475,13 +472,7 @@ def protected_networks(interface: str, member_ips: Mapping[str, str]) -> dict[st
     """
     found = {str(ip_network(ip)): f"the member {member}" for ip, member in member_ips.items()}
     try:
-        return found | dict(_own_networks(interface))
-    except (OSError, ValueError, subprocess.SubprocessError) as error:
+        own = [(name, at.network) for name, _, at in named_addresses() if name != interface]
+    except OSError as error:
         raise ServiceFailed(f"the leader cannot list its own networks: {error}") from None
-
-
-def _own_networks(but: str) -> Iterator[tuple[str, str]]:
-    for link in json.loads(subprocess.check_output(("ip", "-json", "address"), timeout=IP_SECONDS)):
-        for each in link.get("addr_info", ()) if link["ifname"] != but else ():
-            network = ip_network((each["local"], each["prefixlen"]), strict=False)
-            yield str(network), f"the leader's {link['ifname']}"
+    return found | {str(network): f"the leader's {name}" for name, network in own}

@@ -1,12 +1,11 @@
 """Forwards a client's request from a follower to the leader."""
 
 from __future__ import annotations
-from typing import cast
 
 import json
 import math
 from collections.abc import Awaitable, Callable, Hashable, Sequence
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 import trio
