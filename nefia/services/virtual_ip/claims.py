@@ -5,7 +5,7 @@ from __future__ import annotations
 import ctypes
 import socket
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -30,7 +30,8 @@ _HEAD_BYTES = 64
 """An IPv6 header, and a neighbour discovery message up to the end of its target."""
 _ARP_OVER_ETHERNET = bytes.fromhex("0001 0800 06 04")
 _ATTACH_FILTER = 26
-_LOAD_BYTE, _IF_EQUAL, _RETURN = 0x30, 0x15, 0x06
+_LOAD_WORD, _LOAD_BYTE, _IF_EQUAL, _RETURN = 0x20, 0x30, 0x15, 0x06
+_INTERFACE_INDEX, _LOOPBACK = 0xFFFFF008, 1  # linux/filter.h: SKF_AD_OFF + SKF_AD_IFINDEX
 _NEIGHBOUR_DISCOVERY_ONLY = (
     (_LOAD_BYTE, 0, 0, 6),
     (_IF_EQUAL, 0, 4, ICMPV6),
@@ -42,6 +43,13 @@ _NEIGHBOUR_DISCOVERY_ONLY = (
 )
 """Classic BPF: operation, instructions to skip if true and if false, operand. Without the filter,
 the kernel would copy all IPv6 traffic to this process."""
+_NOT_ON_LOOPBACK = (
+    (_LOAD_WORD, 0, 0, _INTERFACE_INDEX),
+    (_IF_EQUAL, 1, 0, _LOOPBACK),
+    (_RETURN, 0, 0, _HEAD_BYTES),
+    (_RETURN, 0, 0, 0),
+)
+"""The guard renews the kernel's lease by ARP on `lo`, which would wake the daemon each time."""
 
 
 class Claim(NamedTuple):
@@ -66,8 +74,7 @@ async def listen(protocol: int, clock: NodeClock, on_claim: Callable[[Claim], No
     kind = socket.SOCK_DGRAM | socket.SOCK_NONBLOCK
     with socket.socket(socket.AF_PACKET, kind, socket.htons(protocol)) as frames:
         frames.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, BUFFER_BYTES)
-        if protocol == ETH_IPV6:
-            _filter(frames)
+        _filter(frames, _NEIGHBOUR_DISCOVERY_ONLY if protocol == ETH_IPV6 else _NOT_ON_LOOPBACK)
         while True:
             await trio.lowlevel.wait_readable(frames)
             with suppress(BlockingIOError):
@@ -77,8 +84,8 @@ async def listen(protocol: int, clock: NodeClock, on_claim: Callable[[Claim], No
             await sleep(clock, PAUSE_SECONDS)
 
 
-def _filter(frames: socket.socket) -> None:
-    code = b"".join(struct.pack("HBBI", *each) for each in _NEIGHBOUR_DISCOVERY_ONLY)
+def _filter(frames: socket.socket, instructions: Sequence[tuple[int, ...]]) -> None:
+    code = b"".join(struct.pack("HBBI", *each) for each in instructions)
     buffer = ctypes.create_string_buffer(code)
-    program = struct.pack("HP", len(_NEIGHBOUR_DISCOVERY_ONLY), ctypes.addressof(buffer))
+    program = struct.pack("HP", len(instructions), ctypes.addressof(buffer))
     frames.setsockopt(socket.SOL_SOCKET, _ATTACH_FILTER, program)
