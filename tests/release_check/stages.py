@@ -170,6 +170,7 @@ DAEMONS = (
         ],
         NETWORK + HISTORY,
     ),
+    Stage("speed", ["benchmarks.regression --rounds {1|9|21}"], NETWORK + HISTORY),
     Stage("soak", ["tests.trials.soak --minutes {5.25|7|60} --every {15|20|60}"], NETWORK),
 )
 
