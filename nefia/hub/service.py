@@ -9,7 +9,7 @@ from contextlib import closing, suppress
 from functools import partial
 from heapq import nlargest
 from operator import attrgetter
-from typing import TypeVar
+from typing import TypeAlias, TypeVar
 
 import structlog
 import trio
@@ -72,6 +72,8 @@ NEARLY_FULL = 0.8
 """Status warns when this fraction of a limit on peers is used."""
 
 T = TypeVar("T")
+_Inputs: TypeAlias = tuple[TunnelFile, PeerRegistry, Mapping[str, str], HookOverrides]
+"""Everything that decides which peers are admitted."""
 
 _log = structlog.get_logger("nefia.services")
 
@@ -112,10 +114,10 @@ class Tunnel:
         self._term = 0
         """The term in which the tunnel was started, or 0 if it is stopped."""
         self._admission = Admission()
-        self._last_inputs: (
-            tuple[TunnelFile, PeerRegistry, Mapping[str, str], HookOverrides] | None
-        ) = None
+        self._last_inputs: _Inputs | None = None
         """The inputs from which `_admission` was computed."""
+        self._newest: tuple[_Inputs, Admission] | None = None
+        """The last result of `admit`. On a standby it is not in force, and no status shows it."""
         self.overrides = HookOverrides()
         self._forwarding_off: list[str] = []
         self._recorder = EndpointRecorder(store)
@@ -128,6 +130,11 @@ class Tunnel:
         self._error = ""
         """The error of wg or ip while they fail."""
         self._has_warned = False
+
+    async def prepare(self) -> None:
+        """Work out what a start would admit now. Nothing on this machine is changed."""
+        with suppress(OSError, ValueError):  # The start would report it.
+            await self._decide((await self._read(), self.store.registry(), {}, HookOverrides()))
 
     async def start(self, tenure: Tenure) -> None:
         deadline = self._clock.now() + self.config.start_timeout
@@ -512,19 +519,19 @@ class Tunnel:
         async with self._enforcer.changing_peers(restriction, wanted, present):
             await self._device.set_peers(wanted, present, last_endpoints(self.store))
 
-    def _admission_inputs(
-        self, hub: TunnelFile
-    ) -> tuple[TunnelFile, PeerRegistry, Mapping[str, str], HookOverrides]:
-        """Return everything that decides which peers are admitted."""
+    def _admission_inputs(self, hub: TunnelFile) -> _Inputs:
         return hub, self.store.registry(), self._resolver.addresses, self.overrides
 
     async def _admit(self, hub: TunnelFile) -> None:
         by = self._admission_inputs(hub)
         if by != self._last_inputs:
-            admission = await trio.to_thread.run_sync(
-                admit, self.config.name, *by, abandon_on_cancel=True
-            )
-            self._admission, self._last_inputs = admission, by
+            self._admission, self._last_inputs = await self._decide(by), by
+
+    async def _decide(self, by: _Inputs) -> Admission:
+        if self._newest is None or self._newest[0] != by:
+            decide = partial(admit, self.config.name, *by)
+            self._newest = by, await trio.to_thread.run_sync(decide, abandon_on_cancel=True)
+        return self._newest[1]
 
     async def _read(self) -> TunnelFile:
         """Read the file in a thread, since a disk may hang. Raises OSError and ValueError."""

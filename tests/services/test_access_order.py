@@ -7,6 +7,7 @@ import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -18,6 +19,7 @@ from nefia.base.errors import ServiceFailed
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.services import ServiceConfig
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
+from nefia.hub import service
 from nefia.hub.access import enforcer
 from nefia.hub.access.member_ports import member_ports
 from nefia.hub.access.restriction import Restriction
@@ -116,6 +118,28 @@ async def test_rules_come_before_the_link_and_a_group_before_its_key(inner, monk
         hub.store.driver.do(GUEST)
         assert await hub.tunnel.sync_peers()
         assert hub.place("nft guests") < hub.place(GUEST.public_key)
+
+
+@simulated
+@pytest.mark.parametrize("revoked_in", ["nothing", "state", "file"])
+async def test_a_start_uses_what_a_standby_prepared_unless_it_is_outdated(
+    inner, monkeypatch, revoked_in
+) -> None:
+    hub, file = Hub(inner, monkeypatch), inner.config.config
+    monkeypatch.setattr(service, "admit", admit := Mock(wraps=service.admit))
+    hub.store.driver.do(RULE)
+    async with hub.running():
+        for _ in range(2):
+            await hub.tunnel.prepare()
+        assert (admit.call_count, hub.steps, hub.tunnel.status().peer_count) == (1, [], 0)
+        if revoked_in == "state":
+            hub.store.driver.do(SetKeyDisabled(A, True))
+        elif revoked_in == "file":
+            file.write_text(file.read_text().replace(A, key("Z")))
+        await hub.start()
+    assert hub.place("nft") < hub.place("start") < hub.place(B)
+    is_admitted = A in hub.steps[hub.place(B)]
+    assert (admit.call_count, is_admitted) == ((1, True) if revoked_in == "nothing" else (2, False))
 
 
 @simulated
