@@ -3,7 +3,8 @@
 # To join a cluster, leave this file as it is. Run `nefia cluster invite ID` on a member, and the command
 # that it prints here. That command writes this file.
 #
-# On the first machine, uncomment the lines below, put in its name and address, and run
+# On the first machine of a WireGuard hub, run `nefia setup`, which writes this file too.
+# For other services, uncomment the lines below, put in the machine's name and address, and run
 #     nefia cluster init --tls
 # Then, on every machine:
 #     systemctl enable --now nefia

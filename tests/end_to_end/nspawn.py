@@ -27,7 +27,8 @@ from tools.debian_system import layer, system
 BARE = "systemd-sysv,dbus,iproute2,iputils-ping,procps"
 LATER = "--no-install-recommends python3 wireguard-tools wireguard-go"
 COMMAND_SECONDS = 180.0
-ENVIRONMENT = ("env", "-i", "PATH=/usr/sbin:/usr/bin:/sbin:/bin", "HOME=/root", "LANG=C.UTF-8")
+PATH = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+ENVIRONMENT = ("env", "-i", f"PATH={PATH}", "HOME=/root", "LANG=C.UTF-8")
 LOOK_SECONDS = 0.2
 CONFINED = """
 echo $$ > "$0/cgroup.procs"

@@ -27,6 +27,7 @@ from nefia.base.errors import (
 )
 from nefia.base.secret_files import clean_lines
 from nefia.base.text import WILDCARDS, format_address, parse_address, without_controls
+from nefia.cli import units
 from nefia.cli.cluster.join_client import ask
 from nefia.cli.config import note_lacking
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
@@ -127,9 +128,12 @@ def _sealed_operator_key(setup: Setup) -> tuple[str, bytes]:
     help="The address at which other nodes reach this one. By default, the one from which it "
     "connects.",
 )
+@click.option("--start", is_flag=True, help="Also enable and start nefia, and wait until it votes.")
 @if_needed_option
 @pass_setup
-def join(setup: Setup, address: str, token: str | None, addr: str | None, if_needed: bool) -> None:
+def join(
+    setup: Setup, address: str, token: str | None, addr: str | None, start: bool, if_needed: bool
+) -> None:
     """Join an mTLS cluster that has invited this machine.
 
     Writes this node's key, its certificate, nefia.yaml, the files that the services need, and the
@@ -138,6 +142,8 @@ def join(setup: Setup, address: str, token: str | None, addr: str | None, if_nee
     from nefia.config import place_of_config
     from nefia.tls.invitation import Token
 
+    if start:
+        units.require_units(setup)
     given = Token.parse(token or _read_token())
     for each in (address, *([addr] if addr else [])):
         try:
@@ -149,10 +155,12 @@ def join(setup: Setup, address: str, token: str | None, addr: str | None, if_nee
     if not os.path.lexists(config.parent):
         _require_safe(own)
         with suppress(OSError):  # The first write reports it.
-            _make_directory(config.parent)
+            make_directory(config.parent)
     with turn_in(config.parent):
         if if_needed and _is_taken(config):
             _show_joined(setup, setup.load_from(config), given, addr)
+            if start:
+                _start(setup)
             return
         _require_free([str(path) for path in own if _is_taken(path)])
         _require_safe(own)
@@ -165,9 +173,17 @@ def join(setup: Setup, address: str, token: str | None, addr: str | None, if_nee
     _check(setup, config)
     joined = {"changed": True, "node_id": answer.node_id, "address": own_address}
     show_data(joined | {"cluster_id": answer.cluster_id})
-    note(
-        "Next: systemctl enable --now nefia, or nefia daemon. The node is then added automatically."
-    )
+    if start:
+        _start(setup)
+    else:
+        then = "The node is then added automatically."
+        note(f"Next: systemctl enable --now nefia, or nefia daemon. {then}")
+
+
+def _start(setup: Setup) -> None:
+    waits = ["the cluster has not made this node a voter yet"]
+    units.start(setup, lambda status: () if status.state in ("Follower", "Leader") else waits)
+    note("nefia runs, and this node is a voter.")
 
 
 def _show_joined(setup: Setup, config: Config, token: Token, addr: str | None) -> None:
@@ -180,7 +196,7 @@ def _show_joined(setup: Setup, config: Config, token: Token, addr: str | None) -
         hint = "to join again, remove the node, and move its nefia.yaml, *.pem files and data away"
         return Conflict(f"this machine is set up already, but {what}", hint=hint)
 
-    cluster, cluster_id = config.cluster, _cluster_of(config.data_dir)
+    cluster, cluster_id = config.cluster, cluster_of(config.data_dir)
     if not (cluster.enabled and cluster.tls_enabled):
         raise differs(f"{config.path} is not for a cluster with mTLS")
     text = decode_text(_read(Path(str(config.path))) or b"", "replace")
@@ -202,7 +218,7 @@ def _show_joined(setup: Setup, config: Config, token: Token, addr: str | None) -
     show(joined | {"cluster_id": cluster_id or None}, done)
 
 
-def _make_directory(directory: Path) -> None:
+def make_directory(directory: Path) -> None:
     """Create it and its parents, whatever the umask is."""
     for each in reversed((directory, *directory.parents)):
         if not each.exists():
@@ -295,7 +311,7 @@ def _write_files(
     statements = joined.files.pop(directory / STATEMENTS, None)
     outline = _outline(config, state_dir)
     conflicts = [str(path) for path, file in joined.files.items() if differs(path, file)]
-    if _cluster_of(outline.data_dir) not in ("", answer.cluster_id):
+    if cluster_of(outline.data_dir) not in ("", answer.cluster_id):
         conflicts.append(f"{outline.data_dir} (it belongs to another cluster)")
     _require_free(conflicts)
     _require_safe(joined.places())
@@ -365,7 +381,7 @@ def _operator_files(trust: Mapping[str, str], sealed: str, token: Token) -> dict
     return files
 
 
-def _cluster_of(data_dir: Path) -> str:
+def cluster_of(data_dir: Path) -> str:
     """Return the id of the cluster whose data the directory has, or ""."""
     from nefia.storage.wal.log_files import DIRECTORY
     from nefia.storage.wal.stable_store import read_identity

@@ -1,0 +1,57 @@
+"""Starts nefia's systemd units, for the commands that set up a machine."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+from nefia.api.cluster import GetStatus
+from nefia.api.status import Status
+from nefia.base.errors import InvalidArgument, Permission, ServiceFailed
+from nefia.cli.framework import Setup
+from nefia.cli.node_client import poll_until
+
+UNIT = "nefia.service"
+START_SECONDS, READY_SECONDS, POLL_SECONDS = 120.0, 60.0, 0.2
+
+
+def require_units(setup: Setup) -> Path:
+    """Return the nefia.yaml of the units, once it is certain that `start` can work with it."""
+    from nefia.config.loader import SYSTEM_CONFIG, find_config
+
+    if os.geteuid() != 0:
+        raise Permission("only root can set up this machine", hint="run the command with sudo")
+    named = setup.config or os.environ.get("NEFIA_CONFIG") or find_config(None, os.environ)
+    other = setup.state_dir or os.environ.get("NEFIA_STATE_DIR") or named
+    if other and Path(other).absolute() != SYSTEM_CONFIG:
+        hint = f"it reads {SYSTEM_CONFIG}, so name no other configuration or state directory"
+        raise InvalidArgument(f"{UNIT} would not use {other}", hint=hint)
+    if why := _systemctl("cat", UNIT):
+        hint = "install nefia from its Debian package, or with scripts/install"
+        raise ServiceFailed(f"systemd has no {UNIT}: {why}", hint=hint)
+    return SYSTEM_CONFIG
+
+
+def start(setup: Setup, obstacles: Callable[[Status], Sequence[str]]) -> None:
+    """Enable and start nefia, and wait until its status has no `obstacles`."""
+    if why := _systemctl("enable", "--now", UNIT):
+        hint = "see journalctl -u nefia -u nefia-guard"
+        raise ServiceFailed(f"{UNIT} does not start: {why}", changed=True, hint=hint)
+
+    def left() -> str:
+        return "; ".join(obstacles(setup.call(GetStatus())))
+
+    if not poll_until(lambda: not left(), READY_SECONDS, POLL_SECONDS) and (why := left()):
+        raise ServiceFailed(f"nefia runs, but {why}", changed=True, hint="see nefia cluster why")
+
+
+def _systemctl(*words: str) -> str:
+    """Return why the command has failed, or ""."""
+    argv = ("systemctl", "--no-ask-password", *words)
+    try:
+        done = subprocess.run(argv, capture_output=True, text=True, timeout=START_SECONDS)
+    except (OSError, subprocess.TimeoutExpired) as error:
+        return str(error)
+    return (done.stderr.strip() or f"exit code {done.returncode}") if done.returncode else ""
