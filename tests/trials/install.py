@@ -1,4 +1,4 @@
-"""Install nefia with pipx and with uv, as docs/install.md says.
+"""Install nefia with pipx and with uv, as docs/install.md says, and from a wheel and a git URL.
 
 It needs root and a package index. Each installation has a mount namespace of its own, in which the
 directories that the manual writes to are overlays, so the machine stays as it is.
@@ -6,16 +6,21 @@ directories that the manual writes to are overlays, so the machine stays as it i
 
 from __future__ import annotations
 
+import json
 import os
+import signal
 import subprocess
 import sys
 import tempfile
 from pathlib import Path
 
+import httpx2
+
 from nefia import __version__
 from tests import ROOT
 from tests.manual.pages import blocks, commands
 
+DEMO_SECONDS = 180
 OVERLAYS = """
 for lower in /usr/local /etc/systemd/system; do
     layer=$(mktemp -d) && mkdir $layer/upper $layer/work
@@ -34,7 +39,37 @@ ls -L doc/nefia/docs/install.md man/man1/nefia.1 bash-completion/completions/nef
 """
 
 
+def run_demo(source: str, directory: Path) -> None:
+    """Install `source` without extras, and see the demo's service move when its leader dies."""
+    subprocess.run([sys.executable, "-m", "venv", directory], check=True)
+    subprocess.run([directory / "bin/pip", "install", "--quiet", source], cwd="/", check=True)
+    argv = ["timeout", str(DEMO_SECONDS), directory / "bin/nefia", "dev", "--portal", "-o", "json"]
+    with subprocess.Popen(argv, cwd="/", stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) as demo:
+        try:
+            events = map(json.loads, demo.stdout)
+            started = next(each for each in events if each["event"] == "started")
+            assert "<form" in httpx2.get(started["sign_in_url"], trust_env=False, timeout=30).text
+            [leader] = [each for each in started["nodes"] if each["is_leader"]]
+            os.kill(leader["pid"], signal.SIGKILL)
+            assert any(each["event"] == "web_service" for each in events)
+        finally:
+            demo.terminate()
+            demo.communicate()
+    print(f"passed: the demo from {source}", flush=True)
+
+
+def run_demos() -> None:
+    with tempfile.TemporaryDirectory(prefix="nefia-install-") as name:
+        (directory := Path(name)).chmod(0o755)
+        build = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", name]
+        subprocess.run(build, cwd=ROOT, check=True)
+        [wheel] = directory.glob("*.whl")
+        run_demo(str(wheel), directory / "wheel")
+        run_demo(f"git+{ROOT.as_uri()}", directory / "git")
+
+
 def main() -> None:
+    run_demos()
     [block] = [block for block in blocks("docs/install.md") if "pipx install" in block.text]
     pipx, uv, *afterwards = (command for command, _ in commands(block))
     for install in (pipx, uv):
