@@ -18,7 +18,9 @@ from tests.portal.browser import Page
 from tests.portal.web import *  # noqa: F403
 
 PRIVATE = [
-    (path, methods) for path, _, methods in ROUTES if not re.match("/(static|invite|login)/", path)
+    (path, methods)
+    for path, _, methods in ROUTES
+    if not re.match("/(static/|invite/|login/|passkey$)", path)
 ]
 CSP = "content-security-policy"
 DISABLE = "/device/disable?name=printer"
