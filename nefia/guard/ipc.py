@@ -15,7 +15,7 @@ from msgspec import Struct
 from nefia.base.accounts import Account
 from nefia.base.errors import NefiaError
 
-VERSION = 8
+VERSION = 9
 """Raise this with every change to a message. `GuardHello` must stay as it is."""
 SOCKET_NAME = "guard.sock"
 LOCK_NAME = "guard.lock"
@@ -98,7 +98,7 @@ class HubFacts(Struct, frozen=True, forbid_unknown_fields=True, gc=False):
     script: str = ""
     """A shell script that creates the interface and runs the hooks."""
     stages: tuple[str, ...] = ()
-    """The stages of the script that do anything."""
+    """The stages of the script that do anything. Without `create`, the guard adds the link."""
 
 
 class Start(_Message, frozen=True, tag="start"):

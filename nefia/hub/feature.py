@@ -25,6 +25,7 @@ from nefia.hub.gateway.keeper import Gateways
 from nefia.hub.hubs import Hubs, tunnels_of
 from nefia.hub.peers.replicated_state import ReplicaTunnelStore
 from nefia.hub.service import Tunnel
+from nefia.hub.standby import stay_prepared
 from nefia.services.factory import Site
 from nefia.services.kinds import Parts
 
@@ -68,6 +69,7 @@ class HubServices:
         site.nursery.start_soon(self._recall_peers)
         if site.has_guard:
             site.nursery.start_soon(self._enforcers.adopt_leftovers)
+            site.nursery.start_soon(stay_prepared, site.node, site.clock)
 
     def make(self, config: ServiceConfig, parts: Parts) -> Tunnel | None:
         if not isinstance(config, WireguardConfig):

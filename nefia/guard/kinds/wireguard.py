@@ -25,7 +25,7 @@ from typing import Any
 from nefia.config.schema.services import WireguardConfig
 from nefia.guard.ipc import HubFacts
 from nefia.guard.kinds.wireguard_lease import TunnelLease, remove_lease
-from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink, delete_link
+from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink, add_link, delete_link
 from nefia.guard.linux.syscalls import detach_thread_from_files, is_locked
 from nefia.guard.plan import Do, KernelLock, Plan, Run, Step
 from nefia.guard.workers import start_thread
@@ -43,13 +43,14 @@ def plan_of(config: WireguardConfig, hub: HubFacts) -> Plan:
     def stage(name: str, *, may_fail: bool = False) -> tuple[Run, ...]:
         return (tunnel.record.run(name, may_fail=may_fail),) if name in hub.stages else ()
 
+    add = Do(f"create {config.interface}", tunnel.link.add, lock=KernelLock.NETWORK)
     return Plan(
         leftovers=_Leftovers(config),
         start=(
             # A kernel without nftables can do without the lease, but cannot pin the source.
             _in_nftables("let nftables hold the lease", tunnel.make_lease, not config.sources),
             Do(f"write {tunnel.record.script}", lambda: tunnel.record.write(hub.script)),
-            *stage(CREATE),
+            *(stage(CREATE) or (add,)),
             Do(f"find the link {config.interface}", tunnel.find_link),
         ),
         finish=(
@@ -157,6 +158,9 @@ class _Link:
         self._name = name
         self._netlink = Netlink(NETLINK_ROUTE)
         self._deletion: threading.Thread | None = None
+
+    def add(self) -> None:
+        self._netlink.request(add_link(self._name, "wireguard"))
 
     def find(self) -> int | None:
         return self._netlink.find_link(self._name)

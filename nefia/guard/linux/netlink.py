@@ -41,6 +41,7 @@ _NEW_ADDRESS, _DELETE_ADDRESS, _GET_ADDRESS = 20, 21, 22
 _NEW_ROUTE, _DELETE_ROUTE = 24, 25
 _LINK_NAME, _BY_FAMILY, _PROPERTIES, _ALTNAME = 3, 26, 52, 53
 _MAC = 1
+_LINK_INFO, _KIND, _EXCLUSIVE = 18, 1, 0x200
 _UP, _LOWER_UP = 0x1, 0x10000
 _INET_SETTINGS, _PROMOTE_SECONDARIES = 1, 20
 _ADDRESS, _LOCAL, _LIFETIMES, _ADDRESS_FLAGS = 1, 2, 6, 8
@@ -189,6 +190,13 @@ def message(kind: int, flags: int, *body: bytes) -> bytes:
 
 def dump_links() -> bytes:
     return message(_GET_LINK, DUMP, _LINK.pack(socket.AF_UNSPEC, 0, 0, 0, 0))
+
+
+def add_link(name: str, kind: str) -> bytes:
+    """Add an interface, which is down. EEXIST if the name is taken."""
+    body = _LINK.pack(socket.AF_UNSPEC, 0, 0, 0, 0) + attribute(_LINK_NAME, name.encode() + b"\0")
+    info = attribute(_LINK_INFO, attribute(_KIND, kind.encode()))
+    return message(_NEW_LINK, ACK | CREATE | _EXCLUSIVE, body, info)
 
 
 def delete_link(name: str) -> bytes:

@@ -125,28 +125,16 @@ class Device:
         """Apply the [Interface] of `hub`. Returns the link's MTU."""
         own = {"PrivateKey": hub.private_key, "ListenPort": hub.listen_port, "FwMark": hub.fwmark}
         await self._add(_section("Interface", own))
-        mtu = hub.mtu or await self._outer_mtu(hub.peers) - OVERHEAD_BYTES
+        known = hub.mtu or _mtu_towards(hub.peers)
         lines = [f"address add {address} dev {self._name}\n" for address in hub.addresses]
-        lines.append(f"link set dev {self._name} mtu {mtu} up\n")
-        await self._run(("ip", "-batch", "-"), "".join(lines))
+        lines.append(f"link set dev {self._name} mtu {known or USUAL_MTU} up\n")
+        # The same run of ip shows whether the usual MTU is right, as it mostly is.
+        lines.append("" if known else "link show\nroute show default\n")
+        said = await self._run(("ip", "-json", "-batch", "-"), "".join(lines))
+        mtu = known or _default_route_mtu(said) - OVERHEAD_BYTES
+        if not known and mtu != USUAL_MTU:
+            await self._run(("ip", "-batch", "-"), f"link set dev {self._name} mtu {mtu}\n")
         return mtu
-
-    async def _outer_mtu(self, peers: Iterable[WireguardPeer]) -> int:
-        """Return the MTU of the underlying network, in the way of wg-quick.
-
-        That is the smallest MTU towards any endpoint, or else that of the default route.
-        """
-        hosts = {parse_address(peer.endpoint)[0] for peer in peers if is_endpoint(peer.endpoint)}
-        if towards_peers := [mtu for mtu in map(_path_mtu, hosts) if mtu]:
-            return min(towards_peers)
-        said = await self._run(("ip", "-json", "-batch", "-"), "link show\nroute show default\n")
-        with suppress(ValueError, LookupError):
-            links, routes = map(json.loads, said.splitlines())
-            route = routes[0]
-            limits = [each["mtu"] for each in route.get("metrics", ()) if "mtu" in each]
-            name = route.get("nexthops", [route])[0]["dev"]
-            return int([*limits, *(each["mtu"] for each in links if each["ifname"] == name)][0])
-        return ETHERNET_MTU
 
     async def read_peers(self) -> dict[str, PeerStatus]:
         """Return the link's peers by public key."""
@@ -312,6 +300,23 @@ def _valid_endpoint(endpoints: Mapping[str, str], key: str) -> str:
     """Accept only an IP address and a port, since another node wrote the value and wg gets it."""
     endpoint = endpoints.get(key, "")
     return endpoint if is_endpoint(endpoint) else ""
+
+
+def _mtu_towards(peers: Iterable[WireguardPeer]) -> int | None:
+    """Return the link's MTU that suits all endpoints, as wg-quick does, or None without any."""
+    hosts = {parse_address(peer.endpoint)[0] for peer in peers if is_endpoint(peer.endpoint)}
+    return min((mtu - OVERHEAD_BYTES for mtu in map(_path_mtu, hosts) if mtu), default=None)
+
+
+def _default_route_mtu(said: str) -> int:
+    """Read it from ip's JSON for `link show` and `route show default`."""
+    with suppress(ValueError, LookupError):
+        links, routes = map(json.loads, said.splitlines())
+        route = routes[0]
+        limits = [each["mtu"] for each in route.get("metrics", ()) if "mtu" in each]
+        name = route.get("nexthops", [route])[0]["dev"]
+        return int([*limits, *(each["mtu"] for each in links if each["ifname"] == name)][0])
+    return ETHERNET_MTU
 
 
 def _path_mtu(host: str) -> int | None:

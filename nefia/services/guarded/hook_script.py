@@ -7,6 +7,7 @@ variables and functions, a subshell each, and the order of its newest version.
 
 from __future__ import annotations
 
+import os
 from shlex import join, quote
 
 from nefia.config.schema.services import WireguardConfig
@@ -90,6 +91,8 @@ def build_hook_script(config: WireguardConfig, hub: TunnelFile) -> HubFacts:
     }
     if hub.pre_up:
         stages[CREATE].append("restore_link")
+    elif os.path.exists("/sys/module/wireguard"):
+        stages[CREATE] = []  # The guard then needs neither bash nor ip.
     if hub.post_up:
         stages[POST_UP].append('echo "$(wg show "$INTERFACE" listen-port)" > "$0.port"')
     script = [
