@@ -231,6 +231,23 @@ class TunnelAdd(NewPeer, Change[PeerResult]):
         return super().check()
 
 
+class ImportedPeer(NewPeer):
+    """A peer of another hub, with its restrictions. It is never admitted without them."""
+
+    expires_at: Annotated[int, Meta(ge=0, le=2**38)] = 0
+    """When it expires, in Unix seconds, or 0 for never. If that is past, it is also disabled. A
+    time beyond ten years counts as ten years."""
+    disabled: bool = False
+    """Keep it out until `tunnel_enable`."""
+    group: GroupName = ""
+    client: ClientParams | None = None
+    """Its own settings, which take the place of the tunnel's defaults."""
+
+    def check(self) -> Self:
+        check_change(self.client, ())
+        return super().check()
+
+
 class Imported(Struct):
     imported: int
     """The number of peers that were added."""
@@ -246,7 +263,7 @@ class TunnelImport(Change[Imported]):
 
     action = "tunnel_import"
 
-    peers: Annotated[tuple[NewPeer, ...], Meta(max_length=MAX_IMPORTED_PEERS)]
+    peers: Annotated[tuple[ImportedPeer, ...], Meta(max_length=MAX_IMPORTED_PEERS)]
     """The peers to add."""
     service: TunnelName = ""
     wait: bool = True

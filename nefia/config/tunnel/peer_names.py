@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import re
 import unicodedata
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator
 
 from nefia.base.text import MAX_PEER_NAME_CHARACTERS, PEER_NAME, PEER_NAME_LETTERS
 
@@ -70,6 +71,20 @@ def as_name(text: str) -> str:
     words = filter(None, _OTHER_CHARACTERS.split(plain))
     name = "-".join([word for word in words if word != "-"])
     return name.lstrip("._@-")[:MAX_PEER_NAME_CHARACTERS]
+
+
+def numbered(names: Collection[str], others: Collection[str] = ()) -> Iterator[str]:
+    """Yield the names, with a number for each that an earlier one or one of `others` has."""
+    taken, seen = {*names, *others}, Counter(others)
+    for wanted in names:
+        name = wanted
+        seen[wanted] += 1
+        while seen[wanted] > 1 and name in taken:
+            suffix = f"-{seen[wanted]}"
+            name = wanted[: MAX_PEER_NAME_CHARACTERS - len(suffix)] + suffix
+            seen[wanted] += name in taken
+        taken.add(name)
+        yield name
 
 
 def composed(text: str) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from nefia.admin.actions.action import performs
 from nefia.api.history import (
@@ -12,7 +12,7 @@ from nefia.api.history import (
 )
 from nefia.api.tunnels import (
     Imported,
-    NewPeer,
+    ImportedPeer,
     TunnelImport,
 )
 from nefia.base.caller import caller_key
@@ -23,17 +23,22 @@ from nefia.base.errors import (
     TooLarge,
 )
 from nefia.base.text import listed
+from nefia.config.tunnel.peer_names import as_stored
 from nefia.hub.hubs import Hubs
 from nefia.hub.peers.peer_directory import (
     PeerDirectory,
     command_for,
     protected_networks,
 )
+from nefia.hub.peers.peer_settings import client_settings
 from nefia.hub.service import Tunnel
 from nefia.state.commands import (
     AddTunnelPeer,
     AddTunnelPeerV3,
+    AddTunnelPeerV4,
+    SetKeyDisabled,
 )
+from nefia.state.limits import MAX_LIFETIME_MS
 from nefia.state.records import Refusal
 from nefia.state.tunnels.peers import Tunnels
 
@@ -55,12 +60,16 @@ class PeerImport:
                 by_state = await self._hubs.in_thread(lambda: _trial_refusals(commands, directory))
                 return Imported(len(commands) - len(by_state), refused | by_state, in_effect=False)
             names: list[str] = []
+            barred = {each.public_key for each in request.peers if self._is_barred(each)}
             try:
                 for first in range(0, len(commands), IMPORTED_AT_ONCE):
                     part = commands[first : first + IMPORTED_AT_ONCE]
+                    await self._disable([c.public_key for c in part if c.public_key in barred])
                     await self._commit_all(part, names, refused)
             except NefiaError as error:
-                if names:  # A copy, since other clients may have been given the same error.
+                if (
+                    names or barred
+                ):  # A copy, since other clients may have been given the same error.
                     raise NefiaError.from_json(error.to_json() | {"changed": "unknown"}) from None
                 raise
             if names:
@@ -69,16 +78,14 @@ class PeerImport:
         return Imported(len(names), refused, in_effect)
 
     async def _prepare_import(
-        self, tunnel: Tunnel, directory: PeerDirectory, peers: Sequence[NewPeer]
+        self, tunnel: Tunnel, directory: PeerDirectory, peers: Sequence[ImportedPeer]
     ) -> tuple[list[AddTunnelPeer], dict[str, str]]:
         """Return the commands for the new peers, and the leader's reasons for refusing others."""
         members, level = self._hubs.member_ips(), self._node.replica.feature_level
         if level < AddTunnelPeerV3.level:
             for peer in peers:  # Below that level, a keepalive needs an endpoint.
                 peer.keepalive *= bool(peer.endpoint)
-        asked = [
-            (command_for(directory.service, peer, level), peer.preshared_key) for peer in peers
-        ]
+        asked = [(self._command(directory, peer, level), peer.preshared_key) for peer in peers]
 
         def complete() -> tuple[list[AddTunnelPeer], dict[str, str]]:
             protected = protected_networks(tunnel.config.interface, members)
@@ -97,6 +104,32 @@ class PeerImport:
             return commands, refused
 
         return await self._hubs.in_thread(complete)
+
+    def _command(self, directory: PeerDirectory, peer: ImportedPeer, level: int) -> AddTunnelPeer:
+        plain = command_for(directory.service, peer, level)
+        if not (peer.expires_at or peer.disabled or peer.group or peer.client):
+            return plain
+        self._hubs.require_level()
+        if peer.expires_at:
+            plain = replace(plain, lifetime_ms=min(max(self._left_ms(peer), 1), MAX_LIFETIME_MS))
+        client = client_settings(peer.client)
+        return AddTunnelPeerV4(**asdict(plain), group=as_stored(peer.group), client=client)
+
+    def _left_ms(self, peer: ImportedPeer) -> int:
+        return peer.expires_at * 1000 - self._hubs.now() - self._node.wall_offset_ms()
+
+    def _is_barred(self, peer: ImportedPeer) -> bool:
+        """A new record cannot have expired yet, and the hub would admit it for a moment."""
+        return peer.disabled or (peer.expires_at > 0 and self._left_ms(peer) <= 0)
+
+    async def _disable(self, keys: Sequence[str]) -> None:
+        """It precedes the additions, so that a failure in between admits nobody."""
+        commands = [SetKeyDisabled(key, is_disabled=True) for key in keys]
+        for result in await self._node.replica.change_all(commands, caller_key()) if keys else ():
+            if isinstance(result, NefiaError):
+                raise result
+            if isinstance(result, Refusal):
+                raise TooLarge(result.message)
 
     async def _commit_all(
         self, commands: Sequence[AddTunnelPeer], names: list[str], refused: dict[str, str]

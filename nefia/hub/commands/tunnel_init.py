@@ -16,18 +16,22 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from nefia.base.errors import Conflict, InvalidArgument, InvalidConfiguration
+from nefia.base.text import parse_address
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.output import note, show
+from nefia.hub.commands.wg_easy_options import env_option, variables_option
 
 if TYPE_CHECKING:
     from nefia.config import Config, ServiceConfig
     from nefia.config.tunnel.wg_quick import Interface, TunnelFile
+    from nefia.hub.wg_easy.server import Server
 
 DIRECTORY = Path("/etc/wireguard")
 FIRST_PORT = 51820
 DEFAULT_ADDRESSES = tuple(f"10.{number}.0.1/24" for number in range(77, 100))
 """The first that overlaps nothing on this machine is taken."""
 IP_SECONDS = 5.0
+STOP_WG_EASY = "the clients need this network, so stop wg-easy or whatever else has it"
 
 
 def _with_prefix(text: str) -> Interface:
@@ -90,6 +94,15 @@ def _parsed(parse: Callable[[str], Interface]) -> Callable[..., list[Interface]]
     metavar="DIRECTORY",
     help=f"Where NAME.conf is written. Default: {DIRECTORY}.",
 )
+@click.option(
+    "--from",
+    "source",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="Take the key, networks, port and endpoint from wg-easy's wg0.json or wg-easy.db.",
+)
+@env_option
+@variables_option
 @pass_setup
 def init(
     setup: Setup,
@@ -99,6 +112,7 @@ def init(
     port: int | None,
     nat: bool,
     directory: Path,
+    source: Path | None,
     **reach: Any,
 ) -> None:
     """Create a hub: write NAME.conf with a new key, and add its services to nefia.yaml.
@@ -113,6 +127,17 @@ def init(
 
     if not FILE_NAME.fullmatch(f"{name}.conf") or not name[0].isalnum():
         raise InvalidArgument("NAME names an interface: at most 15 letters, digits and _.-")
+    key, mtu, then = new_private_key(), None, "add NAME"
+    env, variables = reach.pop("env"), reach.pop("variables")
+    if source:
+        if addresses:
+            raise click.UsageError("--from takes no --network: the clients keep their addresses.")
+        old = _read_wg_easy(source, env, variables, reach["endpoint"])
+        key, mtu, addresses, nat = old.private_key, old.mtu, old.addresses, True
+        port, reach["endpoint"] = port or old.port, reach["endpoint"] or old.endpoint
+        then = f"import {source}" + (f" --env {env}" if env else "")
+    elif env or variables:
+        raise click.UsageError("--env and --var need --from.")
     found = find_config(setup.config, os.environ)
     path = found or place_of_config(setup.config, os.environ, is_root=os.geteuid() == 0)
     services = setup.load_from(path).services if found else ()
@@ -125,11 +150,13 @@ def init(
         raise Conflict(f"{what} exists already", hint=hint)
     hubs = _hubs(services)
     port = _free_port(port, hubs)
-    addresses = _free_addresses(addresses, hubs, reach["virtual_ip"])
+    addresses = _free_addresses(
+        addresses, hubs, reach["virtual_ip"], STOP_WG_EASY if source else ""
+    )
     new = _services(name, file, services, **reach)
     if nat:
         new[-1]["gateway"] = True
-    add_services(setup, path, new, {file: tunnel_text(new_private_key(), addresses, port).encode()})
+    add_services(setup, path, new, {file: tunnel_text(key, addresses, port, mtu).encode()})
     names, own = [each["name"] for each in new], [*map(str, addresses)]
     show(
         {"file": file, "addresses": own, "port": port, "config": path, "services": names},
@@ -137,9 +164,26 @@ def init(
         f"Added {' and '.join(names)} to {path}.",
     )
     note(
-        f"Next: open UDP port {port}, start or reload nefia, and run nefia tunnel add NAME. Nodes "
+        f"Next: open UDP port {port}, start or reload nefia, and run nefia tunnel {then}. Nodes "
         "that join later get both files. For existing members, run nefia config push."
     )
+
+
+def _read_wg_easy(
+    source: Path, env: Path | None, variables: Sequence[str], endpoint: str | None
+) -> Server:
+    from nefia.hub import wg_easy
+
+    server = wg_easy.read(source, env, variables)
+    if not server.host:
+        try:
+            server.host, server.port = parse_address(endpoint or "")
+        except ValueError:
+            raise InvalidArgument(
+                f"{source} does not say what the clients dial",
+                hint="give --env FILE with WG_HOST, or their Endpoint as --endpoint HOST:PORT",
+            ) from None
+    return server
 
 
 def _hubs(services: Iterable[ServiceConfig]) -> dict[str, TunnelFile]:
@@ -157,7 +201,7 @@ def _free_port(wanted: int | None, hubs: dict[str, TunnelFile]) -> int:
 
 
 def _free_addresses(
-    wanted: list[Interface], hubs: dict[str, TunnelFile], virtual_ip: Interface | None
+    wanted: list[Interface], hubs: dict[str, TunnelFile], virtual_ip: Interface | None, hint: str
 ) -> list[Interface]:
     """Choose the hub's addresses. Raises Conflict if a network is in use on this machine."""
     taken = {ip: f"the tunnel {name}" for name, hub in hubs.items() for ip in hub.addresses}
@@ -172,7 +216,7 @@ def _free_addresses(
     chosen = wanted or [next((each for each in defaults if not conflict(each)), defaults[0])]
     for address in chosen:
         if what := conflict(address):
-            raise Conflict(what, hint="choose another --network")
+            raise Conflict(what, hint=hint or "choose another --network")
         taken[address] = "this tunnel"
     return chosen
 

@@ -1,18 +1,19 @@
-"""`nefia tunnel import`: copies the peers of a hub's file into the replicated state."""
+"""`nefia tunnel import`: copies the peers of a hub's file or of wg-easy into the cluster."""
 
 from __future__ import annotations
 
 import json
-from collections import Counter
-from collections.abc import Iterator, Sequence
+import sys
+import time
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 from msgspec import to_builtins
-from msgspec.structs import asdict
 
 from nefia.admin import MAX_LINE_BYTES
+from nefia.api import access
 from nefia.api import tunnels as api
 from nefia.base.errors import (
     EXIT_FAILED,
@@ -21,10 +22,11 @@ from nefia.base.errors import (
     NefiaError,
     UnknownAction,
 )
-from nefia.base.text import MAX_PEER_NAME_CHARACTERS
+from nefia.base.text import format_second
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import (
     timeout_option,
+    yes_option,
 )
 from nefia.cli.output import (
     line,
@@ -34,23 +36,105 @@ from nefia.cli.output import (
 from nefia.cli.paging import all_peers
 from nefia.hub.commands.tunnel.options import service_option
 from nefia.hub.commands.tunnel.requests import NOT_IN_EFFECT, send
+from nefia.hub.commands.wg_easy_options import env_option, variables_option
 
 if TYPE_CHECKING:
     from nefia.config.tunnel.wg_quick import WireguardPeer
+    from nefia.hub.wg_easy.plan import Plan
+    from nefia.hub.wg_easy.server import Server
 
 
 @click.command("import", cls=NefiaCommand)
 @click.argument("file", type=click.Path(path_type=Path))
 @service_option
 @click.option("--dry-run", is_flag=True, help="Show what would be imported, and change nothing.")
+@env_option
+@variables_option
+@yes_option
 @timeout_option
 @pass_setup
-def import_peers(setup: Setup, file: Path, service: str, dry_run: bool) -> int:
-    """Import the peers of FILE, a hub's wg-quick file, with their keys and addresses.
+def import_peers(
+    setup: Setup, /, file: Path, service: str, dry_run: bool, yes: bool, **environment: Any
+) -> int:
+    """Import the peers of FILE, with their keys and addresses.
 
-    A comment such as `# laptop` at a [Peer] becomes its name. Keys that the cluster already has, or
-    has removed, are skipped, so it is safe to run this again.
+    FILE is a hub's wg-quick file, in which a comment such as `# laptop` names a [Peer]. Or it is
+    wg-easy's wg0.json or wg-easy.db, which is shown first, and keeps its restrictions. Keys that
+    the cluster already has, or has removed, are skipped, so it is safe to run this again.
     """
+    from nefia.hub import wg_easy
+
+    if wg_easy.is_data(file) or any(environment.values()):
+        server = wg_easy.read(file, **environment)
+        return _from_wg_easy(setup, server, service, dry_run=dry_run, yes=yes)
+    status = _from_wg_quick(setup, file, service, dry_run=dry_run)
+    if wg_easy.is_conf(file):
+        note(
+            "Warning: wg-easy has written this file. It lacks the expiries, the firewall's limits "
+            "and the disabled clients, whose addresses count as free. Import wg0.json or "
+            "wg-easy.db from the same directory."
+        )
+    return status
+
+
+def _from_wg_easy(setup: Setup, server: Server, service: str, *, dry_run: bool, yes: bool) -> int:
+    from nefia.hub.wg_easy.plan import plan_import
+
+    page = all_peers(setup, service, removed=True).result
+    rules = setup.call(access.AccessShow(service=service))
+    plan = plan_import(server, page, rules, time.time())
+    refused = _import(setup, plan.peers, service, dry_run=True)
+    _preview(plan, refused)
+    due = [each for each in plan.peers if each.public_key not in refused]
+    if not dry_run:
+        if not (yes or (sys.stdin.isatty() and click.confirm("Import this?", err=True))):
+            raise InvalidArgument("the import was not confirmed", hint="to confirm it, add --yes")
+        try:
+            _prepare(setup, plan, rules)
+            late = _import(setup, due, service, dry_run=False)
+        except NefiaError as error:
+            error.changed = "unknown"
+            note("The import is incomplete. Run it again to finish it.")
+            raise
+        _note_refused(due, late)
+        refused |= late
+    done, known = len(plan.peers) - len(refused), len(server.clients) - len(plan.peers)
+    return _sum_up(done, known, refused, dry_run=dry_run, notes=plan.notes)
+
+
+def _preview(plan: Plan, refused: dict[str, str]) -> None:
+    for peer in (each for each in plan.peers if each.public_key not in refused):
+        verb = "expires" if peer.expires_at > time.time() else "expired"
+        terms = (
+            ", ".join(peer.allowed_ips),
+            "disabled" if peer.disabled else "",
+            f"{verb} {format_second(peer.expires_at)}" if peer.expires_at else "",
+            peer.group and f"group {peer.group}",
+        )
+        line(f"{peer.name}: {'; '.join(filter(None, terms))}")
+    for group, rules in plan.groups.items():
+        line(f"The group {group} may reach {access.described(rules)}.")
+    for name, value in to_builtins(plan.defaults).items():
+        shown = value if isinstance(value, int) else ", ".join(value) or "none"
+        line(f"The default {name} for new files: {shown}.")
+    for each in plan.notes:
+        note(each)
+    _note_refused(plan.peers, refused)
+
+
+def _prepare(setup: Setup, plan: Plan, present: access.AccessRules) -> None:
+    """Set the defaults and the access rules."""
+    service = present.service
+    send(setup, api.TunnelSetDefaults(service=service, client=plan.defaults))
+    if plan.groups and present.default is None:
+        send(setup, access.AccessSetDefault(access.ANY, service=service))
+    for group, rules in plan.groups.items():
+        for ports in dict.fromkeys(rule.ports for rule in rules):
+            to = tuple(rule.to for rule in rules if rule.ports == ports)
+            send(setup, access.AccessAllow(group, to, (ports,) if ports else (), service))
+
+
+def _from_wg_quick(setup: Setup, file: Path, service: str, *, dry_run: bool) -> int:
     from nefia.config.tunnel.wg_quick import read_tunnel_file
 
     try:
@@ -68,31 +152,35 @@ def import_peers(setup: Setup, file: Path, service: str, dry_run: bool) -> int:
     done = [each for each in due if each.public_key not in refused]
     for each in done:
         line(f"{each.name}: {', '.join(each.allowed_ips)}")
-    for key, why in refused.items():
-        note(f"{peers[key].name} is not imported: {why}")
+    _note_refused(peers.values(), refused)
     if hub.reserved:
         note("Peers that are commented out keep their addresses only while they are in the file.")
-    verb, old = "to import" if dry_run else "imported", len(hub.peers) - len(new)
-    result = {"changed": bool(done) and not dry_run, "imported": len(done), "known": old}
+    return _sum_up(len(done), len(hub.peers) - len(new), refused, dry_run=dry_run)
+
+
+def _note_refused(peers: Iterable[api.ImportedPeer], refused: dict[str, str]) -> None:
+    names = {peer.public_key: peer.name for peer in peers}
+    for key, why in refused.items():
+        note(f"{names[key]} is not imported: {why}")
+
+
+def _sum_up(done: int, known: int, refused: dict[str, str], *, dry_run: bool, **more: Any) -> int:
+    verb = "to import" if dry_run else "imported"
+    result = {"changed": bool(done) and not dry_run, "imported": done, "known": known}
     show(
-        result | {"refused": refused},
-        f"{len(done)} {verb}, {old} known already, {len(refused)} refused.",
+        result | {"refused": refused} | more,
+        f"{done} {verb}, {known} known already, {len(refused)} refused.",
     )
     return EXIT_FAILED if refused else 0
 
 
-def _as_parameters(peers: Sequence[WireguardPeer]) -> dict[str, api.NewPeer]:
+def _as_parameters(peers: Sequence[WireguardPeer]) -> dict[str, api.ImportedPeer]:
     """Return the parameters of `tunnel_add` by public key. Duplicate names get a number."""
-    found, taken, seen = {}, {peer.name for peer in peers}, Counter[str]()
-    for peer in peers:
-        name = peer.name
-        seen[peer.name] += 1
-        while seen[peer.name] > 1 and name in taken:
-            suffix = f"-{seen[peer.name]}"
-            name = peer.name[: MAX_PEER_NAME_CHARACTERS - len(suffix)] + suffix
-            seen[peer.name] += name in taken
-        taken.add(name)
-        found[peer.public_key] = api.NewPeer(
+    from nefia.config.tunnel.peer_names import numbered
+
+    found = {}
+    for peer, name in zip(peers, numbered([each.name for each in peers]), strict=True):
+        found[peer.public_key] = api.ImportedPeer(
             name=name,
             public_key=peer.public_key,
             allowed_ips=tuple(dict.fromkeys(str(ip.network) for ip in peer.allowed_ips)),
@@ -119,7 +207,7 @@ def _why_not_imported(peer: WireguardPeer) -> str:
 
 
 def _import(
-    setup: Setup, peers: list[api.NewPeer], service: str, *, dry_run: bool
+    setup: Setup, peers: list[api.ImportedPeer], service: str, *, dry_run: bool
 ) -> dict[str, str]:
     """Send the peers to the leader, and return the reason for each refused public key."""
     refused: dict[str, str] = {}
@@ -147,9 +235,9 @@ def _import(
     return refused
 
 
-def _parts(peers: list[api.NewPeer]) -> Iterator[list[api.NewPeer]]:
+def _parts(peers: list[api.ImportedPeer]) -> Iterator[list[api.ImportedPeer]]:
     """Split the peers into parts that each fit into one request."""
-    part: list[api.NewPeer] = []
+    part: list[api.ImportedPeer] = []
     size_bytes = 0
     for peer in peers:
         part.append(peer)
@@ -161,12 +249,12 @@ def _parts(peers: list[api.NewPeer]) -> Iterator[list[api.NewPeer]]:
         yield part
 
 
-def _import_singly(setup: Setup, peers: list[api.NewPeer], service: str) -> dict[str, str]:
+def _import_singly(setup: Setup, peers: list[api.ImportedPeer], service: str) -> dict[str, str]:
     refused = {}
     for number, peer in enumerate(peers):
         peer.keepalive *= bool(peer.endpoint)
         try:
-            send(setup, api.TunnelAdd(**asdict(peer), service=service))
+            send(setup, api.TunnelAdd(**to_builtins(peer), service=service))
         except (Conflict, InvalidArgument) as error:
             refused[peer.public_key] = error.message
         except NefiaError as error:
