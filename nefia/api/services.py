@@ -96,6 +96,8 @@ class ServiceDetail(Struct, kw_only=True, omit_defaults=True, frozen=True):
 
     url: str | None = None
     """`portal`: its URL."""
+    certificate_expires_at: str | None = None
+    """`portal`: when its certificate expires."""
 
     def with_remarks(self, *added: Remark) -> ServiceDetail:
         """Return a copy with more warnings and notices, which then are the node's too."""
@@ -249,6 +251,30 @@ class PortalCertificateExpires(StatusWarning, tag="portal_certificate_expires"):
         when = {0: "within a day", 1: "in 1 day"}.get(self.days, f"in {self.days} days")
         what = "has expired" if self.days < 0 else f"expires {when}"
         return f"{self.service}: its certificate {what}; renew {self.file}, then nefia config push"
+
+
+class PortalHasNoCertificate(StatusWarning, tag="portal_has_no_certificate"):
+    """The portal has not got its first certificate by ACME, so no browser can open it."""
+
+    service: str
+    why: str
+    """Why the last attempt has failed. Empty if none has."""
+
+    def __str__(self) -> str:
+        cause = f": {self.why}; to try again now, run nefia portal renew" if self.why else ""
+        return f"{self.service}: it has no certificate yet{cause}"
+
+
+class PortalCertificateNotRenewed(StatusWarning, tag="portal_certificate_not_renewed"):
+    """A renewal by ACME has failed or is overdue. The portal serves its old certificate."""
+
+    says = (
+        "{service}: its certificate, which is valid until {expires_at}, was not renewed: {why}; to "
+        "try again now, run nefia portal renew"
+    )
+    service: str
+    expires_at: str
+    why: str
 
 
 class PortalOverloaded(StatusWarning, tag="portal_overloaded"):

@@ -24,6 +24,8 @@ class Caller:
 
 
 _CALLER: ContextVar[Caller] = ContextVar("caller", default=Caller())  # noqa: B039 - it is frozen
+FROM_PORTAL = ContextVar("from_portal", default=False)
+"""Whether the request came through the portal's socket."""
 
 
 def set_caller(user: str, node_id: str = "") -> None:

@@ -28,6 +28,8 @@ MESSAGES = {
     "http_ready": "The HTTP listener is ready.",
     "http_connection_failed": "An HTTP connection failed with an unexpected error.",
     "portal_request_failed": "The daemon could not serve a request of the portal.",
+    "portal_certificate_issued": "The portal has got a new certificate by ACME.",
+    "portal_certificate_failed": "The portal could not get a certificate by ACME, and will retry.",
     "openid_unavailable": "The OpenID provider gave no usable answer, so nobody can sign in there.",
     "openid_refused": "Refused a sign-in by OpenID Connect.",
     "openid_not_admitted": "The provider signed in a person whom the portal does not admit.",

@@ -12,6 +12,7 @@ import trio
 
 from nefia.admin.protocol import Handler
 from nefia.admin.server import serve_portal
+from nefia.base.caller import FROM_PORTAL
 from nefia.base.errors import NefiaError
 from nefia.config import Config
 from nefia.config.schema.portal import SOCKET_NAME
@@ -46,6 +47,7 @@ class PortalSocket:
     async def _serve(
         self, config: Config, scope: trio.CancelScope, task_status: trio.TaskStatus[object]
     ) -> None:
+        FROM_PORTAL.set(True)
         async with self._serving:  # The last one may still be closing.
             with scope:
                 path = config.state_dir / SOCKET_NAME

@@ -10,6 +10,7 @@ from nefia.base.clock import sleep
 from nefia.config.schema.services import ServiceConfig, WireguardConfig
 from nefia.hub.access.enforcer import Enforcers
 from nefia.hub.access.member_ports import member_ports
+from nefia.hub.actions.acme import AcmeActions
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.grants import GrantActions
 from nefia.hub.actions.help_desk import HelpDesk
@@ -48,6 +49,7 @@ def owners(context: Context) -> list[object]:
         PersonAdmin(gate),
         PortalActions(gate),
         PasskeyActions(gate),
+        AcmeActions(gate),
         HelpDesk(gate, lookup),
     ]
 

@@ -16,7 +16,7 @@ from contextlib import suppress
 from functools import partial
 from importlib import import_module
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 import structlog
@@ -34,13 +34,19 @@ from nefia.config.schema.portal import (
     OVERLOADED_PULSE,
     PULSE,
     PULSE_SECONDS,
+    AcmeConfig,
     Launch,
     OpenIdConfig,
     PortalConfig,
 )
 from nefia.portal.app import create_app
+from nefia.portal.daemon import Daemon, over_socket
 from nefia.portal.process import drop_privileges, hold_socket
 from nefia.portal.settings import OpenIdSettings, Settings
+from nefia.tls.https import client_context
+
+if TYPE_CHECKING:
+    from nefia.portal.certificate import CertificateKeeper
 
 MAX_CONNECTIONS = 128
 MAX_CONNECTIONS_FOR_CLIENT = 32
@@ -71,6 +77,10 @@ def main(argument: str) -> int:
         except OSError as error:
             raise NoDaemon(f"{launch.socket} cannot be opened: {error.strerror}") from None
         sockets, pulses = _listen(config), _connect(launch.pulses)
+        keeper, plain = None, []
+        if config.acme:
+            keeper = _keeper(config, config.acme, daemon)
+            tls, plain = keeper.tls, _listen(config, config.acme.port)
     except NefiaError as error:
         print(error.message, file=sys.stderr)  # noqa: T201
         return 1
@@ -79,7 +89,7 @@ def main(argument: str) -> int:
         import_module(module)
     drop_privileges(account)
     gc.freeze()  # With fewer old objects, Python frees closed connections much sooner.
-    trio.run(_serve, server, sockets, pulses)
+    trio.run(_serve, server, sockets, pulses, keeper, plain)
     return 0
 
 
@@ -95,10 +105,32 @@ def make_server(app: ASGIApp, tls: ssl.SSLContext | None) -> HttpServer:
     )
 
 
-async def _serve(server: HttpServer, sockets: list[socket.socket], pulses: socket.socket) -> None:
-    listeners = [trio.SocketListener(trio.socket.from_stdlib_socket(each)) for each in sockets]
+def _keeper(config: PortalConfig, acme: AcmeConfig, daemon: Path) -> CertificateKeeper:
+    portal_files.require_acme()
+    from nefia.portal.acme_client import AcmeClient
+    from nefia.portal.certificate import CertificateKeeper
+
+    trust = client_context(portal_files.read_ca(acme.ca_file) if acme.ca_file else None)
+    connect = partial(AcmeClient, acme, trust, config.host)
+    return CertificateKeeper(config, Daemon(over_socket(daemon)), connect)
+
+
+def _listeners(sockets: list[socket.socket]) -> list[trio.SocketListener]:
+    return [trio.SocketListener(trio.socket.from_stdlib_socket(each)) for each in sockets]
+
+
+async def _serve(
+    server: HttpServer,
+    sockets: list[socket.socket],
+    pulses: socket.socket,
+    keeper: CertificateKeeper | None,
+    plain: list[socket.socket],
+) -> None:
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(server.run, listeners)
+        if keeper:
+            await nursery.start(keeper.run)
+            nursery.start_soon(make_server(keeper.answer_http, None).run, _listeners(plain))
+        nursery.start_soon(server.run, _listeners(sockets))
         while True:
             is_overloaded = trio.current_time() < server.overloaded_at + OVERLOADED_SECONDS
             with suppress(OSError):  # The daemon decides what follows from a missing pulse.
@@ -130,12 +162,12 @@ def _openid_settings(config: OpenIdConfig) -> OpenIdSettings:
     )
 
 
-def _listen(config: PortalConfig) -> list[socket.socket]:
+def _listen(config: PortalConfig, other_port: int = 0) -> list[socket.socket]:
     """Bind even to an address that is not there yet. Raises NefiaError."""
     if config.socket_path:
         return [_listen_for_proxy(config.socket_path)]
     host, port = parse_address(config.listen) if config.listen else (None, config.port)
-    sockets = []
+    port, sockets = other_port or port, []
     try:
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
         for family, kind, _, _, address in dict.fromkeys(found):

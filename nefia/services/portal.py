@@ -23,10 +23,18 @@ import trio
 from attrs import evolve
 from msgspec.structs import replace
 
-from nefia.api.services import PortalCertificateExpires, PortalOverloaded, ServiceDetail
+from nefia.api.acme import MAX_ERROR_CHARACTERS, AcmeState
+from nefia.api.services import (
+    PortalCertificateExpires,
+    PortalCertificateNotRenewed,
+    PortalHasNoCertificate,
+    PortalOverloaded,
+    ServiceDetail,
+)
 from nefia.base.errors import NefiaError, ServiceFailed
 from nefia.base.streams import peer_uid
 from nefia.base.system import module_command
+from nefia.base.text import format_second, printable
 from nefia.config.schema.portal import (
     OVERLOADED_PULSE,
     PULSE_SECONDS,
@@ -61,12 +69,15 @@ class PortalService(ExternalService[PortalConfig]):
         super().__init__(config, guard)
         self._digest = b""
         self._certificate: Certificate | None = None
+        self.acme = AcmeState()
+        """What the process has last loaded or saved."""
         self._pulses: trio.socket.SocketType | None = None
         """The connection on which the running process reports."""
         self._is_overloaded = False
 
     async def _start(self, start: Start) -> str:
         self._hang_up()  # A run that was fenced has had no stop.
+        self.acme = AcmeState()
         self._digest, self._certificate = await self._read(_read_files, self.config)
         account = await self._read(find_account, None, None)
         name = f"nefia-portal-{secrets.token_hex(16)}"
@@ -143,14 +154,34 @@ class PortalService(ExternalService[PortalConfig]):
         detail = replace(self.detail, url=self.config.url)
         if self._is_overloaded:
             detail = detail.with_remarks(PortalOverloaded(self.config.name))
+        if self.config.acme:
+            return self._with_acme(detail)
         if (certificate := self._certificate) is None:
             return detail
-        lifetime = certificate.not_after - certificate.not_before
-        left = certificate.not_after - datetime.now(UTC)
-        if left > min(EXPIRY_WARNING, lifetime * EXPIRY_WARNING_SHARE):
+        begin, end = certificate.not_before.timestamp(), certificate.not_after.timestamp()
+        detail = replace(detail, certificate_expires_at=format_second(end))
+        if not _ends_soon(begin, end):
             return detail
+        left = certificate.not_after - datetime.now(UTC)
         file, days = str(self.config.tls_cert_file), math.floor(left / timedelta(days=1))
         return detail.with_remarks(PortalCertificateExpires(self.config.name, file, days))
+
+    def _with_acme(self, detail: ServiceDetail) -> ServiceDetail:
+        name, acme = self.config.name, self.acme
+        if not acme.certificate:
+            return detail.with_remarks(
+                PortalHasNoCertificate(name, printable(acme.error, MAX_ERROR_CHARACTERS))
+            )
+        detail = replace(detail, certificate_expires_at=(end := format_second(acme.not_after)))
+        if not (acme.error or _ends_soon(acme.not_before, acme.not_after)):
+            return detail
+        why = printable(acme.error, MAX_ERROR_CHARACTERS) or "no attempt has ended"
+        return detail.with_remarks(PortalCertificateNotRenewed(name, end, why))
+
+
+def _ends_soon(begin: float, end: float) -> bool:
+    notice = min(EXPIRY_WARNING.total_seconds(), (end - begin) * EXPIRY_WARNING_SHARE)
+    return end - datetime.now(UTC).timestamp() <= notice
 
 
 async def _first(*waits: Callable[[], Awaitable[object]]) -> int:

@@ -120,6 +120,12 @@ def require_extra() -> None:
         raise InvalidConfiguration("`openid` needs an extra of nefia; install nefia[openid]")
 
 
+def require_acme() -> None:
+    """Raise InvalidConfiguration unless the library for ACME is installed."""
+    if find_spec("acme") is None:
+        raise InvalidConfiguration("`acme` needs an extra of nefia; install nefia[acme]")
+
+
 def _require_fitting_certificate(config: PortalConfig) -> None:
     if server_context(config) is None or (path := config.tls_cert_file) is None:
         return
@@ -148,6 +154,8 @@ def problems(config: PortalConfig) -> Iterator[str]:
     if (openid := config.openid) is not None:
         readers = (read_client_secret, openid.client_secret_file), (read_ca, openid.ca_file)
         checks += [require_extra, *(partial(read, path) for read, path in readers if path)]
+    if (acme := config.acme) is not None:
+        checks += [require_acme, *([partial(read_ca, acme.ca_file)] if acme.ca_file else [])]
     for check in checks:
         try:
             check()

@@ -96,6 +96,12 @@ def _issuer(raw: Scalar) -> str:
     return _value(raw)
 
 
+def _directory(raw: Scalar) -> str:
+    if not isinstance(raw, str) or _split(raw, _ISSUER) is None:
+        raise InvalidValue(f"{shown(raw)} is not a URL; write that of the CA's ACME directory")
+    return _value(raw)
+
+
 def _listen(raw: Scalar) -> str:
     if not (isinstance(raw, str) and "/" in raw):
         return str(BIND_ADDRESS.convert(raw))
@@ -212,6 +218,28 @@ class OpenIdConfig:
 
 
 @frozen(kw_only=True)
+class AcmeConfig:
+    """A certificate from an ACME server, which checks the name in `url` on port 80."""
+
+    directory: str = field(
+        metadata=described(
+            Kind("URL", _directory),
+            None,
+            "The CA's directory. Naming it accepts the CA's terms of service.",
+        )
+    )
+    email: str = setting(
+        optional(_VALUE, absent=""), "", "The contact address of a new account. Empty: none."
+    )
+    ca_file: Path | None = setting(
+        _FILE, "", "The CA certificates of a private `directory`, in PEM. Empty: the system's."
+    )
+    port: int = setting(
+        whole_number(1, 65_535), 80, "The port at which the nodes get what is sent to port 80."
+    )
+
+
+@frozen(kw_only=True)
 class PortalConfig(ServiceBase):
     """The [portal](portal.md) of a tunnel. Its failures never move or delay another service."""
 
@@ -242,11 +270,17 @@ class PortalConfig(ServiceBase):
     tls_cert_file: Path | None = setting(
         _FILE,
         "",
-        "The certificate for `url` in PEM, with any intermediate CA certificates. Empty: plain "
-        "HTTP, for a proxy on the same machine.",
+        "The certificate for `url` in PEM, with any intermediate CA certificates. Empty: `acme`, "
+        "or else plain HTTP, for a proxy on the same machine.",
     )
     tls_key_file: Path | None = setting(
         _FILE, "", "The certificate's private key in PEM. Other users must not be able to read it."
+    )
+    acme: AcmeConfig | None = field(
+        default=None,
+        metadata=described(
+            Section(AcmeConfig), "", "Gets and renews the certificate, instead of those two files."
+        ),
     )
     tunnel: str = setting(
         optional(name_of("a service"), absent=""),
@@ -267,6 +301,10 @@ class PortalConfig(ServiceBase):
             "Sign-in by OpenID Connect, with which staff manage their own devices.",
         ),
     )
+
+    @property
+    def has_tls(self) -> bool:
+        return bool(self.tls_cert_file or self.acme)
 
     @property
     def socket_path(self) -> Path | None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from nefia.base.text import parse_address
+from nefia.base.text import ip_of, parse_address
 from nefia.config.schema.keys import shown
 from nefia.config.schema.portal import EVERYBODY, PROXY_SOCKET, PortalConfig, is_loopback
 from nefia.config.schema.service_base import YIELD, ServiceBase
@@ -29,7 +29,11 @@ def _of_transport(portal: PortalConfig) -> Iterator[tuple[str, str]]:
     if (portal.tls_cert_file is None) != (portal.tls_key_file is None):
         missing = "tls_key_file" if portal.tls_key_file is None else "tls_cert_file"
         yield f"{missing} {files}", "is missing; TLS needs a certificate and its key"
-    elif portal.tls_cert_file is not None:
+    elif portal.acme and portal.tls_cert_file:
+        yield files, "is a second certificate beside that of acme; drop both files, or acme"
+    elif portal.acme and ip_of(portal.host):
+        yield "url", "has an IP address, but acme needs a DNS name; write one"
+    elif portal.has_tls:
         if not portal.url.startswith("https:"):
             yield "url", "is plain HTTP, but the portal has a certificate; write https://"
         if portal.socket_path:
@@ -37,8 +41,8 @@ def _of_transport(portal: PortalConfig) -> Iterator[tuple[str, str]]:
     elif not (portal.socket_path or _is_on_loopback(portal)):
         yield (
             f"listen {files}",
-            "must be on loopback or a Unix socket, since the portal has no certificate; add "
-            f'tls_cert_file and tls_key_file, or write "{PROXY_SOCKET}" for a proxy',
+            "must be on loopback or a Unix socket, since the portal has no certificate; add acme, "
+            f'or tls_cert_file and tls_key_file, or write "{PROXY_SOCKET}" for a proxy',
         )
 
 
@@ -81,7 +85,7 @@ def _of_rest(portal: PortalConfig, count: int) -> Iterator[tuple[str, str]]:
 
 def advice(config: Config) -> Iterator[str]:
     for _, portal in services_of_kind(config, PortalConfig):
-        is_proxied = portal.url.startswith("https:") and portal.tls_cert_file is None
+        is_proxied = portal.url.startswith("https:") and not portal.has_tls
         if is_proxied and _is_on_loopback(portal):
             yield (
                 f"{portal.name}: on a standby, another user may be able to listen on "

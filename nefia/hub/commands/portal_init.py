@@ -6,7 +6,7 @@ import os
 from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -19,13 +19,19 @@ if TYPE_CHECKING:
     from nefia.config import Config
 
 NAME = "portal"
-COPIES = {"tls_cert_file": "portal-cert.pem", "tls_key_file": "portal-key.pem"}
+LETS_ENCRYPT = "https://acme-v02.api.letsencrypt.org/directory"
 
 _FILE = click.Path(path_type=Path)
 
 
 @click.command(cls=NefiaCommand)
 @click.argument("url")
+@click.option(
+    "--acme", is_flag=True, help="Get and renew a certificate, and accept the CA's terms for that."
+)
+@click.option("--acme-directory", metavar="URL", help="The CA. Default: Let's Encrypt.")
+@click.option("--acme-email", metavar="ADDRESS", help="A contact address for the CA.")
+@click.option("--acme-ca", type=_FILE, metavar="FILE", help="The root of a private CA's directory.")
 @click.option("--cert", type=_FILE, metavar="FILE", help="The certificate for URL, with its chain.")
 @click.option("--key", type=_FILE, metavar="FILE", help="The certificate's private key.")
 @click.option(
@@ -36,11 +42,11 @@ _FILE = click.Path(path_type=Path)
 @click.option("--tunnel", metavar="NAME", help="The tunnel, if there are several.")
 @click.option("--user", metavar="NAME", help="The account that it runs as. Default: nefia-portal.")
 @pass_setup
-def init(setup: Setup, /, url: str, cert: Path | None, key: Path | None, **keys: str) -> None:
+def init(setup: Setup, /, url: str, cert: Path | None, key: Path | None, **keys: Any) -> None:
     """Set up the portal at URL, such as https://vpn.example.com.
 
-    Give --cert and --key, or --listen for a proxy that has the certificate. Both files are copied
-    beside nefia.yaml, from where they reach the other members. No file is overwritten.
+    Give --acme, or --cert and --key, or --listen for a proxy that has the certificate. Files are
+    copied beside nefia.yaml, from where they reach the other members. No file is overwritten.
     """
     from nefia.config.schema.portal import PROXY_SOCKET, PortalConfig
     from nefia.config.service_files import directory_of, is_inside
@@ -48,26 +54,39 @@ def init(setup: Setup, /, url: str, cert: Path | None, key: Path | None, **keys:
 
     if (cert is None) != (key is None):
         raise click.UsageError(f"{'--key' if cert else '--cert'} is missing.")
-    if not (cert or keys["listen"]):
+    directory, email, ca = (keys.pop(f"acme_{each}") for each in ("directory", "email", "ca"))
+    if not (acme := keys.pop("acme")) and (directory or email or ca):
+        raise click.UsageError("--acme is missing.")
+    if not (acme or cert or keys["listen"]):
         raise InvalidArgument(
             "the portal needs a certificate, or a proxy that has one",
-            hint=f"give --cert and --key, or --listen {PROXY_SOCKET}",
+            hint=f"give --acme, or --cert and --key, or --listen {PROXY_SOCKET}",
         )
     config = setup.load()
     assert config.path is not None
     for each in config.services:
         if isinstance(each, PortalConfig) or each.name == NAME:
             raise Conflict(f"the service {each.name} exists already", hint=f"edit {config.path}")
-    section, files, originals = {"name": NAME, "kind": "portal", "url": url}, {}, {}
-    section |= {name: value for name, value in keys.items() if value}
-    for (name, copy), given in zip(COPIES.items(), (cert, key) if cert else (), strict=False):
-        assert given is not None
+    files: dict[Path, bytes] = {}
+    originals: dict[Path, Path] = {}
+
+    def copied(given: Path, copy: str) -> str:
         path = given.absolute() if is_inside(config, given) else directory_of(config) / copy
         if path != given.absolute():
             if os.path.lexists(path):
                 raise Conflict(f"{path} exists already", hint="remove it, or name that file")
             files[path], originals[path] = read_file(given), given
-        section[name] = str(path)
+        return str(path)
+
+    section: dict[str, Any] = {"name": NAME, "kind": "portal", "url": url}
+    section |= {name: value for name, value in keys.items() if value}
+    if cert and key:
+        section["tls_cert_file"] = copied(cert, "portal-cert.pem")
+        section["tls_key_file"] = copied(key, "portal-key.pem")
+    if acme:
+        ca_file = ca and copied(ca, "portal-acme-ca.pem")
+        block = {"directory": directory or LETS_ENCRYPT, "email": email, "ca_file": ca_file}
+        section["acme"] = {name: value for name, value in block.items() if value}
     check = partial(_require_working, originals)
     portal = add_services(setup, config.path, [section], files, check).services[-1]
     assert isinstance(portal, PortalConfig)
@@ -77,10 +96,12 @@ def init(setup: Setup, /, url: str, cert: Path | None, key: Path | None, **keys:
         f"Added {NAME} to {config.path}.",
     )
     way = f"open TCP port {(portal.listen or f':{portal.port}').rpartition(':')[2]}"
+    way += " and port 80" if acme else ""
     note(
         f"Next: point {portal.host} at the hub's virtual IP, "
-        f"{way if cert else f'have a proxy on each node pass it to {portal.listen}'}, and run "
-        "nefia config push, or reload a single node. Then nefia portal login NAME signs you in."
+        f"{way if portal.has_tls else f'have a proxy on each node pass it to {portal.listen}'}, "
+        "and run nefia config push, or reload a single node. Then nefia portal login NAME signs "
+        "you in."
     )
 
 

@@ -6,10 +6,12 @@ import click
 
 from nefia.cli.framework import Group
 from nefia.hub.commands.portal import sign_ins
+from nefia.hub.commands.portal.renew import renew
 from nefia.hub.commands.portal_init import init
 
 COMMANDS = (
     init,
+    renew,
     sign_ins.list_sign_ins,
     sign_ins.login,
     sign_ins.sign_out,

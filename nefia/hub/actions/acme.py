@@ -1,0 +1,84 @@
+"""Stores the portal's ACME account and certificate. Only the portal's process talks to the CA."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+import msgspec
+from msgspec.structs import replace
+
+from nefia.admin.actions.action import performs
+from nefia.api import acme as api
+from nefia.api.action import Done
+from nefia.base.caller import FROM_PORTAL
+from nefia.base.errors import InvalidConfiguration, NefiaError, Permission
+from nefia.base.text import format_second
+from nefia.hub.actions.gate import Gate
+from nefia.hub.vault import Vault
+from nefia.services.portal import PortalService
+from nefia.services.tenure import TenureManager
+
+NAME = "acme/portal"
+
+
+class AcmeActions:
+    def __init__(self, gate: Gate) -> None:
+        self._gate = gate
+
+    @performs(api.PortalLoadAcme)
+    async def load(self, request: api.PortalLoadAcme) -> api.AcmeState:
+        _require_portal()
+        async with self._vault() as vault:
+            return _stored(vault)
+
+    @performs(api.PortalSaveAcme)
+    async def save(self, request: api.PortalSaveAcme) -> Done:
+        _require_portal()
+        async with self._gate.turn(request), self._vault() as vault:
+            await vault.put(NAME, msgspec.json.encode(request.state))
+        return Done()
+
+    @performs(api.RenewPortalCertificate)
+    async def renew(self, request: api.RenewPortalCertificate) -> api.RenewalAsked:
+        async with self._vault() as vault:
+            state = replace(_stored(vault), is_wanted=True, retry_at=0)
+            if request.new_account:
+                state = replace(state, account_key="", order_url="", order_key="")
+            await vault.put(NAME, msgspec.json.encode(state))
+        has_to_wait = state.retry_after > time.time()
+        return api.RenewalAsked(format_second(state.retry_after) if has_to_wait else None)
+
+    @asynccontextmanager
+    async def _vault(self) -> AsyncIterator[Vault]:
+        """Afterwards, status tells what the vault has, or why it cannot be used."""
+        portal, tunnel = self._gate.grants.portal()
+        if portal.acme is None:
+            raise InvalidConfiguration(
+                f"{portal.name} does not get its certificate by ACME",
+                hint="give it an acme: block, or replace its files; then run nefia config push",
+            )
+        try:
+            yield (vault := await Vault.open(self._gate.hubs, tunnel))
+        except NefiaError as error:
+            for service in self._portals():
+                service.acme = replace(service.acme, error=error.message)
+            raise
+        for service in self._portals():
+            service.acme = _stored(vault)
+
+    def _portals(self) -> list[PortalService]:
+        services = self._gate.hubs.node.services
+        supervised = services.supervisor.all if isinstance(services, TenureManager) else []
+        return [each.service for each in supervised if isinstance(each.service, PortalService)]
+
+
+def _require_portal() -> None:
+    """The admin socket serves the portal's actions too, but its users may read no private key."""
+    if not FROM_PORTAL.get():
+        raise Permission("only the portal's socket serves its certificate and keys")
+
+
+def _stored(vault: Vault) -> api.AcmeState:
+    return msgspec.json.decode(vault.get(NAME) or b"{}", type=api.AcmeState)
