@@ -1,0 +1,56 @@
+"""Each undoes one fix of a person's rights. The one property test has to notice them all."""
+
+from __future__ import annotations
+
+from tests.mutants.mistakes import Mutant
+
+RULE = "nefia/state/tunnels/rule.py"
+PEOPLE = "nefia/state/tunnels/people.py"
+VISITORS = "nefia/state/tunnels/visitors.py"
+RIGHTS = "nefia/state/tunnels/rights.py"
+CLAIMS = "nefia/hub/people/claims.py"
+PROVIDER = "nefia/hub/actions/provider.py"
+GRANTS = "nefia/hub/actions/grants.py"
+ADMIN = "nefia/hub/actions/person_admin.py"
+ADMISSION = "nefia/hub/peers/admission.py"
+TEST = "tests/grants/test_entitlement.py::test_access_is_what_was_last_granted"
+
+
+def _mutant(name: str, file: str, old: str, new: str = "False") -> Mutant:
+    return Mutant(29, f"people: {name}", file, old, new, (TEST,), simulated=False)
+
+
+PEOPLE_MUTANTS = (
+    _mutant("nobody is suspended", RULE, "person.is_suspended"),
+    _mutant("nobody expires", RULE, "0 < person.expires_ms <= now"),
+    _mutant("a refused person stays", RULE, "person.is_refused"),
+    _mutant("a device escapes the group", RULE, "if person.group:", "if False:"),
+    _mutant("a recheck changes no group", RULE, "person.claimed_group is not None"),
+    _mutant("claims override a device's group", RULE, "not profile.is_group_fixed", "True"),
+    _mutant("no limit binds", RULE, "person.device_limit is None", "True"),
+    _mutant("an invitation outlasts its sponsor", RULE, "grant.people", "grant.people[:1]"),
+    _mutant("the hub ignores people", ADMISSION, "p.identity in out"),
+    _mutant("the portal ignores people", GRANTS, "not rule.counts(", "False and rule.counts("),
+    _mutant("a push ends no sign-in", GRANTS, "claims.admit(grant.claims, openid)", "True"),
+    _mutant("secrets return at a resume", PEOPLE, "if command.is_suspended:", "if False:"),
+    _mutant("a removal revokes no key", PEOPLE, "command.removes_devices"),
+    _mutant(
+        "a sign-in resumes", PEOPLE, "is_refused=False", "is_refused=False, is_suspended=False"
+    ),
+    _mutant("a refusal is final", PEOPLE, "is_refused=False", "is_refused=old.is_refused"),
+    _mutant("a refusal ends no sign-in", PEOPLE, "grants.remove(sign_in.hash)", "pass"),
+    _mutant("a recheck changes no role", PEOPLE, "claims=command.claims", "claims=sign_in.claims"),
+    _mutant("an assigned device loses its group", PEOPLE, "group=terms.group", 'group=""'),
+    _mutant("a refused sign-in changes nothing", PROVIDER, "await self.refuse(who)", "pass"),
+    _mutant("a guest is nobody", VISITORS, "identity=grant.holder", "identity=None"),
+    _mutant("one lifts one's own limits", ADMIN, "person.identity == grant.holder"),
+    _mutant("no match gets the default", CLAIMS, "openid.groups and not is_ungrouped"),
+    _mutant("the ungrouped are locked out", CLAIMS, 'had == {""}'),
+    _mutant("a restore brings back people", RIGHTS, "in (rules, people)", "in (rules,)"),
+    _mutant("a restore brings back rules", RIGHTS, "in (rules, people)", "in (people,)"),
+    _mutant("a restore brings back groups", RIGHTS, '("group", "identity",', '("identity",'),
+    _mutant("a restore brings back owners", RIGHTS, '("group", "identity",', '("group",'),
+    _mutant("a restore frees a group", RIGHTS, '"is_group_fixed", ', ""),
+    _mutant("a restore extends an expiry", RIGHTS, "replace(then, expires_ms=earlier_ms)", "then"),
+    _mutant("a restore frees a peer of the file", RIGHTS, ", self.profile.identity)", ")"),
+)
