@@ -55,10 +55,11 @@ def test_one_command_ends_the_open_connections_of_a_person(tmp_path):
         shown = person("set", "Bob", "--group", "staff", "--expires", "30d")
         assert f"may reach {SERVER}/32, in the person's group staff, until" in shown
 
-        ends = connect()
+        near, far = connect()
         assert not is_cut(connect())
         person("set", "Bob", "--group", "guests")
-        assert is_cut(ends)
+        near.sendall(b"x")  # Access rules stop only what a peer sends.
+        assert not select.select([far], [], [], 1)[0]
         person("set", "Bob", "--unset", "group", "--expires", "never")
 
         ends = connect()

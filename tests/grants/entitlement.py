@@ -15,6 +15,7 @@ from random import Random
 import trio
 from attrs import define, field
 
+from nefia.base.caller import set_caller
 from nefia.base.errors import NefiaError
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
 from nefia.state.records import Identity
@@ -101,6 +102,7 @@ class Company:
         for step in self.random.choices([*weights], [*weights.values()], k=steps):
             name = self.random.choice([*STAFF, *self.people])
             print(f"{self.now:.1f} {step.__name__} {name}")
+            set_caller("root")  # As a new connection would. The last visitor is still the caller.
             await step(name)
             await self.check()
 

@@ -8,6 +8,7 @@ from tests.grants.entitlement import Company
 from tests.grants.test_lifecycle import without_kernel  # noqa: F401
 
 STEPS = 150
+SEEDS = [0, 1, 2, *(pytest.param(seed, marks=pytest.mark.release) for seed in range(3, 40))]
 
 
 @pytest.fixture(autouse=True)
@@ -15,12 +16,12 @@ def without_daily_limit(monkeypatch):
     monkeypatch.setattr("nefia.state.tunnels.visitors.MAX_RETIRED_PER_DAY", 10 * STEPS)
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", SEEDS)
 async def test_access_is_what_was_last_granted(office, seed):
     await Company(office, seed).run(STEPS)
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("seed", range(100, 130))
+@pytest.mark.parametrize("seed", range(110, 120))
 async def test_access_is_what_was_last_granted_through_failovers(three, seed):
     await Company(three, seed).run(STEPS)

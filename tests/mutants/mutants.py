@@ -13,6 +13,7 @@ from tests.mutants.lapse_mutants import LAPSE_MUTANTS
 from tests.mutants.mistakes import Mutant
 from tests.mutants.pacing_mutants import PACING_MUTANTS
 from tests.mutants.pause_mutants import PAUSE_MUTANTS
+from tests.mutants.people_mutants import PEOPLE_MUTANTS
 from tests.mutants.placement_mutants import PLACEMENT_MUTANTS
 from tests.mutants.portal_mutants import PORTAL_MUTANTS
 from tests.mutants.proof_mutants import PROOF_MUTANTS
@@ -548,4 +549,5 @@ MUTANTS = (
     *RENEWAL_MUTANTS,
     *PORTAL_MUTANTS,
     *ACCESS_MUTANTS,
+    *PEOPLE_MUTANTS,
 )
