@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from nefia.api.plain_settings import plain_settings
 from nefia.state.commands import NewTask, OpenSession
 from nefia.state.records import (
     ApplicationOutcome,
@@ -95,7 +96,8 @@ def of_session(session: Session | OpenSession) -> int:
 
 def of_profile(profile: PeerProfile) -> int:
     texts = profile.client.texts
-    text_bytes = sum(map(of_text, (profile.service, profile.owner, profile.group, *texts)))
+    plain = [str(value) for value in plain_settings(profile).values() if value]
+    text_bytes = sum(map(of_text, (profile.service, *plain, *texts)))
     fixed_bytes = PROFILE_BYTES + CLIENT_TEXT_BYTES * len(texts)
     people = profile.identity, profile.admitted_by
     return fixed_bytes + weighted(text_bytes) + sum(map(_of_identity, people))

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from attrs import field, frozen
 from msgspec.structs import asdict
 
+from nefia.api.plain_settings import PLAIN_SETTINGS, has_plain_settings, plain_settings
 from nefia.api.services import Traffic
 from nefia.api.tunnels import Client, Difference, Peer, TunnelAdd, TunnelList
 from nefia.base.text import format_instant
@@ -16,9 +19,10 @@ from nefia.state.tunnels.rule import Terms
 
 FILE, CLUSTER = "file", "cluster"
 PEER_BYTES, NETWORK_BYTES, CHARACTER_BYTES = 768, 48, 12
-"""Upper bounds on the size of a peer, a network and a character of an owner or group in JSON."""
+"""Upper bounds on the size of a peer, a network and a character of a plain setting in JSON."""
 
 
+@has_plain_settings
 @frozen
 class KnownPeer:
     """A peer of the file or of the cluster, without its secrets."""
@@ -57,8 +61,16 @@ class KnownPeer:
         terms = in_force.state, bool(peer.sealed_key), in_force.expires_ms
         if profile is None:
             return cls(*who, CLUSTER, *terms, *link)
-        owner, client, identity = profile.owner, profile.client, profile.identity
-        return cls(*who, CLUSTER, *terms, *link, owner, in_force.group, client, identity)
+        settings: dict[str, Any] = plain_settings(profile) | {"group": in_force.group}
+        return cls(
+            *who,
+            CLUSTER,
+            *terms,
+            *link,
+            client=profile.client,
+            identity=profile.identity,
+            **settings,
+        )
 
     @property
     def person(self) -> str | None:
@@ -66,6 +78,7 @@ class KnownPeer:
 
     def shown(self, heard: Traffic, wall_offset_ms: int) -> Peer:
         expires_ms = self.expires_ms and self.expires_ms + wall_offset_ms
+        plain: dict[str, Any] = {name: it or None for name, it in plain_settings(self).items()}
         return Peer(
             **asdict(heard),
             allowed_ips=self.allowed_ips,
@@ -73,8 +86,7 @@ class KnownPeer:
             source=self.source,
             has_preshared_key=self.has_preshared_key,
             expires_at=format_instant(expires_ms) if expires_ms else None,
-            owner=self.owner or None,
-            group=self.group or None,
+            **plain,
             client=Client(**asdict(self.client)),
             person=self.person,
         )
@@ -97,9 +109,9 @@ class KnownPeer:
             "endpoint": (self.endpoint, asked.endpoint),
             "keepalive": (self.keepalive, str(asked.keepalive or "")),
             "expires": (is_set(self.expires_ms), is_set(asked.expires)),
-            "owner": (self.owner, asked.owner),
-            "group": (self.group, asked.group),
         }
+        for name in PLAIN_SETTINGS:
+            values[name] = str(getattr(self, name) or ""), str(getattr(asked, name) or "")
         own, given = _texts(self.client), _texts(asked.client) if asked.client else {}
         values |= {f"client.{name}": (own[name], given.get(name, "")) for name in own}
         for name in asked.unset:
@@ -136,7 +148,7 @@ class KnownPeer:
 
     @property
     def answer_bytes(self) -> int:
-        characters = len(self.owner) + len(self.group)
+        characters = sum([len(str(value)) for value in plain_settings(self).values()])
         client_bytes = sum([len(text) + len('"", ') for text in self.client.texts])
         networks_bytes = NETWORK_BYTES * len(self.allowed_ips)
         return PEER_BYTES + networks_bytes + CHARACTER_BYTES * characters + client_bytes

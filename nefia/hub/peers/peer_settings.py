@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import asdict, replace
 
+from nefia.api.plain_settings import plain_settings
 from nefia.api.portal import refusal
 from nefia.api.tunnels import (
     Client,
@@ -32,7 +33,7 @@ LEVEL = AddTunnelPeerV4.level
 
 def needs_level(request: TunnelAdd) -> bool:
     """Tell whether the request has anything that a lower level would lose."""
-    return bool(request.owner or request.group or request.unset or request.client)
+    return any((*plain_settings(request).values(), request.unset, request.client))
 
 
 def require_in_cluster(directory: PeerDirectory, name: str) -> KnownPeer:
@@ -61,8 +62,7 @@ def as_addition(directory: PeerDirectory, request: TunnelSet) -> TunnelAdd:
         public_key=peer.public_key,
         allowed_ips=request.allowed_ips,
         expires=request.expires,
-        owner=request.owner,
-        group=request.group,
+        **plain_settings(request),
         client=request.client,
         unset=request.unset,
     )
@@ -93,8 +93,7 @@ def addition_command(
     is_new = key not in directory.records and key not in directory.file.by_key
     command = AddTunnelPeerV4(
         **asdict(plain),
-        owner=request.owner,
-        group=request.group,
+        **plain_settings(request),
         client=client_settings(request.client),
         unset=tuple(sorted(set(request.unset))),
         default_lifetime_ms=directory.defaults.lifetime_ms if is_new else 0,

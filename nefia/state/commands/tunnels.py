@@ -7,10 +7,11 @@ from typing import Any
 import msgspec
 
 from nefia.api.access import NONE, check_default
+from nefia.api.plain_settings import PLAIN_SETTINGS, has_plain_settings
 from nefia.base.errors import InvalidArgument
 from nefia.state import limits
 from nefia.state.commands.command import Command
-from nefia.state.levels import trimmed
+from nefia.state.levels import later_fields, trimmed
 from nefia.state.records import (
     KINDS,
     ClientSettings,
@@ -154,6 +155,7 @@ class RecordSightings(Command, frozen=True, tag=37):
         return max(len(self.sightings), 1)
 
 
+@has_plain_settings
 class AddTunnelPeerV4(AddTunnelPeer, frozen=True, tag=70):
     """`AddTunnelPeerV3` with a `PeerProfile`. An update also keeps an omitted expiry."""
 
@@ -167,7 +169,7 @@ class AddTunnelPeerV4(AddTunnelPeer, frozen=True, tag=70):
     group: str = ""
     client: ClientSettings = ClientSettings()
     unset: tuple[str, ...] = ()
-    """What the peer loses: `owner`, `group`, `expires`, or fields of `client`."""
+    """What the peer loses: plain settings, `expires`, or fields of `client`."""
     default_lifetime_ms: int = 0
     """The lifetime if the peer is new, unless `lifetime_ms` or `unset` says otherwise."""
     reusable: tuple[str, ...] = ()
@@ -177,10 +179,18 @@ class AddTunnelPeerV4(AddTunnelPeer, frozen=True, tag=70):
         AddTunnelPeer.check(self)
         validation.check_owner_and_group(self.owner, self.group)
         self.client.check()
-        validation.check_unset(self.unset, (*_CLIENT_FIELDS, "owner", "group", "expires"))
+        validation.check_unset(self.unset, (*_CLIENT_FIELDS, *PLAIN_SETTINGS, "expires"))
         lasts("lifetime", self.default_lifetime_ms, 0, limits.MAX_LIFETIME_MS)
         validation.check_networks("reusable", self.reusable)
         validation.check_routable(self.reusable)
+
+    @property
+    def needed_level(self) -> int:
+        """An older node cannot unset a later field either."""
+        later = later_fields(type(self))
+        return max(
+            [super().needed_level, *(later[name][0] for name in self.unset if name in later)]
+        )
 
     def content(self) -> object:
         """Without a profile, it is that of level 3: an upgrade can end between two attempts."""

@@ -9,6 +9,7 @@ from hashlib import sha256
 from typing import Annotated
 
 from nefia.api import access
+from nefia.api.plain_settings import has_plain_settings
 from nefia.base.errors import InvalidArgument, TooLarge
 from nefia.state import limits, validation
 from nefia.state.levels import Since
@@ -159,6 +160,7 @@ class Identity(Value, frozen=True):
         return b32encode(digest[:5]).decode().lower()
 
 
+@has_plain_settings
 class PeerProfile(TunnelRecord, frozen=True):
     """What is known about the `TunnelPeer` with this service and key, beyond what wg needs."""
 

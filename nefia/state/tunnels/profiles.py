@@ -9,6 +9,7 @@ from collections.abc import Collection
 
 from msgspec.structs import asdict, replace
 
+from nefia.api.plain_settings import plain_settings
 from nefia.base.errors import TooLarge
 from nefia.state import footprint
 from nefia.state.commands import AddTunnelPeerV4, SetTunnelDefaults
@@ -81,13 +82,14 @@ def changed_profile(old: PeerProfile, command: AddTunnelPeerV4) -> PeerProfile:
     is_self_made, unset = old.identity is not None, command.unset
     sets_expiry = bool(command.lifetime_ms) or "expires" in unset
     sets_group = bool(command.group) or "group" in unset
+    given = {name: value for name, value in plain_settings(command).items() if value}
+    blank = plain_settings(PeerProfile(old.service, old.public_key))
     return replace(
         old,
         is_expiry_fixed=is_self_made and (old.is_expiry_fixed or sets_expiry),
         is_group_fixed=is_self_made and (old.is_group_fixed or sets_group),
-        owner="" if "owner" in command.unset else command.owner or old.owner,
-        group="" if "group" in command.unset else command.group or old.group,
         client=_changed_client(old.client, command),
+        **given | {name: blank[name] for name in unset if name in blank},
     )
 
 

@@ -12,6 +12,7 @@ from typing import Any, cast, get_args
 import click
 
 from nefia.api import tunnels as api
+from nefia.api.plain_settings import PLAIN_SETTINGS
 from nefia.api.values import Duration
 from nefia.cli.completion import peer_names, service_names
 from nefia.cli.options import F, api_duration
@@ -107,7 +108,7 @@ def settings(names: Any, *others: Callable[[F], F], unset: str = "") -> Callable
 
 
 def _clears(name: str, value: object) -> bool:
-    return value == ("" if name in ("owner", "group") else NEVER)
+    return value == ("" if name in PLAIN_SETTINGS else NEVER)
 
 
 _client_options = _all_of(
@@ -142,6 +143,10 @@ peer_options = _all_of(
     profile_options,
     list_option("--allowed-ips", "NETWORKS", ip_network, "The peer's addresses and networks."),
 )
+
+_declared = {each.name for each in click.command()(peer_options(lambda: None)).params}
+if _odd := _declared ^ {*PLAIN_SETTINGS, "expires", "allowed_ips"}:
+    raise TypeError(f"`peer_options` and `api.PeerSetting` differ in {_odd}")
 
 key_options = _all_of(
     click.option(

@@ -8,6 +8,7 @@ import click
 from msgspec import to_builtins
 
 from nefia.api import tunnels as api
+from nefia.api.plain_settings import plain_settings
 from nefia.base.text import format_duration
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import changing, reading_state
@@ -47,9 +48,8 @@ def show_peer(setup: Setup, name: str, service: str) -> None:
 def _described(peer: api.Peer) -> str:
     facts = {
         "addresses": ", ".join(peer.allowed_ips),
-        "owner": peer.owner,
+        **plain_settings(peer),
         "person": peer.person,
-        "group": peer.group,
         "expired" if peer.state == "expired" else "expires": peer.expires_at or NEVER,
     }
     known = "; ".join(f"{name} {value}" for name, value in facts.items() if value)

@@ -1,0 +1,32 @@
+"""The settings of a peer that are stored and shown as they are given, such as its owner.
+
+Requests, commands, records and answers pass them on by name, so a new one is only declared. A value
+that is false, such as "", means that the setting is not given or not set.
+"""
+
+from __future__ import annotations
+
+from typing import Any, TypeVar, get_args
+
+from nefia.api.tunnels import Client, Peer, PeerSetting, TunnelAdd, TunnelSet
+
+T = TypeVar("T", bound=type)
+
+PLAIN_SETTINGS: tuple[str, ...] = tuple(
+    [name for name in get_args(PeerSetting) if name not in (*Client.__struct_fields__, "expires")]
+)
+
+
+def plain_settings(holder: object) -> dict[str, Any]:
+    return {name: getattr(holder, name) for name in PLAIN_SETTINGS}
+
+
+def has_plain_settings(kind: T) -> T:
+    """Make the import of a class fail unless it has a field for each of the settings."""
+    if missing := [name for name in PLAIN_SETTINGS if not hasattr(kind, name)]:
+        raise TypeError(f"{kind.__name__} lacks the peer's settings {missing}")
+    return kind
+
+
+for _kind in (TunnelAdd, TunnelSet, Peer):
+    has_plain_settings(_kind)
