@@ -47,6 +47,26 @@ def test_login_names_the_user_of_sudo(tmp_path, monkeypatch):
     assert fake.requests[0].raw["name"] == "ada"
 
 
+def test_passkeys(tmp_path):
+    made = {"url": URL, "sign_in": SIGN_IN, "portal_runs": True}
+    passkey = {"id": "1f", "name": "ada", "person": "p", "host": "vpn"}
+    listed = {"passkeys": [passkey | {"created_at": AT, "used_at": AT}]}
+    with FakeDaemon(
+        tmp_path, sign_in_link=made, passkey_list=listed, passkey_revoke={"revoked": 1}
+    ) as fake:
+        assert "until it is revoked" in run("portal", "login", "ada", "--passkey").stderr
+        assert fake.requests[0].raw["passkey"] is True
+        assert run("portal", "passkeys").stdout.splitlines()[1].split()[:3] == ["1f", "ada", "vpn"]
+        assert (
+            json.loads(run("portal", "revoke-passkey", "1f", "-o", "json").stdout)["revoked"] == 1
+        )
+
+
+def test_revoking_an_unknown_passkey_fails(tmp_path):
+    with FakeDaemon(tmp_path, passkey_revoke={"revoked": 0}):
+        assert "error: not_found: no passkey" in run("portal", "revoke-passkey", "bob").stderr
+
+
 def test_the_lists(tmp_path):
     invitations = {"invitations": [INVITATION], "cursor": None}
     sign_ins = {"sign_ins": [SIGN_IN], "cursor": None}

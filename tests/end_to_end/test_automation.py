@@ -29,6 +29,7 @@ services:
 """
 TESTED_ELSEWHERE = {"bench", "drill", "dev", "watch", "daemon", "guard", "mcp serve", "write-files"}
 """These take long, do not end, or are only for systemd."""
+TESTED_ELSEWHERE.add("portal revoke-passkey")  # Only a browser makes one.
 
 
 class Script:
@@ -152,7 +153,7 @@ def give_access(run) -> None:
     run("config push --yes")
     for command in ("invite guest", "invitations", "uninvite guest"):
         run(f"tunnel {command}")
-    for command in ("login desk", "sign-ins", "sign-out desk"):
+    for command in ("login desk", "sign-ins", "sign-out desk", "passkeys"):
         run(f"portal {command}")
 
 

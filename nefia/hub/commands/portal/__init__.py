@@ -5,13 +5,15 @@ from __future__ import annotations
 import click
 
 from nefia.cli.framework import Group
-from nefia.hub.commands.portal import sign_ins
+from nefia.hub.commands.portal import passkeys, sign_ins
 from nefia.hub.commands.portal.renew import renew
 from nefia.hub.commands.portal_init import init
 
 COMMANDS = (
     init,
     renew,
+    passkeys.list_passkeys,
+    passkeys.revoke_passkey,
     sign_ins.list_sign_ins,
     sign_ins.login,
     sign_ins.sign_out,
