@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import socket
 from collections.abc import Sequence
-from contextlib import nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -26,7 +25,6 @@ from nefia.cli.framework import Group, Setup, new_request_id, pass_setup
 from nefia.cli.options import json_value, timeout_option
 from nefia.cli.output import note, show
 from nefia.config.schema.reactor import SEVERITIES, ReactorConfig, websocket_url
-from nefia.tls.keystore import pem_in_memory
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -168,7 +166,7 @@ def _token_for(host: str, path: Path) -> str:
 
 
 def _context(urls: Sequence[str], ca_file: Path | None) -> SSLContext | None:
-    import ssl
+    from nefia.tls.https import client_context
 
     for url in urls:
         try:
@@ -178,12 +176,7 @@ def _context(urls: Sequence[str], ca_file: Path | None) -> SSLContext | None:
     if not any(url.startswith("wss:") for url in urls):
         return None
     try:
-        with pem_in_memory(ca_file.read_bytes()) if ca_file else nullcontext() as path:
-            context = ssl.create_default_context(cafile=path)
+        return client_context(ca_file.read_bytes() if ca_file else None)
     except OSError as error:
         reason = error.strerror or str(error)
         raise TLSFailed(f"the certificates in {ca_file} cannot be used: {reason}") from None
-    # Since 3.13, Python rejects a CA without a key usage or a key identifier, as many private CAs
-    # are. The result should not depend on a node's version of Python.
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    return context

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import math
 import secrets
-import ssl
 from base64 import urlsafe_b64encode
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from hashlib import sha256
@@ -27,6 +26,7 @@ from msgspec import Meta, Struct
 from nefia import __version__
 from nefia.base.text import ip_of, printable
 from nefia.portal.settings import OpenIdSettings
+from nefia.tls.https import client_context
 
 T = TypeVar("T")
 Claims = dict[str, Any]
@@ -136,7 +136,7 @@ class Provider:
         self._keys = _Cached(self._fetch_keys)
         self._is_local = settings.issuer.startswith("http:")
         self._client = httpx2.AsyncClient(
-            verify=_tls_context(settings.ca),
+            verify=client_context(settings.ca),
             trust_env=not self._is_local,  # A proxy would read the tokens of plain HTTP.
             timeout=None,
             limits=httpx2.Limits(max_connections=MAX_CONNECTIONS, max_keepalive_connections=0),
@@ -320,15 +320,6 @@ class Provider:
             if response.status_code == 200:
                 raise Unavailable(f"the answer of {what} is malformed: {error}") from error
         raise Unavailable(f"{what} answered with the status {response.status_code}")
-
-
-def _tls_context(ca: str | None) -> ssl.SSLContext:
-    """Python 3.13 has turned both flags on. With them set here, every version accepts a CA that
-    lacks a key usage or a key identifier, as many private ones do, and an intermediate CA alone."""
-    context = ssl.create_default_context(cadata=ca)
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-    return context
 
 
 def _describe(error: BaseException) -> str:

@@ -17,6 +17,7 @@ from tests.cli.fake_daemon import FakeDaemon, run
 from tests.processes import free_ports
 from tests.services.reactor.certificates import certified
 from tests.services.reactor.driving import FakeNode, reactor_config, started
+from tests.tls.certificates import Recipe, bake, signer, write
 
 SEND = ("event", "send", "--type", "disk.usage", "--host", "web-1")
 TOKEN = "0123456789abcdef"
@@ -138,6 +139,16 @@ def test_over_tls(tmp_path: Path, token_file: Path) -> None:
         no_token = run(*SEND, "--url", f"wss://{config.listen}", "--ca-file", str(files.ca))
         assert no_token.exit_code == 6
     assert len(node.tasks("events")) == 1
+
+
+def test_an_intermediate_ca_is_enough(tmp_path: Path, token_file: Path) -> None:
+    recipe = Recipe(ids=(), addresses=("127.0.0.1",), signer="intermediate", names_signer=False)
+    files = write(tmp_path / "tls", bake(recipe, "reactor"))
+    files.ca.write_bytes(signer("intermediate").pem)
+    config = reactor_config(tls_cert_file=files.cert, tls_key_file=files.key, token_file=token_file)
+    with serving(config):
+        options = ("--url", f"wss://{config.listen}", "--token-file", str(token_file))
+        assert run(*SEND, *options, "--ca-file", str(files.ca)).exit_code == 0
 
 
 def test_a_refused_event_is_not_to_be_repeated(tmp_path) -> None:
