@@ -35,6 +35,7 @@ R = TypeVar("R")
 MAX_CONNECTIONS = 32
 """The most connections to the portal's socket. Each has one request in flight."""
 MAX_CLAIM_VALUES = 1_000
+MAX_TOKEN_CHARACTERS = 16 << 10
 MAX_GROUPS = 1_000
 MAX_DEVICE_NAME_CHARACTERS = 31
 NO_PRIVATE_KEY = "<its own>"
@@ -61,6 +62,9 @@ RetrySecret: TypeAlias = Annotated[
         "another public key replaces the peer's key: up to 5 times, within 30 minutes, and only "
         "before a handshake.",
     ),
+]
+RefreshToken: TypeAlias = Annotated[
+    str, Meta(max_length=MAX_TOKEN_CHARACTERS, description="The provider's new refresh token.")
 ]
 _SECRET = re.compile(r"[A-Za-z0-9_-]{22,128}")
 
@@ -270,6 +274,7 @@ class PortalSignIn(PortalRequest[SignedIn]):
     """The values of the configured claim."""
     admin_claims: Annotated[tuple[str, ...], Meta(max_length=MAX_CLAIM_VALUES)] = ()
     """The values of `admins_claim`, if that is configured."""
+    refresh_token: RefreshToken = ""
 
 
 class PortalMe(WithSecret[Me]):

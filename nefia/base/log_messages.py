@@ -31,6 +31,8 @@ MESSAGES = {
     "portal_certificate_issued": "The portal has got a new certificate by ACME.",
     "portal_certificate_failed": "The portal could not get a certificate by ACME, and will retry.",
     "openid_unavailable": "The OpenID provider gave no usable answer, so nobody can sign in there.",
+    "recheck_delayed": "The daemon could not say whom to ask the OpenID provider about.",
+    "refresh_token_lost": "Could not store the refresh token of a person.",
     "openid_refused": "Refused a sign-in by OpenID Connect.",
     "openid_not_admitted": "The provider signed in a person whom the portal does not admit.",
     "change_asked": "An operator requested a change.",

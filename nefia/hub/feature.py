@@ -20,6 +20,7 @@ from nefia.hub.actions.peer_import import PeerImport
 from nefia.hub.actions.peer_lookup import PeerLookup
 from nefia.hub.actions.person_admin import PersonAdmin
 from nefia.hub.actions.portal import PortalActions
+from nefia.hub.actions.rechecks import Rechecks
 from nefia.hub.actions.restore import RestoreActions
 from nefia.hub.actions.rule_admin import RuleAdmin
 from nefia.hub.gateway.keeper import Gateways
@@ -39,6 +40,7 @@ def owners(context: Context) -> list[object]:
     hubs = Hubs(context)
     grants, lookup = GrantActions(hubs), PeerLookup(hubs)
     gate = Gate(hubs, grants)
+    rechecks = Rechecks(gate)
     return [
         PeerAdmin(hubs, context.commit),
         PeerImport(hubs),
@@ -47,7 +49,8 @@ def owners(context: Context) -> list[object]:
         RestoreActions(hubs),
         grants,
         PersonAdmin(gate),
-        PortalActions(gate),
+        PortalActions(gate, rechecks),
+        rechecks,
         PasskeyActions(gate),
         AcmeActions(gate),
         HelpDesk(gate, lookup),

@@ -3,7 +3,7 @@
 A sign-in in progress is one random secret in the browser's cookie. Its state, nonce and PKCE
 verifier are derived from that secret, so the portal of the next leader can finish it.
 
-The provider is first asked when somebody signs in, so its outage keeps nothing else from working.
+The portal starts without asking the provider, so its outage keeps nothing else from working.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from base64 import urlsafe_b64encode
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from hashlib import sha256
 from http.cookiejar import CookieJar, DefaultCookiePolicy
-from typing import Annotated, Any, Generic, TypeVar
+from typing import Annotated, Any, Generic, Literal, TypeVar
 from urllib.parse import quote
 
 import httpx2
@@ -24,6 +24,8 @@ import trio
 from msgspec import Meta, Struct
 
 from nefia import __version__
+from nefia.api.portal import MAX_TOKEN_CHARACTERS
+from nefia.api.rechecks import ProviderAnswer, Question
 from nefia.base.text import ip_of, printable
 from nefia.portal.settings import OpenIdSettings
 from nefia.tls.https import client_context
@@ -46,12 +48,22 @@ MAX_CAUSE_CHARACTERS = 300
 ALGORITHMS = (*(f"{kind}S{bits}" for kind in "RPE" for bits in (256, 384, 512)), "EdDSA")
 """Only signatures by a public key count. That excludes `none` and the HMACs."""
 NAME_CLAIMS = ("preferred_username", "email", "name")
-FORMER_ISSUERS = {"https://accounts.google.com": ("accounts.google.com",)}
+GOOGLE, ENTRA_ID = "https://accounts.google.com", "https://login.microsoftonline."
+FORMER_ISSUERS = {GOOGLE: ("accounts.google.com",)}
 """Google documents that its ID tokens may carry either spelling."""
+TOKEN_REFUSALS = ("invalid_grant", "invalid_request", "access_denied")
+"""The errors that concern a person. Dex and LemonLDAP::NG give the second for a revoked token."""
 
 
 class SignInFailed(Exception):
     """The message gives the cause for the log. It never quotes a code, token or secret."""
+
+    def __init__(self, cause: str, *, code: str = "", in_doubt: bool = False) -> None:
+        super().__init__(cause)
+        self.code = code
+        """The provider's `error`, if it gave one."""
+        self.in_doubt = in_doubt
+        """The provider may have performed the request."""
 
 
 class Refused(SignInFailed):
@@ -78,6 +90,7 @@ class Person(Struct, frozen=True):
     values: tuple[str, ...]
     admin_values: tuple[str, ...] = ()
     """Those of `admins_claim`."""
+    refresh_token: str = ""
 
 
 class _Endpoints(Struct, frozen=True):
@@ -94,8 +107,14 @@ class _KeySet(Struct, frozen=True):
 
 
 class _Tokens(Struct, frozen=True):
-    id_token: str
     access_token: Annotated[str, Meta(pattern=r"\A[!-~]+\Z")]
+    id_token: str | None = None
+    refresh_token: str | None = None
+
+    @property
+    def to_keep(self) -> str:
+        token = self.refresh_token or ""
+        return token if token.isascii() and len(token) <= MAX_TOKEN_CHARACTERS else ""
 
 
 class _Error(Struct, frozen=True):
@@ -156,7 +175,7 @@ class Provider:
             "response_type": "code",
             "client_id": self._settings.client_id,
             "redirect_uri": self._redirect_uri,
-            "scope": " ".join(dict.fromkeys(("openid", *self._settings.scopes))),
+            **access_parameters(self._settings),
             "state": _derive("state", cookie),
             "nonce": _derive("nonce", cookie),
             "code_challenge": _digest(_derive("verifier", cookie)),
@@ -177,19 +196,56 @@ class Provider:
             said = f"{query.get('error', 'nothing')} {query.get('error_description', '')}".strip()
             raise Refused(f"the provider answered {printable(said, MAX_CAUSE_CHARACTERS)}")
         endpoints = await self._endpoints.get(KEEP_SECONDS)
-        tokens = await self._redeem(endpoints, query["code"], _derive("verifier", cookie))
+        tokens = await self._redeem(
+            endpoints,
+            grant_type="authorization_code",
+            code=query["code"],
+            redirect_uri=self._redirect_uri,
+            code_verifier=_derive("verifier", cookie),
+        )
+        if not tokens.id_token:
+            raise Unavailable("the answer of the token endpoint is malformed: it has no id_token")
         claims = await self._verify(tokens.id_token)
         if not _equal(claims.get("nonce"), _derive("nonce", cookie)):
             raise Refused("the ID token's nonce is not that of this sign-in")
-        return await self._person(claims, endpoints.userinfo_endpoint, tokens.access_token)
+        return await self._person(claims, endpoints.userinfo_endpoint, tokens)
 
-    async def _person(self, claims: Claims, userinfo: str | None, access_token: str) -> Person:
+    async def refresh(self, question: Question) -> ProviderAnswer:
+        """Ask what the provider says of a person now."""
+        try:
+            # A recent answer shows that the provider is up, so no token is lost in a dead site.
+            endpoints = await self._endpoints.get(REFETCH_SECONDS)
+            tokens = await self._redeem(
+                endpoints, grant_type="refresh_token", refresh_token=question.refresh_token
+            )
+        except SignInFailed as error:
+            if error.code in TOKEN_REFUSALS:
+                return ProviderAnswer(question.number, "refused")
+            outcome: Literal["lost", "failed"] = "lost" if error.in_doubt else "failed"
+            return ProviderAnswer(question.number, outcome, cause=str(error))
+        try:
+            person = await self._refreshed(question.subject, endpoints.userinfo_endpoint, tokens)
+        except SignInFailed as error:
+            return ProviderAnswer(question.number, "failed", tokens.to_keep, cause=str(error))
+        values = person.values, person.admin_values
+        return ProviderAnswer(question.number, "vouched", tokens.to_keep, *values)
+
+    async def _refreshed(self, subject: str, userinfo: str | None, tokens: _Tokens) -> Person:
+        """A refresh need not yield an ID token (OpenID Connect Core, section 12.2)."""
+        if not (tokens.id_token or userinfo):
+            raise Unavailable("the provider sent no ID token, and has no userinfo endpoint")
+        claims = await self._verify(tokens.id_token) if tokens.id_token else {"sub": subject}
+        if claims["sub"] != subject:
+            raise Refused("the ID token describes another subject than the sign-in")
+        return await self._person(claims, userinfo, tokens)
+
+    async def _person(self, claims: Claims, userinfo: str | None, tokens: _Tokens) -> Person:
         """Read the ID token's claims, and ask the `userinfo` endpoint for those that it lacks."""
         wanted = self._settings.claim, self._settings.admins_claim
         found, name = {each: _values(claims, each) for each in wanted if each}, _name(claims)
         if userinfo and None in (*found.values(), name):
             # An outage here fails the sign-in. Going on would take the person's groups away.
-            bearer = {"Authorization": f"Bearer {access_token}"}
+            bearer = {"Authorization": f"Bearer {tokens.access_token}"}
             more = await self._ask(Claims, "userinfo", userinfo, headers=bearer)
             if more.get("sub") != claims["sub"]:
                 raise Refused("userinfo describes another subject than the ID token")
@@ -197,7 +253,8 @@ class Provider:
             name = name or _name(more)
         shown = printable(name or claims["sub"], MAX_NAME_CHARACTERS - len("..."))
         values, admin_values = (found.get(each) or () for each in wanted)
-        return Person(self._settings.issuer, claims["sub"], shown, values, admin_values)
+        token = tokens.to_keep if self._settings.recheck else ""
+        return Person(self._settings.issuer, claims["sub"], shown, values, admin_values, token)
 
     async def _discover(self) -> _Endpoints:
         issuer = self._settings.issuer
@@ -226,14 +283,8 @@ class Provider:
         endpoints = await self._endpoints.get(KEEP_SECONDS)
         return await self._ask(_KeySet, "the key set", endpoints.jwks_uri)
 
-    async def _redeem(self, endpoints: _Endpoints, code: str, verifier: str) -> _Tokens:
+    async def _redeem(self, endpoints: _Endpoints, **form: str) -> _Tokens:
         client, secret = self._settings.client_id, self._settings.client_secret
-        form = {
-            "grant_type": "authorization_code",
-            "code": code,
-            "redirect_uri": self._redirect_uri,
-            "code_verifier": verifier,
-        }
         methods, auth = endpoints.token_endpoint_auth_methods_supported, None
         if secret is None:
             form["client_id"] = client
@@ -249,7 +300,8 @@ class Provider:
             if secret and secret[0] == secret[-1] and secret[0] in "\"'":
                 raise Refused(
                     f"{error}; the client secret is in quotes, as echo on Windows saves it, so "
-                    "remove them from client_secret_file unless they are part of it"
+                    "remove them from client_secret_file unless they are part of it",
+                    code=error.code,
                 ) from None
             raise
 
@@ -304,22 +356,43 @@ class Provider:
                         if len(body) > MAX_ANSWER_BYTES:
                             asking.cancel()  # A break would leave httpx2's generators open.
         except (httpx2.HTTPError, httpx2.InvalidURL, OSError) as error:
-            raise Unavailable(f"cannot reach {what}: {_describe(error)}") from error
+            was_sent = not isinstance(error, httpx2.ConnectError)
+            cause = f"cannot reach {what}: {_describe(error)}"
+            raise Unavailable(cause, in_doubt=was_sent) from error
         if len(body) > MAX_ANSWER_BYTES:
-            raise Unavailable(f"{what} answered with more than {MAX_ANSWER_BYTES} bytes")
+            raise Unavailable(
+                f"{what} answered with more than {MAX_ANSWER_BYTES} bytes", in_doubt=True
+            )
         if asking.cancelled_caught:
-            raise Unavailable(f"{what} did not answer within {REQUEST_SECONDS:g} s")
+            raise Unavailable(f"{what} did not answer within {REQUEST_SECONDS:g} s", in_doubt=True)
         try:
             if response.status_code == 200:
                 return msgspec.json.decode(body, type=kind)
-            if response.status_code in (400, 401):
+            if response.status_code in (400, 401, 403):
                 code = msgspec.json.decode(body, type=_Error).error
                 hint = "; check client_id and the client secret" * (code == "invalid_client")
-                raise Refused(f"{what} answered {printable(code)}{hint}")
+                raise Refused(f"{what} answered {printable(code)}{hint}", code=code)
         except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
             if response.status_code == 200:
-                raise Unavailable(f"the answer of {what} is malformed: {error}") from error
-        raise Unavailable(f"{what} answered with the status {response.status_code}")
+                cause = f"the answer of {what} is malformed: {error}"
+                raise Unavailable(cause, in_doubt=True) from error
+        cause = f"{what} answered with the status {response.status_code}"
+        raise Unavailable(cause, in_doubt=response.is_server_error)
+
+
+def access_parameters(settings: OpenIdSettings) -> dict[str, str]:
+    """Return the parameters that say what a sign-in asks for."""
+    scopes, more = ["openid", *settings.scopes], {}
+    if settings.recheck:
+        if settings.issuer == GOOGLE:
+            more["access_type"] = "offline"  # It does not know the scope.
+        else:
+            scopes.append("offline_access")
+        # OpenID Connect Core, section 11, requires this. Entra ID does not, and would stop
+        # everybody in a tenant where only administrators may consent.
+        if not settings.issuer.startswith(ENTRA_ID):
+            more["prompt"] = "consent"
+    return {"scope": " ".join(dict.fromkeys(scopes)), **more}
 
 
 def _describe(error: BaseException) -> str:

@@ -11,7 +11,7 @@ import socket
 import ssl
 import sys
 import traceback
-from collections.abc import MutableMapping
+from collections.abc import Awaitable, Callable, MutableMapping
 from contextlib import suppress
 from functools import partial
 from importlib import import_module
@@ -85,11 +85,12 @@ def main(argument: str) -> int:
         print(error.message, file=sys.stderr)  # noqa: T201
         return 1
     server = make_server(create_app(Settings(url=config.url, socket=daemon, openid=openid)), tls)
+    tasks = [_rechecks(openid, daemon)] if openid else []
     for module in LATE_IMPORTS:
         import_module(module)
     drop_privileges(account)
     gc.freeze()  # With fewer old objects, Python frees closed connections much sooner.
-    trio.run(_serve, server, sockets, pulses, keeper, plain)
+    trio.run(_serve, server, sockets, pulses, keeper, plain, *tasks)
     return 0
 
 
@@ -125,12 +126,15 @@ async def _serve(
     pulses: socket.socket,
     keeper: CertificateKeeper | None,
     plain: list[socket.socket],
+    *tasks: Callable[[], Awaitable[None]],
 ) -> None:
     async with trio.open_nursery() as nursery:
         if keeper:
             await nursery.start(keeper.run)
             nursery.start_soon(make_server(keeper.answer_http, None).run, _listeners(plain))
         nursery.start_soon(server.run, _listeners(sockets))
+        for task in tasks:
+            nursery.start_soon(task)
         while True:
             is_overloaded = trio.current_time() < server.overloaded_at + OVERLOADED_SECONDS
             with suppress(OSError):  # The daemon decides what follows from a missing pulse.
@@ -148,6 +152,15 @@ def _connect(name: str) -> socket.socket:
     return pulses
 
 
+def _rechecks(settings: OpenIdSettings, daemon: Path) -> Callable[[], Awaitable[None]]:
+    """They have clients of their own, so that a flood of visitors does not crowd them out."""
+    from nefia.portal import rechecks
+    from nefia.portal.openid import Provider
+
+    provider = Provider(settings, redirect_uri="")
+    return partial(rechecks.run, Daemon(over_socket(daemon)), settings, provider.refresh)
+
+
 def _openid_settings(config: OpenIdConfig) -> OpenIdSettings:
     portal_files.require_extra()
     secret_file, ca_file = config.client_secret_file, config.ca_file
@@ -159,6 +172,7 @@ def _openid_settings(config: OpenIdConfig) -> OpenIdSettings:
         scopes=tuple(dict.fromkeys(("openid", "profile", "email", *config.scopes))),
         claim=config.claim,
         admins_claim=config.admins_claim,
+        recheck=config.recheck,
     )
 
 

@@ -24,6 +24,7 @@ class OpenIdSettings:
     """All scopes to ask for."""
     claim: str = "groups"
     admins_claim: str = ""
+    recheck: float | None = None
 
 
 @frozen(kw_only=True)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.grants.entitlement import Company
+from tests.grants.rechecked import RecheckedCompany
 from tests.grants.test_lifecycle import without_kernel  # noqa: F401
 
 STEPS = 150
@@ -25,3 +26,11 @@ async def test_access_is_what_was_last_granted(office, seed):
 @pytest.mark.parametrize("seed", range(110, 120))
 async def test_access_is_what_was_last_granted_through_failovers(three, seed):
     await Company(three, seed).run(STEPS)
+
+
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(seed, marks=pytest.mark.release) for seed in range(1, 20))]
+)
+async def test_access_follows_a_provider_that_is_asked_again(unformed, seed):
+    await unformed.cluster.form(*("n1", "n2", "n3")[: 1 if seed < 10 else 3])
+    await RecheckedCompany(unformed, seed).run(STEPS)

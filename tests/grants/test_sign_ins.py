@@ -23,7 +23,15 @@ from tests.grants.office import (
 )
 from tests.state.test_state_tunnels import key
 
-WITHOUT_SECRET = {"portal_sign_in", "portal_challenge", "portal_use_passkey"}
+WITHOUT_SECRET = {
+    "portal_recheck",
+    "portal_load_acme",
+    "portal_save_acme",
+    "portal_renew",
+    "portal_sign_in",
+    "portal_challenge",
+    "portal_use_passkey",
+}
 OF_LINKS = {"invitation", "use_invitation", "link", "use_link"}
 OF_STAFF = {"me", "sign_out", "devices", "add_device", "show", "rotate", "remove"}
 CHANGES_OF_A_PEER = {

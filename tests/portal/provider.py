@@ -57,6 +57,8 @@ class FakeProvider(Opened):
         self.asked: Counter[str] = Counter()
         self.issued: list[str] = []
         """Every code and token, none of which may be logged."""
+        self.refresh_token = "first-token"
+        """The only one that works."""
         self.awake = threading.Event()
         self.awake.set()
         self._requests: dict[str, dict[str, str]] = {}
@@ -117,16 +119,25 @@ class FakeProvider(Opened):
             client = tuple(map(unquote_plus, pair.split(":")))
         if client != (CLIENT, self.secret):
             return 401, {"error": "invalid_client"}
+        if form["grant_type"] == "refresh_token":
+            if form["refresh_token"] != self.refresh_token:
+                return 400, {"error": "invalid_grant", "error_description": form["refresh_token"]}
+            return self._tokens(None)
         request = self._requests.pop(form["code"], {})
         challenge = urlsafe_b64encode(sha256(form["code_verifier"].encode()).digest()).decode()
         expected = request.get("code_challenge"), request.get("redirect_uri")
         if (challenge.rstrip("="), form["redirect_uri"]) != expected:
             return 400, {"error": "invalid_grant", "error_description": form["code"]}
+        return self._tokens(request["nonce"])
+
+    def _tokens(self, nonce: str | None) -> Answer:
+        self.refresh_token = self._issue(secrets.token_urlsafe())
         now = int(time.time())
         claims = {"iss": self.issuer, "sub": "subject-1", "aud": CLIENT, "iat": now}
-        claims |= {"exp": now + 300, "nonce": request["nonce"]} | self.claims
+        claims |= {"exp": now + 300, "nonce": nonce} | self.claims
         token = self.sign({name: value for name, value in claims.items() if value is not None})
         return 200, {
+            "refresh_token": self.refresh_token,
             "id_token": self._issue(token),
             "access_token": self._issue(secrets.token_urlsafe()),
         }

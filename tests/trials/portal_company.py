@@ -126,7 +126,8 @@ class Browser(Opened):
 
     def _check_request(self, request: Any) -> None:
         scheme, host, *_ = urlsplit(request.url)
-        allowed = (VIRTUAL_IP, PROVIDER) if request.is_navigation_request() else (VIRTUAL_IP,)
+        may_leave = request.is_navigation_request() or request.frame.url.startswith(ISSUER)
+        allowed = (VIRTUAL_IP, PROVIDER) if may_leave else (VIRTUAL_IP,)
         if scheme not in ("data", "blob") and host not in allowed:
             self.complaints.append(f"a request to {request.url}")
 
@@ -140,7 +141,8 @@ def _pin(files: TlsFiles) -> str:
 class Company(Opened):
     """What the nodes write is below `nodes`. A trial that needs the provider opens it."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, provider: type[Provider] = Provider) -> None:
+        self._make_provider = provider
         self.directory, self.nodes = directory, directory / "nodes"
         self._phone_file = directory / "phone.conf"
 
@@ -155,7 +157,7 @@ class Company(Opened):
         self.desk.run("sh", "-ec", "\n".join(more))
         inside.plug_in(server, f"{SERVER}/24")
         listen(server, WEB, SSH)
-        self.provider = Provider(self.directory / "provider", provider)
+        self.provider = self._make_provider(self.directory / "provider", provider)
         self.tls = _certify(self.nodes / "tls", VIRTUAL_IP)
         self.browser = stack.enter_context(
             Browser(self.directory, self.desk, self.tls, self.provider.files)
@@ -167,10 +169,13 @@ class Company(Opened):
             inside.plug_in(host, f"10.88.0.{number}/24", "eth1")
             hub = Hub(self.nodes, f"node-{number}", f"10.88.0.{number}:9700", raft=RAFT)
             hub.configure(services)
-            hub.install(host, stack)
+            self._install(hub, host, stack)
             self.hubs.append(hub)
         self.cluster = stack.enter_context(Cluster(self.hubs)).form()
         self.nefia("tunnel", "defaults", "--route", "10.88.0.0/24")
+
+    def _install(self, hub: Hub, host: Host, stack: ExitStack) -> None:
+        hub.install(host, stack)
 
     def _services(self) -> list[dict[str, Any]]:
         interface = {"PrivateKey": new_pair().private, "ListenPort": str(PORT)}

@@ -215,6 +215,17 @@ class OpenIdConfig:
         "2160h",
         "A device that its owner has added expires this long after the owner's last sign-in.",
     )
+    recheck: float | None = setting(
+        optional(duration("10s", "168h"), absent=None),
+        "",
+        "[Ask the provider again](portal-recheck.md), so that a blocked account or a lost group "
+        "takes effect within this time. Empty: only a sign-in asks.",
+    )
+    recheck_grace: float = setting(
+        duration("1m", "720h"),
+        "24h",
+        "How long people keep their access if the provider's refusal may be due to a fault.",
+    )
 
 
 @frozen(kw_only=True)

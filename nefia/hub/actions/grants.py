@@ -107,7 +107,7 @@ class GrantActions:
 
     def portal(self) -> tuple[PortalConfig, str]:
         """Return this node's portal and the name of its tunnel. Raises InvalidConfiguration."""
-        portal = self._configured()
+        portal = self.configured()
         if portal is None:
             raise InvalidConfiguration(
                 f"{self._node.node_id} has no portal, on which a link could be opened",
@@ -121,12 +121,12 @@ class GrantActions:
             return False
         if grant.identity is None:
             return True
-        openid = portal.openid if (portal := self._configured()) else None
+        openid = portal.openid if (portal := self.configured()) else None
         if openid is None or grant.identity.issuer != openid.issuer:
             return False
         return claims.admit(grant.claims, openid)
 
-    def _configured(self) -> PortalConfig | None:
+    def configured(self) -> PortalConfig | None:
         services = (each for t in self._hubs.tunnels().values() for each in t.store.configured())
         return next((each for each in services if isinstance(each, PortalConfig)), None)
 
@@ -135,7 +135,7 @@ class GrantActions:
         return any(each.name == portal.name and each.state == "running" for each in services)
 
     def _usual_tunnel(self) -> str:
-        portal = self._configured()
+        portal = self.configured()
         return portal.tunnel if portal else ""
 
     async def invite(self, request: api.TunnelInvite, secret: str, by: str = "") -> api.Invited:
@@ -218,7 +218,7 @@ class GrantActions:
 
     def sign_ins(self, limit: int, cursor: str) -> api.SignInPage:
         found = self._node.machine.tunnels.grants.sign_ins(self._hubs.now())
-        portal = self._configured()
+        portal = self.configured()
         found = [each for each in found if self.counts(each)]
         page, following = _page(found, lambda each: f"{each.name} {each.id}", limit, cursor)
         return api.SignInPage([self.sign_in(each, portal) for each in page], following)

@@ -17,6 +17,7 @@ from nefia.config.tunnel.peer_names import as_stored
 from nefia.hub.actions.gate import INVITATIONS, Gate, act_as
 from nefia.hub.actions.grants import hash_of, new_secret
 from nefia.hub.actions.provider import name_of
+from nefia.hub.actions.rechecks import Rechecks
 from nefia.hub.actions.visit import Visit, active_peer, check
 from nefia.state.commands import RenewDevices, RevokeGrants
 from nefia.state.records import Grant, GrantKind, Identity
@@ -28,9 +29,9 @@ _log = structlog.get_logger()
 
 
 class PortalActions:
-    def __init__(self, gate: Gate) -> None:
+    def __init__(self, gate: Gate, rechecks: Rechecks) -> None:
         self._gate, self._hubs, self._grants = gate, gate.hubs, gate.grants
-        self._node = gate.hubs.node
+        self._node, self._rechecks = gate.hubs.node, rechecks
 
     # Invitations.
 
@@ -88,6 +89,7 @@ class PortalActions:
             grant = Grant(hash_of(secret), GrantKind.SIGN_IN, service, name, identity=who)
             act_as(grant)
             said = await self._gate.provider.vouch(who, name, request.claims, request.admin_claims)
+            await self._rechecks.signed_in(who, request.refresh_token, portal.openid)
             grant = replace(grant, claims=said.claims)
             if portal.openid is None or not said.is_admitted or not self._grants.counts(grant):
                 raise refusal("not_admitted")

@@ -57,7 +57,7 @@ class Provider:
         """Give an admitted person the group for these claims, and return it."""
         group = self.group_of(who, claims, openid)
         if self._hubs.has_people:
-            await self._store(VouchForPerson(who, name or self._known_name(who), group, claims))
+            await self._store(VouchForPerson(who, name or self.known_name(who), group, claims))
         return group
 
     async def refuse(self, who: Identity) -> None:
@@ -68,7 +68,7 @@ class Provider:
                 await self._grants.revoke(RevokeGrants(who.id))
         # A stranger gets no record, since anybody may have an account at the provider.
         elif people.tunnels.person(who).name or people.devices(who) or people.grants(who, now):
-            await self._store(VouchForPerson(who, self._known_name(who), None))
+            await self._store(VouchForPerson(who, self.known_name(who), None))
 
     def group_of(self, who: Identity, claims: Collection[str], openid: OpenIdConfig) -> str:
         person = self._node.machine.tunnels.person(who)
@@ -78,7 +78,7 @@ class Provider:
         tunnels = self._node.machine.tunnels
         return [tunnels.profiles.of(p.service, p.public_key) for p in People(tunnels).devices(who)]
 
-    def _known_name(self, who: Identity) -> str:
+    def known_name(self, who: Identity) -> str:
         owners = (each.owner for each in self._devices(who) if each.owner)
         return self._node.machine.tunnels.person(who).name or next(owners, who.subject)
 

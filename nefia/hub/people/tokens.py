@@ -1,0 +1,57 @@
+"""Keeps each person's refresh token in the vault, with what the next leader must know about it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from hashlib import sha256
+
+import structlog
+from attrs import frozen
+from msgspec import Struct, msgpack
+
+from nefia.base.errors import TooLarge
+from nefia.hub.vault import Vault
+from nefia.state.records import Identity
+
+PREFIX = "openid/"
+
+_log = structlog.get_logger()
+
+
+class Token(Struct, frozen=True):
+    """Only `secret` varies in size, so that a full vault takes every other change."""
+
+    secret: str
+    rotates: bool = True
+    """A refresh replaces it. That is assumed until one has not."""
+    may_be_spent: bool = False
+    """It rotates, and was handed out for a refresh whose outcome is not stored."""
+    refused_ms: float = 0.0
+    """The cluster time of the first refusal since the provider last vouched, or 0."""
+
+
+@frozen
+class Tokens:
+    """A token is found only under the issuer and the client that it was made for."""
+
+    _vault: Vault
+    _client_id: str
+
+    def get(self, who: Identity) -> Token | None:
+        stored = self._vault.get(self._name(who))
+        return msgpack.decode(stored, type=Token) if stored else None
+
+    async def put(self, who: Identity, token: Token | None) -> None:
+        """A token that finds no room is lost, which must not stop a sign-in or a round."""
+        try:
+            await self._vault.put(self._name(who), msgpack.encode(token) if token else b"")
+        except TooLarge as error:
+            _log.warning("refresh_token_lost", person=who.id, error=error.message)
+
+    async def keep_only(self, people: Iterable[Identity]) -> None:
+        for name in sorted({*self._vault.names(PREFIX)} - {*map(self._name, people)}):
+            await self._vault.put(name, b"")
+
+    def _name(self, who: Identity) -> str:
+        owner = msgpack.encode((who.issuer, self._client_id, who.subject))
+        return PREFIX + sha256(owner).hexdigest()

@@ -1,0 +1,80 @@
+"""The random company of `entitlement`, with real rounds at a provider that rotates and fails."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import trio
+
+from tests.grants.directory import Directory
+from tests.grants.entitlement import STAFF, STEP_SECONDS, Company
+from tests.grants.office import Office
+
+GRACE_SECONDS = 6.0
+FAULTS = ("", "", "", "", "failed", "lost", "refused", "refused")
+
+
+class RecheckedCompany(Company):
+    """The ledger follows docs/portal-recheck.md, and what the provider was heard to answer."""
+
+    def __init__(self, office: Office, seed: int) -> None:
+        super().__init__(office, seed)
+        self.directory, sign_in = Directory(office), office.sign_in
+        office.configure = partial(office.configure, recheck=3600.0, recheck_grace=GRACE_SECONDS)
+        office.sign_in = lambda who, *it: sign_in(who, *it, refresh_token=self.directory.issue(who))
+        self.grace_ends: dict[str, float] = {}
+        self.unanswered, self.without_token = set(), set()
+
+    def hear_provider(self, name: str) -> None:
+        super().hear_provider(name)
+        self.grace_ends.pop(name, None)
+        self.unanswered.discard(name)
+        self.without_token.discard(name)
+
+    async def recheck(self, name: str) -> None:
+        directory = self.directory
+        directory.claims = {each: tuple(sorted(self.people[each].at_provider)) for each in STAFF}
+        directory.fault = self.random.choice(FAULTS)
+        if name == STAFF[0] and self.random.random() < 0.4 and self.has_device(name):
+            await directory.lose_answer(name)
+            self.unanswered.add(name)
+            await self.fail_over(name)
+        for end in sorted(self.grace_ends.values()):
+            if abs(end - self.now) < 2 * STEP_SECONDS:
+                await trio.sleep(4 * STEP_SECONDS)
+        await directory.round()
+        answers, warned = dict(directory.answers), await directory.warnings()
+        new = {who for who, said in answers.items() if said == "refused"} - self.unanswered
+        are_many = sum(not self.people[who].is_refused for who in new) == len(STAFF)
+        for who in STAFF:
+            warning = self.hear(who, answers.get(who), are_many=are_many)
+            if warning and self.is_active(who):
+                assert who.title() in warned.get(warning, "")
+
+    def has_device(self, name: str) -> bool:
+        return any(self.now < each.end for each in self.devices_of(name).values())
+
+    def hear(self, name: str, said: str | None, *, are_many: bool) -> str:
+        """Note one answer, and return the warning that must name the person."""
+        if said is None:
+            assert name in self.without_token or not self.has_device(name), "somebody is not asked"
+            self.without_token.add(name)
+            return "no_token" * self.has_device(name)
+        if said == "vouched":
+            self.hear_provider(name)
+            return ""
+        if said == "lost":
+            self.unanswered.add(name)
+        if said != "refused":
+            return "failed"
+        end = self.grace_ends.setdefault(name, self.now + GRACE_SECONDS)
+        if end < self.now or not (are_many or name in self.unanswered):
+            self.people[name].is_refused = True
+            self.revoke(name, self.sign_ins)
+        return "grace"
+
+    async def restore(self, name: str) -> None:
+        """A deleted token comes back as it was saved, which the ledger does not know."""
+        await super().restore(name)
+        for who in sorted(self.without_token):
+            await self.sign_in(who)
