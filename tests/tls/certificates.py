@@ -8,11 +8,11 @@ import ssl
 import tomllib
 from datetime import UTC, datetime, timedelta
 from functools import cache
-from ipaddress import ip_address
 from pathlib import Path
 
 from attrs import frozen
 
+from nefia.base.text import ip_of
 from nefia.tls.certificates import ID_PREFIX, KeyPair
 from nefia.tls.keystore import TlsFiles
 from nefia.tls.openssl import ec, hashes, serialization, x509
@@ -33,7 +33,7 @@ USAGES = {
 class Recipe:
     """The file explains most fields.
 
-    `ca` makes the certificate a CA. `addresses` are the IP addresses that clients verify.
+    `ca` makes the certificate a CA. `addresses` are the IP addresses or names that clients verify.
     `names_signer` adds the authority key identifier, which Python requires by default from 3.13 on.
     """
 
@@ -125,7 +125,10 @@ def _bake(recipe: Recipe, name: str) -> Baked:
         builder = builder.add_extension(x509.ExtendedKeyUsage(usages), critical=False)
     uris = [ID_PREFIX + (name if each == "own" else each) for each in recipe.ids]
     names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(uri) for uri in uris]
-    names += [x509.IPAddress(ip_address(each)) for each in recipe.addresses]
+    names += [
+        x509.IPAddress(ip) if (ip := ip_of(each)) else x509.DNSName(each)
+        for each in recipe.addresses
+    ]
     if names:
         builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
     return Baked(builder.sign(signing.key if signing else key, hashes.SHA256()), key)

@@ -36,6 +36,8 @@ from tests.waiting import LIMIT_SECONDS, at_leisure
 
 VIRTUAL_IP, PROVIDER, SERVER = "192.0.2.10", "192.0.2.50", "10.88.0.100"
 URL, ISSUER = f"https://{VIRTUAL_IP}", f"https://{PROVIDER}"
+NAME = "vpn.example.com"
+"""The browser resolves this to the virtual IP."""
 WEB, SSH = 443, 22
 CLIENT_SECRET = "a-client-secret-of-the-trial"
 DESK_ADDRESSES = [f"192.0.2.{number}" for number in range(110, 130)]
@@ -104,6 +106,7 @@ class Browser(Opened):
         self._program.chmod(0o700)
         pins = ",".join(map(_pin, self._trusted))
         options = [*QUIET, f"--ignore-certificate-errors-spki-list={pins}"]
+        options.append(f"--host-resolver-rules=MAP {NAME} {VIRTUAL_IP}")
         playwright = stack.enter_context(sync_playwright())
         self._browser = playwright.chromium.launch(executable_path=self._program, args=options)
         stack.callback(self._browser.close)
@@ -128,7 +131,7 @@ class Browser(Opened):
         scheme, host, *_ = urlsplit(request.url)
         may_leave = request.is_navigation_request() or request.frame.url.startswith(ISSUER)
         allowed = (VIRTUAL_IP, PROVIDER) if may_leave else (VIRTUAL_IP,)
-        if scheme not in ("data", "blob") and host not in allowed:
+        if scheme not in ("data", "blob") and host not in (NAME, *allowed):
             self.complaints.append(f"a request to {request.url}")
 
 
@@ -140,6 +143,8 @@ def _pin(files: TlsFiles) -> str:
 
 class Company(Opened):
     """What the nodes write is below `nodes`. A trial that needs the provider opens it."""
+
+    portal_host = VIRTUAL_IP
 
     def __init__(self, directory: Path, provider: type[Provider] = Provider) -> None:
         self._make_provider = provider
@@ -158,7 +163,7 @@ class Company(Opened):
         inside.plug_in(server, f"{SERVER}/24")
         listen(server, WEB, SSH)
         self.provider = self._make_provider(self.directory / "provider", provider)
-        self.tls = _certify(self.nodes / "tls", VIRTUAL_IP)
+        self.tls = _certify(self.nodes / "tls", self.portal_host)
         self.browser = stack.enter_context(
             Browser(self.directory, self.desk, self.tls, self.provider.files)
         )
@@ -194,11 +199,12 @@ class Company(Opened):
             "devices": 2,
         }
         tls = {"tls_cert_file": str(self.tls.cert), "tls_key_file": str(self.tls.key)}
+        url = f"https://{self.portal_host}"
         tunnel = {"config": str(file), "source": VIRTUAL_IP, "gateway": True}
         return [
             address_service("address", f"{VIRTUAL_IP}/24"),
             {"name": "wg0", "kind": "wireguard", **tunnel},
-            {"name": "portal", "kind": "portal", "url": URL, "user": "nobody", "openid": openid}
+            {"name": "portal", "kind": "portal", "url": url, "user": "nobody", "openid": openid}
             | tls,
         ]
 
