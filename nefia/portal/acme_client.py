@@ -6,11 +6,11 @@ a new leader finishes the one that the last has begun.
 
 from __future__ import annotations
 
-import netrc  # noqa: F401  # requests imports it late, when the portal may be unable to.
 import time
 from contextlib import suppress
 from email.utils import parsedate_to_datetime
 from http import HTTPStatus
+from importlib import import_module
 from ssl import SSLContext
 from typing import Any
 
@@ -26,6 +26,10 @@ from nefia.config.schema.portal import AcmeConfig
 from nefia.tls.openssl import ec, serialization
 
 REQUEST_SECONDS = 30
+
+# The libraries import these late, when the portal may be unable to read its installation.
+import_module("netrc")
+import_module("cryptography.hazmat.backends.openssl")
 
 
 def new_key() -> str:

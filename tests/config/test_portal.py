@@ -16,6 +16,7 @@ from tests.services.reactor.certificates import certified
 
 USER = ("--user", "nobody") if os.geteuid() == 0 else ()
 PLAIN = "url: https://a.example, listen: '127.0.0.1:80'"
+ACME = "acme: {directory: 'https://ca.invalid'}"
 CLIENT = "issuer: 'https://i', client_id: c"
 
 
@@ -54,6 +55,11 @@ def init(hub, url, cert, key):
         ("url: https://a.example, listen: 'unix:run/p.sock'", "an absolute path"),
         (f"url: https://a.example, listen: 'unix:/{'p' * 107}'", "up to 107"),
         ("url: https://a, listen: 'unix:/p', tls_cert_file: c, tls_key_file: k", "no certificate"),
+        (f"url: https://192.0.2.1, {ACME}", "acme needs a DNS name"),
+        (f"url: https://a, tls_cert_file: c, tls_key_file: k, {ACME}", "a second certificate"),
+        (f"url: https://a, listen: 'unix:/p', {ACME}", "takes no certificate"),
+        ("url: https://a, acme: {email: it@a}", "directory: is missing"),
+        ("url: https://a, acme: {directory: 'http://ca.invalid'}", "in the clear"),
         (f"{PLAIN}, tunnel: wg9", '"wg9" is no tunnel; write one of wg0'),
         (f"{PLAIN}, on_failure: yield", "would let the portal move the tunnel"),
         (f"{PLAIN}, openid: {{{CLIENT}}}", "nobody could sign in"),

@@ -97,6 +97,7 @@ SUITE = (
     *NETWORK,
     debian("chromium"),
     debian("groff-base", "groff"),
+    debian("pebble"),
     *npm("@modelcontextprotocol/inspector", "0.22.0"),
 )
 """scripts/setup-system installs the other tools of pytest's tests, whose skips name them."""

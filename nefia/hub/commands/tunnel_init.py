@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 import stat
 import subprocess
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -135,7 +136,8 @@ def init(
         old = _read_wg_easy(source, env, variables, reach["endpoint"])
         key, mtu, addresses, nat = old.private_key, old.mtu, old.addresses, True
         port, reach["endpoint"] = port or old.port, reach["endpoint"] or old.endpoint
-        then = f"import {source}" + (f" --env {env}" if env else "")
+        more = [f"--env={env}"] * bool(env) + [f"--var={each}" for each in variables]
+        then = shlex.join(["import", str(source), *more, "--service", name])
     elif env or variables:
         raise click.UsageError("--env and --var need --from.")
     found = find_config(setup.config, os.environ)
@@ -145,7 +147,7 @@ def init(
     if os.path.lexists(file) or any(each.name == name for each in services):
         what = file if os.path.lexists(file) else f"the service {name}"
         hint = "choose another NAME, such as wg1"
-        if nat and name in _hubs(services):
+        if nat and not source and name in _hubs(services):
             hint = f"to make it a gateway, run nefia tunnel gateway {name}"
         raise Conflict(f"{what} exists already", hint=hint)
     hubs = _hubs(services)
