@@ -277,6 +277,14 @@ class PortalCertificateNotRenewed(StatusWarning, tag="portal_certificate_not_ren
     why: str
 
 
+class PortalSilent(StatusWarning, tag="portal_silent"):
+    """The portal's process has stopped reporting that it serves."""
+
+    says = "{service}: it does not answer, and is restarted if that lasts for {seconds:g} s"
+    service: str
+    seconds: float
+
+
 class PortalOverloaded(StatusWarning, tag="portal_overloaded"):
     """Within the last minute, the portal had no room for a visitor, or ended a request for one."""
 

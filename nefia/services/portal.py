@@ -29,6 +29,7 @@ from nefia.api.services import (
     PortalCertificateNotRenewed,
     PortalHasNoCertificate,
     PortalOverloaded,
+    PortalSilent,
     ServiceDetail,
 )
 from nefia.base.errors import NefiaError, ServiceFailed
@@ -54,8 +55,8 @@ if TYPE_CHECKING:
 
 STOP_SECONDS = 0.2
 """It has nothing to save, and a switchover waits for it."""
-SILENT_PULSES = 6
-"""After this many missing pulses, it counts as hung."""
+SILENT_SECONDS, HUNG_SECONDS = 2.0, 10.0
+"""Without a pulse, status warns early. The restart is late, since a busy machine starves it too."""
 MAX_UNREAD_PULSES = 4096
 EXPIRY_WARNING = timedelta(days=14)
 EXPIRY_WARNING_SHARE = 0.25
@@ -73,7 +74,7 @@ class PortalService(ExternalService[PortalConfig]):
         """What the process has last loaded or saved."""
         self._pulses: trio.socket.SocketType | None = None
         """The connection on which the running process reports."""
-        self._is_overloaded = False
+        self._is_overloaded = self._is_silent = False
 
     async def _start(self, start: Start) -> str:
         self._hang_up()  # A run that was fenced has had no stop.
@@ -127,18 +128,23 @@ class PortalService(ExternalService[PortalConfig]):
         await trio.sleep_forever()  # The process has ended, and the guard says why.
 
     async def _monitor(self) -> None:
-        seconds = SILENT_PULSES * PULSE_SECONDS
         while True:
-            await self._guard.sleep(PULSE_SECONDS)
-            if await _first(self._await_pulse, partial(self._guard.sleep, seconds)):
-                return self.has_failed(f"it has hung for {seconds:g} s")
+            await self._guard.sleep(PULSE_SECONDS / 2)  # A flood of pulses must cost nothing.
+            if await _first(self._await_pulse, self._time_silence):
+                return self.has_failed(f"it has hung for {HUNG_SECONDS:g} s")
+            self._is_silent = False
+
+    async def _time_silence(self) -> None:
+        await self._guard.sleep(SILENT_SECONDS)
+        self._is_silent = True
+        await self._guard.sleep(HUNG_SECONDS - SILENT_SECONDS)
 
     async def _stop(self, reason: str) -> str:
         self._hang_up()
         return await super()._stop(reason)
 
     def _hang_up(self) -> None:
-        self._is_overloaded = False
+        self._is_overloaded = self._is_silent = False
         if self._pulses:
             self._pulses.close()
 
@@ -152,6 +158,8 @@ class PortalService(ExternalService[PortalConfig]):
 
     def status(self) -> ServiceDetail:
         detail = replace(self.detail, url=self.config.url)
+        if self._is_silent:
+            detail = detail.with_remarks(PortalSilent(self.config.name, HUNG_SECONDS))
         if self._is_overloaded:
             detail = detail.with_remarks(PortalOverloaded(self.config.name))
         if self.config.acme:

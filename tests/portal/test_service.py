@@ -56,6 +56,7 @@ async def starting(nursery, tmp_path):
 
     guard = SimpleNamespace(started={}, services={}, remains={}, state_dir=tmp_path)
     guard.ask, guard.send, guard.sleep, guard.forget = ask, id, sleep, id
+    it.guard = guard
     guard.promotions = SimpleNamespace(stopped=id)
     it.service = portal.PortalService(PortalConfig(name="portal", url="https://a.example"), guard)
     nursery.start_soon(start)
@@ -80,9 +81,28 @@ async def test_it_runs_from_its_first_pulse_until_they_cease(starting):
             late.connect(f"\0{starting.name}")
 
         starting.is_late.set()
-        assert "it has hung for 18 s" in (await starting.service.failed()).message
+        assert "it has hung for 10 s" in (await starting.service.failed()).message
         await starting.service.stop("it has failed")
         assert pulses.recv(1) == b""
+
+
+async def test_status_warns_of_a_frozen_portal_until_it_thaws(starting, nursery, mock_clock):
+    async def codes_after(seconds):
+        for _ in range(2 * seconds):
+            await trio.testing.wait_all_tasks_blocked()
+            mock_clock.jump(0.5)
+        return [each.code for each in starting.service.status().remarks]
+
+    starting.guard.sleep = trio.sleep
+    with connect(starting.name) as pulses:
+        pulses.send(b".")
+        await starting.is_ready.wait()
+        nursery.start_soon(starting.service.failed)
+        assert await codes_after(2) == []
+        assert await codes_after(1) == ["portal_silent"]
+        pulses.send(b".")
+        assert await codes_after(1) == []
+        await starting.service.stop("the test ends")
 
 
 async def test_status_warns_while_it_reports_an_overload(starting):

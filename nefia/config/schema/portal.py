@@ -39,7 +39,7 @@ SOCKET_NAME = "portal.sock"
 UNIX = "unix:"
 PROXY_SOCKET = f"{UNIX}/run/nefia-portal.sock"
 """The recommended `listen` behind a proxy."""
-PULSE_SECONDS = 3.0
+PULSE_SECONDS = 1.0
 """The pause between the process's reports that it serves."""
 PULSE, OVERLOADED_PULSE = b".", b"!"
 MAX_SCOPES = 20
