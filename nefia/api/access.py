@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from contextlib import suppress
 from ipaddress import ip_interface
 from typing import Annotated, Self, TypeAlias
 
@@ -51,6 +52,25 @@ def parse_ports(text: str) -> tuple[str, int, int]:
     raise InvalidArgument(
         'Ports are written as "443/tcp", "8000-8100/udp", "tcp", "udp" or "icmp".'
     )
+
+
+def _ports(text: str) -> str:
+    """Return ports as they are stored. Raises InvalidArgument, which names the value."""
+    with suppress(InvalidArgument):
+        parse_ports(text.lower())
+        return text.lower()
+    hint = "write 443/tcp, 8000-8100/udp, tcp, udp or icmp"
+    if not all(0 < int(each) <= ALL_PORTS[1] for each in re.findall("[0-9]{1,9}", text)):
+        cause = f"is out of range: ports go from 1 to {ALL_PORTS[1]}"
+    elif _PORTS.fullmatch(text.lower()):
+        cause = "ends before it begins"
+    elif _PORTS.fullmatch(f"{text}/tcp"):
+        cause, hint = "names no protocol", f"write {text}/tcp or {text}/udp"
+    elif "," in text:
+        cause, hint = "is a list", "give each by itself, as in --port 80/tcp --port 443/tcp"
+    else:
+        cause = "is not a port with its protocol"
+    raise InvalidArgument(f"{quoted(text)} {cause}", hint=hint)
 
 
 def check_default(text: str) -> None:
@@ -148,8 +168,7 @@ class _OnRules(Change[AccessResult]):
 
     def check(self) -> Self:
         self.to = tuple(map(_target, self.to))
-        for each in self.ports:
-            parse_ports(each)
+        self.ports = tuple(map(_ports, self.ports))
         return self
 
 
