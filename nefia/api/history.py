@@ -359,13 +359,28 @@ class FlowsLost(Happening, tag="flows_lost"):
     error: str
 
 
-class PeerChanged(Happening, tag="peer_changed"):
+def new_settings(before: object, after: object, *names: str) -> tuple[str, ...]:
+    """Return `NAME: VALUE` for each of these attributes that has changed."""
+    changed = {n: getattr(after, n) for n in names if getattr(before, n) != getattr(after, n)}
+    return tuple(f"{name}: {'none' if it is None else it}" for name, it in changed.items())
+
+
+class PeerChanged(Happening, tag="peer_changed", omit_defaults=True):
     group, says = "tunnel", "{peer} of {service} is {change}: {networks}"
     service: str
     peer: str
     change: Literal["added", "changed", "removed"]
     networks: tuple[str, ...]
     """The peer's addresses and the networks behind it."""
+    settings: tuple[str, ...] = ()
+    """The new value of each of `owner`, `group` and `expires_at` that has changed."""
+
+
+class PeerRenamed(Happening, tag="peer_renamed"):
+    group, says = "tunnel", "{old_name} of {service} is renamed to {peer}"
+    service: str
+    peer: str
+    old_name: str
 
 
 class PeerSwitched(Happening, tag="peer_switched"):
@@ -436,6 +451,8 @@ class PersonChanged(Happening, tag="person_changed"):
     person: str
     """The person's id."""
     change: Literal["added", "changed", "suspended", "resumed", "removed", "refused", "readmitted"]
+    settings: tuple[str, ...] = ()
+    """The new value of each of `group`, `expires_at` and `device_limit` that has changed."""
 
 
 class DeviceAssigned(Happening, tag="device_assigned"):

@@ -9,7 +9,7 @@ from msgspec import Meta, Struct
 from nefia.api.access import Rule
 from nefia.api.action import Change, Params, Read, ReadResult
 from nefia.api.grants import MAX_PERSON_CHARACTERS, PersonName
-from nefia.api.portal import Changed, OnDevice, PortalRequest, Secret, SmallPageLimit
+from nefia.api.portal import Changed, OnDevice, PortalRequest, Secret, SmallPageLimit, WithSecret
 from nefia.api.tunnels import OnPeer, check_change
 from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, Duration, NextCursor
 
@@ -189,6 +189,15 @@ class PortalPeople(PersonFilter, PortalRequest[PersonPage], kw_only=True):
     reads_only = True
 
     secret: Secret
+
+
+class PortalAddPerson(WithSecret[PersonDetail]):
+    """Like `person_add`, for somebody without a provider. For administrators."""
+
+    action = "portal_add_person"
+
+    name: PersonName
+    """The person's name."""
 
 
 class PortalOnPerson(Who, PortalRequest[PersonDetail], kw_only=True):

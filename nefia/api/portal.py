@@ -26,7 +26,7 @@ from nefia.api.grants import (
     SignInPage,
 )
 from nefia.api.history import LastFailover
-from nefia.api.tunnels import GroupName, NameOrKey, Owner, Peer, StateName, check_change
+from nefia.api.tunnels import GroupName, NameOrKey, Order, Owner, Peer, StateName, check_change
 from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, Duration, Name, NextCursor
 from nefia.base import errors
 
@@ -456,6 +456,10 @@ class PortalList(WithSecret[DevicePage]):
     """Only the peers in this state."""
     connected: bool = False
     """Only the connected peers."""
+    never_used: bool = False
+    """Only the peers whose key has never had a handshake with this cluster."""
+    order: Order | None = None
+    """Sort by this, lowest first, instead of listing the connected peers first."""
 
 
 class Groups(Struct):
@@ -510,6 +514,15 @@ class PortalSet(OnDevice[Changed]):
     def check(self) -> Self:
         check_change(None, self.unset, owner=self.owner, group=self.group, expires=self.expires)
         return self
+
+
+class PortalRename(OnDevice[Changed]):
+    """Rename a peer. A self-made one keeps its `@PERSON`. For administrators."""
+
+    action = "portal_rename"
+
+    new_name: Name
+    """1 to 40 letters, digits and `._@-`."""
 
 
 class PortalDisable(OnDevice[Changed]):

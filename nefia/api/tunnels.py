@@ -36,6 +36,7 @@ PeerSetting: TypeAlias = Literal["routes", "dns", "mtu", "keepalive", "owner", "
 DefaultSetting: TypeAlias = Literal[
     "routes", "dns", "mtu", "keepalive", "lifetime", "reuse_addresses_after"
 ]
+Order: TypeAlias = Literal["name", "group", "address", "last_seen", "expires"]
 StateName: TypeAlias = Literal["active", "disabled", "expired", "removed", "left_out"]
 
 
@@ -304,6 +305,15 @@ class TunnelSet(OnPeer):
         return self
 
 
+class TunnelRename(OnPeer, kw_only=True):
+    """Give a peer another name. It stays connected, and its file stays valid."""
+
+    action = "tunnel_rename"
+
+    new_name: Name
+    """1 to 40 letters, digits and `._@-`."""
+
+
 class TunnelRotate(OnPeer, kw_only=True):
     """Give a peer a new key, and revoke its old one permanently, even if the tunnel's file lists
     it. The peer keeps its name, addresses, settings and expiry, and a disabled one stays so."""
@@ -441,6 +451,10 @@ class TunnelList(Read[PeerPage]):
     connected_first: bool = False
     """List those peers before the others. One that comes or goes between two pages may be on both,
     or on neither."""
+    never_used: bool = False
+    """Only the peers whose key has never had a handshake with this cluster."""
+    order: Order | None = None
+    """Sort by this, lowest first, whatever `connected_first` says."""
 
 
 class PeerFile(ReadResult):

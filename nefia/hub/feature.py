@@ -11,6 +11,7 @@ from nefia.config.schema.services import ServiceConfig, WireguardConfig
 from nefia.hub.access.enforcer import Enforcers
 from nefia.hub.access.member_ports import member_ports
 from nefia.hub.actions.acme import AcmeActions
+from nefia.hub.actions.audit import Audit
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.grants import GrantActions
 from nefia.hub.actions.help_desk import HelpDesk
@@ -45,7 +46,8 @@ def owners(context: Context) -> list[object]:
         PeerAdmin(hubs, context.commit),
         PeerImport(hubs),
         lookup,
-        RuleAdmin(hubs),
+        rules := RuleAdmin(hubs),
+        Audit(gate, rules),
         RestoreActions(hubs),
         grants,
         PersonAdmin(gate),

@@ -14,8 +14,18 @@ from starlette.types import ASGIApp
 
 from nefia.admin.typed_client import TRANSIENT
 from nefia.api.grants import INVITATION_PATH, LOGIN_PATH
-from nefia.base.errors import InvalidArgument, NefiaError, Overloaded
-from nefia.portal import devices, grants, links, passkeys, words
+from nefia.base.errors import InvalidArgument, NefiaError, NewerFormat, Overloaded
+from nefia.portal import (
+    audit,
+    devices,
+    downloads,
+    grants,
+    invite_many,
+    links,
+    passkeys,
+    people,
+    words,
+)
 from nefia.portal.daemon import Daemon, over_socket
 from nefia.portal.middleware import Checked
 from nefia.portal.settings import Settings
@@ -42,6 +52,7 @@ ROUTES = (
     (INVITATION_PATH + "{secret}", links.invitation, FORM),
     (INVITATION_PATH + "{secret}/connection", links.connection, READ),
     (LOGIN_PATH + "{secret}", links.login, FORM),
+    ("/download", downloads.download, CHANGE),
     ("/", signed(devices.home), READ),
     ("/mine", signed(devices.mine), READ),
     ("/mine/add", signed(devices.add_mine), FORM),
@@ -52,6 +63,17 @@ ROUTES = (
     ("/device/enable", signed(devices.enable), CHANGE),
     ("/device/rotate", signed(devices.rotate), FORM),
     ("/device/remove", signed(devices.remove), FORM),
+    ("/device/rename", signed(devices.rename), FORM),
+    ("/device/assign", signed(devices.assign), FORM),
+    ("/people", signed(people.people), READ),
+    ("/people/add", signed(people.add), FORM),
+    ("/person", signed(people.person), FORM),
+    ("/person/suspend", signed(people.suspend), CHANGE),
+    ("/person/resume", signed(people.resume), CHANGE),
+    ("/person/remove", signed(people.remove), FORM),
+    ("/access", signed(audit.access), READ),
+    ("/history", signed(audit.history), READ),
+    ("/invitations/many", signed(invite_many.invite_many), FORM),
     ("/invitations", signed(grants.invitations), READ),
     ("/invitations/revoke", signed(grants.revoke), FORM),
     ("/invitations/new", signed(grants.invite), FORM),
@@ -89,6 +111,9 @@ async def _explain(site: Site, request: Request, error: Exception) -> Response:
         case InvalidArgument():
             text = "Its address or form has a mistake, so nothing was changed."
             return site.problem(request, 400, "This request was refused", text)
+        case NewerFormat():
+            text = "Nothing was changed. It works once all VPN servers have been upgraded."
+            return site.problem(request, 409, "This needs a newer version", text)
         case NefiaError():
             _log.warning("portal_request_failed", code=error.code, cause=error.message)
             return site.page(
@@ -116,6 +141,8 @@ def _refused(site: Site, request: Request, reason: str) -> Response:
         return site.problem(request, 410, "This link no longer works", text)
     if reason in ("used", "bad_link"):
         return site.page(request, "used", 410, state=reason, seed_digest="")
+    if reason == "no_such_person":
+        return site.problem(request, 404, "There is no such person", "Look among the people.")
     if reason == "no_such_peer":
         return site.problem(request, 404, "There is no such device", "It may have been removed.")
     return site.problem(request, 403, "This is not possible", words.refusal(reason))

@@ -11,36 +11,34 @@ from starlette.responses import JSONResponse, Response
 
 from nefia.api import portal as api
 from nefia.api.access import described
+from nefia.api.people import PortalAssign, PortalPeople, PortalPerson
 from nefia.base.errors import NefiaError, NotFound
 from nefia.base.text import MAX_PEER_NAME_CHARACTERS
 from nefia.portal import handout, words
-from nefia.portal.site import Form
 from nefia.portal.visit import PAGE_ROWS, Visit
 
-MAX_SEARCH_CHARACTERS = 255
 FILTERS: dict[str, dict[str, Any]] = {
     "connected": {"connected": True},
+    "never_used": {"never_used": True},
     "disabled": {"state": "disabled"},
     "expired": {"state": "expired"},
 }
-SETTINGS = ("owner", "group", "expires")
 
 
 async def home(visit: Visit) -> Response:
     if not visit.me.is_admin:
         return await mine(visit)
-    search, show = visit.query("search")[:MAX_SEARCH_CHARACTERS], visit.query("show")
-    listing = api.PortalList(
-        visit.secret, PAGE_ROWS, visit.query("cursor"), search, **FILTERS.get(show, {})
-    )
+    order: Any = visit.query("order") or None  # The daemon checks it.
+    filters = {**FILTERS.get(visit.query("show"), {}), "order": order}
+    cursor, group = visit.query("cursor"), visit.query("group")
+    listing = api.PortalList(visit.secret, PAGE_ROWS, cursor, visit.search, group, **filters)
     page = await visit.site.ask(listing)
     return visit.page(
         "devices",
         overview=await visit.site.ask(api.PortalOverview(visit.secret)),
         devices=page.devices,
         pages=visit.pages(page.cursor),
-        search=search,
-        show=show,
+        groups=await visit.groups(),
         query=urlencode(visit.request.query_params),
     )
 
@@ -134,9 +132,10 @@ async def device(visit: Visit) -> Response:
             return await _save(visit)
     shown = await _shown(visit)
     peer = shown.device.peer
-    values = (peer.owner or "", peer.group or "", (peer.expires_at or "")[:10])
-    now = dict(zip(SETTINGS, values, strict=True))
-    form = visit.form or Form(now | {f"old_{name}": value for name, value in now.items()})
+    form = visit.editor(owner=peer.owner, group=peer.group, expires=(peer.expires_at or "")[:10])
+    person = None
+    if visit.me.is_admin and peer.person:
+        person = (await visit.site.ask(PortalPerson(peer.person, secret=visit.secret))).person
     groups = await visit.groups() if visit.me.is_admin else []
     return visit.page(
         "device",
@@ -144,6 +143,7 @@ async def device(visit: Visit) -> Response:
         text=shown.config,
         may_reach=None if shown.may_reach is None else described(shown.may_reach),
         reaches_nothing=shown.may_reach == (),
+        person=person,
         form=form,
         wrong=wrong,
         groups=groups,
@@ -151,18 +151,38 @@ async def device(visit: Visit) -> Response:
 
 
 async def _save(visit: Visit) -> Response:
-    """Send only the edited fields, so that an open form does not undo somebody else's change."""
-    form = visit.form
-    edited: list[Any] = [name for name in SETTINGS if form[name] != form[f"old_{name}"]]
+    given, unset = visit.edits("owner", "group", "expires")
     request = api.PortalSet(
         visit.secret,
         _name(visit),
-        expires=visit.expires() if "expires" in edited else None,
-        owner=visit.owner() if "owner" in edited else "",
-        group=form["group"] if "group" in edited else "",
-        unset=tuple(name for name in edited if not form[name]),
+        expires=visit.expires() if given["expires"] else None,
+        owner=visit.owner() if given["owner"] else "",
+        group=given["group"],
+        unset=unset,
     )
     return _done(visit, await visit.site.ask(request), "saved")
+
+
+async def rename(visit: Visit) -> Response:
+    with words.mistakes() as wrong:
+        if visit.submitted:
+            # By its key, since a retry would not find the old name.
+            key, name = visit.form["key"], visit.name(MAX_PEER_NAME_CHARACTERS)
+            renamed = await visit.site.ask(api.PortalRename(visit.secret, key, name))
+            return _done(visit, renamed, "renamed")
+    device = (await _shown(visit)).device
+    return visit.page("rename", device=device, form=visit.editor(name=device.label), wrong=wrong)
+
+
+async def assign(visit: Visit) -> Response:
+    with words.mistakes() as wrong:
+        if visit.submitted:
+            request = PortalAssign(visit.secret, _name(visit), visit.form["who"])
+            return _done(visit, await visit.site.ask(request), "saved")
+    asked = PortalPeople(visit.search, None, PAGE_ROWS, visit.query("cursor"), secret=visit.secret)
+    page, device = await visit.site.ask(asked), (await _shown(visit)).device
+    pages = visit.pages(page.cursor)
+    return visit.page("assign", device=device, people=page.people, pages=pages, wrong=wrong)
 
 
 async def disable(visit: Visit) -> Response:
@@ -192,7 +212,4 @@ def _done(visit: Visit, changed: api.Changed, done: str) -> Response:
     to = _url(changed.device)
     if done == "removed" or visit.form["list"].startswith("?"):
         to = "/" if done == "removed" else "/" + visit.form["list"]
-    notice = f"{changed.device.label} was {done}."
-    if changed.in_effect:
-        return visit.site.redirect(to, notice)
-    return visit.site.redirect(to, f"{notice} {words.NOT_IN_EFFECT}", "warn")
+    return visit.done(to, f"{changed.device.label} was {done}.", in_effect=changed.in_effect)

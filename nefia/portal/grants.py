@@ -5,6 +5,7 @@ from __future__ import annotations
 from starlette.responses import Response
 
 from nefia.api import portal as api
+from nefia.api.people import PortalPerson
 from nefia.api.values import Duration
 from nefia.base.text import MAX_PEER_NAME_CHARACTERS
 from nefia.portal import words
@@ -22,22 +23,33 @@ def _days(visit: Visit, field: str, choices: tuple[str, ...]) -> Duration | None
     return Duration(f"{int(days) * 24}h") if days else None
 
 
+def invitation(visit: Visit, name: str, owner: str, group: str) -> api.PortalInvite:
+    """Return the request with the form's durations. Raises Invalid."""
+    return api.PortalInvite(
+        name=name,
+        valid=_days(visit, "valid", VALID_DAYS),
+        expires=_days(visit, "lasts", ACCESS_DAYS),
+        owner=owner,
+        group=group,
+        person=visit.query("person"),
+        secret=visit.secret,
+        new_secret=token(visit.site.new_secret(visit.request, visit.form, name)),
+    )
+
+
 async def invite(visit: Visit) -> Response:
+    person = None
+    if who := visit.query("person"):
+        person = (await visit.site.ask(PortalPerson(who, secret=visit.secret))).person
     with words.mistakes() as wrong:
         if visit.submitted:
             name = visit.name(MAX_PEER_NAME_CHARACTERS)
-            request = api.PortalInvite(
-                name=name,
-                valid=_days(visit, "valid", VALID_DAYS),
-                expires=_days(visit, "lasts", ACCESS_DAYS),
-                owner=visit.owner(),
-                group=visit.form["group"],
-                secret=visit.secret,
-                new_secret=token(visit.site.new_secret(visit.request, visit.form, name)),
-            )
+            request = invitation(visit, name, visit.owner(), visit.form["group"])
             with_access = (await visit.site.ask(api.PortalGroups(visit.secret))).with_access
             invited = await visit.site.ask(request)
             group = invited.invitation.group or ""
+            if person:
+                group = person.group or group or person.claimed_group or ""
             reaches_nothing = with_access is not None and group not in with_access
             return visit.page("invited", invited=invited, reaches_nothing=reaches_nothing)
     groups = await visit.groups()
@@ -45,6 +57,7 @@ async def invite(visit: Visit) -> Response:
         "invite",
         wrong,
         warnings=await visit.warnings(),
+        person=person,
         groups=groups,
         valid=VALID_DAYS,
         lasts=ACCESS_DAYS,

@@ -14,6 +14,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from nefia.api.portal import Handout
+from nefia.portal import downloads
 from nefia.portal.site import SEED, Form, Site, token
 from nefia.tls.tunnel_keys import KEY_BYTES, public_key_of
 
@@ -78,9 +79,7 @@ def page(
         text=text,
         own_key=not keys.private,
         qr=keys.private and qr_code(text),
-        file_name=file_name(handout.name),
-        # Browsers append ".txt" to the name of a file of type text/plain.
-        file_url=f"data:application/octet-stream;base64,{b64encode(text.encode()).decode()}",
+        file=downloads.offer(file_name(handout.name), text),
         poll=poll,
         reaches_nothing=reaches_nothing,
     )

@@ -23,7 +23,8 @@ from nefia.portal import words
 from nefia.portal.daemon import Daemon
 from nefia.portal.settings import Settings
 
-MAX_FORM_BYTES = 16 << 10
+MAX_FORM_BYTES = 96 << 10
+"""The download of a file with 1,000 IPv6 routes has to fit."""
 MAX_FORM_FIELDS = 32
 FORM_TIMEOUT_SECONDS = 10
 
@@ -86,6 +87,7 @@ class Site:
             "words": words,
             "me": getattr(request.state, "me", None),
             "path": request["path"],
+            "asked": request.query_params,
             "csrf": self._csrf_token(request),
             "notice": notice and (tone, notice),
             "form": getattr(request.state, "form", Form()),

@@ -15,9 +15,10 @@ from nefia.api import portal as api
 from nefia.api.tunnels import MAX_OWNER_CHARACTERS
 from nefia.api.values import Duration
 from nefia.portal.site import SIGN_IN, Form, Site, is_secret
-from nefia.portal.words import Invalid
+from nefia.portal.words import NOT_IN_EFFECT, Invalid
 
 PAGE_ROWS = 50
+MAX_SEARCH_CHARACTERS = 255
 MAX_ACCESS_DAYS = 100 * 365
 
 
@@ -36,6 +37,28 @@ class Visit:
 
     def query(self, name: str) -> str:
         return self.request.query_params.get(name, "").strip()
+
+    @property
+    def search(self) -> str:
+        return self.query("search")[:MAX_SEARCH_CHARACTERS]
+
+    def done(self, to: str, notice: str, *, in_effect: bool) -> Response:
+        if in_effect:
+            return self.site.redirect(to, notice)
+        return self.site.redirect(to, f"{notice} {NOT_IN_EFFECT}", "warn")
+
+    def editor(self, **stored: str | None) -> Form:
+        """Return the fields of a form that edits these values, and remembers them for `edits`."""
+        fields = {old + name: it or "" for name, it in stored.items() for old in ("", "old_")}
+        return self.form or Form(fields)
+
+    def edits(self, *names: str) -> tuple[Form, tuple[Any, ...]]:
+        """Return the edited fields, and the names of those that were emptied.
+
+        Only they are sent, so that an open form does not undo somebody else's change.
+        """
+        edited = Form({n: self.form[n] for n in names if self.form[n] != self.form[f"old_{n}"]})
+        return edited, tuple(name for name, value in edited.items() if not value)
 
     def page(self, template: str, **values: Any) -> Response:
         return self.site.page(self.request, template, 422 if values.get("wrong") else 200, **values)
@@ -82,7 +105,7 @@ class Visit:
             raise Invalid("expires", "Enter a date, such as 2030-12-31.") from None
         left = end - datetime.now(UTC)
         if left.days < 0:
-            raise Invalid("expires", "This day is over. To end access now, disable the device.")
+            raise Invalid("expires", "This day is over. Choose today or a later day.")
         if left.days > MAX_ACCESS_DAYS:
             raise Invalid("expires", "This day is too far away. Check the year.")
         return Duration(f"{int(left.total_seconds()) + 1}s")

@@ -8,6 +8,8 @@ from datetime import UTC, datetime
 
 from attrs import define
 
+from nefia.api import access
+from nefia.api.people import Person, PersonDevice
 from nefia.api.portal import REFUSALS, Device
 from nefia.base.errors import NefiaError
 from nefia.base.text import format_size
@@ -57,6 +59,23 @@ _STATES = {
     "removed": ("bad", "Removed"),
     "left_out": ("warn", "Cannot connect"),
 }
+STANDINGS = {
+    "active": "Active",
+    "suspended": "Suspended",
+    "refused": "Refused",
+    "expired": "Expired",
+}
+BARRED = {
+    "suspended": "An administrator has ended this person's access. No device connects, and no "
+    "sign-in or invitation works.",
+    "refused": "The company account is no longer admitted. Access returns once it is.",
+    "expired": "This person's last day has passed. A later day brings their access back.",
+}
+_GROUP_SOURCES = {
+    "person": "is set for the person",
+    "device": "is set for the device",
+    "provider": "comes from the company account",
+}
 _UNITS = (("day", 86_400), ("hour", 3_600), ("minute", 60))
 
 
@@ -98,7 +117,33 @@ def state(device: Device) -> tuple[str, str]:
     """Return the tone and the name of a device's state."""
     if device.connected and device.peer.state == "active":
         return "good", "Connected"
+    if device.peer.state == "active" and not device.peer.latest_handshake:
+        return "new", "Never used"
     return _STATES.get(device.peer.state, ("warn", device.peer.state))
+
+
+def reach(rules: tuple[access.Rule, ...] | None) -> str:
+    return "everything" if rules is None else access.described(rules)
+
+
+def by_default(default: str) -> str:
+    if group := access.named_group(default):
+        return f"the same as {group}"
+    return "everything" if default == access.ANY else "nothing"
+
+
+def why(person: Person, device: PersonDevice, default: str | None) -> str:
+    """Return what decides a device's reach. `default` is None without access rules."""
+    if person.state != "active":
+        return f"The person is {person.state}."
+    if device.state != "active":
+        return f"The device is {device.state}."
+    if default is None:
+        return "There are no access rules."
+    if not device.group:
+        return f"It has no group, and such devices reach {by_default(default)}."
+    rules = "has these rules" if device.may_reach else "has no rules"
+    return f"Its group {device.group} {_GROUP_SOURCES[device.group_from]}, and {rules}."
 
 
 def addresses(networks: tuple[str, ...]) -> list[str]:

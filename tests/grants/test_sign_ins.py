@@ -36,6 +36,7 @@ OF_LINKS = {"invitation", "use_invitation", "link", "use_link"}
 OF_STAFF = {"me", "sign_out", "devices", "add_device", "show", "rotate", "remove"}
 CHANGES_OF_A_PEER = {
     "set": {"owner": "Eve"},
+    "rename": {"new_name": "other"},
     "disable": {},
     "enable": {},
     "remove": {},
@@ -45,7 +46,7 @@ CHANGES_OF_A_PEER = {
 
 def requests():
     """Yield every action that takes a secret, with plausible parameters."""
-    values = {"name": "printer", "who": "ada", "public_key": new_key()}
+    values = {"new_name": "other", "name": "printer", "who": "ada", "public_key": new_key()}
     for name, action in sorted(declarations().items()):
         if action.access is not Access.PORTAL:
             continue

@@ -31,7 +31,7 @@ class Page(HTMLParser):
         form = next((each for each in self._open if each.tag == "form"), None)
         element = Element(tag, {name: value or "" for name, value in attrs}, form)
         self.elements.append(element)
-        if tag in ("input", "select") and form:
+        if tag in ("input", "select", "textarea") and form:
             form.fields[element.attrs["name"]] = element.attrs.get("value", "")
         if tag not in ("input", "meta", "link", "img"):
             self._open.append(element)
@@ -70,8 +70,7 @@ class Page(HTMLParser):
 
     @property
     def file(self) -> str:
-        [link] = self.named("a", "Download the file")
-        return b64decode(link.attrs["href"].partition(",")[2]).decode()
+        return b64decode(self.one(name="content").attrs["value"], b"-_").decode()
 
     @property
     def private_key(self) -> str:

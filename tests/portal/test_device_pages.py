@@ -278,7 +278,7 @@ async def test_staff_manage_their_own_devices_up_to_their_limit(web):
     for name in ("phone", "laptop"):
         form = await staff.follow(await staff.open("/"), "Add device")
         page = await staff.press(form, "Add device", name=name)
-        assert page.named("a", "Download the file")[0].attrs["download"] == f"{name}.conf"
+        assert page.one(name="file_name").attrs["value"] == f"{name}.conf"
     home = await staff.open("/")
     assert home.rows == ["laptop", "phone"]
     assert "2 of 2 allowed" in home.text
@@ -304,7 +304,7 @@ async def test_an_expired_device_is_offered_an_extension(web):
     page = await admin.follow(await admin.open("/?show=expired"), "Extend tablet")
     assert page.one(id="state").text.strip() == "Expired"
     page = await admin.press(page, "Save", expires=in_days(400))
-    assert page.one(id="state").text.strip() == "Not connected"
+    assert page.one(id="state").text.strip() == "Never used"
 
 
 @pytest.mark.parametrize("name", ["tablet", "東京@x"])

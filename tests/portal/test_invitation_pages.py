@@ -25,7 +25,7 @@ async def test_one_button_gives_a_code_and_a_file_for_the_new_peer(web):
     peer = await web.office.peer("Zoë.laptop")
     assert public_key_of(page.private_key) == peer["public_key"]
     assert f"Address = {peer['allowed_ips'][0]}\n" in page.file
-    assert page.named("a", "Download the file")[0].attrs["download"] == "Zoe-laptop.conf"
+    assert page.one(name="file_name").attrs["value"] == "Zoe-laptop.conf"
     assert segno.make_qr(page.file, error="L").svg_inline(omitsize=True) in page.response.text
     assert page.private_key not in repr(web.sent) + repr(page.response.headers.raw)
 

@@ -20,7 +20,7 @@ from tests.portal.web import *  # noqa: F403
 PRIVATE = [
     (path, methods)
     for path, _, methods in ROUTES
-    if not re.match("/(static/|invite/|login/|passkey$)", path)
+    if not re.match("/download|/(static/|invite/|login/|passkey$)", path)
 ]
 CSP = "content-security-policy"
 DISABLE = "/device/disable?name=printer"

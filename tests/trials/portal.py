@@ -141,7 +141,7 @@ def invitation(company: Company, _: argparse.Namespace) -> None:
 
     page, file = accept(company, link)
     with page.expect_download() as download:
-        click(page, "Download the file", "link")
+        click(page, "Download the file")
     assert download.value.path().read_text().strip() == file.strip()
     stranger = company.browser.person()
     assert stranger.goto(link).status == 410

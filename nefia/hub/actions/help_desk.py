@@ -62,6 +62,8 @@ class HelpDesk:
                 state=request.state,
                 connected=request.connected,
                 connected_first=True,
+                never_used=request.never_used,
+                order=request.order,
             )
             page = await self._lookup.page(asked)
             return api.DevicePage([visit.device(each) for each in page.peers], page.cursor)
@@ -108,6 +110,18 @@ class HelpDesk:
                 unset=tuple([each for each in request.unset if each != "group" or peer.group]),
             )
             return visit.changed(await changer.set(asked))
+
+    @performs(api.PortalRename)
+    async def portal_rename(self, request: api.PortalRename) -> api.Changed:
+        async with self._gate.visit(request, admin=True) as visit:
+            peer = await visit.find(request.name)
+            changer, suffix = visit.changer(peer), peer.name.removeprefix(visit.device(peer).label)
+            if visit.directory.only_in_file(peer.public_key):
+                raise refusal("in_file")
+            name = as_stored(request.new_name).removesuffix(suffix) + suffix
+            check("bad_name", validation.check_name, name)
+            asked = tunnels.TunnelRename(peer.public_key, visit.grant.service, new_name=name)
+            return visit.changed(await changer.rename(asked))
 
     @performs(api.PortalDisable)
     async def portal_disable(self, request: api.PortalDisable) -> api.Changed:

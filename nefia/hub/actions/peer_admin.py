@@ -11,11 +11,14 @@ from msgspec import UNSET
 from nefia.admin.actions.action import performs
 from nefia.api.history import (
     PeerChanged,
+    PeerRenamed,
     PeerRotated,
     PeerSwitched,
     TunnelDefaultsChanged,
+    new_settings,
 )
 from nefia.api.portal import refusal
+from nefia.api.services import Traffic
 from nefia.api.tunnels import (
     DefaultsResult,
     OnPeer,
@@ -24,12 +27,14 @@ from nefia.api.tunnels import (
     TunnelDisable,
     TunnelEnable,
     TunnelRemove,
+    TunnelRename,
     TunnelRotate,
     TunnelSet,
     TunnelSetDefaults,
 )
 from nefia.hub.hubs import Hubs, hub_of
 from nefia.hub.peers import peer_settings
+from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.peer_directory import (
     PeerDirectory,
     protected_networks,
@@ -100,6 +105,16 @@ class PeerAdmin:
         if directory.only_in_file(asked.public_key):
             what = None  # Version 0.1 imports peer by peer, which would fill the history.
         return await self._change(tunnel, directory, command, request_id, what)
+
+    @performs(TunnelRename)
+    async def rename(self, request: TunnelRename) -> PeerResult:
+        async with self._hubs.adding:
+            tunnel, directory = await self._hubs.find_as_leader(request.service)
+            is_retry = self._node.machine.remembers(request.request_id)
+            command = await self._hubs.in_thread(
+                lambda: peer_settings.renaming(directory, request, is_retry=is_retry)
+            )
+            return await self._change(tunnel, directory, command, request.request_id, "changed")
 
     @performs(TunnelRotate)
     async def rotate(self, request: TunnelRotate) -> PeerResult:
@@ -204,12 +219,23 @@ class PeerAdmin:
         in_effect = await tunnel.sync_peers() and not tunnel.is_left_out(peer.public_key)
         place = peer.service, peer.public_key
         was, now = ((each.peers.get(place), each.profiles.get(place)) for each in (before, after))
+        known = evolve(directory, registry=after).of_record(peer)
+        old = was[0] if what == "changed" else None
         if what and was != now:  # A retry adds no event.
             if isinstance(command, RotateTunnelKey):
                 await self._hubs.record(PeerRotated(peer.service, peer.name))
+            elif old and old.name != peer.name:
+                await self._hubs.record(PeerRenamed(peer.service, peer.name, old.name))
             else:
                 networks = command.allowed_ips or peer.allowed_ips
-                await self._hubs.record(PeerChanged(peer.service, peer.name, what, networks))
-        view = self._hubs.view(tunnel, evolve(directory, registry=after).of_record(peer))
+                settings = self._new_settings(directory.of_record(old), known) if old else ()
+                event = PeerChanged(peer.service, peer.name, what, networks, settings)
+                await self._hubs.record(event)
+        view = self._hubs.view(tunnel, known)
         rules = UNSET if peer.is_removed else after.may_reach(peer.service, view.group or "")
         return PeerResult(view, outcome.changed, in_effect, may_reach=rules)
+
+    def _new_settings(self, old: KnownPeer, new: KnownPeer) -> tuple[str, ...]:
+        unheard, offset_ms = Traffic(name="", public_key=""), self._node.wall_offset_ms()
+        was, now = old.shown(unheard, offset_ms), new.shown(unheard, offset_ms)
+        return new_settings(was, now, "owner", "group", "expires_at")

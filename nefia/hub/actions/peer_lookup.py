@@ -32,10 +32,15 @@ class PeerLookup:
         level = self._node.replica.feature_level
         async with self._listing:
             tunnel, directory = await self._hubs.find(request.service)
-            now = self._hubs.now()
+            now, sightings = self._hubs.now(), self._node.machine.tunnels.sightings.records
+            heard = tunnel.peer_status if tunnel.is_up else {}
+
+            def last_handshake(key: str) -> int:
+                live, stored = heard.get(key), sightings.get((directory.service, key))
+                return (live and live.latest_handshake) or (stored.handshake if stored else 0)
 
             def look_up() -> tuple[Sequence[KnownPeer], str | None, Hub]:
-                state = HubState(now, connected_keys(tunnel), tunnel.is_left_out)
+                state = HubState(now, connected_keys(tunnel), tunnel.is_left_out, last_handshake)
                 return *directory.search.page(request, state), hub_of(tunnel, directory, level)
 
             page, cursor, hub = await self._hubs.in_thread(look_up)

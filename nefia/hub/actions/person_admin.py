@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
 from nefia.api import people as api
-from nefia.api.history import DeviceAssigned, PersonChanged
+from nefia.api.history import DeviceAssigned, PersonChanged, new_settings
 from nefia.api.portal import Changed, refusal
 from nefia.api.tunnels import PeerResult
 from nefia.base.errors import InvalidConfiguration
@@ -83,6 +83,13 @@ class PersonAdmin:
             person = await find_person(self._hubs, request.who)
             return _within(visit.grant.service, await self._detail(person))
 
+    @performs(api.PortalAddPerson)
+    async def portal_add_person(self, request: api.PortalAddPerson) -> api.PersonDetail:
+        async with self._gate.visit(request, admin=True) as visit:
+            name = composed(request.name)
+            command = ChangePerson(Identity.local(name), name, by=visit.grant.hash)
+            return _within(visit.grant.service, await self._change(command, "added"))
+
     @performs(api.PortalSetPerson)
     async def portal_set_person(self, request: api.PortalSetPerson) -> api.PersonDetail:
         check_settings("", request.group)
@@ -149,7 +156,10 @@ class PersonAdmin:
         person, _ = after = stored()
         in_effect = await self._hubs.sync_all()
         if after != before:
-            await self._hubs.record(PersonChanged(person.name, person.id, verb))
+            roster = Roster.of(self._hubs)
+            was, now = (roster.shown(each, 0) for each in (before[0], person))
+            settings = new_settings(was, now, "group", "expires_at", "device_limit")
+            await self._hubs.record(PersonChanged(person.name, person.id, verb, settings))
         return replace(await self._detail(person), changed=after != before, in_effect=in_effect)
 
     async def _assign(self, asked: api.PersonAssign, by: str = "") -> PeerResult:

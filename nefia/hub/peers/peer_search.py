@@ -9,16 +9,18 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import cached_property
+from heapq import nsmallest
 from itertools import accumulate, chain
 from operator import attrgetter
 
 from attrs import frozen
 from msgspec.structs import replace
 
-from nefia.api.tunnels import TunnelList
+from nefia.api.tunnels import Order, TunnelList
 from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.state.tables import page_of
+from nefia.state.tunnels.validation import span_of
 
 LEFT_OUT = "left_out"
 """Shown as the state of an active peer that the hub cannot serve."""
@@ -34,6 +36,8 @@ class HubState:
     connected: Collection[str] = frozenset()
     """The public keys of the peers with a recent handshake."""
     is_left_out: Callable[[str], bool] = lambda public_key: False
+    last_handshake: Callable[[str], int] = lambda public_key: 0
+    """Returns its Unix time, also if it was with an earlier leader, or else 0."""
 
 
 @frozen
@@ -47,6 +51,8 @@ class PeerSearch:
         """Return the peers that the request asks for, and the cursor of the next page."""
         texts = {name: composed(getattr(request, name)) for name in ("search", "owner")}
         filters = replace(request, **texts, group=as_stored(request.group))
+        if request.order:
+            return self._sorted_page(filters, hub, request.order)
         cursor = request.cursor.removeprefix(_AMONG_CONNECTED)
         if not request.connected_first:
             found = self._passing(filters, hub, cursor, connected=request.connected or None)
@@ -61,6 +67,17 @@ class PeerSearch:
         is_marked = request.connected_first and page[-1].public_key in hub.connected
         return page, _AMONG_CONNECTED * is_marked + page[-1].cursor
 
+    def _sorted_page(
+        self, filters: TunnelList, hub: HubState, order: Order
+    ) -> tuple[Sequence[KnownPeer], str | None]:
+        def cursor(peer: KnownPeer) -> str:
+            return f"{_rank(peer, hub, order)} {peer.cursor}"
+
+        found = self._passing(filters, hub, "", connected=filters.connected or None)
+        later = (each for each in found if cursor(each) > filters.cursor)
+        page, more = page_of(nsmallest(filters.limit + 1, later, cursor), filters.limit)
+        return page, cursor(page[-1]) if more else None
+
     def _passing(
         self, filters: TunnelList, hub: HubState, cursor: str, *, connected: bool | None
     ) -> Iterator[KnownPeer]:
@@ -70,6 +87,8 @@ class PeerSearch:
         start = bisect_right(self.peers, cursor, key=attrgetter("cursor"))
         for peer in map(self.peers.__getitem__, self._candidates(filters, hub, start, connected)):
             key = peer.public_key
+            if filters.never_used and hub.last_handshake(key):
+                continue
             state = LEFT_OUT if hub.is_left_out(key) else peer.state.value
             is_wanted = connected in (None, key in hub.connected) and filters.state in (None, state)
             if is_wanted and peer.passes(filters, hub.now_ms):
@@ -110,3 +129,18 @@ class PeerSearch:
     def _offsets(self) -> list[int]:
         """Where each peer's words begin in `_text`, and where the last one's end."""
         return [0, *accumulate(map(len, self._words))]
+
+
+def _rank(peer: KnownPeer, hub: HubState, order: Order) -> str:
+    """Return a text that sorts like the value, so that it can be part of a cursor."""
+    match order:
+        case "name":
+            return peer.name.casefold()
+        case "group":
+            return peer.group.casefold()
+        case "address":
+            return "".join([f"{span_of(ip)[0]:040}" for ip in peer.allowed_ips[:1]])
+        case "last_seen":
+            return f"{hub.last_handshake(peer.public_key):020}"
+        case "expires":
+            return f"{peer.expires_ms:020}" if peer.expires_ms else "never"

@@ -12,6 +12,7 @@ from nefia.api.tunnels import (
     Defaults,
     Hub,
     TunnelAdd,
+    TunnelRename,
     TunnelSet,
     TunnelSetDefaults,
 )
@@ -66,6 +67,17 @@ def as_addition(directory: PeerDirectory, request: TunnelSet) -> TunnelAdd:
         client=request.client,
         unset=request.unset,
     )
+
+
+def renaming(directory: PeerDirectory, asked: TunnelRename, *, is_retry: bool) -> AddTunnelPeerV4:
+    """Raises NotFound, InvalidArgument and Conflict."""
+    peer = require_in_cluster(directory, asked.new_name if is_retry else asked.name)
+    name = directory.spelled(asked.new_name)
+    if name != peer.name and directory.has_name(name):
+        raise refusal("name_taken")
+    command = AddTunnelPeerV4(directory.service, name, peer.public_key, renames=True)
+    command.check()
+    return command
 
 
 def with_stored_names(directory: PeerDirectory, request: TunnelAdd) -> TunnelAdd:

@@ -35,3 +35,14 @@ for (const button of document.querySelectorAll("[data-copy]")) {
     button.textContent = "Copied";
   };
 }
+
+// During a failover, the browser's error page would replace the only page that has the key.
+for (const form of document.querySelectorAll("[action='/download']")) {
+  form.onsubmit = async (event) => {
+    event.preventDefault();
+    const options = { cache: "no-store", signal: AbortSignal.timeout?.(ANSWER_MS) };
+    const isUp = await fetch("/static/icon.svg", options).then((r) => r.ok, () => false);
+    form.querySelector("[role=alert]").hidden = isUp;
+    if (isUp) form.submit();
+  };
+}

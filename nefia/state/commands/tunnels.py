@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 
@@ -11,7 +11,7 @@ from nefia.api.plain_settings import PLAIN_SETTINGS, has_plain_settings
 from nefia.base.errors import InvalidArgument
 from nefia.state import limits
 from nefia.state.commands.command import Command
-from nefia.state.levels import later_fields, trimmed
+from nefia.state.levels import Since, later_fields, trimmed
 from nefia.state.records import (
     KINDS,
     ClientSettings,
@@ -161,7 +161,7 @@ class AddTunnelPeerV4(AddTunnelPeer, frozen=True, tag=70):
 
     level = 4
     may_differ = AddTunnelPeer.may_differ | {
-        *("default_lifetime_ms", "reusable"),
+        *("default_lifetime_ms", "reusable", "renames"),
         *("owner", "group", "client", "unset"),  # See `content`.
     }
 
@@ -174,6 +174,8 @@ class AddTunnelPeerV4(AddTunnelPeer, frozen=True, tag=70):
     """The lifetime if the peer is new, unless `lifetime_ms` or `unset` says otherwise."""
     reusable: tuple[str, ...] = ()
     """Addresses of long-removed peers, for an IP version that has no unused one left."""
+    renames: Annotated[bool, Since(5)] = False
+    """The peer with this key gets `name`. Otherwise another name is taken for a mistake."""
 
     def check(self) -> None:
         AddTunnelPeer.check(self)

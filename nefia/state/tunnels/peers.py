@@ -443,7 +443,10 @@ def _expiry_ms(command: AddTunnelPeer, former: TunnelPeer | None, now: int) -> i
 def _require_same(former: TunnelPeer, command: AddTunnelPeer) -> None:
     if former.is_removed:
         raise Conflict(f"This key was removed for good, with {former.name}. Make a new one.")
-    if former.name != command.name and not former.is_undone:
+    renames = isinstance(command, AddTunnelPeerV4) and command.renames
+    if renames and former.is_undone:  # A new name must not admit it again.
+        raise Conflict(f"A restore has undone {former.name}. Add it again.")
+    if former.name != command.name and not former.is_undone and not renames:
         raise Conflict(f"This is the key of {former.name}.")
 
 

@@ -21,6 +21,7 @@ COMMANDS = (
     peers.enable,
     peers.list_peers,
     peers.remove,
+    peers.rename,
     settings.defaults,
     settings.set_peer,
     settings.show_peer,

@@ -63,6 +63,18 @@ def enable(setup: Setup, /, **params: Any) -> None:
         note("The peer has expired. To renew it, run nefia tunnel set with --expires.")
 
 
+@click.command(cls=NefiaCommand)
+@peer_argument
+@click.argument("new_name")
+@service_option
+@changing
+@pass_setup
+def rename(setup: Setup, /, **params: Any) -> None:
+    """Give a peer another name. It stays connected, and its file stays valid."""
+    answer = setup.answer(api.TunnelRename(**params))
+    show(answer, f"The peer is now called {answer.result.peer.name}.")
+
+
 def _show_changed(answer: Answer[api.PeerResult], state: str, more: str = "") -> None:
     done = f"is {state}" if answer.result.changed else f"was {state} already"
     show(answer, f"{answer.result.peer.name} {done}.{more}")
@@ -87,6 +99,8 @@ def _show_changed(answer: Answer[api.PeerResult], state: str, more: str = "") ->
 @click.option(
     "--connected", is_flag=True, help="Only peers with a handshake in the last 3 minutes."
 )
+@click.option("--never-used", is_flag=True, help="Only peers that have never had a handshake.")
+@click.option("--sort", "order", type=click.Choice(get_args(api.Order)), help="Lowest first.")
 @click.option("--removed", is_flag=True, help="Also list removed peers.")
 @reading_state
 @pass_setup

@@ -1,0 +1,52 @@
+"""Shows the access rules and the history to the portal's administrators."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from nefia.admin.actions.action import performs
+from nefia.api import audit as api
+from nefia.api.access import AccessRules, AccessShow
+from nefia.api.history import HistoryEvent
+from nefia.config.tunnel.peer_names import composed
+from nefia.hub.actions.gate import Gate
+from nefia.hub.actions.rule_admin import RuleAdmin
+from nefia.state.cluster.events import shown
+from nefia.state.records import Event
+from nefia.state.tables import page_of
+
+SHOWN_KINDS = ("tunnel", "portal")
+"""Other events may quote the output of programs, or an operator's reasons."""
+
+
+class Audit:
+    def __init__(self, gate: Gate, rules: RuleAdmin) -> None:
+        self._gate, self._rules = gate, rules
+
+    @performs(api.PortalAccess)
+    async def portal_access(self, request: api.PortalAccess) -> AccessRules:
+        async with self._gate.visit(request, admin=True) as visit:
+            return await self._rules.show(AccessShow(visit.grant.service))
+
+    @performs(api.PortalHistory)
+    async def portal_history(self, request: api.PortalHistory) -> api.EventPage:
+        async with self._gate.visit(request, admin=True) as visit:
+            events, service = visit.hubs.node.machine.history_after(0), visit.grant.service
+            return await visit.hubs.in_thread(lambda: _page(events, service, request))
+
+
+def _page(events: Sequence[Event], service: str, asked: api.PortalHistory) -> api.EventPage:
+    text = composed(asked.search).casefold()
+
+    def passes(event: HistoryEvent) -> bool:
+        is_own = event.code != "unrecognized" and event.data.get("service", service) == service
+        return is_own and any(text in each.casefold() for each in (event.detail, event.asked_by))
+
+    older = (each for each in reversed(events) if not asked.cursor or _cursor(each) < asked.cursor)
+    found = (each for each in older if each.kind in SHOWN_KINDS and passes(shown(each)))
+    page, more = page_of(found, asked.limit)
+    return api.EventPage([*map(shown, page)], _cursor(page[-1]) if more else None)
+
+
+def _cursor(event: Event) -> str:
+    return f"{event.number:020}"

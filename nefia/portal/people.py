@@ -1,0 +1,101 @@
+"""The pages on which administrators see people, set what binds them, and end their access."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+from urllib.parse import urlencode
+
+from starlette.responses import Response
+
+from nefia.api import people as api
+from nefia.api.audit import PortalAccess
+from nefia.api.portal import refusal
+from nefia.portal import words
+from nefia.portal.visit import PAGE_ROWS, Visit
+
+
+async def people(visit: Visit) -> Response:
+    state: Any = visit.query("show") or None
+    cursor = visit.query("cursor")
+    asked = api.PortalPeople(visit.search, state, PAGE_ROWS, cursor, secret=visit.secret)
+    page = await visit.site.ask(asked)
+    return visit.page("people", people=page.people, pages=visit.pages(page.cursor))
+
+
+async def add(visit: Visit) -> Response:
+    if not visit.me.is_admin:
+        raise refusal("not_allowed")
+    with words.mistakes() as wrong:
+        if visit.submitted:
+            name = " ".join(visit.form["name"].split())
+            if not name or not name.isprintable():
+                raise words.Invalid("name", "Enter a name in ordinary text.")
+            added = await visit.site.ask(api.PortalAddPerson(visit.secret, name))
+            return _done(visit, added, "was added" if added.changed else "was known already")
+    return visit.page("add_person", wrong=wrong)
+
+
+async def person(visit: Visit) -> Response:
+    with words.mistakes() as wrong:
+        if visit.submitted:
+            return await _save(visit)
+    detail = await _detail(visit)
+    it = detail.person
+    limit = "" if it.device_limit is None else str(it.device_limit)
+    return visit.page(
+        "person",
+        detail=detail,
+        default=(await visit.site.ask(PortalAccess(visit.secret))).default,
+        form=visit.editor(group=it.group, expires=(it.expires_at or "")[:10], device_limit=limit),
+        groups=await visit.groups(),
+        wrong=wrong,
+    )
+
+
+async def _save(visit: Visit) -> Response:
+    given, unset = visit.edits("group", "expires", "device_limit")
+    limit = given["device_limit"]
+    if limit and not re.fullmatch("[0-9]{1,2}|100", limit):
+        raise words.Invalid("device_limit", "Enter a number from 0 to 100.")
+    request = api.PortalSetPerson(
+        who=_who(visit),
+        group=given["group"],
+        expires=visit.expires() if given["expires"] else None,
+        device_limit=int(limit) if limit else None,
+        unset=unset,
+        secret=visit.secret,
+    )
+    return _done(visit, await visit.site.ask(request), "was saved")
+
+
+async def suspend(visit: Visit) -> Response:
+    detail = await visit.site.ask(api.PortalSuspendPerson(_who(visit), secret=visit.secret))
+    return _done(visit, detail, "is suspended")
+
+
+async def resume(visit: Visit) -> Response:
+    detail = await visit.site.ask(api.PortalResumePerson(_who(visit), secret=visit.secret))
+    return _done(visit, detail, "is no longer suspended")
+
+
+async def remove(visit: Visit) -> Response:
+    if not visit.submitted:
+        return visit.page("remove_person", person=(await _detail(visit)).person)
+    detail = await visit.site.ask(api.PortalRemovePerson(_who(visit), secret=visit.secret))
+    return _done(visit, detail, "is suspended, and has no devices left")
+
+
+def _who(visit: Visit) -> str:
+    if not visit.query("id"):
+        raise refusal("no_such_person")
+    return visit.query("id")
+
+
+async def _detail(visit: Visit) -> api.PersonDetail:
+    return await visit.site.ask(api.PortalPerson(_who(visit), secret=visit.secret))
+
+
+def _done(visit: Visit, detail: api.PersonDetail, done: str) -> Response:
+    to = f"/person?{urlencode({'id': detail.person.id})}"
+    return visit.done(to, f"{detail.person.name} {done}.", in_effect=detail.in_effect)
