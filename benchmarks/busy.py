@@ -40,7 +40,7 @@ from benchmarks.virtual_ip import (
 )
 from tests import ROOT
 from tests.end_to_end.cluster import Daemon
-from tests.end_to_end.nspawn import Machine
+from tests.end_to_end.nspawn import Machine, base_image
 from tests.hosts import Host
 from tests.processes import state_of
 from tests.releases import RELEASES
@@ -48,8 +48,9 @@ from tests.trials.images import image_of_checkout
 from tests.waiting import until
 
 FAULTS = {"switchover": "switchover", "kill": "`kill -9`", "vanish": "power loss"}
+DEBIAN = "bookworm"
 LEAD_SECONDS = 0.5
-LOAD = "ulimit -t 600; for n in $(seq {}); do while :; do :; done & done; kill -STOP 0; wait"
+LOAD = "ulimit -t 600; for n in $(seq {}); do while :; do :; done & done; kill -STOP 0; sleep 1h"
 """It stops its own process group. The limit ends it even if this command is killed."""
 
 
@@ -83,7 +84,7 @@ class UnderUnits(Nefia):
             source, archive = self._directory / "source", self._directory / "source.tar"
             subprocess.run(["git", "archive", "-o", archive, self._release], cwd=ROOT, check=True)
             shutil.unpack_archive(archive, source)
-        self._image = image_of_checkout("bookworm", self._directory, source)
+        self._image = image_of_checkout(DEBIAN, self._directory, source)
         self.machines: list[Machine] = []
         super().open(stack)
 
@@ -145,6 +146,8 @@ def main() -> None:
     require_known(parser, options.faults, FAULTS)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("told to end"))  # Clean up on SIGTERM.
     print(f"{machine()}\n", flush=True)
+    if options.units:
+        base_image(DEBIAN)  # Both sites would build it at once.
     rows = []
     with (
         side_by_side(UNITS if options.units else BARE) as sites,

@@ -25,10 +25,11 @@ from nefia.tls.tunnel_keys import new_preshared_key, new_private_key, public_key
 from tests.end_to_end.tunnels import HUB_IN_TUNNEL, PORT, write_tunnel
 from tests.hosts import Host
 from tests.releases import RELEASES
-from tests.waiting import at_leisure
+from tests.waiting import at_leisure, until
 
 FAULTS = ("kill", "switchover")
 RULES = ("staff any --default group:staff", "contractors 10.1.5.0/24 --port 22/tcp")
+PEERS_AT_ONCE = 50
 SHAKE_HANDS = 'for file; do wg setconf crowd "$file"; sleep 0.002; done'
 
 
@@ -87,11 +88,13 @@ class Hub(Nefia):
             hub = self._hosts[self._daemons.index(self._cluster.wait_leader())]
             lines = hub.run("wg", "show", "wg0", "latest-handshakes").splitlines()
             heard = {key for key, time in map(str.split, lines) if int(time)}
-            files = [*map(self._file_of, [key for key in peers if key not in heard][:250])]
+            files = [
+                *map(self._file_of, [key for key in peers if key not in heard][:PEERS_AT_ONCE])
+            ]
             host.run("sh", "-c", SHAKE_HANDS, "sh", *files)
             return not files
 
-        at_leisure(are_connected, "all peers have had a handshake", 300)
+        until(are_connected, "all peers have had a handshake", 300)
         host.run("ip", "link", "delete", "crowd")
 
     def _is_replicated(self, peer: str) -> bool:

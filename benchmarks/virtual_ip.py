@@ -58,11 +58,12 @@ REPORT_SECONDS = 300.0
 PYTHON = ("setsid", sys.executable, "-IS", "-c")
 """With a session of their own, the instruments do not wait behind the load of `busy`."""
 SERVER = """
-import socket
+import contextlib, socket
 server = socket.socket(type=socket.SOCK_DGRAM)
 server.bind(("", 7000))
 while True:
-    server.sendto(*server.recvfrom(16))
+    with contextlib.suppress(OSError):  # A tunnel may vanish before the answer.
+        server.sendto(*server.recvfrom(16))
 """
 CLIENT = """
 import contextlib, socket, sys, time
