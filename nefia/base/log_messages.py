@@ -216,6 +216,7 @@ MESSAGES = {
     "address_restored": "Restored a virtual IP that something else had removed.",
     "address_claims_not_heard": "Cannot listen for other machines that claim a virtual IP.",
     "tunnel_changed": "The peers of a tunnel changed.",
+    "passkey_refused": "A passkey's answer was malformed, or did not verify.",
     "portal_signed_in": "A person signed in to the portal through the OpenID provider.",
     "hook_adds_route": "PostUp adds a route that nefia has added. Remove that to start faster.",
     "peers_corrected": "Undid a change of a tunnel's peers that its file does not have.",

@@ -4,10 +4,12 @@ import json
 import os
 from hashlib import sha256
 
+from nefia.tls.openssl import ec, hashes  # This must load OpenSSL before fido2 does.
+
+# isort: split
 from fido2 import cbor
 from fido2.utils import websafe_encode
 
-from nefia.tls.openssl import ec, hashes
 from tests.grants.office import PORTAL, Visitor
 
 PRESENT, VERIFIED, HAS_CREDENTIAL = 0x01, 0x04, 0x40

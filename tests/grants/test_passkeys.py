@@ -3,15 +3,15 @@
 import json
 import subprocess
 import sys
+from base64 import urlsafe_b64decode, urlsafe_b64encode
 from random import Random
 
 import pytest
 import trio
 from attrs import evolve
-from fido2.utils import websafe_decode, websafe_encode
 
 from nefia.api.passkeys import MAX_PASSKEYS_PER_PERSON
-from nefia.base.errors import InvalidConfiguration, NefiaError
+from nefia.base.errors import InvalidConfiguration, NefiaError, NewerFormat
 from nefia.node.cluster.from_backup import _carried_over
 from nefia.state.machine import Machine
 from nefia.state.records import Passkey
@@ -97,9 +97,9 @@ async def test_no_damaged_answer_signs_in(office):
     for _ in range(100):
         answer = json.loads(sound)
         part = random.choice(sorted(answer["response"]))
-        data = bytearray(websafe_decode(answer["response"][part]))
+        data = bytearray(urlsafe_b64decode(answer["response"][part] + "=="))
         data[random.randrange(len(data))] ^= 1 << random.randrange(8)
-        answer["response"][part] = websafe_encode(bytes(data))
+        answer["response"][part] = urlsafe_b64encode(data).decode().rstrip("=")
         with pytest.raises(NefiaError) as raised:
             await device.send(json.dumps(answer))
         assert raised.value.details["reason"] in ("bad_passkey", "old_challenge")
@@ -184,6 +184,14 @@ async def test_a_portal_without_a_host_name_makes_no_such_link(office, url):
     office.portal = evolve(PORTAL, url=url)
     with pytest.raises(InvalidConfiguration, match="host name"):
         await office.link(passkey=True)
+
+
+async def test_a_voter_with_0_3_0_holds_back_only_the_links_that_enrol(unformed):
+    unformed.cluster.settings = evolve(unformed.cluster.settings, features=4)
+    await unformed.cluster.form("n1")
+    await unformed.admin()
+    with pytest.raises(NewerFormat):
+        await unformed.link(passkey=True)
 
 
 async def test_no_visitor_loads_the_library_while_nobody_has_a_passkey(office, monkeypatch):

@@ -12,6 +12,8 @@ GRANTS = "nefia/state/tunnels/grants.py"
 VISITORS = "nefia/state/tunnels/visitors.py"
 MIDDLEWARE = "nefia/portal/middleware.py"
 PEOPLE = "nefia/hub/people/claims.py"
+PASSKEYS = "nefia/state/tunnels/passkeys.py"
+WEBAUTHN = "nefia/hub/people/webauthn.py"
 RECEIPTS = "nefia/hub/actions/receipts.py"
 KEEPER = "nefia/portal/certificate.py"
 IMPORT = "nefia/hub/actions/peer_import.py"
@@ -37,6 +39,30 @@ def _http(name: str, old: str, new: str, test: str) -> Mutant:
 
 
 PORTAL_MUTANTS = (
+    _without("any link enrols", "nefia/hub/actions/passkeys.py", "not link.may_enrol", "passkeys"),
+    _without(
+        "a passkey replaces another", PASSKEYS, "passkey.id in self.table.records", "passkeys"
+    ),
+    _without("an answer repeats", PASSKEYS, "command.challenged_ms <= passkey.used_ms", "passkeys"),
+    _without("a sign-in outlives its passkey", PASSKEYS, "grant.passkey in ids", "passkeys"),
+    _without(
+        "any challenge works", WEBAUTHN, "not hmac.compare_digest(challenge, genuine)", "passkeys"
+    ),
+    _without("a passkey works at any origin", WEBAUTHN, "origin == url", "passkeys", "True"),
+    _without(
+        "a restore revives a passkey",
+        "nefia/state/records/passkeys.py",
+        "Restore.LOCAL",
+        "passkeys",
+        "Restore.PREFER_PRESENT",
+    ),
+    _without(
+        "a leaver keeps passkeys",
+        "nefia/state/tunnels/people.py",
+        "self.passkeys(identity)",
+        "passkeys",
+        "()",
+    ),
     _without("ACME forgets its order", KEEPER, "self._state.order_url or ", "acme", ""),
     _without("ACME ignores Retry-After", KEEPER, "0 < asked < 2 * MAX_RETRY_AFTER_SECONDS", "acme"),
     _without("ACME crashes freely", KEEPER, "self._after_pause(self._state.attempts)", "acme", "0"),

@@ -80,6 +80,7 @@ class PasskeyActions:
         url, now = self._grants.portal()[0].url, self._hubs.now()
 
         def run() -> T:
+            import nefia.tls.openssl  # noqa: F401  It must configure OpenSSL before fido2 loads it.
             from nefia.hub.people.webauthn import RelyingParty
 
             return work(RelyingParty(url, self._challenge_key, now))
