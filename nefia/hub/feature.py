@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
+
 import trio
 
 from nefia.admin.actions.context import Context
 from nefia.api.status import Status
 from nefia.base.clock import sleep
 from nefia.config.schema.services import ServiceConfig, WireguardConfig
+from nefia.config.tunnel.references import tunnel_names
 from nefia.hub.access.enforcer import Enforcers
 from nefia.hub.access.member_ports import member_ports
 from nefia.hub.actions.acme import AcmeActions
@@ -25,10 +28,12 @@ from nefia.hub.actions.rechecks import Rechecks
 from nefia.hub.actions.restore import RestoreActions
 from nefia.hub.actions.rule_admin import RuleAdmin
 from nefia.hub.gateway.keeper import Gateways
+from nefia.hub.gateway.uplinks import Uplinks
 from nefia.hub.hubs import Hubs, tunnels_of
 from nefia.hub.peers.replicated_state import ReplicaTunnelStore
 from nefia.hub.service import Tunnel
 from nefia.hub.standby import stay_prepared
+from nefia.services.checks.eligibility import Condition
 from nefia.services.factory import Site
 from nefia.services.kinds import Parts
 
@@ -72,6 +77,8 @@ class HubServices:
         )
         self._recall_wanted = trio.Event()
         site.node.returning_members.observers.append(self._reclaim_peers)
+        self._uplinks: dict[str, Uplinks] = {}
+        site.nursery.start_soon(self._close_uplinks)
         site.nursery.start_soon(self._gateways.run)
         site.nursery.start_soon(self._recall_peers)
         if site.has_guard:
@@ -85,6 +92,21 @@ class HubServices:
         store = ReplicaTunnelStore(replica, config.name, parts.configured, parts.is_started)
         enforcer = self._enforcers.of(config.interface)
         return Tunnel(parts.guarded(), store, parts.clock, gateways=gateways, enforcer=enforcer)
+
+    def conditions(self, services: Sequence[ServiceConfig]) -> Iterator[Condition]:
+        names = tunnel_names(services)
+        for gone in self._uplinks.keys() - names:
+            self._uplinks.pop(gone).close()
+        for name in names:
+            new = Uplinks(name, self._site.node.replica, self._site.clock)
+            yield self._uplinks.setdefault(name, new).condition(services)
+
+    async def _close_uplinks(self) -> None:
+        try:
+            await trio.sleep_forever()
+        finally:
+            for each in self._uplinks.values():
+                each.close()
 
     def annotate(self, status: Status) -> None:
         status.add(*self._enforcers.remarks())

@@ -16,7 +16,7 @@ from nefia.base.clock import NodeClock, sleep
 from nefia.base.streams import Network
 from nefia.config import ServiceConfig
 from nefia.node.node import Node
-from nefia.services.checks.eligibility import EligibilityCheck
+from nefia.services.checks.eligibility import Condition, EligibilityCheck
 from nefia.services.checks.health import Health
 from nefia.services.conntrack.sync import ConntrackSync
 from nefia.services.embedded import EmbeddedService
@@ -48,6 +48,9 @@ class Extension(Protocol):
 
     def make(self, config: ServiceConfig, parts: Parts) -> Service | None:
         """Return the service if it is of this feature's kind."""
+
+    def conditions(self, services: Sequence[ServiceConfig]) -> Iterable[Condition]:
+        """Return what a node needs in order to run these services well."""
 
     def annotate(self, status: Status) -> None: ...
 
@@ -109,6 +112,7 @@ class ServiceFactory:
             self._health,
             stop_budget,
             is_installing,
+            lambda configs: [it for each in self._extensions for it in each.conditions(configs)],
         )
         nursery.start_soon(self._health.run)
         if node.may_lead:

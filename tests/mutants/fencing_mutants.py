@@ -211,7 +211,7 @@ FENCING_MUTANTS = (
     _mutant(
         "one failure of can_run makes a node ineligible",
         "nefia/services/checks/eligibility.py",
-        "needed = config.can_run_failures if",
+        "needed = condition.failures if",
         "needed = 1 if",
         "tests/services/test_checks.py::test_can_run_has_a_threshold",
     ),

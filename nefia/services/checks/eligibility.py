@@ -6,7 +6,8 @@ on its services lasts. The other conditions, such as a drain, are in the replica
 failed checks are also counted, so that the least affected node leads while none is eligible.
 
 Nodes check at different moments. So when a `can_run` has a new result on another member, this node
-runs its own at once, which shows the leader whether the change affects both.
+runs its own at once, which shows the leader whether the change affects both. A feature's own
+`Condition` counts as one more `can_run`.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from functools import partial
 
 import structlog
 import trio
-from attrs import define
+from attrs import define, frozen
 
 from nefia.api.remarks.causes import FailedCheck
 from nefia.base.clock import NodeClock, sleep, tick
@@ -58,23 +59,41 @@ MAX_RERUNS = 4
 """How often in one `check_interval` other members can make a `can_run` run out of turn."""
 FATAL = ("guard", "hold")
 """The checks whose failure keeps every service from starting."""
-LINK, CAN_RUN, WEIGHTED = "link of ", "can_run of ", "weighted can_run of "
-"""The prefixes of the checks that each service has for itself."""
+LINK, WEIGHTED = "link of ", "weighted can_run of "
+"""The prefixes of checks that each service has for itself."""
 
 _log = structlog.get_logger("nefia.services")
 
 
+@frozen
+class Condition:
+    """A service's `can_run`, or a check like it: the service would start, but be of less use."""
+
+    check: str
+    service: str
+    ask: Callable[[], Awaitable[str]]
+    """Returns the error, or ""."""
+    interval: float
+    failures: int
+    successes: int
+    weight: int = 0
+
+    @property
+    def name(self) -> str:
+        return f"{self.check} of {self.service}"
+
+
 @define
 class _Verdict:
-    """Whether a service's `can_run` counts as failed. Only a run of other results changes that."""
+    """Whether a condition counts as failed. Only a run of other results changes that."""
 
     error: str
     contrary: int = 0
     """The results in a row that have contradicted the verdict."""
 
-    def add(self, error: str, config: ServiceConfig) -> None:
+    def add(self, error: str, condition: Condition) -> None:
         self.contrary = self.contrary + 1 if bool(error) != bool(self.error) else 0
-        needed = config.can_run_failures if error else config.can_run_successes
+        needed = condition.failures if error else condition.successes
         if not 0 < self.contrary < needed:
             self.error, self.contrary = error, 0
 
@@ -91,7 +110,10 @@ class EligibilityCheck:
         health: Health,
         stop_budget: float = math.inf,
         is_installing: Callable[[], bool] = lambda: False,
+        more: Callable[[Sequence[ServiceConfig]], Sequence[Condition]] = lambda configs: (),
     ) -> None:
+        self._more = more
+        self._conditions: list[Condition] = []
         self._is_installing = is_installing
         self._needs_nftables = needs_nftables(stop_budget)
         self._member_health = member_health
@@ -107,11 +129,11 @@ class EligibilityCheck:
         self._pending: set[str] = set()
         """The checks that have no result yet."""
         self._verdicts: dict[str, _Verdict] = {}
-        """By service. The first result is the first verdict."""
+        """By condition. The first result is the first verdict."""
         self._last_failed: set[str] = set()
-        """The services whose `can_run` failed in its last run, even one out of turn."""
+        """The conditions that failed in their last run, even one out of turn."""
         self._rechecked: dict[str, dict[str, int]] = {}
-        """By service, the other members' `turns` when that run began."""
+        """By condition, the other members' `turns` when that run began."""
         self._held_since = math.inf
         self._threads = trio.CapacityLimiter(MAX_HUNG_THREADS)
         self._problems_thread = trio.CapacityLimiter(1)
@@ -132,11 +154,12 @@ class EligibilityCheck:
         while True:
             self._reconfigured = trio.Event()
             async with trio.open_nursery() as nursery:
+                self._conditions = [*self._can_runs(), *self._more(self._configs)]
                 checks = dict(self._checks())
                 self._standing = self._failing
                 self._reasons = dict.fromkeys(checks, "")
                 self._pending = {*checks}
-                self._rechecked = {each.name: {} for each in self._configs if each.has_can_run}
+                self._rechecked = {each.name: {} for each in self._conditions}
                 if not self._rechecked:
                     self._member_health.update(latest=None)
                 for check in checks.values():
@@ -158,10 +181,20 @@ class EligibilityCheck:
             yield "files", partial(self._repeat, "files", self._unreadable, FILES_SECONDS)
         for name, check in dict(filter(None, (kind_of(e).can_run for e in self._configs))).items():
             yield name, partial(self._repeat, name, partial(check, self._configs), FILES_SECONDS)
-        for config in self._configs:
-            if config.has_can_run:
-                name = (WEIGHTED if config.can_run_weight else CAN_RUN) + config.name
-                yield name, partial(self._repeat_can_run, name, config)
+        for each in self._conditions:
+            name = WEIGHTED + each.service if each.weight else each.name
+            yield name, partial(self._repeat_can_run, name, each)
+
+    def _can_runs(self) -> Iterator[Condition]:
+        for it in self._configs:
+            if it.has_can_run:
+                ask, in_a_row = (
+                    partial(self._health.can_run, it),
+                    (it.can_run_failures, it.can_run_successes),
+                )
+                yield Condition(
+                    "can_run", it.name, ask, it.check_interval, *in_a_row, it.can_run_weight
+                )
 
     @property
     def _failing(self) -> dict[str, str]:
@@ -181,7 +214,7 @@ class EligibilityCheck:
             "failing": tuple(map(_failed_check, vital)),
         }
         fatal = sum(what in FATAL for what in vital)
-        can_run = sum(what.startswith(CAN_RUN) for what in vital)
+        can_run = sum(what in self._verdicts for what in vital)
         lost = self._member_health.own.failed.weight
         if not self._pending:
             weights = {WEIGHTED + each.name: each.can_run_weight for each in self._configs}
@@ -239,32 +272,32 @@ class EligibilityCheck:
             grace = INSTALL_GRACE_SECONDS if self._is_installing() else LEADER_GRACE_SECONDS
         return hold if now >= self._held_since + grace else ""
 
-    async def _repeat_can_run(self, what: str, config: ServiceConfig) -> None:
+    async def _repeat_can_run(self, what: str, condition: Condition) -> None:
         """Runs out of turn do not count toward the thresholds, which would otherwise shrink."""
         members = self._member_health
         while True:
-            self._report(what, self._judge(config, await self._can_run(config)))
-            due = self._clock.now() + config.check_interval
+            self._report(what, self._judge(condition, await self._can_run(condition)))
+            due = self._clock.now() + condition.interval
             for _ in range(MAX_RERUNS):
                 with self._clock.deadline_scope(due) as interval:
-                    while members.turns_of_others() == self._rechecked[config.name]:
+                    while members.turns_of_others() == self._rechecked[condition.name]:
                         await members.changed.wait()
                 if interval.cancelled_caught or self._clock.now() >= due:
                     break
-                await self._can_run(config)
+                await self._can_run(condition)
             await sleep(self._clock, max(0.0, due - self._clock.now()))
 
-    async def _can_run(self, config: ServiceConfig) -> str:
+    async def _can_run(self, condition: Condition) -> str:
         """Run the check once, report that as the latest result, and return its error."""
         members, seen = self._member_health, self._member_health.turns_of_others()
-        error = await self._health.can_run(config)
-        has_turned = bool(error) != (config.name in self._last_failed)
+        error = await condition.ask()
+        has_turned = bool(error) != (condition.name in self._last_failed)
         if has_turned:
-            self._last_failed ^= {config.name}
-        self._rechecked[config.name] = seen
+            self._last_failed ^= {condition.name}
+        self._rechecked[condition.name] = seen
         is_complete = all(each == seen for each in self._rechecked.values())
         failing = self._last_failed & self._rechecked.keys()
-        weights = [abs(each.can_run_weight) for each in self._configs if each.name in failing]
+        weights = [abs(each.weight) for each in self._conditions if each.name in failing]
         members.update(
             latest=FailedChecks(can_run=weights.count(0), weight=sum(weights)),
             turns=members.own.turns + has_turned,
@@ -272,14 +305,14 @@ class EligibilityCheck:
         )
         return error
 
-    def _judge(self, config: ServiceConfig, error: str) -> str:
-        """Add a result to the service's verdict, and return that."""
-        had_failed = config.name in self._verdicts and bool(self._verdicts[config.name].error)
-        verdict = self._verdicts.setdefault(config.name, _Verdict(error))
-        verdict.add(error, config)
-        if config.can_run_weight and had_failed != bool(verdict.error):
+    def _judge(self, condition: Condition, error: str) -> str:
+        """Add a result to the condition's verdict, and return that."""
+        had_failed = condition.name in self._verdicts and bool(self._verdicts[condition.name].error)
+        verdict = self._verdicts.setdefault(condition.name, _Verdict(error))
+        verdict.add(error, condition)
+        if condition.weight and had_failed != bool(verdict.error):
             result = verdict.error or "it passes again"
-            _log.warning("weighted_check_changed", service=config.name, result=result)
+            _log.warning("weighted_check_changed", service=condition.service, result=result)
         return verdict.error
 
     async def _unreadable(self) -> str:
@@ -295,10 +328,8 @@ class EligibilityCheck:
 
 
 def _failed_check(what: str) -> FailedCheck:
-    for prefix, check in ((LINK, "link"), (CAN_RUN, "can_run")):
-        if what.startswith(prefix):
-            return FailedCheck(check, what.removeprefix(prefix))
-    return FailedCheck(what)
+    check, _, service = what.partition(" of ")
+    return FailedCheck(check, service)
 
 
 async def _why_unfenced(guard: Guard) -> str:

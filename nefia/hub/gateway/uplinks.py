@@ -1,0 +1,146 @@
+"""Finds out whether this node has lost the way to a network that a hub's clients are given.
+
+Each route that has worked is remembered, because network managers remove a link's routes with its
+carrier, and the default route then hides the loss. A route that this node never had is not missed,
+nor is one whose link was deleted: only the leader may have it, as for the networks behind peers.
+"""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Collection, Iterable, Sequence
+from contextlib import closing, suppress
+from ipaddress import IPv4Network, IPv6Network, ip_network
+from typing import TypeAlias
+
+import trio
+
+from nefia.base.clock import NodeClock
+from nefia.config.schema.services import MAIN_TABLE, ServiceConfig
+from nefia.config.tunnel.client_routes import PRIVATE_NETWORKS, is_within
+from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink
+from nefia.hub.link.route_lookup import Way, link_state, way_to
+from nefia.hub.link.route_watch import RouteWatch
+from nefia.node.replication.replica import Replica
+from nefia.services.checks.eligibility import Condition
+from nefia.state.records import ClientSettings
+
+Network: TypeAlias = IPv4Network | IPv6Network
+
+INTERVAL_SECONDS, IN_A_ROW = 1.0, 4
+"""The ports of one switch may go down, or come back, two seconds apart without moving anything."""
+MAX_NETWORKS = 256
+FEATURE_LEVEL = 5
+"""An older member does not check, and would seem better during a fault that it shares."""
+
+
+def given_networks(clients: Iterable[ClientSettings]) -> list[Network]:
+    """Return the first `MAX_NETWORKS` of the clients' routes and private name servers."""
+    texts: list[str] = []
+    for client in dict.fromkeys(clients):
+        texts += client.routes or ()
+        texts += (each for each in client.dns or () if is_within(each, PRIVATE_NETWORKS))
+    return [*map(ip_network, [*dict.fromkeys(texts)][:MAX_NETWORKS])]
+
+
+class Ways:
+    """The routes by which this machine has reached some networks."""
+
+    def __init__(self) -> None:
+        self._known: dict[Network, Way] = {}
+
+    def losses(self, given: Sequence[Network], of_leader: Collection[str] = ()) -> list[str]:
+        """Return a clause for each lost network. Blocks. Raises OSError.
+
+        `of_leader` has the virtual IPs and the destinations whose routes go with the services.
+        """
+        moving = [ip_network(each, strict=False) for each in of_leader]
+        with closing(Netlink(NETLINK_ROUTE)) as netlink:
+            own = netlink.addresses()
+            # A route such as 10.0.0.0/8 also stands for the attached networks within it. A bridge
+            # there is usually that of containers, and loses its carrier with the last of them.
+            attached = [
+                network
+                for index, network in dict.fromkeys((index, at.network) for index, at in own)
+                if (link := link_state(netlink, index)) and not (link.fault or link.is_bridge)
+            ]
+            wide = [each for each in given if each.prefixlen]
+            inner = [it for it in (*self._known, *attached) if _is_inside(it, wide)]
+            networks, ips = dict.fromkeys((*given, *inner)), {at.ip for _, at in own}
+            self._known = {it: way for it, way in self._known.items() if it in networks}
+            found = []
+            for network in networks:
+                # The first address may be a broadcast or anycast address.
+                middle = network.num_addresses // 2
+                ip = network[middle - 1] if network[middle] in ips else network[middle]
+                moves = any(ip in each for each in moving)
+                if why := self._why_lost(netlink, network, way_to(netlink, ip.packed), moves):
+                    found.append(f"{network}, since {why}")
+            return found
+
+    def _why_lost(self, netlink: Netlink, network: Network, now: Way | None, moves: bool) -> str:
+        before = self._known.get(network)
+        if before and (link := link_state(netlink, before.link)):
+            if link.fault and (now is None or (now.is_default and not before.is_default)):
+                return link.fault
+            if now is None and not moves:
+                return "its route is gone"
+        if now is None or not (link := link_state(netlink, now.link)):
+            return ""
+        self._known[network] = now
+        return link.fault
+
+
+def _is_inside(network: Network, others: Iterable[Network]) -> bool:
+    return any(network[0] in each and network[-1] in each for each in others)
+
+
+class Uplinks:
+    """The check of one hub, on the leader and on standbys. It looks only after a change."""
+
+    def __init__(self, service: str, replica: Replica, clock: NodeClock) -> None:
+        self._service, self._replica, self._clock = service, replica, clock
+        self._ways, self._thread = Ways(), trio.CapacityLimiter(1)
+        self._watch = RouteWatch("lo")  # A standby has no link of the tunnel.
+        self._seen: tuple[object, object] = (None, None)
+        self._given: list[Network] = []
+        self._lost: list[str] = []
+
+    def condition(self, services: Sequence[ServiceConfig]) -> Condition:
+        moving = [it for each in services for it in each.destinations(str(MAIN_TABLE), but="lo")]
+        moving += (it for each in services for it in getattr(each, "all_addresses", ()))
+        return Condition(
+            "uplink", self._service, lambda: self._ask(moving), INTERVAL_SECONDS, IN_A_ROW, IN_A_ROW
+        )
+
+    async def _ask(self, of_leader: Collection[str]) -> str:
+        if self._replica.feature_level < FEATURE_LEVEL:
+            return ""
+        profiles = self._replica.applier.machine.tunnels.profiles
+        tables = profiles.defaults.records, profiles.table.records
+
+        def look() -> tuple[list[Network], list[str]]:
+            own = (
+                it.client for each in tables for it in each.values() if it.service == self._service
+            )
+            given = given_networks(own)
+            return given, self._ways.losses(given, of_leader)
+
+        has_changed = bool(self._given) and self._watch.take_change()
+        if not any(tables):
+            self._given, self._lost = [], []
+        elif has_changed or self._lost or any(map(operator.is_not, tables, self._seen)):
+            self._seen = (None, None)
+            # If the kernel does not answer, the last result stands.
+            with (
+                suppress(OSError),
+                self._clock.deadline_scope(self._clock.now() + INTERVAL_SECONDS),
+            ):
+                self._given, self._lost = await trio.to_thread.run_sync(
+                    look, abandon_on_cancel=True, limiter=self._thread
+                )
+                self._seen = tables
+        return f"it cannot route from {self._service} to {self._lost[0]}" if self._lost else ""
+
+    def close(self) -> None:
+        self._watch.close()
