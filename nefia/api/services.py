@@ -188,6 +188,19 @@ class UnitNotReloaded(StatusWarning, tag="unit_not_reloaded"):
     )
 
 
+class UnitPartsUnlisted(StatusWarning, tag="unit_parts_unlisted"):
+    """A unit's work is done by other units, which are not in `services:`."""
+
+    unit: str
+    parts: tuple[str, ...]
+    """The other units."""
+
+    says = (
+        "{unit} leaves its work to {parts}, which can start on any node and fail unnoticed; add "
+        "each to services: with kind: systemd and unit: NAME, before {unit} or in its place"
+    )
+
+
 class UnitUngated(Notice, tag="unit_ungated"):
     """An enabled unit has left `services:`, so nothing keeps it from starting on every node."""
 

@@ -57,14 +57,19 @@ config.add_command(config_history.diff)
 @pass_setup
 def check(setup: Setup, file: str | None) -> None:
     """Validate nefia.yaml, or FILE, as the daemon does when it starts."""
+    import trio
+
+    from nefia.base.clock import TrioNodeClock
     from nefia.config.files.reading import collect
     from nefia.config.kinds import advice
-    from nefia.services.systemd_units import leaving
+    from nefia.services import systemd_units
 
     if file is not None:
         setup.config = file
     config = setup.load()
-    notes = [*_lacking(config), *advice(config), *leaving(config.state_dir, config.services)]
+    notes = [*_lacking(config), *advice(config)]
+    notes += systemd_units.leaving(config.state_dir, config.services)
+    notes += trio.run(systemd_units.advice, config.services, TrioNodeClock())
     try:
         collect(config)
     except NefiaError as error:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import math
+import re
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -17,7 +18,7 @@ from pathlib import Path
 import structlog
 import trio
 
-from nefia.api.services import UnitUngated
+from nefia.api.services import UnitPartsUnlisted, UnitUngated
 from nefia.base.atomic_files import write_atomically
 from nefia.base.clock import NodeClock
 from nefia.base.errors import ServiceFailed
@@ -38,6 +39,10 @@ _OWNER = "# Written, and removed with the service, by the nefia whose state dire
 _USABILITY = ("Id", "LoadState", "Type", "RemainAfterExit", "DropInPaths", "ExecCondition")
 """The properties that `_why_unusable` reads."""
 _ENDING = ("ActiveState", "Result", "Job")
+_PULLED_IN = ("Wants", "Requires", "BindsTo", "Upholds")
+_PARTS = ("Type", "ExecStart", "ConsistsOf", "BoundBy", *_PULLED_IN)
+"""The properties that `_parts_of` reads."""
+ASK_SECONDS = 5.0
 _SKIPPED = "Not started: only the leader runs this unit. See nefia service list."
 _LOCKED = 75
 _SCRIPT = (
@@ -139,6 +144,7 @@ class Units:
         """The units whose gate a later drop-in has reset."""
         self._ungated: set[str] = set()
         """The units that have lost their gate, until systemd says that they are not enabled."""
+        self._unlisted: list[UnitPartsUnlisted] = []
         self._threads = trio.CapacityLimiter(1)
         self._reconfigured = trio.Event()
         self._watched: dict[trio.MemorySendChannel[str], str] = {}
@@ -150,8 +156,8 @@ class Units:
     def reconfigured(self) -> None:
         self._reconfigured.set()
 
-    def remarks(self) -> list[UnitUngated]:
-        return [UnitUngated(unit) for unit in sorted(self._ungated)]
+    def remarks(self) -> list[UnitUngated | UnitPartsUnlisted]:
+        return [*map(UnitUngated, sorted(self._ungated)), *self._unlisted]
 
     async def run(self, clock: NodeClock) -> None:
         """Keep the drop-ins and watch the units that run, until cancelled."""
@@ -188,7 +194,7 @@ class Units:
         """Report the watched units that have ended, and stop those that run without a gate."""
         watched = dict(self._watched)
         units = sorted({*self._wanted(), *watched.values()})
-        shown = dict(zip(units, await show(units, *_USABILITY, *_ENDING), strict=True))
+        shown = dict(zip(units, await show(units, *_USABILITY, *_ENDING, *_PARTS), strict=True))
         for channel, unit in watched.items():
             if reason := _why_ended(shown[unit]):
                 with suppress(trio.WouldBlock):
@@ -196,6 +202,7 @@ class Units:
         self._reset = {unit for unit in units if _is_reset(shown[unit])}
         if strays := [u for u in sorted(self._reset - self._started()) if not _why_ended(shown[u])]:
             await systemctl("stop", "--no-block", *strays)
+        self._unlisted = await _unlisted_parts(shown)
 
     async def _forget_disabled(self) -> None:
         units = sorted(self._ungated)
@@ -275,6 +282,37 @@ async def remove_gates(state_dir: Path) -> None:
 def _words(value: str) -> list[str]:
     """Split a list of units. systemctl quotes a name that has a backslash."""
     return [word.strip('"').replace("\\\\", "\\") for word in value.split()]
+
+
+def _parts_of(shown: dict[str, str]) -> set[str]:
+    """Return the services that do a unit's work, as opposed to those that it merely needs."""
+
+    def services(*names: str) -> set[str]:
+        return {unit for name in names for unit in _words(shown[name]) if unit.endswith(".service")}
+
+    pulled_in, stopped_with = services(*_PULLED_IN), services("ConsistsOf", "BoundBy")
+    programs = {Path(each).name for each in re.findall(r"\{ path=(\S+)", shown["ExecStart"])}
+    if shown["Type"] == "oneshot" and programs <= {"true", "echo"}:
+        return stopped_with or pulled_in
+    return stopped_with & pulled_in
+
+
+async def _unlisted_parts(listed: dict[str, dict[str, str]]) -> list[UnitPartsUnlisted]:
+    found = []
+    for unit, shown in listed.items():
+        parts = await show(sorted(_parts_of(shown) - listed.keys()), "Id", "LoadState")
+        if installed := tuple(each["Id"] for each in parts if each["LoadState"] == "loaded"):
+            found.append(UnitPartsUnlisted(unit, installed))
+    return found
+
+
+async def advice(services: Iterable[ServiceBase], clock: NodeClock) -> list[str]:
+    """Return a warning for each unit whose work is done by others that are no services."""
+    units = [unit for each in services for unit in each.units]
+    with suppress(ServiceFailed), clock.deadline_scope(clock.now() + ASK_SECONDS):
+        shown = dict(zip(units, await show(units, *_PARTS), strict=True))
+        return [*map(str, await _unlisted_parts(shown))]
+    return []  # This machine may not be the one that is to run them.
 
 
 def _why_unusable(unit: str, shown: dict[str, str]) -> str:

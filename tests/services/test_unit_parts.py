@@ -1,0 +1,52 @@
+"""Units that leave their work to others. tests/trials/scenarios/units.py has Debian's real one."""
+
+import pytest
+
+from nefia.base.clock import TrioNodeClock
+from nefia.config.schema.systemd import SystemdConfig
+from nefia.services import systemd_units
+from tests.waiting import eventually
+
+IDLE = "Type=oneshot\nExecStart={ path=/bin/true ; argv[]=/bin/true }\n"
+SERVER = "Type=notify\nExecStart={ path=/usr/bin/db ; argv[]=/usr/bin/db true }\n"
+PART = "db@main.service"
+
+
+@pytest.mark.parametrize(
+    ("shown", "is_named"),
+    [
+        (f"{IDLE}Wants={PART} dbus.service\nConsistsOf={PART}", True),
+        (f"{IDLE}ConsistsOf={PART}", True),
+        (f"{IDLE}Requires=system.slice {PART}\nWants=missing.service", True),
+        (f"{SERVER}Wants={PART}\nBoundBy={PART}", True),
+        (f"{SERVER}Requires={PART}", False),
+        (f"{SERVER}ConsistsOf={PART}", False),
+        (f"{IDLE}Requires=sysinit.target", False),
+    ],
+    ids=["postgresql", "openvpn", "bare", "worker", "dependency", "dependent", "nothing"],
+)
+async def test_the_real_units_are_named_until_they_are_listed(
+    shown, is_named, tmp_path, monkeypatch, nursery
+):
+    asked = []
+
+    def described(unit):
+        state = "not-found" if unit == "missing.service" else "loaded"
+        return f"Id={unit}\nLoadState={state}" + f"\n{shown}" * (unit == "db.service")
+
+    async def systemctl(verb, *arguments):
+        asked.append(verb)
+        return "\n\n".join(map(described, arguments[1:]))
+
+    monkeypatch.setattr(systemd_units, "DROP_INS", tmp_path)
+    monkeypatch.setattr(systemd_units, "systemctl", systemctl)
+    listed, clock = {"db.service"}, TrioNodeClock()
+    units = systemd_units.Units(tmp_path, lambda: listed, set)
+    nursery.start_soon(units.run, clock)
+    await eventually(lambda: "daemon-reload" in asked)
+    assert [each.parts for each in units.remarks()] == [(PART,)] * is_named
+    notes = await systemd_units.advice([SystemdConfig(name="db", unit="db.service")], clock)
+    assert notes == [*map(str, units.remarks())]
+    listed.add(PART)
+    units.reconfigured()
+    await eventually(lambda: not units.remarks())
