@@ -62,9 +62,9 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
         return ConfigKind()
     match service:
         case CommandConfig():
-            return ConfigKind(checks=(services.check_commands,))
+            return ConfigKind(checks=(services.check_commands,), advice=services.sandbox_advice)
         case HookConfig():
-            return ConfigKind()
+            return ConfigKind(advice=services.sandbox_advice)
         case WireguardConfig():
             return ConfigKind(
                 host_checks=(wireguard.check_tunnels,),

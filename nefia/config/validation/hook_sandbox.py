@@ -1,4 +1,4 @@
-"""Finds what a tunnel's hook may do under `wg-quick@`, but not under nefia-guard.service.
+"""Finds what a hook or a command may do in root's shell, but not under nefia-guard.service.
 
 The search is best effort. It reads the hook and the shell scripts that it names by their full path,
 and cannot see what other programs do, or what a variable holds.
@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator
+import shlex
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -16,24 +17,39 @@ from nefia.base.secret_files import OversizedFile, read_file
 
 MAX_SCRIPT_BYTES = 256 * 1024
 
-_BEFORE_COMMAND = r"(?:^|[;&|(`{!]|\b(?:then|do|else|if|sudo|exec|cmd)\s)\s*(?:/[\w/]*/)?"
+_WRAPPER = r"then|do|else|if|while|until|sudo|exec|cmd|env|(?:timeout|flock)\s+\S+"
+_BEFORE_COMMAND = rf"(?:^|[;&|(`{{!]|\b(?:{_WRAPPER})\s)\s*(?:/[\w/]*/)?"
 _ARGUMENTS = r"[^;&|\n]*"
 _PATH = r"""[^\s;&|()'"<>`]+"""
 _READ_ONLY = rf"""["']?(/(?!(?:run|etc|var|tmp|dev|proc|sys|root|home)\b)\w{_PATH})["']?"""
 _PRIVILEGED = (
     r"ip\s+(?:netns\s+(?:add|del\w*|exec|attach)|-n(?:etns)?|vrf\s+exec)|nsenter|unshare|chroot"
-    r"|u?mount(?=\s+[-/\w])|chattr|setcap|dmesg|hwclock|ntpdate|date\s+-s|hostname(?=\s+\w)"
+    r"|chattr|setcap|dmesg|hwclock|ntpdate|date\s+-s|hostname(?=\s+\w)"
     rf"|bpftool|tc(?=\s{_ARGUMENTS}\bbpf)|ip(?=\s{_ARGUMENTS}\bxdp)|podman|gpg|pass|tpm2_\w+"
 )
 """These need a capability, a namespace, a device or a writable home directory."""
+_OF_VOLUMES = (
+    r"""u?mount(?:\.\w+)?(?=[ \t]+[-/\w"'$])|sshfs|fusermount3?|losetup|cryptsetup|drbdadm|mdadm"""
+    r"|lvchange|vgchange|zpool|zfs"
+)
 _WRITES = (
     "writes {}, which is read-only in the sandbox of nefia-guard.service; write below /etc, /var "
     "or /run, or add ReadWritePaths= with systemctl edit nefia-guard"
+)
+_RUNS = (
+    "runs {}, which does not work in the sandbox of nefia-guard.service; put systemd-run "
+    "--wait --pipe --collect before that command"
 )
 _SIGNS = {
     rf">\s*{_READ_ONLY}": _WRITES,
     rf"{_BEFORE_COMMAND}(?:tee|touch|mkdir|rm|sed\s+-i)\b{_ARGUMENTS}\s{_READ_ONLY}": _WRITES,
     rf"{_BEFORE_COMMAND}(?:cp|mv|ln|install)\b{_ARGUMENTS}\s{_READ_ONLY}\s*(?:$|[;&|)])": _WRITES,
+    rf"{_BEFORE_COMMAND}({_PRIVILEGED})(?![^\s;&|)])": _RUNS,
+    rf"{_BEFORE_COMMAND}({_OF_VOLUMES})(?![^\s;&|)])": (
+        f"{_RUNS}. For a volume that only the leader may have, follow docs/volumes.md instead"
+    ),
+}
+_SIGNS_IN_TUNNELS = _SIGNS | {
     rf"(?<![\w/.])((?:/var)?/tmp/{_PATH})": (
         "uses {}, which other programs do not see, since nefia-guard.service has a private /tmp; "
         "to share a file, put it below /run"
@@ -41,10 +57,6 @@ _SIGNS = {
     rf"(?<![\w/.])((?:/root|/home|~)/{_PATH})": (
         "uses {}, which nefia-guard.service of the Debian package cannot see; move it below "
         "/etc/wireguard, from where a push also copies it"
-    ),
-    rf"{_BEFORE_COMMAND}({_PRIVILEGED})(?![^\s;&|)])": (
-        "runs {}, which does not work in the sandbox of nefia-guard.service; put systemd-run "
-        "--wait --pipe --collect before that command"
     ),
     r"\$\{?(WG_CONFIG)\b": "reads ${}, which only wg-quick sets; use the output of wg-quick strip",
 }
@@ -55,20 +67,32 @@ _OF_DISTRIBUTION = ("/bin/", "/sbin/", "/usr/bin/", "/usr/sbin/")
 """Scripts there have branches for every purpose."""
 
 
-def obstacles(hook: str) -> Iterator[str]:
+def command_obstacles(argv: Sequence[str]) -> Iterator[str]:
+    """Do the same as `obstacles` for a program with its arguments."""
+    line = shlex.join(argv)
+    if not _OUTSIDE.search(argv[0] + " "):
+        for shell, option, script in zip(argv, argv[1:], argv[2:], strict=False):
+            if shell.endswith("sh") and re.fullmatch(r"-\w*c", option):
+                line = script
+    return obstacles(line, _SIGNS)
+
+
+def obstacles(hook: str, signs: Mapping[str, str] = _SIGNS_IN_TUNNELS) -> Iterator[str]:
     """Yield a predicate with its remedy for each such thing in a line of bash. Blocks."""
-    yield from _obstacles_in(hook)
+    yield from _obstacles_in(hook, signs)
     for path in dict.fromkeys(re.findall(rf"(?<![\w/.])/{_PATH}", _OUTSIDE.sub("", hook))):
         if os.path.isfile(path) and not path.startswith((*_OF_DISTRIBUTION, "/proc/", "/sys/")):
             with suppress(OSError, OversizedFile):
                 if _SCRIPT.match(content := read_file(Path(path), MAX_SCRIPT_BYTES)):
                     # A script has variables of its own.
                     script = content.decode(errors="replace").replace("WG_CONFIG", "")
-                    yield from (f"runs {path}, which {each}" for each in _obstacles_in(script))
+                    yield from (
+                        f"runs {path}, which {each}" for each in _obstacles_in(script, signs)
+                    )
 
 
-def _obstacles_in(script: str) -> Iterator[str]:
+def _obstacles_in(script: str, signs: Mapping[str, str]) -> Iterator[str]:
     inside = _OUTSIDE.sub("", script)
-    for sign, predicate in _SIGNS.items():
+    for sign, predicate in signs.items():
         if found := re.search(sign, inside, re.MULTILINE):
             yield predicate.format(found[1])

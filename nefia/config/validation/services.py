@@ -28,6 +28,16 @@ def check_commands(config: Config) -> Iterator[Finding]:
             yield Finding((key,), "is empty; write the program and its arguments")
 
 
+def sandbox_advice(config: Config) -> Iterator[str]:
+    """Name what fails in the guard's sandbox. A script may go on, and count as running."""
+    from nefia.config.validation.hook_sandbox import command_obstacles
+
+    for service in config.services:
+        for key in ("run", "on_promote", "on_demote"):
+            if argv := getattr(service, key, ()):
+                yield from (f"{key} of {service.name} {each}." for each in command_obstacles(argv))
+
+
 def check_eligibility(config: Config) -> Iterator[Finding]:
     """`can_run_failures` is left out, since releases have accepted it without a check."""
     checks = ("can_run", "can_run_tcp", "can_run_http")
