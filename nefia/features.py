@@ -41,7 +41,7 @@ FEATURES = {
     "backups": Feature("nefia.cli", ("backup", "restore", "snapshot")),
     "queue": Feature("nefia.cli", ("queue", "session", "event")),
     "tools": Feature("nefia.cli", ("bench", "drill", "mcp")),
-    "hub": Feature("nefia.hub.commands", ("tunnel", "portal", "person"), _hub),
+    "hub": Feature("nefia.hub.commands", ("setup", "tunnel", "portal", "person"), _hub),
 }
 
 

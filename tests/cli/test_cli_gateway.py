@@ -11,11 +11,11 @@ from nefia.cli.config import push
 from nefia.config import load
 from tests import ROOT
 from tests.cli.fake_daemon import FakeDaemon, run
-from tests.manual.pages import blocks
+from tests.manual.pages import STEP_BY_STEP, blocks
 
 FORMER_HOOKS = (ROOT / "fixtures/config/nat-hooks-0.2.0.txt").read_bytes()
 OWN_LINES = b"# Caf\xe9\nPostUp = logger up\n"
-[CLUSTER] = [block.text for block in blocks("README.md") if block.text.startswith("cluster:")]
+[CLUSTER] = [block.text for block in blocks(STEP_BY_STEP) if block.text.startswith("cluster:")]
 
 
 class Files:

@@ -22,7 +22,7 @@ from nefia.config.tunnel.wg_quick import read_tunnel_file
 from nefia.hub.commands import tunnel_init
 from nefia.tls.tunnel_keys import public_key_of
 from tests.cli.fake_daemon import FakeDaemon, run
-from tests.manual.pages import blocks
+from tests.manual.pages import STEP_BY_STEP, blocks
 from tests.state.test_state_tunnels import key
 
 HUB = {"service": "wg0", "public_key": "H=", "endpoint": "hub:7", "networks": ["10.0.0.0/24"]}
@@ -203,7 +203,7 @@ def init(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
 @pytest.mark.parametrize(
     "text",
     [
-        next(block.text for block in blocks("README.md") if block.text.startswith("cluster:")),
+        next(block.text for block in blocks(STEP_BY_STEP) if block.text.startswith("cluster:")),
         "",
         "priority: 5\nservices: []\n",
         "services:\nhttp:\n    listen: 127.0.0.1:9701\n",

@@ -25,7 +25,7 @@ from tests.waiting import until
 from tools.debian_system import layer, system
 
 BARE = "systemd-sysv,dbus,iproute2,iputils-ping,procps"
-LATER = "--no-install-recommends python3 wireguard-tools wireguard-go"
+LATER = "--no-install-recommends ca-certificates python3 wireguard-tools wireguard-go"
 COMMAND_SECONDS = 180.0
 PATH = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 ENVIRONMENT = ("env", "-i", f"PATH={PATH}", "HOME=/root", "LANG=C.UTF-8")

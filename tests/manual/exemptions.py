@@ -16,6 +16,7 @@ FILES = {
     "upgrade.sh": "tests/trials/package_steps.py",
     "docs/addresses.md": "tests/trials/scenarios/addresses.py",
     "docs/files.md": "tests/manual/test_unit_with_files.py",
+    "docs/first-hub.md": "tests/trials/first_hub.py",
     "docs/portal.md": "tests/trials/shipped.py",
     "docs/portal-openid.md": "tests/portal/test_openid_pages.py",
     "docs/restore.md": "tests/trials/scenarios/backup.py",
@@ -28,13 +29,16 @@ DEVELOPER_COMMANDS = ("scripts/", ".ci/run", ".venv/bin/")
 
 SYSTEM_COMMANDS = (
     "apt-get install ./nefia_",
+    "apt-get install python3-venv",
+    "nefia setup",
+    "nefia cluster join 10.99.0.1:9750 --start",
     "PIPX_BIN_DIR=",
     "UV_TOOL_BIN_DIR=",
     "cp packaging/",
     'cp -rsf "$(dirname',
 )
-"""These need a package manager. The stage `package` installs the Debian package, and
-the stage `install` runs the others."""
+"""These need a package manager or systemd. The stages `setup`, `installer` and `install` run
+them."""
 
 
 def runnable(block: Block) -> list[tuple[str, str]]:

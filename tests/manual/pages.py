@@ -29,6 +29,8 @@ PAGES = (
     "CHANGELOG.md",
     *sorted(f"docs/{path.name}" for path in (ROOT / "docs").glob("*.md")),
 )
+STEP_BY_STEP = "docs/step-by-step.md"
+"""The page that forms a cluster without systemd, and with the commands of earlier releases."""
 
 _FENCED = re.compile(r"(?ms)^(?P<indent> *)```(?P<kind>\S*)\n(?P<text>.*?)^ *```$")
 _INLINE = re.compile(r"`(nefia\s[^`]+)`")

@@ -25,7 +25,7 @@ from tests.hosts import TOOLS, needs
 from tests.manual import fake_cloud
 from tests.manual.exemptions import is_run_here, runnable
 from tests.manual.machines import ROUTER, Machine, Site, parse
-from tests.manual.pages import PAGES, Block, blocks, commands, misuse
+from tests.manual.pages import PAGES, STEP_BY_STEP, Block, blocks, commands, misuse
 from tests.services.reactor.certificates import certified
 from tests.waiting import at_leisure, until
 
@@ -143,7 +143,8 @@ def scenario(function):
     return function
 
 
-def readme(reader: Reader, site: Site) -> None:
+@scenario
+def step_by_step(reader: Reader, site: Site) -> None:
     first, *others = site.nodes
     site.configure(first, reader.take().text)
     invitation = reader.type(reader.take(), first)
@@ -478,12 +479,12 @@ ON_BARE_MACHINES, DESTRUCTIVE = "docs/install.md", "docs/lost-quorum.md"
 
 def follow_page(site: Site, page: str) -> None:
     reader = Reader(site, page)
-    (readme if page == "README.md" else SCENARIOS.get(page, lambda *_: None))(reader, site)
+    SCENARIOS.get(page, lambda *_: None)(reader, site)
     reader.finish()
 
 
 class SharedSite:
-    """The README's cluster. It is set up again after a test has failed on it or destroyed it."""
+    """The manual's cluster. It is set up again after a test has failed on it or destroyed it."""
 
     def __init__(self, directories: pytest.TempPathFactory) -> None:
         self._directories = directories
@@ -494,8 +495,8 @@ class SharedSite:
         try:
             if self._site is None:
                 self._site = self._stack.enter_context(Site(self._directories.mktemp("site")))
-                follow_page(self._site, "README.md")
-            if page != "README.md":
+                follow_page(self._site, STEP_BY_STEP)
+            if page != STEP_BY_STEP:
                 follow_page(self._site, page)
         except BaseException:
             self.close()

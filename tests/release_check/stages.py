@@ -123,7 +123,7 @@ DAEMONS = (
     ),
     Stage(
         "browser",
-        ["tests.trials.portal --rounds {1|6}"],
+        ["tests.trials.portal --rounds {1|6}", "tests.trials.portal_passkeys"],
         (*NETWORK, debian("chromium"), *npm("oidc-provider", "9")),
     ),
     Stage(
@@ -174,8 +174,14 @@ DAEMONS = (
     Stage("soak", ["tests.trials.soak --minutes {5.25|7|60} --every {15|20|60}"], NETWORK),
 )
 
+COMPANY = (*CONTAINERS, debian("pebble"), debian("curl"))
 DEBIAN = (
     Stage("install", ["tests.trials.install"], AS_ROOT),
+    Stage("setup", ["tests.trials.first_hub"], COMPANY),
+    *(
+        Stage(f"installer-{name}", [f"tests.trials.installer --release {name}"], COMPANY)
+        for name in ("bookworm", "trixie")
+    ),
     *(
         Stage(f"package-{name}", [f"tests.trials.shipped --release {name}"], CONTAINERS + HISTORY)
         for name in ("bookworm", "trixie")

@@ -2,7 +2,7 @@
 
     python -m tests.trials.shipped [--release NAME] [--packages EARLIER LATER]
 
-The machines form the README's hub from the last release's package, with a command and a unit
+The machines form the manual's hub from the last release's package, with a command and a unit
 beside it. They are upgraded to this checkout's package by the manual's playbook, and go through
 failovers, a stuck guard, a reload, the portal's setup and access rules. No service may ever run on
 two of them. At last, the package is reinstalled, purged, and installed on a new machine.
@@ -29,7 +29,7 @@ from tests.end_to_end.nspawn import Machine, base_image
 from tests.end_to_end.virtual_ip_watch import repeating
 from tests.freezer import has_freezer, unkillable
 from tests.hosts import Switch
-from tests.manual.pages import blocks
+from tests.manual.pages import STEP_BY_STEP, blocks
 from tests.release_check.not_tested import not_tested
 from tests.releases import RELEASES
 from tests.services.reactor.certificates import certified
@@ -51,7 +51,7 @@ SAMPLE_SECONDS = 0.05
 """A shorter overlap may go unseen."""
 SLEEPERS = {"command": b"sleep\x007001\x00", "unit": b"sleep\x007002\x00"}
 """The command line of each service's process. Both ignore SIGTERM, so only force ends them."""
-[CLUSTER] = [block.text for block in blocks("README.md") if block.text.startswith("cluster:")]
+[CLUSTER] = [block.text for block in blocks(STEP_BY_STEP) if block.text.startswith("cluster:")]
 SERVICES = """\
   - name: command
     kind: command
@@ -93,7 +93,7 @@ def check_host(release: str, directory: Path) -> None:
 
 
 def form(hub: Hub, package: Path) -> None:
-    """Form the hub with the README's commands, and connect the remote host as its client."""
+    """Form the hub with the manual's commands, and connect the remote host as its client."""
     first, *others = [hub.add(f"node-{n}") for n in (1, 2, 3)]
     with ThreadPoolExecutor() as pool:
         list(pool.map(lambda machine: install(hub, machine, package), hub.machines))

@@ -1,0 +1,150 @@
+"""The options of `nefia setup`, and the questions for those that were left out."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from ipaddress import ip_network
+from pathlib import Path
+from typing import TypeVar
+
+import click
+from attrs import define
+
+from nefia.base.errors import InvalidArgument
+from nefia.base.text import format_address, parse_address, quoted
+from nefia.config.tunnel.client_routes import EVERYTHING
+from nefia.hub.commands.setup import network
+from nefia.hub.commands.tunnel_init import FIRST_PORT
+
+RAFT_PORT = 9700
+
+T = TypeVar("T")
+
+
+def has_terminal() -> bool:
+    return sys.stdin.isatty()
+
+
+@define(kw_only=True)
+class Answers:
+    """The command's options. Each method asks for what one step needs, and checks it."""
+
+    address: str | None
+    virtual_ip: str | None
+    name: str | None
+    route: tuple[str, ...] | None
+    dns: tuple[str, ...] | None
+    acme: bool
+    acme_directory: str | None
+    acme_email: str | None
+    acme_ca: Path | None
+    cert: Path | None
+    key: Path | None
+    source: Path | None
+    env: Path | None
+    variables: tuple[str, ...]
+    node_id: str | None
+    invite: tuple[str, ...] | None
+    admin: str | None
+    yes: bool
+
+    @property
+    def may_ask(self) -> bool:
+        return not self.yes and has_terminal()
+
+    def cluster_section(self) -> dict[str, object]:
+        proposed = next((str(each.ip) for each in network.own_addresses()), None)
+        if not self.may_ask:
+            self.address = self.address or proposed
+        own = self._get("address", "This machine's address", network.parse_own_address, proposed)
+        address = format_address(str(own.ip), RAFT_PORT)
+        places = {"bind_addr": address, "advertise_addr": address}
+        return {"enabled": True, "node_id": self.node_id or "node-1", **places}
+
+    def tunnel_options(self) -> list[str]:
+        question = "The virtual IP, a free address in the same network"
+        virtual_ip = self._get("virtual_ip", question, network.parse_virtual_ip)
+        words = [f"--virtual-ip={virtual_ip}", "--nat", *self.wg_easy_options()]
+        if self.source:
+            from nefia.hub import wg_easy
+
+            words.append(f"--from={self.source}")
+            if endpoint := wg_easy.read(self.source, self.env, self.variables).endpoint:
+                self.name = self.name or parse_address(endpoint)[0]
+            return words  # The clients go on dialling what their files say.
+        words.append(f"--endpoint={format_address(self._name(), FIRST_PORT)}")
+        self.routes(str(virtual_ip.network))
+        return words
+
+    def wg_easy_options(self) -> list[str]:
+        return [*self._passed("env"), *[f"--var={each}" for each in self.variables]]
+
+    def routes(self, proposed: str | None = None) -> tuple[str, ...]:
+        if self.route is None:
+            question = "The networks that devices reach, or all, or none"
+            self.route = self._get("route", question, _parse_routes, proposed)
+        return self.route
+
+    def portal_arguments(self) -> list[str]:
+        url = f"https://{format_address(self._name(), 443).removesuffix(':443')}"
+        if not (self.acme or self.cert or self.key):
+            if not self.may_ask:
+                hint = "give --acme, or --cert and --key"
+                raise InvalidArgument("the portal needs a certificate", hint=hint)
+            ca = self.acme_directory or "Let's Encrypt"
+            question = f"Get the portal's certificate from {ca}, and accept its terms?"
+            self.acme = click.confirm(question, default=True, err=True)
+            if not self.acme:
+                self.cert = self._get(
+                    "cert", "Your certificate's file, with its chain", _parse_file
+                )
+                self.key = self._get("key", "The file of its private key", _parse_file)
+        passed = self._passed("acme_directory", "acme_email", "acme_ca", "cert", "key")
+        return [url, *["--acme"] * self.acme, *passed]
+
+    def _name(self) -> str:
+        self.name = self._get("name", "The public name, such as vpn.example.com", _parse_host)
+        return self.name
+
+    def _passed(self, *names: str) -> list[str]:
+        return [f"{_flag(name)}={value}" for name in names if (value := getattr(self, name))]
+
+    def _get(
+        self, name: str, question: str, parse: Callable[[str], T], proposed: str | None = None
+    ) -> T:
+        """Parse an option, or else ask until the answer is right. `parse` raises ValueError."""
+
+        def checked(text: str) -> T:
+            try:
+                return parse(text.strip())
+            except ValueError as error:
+                raise click.BadParameter(str(error), param_hint=_flag(name)) from None
+
+        if (given := getattr(self, name)) is not None:
+            return checked(given)
+        if not self.may_ask:
+            raise click.UsageError(f"{_flag(name)} is missing.")
+        return click.prompt(question, proposed, value_proc=checked, err=True)
+
+
+def _flag(name: str) -> str:
+    return f"--{name.replace('_', '-')}"
+
+
+def _parse_host(text: str) -> str:
+    try:
+        return parse_address(format_address(text.lower().rstrip("."), FIRST_PORT))[0]
+    except ValueError:
+        raise ValueError(f"{quoted(text)} is no host name; leave out https:// and a port") from None
+
+
+def _parse_routes(text: str) -> tuple[str, ...]:
+    words = {"all": EVERYTHING, "none": ()}.get(text.lower(), text.replace(",", " ").split())
+    return tuple([str(ip_network(each)) for each in words])
+
+
+def _parse_file(text: str) -> Path:
+    if not (path := Path(text).expanduser()).is_file():
+        raise ValueError(f"there is no file {path}")
+    return path

@@ -1,0 +1,196 @@
+"""The steps of `nefia setup`. Each is one of nefia's own commands, and runs unless it is done."""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+import sys
+from collections.abc import Sequence
+from contextlib import ExitStack, redirect_stderr, redirect_stdout
+from copy import copy
+from io import StringIO
+from pathlib import Path
+from typing import Any, TypeVar
+
+import click
+
+from nefia.admin.why import services_down
+from nefia.api.cluster import GetMembers
+from nefia.api.status import Status
+from nefia.api.tunnels import needs_upgrade
+from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError
+from nefia.base.text import parse_address
+from nefia.cli import units
+from nefia.cli.cluster.join import cluster_of, make_directory
+from nefia.cli.framework import Setup
+from nefia.cli.output import note
+from nefia.cli.root import root
+from nefia.cli.turns import turn_in
+from nefia.config import Config
+from nefia.config.parsing.reader import yaml_text
+from nefia.config.parsing.writer import has_only_comments, with_cluster
+from nefia.config.schema.portal import PortalConfig
+from nefia.config.schema.services import WireguardConfig
+from nefia.config.tunnel.client_routes import EVERYTHING, is_within
+from nefia.config.validation.programs import lacking
+from nefia.hub.commands.setup.questions import Answers
+from nefia.hub.commands.setup.summary import show_summary
+from nefia.hub.commands.tunnel.requests import describe_hub
+from nefia.tls.keystore import replace_file, write_file
+
+USUAL_NODES = ("node-1", "node-2", "node-3")
+BY_PUSH = "leave the option out; to change a hub, edit nefia.yaml and run nefia config push"
+
+S = TypeVar("S")
+
+
+def set_up(setup: Setup, answers: Answers) -> None:
+    path = units.require_units(setup)
+    make_directory(path.parent)
+    with turn_in(path.parent):
+        is_blank = not path.exists() or has_only_comments(path.read_bytes())
+        old = None if is_blank else setup.load()
+        if old:
+            _require_fit(old, answers)
+        _configure(setup, path, old, answers)
+        config = setup.load()
+        try:
+            _bring_up(setup, config, answers)
+        except NefiaError as error:
+            error.changed = True
+            error.hint = f"{error.hint or 'correct that'}; nefia setup then continues from here"
+            raise
+
+
+def _require_fit(old: Config, answers: Answers) -> None:
+    """Raise Conflict if what was asked for would have to replace something."""
+    tunnel, portal = _service(old, WireguardConfig), _service(old, PortalConfig)
+    if _is_member(old) and not (tunnel and portal):
+        raise Conflict(
+            "this machine belongs to a cluster already",
+            hint="add a hub with nefia tunnel init, nefia portal init and nefia config push",
+        )
+    if old.cluster.enabled:
+        _require_same("--id", answers.node_id, old.node_id)
+        _require_same("--address", answers.address, parse_address(old.cluster.advertise_addr)[0])
+    if tunnel and answers.virtual_ip:
+        _require_same("--virtual-ip", answers.virtual_ip.partition("/")[0], *tunnel.sources)
+    if portal:
+        _require_same("--name", answers.name and answers.name.lower().rstrip("."), portal.host)
+        if (answers.acme and not portal.acme) or (answers.cert and portal.acme):
+            raise Conflict("the portal gets its certificate in another way", hint=BY_PUSH)
+        if portal.acme:
+            _require_same("--acme-directory", answers.acme_directory, portal.acme.directory)
+
+
+def _configure(setup: Setup, path: Path, old: Config | None, answers: Answers) -> None:
+    """Write what is missing. After an error all is as before, so another answer can be tried."""
+    tunnel, portal = _service(old, WireguardConfig), _service(old, PortalConfig)
+    section = None if old and old.cluster.enabled else answers.cluster_section()
+    steps = {} if tunnel else {"tunnel init": answers.tunnel_options()}
+    steps |= {} if portal else {"portal init": answers.portal_arguments()}
+    if not (section or steps):
+        return
+    if answers.may_ask:
+        click.confirm(f"Write {path}, and start the hub?", default=True, abort=True, err=True)
+    with ExitStack() as undo:
+        if not path.exists():
+            write_file(path, b"", 0o644)
+            undo.callback(path.unlink)
+        undo.callback(replace_file, path, before := path.read_bytes())
+        if section:
+            replace_file(path, with_cluster(yaml_text(before), section).encode())
+        for command, words in steps.items():
+            made = _run(setup, command, *words)
+            for file in [made["file"]] if "file" in made else made["files"]:
+                undo.callback(os.unlink, file)
+        if missing := ", ".join(lacking(setup.load())):
+            hint = "install that, and run nefia setup again; wg is in the package wireguard-tools"
+            raise InvalidConfiguration(f"this machine lacks {missing}", hint=hint)
+        undo.pop_all()
+    note(f"Wrote {path}.")
+
+
+def _bring_up(setup: Setup, config: Config, answers: Answers) -> None:
+    tunnel, portal = _service(config, WireguardConfig), _service(config, PortalConfig)
+    assert tunnel is not None
+    assert portal is not None
+    if not _is_member(config):
+        _run(setup, "cluster init", "--tls")
+        note("Created the cluster and its CA.")
+    units.start(setup, _obstacles)
+    note("nefia runs.")
+    _set_up_devices(setup, tunnel.name, answers)
+    members = {each.id for each in setup.call(GetMembers()).members}
+    commands = {each: _invitation(setup, each) for each in further_nodes(members, answers.invite)}
+    passkey = ["--passkey"] * (not is_within(portal.host, EVERYTHING))  # It needs a domain.
+    link = _run(setup, "portal login", "--valid=1h", *passkey, "--", answers.admin or "")
+    show_summary(setup, config, tunnel, portal, commands, link["url"])
+
+
+def _is_member(config: Config) -> bool:
+    """A machine that has joined has peers before it has data."""
+    return bool(config.cluster.peers or cluster_of(config.data_dir))
+
+
+def _service(config: Config | None, kind: type[S]) -> S | None:
+    services = config.services if config else ()
+    return next((each for each in services if isinstance(each, kind)), None)
+
+
+def _require_same(flag: str, given: str | None, *present: str) -> None:
+    if given and given not in present:
+        has = ", ".join(present) or "none"
+        raise Conflict(f"{flag} is {given}, but this machine is set up with {has}", hint=BY_PUSH)
+
+
+def _obstacles(status: Status) -> list[str]:
+    return services_down(status) if status.leader_id else ["no leader is known"]
+
+
+def _set_up_devices(setup: Setup, tunnel: str, answers: Answers) -> None:
+    """Set the defaults that the tunnel lacks, and import wg-easy's clients."""
+    defaults, service = describe_hub(setup, tunnel).defaults, f"--service={tunnel}"
+    if defaults is None:
+        raise needs_upgrade()
+    has = defaults.client
+    routes = answers.route if answers.source or has.routes is not None else answers.routes()
+    for flag, given, present in (("--route", routes, has.routes), ("--dns", answers.dns, has.dns)):
+        if given is not None and present is None:
+            _run(setup, "tunnel defaults", service, f"{flag}={','.join(given)}")
+        elif given not in (None, present):
+            note(f"warning: {flag} is set already, and stays. nefia tunnel defaults changes it.")
+    if answers.source:
+        options = [service, *answers.wg_easy_options(), *["--yes"] * (not answers.may_ask)]
+        with redirect_stdout(sys.stderr):
+            failed = _invoke(setup, ["tunnel", "import", *options, "--", str(answers.source)])
+        if failed:
+            hint = "correct what is named above, or leave out --from to go on without them"
+            raise Conflict("not all of wg-easy's clients were imported", hint=hint)
+
+
+def further_nodes(members: set[str], asked: Sequence[str] | None) -> list[str]:
+    """Return the ids to invite: those that were asked for, or as many as make three members."""
+    if asked is not None:
+        return [each for each in dict.fromkeys(asked) if each not in members]
+    free = [each for each in USUAL_NODES if each not in members]
+    return free[len(members - {*USUAL_NODES}) :]
+
+
+def _invitation(setup: Setup, node_id: str) -> str:
+    made = _run(setup, "cluster invite", node_id)
+    words = ("nefia", "cluster", "join", made["address"], "--start", "--token", made["token"])
+    return shlex.join(words)
+
+
+def _run(setup: Setup, command: str, *words: str) -> Any:
+    """Return a command's result. Its advice is dropped, since it names steps that follow here."""
+    with redirect_stdout(StringIO()) as result, redirect_stderr(StringIO()):
+        _invoke(setup, [*command.split(), "-o", "json", *words])
+    return json.loads(result.getvalue())
+
+
+def _invoke(setup: Setup, words: list[str]) -> object:
+    with root.make_context("nefia", words, obj=copy(setup)) as context:
+        return root.invoke(context)

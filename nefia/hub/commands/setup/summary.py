@@ -1,0 +1,58 @@
+"""The end of `nefia setup`: what does not work yet, and what is left to do."""
+
+from __future__ import annotations
+
+from nefia.admin.why import degradations
+from nefia.api.cluster import GetStatus
+from nefia.api.services import PortalHasNoCertificate
+from nefia.base.text import format_address, parse_address
+from nefia.cli.framework import Setup
+from nefia.cli.node_client import poll_until
+from nefia.cli.output import note, show
+from nefia.config import Config
+from nefia.config.schema.portal import PortalConfig
+from nefia.config.schema.services import WireguardConfig
+from nefia.config.tunnel.client_file import ClientFile
+from nefia.config.tunnel.wg_quick import read_tunnel_file
+from nefia.hub.commands.tunnel.requests import describe_hub
+
+CERTIFICATE_SECONDS, POLL_SECONDS = 45.0, 0.3
+CHALLENGE_PORT = 80
+
+
+def show_summary(
+    setup: Setup,
+    config: Config,
+    tunnel: WireguardConfig,
+    portal: PortalConfig,
+    commands: dict[str, str],
+    link: str,
+) -> None:
+    """`commands` has the line with which each further machine joins."""
+
+    def has_answer_of_ca() -> bool:
+        return all(each.why for each in setup.call(GetStatus()).find(PortalHasNoCertificate))
+
+    if not has_answer_of_ca():
+        note("Waiting for the portal's certificate.")
+        poll_until(has_answer_of_ca, CERTIFICATE_SECONDS, POLL_SECONDS)
+    hub = describe_hub(setup, tunnel.name)
+    warnings = [*degradations(setup.call(GetStatus())), *ClientFile.of(hub).warnings()]
+    listens = read_tunnel_file(tunnel.config).listen_port or 0
+    ports = {f"{parse_address(hub.endpoint)[1] if hub.endpoint else listens}/udp": listens}
+    ports |= {f"{port}/tcp": port for port in (portal.port, *[CHALLENGE_PORT] * bool(portal.acme))}
+    own, raft_port = parse_address(config.cluster.advertise_addr)
+    forward = {at: format_address((*tunnel.sources, own)[0], port) for at, port in ports.items()}
+    lines = [f"\nLet {portal.host} point at your router, and forward these ports there:"]
+    lines += [f"  {outer:<9} to {inner}" for outer, inner in forward.items()]
+    if commands:
+        lines.append(
+            f"The machines need {raft_port}/tcp and /udp of each other, and the port below."
+        )
+    for node_id, command in commands.items():
+        lines += [f"\nOn the machine that will be {node_id}, within an hour:", f"  {command}"]
+    lines += ["\nSign in within an hour, and invite the first device:", f"  {link}"]
+    lines.append("\nKeep these lines secret. Back up the keys with nefia backup FILE.")
+    show({"forward": forward, "join": commands, "sign_in_url": link, "warnings": warnings}, *lines)
+    for warning in warnings:
+        note(f"warning: {warning}")

@@ -1,0 +1,126 @@
+"""`nefia setup` up to the start of the units. tests/trials/first_hub.py goes on from there."""
+
+from __future__ import annotations
+
+import shlex
+from ipaddress import ip_interface
+from pathlib import Path
+
+import pytest
+
+from nefia.base.errors import ServiceFailed
+from nefia.cli import units
+from nefia.config import load
+from nefia.hub.commands import tunnel_init
+from nefia.hub.commands.setup import network, questions
+from nefia.hub.commands.setup.steps import further_nodes
+from tests.cli.fake_daemon import run
+from tests.manual.pages import blocks, commands
+
+OPTIONS = {
+    "--virtual-ip": "10.99.0.10",
+    "--name": "vpn.example.com",
+    "--route": "10.99.0.0/24",
+    "--acme-directory": "https://127.0.0.1:1/dir",
+}
+STOPPED = "this test has no systemd"
+
+
+class Machine:
+    def __init__(self, directory: Path) -> None:
+        self.directory, self.config = directory, directory / "etc/nefia.yaml"
+
+    def set_up(self, options: dict, *more: str, stdin: str | None = None) -> str:
+        places = {"--config": self.config, "--state-dir": self.directory / "state"}
+        words = [f"{name}={value}" for name, value in (options | places).items() if value]
+        return run("setup", *words, *more, stdin=stdin).output
+
+    def files(self) -> dict[Path, bytes]:
+        return {it: it.read_bytes() for it in self.directory.rglob("*") if it.is_file()}
+
+
+@pytest.fixture
+def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
+    def start(*_) -> None:
+        raise ServiceFailed(STOPPED)
+
+    machine = Machine(tmp_path)
+    for tool in ("wg", "ip", "bash"):
+        (tmp_path / tool).touch(mode=0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    [directory] = [each for each in tunnel_init.init.params if each.name == "directory"]
+    monkeypatch.setattr(directory, "default", machine.config.parent)
+    monkeypatch.setattr("nefia.config.parsing.portal_files.find_account", lambda _: None)
+    monkeypatch.setattr(units, "require_units", lambda _: machine.config)
+    monkeypatch.setattr(units, "start", start)
+    monkeypatch.setattr(network, "own_addresses", lambda: [ip_interface("10.99.0.1/24")])
+    monkeypatch.setattr(network, "is_answered", lambda it: str(it.ip) == "10.99.0.254")
+    return machine
+
+
+def test_a_wrong_answer_is_asked_again(machine: Machine, monkeypatch) -> None:
+    monkeypatch.setattr(questions, "has_terminal", lambda: True)
+    typed = "\n10.99.0.254\n10.99.0.10\nhttps://vpn.example.com\nVPN.example.com\n\n\n"
+    options = {"--acme-directory": OPTIONS["--acme-directory"]}
+    before = machine.files()
+    machine.set_up(options, stdin=f"{typed}n\n")
+    assert machine.files() == before
+    assert STOPPED in machine.set_up(options, stdin=f"{typed}\n")
+    config = load(machine.config, state_dir="/s", environ={}, is_root=False)
+    _, tunnel, portal = config.services
+    assert (config.cluster.advertise_addr, config.cluster.tls_enabled) == ("10.99.0.1:9700", True)
+    assert (tunnel.endpoint, tunnel.gateway) == ("vpn.example.com:51820", True)
+    assert (portal.url, [*tunnel.sources]) == ("https://vpn.example.com", ["10.99.0.10"])
+
+
+@pytest.mark.parametrize(
+    ("option", "value", "why"),
+    [
+        ("--virtual-ip", None, "--virtual-ip is missing"),
+        ("--virtual-ip", "10.99.0.1", "in use"),
+        ("--virtual-ip", "10.99.0.255", "at an end"),
+        ("--virtual-ip", "10.98.0.10", "none of this machine's networks"),
+        ("--address", "10.99.0.2", "does not have"),
+        ("--name", "vpn.example.com:443", "no host name"),
+        ("--route", None, "--route is missing"),
+        ("--acme-directory", "nonsense", "directory"),
+    ],
+)
+def test_a_mistake_leaves_nothing_behind(machine: Machine, option, value, why) -> None:
+    before = machine.files()
+    told = machine.set_up(OPTIONS | {option: value}, "--acme")
+    assert why in told
+    assert "Nothing was changed" in told
+    assert machine.files() == before
+
+
+def test_it_continues_after_an_error_and_replaces_nothing(machine: Machine) -> None:
+    assert "continues from here" in machine.set_up(OPTIONS, "--acme")
+    before = machine.files()
+    assert STOPPED in machine.set_up(OPTIONS, "--acme")
+    assert STOPPED in machine.set_up({})
+    for other in ({"--name": "b.example.com"}, {"--virtual-ip": "10.99.0.11"}, {"--id": "b"}):
+        assert "this machine is set up with" in machine.set_up(other)
+    assert machine.files() == before
+
+
+@pytest.mark.parametrize(
+    ("members", "asked", "invited"),
+    [
+        ({"node-1"}, None, ["node-2", "node-3"]),
+        ({"node-1", "node-3"}, None, ["node-2"]),
+        ({"a"}, None, ["node-2", "node-3"]),
+        ({*"abcd"}, None, []),
+        ({*"ab"}, (*"bcc",), ["c"]),
+    ],
+)
+def test_only_the_missing_machines_are_invited(members, asked, invited) -> None:
+    assert further_nodes(members, asked) == invited
+
+
+def test_the_readme_has_the_commands_that_the_trial_runs() -> None:
+    readme, page = (
+        [shlex.split(line, comments=True) for it in blocks(name) for line, _ in commands(it)]
+        for name in ("README.md", "docs/first-hub.md")
+    )
+    assert [each for each in readme if each[0] in ("apt-get", "nefia")] == page[:3]
