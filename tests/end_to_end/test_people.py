@@ -68,6 +68,7 @@ def test_one_command_ends_the_open_connections_of_a_person(tmp_path):
         office.cluster.wait_healthy()
         (killed := office.cluster.wait_leader()).kill()
         killed.start()
+        office.cluster.wait_healthy()
         office.await_hub()
         until(lambda: reaches(other), "the next hub serves the others")
         assert key not in office.hub().run("wg", "show", "wg0", "peers")
