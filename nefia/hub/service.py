@@ -42,9 +42,9 @@ from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.link.resolver import Resolver
 from nefia.hub.link.route_watch import RouteWatch
 from nefia.hub.link.routes import Routes, routed_networks
+from nefia.hub.peers import claims
 from nefia.hub.peers.admission import Admission, PeerRegistry, admit, named_endpoints
 from nefia.hub.peers.replicated_state import TunnelStore
-from nefia.hub.people import claims
 from nefia.services.interface import GuardedService, Service, Tenure
 
 POLL_SECONDS = 3.0

@@ -22,8 +22,7 @@ from nefia.config.schema.portal import OpenIdConfig, PortalConfig
 from nefia.config.tunnel.client_file import ClientFile, require_reachable
 from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.hub.hubs import Hubs, hub_of
-from nefia.hub.peers import peer_settings
-from nefia.hub.people import claims
+from nefia.hub.peers import claims, peer_settings
 from nefia.hub.people.roster import find_person
 from nefia.state.commands import AddGrant, Command, RevokeGrants
 from nefia.state.limits import DAY_MS

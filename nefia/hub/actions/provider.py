@@ -11,7 +11,7 @@ from nefia.config.schema.portal import OpenIdConfig
 from nefia.config.tunnel.peer_names import composed
 from nefia.hub.actions.grants import GrantActions
 from nefia.hub.hubs import Hubs
-from nefia.hub.people import claims as by_claims
+from nefia.hub.peers import claims as by_claims
 from nefia.state.commands import RevokeGrants, VouchForPerson
 from nefia.state.records import Identity, PeerProfile
 from nefia.state.tunnels.people import People, vouched

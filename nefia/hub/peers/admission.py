@@ -15,7 +15,7 @@ from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer, network_text
 from nefia.hub.access.restriction import Restriction
 from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.link.routes import routed_networks
-from nefia.hub.people import claims
+from nefia.hub.peers import claims
 from nefia.state.records import PeerProfile, PeerState, TunnelAccess, TunnelDefaults, TunnelPeer
 from nefia.state.tunnels import rule
 from nefia.state.tunnels.validation import MAX_LIVE_NETWORKS, is_endpoint, overlap
