@@ -11,6 +11,7 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
+from nefia.base.footprint import free_memory
 from nefia.base.linux import checked
 
 GUARD_NICENESS, DAEMON_NICENESS = -20, -15
@@ -83,6 +84,7 @@ def lock_loaded_code() -> None:
 
     No page is read in for that. Later allocations stay unlocked, so that malloc can give them back.
     """
+    free_memory()
     _libc.mlockall(_MCL_CURRENT | _MCL_ONFAULT)
 
 
