@@ -21,6 +21,7 @@ FILES = {
     "docs/portal-openid.md": "tests/portal/test_openid_pages.py",
     "docs/restore.md": "tests/trials/scenarios/backup.py",
     "docs/systemd-units.md": "tests/manual/test_systemd_unit.py",
+    "docs/volumes.md": "tests/trials/scenarios/units.py",
 }
 """The module that reads and runs each of these files, or all blocks of a page."""
 

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import signal
-
 from tests.end_to_end.nspawn import Machine
 from tests.manual.pages import blocks
 from tests.trials.hub import PATIENT_CONFIG, Hub, form
@@ -50,10 +47,11 @@ def postgresql(hub: Hub) -> None:
     hub.type(second, f"systemctl start {server}")
     assert where(hub, "pg_isready") == [first]
 
-    os.kill(killed := first.main_pid(server), signal.SIGKILL)
+    main_pid = f"systemctl show --value --property=MainPID {server}"
+    killed = hub.type(first, main_pid)
+    hub.type(first, f"systemctl kill --signal=KILL {server}")
     until(lambda: where(hub, "pg_isready") == [first], "nefia has restarted the server")
-    hub.settled()
-    assert first.main_pid(server) != killed
+    assert hub.type(first, main_pid) != killed
     hub.lead_with(second)
     assert where(hub, "pg_isready") == [second]
 
