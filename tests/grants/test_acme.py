@@ -1,6 +1,7 @@
 """When the portal turns to the CA, with a real vault. tests/trials/acme.py has the protocol."""
 
 import random
+from contextlib import suppress
 from datetime import UTC, datetime
 from itertools import pairwise
 from types import SimpleNamespace
@@ -114,6 +115,18 @@ async def test_deaths_lose_no_certificate_and_escape_no_pause(world):
     assert min(b - a for a, b in pairwise(world.ordered_at)) >= 60
 
 
+async def test_a_portal_that_dies_at_each_order_pauses_all_the_same(world):
+    def order():
+        world.ordered_at.append(world.date)
+        raise Death
+
+    world.order = order
+    for _ in range(20):
+        with suppress(Death):
+            await world.round(20)
+    assert [b - a for a, b in pairwise(world.ordered_at)] == [60, 300]
+
+
 async def test_failures_keep_the_old_certificate_and_stay_within_the_limits(world):
     old = await world.round()
     assert await world.round(59 * DAY) == old
@@ -154,10 +167,13 @@ async def test_another_ca_or_name_needs_another_certificate(world):
 
 
 async def test_only_a_portal_with_acme_gets_the_keys(office):
-    with pytest.raises(Permission):
-        await office.ask("portal_load_acme")
     with pytest.raises(InvalidConfiguration):
         await office.ask("portal_renew")
+    office.portal = CONFIG
+    with pytest.raises(Permission):
+        await office.ask("portal_load_acme")
+    with pytest.raises(Permission):
+        await office.ask("portal_save_acme", state={})
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,6 @@
 """The portal's certificate by ACME, on three real nodes and against pebble. It needs root.
 
-python -m tests.trials.acme [failovers] [deaths] [refusals] [aging]
+python -m tests.trials.acme [failovers] [deaths] [refusals] [changes] [aging]
 """
 
 from __future__ import annotations
@@ -49,6 +49,7 @@ class Trial(Opened):
             invitation = first.type(f"nefia cluster invite {node.node_id}")
             node.type(re.search("nefia cluster join .*", invitation)[0])
             node.type("systemctl start nefia")
+        until(lambda: sum(it["voter"] for it in first.call("members")["members"]) == 3, "all vote")
         site.cluster.wait_healthy()
 
     def served(self) -> str | None:
@@ -140,6 +141,23 @@ def refusals() -> None:
     print("refusals: the old certificate stays, and the next leader honours Retry-After")
 
 
+def changes() -> None:
+    with Trial() as trial:
+        first, old = trial.site.nodes[0], trial.served()
+        first.type("nefia snapshot save /var/backups/old.snap")
+        first.type("nefia portal renew")
+        trial.await_new(old)
+        new = trial.served()
+        first.type("nefia snapshot restore /var/backups/old.snap --yes")
+        first.config.write_text(first.config.read_text().replace("it@", "ops@"))
+        first.type("nefia config push --yes")
+        keys = re.findall("[0-9a-f]{64}", first.type("nefia cert rotate-ca --dry-run"))
+        first.type("nefia cert rotate-ca" + "".join(f" --confirm {key}" for key in keys))
+        trial.fail_over()
+        assert (trial.served(), trial.pebble.requests[ORDER]) == (new, 2)
+    print("changes: a restore, a push and a CA rotation keep the newest certificate")
+
+
 def aging() -> None:
     with Trial(life_seconds=90) as trial:
         old = trial.served()
@@ -149,7 +167,7 @@ def aging() -> None:
 
 
 def main() -> None:
-    trials = {each.__name__: each for each in (failovers, deaths, refusals, aging)}
+    trials = {each.__name__: each for each in (failovers, deaths, refusals, changes, aging)}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("names", nargs="*")
     for name in parser.parse_args().names or trials:
