@@ -127,6 +127,11 @@ DAEMONS = (
         (*NETWORK, debian("chromium"), *npm("oidc-provider", "9")),
     ),
     Stage(
+        "acme",
+        ["tests.trials.acme {failovers|}"],
+        (*NETWORK, debian("pebble")),
+    ),
+    Stage(
         "queue",
         [
             "tests.trials.crowd {--workers 20 --tasks 200 --failovers 1|}",
@@ -178,6 +183,7 @@ COMPANY = (*CONTAINERS, debian("pebble"), debian("curl"))
 DEBIAN = (
     Stage("install", ["tests.trials.install"], AS_ROOT),
     Stage("setup", ["tests.trials.first_hub"], COMPANY),
+    Stage("wg-easy", ["tests.trials.from_wg_easy"], COMPANY),
     *(
         Stage(f"installer-{name}", [f"tests.trials.installer --release {name}"], COMPANY)
         for name in ("bookworm", "trixie")
