@@ -460,6 +460,8 @@ class PortalList(WithSecret[DevicePage]):
     """Only the peers whose key has never had a handshake with this cluster."""
     order: Order | None = None
     """Sort by this, lowest first, instead of listing the connected peers first."""
+    outdated: bool = False
+    """Only the peers whose files have `outdated` lines."""
 
 
 class Groups(Struct):

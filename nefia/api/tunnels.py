@@ -176,6 +176,8 @@ class Peer(Traffic, kw_only=True):
     """Its own settings, which take the place of the tunnel's defaults."""
     person: str | None = None
     """The id of the person whose device it is. `state`, `group` and `expires_at` follow them."""
+    outdated: tuple[str, ...] = ()
+    """The lines of its file, such as `Endpoint`, whose settings have changed since it was made."""
 
 
 class Difference(Struct):
@@ -296,6 +298,8 @@ class TunnelSet(OnPeer):
     client: ClientParams | None = None
     """Its own settings, which take the place of the tunnel's defaults."""
     unset: Unset = ()
+    file_updated: bool = False
+    """The device's file has the present settings, so it is no longer `outdated`."""
 
     def check(self) -> Self:
         self.allowed_ips = tuple(map(_network, self.allowed_ips))
@@ -455,6 +459,8 @@ class TunnelList(Read[PeerPage]):
     """Only the peers whose key has never had a handshake with this cluster."""
     order: Order | None = None
     """Sort by this, lowest first, whatever `connected_first` says."""
+    outdated: bool = False
+    """Only the peers whose files have `outdated` lines."""
 
 
 class PeerFile(ReadResult):

@@ -23,6 +23,7 @@ from nefia.config.tunnel.wg_quick import TunnelFile
 from nefia.hub.link.endpoints import CONNECTED_SECONDS
 from nefia.hub.link.forwarding import is_gateway
 from nefia.hub.peers import peer_settings
+from nefia.hub.peers.issued_files import IssuedFiles
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.peer_directory import FilePeers, PeerDirectory
 from nefia.hub.peers.peer_search import LEFT_OUT
@@ -30,7 +31,7 @@ from nefia.hub.service import Tunnel, tunnels_among
 from nefia.net.resolver import hosts_of
 from nefia.node.node import Node
 from nefia.services.tenure import TenureManager
-from nefia.state.records import Person
+from nefia.state.records import IssuedFile, Person
 
 THREAD_SECONDS = 10.0
 MAX_THREADS = 2
@@ -131,7 +132,13 @@ class Hubs:
         shown = peer.shown(
             self.heard(tunnel, peer.name, peer.public_key), self.node.wall_offset_ms()
         )
+        if directory := self._directories.get(tunnel.config.name):
+            shown.outdated = self.files(tunnel, directory).outdated(peer)
         return replace(shown, state=LEFT_OUT) if tunnel.is_left_out(peer.public_key) else shown
+
+    def files(self, tunnel: Tunnel, directory: PeerDirectory) -> IssuedFiles:
+        records = self.node.machine.tunnels.of(IssuedFile).records
+        return IssuedFiles(directory, _endpoint_of(tunnel, directory), records)
 
     def heard(self, tunnel: Tunnel, name: str, key: str) -> Traffic:
         """Return the peer's traffic and last handshake, which may be with an earlier hub."""
@@ -192,20 +199,24 @@ def connected_keys(tunnel: Tunnel) -> set[str]:
     return {key for key, each in heard.items() if each.latest_handshake > since}
 
 
-def hub_of(tunnel: Tunnel, directory: PeerDirectory, level: int) -> Hub:
+def _endpoint_of(tunnel: Tunnel, directory: PeerDirectory) -> str | None:
     sources, port = tunnel.config.sources, directory.hub.listen_port
     virtual = format_address(sources[0], port) if sources and port else None
+    return tunnel.config.endpoint or virtual
+
+
+def hub_of(tunnel: Tunnel, directory: PeerDirectory, level: int) -> Hub:
     defaults = peer_settings.shown_defaults(directory.defaults)
     portals = (each for each in tunnel.store.configured() if isinstance(each, PortalConfig))
     return Hub(
         service=directory.service,
         public_key=directory.public_key,
-        endpoint=tunnel.config.endpoint or virtual,
+        endpoint=_endpoint_of(tunnel, directory),
         networks=[*dict.fromkeys(str(each.network) for each in directory.hub.addresses)],
         defaults=defaults if level >= peer_settings.LEVEL else None,
         mtu=directory.hub.mtu or tunnel.client_mtu,
         up=tunnel.is_up,
         gateway=tunnel.config.gateway or is_gateway(directory.hub),
-        sources=tuple(sources),
+        sources=tuple(tunnel.config.sources),
         portal_host=next((p.host for p in portals if p.tunnel in ("", directory.service)), None),
     )

@@ -22,6 +22,7 @@ FILTERS: dict[str, dict[str, Any]] = {
     "never_used": {"never_used": True},
     "disabled": {"state": "disabled"},
     "expired": {"state": "expired"},
+    "outdated": {"outdated": True},
 }
 
 

@@ -198,6 +198,7 @@ class Machine:
             commands.EndAccess: self.tunnels.access.change,
             commands.SetKeyDisabled: self.tunnels.set_disabled,
             commands.StoreSecret: lambda command, _: store_secret(self.tunnels, command),
+            commands.RecordFiles: self.tunnels.record_files,
             commands.RecordSightings: self.tunnels.record_sightings,
             commands.AddGrant: people.add_grant,
             commands.RevokeGrants: self.tunnels.grants.revoke,

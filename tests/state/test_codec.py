@@ -149,6 +149,7 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.AllowAccess("wg0", "staff", ("10.1.0.0/16", "hub"), ("443/tcp",), "none"),
     c.RevokeAccess("wg0", "staff", ("hub",), ("443/tcp",)),
     c.EndAccess("wg0"),
+    c.RecordFiles((wire_records.ISSUED_FILE,)),
     c.StoreSecret("acme/account", b"s"),
     c.ChangePerson(wire_records.IDENTITY, "Anna", "staff", 7, 2, ("group",), True, True, "1f"),
     c.VouchForPerson(wire_records.IDENTITY, "Anna", "staff", ("it",)),

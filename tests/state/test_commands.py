@@ -75,6 +75,7 @@ GOOD: list[Command] = [
     commands.RemoveTunnelPeerV3("wg0", "J\u00fcrgen", "A" * 43 + "="),
     commands.RestoreTunnelPeersV3("restore", 0, (), ()),
     commands.SetKeyDisabled("A" * 43 + "=", True),
+    commands.RecordFiles(()),
     commands.RecordSightings(()),
     commands.AddTunnelPeerV4("wg0", "laptop", "A" * 43 + "=", owner="Anna K", unset=("expires",)),
     commands.RemoveTunnelPeerV4("wg0", "laptop", "A" * 43 + "="),

@@ -26,7 +26,15 @@ from nefia.state.commands import (
 from nefia.state.machine import CommandFailed, Machine
 from nefia.state.queue import tasks as queue
 from nefia.state.queue.index import TaskIndex
-from nefia.state.records import KINDS, Counters, DisabledKey, PeerSighting, Refusal, TimeOutcome
+from nefia.state.records import (
+    KINDS,
+    Counters,
+    DisabledKey,
+    IssuedFile,
+    PeerSighting,
+    Refusal,
+    TimeOutcome,
+)
 from tests.hash_seeds import printed_under_hash_seeds
 from tests.state.state_driver import DAY_MS, HOUR_MS, NEW_SESSION, Driver
 from tests.state.wire_records import GRANT, PASSKEY, RECORDS
@@ -299,6 +307,7 @@ STRANGE: list[Command] = [
     commands.AddGrant(GRANT, HUGE),
     commands.AddPeerByGrant(GRANT.hash, commands.AddTunnelPeerV4("wg0", NO_TEXT, NO_TEXT), HUGE),
     commands.ChangePeerByGrant(GRANT.hash, commands.SetKeyDisabled(NO_TEXT, True), (), False),
+    commands.RecordFiles((IssuedFile(NO_TEXT, NO_TEXT, b""),)),
     commands.StoreSecret(NO_TEXT, b"s"),
     commands.ChangePerson(GRANT.holder, NO_TEXT, NO_TEXT, HUGE, HUGE),
     commands.VouchForPerson(GRANT.holder, NO_TEXT, NO_TEXT),

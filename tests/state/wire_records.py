@@ -17,6 +17,7 @@ from nefia.state.records import (
     Grant,
     GrantKind,
     Identity,
+    IssuedFile,
     Memory,
     Outcome,
     Passkey,
@@ -103,6 +104,7 @@ OUTCOMES: tuple[Outcome, ...] = (
 )
 
 PASSKEY = Passkey("1f", Identity.local("ada"), "vpn.example.com", b"key", 7, 1, 2)
+ISSUED_FILE = IssuedFile("wg0", "A" * 43 + "=", b"\x01" * 28)
 RECORDS: tuple[Record, ...] = (
     Counters(90, 80_000, 12, 2**41, 80_001, 3, 3_600_000, 60_000, 2, True),
     SESSION,
@@ -124,6 +126,7 @@ RECORDS: tuple[Record, ...] = (
     GRANT,
     PASSKEY,
     ACCESS,
+    ISSUED_FILE,
     SealedSecret("acme/account", b"\x04" * 17),
     Person("https://id", "7", "Anna", "guests", 9, 2, True, True, "staff"),
 )

@@ -61,6 +61,7 @@ class HelpDesk:
                 group=request.group,
                 state=request.state,
                 connected=request.connected,
+                outdated=request.outdated,
                 connected_first=True,
                 never_used=request.never_used,
                 order=request.order,

@@ -33,6 +33,7 @@ class PeerLookup:
         async with self._listing:
             tunnel, directory = await self._hubs.find(request.service)
             now, sightings = self._hubs.now(), self._node.machine.tunnels.sightings.records
+            files = self._hubs.files(tunnel, directory)
             heard = tunnel.peer_status if tunnel.is_up else {}
 
             def last_handshake(key: str) -> int:
@@ -40,7 +41,9 @@ class PeerLookup:
                 return (live and live.latest_handshake) or (stored.handshake if stored else 0)
 
             def look_up() -> tuple[Sequence[KnownPeer], str | None, Hub]:
-                state = HubState(now, connected_keys(tunnel), tunnel.is_left_out, last_handshake)
+                state = HubState(
+                    now, connected_keys(tunnel), tunnel.is_left_out, last_handshake, files.outdated
+                )
                 return *directory.search.page(request, state), hub_of(tunnel, directory, level)
 
             page, cursor, hub = await self._hubs.in_thread(look_up)

@@ -38,6 +38,7 @@ class HubState:
     is_left_out: Callable[[str], bool] = lambda public_key: False
     last_handshake: Callable[[str], int] = lambda public_key: 0
     """Returns its Unix time, also if it was with an earlier leader, or else 0."""
+    outdated: Callable[[KnownPeer], Sequence[str]] = lambda peer: ()
 
 
 @frozen
@@ -88,6 +89,8 @@ class PeerSearch:
         for peer in map(self.peers.__getitem__, self._candidates(filters, hub, start, connected)):
             key = peer.public_key
             if filters.never_used and hub.last_handshake(key):
+                continue
+            if filters.outdated and not hub.outdated(peer):
                 continue
             state = LEFT_OUT if hub.is_left_out(key) else peer.state.value
             is_wanted = connected in (None, key in hub.connected) and filters.state in (None, state)

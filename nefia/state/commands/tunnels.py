@@ -16,6 +16,7 @@ from nefia.state.records import (
     KINDS,
     ClientSettings,
     DisabledKey,
+    IssuedFile,
     PeerProfile,
     PeerSighting,
     Record,
@@ -153,6 +154,25 @@ class RecordSightings(Command, frozen=True, tag=37):
     @property
     def weight(self) -> int:
         return max(len(self.sightings), 1)
+
+
+class RecordFiles(Command, frozen=True, tag=130):
+    """Record with which settings the files of peers were made."""
+
+    action = "record_files"
+    level = 5
+    may_differ = frozenset({"files"})
+
+    files: tuple[IssuedFile, ...]
+
+    def check(self) -> None:
+        between("files", len(self.files), 0, limits.MAX_PAGE_RECORDS)
+        for file in self.files:
+            file.check()
+
+    @property
+    def weight(self) -> int:
+        return max(len(self.files), 1)
 
 
 @has_plain_settings

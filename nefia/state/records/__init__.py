@@ -11,6 +11,7 @@ docs/contributing.md says how to add a record or a field.
 
 from nefia.state.records.cluster import *  # noqa: F403
 from nefia.state.records.grants import *  # noqa: F403
+from nefia.state.records.issued_files import *  # noqa: F403
 from nefia.state.records.outcomes import *  # noqa: F403
 from nefia.state.records.passkeys import *  # noqa: F403
 from nefia.state.records.people import *  # noqa: F403

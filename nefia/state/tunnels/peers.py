@@ -23,6 +23,7 @@ from nefia.state import footprint
 from nefia.state.commands import (
     AddTunnelPeer,
     AddTunnelPeerV4,
+    RecordFiles,
     RecordSightings,
     RemoveTunnelPeer,
     RotateTunnelKey,
@@ -34,6 +35,7 @@ from nefia.state.records import (
     DisabledKey,
     Grant,
     Identity,
+    IssuedFile,
     Outcome,
     PeerProfile,
     PeerSighting,
@@ -316,6 +318,16 @@ class Tunnels:
             disabled.put(key, DisabledKey(key))
         return TimeOutcome()
 
+    def record_files(self, command: RecordFiles, _: int) -> Outcome:
+        table = self.of(IssuedFile)
+        if refusal := _refusal(command):
+            return refusal
+        if len(table.records) + len(command.files) > MAX_ALL_KEYS:
+            return Refusal("too_large", f"The files of {MAX_ALL_KEYS} peers can be remembered.")
+        for file in command.files:
+            table.store(file)
+        return TimeOutcome()
+
     def record_sightings(self, command: RecordSightings, _: int) -> Outcome:
         table, most = self.sightings, MAX_ALL_KEYS
         if refusal := _refusal(command):
@@ -403,7 +415,7 @@ class Tunnels:
         self.table.put(place, peer)
 
 
-def _refusal(command: SetKeyDisabled | RecordSightings) -> Refusal | None:
+def _refusal(command: SetKeyDisabled | RecordSightings | RecordFiles) -> Refusal | None:
     """Check the command again, whatever the leader checked: its values reach wg, as root."""
     try:
         command.check()

@@ -101,6 +101,7 @@ def _show_changed(answer: Answer[api.PeerResult], state: str, more: str = "") ->
 )
 @click.option("--never-used", is_flag=True, help="Only peers that have never had a handshake.")
 @click.option("--sort", "order", type=click.Choice(get_args(api.Order)), help="Lowest first.")
+@click.option("--outdated", is_flag=True, help="Only peers whose file has outdated settings.")
 @click.option("--removed", is_flag=True, help="Also list removed peers.")
 @reading_state
 @pass_setup
@@ -114,8 +115,12 @@ def list_peers(setup: Setup, /, **filters: Any) -> None:
     if show_data(answer):
         return
     peers = answer.result.peers
-    # A hub that uses neither owners nor groups keeps a narrow table.
-    labels = [name for name in ("owner", "group") if any(getattr(each, name) for each in peers)]
+    # A column that is empty for all peers is left out.
+    labels = [
+        name
+        for name in ("owner", "group", "outdated")
+        if any(getattr(each, name) for each in peers)
+    ]
     rows = ((_cells(peer, labels), (peer.source, peer.public_key)) for peer in peers)
     columns = "ALLOWED-IPS STATE EXPIRES-AT ENDPOINT LATEST-HANDSHAKE RECEIVED SENT"
     show_records(f"NAME {' '.join(labels).upper()} {columns}", "SOURCE PUBLIC-KEY", rows)
@@ -126,7 +131,7 @@ def list_peers(setup: Setup, /, **filters: Any) -> None:
 def _cells(peer: api.Peer, labels: list[str]) -> tuple[object, ...]:
     return (
         peer.name,
-        *[getattr(peer, name) for name in labels],
+        *[",".join(peer.outdated) if it == "outdated" else getattr(peer, it) for it in labels],
         ",".join(peer.allowed_ips),
         peer.state,
         peer.expires_at,

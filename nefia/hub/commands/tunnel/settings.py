@@ -51,6 +51,7 @@ def _described(peer: api.Peer) -> str:
         **plain_settings(peer),
         "person": peer.person,
         "expired" if peer.state == "expired" else "expires": peer.expires_at or NEVER,
+        "outdated in its file": ", ".join(peer.outdated),
     }
     known = "; ".join(f"{name} {value}" for name, value in facts.items() if value)
     return f"{peer.name} is {peer.state}: {known}."
@@ -64,6 +65,7 @@ def _described(peer: api.Peer) -> str:
     peer_options,
     unset="Delete this setting. The tunnel's default then applies, except for expires.",
 )
+@click.option("--file-updated", is_flag=True, help="Its file was corrected, and is not outdated.")
 @changing
 @pass_setup
 def set_peer(setup: Setup, /, allowed_ips: tuple[str, ...] | None, **asked: Any) -> None:
@@ -78,7 +80,7 @@ def set_peer(setup: Setup, /, allowed_ips: tuple[str, ...] | None, **asked: Any)
     peer = answer.result.peer
     show(answer, _described(peer) + " Nothing was changed." * (not answer.result.changed))
     in_file = request.client or allowed_ips or {*request.unset} & {*api.Client.__struct_fields__}
-    if answer.result.changed and in_file:
+    if answer.result.changed and in_file and not request.file_updated:
         note(f"Update the client's configuration too: nefia tunnel show {peer.name} prints it.")
     if request.client and request.client.routes:
         note_pitfalls(ClientFile.of(describe_hub(setup, request.service), peer.client))
@@ -106,7 +108,7 @@ def defaults(setup: Setup, /, **asked: Any) -> None:
     """Show a tunnel's defaults, or change the given ones.
 
     They apply to every configuration that is printed from now on, unless its peer has settings of
-    its own. Files that were handed out do not change.
+    its own. Files that were handed out do not change: see `nefia tunnel list --outdated`.
     """
     request = api.TunnelSetDefaults(**asked)
     hub = describe_hub(setup, request.service)
@@ -122,6 +124,7 @@ def defaults(setup: Setup, /, **asked: Any) -> None:
             line(f"{name + ':':<23}{value}")
     if request.client:
         note_pitfalls(ClientFile.of(hub))
+        note("Devices keep their files. nefia tunnel list --outdated shows which need a new one.")
 
 
 def _listed(hub: api.Hub, of: api.Defaults) -> dict[str, object]:

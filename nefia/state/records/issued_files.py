@@ -1,0 +1,27 @@
+"""The record of what a device's file says."""
+
+from __future__ import annotations
+
+from nefia.state.records.record import Restore, Stored, TunnelRecord
+from nefia.state.tunnels.validation import check_public_key
+from nefia.state.validation import between, not_empty
+
+MAX_CHECKSUMS_BYTES = 64
+
+
+class IssuedFile(TunnelRecord, frozen=True):
+    """The settings with which a peer's file was made. A restore changes no device's file."""
+
+    stored = Stored(
+        "issued_file", type_byte=60, level=5, key=("service", "public_key"), restore=Restore.KEEP
+    )
+
+    service: str
+    public_key: str
+    checksums: bytes
+    """One for each setting (`hub.peers.issued_files`)."""
+
+    def check(self) -> None:
+        not_empty("service", self.service)
+        check_public_key(self.public_key)
+        between("checksums", len(self.checksums), 0, MAX_CHECKSUMS_BYTES)
