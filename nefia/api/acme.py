@@ -50,6 +50,7 @@ class PortalLoadAcme(PortalRequest[AcmeState]):
     """Return what `portal_save_acme` has stored."""
 
     action = "portal_load_acme"
+    only_from_portal = True
     reads_only = True
 
 
@@ -57,6 +58,7 @@ class PortalSaveAcme(PortalRequest[Done]):
     """Replicate the ACME account and certificate, sealed with the hub's key."""
 
     action = "portal_save_acme"
+    only_from_portal = True
 
     state: AcmeState
     """It replaces the stored one."""

@@ -76,6 +76,8 @@ class Request(Params, Generic[R]):
     """It waits for a node to catch up, or for services to start or stop."""
     members_may_ask: ClassVar[bool] = True
     """A member performs it for another member."""
+    only_from_portal: ClassVar[bool] = False
+    """It opens sealed secrets, which the users of the admin socket may not read."""
     needs_cluster: ClassVar[bool] = False
     """It is refused if `cluster.enabled` is false."""
 

@@ -50,6 +50,7 @@ class PortalRecheck(PortalRequest[NextQuestion]):
     is under way, one begins. An answer to any but the last question is ignored."""
 
     action = "portal_recheck"
+    only_from_portal = True
 
     issuer: str
     """Where the portal will send the token, which must be the configured issuer."""

@@ -9,6 +9,7 @@ from typing import Any
 import trio
 
 from nefia.api.rechecks import ProviderAnswer, Question
+from nefia.base.caller import FROM_PORTAL
 from nefia.portal import rechecks
 from nefia.portal.daemon import Daemon
 from tests.grants.office import ISSUER, Office, Visitor
@@ -77,5 +78,13 @@ class Directory:
         found = (each for each in remarks if each["code"].startswith("recheck_"))
         return {each["code"].removeprefix("recheck_"): str(each) for each in found}
 
+    async def ask(self, action: str = "portal_recheck", **params: Any) -> Any:
+        """Ask as if through the portal's socket."""
+        before = FROM_PORTAL.set(True)
+        try:
+            return await self.office.ask(action, **params)
+        finally:
+            FROM_PORTAL.reset(before)
+
     async def _exchange(self, request: dict[str, Any]) -> dict[str, Any]:
-        return {"ok": True, "result": await self.office.ask(**request)}
+        return {"ok": True, "result": await self.ask(**request)}

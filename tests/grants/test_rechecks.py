@@ -8,6 +8,7 @@ from functools import partial
 import pytest
 import trio
 
+from nefia.base.errors import Permission
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
 from nefia.hub.people.verdict import verdict
 from nefia.portal import rechecks
@@ -157,8 +158,7 @@ async def test_a_sign_in_outdates_an_earlier_refusal(office, during):
 
 
 async def test_a_repeated_answer_is_not_taken_for_the_next_person(office):
-    await staffed(office)
-    ask = partial(office.ask, "portal_recheck", issuer=ISSUER)
+    ask = partial((await staffed(office)).ask, issuer=ISSUER)
     answer = {"number": (await ask())["question"]["number"], "outcome": "vouched"}
     for _ in range(2):
         await ask(answer=answer)
@@ -207,12 +207,14 @@ async def test_people_without_a_usable_token_stay_and_are_named(office, change):
     assert [name in warning for name in ("Anna", "Bob", "Carl")] == [False, True, True]
 
 
-async def test_no_token_goes_to_another_issuer(office):
-    await staffed(office)
+async def test_no_token_goes_to_the_admin_socket_or_another_issuer(office):
+    directory = await staffed(office)
+    with pytest.raises(Permission, match="only the portal's socket"):
+        await office.ask("portal_recheck", issuer=ISSUER)
     with refused("not_allowed"):
-        await office.ask("portal_recheck", issuer="https://other.example.com")
+        await directory.ask(issuer="https://other.example.com")
     office.configure(**ON, issuer="https://other.example.com")
-    assert not (await office.ask("portal_recheck", issuer="https://other.example.com"))["question"]
+    assert not (await directory.ask(issuer="https://other.example.com"))["question"]
 
 
 async def test_only_those_with_access_have_a_token(office):

@@ -27,7 +27,6 @@ WITHOUT_SECRET = {
     "portal_recheck",
     "portal_load_acme",
     "portal_save_acme",
-    "portal_renew",
     "portal_sign_in",
     "portal_challenge",
     "portal_use_passkey",

@@ -11,6 +11,8 @@ from msgspec import Struct
 from nefia.admin.protocol import AdminRequest, JsonObject
 from nefia.admin.views import Views
 from nefia.api.action import ReadResult, Request
+from nefia.base.caller import FROM_PORTAL
+from nefia.base.errors import Permission
 from nefia.state.commands import Command
 
 Owner = TypeVar("Owner")
@@ -68,6 +70,8 @@ def performs(declared: type[Declared[Q, R]]) -> Binder[Q, R]:
 
     def bind(method: Any) -> Any:
         async def perform(handlers: object, request: AdminRequest) -> Any:
+            if request.params.only_from_portal and not FROM_PORTAL.get():
+                raise Permission(f"only the portal's socket serves {request.action}")
             result = await method(handlers, request.params)
             if request.consistency == "local" and isinstance(result, ReadResult):
                 result.consistency = "local"

@@ -12,8 +12,7 @@ from msgspec.structs import replace
 from nefia.admin.actions.action import performs
 from nefia.api import acme as api
 from nefia.api.action import Done
-from nefia.base.caller import FROM_PORTAL
-from nefia.base.errors import InvalidConfiguration, NefiaError, Permission
+from nefia.base.errors import InvalidConfiguration, NefiaError
 from nefia.base.text import format_second
 from nefia.hub.actions.gate import Gate
 from nefia.hub.vault import Vault
@@ -29,13 +28,11 @@ class AcmeActions:
 
     @performs(api.PortalLoadAcme)
     async def load(self, request: api.PortalLoadAcme) -> api.AcmeState:
-        _require_portal()
         async with self._vault() as vault:
             return _stored(vault)
 
     @performs(api.PortalSaveAcme)
     async def save(self, request: api.PortalSaveAcme) -> Done:
-        _require_portal()
         async with self._gate.turn(request), self._vault() as vault:
             await vault.put(NAME, msgspec.json.encode(request.state))
         return Done()
@@ -72,12 +69,6 @@ class AcmeActions:
         services = self._gate.hubs.node.services
         supervised = services.supervisor.all if isinstance(services, TenureManager) else []
         return [each.service for each in supervised if isinstance(each.service, PortalService)]
-
-
-def _require_portal() -> None:
-    """The admin socket serves the portal's actions too, but its users may read no private key."""
-    if not FROM_PORTAL.get():
-        raise Permission("only the portal's socket serves its certificate and keys")
 
 
 def _stored(vault: Vault) -> api.AcmeState:
