@@ -18,6 +18,7 @@ from tests.mutants.placement_mutants import PLACEMENT_MUTANTS
 from tests.mutants.portal_mutants import PORTAL_MUTANTS
 from tests.mutants.proof_mutants import PROOF_MUTANTS
 from tests.mutants.provisioning_mutants import PROVISIONING_MUTANTS
+from tests.mutants.recheck_mutants import RECHECK_MUTANTS
 from tests.mutants.renewal_mutants import RENEWAL_MUTANTS
 from tests.mutants.repair_mutants import REPAIR_MUTANTS
 from tests.mutants.restart_mutants import RESTART_MUTANTS
@@ -548,6 +549,7 @@ MUTANTS = (
     *PROVISIONING_MUTANTS,
     *RENEWAL_MUTANTS,
     *PORTAL_MUTANTS,
+    *RECHECK_MUTANTS,
     *ACCESS_MUTANTS,
     *PEOPLE_MUTANTS,
 )

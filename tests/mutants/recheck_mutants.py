@@ -33,6 +33,7 @@ RECHECK_MUTANTS = (
     _mutant("an answer counts twice", ROUNDS, "request.answer.number == self._questions", "True"),
     _mutant("a sign-in ends the checks", ROUNDS, "else tokens.get(who)", "else None"),
     _mutant("another issuer gets tokens", ROUNDS, "request.issuer != openid.issuer", "False"),
+    _mutant("admin.sock gets tokens", "nefia/api/rechecks.py", "portal = True", "portal = False"),
     _mutant("another client gets tokens", TOKENS, "self._client_id, ", ""),
     _mutant("a restore spends tokens", "nefia/state/records/secrets.py", "_PRESENT", "_SAVED"),
     _mutant("any error refuses", CLIENT, "error.code in TOKEN_REFUSALS", "error.code", ANSWERS),

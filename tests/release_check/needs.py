@@ -60,6 +60,11 @@ def debian(package: str, program: str = "") -> Need:
     return Need(name, lambda: shutil.which(program or package), install)
 
 
+def library(package: str) -> Need:
+    """Return the need for a Debian package that has no program."""
+    return Need(package, Path("/usr/share/doc", package).exists, debian(package).install)
+
+
 def npm(package: str, version: str) -> tuple[Need, ...]:
     options = (f"--prefix={NODE_MODULES.parent}", "--no-package-lock", "--ignore-scripts")
     install = ("npm", "install", *options, f"{package}@{version}")
@@ -93,6 +98,11 @@ NETWORK = (
 IMAGES = (*AS_ROOT, debian("mmdebstrap"))
 CONTAINERS = (*NETWORK, *IMAGES, debian("systemd-container", "systemd-nspawn"))
 GUEST = (*IMAGES, debian("qemu-system-x86", "qemu-system-x86_64"), debian("e2fsprogs", "mke2fs"))
+LEMONLDAP = (
+    debian("nginx"),  # It comes first, or the next would bring another web server.
+    *map(library, ("liblemonldap-ng-portal-perl", "libdbd-sqlite3-perl", "libio-string-perl")),
+    *map(library, ("libgd-securityimage-perl", "libimage-magick-perl", "libstring-random-perl")),
+)
 SUITE = (
     *NETWORK,
     debian("chromium"),

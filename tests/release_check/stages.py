@@ -9,6 +9,7 @@ from tests.release_check.needs import (
     GUEST,
     HISTORY,
     IMAGES,
+    LEMONLDAP,
     NETWORK,
     SUITE,
     debian,
@@ -130,6 +131,9 @@ DAEMONS = (
         "acme",
         ["tests.trials.acme {failovers|}"],
         (*NETWORK, debian("pebble")),
+    ),
+    Stage(
+        "leavers", ["tests.trials.leavers {failover|}"], (*NETWORK, debian("chromium"), *LEMONLDAP)
     ),
     Stage(
         "queue",

@@ -22,6 +22,7 @@ SHARE, PORT = "/usr/share/lemonldap-ng/portal", 5000
 APPLICATION = "use Lemonldap::NG::Portal::Main; Lemonldap::NG::Portal::Main->run({})"
 LOCATIONS = f"""
 location /static/ {{ root {SHARE}/htdocs; }}
+location /javascript/ {{ root /usr/share; }}
 location / {{ proxy_pass http://127.0.0.1:{PORT}; proxy_set_header Host $http_host; }}
 """
 
@@ -110,6 +111,8 @@ class LemonLdap(Provider):
         }
         return {
             "cfgNum": 1,
+            "cfgDate": 1,
+            "locationRules": {PROVIDER: {"default": "accept"}},
             "key": "only for this trial",
             "portal": f"{ISSUER}/",
             "domain": PROVIDER,
