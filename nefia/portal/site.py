@@ -150,7 +150,9 @@ class Site:
             fields = parse_qsl(body.decode(), max_num_fields=MAX_FORM_FIELDS, errors="strict")
         except (trio.TooSlowError, ClientDisconnect, ValueError):
             raise Problem(400, "The form did not arrive whole", "Go back, and try again.") from None
-        form = request.state.form = Form({name: value.strip() for name, value in fields})
+        # A pasted table may begin with an empty cell.
+        form = Form({name: it if "\n" in it.strip() else it.strip() for name, it in fields})
+        request.state.form = form
         return form
 
     async def signed_form(self, request: Request) -> Form:

@@ -6,12 +6,15 @@ import csv
 from unittest.mock import AsyncMock
 
 import pytest
+import trio
+from attrs import evolve
 
 from nefia.base.errors import Conflict, InvalidArgument
 from nefia.hub.actions.rule_admin import RuleAdmin
 from nefia.hub.link.endpoints import EndpointRecorder
 from nefia.portal import audit, devices, downloads
 from tests.grants.office import new_key
+from tests.grants.test_restore import restore, save
 from tests.portal.test_device_pages import ODD, add, in_days
 from tests.portal.web import *  # noqa: F403
 from tests.portal.web import Web
@@ -116,7 +119,9 @@ async def test_a_renamed_device_keeps_all_else_also_after_a_lost_answer(web):
     admin, office = await web.admin(), web.office
     await add(web, group="sales", expires="9h", preshared_key=new_key())
     before, form = await office.peer("tablet"), await admin.open("/device/rename?name=tablet")
-    for name in ("printer", "a/b", ""):
+    await add(web, "expired", expires="1ms")
+    await trio.sleep(2)
+    for name in ("printer", "expired", "a/b", ""):
         assert "name" in (await admin.press(form, "Rename", name=name)).wrong
     web.loses.add("portal_rename")
     await admin.press(await admin.press(form, "Rename", name="front desk"), "Try again")
@@ -131,6 +136,27 @@ async def test_a_renamed_device_keeps_all_else_also_after_a_lost_answer(web):
     before = await office.peer(own)
     await admin.press(await admin.open(f"/device/rename?name={own}"), "Rename", name="pad")
     assert await office.peer(new := own.replace("phone", "pad")) == before | {"name": new}
+
+
+async def test_a_restore_brings_back_the_old_name_but_not_the_old_group(web):
+    key, saved = await add(web, group="it"), save(web.office)
+    await web.office.tunnel("rename", name="tablet", new_name="till")
+    await web.office.tunnel("set", name="till", group="guests")
+    await add(web)
+    await restore(web.office, saved)
+    peer = await web.office.peer("tablet")
+    assert (peer["public_key"], peer["group"], peer["state"]) == (key, "guests", "active")
+
+
+async def test_beside_an_older_member_the_pages_show_but_refuse_what_it_cannot_store(unformed):
+    cluster, web = unformed.cluster, Web(unformed)
+    cluster.settings = evolve(cluster.settings, features=4)
+    await cluster.form("n1")
+    admin, *_ = await web.admin(), await add(web), await web.staff("anna")
+    renamed = await admin.press(await admin.open("/device/rename?name=tablet"), "Rename", name="x")
+    ended = await admin.press(await person_page(admin, "Anna"), "End all access")
+    assert all("needs a newer version" in page.text for page in (renamed, ended))
+    assert await web.names() == {"tablet"}
 
 
 async def test_each_order_holds_across_pages(web, monkeypatch):
@@ -164,6 +190,7 @@ async def test_a_pasted_list_is_previewed_and_invited_once_despite_a_lost_answer
     admin = await web.admin()
     pasted = "Name\tEmail\tGroup\r\n=1+1\tzoe@example.com\tsales\r\nprinter\r\nTom Roe"
     form = await admin.open("/invitations/many")
+    assert (await admin.press(form, "Preview", list="\tName\tGroup\r\n1\tZoe")).rows == ["Zoe"]
     preview = await admin.press(form, "Preview", list=pasted, group="guests")
     assert preview.rows == ["=1+1", "printer", "Tom Roe"]
     assert (await admin.press(preview, "Edit the list")).one("textarea").text == pasted

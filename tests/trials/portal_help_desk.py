@@ -7,12 +7,17 @@ from __future__ import annotations
 
 import argparse
 import csv
+import os
+import re
+import signal
 import tempfile
+import time
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from playwright.sync_api import expect
 
+from tests.processes import lives
 from tests.trials.portal import (
     PHONE,
     accept,
@@ -102,7 +107,7 @@ class Desk:
         self.sees("Download the file", "handout")
         page.goto(URL)
         expect(page.locator("tbody th a")).to_have_text(["sales-phone", "kiosk"])
-        page.get_by_label("Sort").select_option(label="Longest unseen")
+        page.get_by_label("Sort").select_option(label="By last seen")
         click(page, "Search")
         expect(page.locator("tbody th a")).to_have_text(["kiosk", "sales-phone"])
         self.sees("Never used", "devices")
@@ -141,6 +146,19 @@ class Desk:
         expect(self.page.locator("tr", has_text="is renamed")).to_contain_text("helpdesk")
 
 
+def freeze(company: Company) -> None:
+    hub = company.hub()
+    listener = hub.host.run("ss", "-Hltnp", "sport = :443")
+    pid, began = int(re.search(r"pid=(\d+)", listener)[1]), time.monotonic()
+    assert str(company.directory) in Path(f"/proc/{pid}/cmdline").read_text()
+    os.kill(pid, signal.SIGSTOP)
+    until(lambda: "does not answer" in str(hub.status()["warnings"]), "status warns")
+    print(f"status warns of a frozen portal after {time.monotonic() - began:.1f} s")
+    until(lambda: not lives(pid), "the frozen portal is ended")
+    assert company.hub() is hub
+    assert "does not answer" not in str(hub.status()["warnings"])
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--screenshots", type=Path, help="a directory in which to leave them")
@@ -151,6 +169,7 @@ def main() -> None:
             file = desk.download_across_a_failover(desk.invite())
             desk.tidy_devices()
             desk.manage_a_person(file)
+            freeze(company)
             assert_nowhere(company, [], [private_key_in(file)])
             assert not company.browser.complaints, company.browser.complaints
             assert not [hub.node_id for hub in company.hubs if "Traceback" in hub.log_text]

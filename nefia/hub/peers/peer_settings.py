@@ -25,7 +25,7 @@ from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.peer_directory import PeerDirectory, command_for
 from nefia.state.commands import AddTunnelPeer, AddTunnelPeerV4, SetTunnelDefaults
 from nefia.state.limits import MAX_LIFETIME_MS
-from nefia.state.records import ClientSettings, PeerProfile, Person, TunnelDefaults
+from nefia.state.records import ClientSettings, PeerProfile, PeerState, Person, TunnelDefaults
 from nefia.state.tunnels import rule
 from nefia.state.tunnels.profiles import changed_defaults, changed_profile
 
@@ -73,7 +73,9 @@ def renaming(directory: PeerDirectory, asked: TunnelRename, *, is_retry: bool) -
     """Raises NotFound, InvalidArgument and Conflict."""
     peer = require_in_cluster(directory, asked.new_name if is_retry else asked.name)
     name = directory.spelled(asked.new_name)
-    if name != peer.name and directory.has_name(name):
+    # An expired peer keeps its name too, or it could not be renewed.
+    taken = (each.name for each in directory.peers if each.state is not PeerState.REMOVED)
+    if name != peer.name and name in taken:
         raise refusal("name_taken")
     command = AddTunnelPeerV4(directory.service, name, peer.public_key, renames=True)
     command.check()
