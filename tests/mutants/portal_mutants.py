@@ -212,6 +212,20 @@ PORTAL_MUTANTS = (
         "invitation_pages a_logged_request_does_not_yield_the_key",
         "site.new_secret(request, form)",
     ),
+    _web(
+        "another tunnel's history is shown",
+        "nefia/hub/actions/audit.py",
+        'event.data.get("service", service) == service',
+        "daily_work the_history_says_who_changed_what_in_this_tunnel",
+        "True",
+    ),
+    _web(
+        "a download has any name",
+        "nefia/portal/downloads.py",
+        '_NAME.fullmatch(form["file_name"])',
+        "daily_work a_download_is_an_uncached_attachment_that_the_daemon_never_sees",
+        "True",
+    ),
     _without("any browser replaces a key", RECEIPTS, "self.retry_secret", "lost_answers"),
     _without("a key is replaced without end", RECEIPTS, "number + 1", "lost_answers", "number"),
     _without(

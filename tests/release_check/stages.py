@@ -124,7 +124,11 @@ DAEMONS = (
     ),
     Stage(
         "browser",
-        ["tests.trials.portal --rounds {1|6}", "tests.trials.portal_passkeys"],
+        [
+            "tests.trials.portal --rounds {1|6}",
+            "tests.trials.portal_help_desk",
+            "tests.trials.portal_passkeys",
+        ],
         (*NETWORK, debian("chromium"), *npm("oidc-provider", "9")),
     ),
     Stage(
