@@ -152,11 +152,11 @@ def freeze(company: Company) -> None:
     pid, began = int(re.search(r"pid=(\d+)", listener)[1]), time.monotonic()
     assert str(company.directory) in Path(f"/proc/{pid}/cmdline").read_text()
     os.kill(pid, signal.SIGSTOP)
-    until(lambda: "does not answer" in str(hub.status()["warnings"]), "status warns")
+    until(lambda: "portal_silent" in str(hub.status()), "status warns")
     print(f"status warns of a frozen portal after {time.monotonic() - began:.1f} s")
     until(lambda: not lives(pid), "the frozen portal is ended")
     assert company.hub() is hub
-    assert "does not answer" not in str(hub.status()["warnings"])
+    assert "portal_silent" not in str(hub.status())
 
 
 def main() -> None:
