@@ -191,7 +191,7 @@ COMPANY = (*CONTAINERS, debian("pebble"), debian("curl"))
 DEBIAN = (
     Stage("install", ["tests.trials.install"], AS_ROOT),
     Stage("setup", ["tests.trials.first_hub"], COMPANY),
-    Stage("wg-easy", ["tests.trials.from_wg_easy"], COMPANY),
+    Stage("migration", ["tests.trials.from_wg_easy"], COMPANY),
     *(
         Stage(f"installer-{name}", [f"tests.trials.installer --release {name}"], COMPANY)
         for name in ("bookworm", "trixie")
