@@ -17,6 +17,7 @@ FILES = {
     "docs/addresses.md": "tests/trials/scenarios/addresses.py",
     "docs/files.md": "tests/manual/test_unit_with_files.py",
     "docs/first-hub.md": "tests/trials/first_hub.py",
+    "docs/from-wg-easy.md": "tests/trials/from_wg_easy.py",
     "docs/portal.md": "tests/trials/shipped.py",
     "docs/portal-openid.md": "tests/portal/test_openid_pages.py",
     "docs/restore.md": "tests/trials/scenarios/backup.py",
