@@ -20,6 +20,7 @@ from nefia.api import services as shown
 from nefia.api.remarks import Remark
 from nefia.base.clock import NodeClock, sleep, tick
 from nefia.base.errors import ServiceFailed
+from nefia.base.execute import Execute, execute
 from nefia.base.text import listed
 from nefia.config import ServiceConfig
 from nefia.config.schema.portal import UNMATCHED
@@ -36,7 +37,6 @@ from nefia.hub.link.endpoints import (
     last_endpoints,
     missing_source,
 )
-from nefia.hub.link.execute import Execute, execute
 from nefia.hub.link.forwarding import IPV4_FORWARDING, HookNat, forwarding_off, is_gateway
 from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.link.resolver import Resolver

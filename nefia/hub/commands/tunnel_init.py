@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import json
 import os
 import shlex
 import stat
-import subprocess
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from ipaddress import ip_interface
@@ -31,7 +29,6 @@ DIRECTORY = Path("/etc/wireguard")
 FIRST_PORT = 51820
 DEFAULT_ADDRESSES = tuple(f"10.{number}.0.1/24" for number in range(77, 100))
 """The first that overlaps nothing on this machine is taken."""
-IP_SECONDS = 5.0
 STOP_WG_EASY = "the clients need this network, so stop wg-easy or whatever else has it"
 
 
@@ -224,14 +221,11 @@ def _free_addresses(
 
 
 def _own_addresses() -> dict[Interface, str]:
-    """Map this machine's addresses to their interfaces. `config check` reports a missing ip."""
-    with suppress(OSError, ValueError, subprocess.SubprocessError):
-        links = json.loads(subprocess.check_output(("ip", "-json", "address"), timeout=IP_SECONDS))
-        return {
-            ip_interface((each["local"], each["prefixlen"])): link["ifname"]
-            for link in links
-            for each in link.get("addr_info", ())
-        }
+    """Map this machine's addresses to their interfaces."""
+    from nefia.guard.linux.netlink import named_addresses
+
+    with suppress(OSError):
+        return {address: name for name, _, address in named_addresses()}
     return {}
 
 
