@@ -7,7 +7,7 @@ a machine share.
 
 from __future__ import annotations
 
-from typing import Any, TypeAlias
+from typing import TypeAlias, TypedDict
 
 import msgspec
 from msgspec import Struct
@@ -28,7 +28,7 @@ any service needs. The largest part is a tunnel's hooks, at most `MAX_HOOK_BYTES
 MAX_LEASE_SECONDS = 120.0
 """A lease that ends further ahead is a bug, since `leader_lease` is at most a minute."""
 
-Section: TypeAlias = dict[str, Any]
+Section: TypeAlias = dict[str, object]
 """One service of nefia.yaml as plain values; see `kinds.factory`."""
 
 
@@ -230,10 +230,20 @@ class FencingSupport(Struct, frozen=True, forbid_unknown_fields=True, gc=False):
     """The reason why the guard has no watchdog although it has run a command."""
 
 
+class PlanStatus(TypedDict, total=False):
+    """The fields of `api.services.ServiceDetail` that the guard knows."""
+
+    lease_in_kernel: bool
+    lacks_nat: bool
+    lifetime_s: int
+    failure: str
+    error: str
+
+
 class Statuses(_Message, frozen=True, tag="statuses"):
     """The answer to `Ask`."""
 
-    services: dict[str, Section]
+    services: dict[str, PlanStatus]
     """The result of `Plan.status`, by service."""
     means: FencingSupport = FencingSupport()
     no_nftables: str = ""

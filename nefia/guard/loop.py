@@ -14,7 +14,7 @@ import socket
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, assert_never
+from typing import assert_never
 
 from msgspec.structs import replace
 
@@ -55,6 +55,7 @@ from nefia.guard.ipc import (
     FromGuard,
     GuardHello,
     GuardMessageMalformed,
+    PlanStatus,
     Recipients,
     Renew,
     Start,
@@ -473,7 +474,7 @@ class GuardLoop:
             self._log.warning("presence_unknown", reason=str(error))
             return True
 
-    def _status(self, plan: Plan) -> dict[str, Any]:
+    def _status(self, plan: Plan) -> PlanStatus:
         try:
             return plan.status()
         except (NefiaError, OSError) as error:

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from enum import Enum
-from typing import Any, TypeAlias
+from typing import TypeAlias
 
 from attrs import field, frozen
 
 from nefia.base.accounts import Account
+from nefia.guard.ipc import PlanStatus
 
 
 class KernelLock(Enum):
@@ -63,7 +64,7 @@ def _no_lease(_end: float, _extension: float) -> None:
     pass
 
 
-def _no_status() -> dict[str, Any]:
+def _no_status() -> PlanStatus:
     return {}
 
 
@@ -111,7 +112,7 @@ class Plan:
     lock: KernelLock | None = None
     """The lock that `fence` and `maintain` may wait for. With one, `fence` may be left out while
     nothing `is_present`."""
-    status: Callable[[], dict[str, Any]] = _no_status
+    status: Callable[[], PlanStatus] = _no_status
     """Returns the details for `nefia service list`."""
     account: Account | None = None
     """The user that the commands run as, with a minimal environment. None means the guard's user

@@ -110,7 +110,7 @@ def from_section(section: Section) -> ServiceConfig:
     """Convert the result of `to_section` back. Raises GuardMessageMalformed."""
     try:
         config: ServiceConfig = msgspec.convert(
-            section, type=KINDS[section["kind"]], dec_hook=_decoded
+            section, type=KINDS[str(section["kind"])], dec_hook=_decoded
         )
     except (KeyError, TypeError, msgspec.ValidationError) as error:
         raise GuardMessageMalformed(f"not a service of this version: {error}") from None

@@ -51,6 +51,7 @@ from functools import cache
 from itertools import count
 
 from nefia.guard import workers
+from nefia.guard.ipc import PlanStatus
 from nefia.guard.linux import nftables as nft
 from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink, set_link_up
 from nefia.guard.linux.nftables import Table
@@ -131,7 +132,7 @@ class Lease:
         """The ruleset's generation in which the tables were last found intact."""
         self._missing_since = self._unrenewed_since = math.inf
 
-    def status(self) -> dict[str, object]:
+    def status(self) -> PlanStatus:
         now = boottime()
         is_held = self.is_wanted and now < self._missing_since + RESTORE_SECONDS
         if self.is_wanted and now >= self._unrenewed_since + FAIL_AFTER_SECONDS:

@@ -20,10 +20,9 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 from nefia.config.schema.services import WireguardConfig
-from nefia.guard.ipc import HubFacts
+from nefia.guard.ipc import HubFacts, PlanStatus
 from nefia.guard.kinds.wireguard_lease import TunnelLease, remove_lease
 from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink, add_link, delete_link
 from nefia.guard.linux.syscalls import detach_thread_from_files, is_locked
@@ -287,7 +286,8 @@ class _Tunnel:
         if self._lease is not None and not self.link.is_present():
             self._lease.remove()
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> PlanStatus:
         if self._lease is None:
             return {"lease_in_kernel": False}
-        return self._lease.status() | ({"lacks_nat": True} if self._lease.lacks_nat else {})
+        status = self._lease.status()
+        return status | {"lacks_nat": True} if self._lease.lacks_nat else status

@@ -18,10 +18,10 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import cycle, islice, takewhile
-from typing import Any, ClassVar
+from typing import ClassVar
 
 from nefia.config.schema.services import MAIN_TABLE, AddressConfig, RouteConfig
-from nefia.guard.ipc import MAX_LEASE_SECONDS
+from nefia.guard.ipc import MAX_LEASE_SECONDS, PlanStatus
 from nefia.guard.kinds.virtual_ip.address_table import (
     AddressTable,
     configured,
@@ -329,8 +329,8 @@ class _Service(_Resources):
             self._announce_at = later or [now + self._config.announce_interval]
             self._announce()
 
-    def status(self) -> dict[str, Any]:
-        status: dict[str, Any] = {"lease_in_kernel": False, "lifetime_s": self._lifetime}
+    def status(self) -> PlanStatus:
+        status: PlanStatus = {"lease_in_kernel": False, "lifetime_s": self._lifetime}
         if self._lease is not None:
             status |= self._lease.status()
         if (failure := self._failure) and self._now() >= failure[0] + FAIL_AFTER_SECONDS:
