@@ -51,7 +51,8 @@ def postgresql(hub: Hub) -> None:
     killed = hub.type(first, main_pid)
     hub.type(first, f"systemctl kill --signal=KILL {server}")
     until(lambda: where(hub, "pg_isready") == [first], "nefia has restarted the server")
-    assert hub.type(first, main_pid) != killed
+    hub.settled()
+    assert hub.type(first, main_pid) not in (killed, "0\n")
     hub.lead_with(second)
     assert where(hub, "pg_isready") == [second]
 
