@@ -211,7 +211,9 @@ DEBIAN = (
         [f"{SCENARIOS} backup {{|addresses certificates clocks}}"],
         (*CONTAINERS, debian("faketime")),
     ),
-    Stage("machines-services", [f"{SCENARIOS} {{services.reload|services tunnel}}"], CONTAINERS),
+    Stage(
+        "machines-services", [f"{SCENARIOS} {{services.reload|services tunnel units}}"], CONTAINERS
+    ),
     Stage("firewalls", ["tests.trials.firewalls {ufw|}"], CONTAINERS),
     *shards("kernel", 2, f"tests.kernel {PLUGIN} --shard $I/$N {{{KERNEL_FENCES}|}}", GUEST),
 )
