@@ -66,7 +66,7 @@ PORTAL_MUTANTS = (
     _without("ACME forgets its order", KEEPER, "self._state.order_url or ", "acme", ""),
     _without("ACME ignores Retry-After", KEEPER, "0 < asked < 2 * MAX_RETRY_AFTER_SECONDS", "acme"),
     _without("ACME crashes freely", KEEPER, "self._after_pause(self._state.attempts)", "acme", "0"),
-    _without("ACME keys for all", "nefia/hub/actions/acme.py", "not FROM_PORTAL.get()", "acme"),
+    _without("ACME keys for all", "nefia/admin/actions/action.py", "not FROM_PORTAL.get()", "acme"),
     _without("an import admits the expired", IMPORT, "self._left_ms(peer) <= 0", "wg_easy"),
     _without("an invitation stays open", VISITORS, "grant.kind is GrantKind.INVITATION", "state"),
     _without("a used one adds", VISITORS, "grant.kind is GrantKind.USED_INVITATION", "state"),
