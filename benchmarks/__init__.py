@@ -1,1 +1,1 @@
-"""Benchmarks of failover, throughput and scaling. docs/benchmarks.md has the results."""
+"""Benchmarks of failover, throughput and scaling. docs/design/benchmarks.md has the results."""

@@ -1,7 +1,7 @@
 """nefia: active-passive high availability for an operator's daemon, built on Raft.
 
-`__all__` is the public Python API (docs/stability.md): the client of the admin socket, the names
-for programs that embed a node, and the errors.
+`__all__` is the public Python API (docs/reference/stability.md): the client of the admin socket,
+the names for programs that embed a node, and the errors.
 
 Importing this package is cheap on purpose, since the command line answers within 0.3 s. Each name
 is imported when it is first used; type checkers go by `__init__.pyi`.

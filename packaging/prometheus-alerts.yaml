@@ -1,5 +1,5 @@
 # Alert rules for nefia's /metrics. Load them through `rule_files:` in prometheus.yml; the scrape
-# job of all nodes of one cluster is called nefia here. docs/monitoring.md explains the metrics.
+# job of all nodes of one cluster is called nefia here. docs/operate/monitoring.md explains the metrics.
 groups:
   - name: nefia
     rules:

@@ -1,4 +1,4 @@
-"""Nothing that a release has made public is lost (docs/stability.md).
+"""Nothing that a release has made public is lost (docs/reference/stability.md).
 
 `fixtures/surface/RELEASE/` was written by `tools/surface.py` from that release's own code, and is
 never written again. If a test here fails, restore what was lost.
@@ -37,7 +37,7 @@ REPLACED_BY_C22B662 = {
     "log services_not_reloaded",
     "log witness_leads_on",
 }
-"""Where the two releases conflict, the newer one wins (docs/upgrading.md)."""
+"""Where the two releases conflict, the newer one wins (docs/operate/upgrading.md)."""
 
 CORRECTED = {"action queue_stats defaults limit to 250"}
 """That default silently left queues out. A client that follows the cursor gets the same queues."""
@@ -123,7 +123,7 @@ def test_the_public_names_are_declared_alike_everywhere():
     assert sorted(typed) == nefia.__all__
     assert [name for name in dir(nefia) if name[0] != "_"] == sorted([*typed, "errors", "logs"])
     assert [getattr(nefia, name).__name__ for name in nefia.__all__] == nefia.__all__
-    page = (ROOT / "docs" / "stability.md").read_text()
+    page = (ROOT / "docs/reference/stability.md").read_text()
     assert [name for name in nefia.__all__ if f"`{name}`" not in page] == []
 
 

@@ -1,6 +1,6 @@
 """What writes documents from the code, so that they cannot differ; tests compare them.
 
 python -m tools.manual > packaging/nefia.1
-python -m tools.admin_api > docs/admin-api.md
+python -m tools.admin_api > docs/reference/admin-api.md
 python -m tools.configuration
 """

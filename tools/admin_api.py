@@ -38,7 +38,7 @@ from nefia.state import limits
 from nefia.state.records import MAX_JSON_BYTES_PER_CHARACTER, RECORD_OVERHEAD_BYTES
 from tools.declarations import Objects, doc_of, section
 
-DOCS = Path(__file__).parent.parent / "docs"
+DOCS = Path(__file__).parent.parent / "docs/reference"
 
 _INTRODUCTION = f"""\
 # Admin API reference
@@ -105,8 +105,8 @@ silence a warning, name its code in [`ignore_warnings`](configuration.md).
 _HISTORY = """\
 ## History events
 
-Each event of the [history](logs.md) has one of these codes, with its fields in `data`. A cause
-within `data` is one object with the cause's `code` and its fields.
+Each event of the [history](../operate/logs.md) has one of these codes, with its fields in `data`. A
+cause within `data` is one object with the cause's `code` and its fields.
 """
 
 _LEVELS = {
@@ -205,7 +205,11 @@ LIMITS: tuple[tuple[str, str, str], ...] = (
     ("`delay`, `retry_after`", f"up to {_duration(limits.MAX_DELAY_MS)}", "invalid_argument"),
     ("`priority`", f"{-limits.MAX_PRIORITY} to {limits.MAX_PRIORITY}", "invalid_argument"),
     ("`max_attempts`", f"1 to {limits.MAX_ATTEMPTS}", "invalid_argument"),
-    ("tasks, sessions and request ids together", "[`state_limit`](memory.md)", "overloaded"),
+    (
+        "tasks, sessions and request ids together",
+        "[`state_limit`](../operate/memory.md)",
+        "overloaded",
+    ),
     (
         "sessions",
         f"{limits.MAX_SESSIONS}, and {_size(limits.MAX_SESSIONS_BYTES)}, each counted as "

@@ -1,4 +1,4 @@
-"""Generate the key tables of docs/configuration.md from the schema.
+"""Generate the key tables of docs/reference/configuration.md from the schema.
 
 `python -m tools.configuration` rewrites them in place.
 """
@@ -12,7 +12,7 @@ from pathlib import Path
 from nefia.config.schema.keys import Items, Kind, Section, Setting, Variants, settings_of, shown
 from nefia.config.schema.top_level import Config
 
-PAGE = Path(__file__).parent.parent / "docs" / "configuration.md"
+PAGE = Path(__file__).parent.parent / "docs/reference/configuration.md"
 FIRST_TITLE = "Top level"
 
 

@@ -423,13 +423,13 @@ def _metrics(exposition: str) -> Iterator[str]:
 
 def documented_paths(checkout: Path) -> list[str]:
     """The dotted paths that the guide to embedding calls as functions."""
-    text = (checkout / "docs" / "embedding.md").read_text()
+    text = next((checkout / "docs").rglob("embedding.md")).read_text()
     return re.findall(r"`(nefia(?:\.\w+){2,})\(", text)
 
 
 def documented_names(checkout: Path) -> Iterator[str]:
     """Environment variables, and the events of log, history, `watch` and the Reactor."""
-    text = "".join(path.read_text() for path in (checkout / "docs").glob("*.md"))
+    text = "".join(path.read_text() for path in (checkout / "docs").rglob("*.md"))
     yield from (f"variable {name}" for name in VARIABLE.findall(text))
     for rows in re.findall(r"(?m)^\| `?(?:event|kind|type)`? \|.*\n\|-.*\n((?:\|.*\n)+)", text):
         for cell in re.findall(r"(?m)^\|(.*?)\|", rows):
@@ -454,7 +454,7 @@ def declared() -> set[str]:
 def examples(checkout: Path) -> Iterator[str]:
     """The programs, commands and configuration files in the release's documents."""
     fenced = re.compile(r"(?ms)^ *```(?:python|sh|console|yaml)\n.*?^ *```$")
-    for path in [checkout / "README.md", *sorted((checkout / "docs").glob("*.md"))]:
+    for path in [checkout / "README.md", *sorted((checkout / "docs").rglob("*.md"))]:
         if found := fenced.findall(path.read_text()):
             yield from (f"## {path.name}", *found)
 

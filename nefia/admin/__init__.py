@@ -1,4 +1,4 @@
-"""The admin API: one JSON object a line over a Unix socket. See docs/admin-api.md.
+"""The admin API: one JSON object a line over a Unix socket. See docs/reference/admin-api.md.
 
 - `server` and `socket_file` are the daemon's end, and `actions` performs the requests.
 - `client`, `typed_client` and `worker` are the clients.

@@ -3,7 +3,7 @@
 The hash is replicated with the `acquired` command. The guard reveals the secret only when the
 tenure's services and its daemon have ended, so the secret proves to the other nodes that they may
 take over. It is sent by plain UDP: nobody else can know it, so it needs no authentication, and it
-may arrive late, twice or never. See docs/fencing.md.
+may arrive late, twice or never. See docs/design/fencing.md.
 """
 
 from __future__ import annotations

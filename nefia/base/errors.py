@@ -2,7 +2,7 @@
 
 An error says what happened (`message`), whether anything changed (`changed`), and what to do next
 (`hint`). Its `code` is part of the admin API and never changes its meaning. The first sentence of
-each class's docstring is the meaning of its code in docs/admin-api.md.
+each class's docstring is the meaning of its code in docs/reference/admin-api.md.
 
 Bugs in nefia are not errors of this kind. They fail an assertion, which stops the daemon so that
 another node takes over.

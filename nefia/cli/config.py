@@ -107,7 +107,7 @@ def push(setup: Setup, yes: bool, dry_run: bool, force: bool) -> None:
     if not config.cluster.tls_enabled:
         raise TLSFailed(
             "a push needs TLS, which is not enabled on this node",
-            hint="enable TLS as docs/certificates.md describes, or edit and reload each node",
+            hint="enable TLS (docs/operate/certificates.md), or edit and reload each node",
         )
     _require_key(config)
     signed = _Push(setup, config, setup.call(GetStatus()), partial(pack, config), force=force)

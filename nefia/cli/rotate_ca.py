@@ -158,7 +158,7 @@ def _candidate(member: SurveyedMember, cas: tuple[x509.Certificate, ...], pin: s
         raise TLSFailed(
             f"the certificate of {node_id} is not from nefia's own CA, and nefia never replaces "
             "such a certificate",
-            hint="replace the CA by hand, as docs/certificates.md describes",
+            hint="replace the CA by hand, as docs/operate/certificates.md describes",
         )
     hint = "run `nefia cert operator-key` here, and the line that it prints there"
     if report.obstacle:

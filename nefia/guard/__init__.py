@@ -2,7 +2,7 @@
 
 A daemon that is frozen, deadlocked, suspended or killed cannot stop its services. So only the guard
 starts and stops them, and it stops them by itself when the lease ends. It imports little, so that
-it stays small and in memory, and it never blocks. See docs/guarantees.md.
+it stays small and in memory, and it never blocks. See docs/design/guarantees.md.
 
 * `state_machine` decides until when services may run, `lifecycle` what each service does next, and
   `fence_proof` when to prove that a tenure is over. They are pure, and return `effects`.

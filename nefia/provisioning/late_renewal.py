@@ -2,7 +2,7 @@
 
 Such a member asks the holder of the CA key over a `renewal_connection`. It gets a full certificate
 if a leader confirms it, and otherwise a provisional one, with which a leader can be elected. This
-weakens the check of the dates, so docs/expiry.md lists the conditions that make up for it,
+weakens the check of the dates, so docs/design/expiry.md lists the conditions that make up for it,
 and each has a mutant.
 """
 

@@ -6,7 +6,7 @@ has answered in that term, the node leads again, with a new `Leader` and no leas
 
 This is safe because a term has one winner, and Raft lets that node act whenever it likes, provided
 that it has every entry that it ever sent. So a lapse lives in memory alone, and ends if the log has
-changed. The new lease comes from new rounds, like any other. See also docs/fencing.md.
+changed. The new lease comes from new rounds, like any other. See also docs/design/fencing.md.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ heartbeat (paper 5.2), so the latest end that any vote states is the end of ever
 After two membership changes those majorities need not overlap. So a leader that is still waiting
 stores and announces the rest of its wait, if that is longer than its own tenure. Every majority
 that commits a change then knows of it. The wait is only an upper bound: a new leader skips it if
-the log shows that its predecessor stopped its services (`ReleaseTenure`). See also docs/fencing.md.
+the log shows its predecessor stopped its services (`ReleaseTenure`). See docs/design/fencing.md.
 
 *Epochs* are the high bits of every term and task token. Within an epoch, terms and tokens count up
 by one. `cluster recover` and `snapshot restore` go back behind acknowledged changes, and cannot

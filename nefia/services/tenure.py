@@ -20,7 +20,7 @@ the guard too and gets a new one.
 A later term that this leader did not ask for ends the tenure by force. No clock shows a
 hypervisor's pause, so the lease may seem to hold while a successor already serves.
 
-docs/fencing.md explains why this is safe.
+docs/design/fencing.md explains why this is safe.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Hosts the state machine of a program that embeds nefia (docs/embedding.md).
+"""Hosts the state machine of a program that embeds nefia (docs/guides/embedding.md).
 
 The program's commands are ordinary changes, so nefia provides request ids, cluster time, snapshots
 and ordering. Errors are handled in the same way on every node:

@@ -1,4 +1,4 @@
-"""Admission control for `state_limit`. docs/memory.md describes it for operators.
+"""Admission control for `state_limit`. docs/operate/memory.md describes it for operators.
 
 Sessions, tasks, request ids and tunnel peers count against the limit (see `footprint`). A change is
 admitted if the state stays below the ceiling of the change's class:

@@ -27,7 +27,7 @@ MAX_LINES = 16
 MAX_LINE_CHARACTERS = 2048
 MAX_ACTIONS = 5
 """A warning names this many kinds of lost changes, the most frequent first."""
-RUNBOOK = "docs/virtual-machines.md"
+RUNBOOK = "docs/operate/virtual-machines.md"
 
 _log = structlog.get_logger("nefia.storage")
 

@@ -1,4 +1,4 @@
-"""Mutual TLS (mTLS) between nodes. docs/certificates.md is the operator's guide.
+"""Mutual TLS (mTLS) between nodes. docs/operate/certificates.md is the operator's guide.
 
 * `certificates` creates and inspects certificates, and `keystore` reads and writes their files.
 * `credentials` loads and validates a node's files.

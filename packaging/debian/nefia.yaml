@@ -9,7 +9,7 @@
 # Then, on every machine:
 #     systemctl enable --now nefia
 #
-# All keys: /usr/share/doc/nefia/docs/configuration.md
+# All keys: /usr/share/doc/nefia/docs/reference/configuration.md
 
 #cluster:
 #  enabled: true

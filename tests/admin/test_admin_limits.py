@@ -1,4 +1,4 @@
-"""Exceeding each limit of docs/admin-api.md gives the documented error, which names the limit."""
+"""Exceeding each limit of docs/reference/admin-api.md gives its error, which names the limit."""
 
 from __future__ import annotations
 

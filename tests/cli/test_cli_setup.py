@@ -121,6 +121,6 @@ def test_only_the_missing_machines_are_invited(members, asked, invited) -> None:
 def test_the_readme_has_the_commands_that_the_trial_runs() -> None:
     readme, page = (
         [shlex.split(line, comments=True) for it in blocks(name) for line, _ in commands(it)]
-        for name in ("README.md", "docs/first-hub.md")
+        for name in ("README.md", "docs/start/first-hub.md")
     )
     assert [each for each in readme if each[0] in ("apt-get", "nefia")] == page[:3]

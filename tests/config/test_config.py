@@ -34,8 +34,8 @@ from tools import configuration
 
 GOOD = ROOT / "fixtures/config/good"
 BAD = ROOT / "fixtures/config/bad"
-REFERENCE = ROOT / "docs/configuration.md"
-REACTOR_DOCUMENT = ROOT / "docs/reactor.md"
+REFERENCE = ROOT / "docs/reference/configuration.md"
+REACTOR_DOCUMENT = ROOT / "docs/guides/reactor.md"
 
 STATE_DIR = Path("/state")
 NOBODY = 65534

@@ -16,10 +16,10 @@ def notes(*argv):
 @pytest.mark.parametrize(
     ("line", "remedy"),
     [
-        ("mount -t tmpfs data /srv", "docs/volumes.md"),
-        ('/bin/umount "$DIRECTORY"', "docs/volumes.md"),
-        ("timeout 5 mount.nfs server:/ /srv", "docs/volumes.md"),
-        ("drbdadm primary data", "docs/volumes.md"),
+        ("mount -t tmpfs data /srv", "docs/guides/volumes.md"),
+        ('/bin/umount "$DIRECTORY"', "docs/guides/volumes.md"),
+        ("timeout 5 mount.nfs server:/ /srv", "docs/guides/volumes.md"),
+        ("drbdadm primary data", "docs/guides/volumes.md"),
         ("ip netns add blue", "systemd-run"),
         ("touch /srv/primary", "ReadWritePaths="),
     ],

@@ -1,4 +1,4 @@
-"""A node in a program: `nefia.open_node`, on real disks and sockets (docs/embedding.md)."""
+"""A node in a program: `nefia.open_node`, on real disks and sockets (docs/guides/embedding.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The counter of docs/embedding.md, with a service that detects a second copy of itself.
+"""The counter of docs/guides/embedding.md, with a service that detects a second copy of itself.
 
     python -m tests.end_to_end.embedded NEFIA.YAML LOCK
 

@@ -179,7 +179,7 @@ class Gateways(Opened):
 
 
 class NefiaGateways(Gateways):
-    """Gateways configured as in docs/connection-tracking.md."""
+    """Gateways configured as in docs/guides/connection-tracking.md."""
 
     def __init__(
         self,

@@ -3,7 +3,7 @@
     eth1  10.231.7.1 and so on ── switch                  the cluster's own network
     eth0  192.0.2.11 and so on ── switch ── 192.0.2.1     a client, or a router
 
-The client-facing addresses are those of docs/services.md.
+The client-facing addresses are those of docs/guides/services.md.
 """
 
 from __future__ import annotations

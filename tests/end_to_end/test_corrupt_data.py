@@ -102,7 +102,7 @@ def test_a_log_that_cannot_be_this_nodes_is_refused(workdir: Path) -> None:
             if code == 1:
                 assert "remove-peer" in refused.stderr, name
 
-        # Follow the message and docs/members.md: remove, empty, start, add.
+        # Follow the message and docs/operate/members.md: remove, empty, start, add.
         leader = cluster.wait_leader()
         removed = leader.cli("cluster", "remove-peer", "node-2", "--reason", "damaged disk")
         assert removed.returncode == 0, removed.stderr

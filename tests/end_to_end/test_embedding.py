@@ -1,4 +1,4 @@
-"""Programs that embed a node, as real processes: the example of docs/embedding.md, and more."""
+"""Programs that embed a node, as real processes (docs/guides/embedding.md)."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def counted_again(node: Daemon, what: str, request_id: str) -> int | None:
 
 
 def test_the_document_shows_the_example() -> None:
-    assert program("docs/embedding.md", "counter.py") == COUNTER.read_text(encoding="utf-8")
+    assert program("docs/guides/embedding.md", "counter.py") == COUNTER.read_text(encoding="utf-8")
 
 
 def test_the_example(workdir: Path) -> None:
@@ -77,8 +77,8 @@ def test_the_example(workdir: Path) -> None:
 def serving(cluster: Cluster, *, but: Daemon | None = None) -> Daemon:
     """Wait until the service runs on the leader, and return the leader.
 
-    A long stall of the machine kills an embedding program (docs/embedding.md), and test machines do
-    stall. So this restarts every node that has died, except `but`.
+    A long stall of the machine kills an embedding program (docs/guides/embedding.md), and test
+    machines do stall. So this restarts every node that has died, except `but`.
     """
 
     def leader() -> Daemon | None:

@@ -63,7 +63,7 @@ def test_after_a_crash_the_successor_uses_the_proof() -> None:
 
 
 def test_the_fast_profile_is_the_documented_one() -> None:
-    text = (ROOT / "docs" / "timeouts.md").read_text()
+    text = (ROOT / "docs/operate/timeouts.md").read_text()
     assert all(f"{key}: {value}" in text for key, value in FAST.items())
 
 

@@ -224,7 +224,7 @@ def test_sighup_reloads_rules(workdir: Path) -> None:
 def test_the_beacon_of_the_manual(workdir: Path) -> None:
     """The example runs unchanged, while its Reactor is killed and returns."""
     script = workdir / "beacon.py"
-    script.write_text(program("docs/reactor.md", "beacon.py"))
+    script.write_text(program("docs/guides/reactor.md", "beacon.py"))
     count = 200
     with acting(workdir, 1) as (cluster, urls):
         leader = cluster.wait_leader()

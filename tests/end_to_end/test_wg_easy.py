@@ -101,7 +101,7 @@ def test_the_manual_adds_it_to_a_cluster_that_exists(tmp_path):
         node.type("systemctl start nefia")
         site.serving()
         node.type(f"ln -s {tmp_path} wg-easy")
-        init, push, take_over = blocks("docs/from-wg-easy.md")[-1].text.splitlines()
+        init, push, take_over = blocks("docs/start/from-wg-easy.md")[-1].text.splitlines()
         for command in (init, f"{push} --yes", f"{take_over} --yes"):
             node.type(command)
             site.serving()

@@ -1,4 +1,4 @@
-"""A mock of the two Hetzner Cloud services that docs/cloud-and-bgp.md uses, and of a webhook.
+"""A mock of the two Hetzner Cloud services in docs/guides/cloud-and-bgp.md, and of a webhook.
 
     python -I fake_cloud.py DIRECTORY
 

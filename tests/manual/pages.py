@@ -27,9 +27,9 @@ PAGES = (
     "README.md",
     "SECURITY.md",
     "CHANGELOG.md",
-    *sorted(f"docs/{path.name}" for path in (ROOT / "docs").glob("*.md")),
+    *sorted(str(path.relative_to(ROOT)) for path in (ROOT / "docs").rglob("*.md")),
 )
-STEP_BY_STEP = "docs/step-by-step.md"
+STEP_BY_STEP = "docs/start/step-by-step.md"
 """The page that forms a cluster without systemd, and with the commands of earlier releases."""
 
 _FENCED = re.compile(r"(?ms)^(?P<indent> *)```(?P<kind>\S*)\n(?P<text>.*?)^ *```$")

@@ -13,6 +13,7 @@ import socket
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from pathlib import Path
 
 import pytest
 from pyrage.x25519 import Identity
@@ -139,7 +140,7 @@ SCENARIOS: dict[str, Callable[[Reader, Site], None]] = {}
 
 def scenario(function):
     """Register a function that starts the page of its name. The remaining blocks run after it."""
-    SCENARIOS[f"docs/{function.__name__.replace('_', '-')}.md"] = function
+    SCENARIOS[function.__name__.replace("_", "-")] = function
     return function
 
 
@@ -278,7 +279,7 @@ def new_keys() -> dict[str, str]:
 
 
 def set_up_hub(site: Site) -> None:
-    hub = Reader(site, "docs/wireguard.md")
+    hub = Reader(site, "docs/guides/wireguard.md")
     hub.take()
     hub.replacements = new_keys()
     hub.finish()
@@ -471,15 +472,15 @@ def lost_quorum(reader: Reader, site: Site) -> None:
 
 
 ALSO_NEEDS = {
-    "docs/cloud-and-bgp.md": needs("exabgp", "bird"),
-    "docs/connection-tracking.md": needs("conntrackd"),
+    "docs/guides/cloud-and-bgp.md": needs("exabgp", "bird"),
+    "docs/guides/connection-tracking.md": needs("conntrackd"),
 }
-ON_BARE_MACHINES, DESTRUCTIVE = "docs/install.md", "docs/lost-quorum.md"
+ON_BARE_MACHINES, DESTRUCTIVE = "docs/start/install.md", "docs/operate/lost-quorum.md"
 
 
 def follow_page(site: Site, page: str) -> None:
     reader = Reader(site, page)
-    SCENARIOS.get(page, lambda *_: None)(reader, site)
+    SCENARIOS.get(Path(page).stem, lambda *_: None)(reader, site)
     reader.finish()
 
 
@@ -520,7 +521,7 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SharedSite]:
     "page",
     [
         pytest.param(page, marks=ALSO_NEEDS.get(page, ()))
-        for page in sorted(PAGES, key=DESTRUCTIVE.__eq__)
+        for page in sorted(PAGES, key=lambda page: (page == DESTRUCTIVE, Path(page).name))
         if page != ON_BARE_MACHINES and any(map(is_run_here, blocks(page)))
     ],
 )

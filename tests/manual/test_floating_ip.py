@@ -17,7 +17,7 @@ from tests.waiting import SLOWDOWN, until
 
 pytestmark = [pytest.mark.netns, needs_hosts]
 
-PAGE = "docs/cloud-and-bgp.md"
+PAGE = "docs/guides/cloud-and-bgp.md"
 [SERVICE] = parse(next(each for each in blocks(PAGE) if each.kind == "yaml").text)["services"]
 HERE, ELSEWHERE = "1", "99"
 API, ASSIGN, METADATA = "/v1", f"{fake_cloud.ADDRESS}/actions", fake_cloud.INSTANCE_ID

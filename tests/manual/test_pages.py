@@ -28,10 +28,10 @@ TOP_LEVEL = ("nefia", "tests", "tools", "fixtures", "packaging", "scripts", "ben
 PACKAGES = tuple(path.name for path in (ROOT / "nefia").iterdir() if path.is_dir())
 WITH_OTHER_NAMES = {
     "CHANGELOG.md",  # of earlier versions
-    "docs/admin-api.md",  # generated from the source
-    "docs/from-keepalived.md",
-    "docs/testing.md",
-    "docs/monitoring.md",  # tests/daemon/http/ compares its metrics with the real ones
+    "docs/reference/admin-api.md",  # generated from the source
+    "docs/start/from-keepalived.md",
+    "docs/design/testing.md",
+    "docs/operate/monitoring.md",  # tests/daemon/http/ compares its metrics with the real ones
 }
 
 
@@ -141,7 +141,7 @@ def test_examples_that_are_left_to_other_tests_are_run_there():
 def test_the_readme_repeats_only_figures_of_the_benchmarks():
     rows = re.findall(r"(?m)^\|[^|]*(\|.*\d m?s \|)$", prose("README.md"))
     assert rows
-    assert [figures for figures in rows if figures not in prose("docs/benchmarks.md")] == []
+    assert [figures for figures in rows if figures not in prose("docs/design/benchmarks.md")] == []
 
 
 class TestTheseTestsCanFail:

@@ -1,4 +1,4 @@
-"""The example of docs/systemd-units.md, on a real daemon and a real systemd."""
+"""The example of docs/guides/systemd-units.md, on a real daemon and a real systemd."""
 
 import json
 import os
@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.end_to_end, pytest.mark.netns]
 @needs(*TOOLS, "systemctl", "systemd-run", "dbus-daemon", "flock")
 def test_a_systemd_unit(tmp_path: Path) -> None:
     """The daemon is started by hand here. tests/trials/units.py uses the shipped units."""
-    [example] = blocks("docs/systemd-units.md")
+    [example] = blocks("docs/guides/systemd-units.md")
     units = tmp_path / "units"
     units.mkdir()
     (units / "nginx.service").write_text("[Service]\nExecStart=/bin/sleep 1000\n")

@@ -1,4 +1,4 @@
-"""The example of docs/files.md, on a real systemd. tests/trials/scenarios/files.py has HAProxy."""
+"""The example of docs/guides/files.md, on a real systemd. The trial of files has HAProxy."""
 
 import json
 import os
@@ -21,7 +21,7 @@ pytestmark = [pytest.mark.end_to_end, pytest.mark.netns]
 
 @needs(*TOOLS, "systemctl", "systemd-run", "dbus-daemon", "flock")
 def test_an_edited_file_reloads_its_unit(tmp_path: Path) -> None:
-    [example] = blocks("docs/files.md")
+    [example] = blocks("docs/guides/files.md")
     units, etc, served = tmp_path / "units", tmp_path / "haproxy", tmp_path / "served"
     units.mkdir()
     (etc / "errors").mkdir(parents=True)

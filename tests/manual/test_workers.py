@@ -1,4 +1,4 @@
-"""The workers and the timer of docs/queue.md, on real daemons."""
+"""The workers and the timer of docs/guides/queue.md, on real daemons."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""A model of tenures for the model checker Spin, and its runner (docs/model.md)."""
+"""A model of tenures for the model checker Spin, and its runner (docs/design/model.md)."""

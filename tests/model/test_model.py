@@ -13,7 +13,7 @@ from tests.model import run, spin
 from tests.model.configurations import CONFIGURATIONS, FEATURES, SOURCES, names_given_to
 from tests.model.spin import Result, Verdict
 
-PAGE = (ROOT / "docs/model.md").read_text()
+PAGE = (ROOT / "docs/design/model.md").read_text()
 ACTION_ROWS = re.findall(r"(?m)^\| (`.*`) \|.*\| (`nefia\..*`) \|$", PAGE)
 MODEL = {path.stem: path.read_text() for path in SOURCES}
 COMPLETE = "Full statespace search for:\nState-vector 108 byte, depth reached 9, errors: 0\n"

@@ -1,4 +1,4 @@
-"""The conditions for keeping services after a lapse (docs/fencing.md), each taken away.
+"""The conditions for keeping services after a lapse (docs/design/fencing.md), each taken away.
 
 `tests/guard/guard_mutants.py` has those of the guard's state machine.
 """

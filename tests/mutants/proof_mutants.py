@@ -1,4 +1,4 @@
-"""The conditions of failover by proof (docs/fencing.md), each taken away.
+"""The conditions of failover by proof (docs/design/fencing.md), each taken away.
 
 The simulation of a cluster's failovers, or that of one guard, must notice each.
 """

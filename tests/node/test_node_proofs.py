@@ -1,4 +1,4 @@
-"""How a node treats the datagrams about its leader's tenure (docs/fencing.md)."""
+"""How a node treats the datagrams about its leader's tenure (docs/design/fencing.md)."""
 
 from __future__ import annotations
 

@@ -109,7 +109,7 @@ async def test_an_outage_gets_a_page_that_keeps_its_cause_in_the_log(visit):
 
 
 def test_the_example_of_the_manual_is_valid(tmp_path):
-    [example] = blocks("docs/portal-openid.md")
+    [example] = blocks("docs/guides/portal-openid.md")
     interface = {"PrivateKey": new_private_key(), "Address": "10.77.0.1/24", "ListenPort": "51820"}
     hub = write_tunnel(tmp_path, interface)
     tunnel = f"  - {{name: wg0, kind: wireguard, config: {hub}}}\n"

@@ -1,4 +1,4 @@
-"""The stages, in the order in which they run. docs/testing.md says what each one shows."""
+"""The stages, in the order in which they run. docs/design/testing.md says what each one shows."""
 
 from __future__ import annotations
 

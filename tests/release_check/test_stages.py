@@ -19,8 +19,8 @@ MEASUREMENTS = {"failover_time", "pause", "tls_matrix", "tunnel_outage"}
 
 
 def column(heading, number):
-    """Return the names in one column of a table in docs/testing.md."""
-    table = (ROOT / "docs/testing.md").read_text().partition(heading)[2].partition("\n\n")[0]
+    """Return the names in one column of a table in docs/design/testing.md."""
+    table = (ROOT / "docs/design/testing.md").read_text().partition(heading)[2].partition("\n\n")[0]
     cells = [line.split("|")[number] for line in table.splitlines()[2:]]
     return set(re.findall(r"`([^`]+)`", " ".join(cells)))
 

@@ -1,4 +1,4 @@
-"""Checks each step of the argument for failover by proof (docs/fencing.md).
+"""Checks each step of the argument for failover by proof (docs/design/fencing.md).
 
 Two nodes run the services at once only if several faults meet. Any one of them can break a step.
 """

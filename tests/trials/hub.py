@@ -33,7 +33,9 @@ VIRTUAL_IP = "10.99.0.10"
 QUEUE = "machines"
 SETTLE_SECONDS = 2.0
 [_CLUSTER] = [block.text for block in blocks(STEP_BY_STEP) if block.text.startswith("cluster:")]
-[_SERVICES] = [block.text for block in blocks("docs/wireguard.md") if "hub-address" in block.text]
+[_SERVICES] = [
+    block.text for block in blocks("docs/guides/wireguard.md") if "hub-address" in block.text
+]
 CONFIG = _CLUSTER + _SERVICES.replace("192.0.2.10", VIRTUAL_IP)
 """This configuration has its own tunnel file, since an earlier release has no `nefia tunnel
 init`.
@@ -209,7 +211,7 @@ def join(hub: Hub, inviter: Machine, machine: Machine, options: str = "") -> Non
 
 
 def form(hub: Hub, count: int = 3, *, config: str = CONFIG, init: str = "--tls") -> list[Machine]:
-    """Form a hub of `count` machines as docs/step-by-step.md says, and return them.
+    """Form a hub of `count` machines as docs/start/step-by-step.md says, and return them.
 
     `config` is the first machine's nefia.yaml, and `init` has the options of `cluster init`.
     """

@@ -1,4 +1,4 @@
-"""Install nefia with pipx and with uv, as docs/install.md says, and from a wheel and a git URL.
+"""Install nefia with pipx and with uv (docs/start/install.md), and from a wheel and a git URL.
 
 It needs root and a package index. Each installation has a mount namespace of its own, in which the
 directories that the manual writes to are overlays, so the machine stays as it is.
@@ -34,7 +34,7 @@ cd /
 cd /etc/systemd/system
 systemd-analyze verify nefia.service nefia-guard.service nefia-files.socket nefia-files@.service
 cd /usr/local/share
-ls -L doc/nefia/docs/install.md man/man1/nefia.1 bash-completion/completions/nefia \\
+ls -L doc/nefia/docs/start/install.md man/man1/nefia.1 bash-completion/completions/nefia \\
     zsh/site-functions/_nefia fish/vendor_completions.d/nefia.fish
 """
 
@@ -70,7 +70,7 @@ def run_demos() -> None:
 
 def main() -> None:
     run_demos()
-    [block] = [block for block in blocks("docs/install.md") if "pipx install" in block.text]
+    [block] = [block for block in blocks("docs/start/install.md") if "pipx install" in block.text]
     pipx, uv, *afterwards = (command for command, _ in commands(block))
     for install in (pipx, uv):
         with tempfile.TemporaryDirectory(prefix="nefia-install-") as directory:

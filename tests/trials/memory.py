@@ -1,4 +1,4 @@
-"""Real daemons whose clients fill the state. Exits with 1 if a promise of docs/memory.md is broken.
+"""Real daemons whose clients fill the state. Checks the promises of docs/operate/memory.md.
 
 python -m tests.trials.memory resident [--limit 64MiB] [WORKLOAD ...]
 python -m tests.trials.memory small [--seconds 120]

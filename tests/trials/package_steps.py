@@ -45,7 +45,7 @@ def upgrade(hub: Hub, package: Path, directory: Path) -> None:
     cases = (f'{m.name}) shift; exec {shlex.join(m.prefix)} sh -c "$*";;' for m in hub.machines)
     scripts = {
         "ssh": "\n".join(("#!/bin/sh", "case $1 in", *cases, "*) exit 255;;", "esac")),
-        "upgrade.sh": program("docs/upgrading.md", "upgrade.sh"),
+        "upgrade.sh": program("docs/operate/upgrading.md", "upgrade.sh"),
     }
     for name, text in scripts.items():
         (directory / name).write_text(text)

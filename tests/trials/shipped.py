@@ -187,7 +187,9 @@ def portal(hub: Hub) -> None:
     first, files = hub.machines[0], certified(hub.directory / "portal", VIRTUAL_IP)
     for name, path in (("fullchain", files.cert), ("privkey", files.key)):
         shutil.copy(path, first.root / f"root/{name}.pem")
-    setup, account, proxy = [each.text for each in blocks("docs/portal.md") if each.kind == "sh"]
+    setup, account, proxy = [
+        each.text for each in blocks("docs/guides/portal.md") if each.kind == "sh"
+    ]
     hub.type(first, f"userdel nefia-portal && {account}")
     config = first.root / "etc/nefia/nefia.yaml"
     without_portal = config.read_text()

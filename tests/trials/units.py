@@ -57,7 +57,7 @@ cluster:
   advertise_addr: "{address}:9700"
   peers: [{{id: node-1, address: "10.99.0.1:9700"}}]
 """
-NGINX = next(each.text for each in blocks("docs/systemd-units.md") if each.kind == "yaml")
+NGINX = next(each.text for each in blocks("docs/guides/systemd-units.md") if each.kind == "yaml")
 V4, V6 = "10.99.0.10", "2001:db8::10"
 OTHERS = r"""
   - {name: ip, kind: address, addresses: [10.99.0.10/24, "2001:db8::10/64"]}

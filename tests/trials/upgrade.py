@@ -338,7 +338,7 @@ def format3(directory):
 
 
 def undo_migration(daemon):
-    """Undo a migration as docs/upgrading.md says."""
+    """Undo a migration as docs/operate/upgrading.md says."""
     assert daemon.stop() == 0
     data_dir = daemon.state_dir / "cluster"
     shutil.rmtree(data_dir / "raft.db")

@@ -4,7 +4,7 @@
     python -m tests.trials.webhooks failovers --rounds 10
 
 Each prints its figures, and fails if an alert is lost. All settings are the defaults. Signatures
-are checked with the code from docs/reactor.md.
+are checked with the code from docs/guides/reactor.md.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ class Receiver:
         self.answers = threading.Event()
         self.answers.set()
         documented: dict[str, Any] = {}
-        exec(program("docs/reactor.md", "signature.py"), documented)
+        exec(program("docs/guides/reactor.md", "signature.py"), documented)
         self.is_signed = documented["is_signed"]
 
     def alert(self, workdir: Path) -> dict[str, Any]:

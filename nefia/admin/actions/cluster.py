@@ -103,7 +103,7 @@ class ClusterActions:
         if self._invite is None:
             raise TLSFailed(
                 "invitations need TLS, which is not enabled on this node",
-                hint="use nefia cluster add-peer, or enable TLS as docs/certificates.md describes",
+                hint="use nefia cluster add-peer, or enable TLS (docs/operate/certificates.md)",
             )
         return await self._invite(request.id, request.witness, request.sealed_key)
 

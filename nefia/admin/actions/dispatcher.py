@@ -194,7 +194,7 @@ class Dispatcher:
         if action is None:
             raise TLSFailed(
                 f"{request.action} needs TLS, which is not enabled on this node",
-                hint="enable TLS as docs/certificates.md describes",
+                hint="enable TLS as docs/operate/certificates.md describes",
             )
         if action.view is None:
             assert action.perform is not None, action.name

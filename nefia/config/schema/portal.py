@@ -205,7 +205,8 @@ class OpenIdConfig:
         optional(Kind("group", _group), absent=""),
         "",
         "The group of a person who matches no entry of `groups`. Empty: if there are entries, "
-        f"[`{UNMATCHED}`](portal-openid.md#groups), to which access rules open nothing by default.",
+        f"[`{UNMATCHED}`](../guides/portal-openid.md#groups), to which access rules open nothing "
+        "by default.",
     )
     devices: int = setting(
         whole_number(1, MAX_DEVICES), 3, "The most devices that one person may have."
@@ -218,8 +219,8 @@ class OpenIdConfig:
     recheck: float | None = setting(
         optional(duration("10s", "168h"), absent=None),
         "",
-        "[Ask the provider again](portal-recheck.md), so that a blocked account or a lost group "
-        "takes effect within this time. Empty: only a sign-in asks.",
+        "[Ask the provider again](../guides/portal-recheck.md), so that a blocked account or a "
+        "lost group takes effect within this time. Empty: only a sign-in asks.",
     )
     recheck_grace: float = setting(
         duration("1m", "720h"),
@@ -252,7 +253,7 @@ class AcmeConfig:
 
 @frozen(kw_only=True)
 class PortalConfig(ServiceBase):
-    """The [portal](portal.md) of a tunnel. Its failures never move or delay another service."""
+    """The [portal](../guides/portal.md) of a tunnel. Its failures affect no other service."""
 
     is_vital = False
     is_in_level_3 = False

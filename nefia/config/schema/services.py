@@ -146,7 +146,7 @@ class WireguardConfig(ServiceBase):
         BOOLEAN,
         False,
         "Let the peers reach other networks: forward and masquerade what they send, and admit it "
-        "through [firewalls](firewalls.md).",
+        "through [firewalls](../guides/firewalls.md).",
     )
 
     @property

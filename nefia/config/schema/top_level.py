@@ -1,7 +1,7 @@
 """The top-level keys of nefia.yaml, and its `cluster:` and `http:` sections.
 
-These classes are the only definition of the keys: the parser, the checks and docs/configuration.md
-are all derived from them.
+These classes are the only definition of the keys: the parser, the checks and
+docs/reference/configuration.md are all derived from them.
 """
 
 from __future__ import annotations
@@ -100,7 +100,7 @@ class RaftConfig:
         SNAPSHOT_THRESHOLD,
         "The number of new log entries after which a snapshot is taken. **Writing the default "
         "differs from leaving the key out**: without it, the number [rises with the state's size]"
-        "(backup.md#automatic-snapshots).",
+        "(../operate/backup.md#automatic-snapshots).",
     )
     names_snapshot_threshold: bool = field(default=False, eq=False)
     """True if the file has that key, even with the default value. This is not a key itself."""
@@ -334,7 +334,7 @@ class Config:
     state_limit: int | None = setting(
         optional(size(SMALLEST_STATE_LIMIT, LARGEST_STATE_LIMIT), absent=None),
         "",
-        "The most memory that tasks, sessions and request ids may take ([memory.md](memory.md)). "
+        "The most [memory](../operate/memory.md) that tasks, sessions and request ids may take. "
         "Keep it equal on all nodes; a reload applies a change. Empty: the current limit stays, "
         "and a new cluster derives one from its first node's memory.",
     )
@@ -350,8 +350,8 @@ class Config:
         metadata=described(
             Texts(Kind("warning code", _warning_code), MAX_IGNORED_WARNINGS),
             "",
-            "The codes of [warnings](monitoring.md) that status shows as notices, so that they do "
-            "not fail `status --check`. A reload applies a change.",
+            "The codes of [warnings](../operate/monitoring.md) that status shows as notices, so "
+            "that they do not fail `status --check`. A reload applies a change.",
         ),
     )
     services: tuple[ServiceConfig, ...] = field(

@@ -46,7 +46,7 @@ _SIGNS = {
     rf"{_BEFORE_COMMAND}(?:cp|mv|ln|install)\b{_ARGUMENTS}\s{_READ_ONLY}\s*(?:$|[;&|)])": _WRITES,
     rf"{_BEFORE_COMMAND}({_PRIVILEGED})(?![^\s;&|)])": _RUNS,
     rf"{_BEFORE_COMMAND}({_OF_VOLUMES})(?![^\s;&|)])": (
-        f"{_RUNS}. For a volume that only the leader may have, follow docs/volumes.md instead"
+        f"{_RUNS}. For a volume that only the leader may have, follow docs/guides/volumes.md"
     ),
 }
 _SIGNS_IN_TUNNELS = _SIGNS | {

@@ -330,7 +330,7 @@ class Membership:
         answering |= new.ids - old.ids  # A new node counts as reachable.
         return shown(old), shown(new)
 
-    # Embedded state machines (docs/embedding.md).
+    # Embedded state machines (docs/guides/embedding.md).
 
     def check_machine(self, wanted: str) -> None:
         """Raise OtherMachine unless this node and a majority have the state machine `wanted`.

@@ -1,4 +1,4 @@
-"""Sets the state limit, and checks that each member has the memory for it (docs/memory.md).
+"""Sets the state limit, and checks that each member has the memory for it (docs/operate/memory.md).
 
 The limit is replicated state (`state.memory_limit`), and only a leader proposes another. It takes
 the value from its nefia.yaml; without one, the first leader of a new cluster derives a limit from

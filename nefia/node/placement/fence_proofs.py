@@ -1,4 +1,4 @@
-"""Receives a guard's proof that the previous leader's tenure is over (docs/fencing.md).
+"""Receives a guard's proof that the previous leader's tenure is over (docs/design/fencing.md).
 
 The newest `AcquireTenure` in the state holds a commitment, which is the hash of a secret that only
 that leader's guard knows. The secret, from any sender, proves that nothing of that tenure runs any

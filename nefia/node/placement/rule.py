@@ -1,4 +1,4 @@
-"""The one rule that decides whether the lead should move, and to whom (docs/leadership.md).
+"""The one rule that decides whether the lead should move, and to whom (docs/design/leadership.md).
 
 It is a pure function of a `Picture`, which is the leader's own view and may be stale. No decision
 can make two nodes serve, since that is up to Raft and the tenures. The lead moves only to a voter

@@ -234,7 +234,9 @@ def _result_from(who: str, line: bytes, request_id: str | None = None) -> dict[s
     try:
         return result_of(line, request_id)
     except NefiaError as error:
-        raise needing_upgrade(error, who, "finish the upgrade; see docs/upgrading.md") from None
+        raise needing_upgrade(
+            error, who, "finish the upgrade; see docs/operate/upgrading.md"
+        ) from None
 
 
 def _deposed(leader_id: str) -> OutcomeUnknown:

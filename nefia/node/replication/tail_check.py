@@ -9,7 +9,7 @@ The copy is safe whether or not the entries were committed. It only extends the 
 a prefix of some leader's log (log matching, paper 5.3), like an AppendEntries that arrived late.
 
 A voter that stays unreachable for a heartbeat timeout is passed over, because a majority has to be
-able to start without it. docs/guarantees.md states that limit.
+able to start without it. docs/design/guarantees.md states that limit.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Lets connections through the gateway survive a failover (docs/connection-tracking.md).
+"""Lets connections through the gateway survive a failover (docs/guides/connection-tracking.md).
 
 The leader's conntrackd sends its kernel's flows to the other nodes. They cache them, and the next
 leader commits them to its own kernel before it starts any service. This is best effort: a failure

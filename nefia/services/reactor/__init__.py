@@ -1,6 +1,6 @@
 """The Reactor turns events into tasks, commands and alerts. It runs only on the leader.
 
-A *beacon* is a program on a managed host that sends events. See docs/reactor.md.
+A *beacon* is a program on a managed host that sends events. See docs/guides/reactor.md.
 
     service          the `Service` that joins these parts for one tenure
     listener         accepts the WebSocket connections of beacons

@@ -1,4 +1,4 @@
-"""`nefia cluster recover`: continuing a cluster that has lost its quorum (docs/lost-quorum.md).
+"""`nefia cluster recover`: continuing after the loss of the quorum (docs/operate/lost-quorum.md).
 
 `plan` decides, and is pure. `execute` reads data directories, probes addresses and writes.
 `rollback` returns to a log that was set aside.

@@ -304,7 +304,7 @@ class TestAlerts:
 
 def test_a_signature_covers_secret_body_and_time(monkeypatch: pytest.MonkeyPatch) -> None:
     documented: dict[str, Any] = {}
-    exec(program("docs/reactor.md", "signature.py"), documented)
+    exec(program("docs/guides/reactor.md", "signature.py"), documented)
     is_signed, headers = documented["is_signed"], Secrets(b"key").signature(b"body")
     assert is_signed("key", headers, b"body")
     assert not is_signed("other", headers, b"body")

@@ -14,7 +14,9 @@ from tests.trials.hub import PATIENT_CONFIG, Hub, changes_go_on, form, listening
 from tests.waiting import at_leisure
 
 WATCH_SECONDS = 20.0
-[NEW_ADDRESSES] = [block.text for block in blocks("docs/addresses.md") if block.kind == "yaml"]
+[NEW_ADDRESSES] = [
+    block.text for block in blocks("docs/operate/addresses.md") if block.kind == "yaml"
+]
 
 
 def recorded(machine: Machine) -> dict[str, str]:

@@ -1,4 +1,4 @@
-"""All machines are destroyed, and docs/restore.md builds a new cluster from the backup."""
+"""All machines are destroyed, and docs/operate/restore.md builds a new cluster from the backup."""
 
 from __future__ import annotations
 
@@ -14,8 +14,10 @@ from tests.manual.pages import blocks, commands
 from tests.trials.hub import Hub, form, join
 from tests.waiting import until
 
-BACK_UP, *_ = (command for block in blocks("docs/backup.md") for command, _ in commands(block))
-[RESTORE] = [block for block in blocks("docs/restore.md") if block.kind == "sh"]
+BACK_UP, *_ = (
+    command for block in blocks("docs/operate/backup.md") for command, _ in commands(block)
+)
+[RESTORE] = [block for block in blocks("docs/operate/restore.md") if block.kind == "sh"]
 
 
 def reaches_hub(host: Host) -> bool:

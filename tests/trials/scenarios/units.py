@@ -58,8 +58,8 @@ def postgresql(hub: Hub) -> None:
 
 
 def volume(hub: Hub) -> None:
-    """A hook that mounts gets a warning, and the recipe of docs/volumes.md works."""
-    unit, service = (block.text for block in blocks("docs/volumes.md"))
+    """A hook that mounts gets a warning, and the recipe of docs/guides/volumes.md works."""
+    unit, service = (block.text for block in blocks("docs/guides/volumes.md"))
     first, second = form(hub, 2, config=PATIENT_CONFIG)
     hub.lead_with(first)
     for machine in hub.machines:
@@ -74,7 +74,7 @@ def volume(hub: Hub) -> None:
         return where(hub, "mountpoint", "-q", "/srv/data")
 
     edit(hub, first, "", HOOK)
-    assert "docs/volumes.md" in hub.type(first, "nefia config check")
+    assert "docs/guides/volumes.md" in hub.type(first, "nefia config check")
     hub.type(first, PUSH)
     until((first.root / "var/log/promoted").exists, "the hook has run")
     assert not mounted()
