@@ -38,7 +38,7 @@ from nefia.services.interface import Tenure
 from nefia.state.application import StateMachine
 from nefia.state.commands import ApplicationCommand, validate
 from nefia.state.machine import Machine
-from nefia.state.records import ApplicationOutcome, Refusal
+from nefia.state.records import ApplicationOutcome, unless_refused
 
 M = TypeVar("M", bound=StateMachine)
 
@@ -85,8 +85,7 @@ class EmbeddedNode(Generic[M]):
                 if not forward:
                     raise
                 return await self._forward(command, request_id)
-        if isinstance(outcome, Refusal):
-            raise outcome.to_error()
+        outcome = unless_refused(outcome)
         assert isinstance(outcome, ApplicationOutcome)
         return outcome.result
 

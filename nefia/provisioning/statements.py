@@ -28,7 +28,7 @@ from nefia.node.node import Node
 from nefia.provisioning.surroundings import Surroundings
 from nefia.state.cluster.statements import decode_statement, encode_statement
 from nefia.state.commands import PutStatement
-from nefia.state.records import Refusal, Statement
+from nefia.state.records import Statement, unless_refused
 from nefia.tls.keystore import MODES, STATEMENTS, write_file
 from nefia.tls.operator_key import require_signed
 
@@ -94,9 +94,7 @@ class Statements:
         node.replica.require_leader()
         await self._outside.in_thread(require_signed, self.directory, node.cluster_id, statement)
         is_new = self.committed(statement.kind) != statement
-        outcome = await node.replica.change(PutStatement.of(statement))
-        if isinstance(outcome, Refusal):
-            raise outcome.to_error()
+        unless_refused(await node.replica.change(PutStatement.of(statement)))
         if is_new and statement.kind == PUSH_KIND:
             await node.history.record(ConfigPushed(statement.version))
 

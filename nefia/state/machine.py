@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice
-from typing import Any, TypeVar
+from typing import Any
 
 from nefia.base.errors import InvalidArgument, OtherMachine
 from nefia.raft.configuration import RECOVERED, Configuration
@@ -55,6 +55,7 @@ from nefia.state.records import (
     TaskState,
     TimeOutcome,
     TunnelRecord,
+    unless_refused,
 )
 from nefia.state.restore import Part, PendingRestore
 from nefia.state.sessions import Sessions
@@ -66,8 +67,6 @@ from nefia.state.tunnels.secrets import store_secret
 from nefia.state.tunnels.visitors import Visitors
 from nefia.state.validation import task_number
 from nefia.state.watch_events import WatchEvent, session_event, task_event
-
-T = TypeVar("T")
 
 INITIAL_COUNTERS = Counters(0, 0, 0, 0, 0, 0)
 
@@ -475,7 +474,7 @@ class Machine:
 
         Raises NotFound, or Conflict if several match.
         """
-        return _found(self._sessions.find(session_id, self.time_ms))
+        return unless_refused(self._sessions.find(session_id, self.time_ms))
 
     def list_sessions(
         self, host: str = "", limit: int = 100, cursor: str = ""
@@ -488,7 +487,7 @@ class Machine:
 
     def get_task(self, task_id: str) -> Task:
         """Raises NotFound."""
-        return _found(self._queue.find(task_id))
+        return unless_refused(self._queue.find(task_id))
 
     def list_tasks(
         self,
@@ -646,9 +645,3 @@ class Machine:
             tenure_term=self.service_lease.term,
             tenure_held=self.service_lease.held,
         )
-
-
-def _found(result: T | Refusal) -> T:
-    if isinstance(result, Refusal):
-        raise result.to_error()
-    return result

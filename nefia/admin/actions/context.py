@@ -30,7 +30,7 @@ from nefia.state.commands import (
     VouchForPerson,
 )
 from nefia.state.machine import Machine
-from nefia.state.records import Outcome, Refusal
+from nefia.state.records import Outcome, unless_refused
 
 READS_PER_ROUND = 4
 """The most reads that are answered in one round of the event loop, for all clients together. A page
@@ -63,10 +63,7 @@ class Context:
     async def commit(self, command: Command, request_id: str) -> Outcome:
         """Propose `command` and return its outcome. A refusal is raised as its NefiaError."""
         async with self.changing_rights if isinstance(command, _MAY_TAKE_RIGHTS) else nullcontext():
-            outcome = await self.node.replica.change(command, request_id, caller_key())
-        if isinstance(outcome, Refusal):
-            raise outcome.to_error()
-        return outcome
+            return unless_refused(await self.node.replica.change(command, request_id, caller_key()))
 
     async def machine(self, request: Read[Any]) -> Machine:
         """Wait for this read's turn, and return the state machine.

@@ -14,8 +14,8 @@ from nefia.config import ServiceConfig
 from nefia.hub.link.endpoints import EndpointStore
 from nefia.hub.peers.admission import PeerRegistry
 from nefia.node.replication.replica import Replica
-from nefia.state.commands import Command, RecordSightings, Remember
-from nefia.state.records import PeerSighting, Refusal
+from nefia.state.commands import RecordSightings, Remember
+from nefia.state.records import PeerSighting, unless_refused
 
 
 class TunnelStore(EndpointStore, Protocol):
@@ -52,7 +52,7 @@ class ReplicaTunnelStore:
         return self.replica.applier.machine.service_lease.remembered(self.service)
 
     async def remember(self, key: str, value: str) -> None:
-        await self._change(Remember(self.service, key, value))
+        unless_refused(await self.replica.change(Remember(self.service, key, value)))
 
     @property
     def has_sightings(self) -> bool:
@@ -68,15 +68,10 @@ class ReplicaTunnelStore:
         return [each for each in records.values() if each.service not in names]
 
     async def record(self, sightings: Sequence[PeerSighting]) -> None:
-        await self._change(RecordSightings(tuple(sightings)))
+        unless_refused(await self.replica.change(RecordSightings(tuple(sightings))))
 
     def usage(self) -> list[tuple[int, int, str]]:
         return self.replica.applier.machine.tunnels.usage(self.replica.feature_level)
-
-    async def _change(self, command: Command) -> None:
-        outcome = await self.replica.change(command)
-        if isinstance(outcome, Refusal):
-            raise outcome.to_error()
 
     def registry(self) -> PeerRegistry:
         machine, members = self.replica.applier.machine, {}

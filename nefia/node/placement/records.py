@@ -30,7 +30,7 @@ from nefia.state.cluster.placement import (
     text_of,
 )
 from nefia.state.commands import Remember
-from nefia.state.records import Refusal
+from nefia.state.records import unless_refused
 
 WRITE_SECONDS = 0.5
 """The time allowed for recording something. A transfer then goes ahead without it."""
@@ -88,9 +88,7 @@ class PlacementRecords:
 
     async def commit(self, command: Remember) -> None:
         """Commit `command`. Raises like `Replica.change`, and the command's refusal."""
-        outcome = await self.replica.change(command)
-        if isinstance(outcome, Refusal):
-            raise outcome.to_error()
+        unless_refused(await self.replica.change(command))
         self.health.reload_state()
 
     def _now_ms(self) -> int:

@@ -25,7 +25,7 @@ from nefia.services.reactor.events import RETRYABLE_CODES
 from nefia.services.reactor.rules import OUTBOX_QUEUE, ActionRequest, decode_request
 from nefia.state.commands import AckTask, CancelTask, ClaimTasks, Command, ExtendTask, FailTask
 from nefia.state.limits import MAX_ERROR_BYTES, MAX_PAGE_RECORDS
-from nefia.state.records import Outcome, Refusal, Task, TasksOutcome, TaskState
+from nefia.state.records import Outcome, Task, TasksOutcome, TaskState, unless_refused
 
 WORKERS = 4
 """How many actions of one target run at a time."""
@@ -227,10 +227,7 @@ class Outbox:
                 await self._change(answer)
 
     async def _change(self, command: Command) -> Outcome:
-        outcome = await self._node.replica.change(command)
-        if isinstance(outcome, Refusal):
-            raise outcome.to_error()
-        return outcome
+        return unless_refused(await self._node.replica.change(command))
 
 
 def _requeue_command(task: Task) -> FailTask:

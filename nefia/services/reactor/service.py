@@ -40,7 +40,7 @@ from nefia.services.reactor.listener import Listener
 from nefia.services.reactor.outbox import Outbox
 from nefia.services.reactor.rules import ActionRequest, Rules
 from nefia.state.commands import NewTask, PushTasks
-from nefia.state.records import Refusal, Task, TasksOutcome
+from nefia.state.records import Task, TasksOutcome, unless_refused
 
 RESTART_KEYS = ("listen", *(key for key in fields_dict(ServiceBase) if key.startswith("check")))
 """The keys that a running Reactor, or its supervisor, has read once and for all."""
@@ -307,8 +307,7 @@ class ReactorRun:
             raise type(error)(
                 f"a rule turns the event into an invalid task: {error.message}"
             ) from None
-        if isinstance(outcome, Refusal):
-            raise outcome.to_error()
+        outcome = unless_refused(outcome)
         assert isinstance(outcome, TasksOutcome), outcome
         return "accepted" if any(outcome.changed) else "repeated"
 

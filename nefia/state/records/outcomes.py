@@ -5,7 +5,7 @@ Each outcome is encoded with its tag first, and a tag is never reused.
 
 from __future__ import annotations
 
-from typing import TypeAlias
+from typing import TypeAlias, TypeVar
 
 from nefia.api.portal import Reason
 from nefia.base.errors import BY_CODE, InvalidArgument, NefiaError
@@ -20,6 +20,8 @@ from nefia.state.records.record import (
 from nefia.state.records.tunnels import TunnelPeer
 from nefia.state.records.work import Session, Task
 from nefia.state.validation import between
+
+_T = TypeVar("_T")
 
 OUTCOME_OVERHEAD_BYTES = 512
 """The overhead of a remembered outcome, and of each task in it. Names are shared, not copied."""
@@ -70,6 +72,13 @@ class Refusal(Value, frozen=True, tag=4):
 
     def to_error(self) -> NefiaError:
         return BY_CODE[self.code](self.message, changed=False, hint=HINTS.get(self.code, ""))
+
+
+def unless_refused(result: _T | Refusal) -> _T:
+    """Return the result, or raise a refusal as its NefiaError."""
+    if isinstance(result, Refusal):
+        raise result.to_error()
+    return result
 
 
 class ApplicationOutcome(Value, frozen=True, tag=5):
