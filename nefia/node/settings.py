@@ -15,6 +15,7 @@ from attrs import field, frozen
 
 from nefia.base.errors import Permission
 from nefia.base.memory import usable_bytes
+from nefia.base.secret_files import clean_pem
 from nefia.config import Config, PeerConfig, RaftConfig, ServiceConfig
 from nefia.config.files.reading import digests as tree_digests
 from nefia.config.kinds import kind_of
@@ -28,7 +29,7 @@ from nefia.raft.leader_preference import DEFAULT_PRIORITY
 from nefia.raft.timing import Options
 from nefia.state.codec import FEATURES
 from nefia.state.commands import DEFAULT_RETENTION, SetRetention
-from nefia.tls.keystore import OPERATOR_PIN, clean_pem, write_file
+from nefia.tls.keystore import OPERATOR_PIN, write_file
 
 DIGEST_BYTES = 8
 KEY_NAME, KEY_BYTES = "settings.key", 32

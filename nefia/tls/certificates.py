@@ -13,9 +13,9 @@ from typing import TypeVar
 
 from attrs import field, frozen
 
+from nefia.base.secret_files import clean_pem
 from nefia.base.streams import PeerCertificate
 from nefia.base.text import parse_node_id, printable
-from nefia.tls.keystore import clean_pem
 from nefia.tls.openssl import ExtendedKeyUsageOID, ec, ed25519, hashes, serialization, x509
 
 T = TypeVar("T")

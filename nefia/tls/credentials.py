@@ -18,7 +18,7 @@ from attrs import field, frozen
 from nefia.api.remarks import daemon as remarks
 from nefia.api.remarks.remark import Notice, StatusWarning
 from nefia.base.errors import TLSFailed
-from nefia.base.secret_files import UnusableFile, read_file, why_unusable
+from nefia.base.secret_files import UnusableFile, clean_pem, read_file, why_unusable
 from nefia.tls.certificates import (
     CERTIFICATE_CLOCK_SKEW,
     Description,
@@ -27,7 +27,7 @@ from nefia.tls.certificates import (
     untrusted,
     why_not_node_certificate,
 )
-from nefia.tls.keystore import MAX_FILE_BYTES, TlsFiles, clean_pem, why_not_pem
+from nefia.tls.keystore import MAX_FILE_BYTES, TlsFiles, why_not_pem
 from nefia.tls.openssl import crypto, ec, ed25519, rsa, serialization, x509
 
 PrivateKey: TypeAlias = ec.EllipticCurvePrivateKey | ed25519.Ed25519PrivateKey | rsa.RSAPrivateKey

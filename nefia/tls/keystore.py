@@ -13,8 +13,8 @@ from attrs import frozen
 
 from nefia.base import secret_files
 from nefia.base.atomic_files import write_atomically
-from nefia.base.encodings import decode_text
 from nefia.base.errors import Conflict, Permission, TLSFailed
+from nefia.base.secret_files import clean_pem
 from nefia.base.text import printable
 
 CERT = "cluster-cert.pem"
@@ -52,13 +52,6 @@ def tls_paths(directory: Path) -> dict[str, str]:
     """Return the three `tls_*_file` keys of nefia.yaml for the files in `directory`."""
     names = {"tls_cert_file": CERT, "tls_key_file": KEY, "tls_ca_file": CA}
     return {key: str(directory / name) for key, name in names.items()}
-
-
-def clean_pem(content: bytes) -> bytes:
-    """Undo what editors and web pages do to PEM: encodings, odd spaces, indentation, line ends."""
-    text = decode_text(content, "replace").replace("\N{ZERO WIDTH NO-BREAK SPACE}", "")
-    text = text.replace("----------BEGIN", "-----\n-----BEGIN")  # `cat` of unterminated files
-    return "".join(" ".join(line.split()) + "\n" for line in text.splitlines()).encode()
 
 
 def why_not_pem(content: bytes, wanted: str) -> str:

@@ -19,10 +19,11 @@ from pathlib import Path
 from attrs import evolve
 
 from nefia.base.errors import InvalidArgument, NotFound, Permission, TLSFailed
+from nefia.base.secret_files import clean_pem
 from nefia.base.system import OTHERS_ANY
 from nefia.state.records import Statement
 from nefia.tls.certificates import DER, SUBJECT_PUBLIC_KEY_INFO, private_key_pem, untrusted
-from nefia.tls.keystore import OPERATOR_KEY, OPERATOR_PIN, clean_pem, read_file, why_not_pem
+from nefia.tls.keystore import OPERATOR_KEY, OPERATOR_PIN, read_file, why_not_pem
 from nefia.tls.openssl import ed25519, serialization
 
 _PURPOSE = "nefia: statement, 1"

@@ -15,7 +15,7 @@ from pathlib import Path
 from attrs import frozen
 
 from nefia.base.errors import InvalidConfiguration, NefiaError, TLSFailed
-from nefia.base.secret_files import text_lines
+from nefia.base.secret_files import clean_pem, text_lines
 from nefia.base.text import ip_of, printable
 from nefia.config.parsing.reactor_files import server_context
 from nefia.config.schema.portal import ACCOUNT, PROXY_SOCKET, PortalConfig
@@ -65,7 +65,7 @@ def read_client_secret(path: Path) -> str:
 def read_ca(path: Path) -> str:
     """Return the CA certificates of a provider, in PEM. Raises NefiaError."""
     content = keystore.read_file(path)
-    pem = keystore.clean_pem(content).decode("ascii", "ignore")
+    pem = clean_pem(content).decode("ascii", "ignore")
     try:
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=pem)
     except (OSError, ValueError):

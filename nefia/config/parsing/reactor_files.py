@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from nefia.base.encodings import GARBLED, TYPOGRAPHIC_QUOTES, ZERO_WIDTH, invisible_character
 from nefia.base.errors import InvalidConfiguration, NefiaError, Permission, TLSFailed
-from nefia.base.secret_files import UnusableFile, read_file, text_lines, why_unusable
+from nefia.base.secret_files import UnusableFile, clean_pem, read_file, text_lines, why_unusable
 from nefia.config.parsing.token_shapes import (
     MIN_SECRET_CHARACTERS,
     doubt_about,
@@ -224,7 +224,7 @@ def _read_pem(path: Path, key: str, wanted: str) -> bytes:
         content = read(path)
     except (Permission, TLSFailed) as error:
         raise TLSFailed(error.message, key=key) from error
-    pem = keystore.clean_pem(content)
+    pem = clean_pem(content)
     if f"{wanted.upper()}-----".encode() not in pem:
         raise TLSFailed(f"{path} {keystore.why_not_pem(content, wanted)}", key=key)
     return pem
