@@ -2,7 +2,7 @@
 
 Both only write the node's files, which `reloader` then loads as it does an operator's. One task
 does both, so that they never write at once. Members ask one another through the admin actions in
-`admin.actions.certificate`, from feature level 3 on. A certificate that is not valid now is
+`api.certificates`, from feature level 3 on. A certificate that is not valid now is
 replaced by an earlier one, or through `late_renewal`.
 """
 

@@ -12,14 +12,13 @@ import os
 import pwd
 import stat
 from contextlib import suppress
-from ipaddress import ip_address
 from pathlib import Path
 
 import msgspec
 from msgspec import UNSET, Struct, UnsetType
 
 from nefia.base.errors import Overloaded
-from nefia.base.text import WILDCARDS, format_address, format_size, listed, parse_address
+from nefia.base.text import WILDCARDS, format_address, format_size, ip_of, listed, parse_address
 from nefia.config import Config
 from nefia.config.files.reading import collect
 from nefia.config.files.sets import FileSet
@@ -219,14 +218,8 @@ def _http_for(new: Newcomer, config: Config) -> Http | None:
 
     def renamed(name: str) -> str:
         first, dot, domain = name.partition(".")
-        if name in own and not _is_ip(new_host):
+        if name in own and ip_of(new_host) is None:
             return new_host
         return f"{new.node_id}{dot}{domain}" if first == config.node_id else name
 
     return Http(format_address(host, port), tuple(map(renamed, config.http.hosts)))
-
-
-def _is_ip(host: str) -> bool:
-    with suppress(ValueError):
-        return bool(ip_address(host))
-    return False

@@ -16,14 +16,14 @@ from typing import Generic, Self, TypeAlias, TypeVar
 from attrs import evolve, field, frozen
 from immutables import Map
 
-from nefia.base.text import format_duration, parse_duration
-from nefia.state.commands import DEFAULT_LEASE_MS, DEFAULT_MAX_ATTEMPTS, DEFAULT_QUEUE
+from nefia.base.text import parse_duration
+from nefia.state.commands import DEFAULT_MAX_ATTEMPTS, DEFAULT_QUEUE
 from tests.simulation.history import Json, Operation, canonical, repeated_requests
 
 CLOCK_TOLERANCE = 0.03
 """The fraction by which a lease or delay may seem too short, since the nodes' clocks differ."""
 
-DEFAULT_LEASE = format_duration(DEFAULT_LEASE_MS / 1000)
+DEFAULT_LEASE = "30s"
 
 REFUSALS = ("not_found", "conflict", "lease_lost")
 """The errors that depend on the state. Any other error means that nothing was done."""

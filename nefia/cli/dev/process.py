@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import ctypes
 import os
 import signal
 import subprocess
 import time
-from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -22,15 +21,12 @@ from nefia.base.linux import pidfd_open
 from nefia.base.system import module_command
 from nefia.cli.node_client import NodeClient
 from nefia.config.validation.ownership import why_not_root_only
+from nefia.guard.linux.syscalls import die_with
 
 ANSWER_SECONDS = 0.25
 SILENCE_SECONDS = 1.0
 """How long a daemon that did not answer in time is left alone. It is probably frozen."""
 LOG_TAIL_LINES = 10
-
-PR_SET_PDEATHSIG = 1  # linux/prctl.h
-
-_libc = ctypes.CDLL(None)
 
 
 @define(eq=False)
@@ -72,7 +68,7 @@ class DevNode:
             env=_environment(),
             stdin=subprocess.DEVNULL,
             process_group=0,
-            preexec_fn=_die_with(os.getpid()),
+            preexec_fn=partial(die_with, os.getpid()),
             **options,
         )
 
@@ -136,12 +132,3 @@ def _environment() -> dict[str, str]:
         return dict(os.environ)
     trusted = [each for each in os.get_exec_path() if not why_not_root_only(Path(each))]
     return os.environ | {"PATH": os.pathsep.join(trusted) or os.defpath}
-
-
-def _die_with(parent: int) -> Callable[[], None]:
-    def prepare() -> None:
-        _libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
-        if os.getppid() != parent:
-            os._exit(1)  # The parent died before the request above.
-
-    return prepare

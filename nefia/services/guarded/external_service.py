@@ -238,7 +238,7 @@ class HookService(ProgramService[HookConfig]):
 
 
 class TunnelLink(ExternalService[WireguardConfig]):
-    """A tunnel's link and hooks. `tunnel.service` wraps it."""
+    """A tunnel's link and hooks. `hub.service` wraps it."""
 
     runs_scripts = True
 

@@ -1,6 +1,6 @@
 """The newest signed statement of each kind: the pushed configuration, and the cluster's CA.
 
-The state only orders them. Each node verifies the signature before it acts (`daemon.statements`),
+The state only orders them. Each node verifies the signature before it acts (`provisioning`),
 because the trusted key is in its own files. Restoring a snapshot leaves them as they are.
 """
 

@@ -25,7 +25,6 @@ from nefia.state.validation import (
 
 NO_HOST = "\0"
 """As a host filter, it selects the tasks that have no host. No real host can have this name."""
-DEFAULT_LEASE_MS = 30_000
 
 
 class NewTask(CommandPart, frozen=True):
