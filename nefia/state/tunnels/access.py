@@ -32,9 +32,9 @@ class Access:
                 case AllowAccess():
                     if service not in stored and len(stored) >= MAX_RESTRICTED_TUNNELS:
                         raise TooLarge(f"{MAX_RESTRICTED_TUNNELS} tunnels have access rules.")
-                    self.table.put(service, _with_rules(old, command))
+                    self.table.store(_with_rules(old, command))
                 case RevokeAccess():
-                    self.table.put(service, _without_rules(old, command))
+                    self.table.store(_without_rules(old, command))
                 case EndAccess() if service in stored:
                     self.table.remove(service)
         except (InvalidArgument, NotFound, TooLarge) as error:

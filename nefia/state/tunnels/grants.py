@@ -143,7 +143,7 @@ class Grants:
 
     def put(self, grant: Grant) -> None:
         """Store a grant whose hash is new."""
-        self.table.put(grant.hash, grant)
+        self.table.store(grant)
         self._expiries.add((grant.expires_ms, grant.hash))
         self.footprint_bytes += footprint.of_grant(grant)
         for pool, _ in _pools(grant):

@@ -315,7 +315,7 @@ class Tunnels:
         elif command.is_disabled and key not in disabled.records:
             if len(disabled.records) >= MAX_ALL_KEYS:
                 return Refusal("too_large", f"{MAX_ALL_KEYS} keys are disabled already.")
-            disabled.put(key, DisabledKey(key))
+            disabled.store(DisabledKey(key))
         return TimeOutcome()
 
     def record_files(self, command: RecordFiles, _: int) -> Outcome:
@@ -337,7 +337,7 @@ class Tunnels:
         for sighting in command.sightings:
             place = sighting.service, sighting.public_key
             if sighting.endpoint:
-                table.put(place, sighting)
+                table.store(sighting)
             elif place in table.records:
                 table.remove(place)
         return TimeOutcome()
@@ -412,7 +412,7 @@ class Tunnels:
         self._expiries.add(peer.expires_ms)
         self._networks += _counted(peer) - _counted(former)
         self._live_networks += _live(peer) - _live(former)
-        self.table.put(place, peer)
+        self.table.store(peer)
 
 
 def _refusal(command: SetKeyDisabled | RecordSightings | RecordFiles) -> Refusal | None:

@@ -51,7 +51,7 @@ class Profiles:
         if place in self.table.records:
             self._count(self.table.remove(place), -1)
         if profile != PeerProfile(*place):
-            self.table.put(place, profile)
+            self.table.store(profile)
             self._count(profile, 1)
 
     def _count(self, profile: PeerProfile, sign: int) -> None:
@@ -73,7 +73,7 @@ class Profiles:
             if service in stored:
                 self.defaults.remove(service)
         elif service in stored or len(stored) < MAX_DEFAULTS:
-            self.defaults.put(service, new)
+            self.defaults.store(new)
         else:
             raise TooLarge(f"{MAX_DEFAULTS} tunnels have defaults already.")
 
