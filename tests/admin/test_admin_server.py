@@ -486,13 +486,17 @@ class TestClient:
         with pytest.raises(NoDaemon, match="refused"):
             AdminClient(path)
 
-    @pytest.mark.skipif(os.geteuid() == 0, reason="root may connect anywhere")
     def test_says_that_it_may_not_connect(self, tmp_path: Path) -> None:
         path = tmp_path / "admin.sock"
         with daemon(path, echo):
             path.chmod(0)
-            with pytest.raises(Permission, match="may not use"):
-                AdminClient(path)
+            user = os.geteuid()
+            os.seteuid(user or 65534)  # Root may connect anywhere.
+            try:
+                with pytest.raises(Permission, match="may not use"):
+                    AdminClient(path)
+            finally:
+                os.seteuid(user)
 
     def test_leaves_no_doubt_at_a_timeout(self, tmp_path: Path) -> None:
         path = tmp_path / "admin.sock"

@@ -12,9 +12,8 @@ EXPECTED_SKIPS = (
     "needs the guest",
     "needs a systemd-networkd of its own",
     "the guest's daemons cannot have timeouts of their own",
-    "root may connect anywhere",
 )
-"""These mean no lack: the test is only for the guest, the host, or a user other than root."""
+"""These mean no lack: the test is only for the guest, or only for the host."""
 
 
 def shard(text: str) -> slice:

@@ -235,12 +235,12 @@ def main() -> None:
     ):
         changes = Changes(site)
         trial = Trial(site, changes, is_harsh=is_harsh)
-        with suppress(SystemExit), changes:
-            trial.run(options.minutes * 60, random.Random(options.seed))
-        time.sleep(STEADY_SECONDS)  # A signal for the process group also stops the nodes.
-        if all(daemon.ask("status") for daemon in site.daemons):
+        try:
+            with changes:
+                trial.run(options.minutes * 60, random.Random(options.seed))
             trial.check_changes()
-        print(trial.summary(), flush=True)
+        finally:
+            print(trial.summary(), flush=True)
     sys.exit(1 if trial.incidents else 0)
 
 

@@ -179,7 +179,7 @@ def ticks(cluster: Cluster, workdir: Path, count: int = 10, seconds: int = 60) -
 
 
 if __name__ == "__main__":
-    for trial in (workers, ticks):
-        if trial.__name__ in sys.argv[1:] or not sys.argv[1:]:
-            with tempfile.TemporaryDirectory() as name, new_cluster(Path(name)) as three:
-                print(trial(three.form(), Path(name)))
+    trials = {"workers": workers, "ticks": ticks}
+    for trial in [trials[each] for each in sys.argv[1:] or trials]:
+        with tempfile.TemporaryDirectory() as name, new_cluster(Path(name)) as three:
+            print(trial(three.form(), Path(name)))
