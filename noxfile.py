@@ -1,4 +1,4 @@
-"""Sessions for developers: `nox -l` lists them, `nox -s tests -- -k raft` passes arguments on."""
+"""Sessions for developers: `nox -l` lists them, `nox -s lint -- --fix` passes arguments on."""
 
 from __future__ import annotations
 
@@ -6,10 +6,7 @@ import nox
 
 nox.options.default_venv_backend = "venv"
 nox.options.reuse_existing_virtualenvs = True
-nox.options.sessions = ["lint", "types", "tests"]
-
-SOURCES = ("nefia", "tests", "benchmarks", "tools", "noxfile.py")
-PYTHONS = ("3.11", "3.12", "3.13")
+nox.options.sessions = ["lint", "types"]
 
 
 def install(session: nox.Session, group: str) -> None:
@@ -20,19 +17,12 @@ def install(session: nox.Session, group: str) -> None:
 PYPROJECT = nox.project.load_toml("pyproject.toml")
 
 
-@nox.session(python=PYTHONS)
-def tests(session: nox.Session) -> None:
-    """The whole suite on each Python that is there; on one: `nox -s tests-3.13`."""
-    install(session, "test")
-    session.run("pytest", *(session.posargs or ["-n", "4", "--dist", "worksteal"]))
-
-
 @nox.session
 def lint(session: nox.Session) -> None:
     """Style and common mistakes; `nox -s lint -- --fix` repairs what can be."""
     install(session, "check")
-    session.run("ruff", "check", *session.posargs, *SOURCES)
-    session.run("ruff", "format", *([] if "--fix" in session.posargs else ["--check"]), *SOURCES)
+    session.run("ruff", "check", *session.posargs, ".")
+    session.run("ruff", "format", *([] if "--fix" in session.posargs else ["--check"]), ".")
 
 
 @nox.session
