@@ -213,8 +213,16 @@ async def test_no_token_goes_to_the_admin_socket_or_another_issuer(office):
         await office.ask("portal_recheck", issuer=ISSUER)
     with refused("not_allowed"):
         await directory.ask(issuer="https://other.example.com")
+
+
+@pytest.mark.parametrize("within_round", [False, True])
+async def test_a_former_issuers_people_are_named_and_their_tokens_kept_back(office, within_round):
+    directory = await staffed(office)
+    if within_round:
+        await directory.lose_answer("anna")
     office.configure(**ON, issuer="https://other.example.com")
     assert not (await directory.ask(issuer="https://other.example.com"))["question"]
+    assert "Bob" in (await directory.warnings()).get("no_token", "")
 
 
 async def test_only_those_with_access_have_a_token(office):

@@ -35,6 +35,7 @@ RECHECK_MUTANTS = (
     _mutant("another issuer gets tokens", ROUNDS, "request.issuer != openid.issuer", "False"),
     _mutant("admin.sock gets tokens", "nefia/api/rechecks.py", "portal = True", "portal = False"),
     _mutant("another client gets tokens", TOKENS, "self._client_id, ", ""),
+    _mutant("a new issuer gets tokens", TOKENS, "self._issuer, ", ""),
     _mutant("a restore spends tokens", "nefia/state/records/secrets.py", "_PRESENT", "_SAVED"),
     _mutant("any error refuses", CLIENT, "error.code in TOKEN_REFUSALS", "error.code", ANSWERS),
     _mutant("another's claims count", CLIENT, 'claims["sub"] != subject', "False", ANSWERS),

@@ -80,7 +80,8 @@ class Rechecks:
         return self._findings
 
     async def _tokens(self, openid: OpenIdConfig) -> Tokens:
-        return Tokens(await Vault.open(self._hubs, self._gate.grants.portal()[1]), openid.client_id)
+        vault = await Vault.open(self._hubs, self._gate.grants.portal()[1])
+        return Tokens(vault, openid.issuer, openid.client_id)
 
     async def signed_in(self, who: Identity, secret: str, openid: OpenIdConfig | None) -> None:
         """Keep the token of a sign-in, which outdates all earlier answers. Call it in a turn."""
@@ -121,13 +122,13 @@ class Rechecks:
             return NextQuestion(None)
 
     async def _begin(self, tokens: Tokens, openid: OpenIdConfig) -> _Round:
-        people, found = await self._holders(openid.issuer) if openid.recheck else [], self._found
+        people, found = await self._holders() if openid.recheck else [], self._found
         await tokens.keep_only(people)
         for who in {*found.no_token, *found.causes, *found.grace_ends_ms}.difference(people):
             found.forget(who)
         return _Round(deque(people))
 
-    async def _holders(self, issuer: str) -> list[Identity]:
+    async def _holders(self) -> list[Identity]:
         """Return who has an unexpired device, sign-in or invitation, even while suspended."""
         tunnels, now_ms = self._node.machine.tunnels, self._hubs.now()
         peers, profiles = tunnels.table.records, tunnels.profiles.table.records
@@ -141,7 +142,7 @@ class Rechecks:
             )
             found = {profiles[key].identity for key in live if key in profiles}
             found.update(*(each.people for each in grants.values() if now_ms < each.expires_ms))
-            return _in_order([who for who in found if who and who.issuer == issuer])
+            return _in_order([who for who in found if who and not who.is_local])
 
         return await self._hubs.in_thread(find)
 

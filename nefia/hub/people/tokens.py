@@ -35,6 +35,7 @@ class Tokens:
     """A token is found only under the issuer and the client that it was made for."""
 
     _vault: Vault
+    _issuer: str
     _client_id: str
 
     def get(self, who: Identity) -> Token | None:
@@ -53,5 +54,5 @@ class Tokens:
             await self._vault.put(name, b"")
 
     def _name(self, who: Identity) -> str:
-        owner = msgpack.encode((who.issuer, self._client_id, who.subject))
+        owner = msgpack.encode((self._issuer, self._client_id, who.issuer, who.subject))
         return PREFIX + sha256(owner).hexdigest()
