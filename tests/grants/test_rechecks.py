@@ -111,6 +111,17 @@ async def test_a_directory_that_fails_late_in_a_round_suspends_nobody(office):
     assert not await kept_out(office)
 
 
+async def test_a_directory_that_returns_early_in_a_round_suspends_nobody(office):
+    async def recover() -> None:
+        directory.fault = ""
+
+    directory = await staffed(office)
+    directory.fault, directory.meanwhile["anna"] = "refused", recover
+    await directory.round()
+    assert not await kept_out(office)
+    assert not await directory.warnings()
+
+
 async def test_earlier_leavers_give_the_next_no_grace(office):
     directory = await staffed(office)
     for leaver in STAFF:
@@ -150,9 +161,12 @@ async def test_a_token_that_does_not_rotate_costs_no_entry_and_is_never_lost(off
 
 @pytest.mark.parametrize("during", ["anna", "bob"])
 async def test_a_sign_in_outdates_an_earlier_refusal(office, during):
+    async def at_the_second_question() -> None:
+        directory.meanwhile[during] = partial(directory.sign_in, "anna")
+
     directory = await staffed(office)
     del directory.claims["anna"]
-    directory.meanwhile[during] = partial(directory.sign_in, "anna")
+    directory.meanwhile["carl"] = at_the_second_question
     await directory.round()
     assert not await kept_out(office)
 

@@ -47,6 +47,16 @@ class _Round:
     unjudged: dict[Identity, ProviderAnswer] = Factory(dict)
     has_asked_twice: bool = False
 
+    def asks_twice(self) -> bool:
+        """Ask once more about the refused, and then about some others. Tell whether anybody waits.
+
+        A directory that was down at either end of the round would look like a few dismissals.
+        """
+        if self.refused and self.vouched and not self.has_asked_twice:
+            self.has_asked_twice = True
+            self.waiting += _in_order(self.refused) + _in_order(self.vouched)[:MANY]
+        return bool(self.waiting)
+
 
 @define
 class _Findings:
@@ -147,7 +157,7 @@ class Rechecks:
         return await self._hubs.in_thread(find)
 
     async def _next(self, round_: _Round, tokens: Tokens) -> Question | None:
-        while round_.waiting or _asks_twice(round_):
+        while round_.waiting or round_.asks_twice():
             who = round_.waiting[0]
             if token := tokens.get(who):
                 await tokens.put(who, replace(token, may_be_spent=token.rotates))
@@ -173,6 +183,8 @@ class Rechecks:
             await self._provider.vouch(who, "", answer.claims, answer.admin_claims)
             self._found.forget(who)
             round_.vouched.add(who)
+            round_.refused.discard(who)
+            round_.unjudged.pop(who, None)
         elif not self._node.machine.tunnels.person(who).is_refused:
             round_.unjudged[who] = answer
             if answer.outcome == "refused" and not token.may_be_spent:
@@ -225,15 +237,6 @@ class Rechecks:
         names = [f"{self._provider.known_name(who)} ({who.id})" for who in active[:NAMED_PEOPLE]]
         more = f" and {len(active) - len(names)} more" * (len(active) > len(names))
         return (", ".join(names) + more, len(active)) if active else None
-
-
-def _asks_twice(round_: _Round) -> bool:
-    """After refusals, ask about some of the others once more: a directory that has failed near the
-    end of the round would look like a few dismissals. Return whether anybody waits."""
-    if round_.refused and not round_.has_asked_twice:
-        round_.has_asked_twice = True
-        round_.waiting += _in_order(round_.vouched)[:MANY]
-    return bool(round_.waiting)
 
 
 def _in_order(people: Collection[Identity]) -> list[Identity]:
