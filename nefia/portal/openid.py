@@ -369,9 +369,12 @@ class Provider:
             if response.status_code == 200:
                 return msgspec.json.decode(body, type=kind)
             if response.status_code in (400, 401, 403):
-                code = msgspec.json.decode(body, type=_Error).error
+                code = said = msgspec.json.decode(body, type=_Error).error
+                # 401 concerns the client (RFC 6749, section 5.2). Auth0 calls it access_denied.
+                if response.status_code == 401 and method == "POST" and said != "invalid_grant":
+                    code = "invalid_client"
                 hint = "; check client_id and the client secret" * (code == "invalid_client")
-                raise Refused(f"{what} answered {printable(code)}{hint}", code=code)
+                raise Refused(f"{what} answered {printable(said)}{hint}", code=code)
         except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
             if response.status_code == 200:
                 cause = f"the answer of {what} is malformed: {error}"

@@ -48,6 +48,10 @@ async def test_a_refresh_gives_the_present_claims_and_the_next_token(fake):
     [
         ("/token", 400, {"error": "invalid_request"}, "refused"),
         ("/token", 403, {"error": "invalid_grant"}, "refused"),
+        ("/token", 401, {"error": "invalid_grant"}, "refused"),
+        ("/token", 403, {"error": "access_denied"}, "refused"),
+        ("/token", 401, {"error": "access_denied"}, "failed"),
+        ("/token", 401, {"error": "invalid_request"}, "failed"),
         ("/token", 400, {"error": "unauthorized_client"}, "failed"),
         ("/token", 403, b"<h1>Forbidden</h1>", "failed"),
         ("/token", 429, {"error": "invalid_grant"}, "failed"),
