@@ -47,6 +47,18 @@ async def test_a_leaving_administrator_keeps_nothing(office):
         await unused.use()
 
 
+async def test_an_assignment_does_not_hide_who_has_seen_a_key(office):
+    eve, ada = await office.sign_in("eve", "it"), await office.admin()
+    phone = (await eve.add_device("phone"))["name"]
+    await eve("add", name="spare", public_key=new_key())
+    await office.tunnel("add", name="imported", public_key=new_key())
+    await office.sign_in("bob")
+    for name in (phone, "spare", "imported"):
+        await ada("assign", name=name, who="bob")
+    assert (await office.ask("person_remove", who="eve"))["admitted"] == [phone, "spare"]
+    assert (await office.ask("person_remove", who="ada"))["admitted"] == ["imported"]
+
+
 async def test_a_guest_is_a_person_without_a_provider(office):
     office.portal = evolve(office.portal, openid=None)
     link, retry = await office.invite("gina"), {"retry_secret": "r" * 22}

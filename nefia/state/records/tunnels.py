@@ -180,7 +180,7 @@ class PeerProfile(TunnelRecord, frozen=True):
     """True if an administrator has set the expiry of such a peer, so that no sign-in does."""
     is_group_fixed: bool = False
     admitted_by: Annotated[Identity | None, Since(5)] = None
-    """The portal's administrator who has last added, invited or assigned it, or made its key."""
+    """Who has invited it or made its key in the portal, or else first owned or assigned it."""
 
     def check(self) -> None:
         for identity in filter(None, (self.identity, self.admitted_by)):

@@ -126,7 +126,7 @@ class People:
             group=terms.group,
             is_group_fixed=bool(identity and terms.group and terms.group_from == "device"),
             is_expiry_fixed=bool(identity and peer.expires_ms),
-            admitted_by=by.holder if by else old.admitted_by,
+            admitted_by=old.admitted_by or old.identity or (by.holder if by else None),
         )
         tunnels.profiles.put(new)
         return TimeOutcome()
