@@ -72,6 +72,16 @@ async def test_a_guest_is_a_person_without_a_provider(office):
         await office.tunnel("enable", name="tablet")
 
 
+async def test_no_link_is_made_for_the_name_of_an_expired_persons_device(office):
+    await office.ask("person_add", name="gina")
+    await (await office.invite("tablet", person="gina")).use()
+    await office.ask("person_set", who="gina", expires="1s")
+    await trio.sleep(3)
+    assert (await office.peer("tablet"))["state"] == "expired"
+    with pytest.raises(Conflict, match="a peer tablet already"):
+        await office.invite("tablet")
+
+
 async def test_a_second_device_escapes_nothing(office):
     bob = await office.sign_in("bob")
     await bob.add_device("phone")

@@ -184,7 +184,10 @@ class PeerDirectory:
     def has_name(self, name: str) -> bool:
         """Tell whether a new peer could not have this name. Raises Conflict."""
         name, taken = self.spelled(name), (PeerState.ACTIVE, PeerState.DISABLED)
-        return any(peer.name == name and peer.state in taken for peer in self.peers)
+        named, now = [peer for peer in self.peers if peer.name == name], self.registry.time_ms
+        # A device that has expired only with its person keeps its name.
+        own = [self.records[peer.public_key].state(now) for peer in named if peer.identity]
+        return PeerState.ACTIVE in own or any(peer.state in taken for peer in named)
 
     def file_has(self, key: str) -> bool:
         """Tell whether the file or a hook names this key, be it the hub's own."""
