@@ -90,8 +90,8 @@ class PortalActions:
             act_as(grant)
             said = await self._gate.provider.vouch(who, name, request.claims, request.admin_claims)
             await self._rechecks.signed_in(who, request.refresh_token, portal.openid)
-            grant = replace(grant, claims=said.claims)
-            if portal.openid is None or not said.is_admitted or not self._grants.counts(grant):
+            grant = replace(grant, claims=said)
+            if portal.openid is None or not self._grants.counts(grant):
                 raise refusal("not_admitted")
             grant = await self._grants.add(grant, SIGN_IN_MS)
             _log.info("portal_signed_in", name=grant.name, person=grant.person)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Literal, NamedTuple
+from typing import Literal
 
 from nefia.api.history import PersonChanged
 from nefia.base.text import printable
@@ -23,13 +23,6 @@ def name_of(claimed: str) -> str:
     return printable(composed(" ".join(claimed[:MAX_NAME_CHARACTERS].split())), MAX_NAME_CHARACTERS)
 
 
-class Verdict(NamedTuple):
-    is_admitted: bool
-    """The claims admit the person, whom an administrator may have suspended all the same."""
-    claims: tuple[str, ...] = ()
-    """The values that the configuration names."""
-
-
 class Provider:
     """Call its coroutines within `Gate.turn`, so that the provider's last word is stored last."""
 
@@ -38,18 +31,21 @@ class Provider:
 
     async def vouch(
         self, who: Identity, name: str, claims: Collection[str], admin_claims: Collection[str]
-    ) -> Verdict:
-        """Apply these claims to the person's devices and sign-ins. No expiry moves."""
+    ) -> tuple[str, ...]:
+        """Apply these claims to the person's devices and sign-ins. No expiry moves.
+
+        Return the values that the configuration names, or none for somebody who is refused.
+        """
         await self._node.replica.read()
         openid = self._grants.portal()[0].openid
         if openid is None or who.issuer != openid.issuer:
-            return Verdict(is_admitted=False)
+            return ()
         values = by_claims.named(claims, admin_claims, openid)
         if not by_claims.admit(values, openid):
             await self.refuse(who)
-            return Verdict(is_admitted=False)
+            return ()
         await self.apply(who, values, openid, name_of(name))
-        return Verdict(True, values)
+        return values
 
     async def apply(
         self, who: Identity, claims: tuple[str, ...], openid: OpenIdConfig, name: str = ""
