@@ -103,6 +103,15 @@ async def test_the_portal_only_suspends_the_owner_of_a_routed_peer(office):
     assert router["public_key"] not in access(office)
 
 
+async def test_routing_a_network_brings_back_no_lost_group(office):
+    own = await (await office.sign_in("bob")).add_device("router")
+    invited = await (await office.invite("spare", person="bob")).use()
+    await office.recheck("bob", "contractor")
+    for number, each in enumerate((own, invited)):
+        routed = await office.tunnel("set", name=each["name"], allowed_ips=[f"10.9.{number}.0/24"])
+        assert routed["peer"]["group"] == "contractors"
+
+
 async def test_an_administrator_cannot_shed_a_device(office):
     eve = await office.sign_in("eve", "it")
     with refused("not_allowed"):

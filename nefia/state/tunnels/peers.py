@@ -52,7 +52,7 @@ from nefia.state.tables import KeyedTable
 from nefia.state.tunnels.access import Access
 from nefia.state.tunnels.grants import Grants
 from nefia.state.tunnels.profiles import Profiles, changed_profile
-from nefia.state.tunnels.rule import person_of
+from nefia.state.tunnels.rule import own_group, person_of
 from nefia.state.tunnels.validation import (
     MAX_ALL_KEYS,
     MAX_KEPT_ADDRESSES,
@@ -202,6 +202,9 @@ class Tunnels:
         if isinstance(command, AddTunnelPeerV4):
             blank = PeerProfile(peer.service, peer.public_key)
             profile = changed_profile(blank if _is_new(former) else before, command)
+            if former:
+                group = own_group(former, peer, profile, self.people.records)
+                profile = replace(profile, group=group)
             self.profiles.require_room(profile)
             self.profiles.put(profile)
         self._put(peer)

@@ -57,11 +57,21 @@ def terms(peer: TunnelPeer, profile: PeerProfile | None, people: PersonRecords, 
     expires_ms = earlier(peer.expires_ms, person.expires_ms)
     if person.group:
         return Terms(state, expires_ms, person.group, "person")
-    # The portal reports the claims, and is not trusted with a peer that routes a network.
-    follows_claims = not profile.is_group_fixed and all(map(is_host, peer.allowed_ips))
-    if follows_claims and person.claimed_group is not None:
+    if _follows_claims(peer, profile) and person.claimed_group is not None:
         return Terms(state, expires_ms, person.claimed_group, "provider")
     return Terms(state, expires_ms, profile.group, "device")
+
+
+def _follows_claims(peer: TunnelPeer, profile: PeerProfile) -> bool:
+    """The portal reports the claims, and is not trusted with a peer that routes a network."""
+    return not profile.is_group_fixed and all(map(is_host, peer.allowed_ips))
+
+
+def own_group(old: TunnelPeer, new: TunnelPeer, profile: PeerProfile, people: PersonRecords) -> str:
+    """Return a changed device's own group. One that stops following the claims keeps their last."""
+    claimed = person_of(profile.identity, people).claimed_group if profile.identity else None
+    stops = _follows_claims(old, profile) and not _follows_claims(new, profile)
+    return claimed if stops and claimed is not None else profile.group
 
 
 def device_limit(person: Person, configured: int) -> int:
