@@ -94,7 +94,7 @@ def _seq_alone(line: bytes) -> Seq:
         return None
 
 
-def _seq_of(raw: dict[str, Any]) -> Seq:
+def _seq_of(raw: dict[str, object]) -> Seq:
     seq = raw.get("seq")
     match seq:
         case None:
@@ -110,7 +110,7 @@ def _seq_of(raw: dict[str, Any]) -> Seq:
     )
 
 
-def _request_of(raw: dict[str, Any], seq: Seq, line: bytes) -> AdminRequest:
+def _request_of(raw: dict[str, object], seq: Seq, line: bytes) -> AdminRequest:
     name = raw.get("action")
     if not isinstance(name, str):
         raise InvalidArgument('a request needs an "action", a string')
@@ -124,7 +124,7 @@ def _request_of(raw: dict[str, Any], seq: Seq, line: bytes) -> AdminRequest:
     return AdminRequest(name, seq, asked, asked.request_id, asked.forward, asked.consistency, line)
 
 
-def _form_of_push(raw: dict[str, Any]) -> type[Request[Any]]:
+def _form_of_push(raw: dict[str, object]) -> type[Request[Any]]:
     if "tasks" not in raw:
         known = {"action", "seq", *parameters_of(wire_type(QueuePush))}
         if "payload" not in raw and raw.keys() <= known:

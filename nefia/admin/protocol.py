@@ -65,7 +65,7 @@ class AdminRequest(Struct, frozen=True, gc=False):
         return getattr(self.params, "wait_ms", 0)
 
     @property
-    def raw(self) -> dict[str, Any]:
+    def raw(self) -> dict[str, object]:
         """The request as the client sent it, for forwarding."""
         return decode_object(self.line)
 
@@ -216,7 +216,7 @@ _decode = msgspec.json.Decoder().decode
 _careful_decoder = json.JSONDecoder(parse_float=_finite, parse_constant=_refuse_constant)
 
 
-def decode_object(line: bytes) -> dict[str, Any]:
+def decode_object(line: bytes) -> dict[str, object]:
     try:
         raw = _decode(line)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):

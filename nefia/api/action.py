@@ -94,7 +94,7 @@ class Request(Params, Generic[R]):
         """
         return False
 
-    def params(self) -> dict[str, Any]:
+    def params(self) -> dict[str, object]:
         """Return the parameters as they are sent. Raises InvalidArgument."""
         try:
             return dict(msgspec.to_builtins(self, builtin_types=[bytes], enc_hook=to_plain))

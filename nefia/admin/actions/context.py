@@ -89,14 +89,14 @@ class Context:
         return self._views
 
 
-def to_forward(request: AdminRequest, **changed: str) -> dict[str, Any]:
+def to_forward(request: AdminRequest, **changed: str) -> dict[str, object]:
     """Return `request` as it is sent to the leader.
 
     The values stay encoded while they wait, since decoded JSON can take twenty times the memory.
     """
     given = request.raw.items()
     passed = {name: Raw(json_bytes(v)) for name, v in given if name not in ("seq", "forward")}
-    return passed | changed
+    return {**passed, **changed}
 
 
 def log_request(request: Request[Any]) -> None:
