@@ -339,7 +339,7 @@ def _check_application(info: SnapshotInfo) -> None:
         raise OtherMachine(
             "the snapshot holds the state of an embedding program's state machine, which cannot "
             "be restored into a cluster",
-            hint="see the limits in docs/guides/embedding.md",
+            hint="see docs/reference/python.md#limits-of-embedding",
         )
 
 

@@ -1,7 +1,7 @@
 """Runs a node inside another program, with that program's state machine and service.
 
 The node has everything that a daemon has, including the admin socket. Signals, systemd and log
-output are left to the program. See docs/embedding.md; the public names are exported by `nefia`.
+output are left to the program. See docs/guides/embedding.md; `nefia` exports the public names.
 """
 
 from __future__ import annotations
@@ -110,7 +110,7 @@ class EmbeddedNode(Generic[M]):
         return self._of(self._daemon.node.replica.applier.machine)
 
     async def ask(self, action: str, **params: Any) -> dict[str, Any]:
-        """Return the result of an admin action (docs/admin-api.md). Raises NefiaError."""
+        """Return the result of an admin action (docs/reference/admin-api.md). Raises NefiaError."""
         unknown = OutcomeUnknown(_OVER, request_id=params.get("request_id"))
         with self._call(unknown):
             line = json.dumps({"action": action, **params}).encode()

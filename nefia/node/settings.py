@@ -60,7 +60,7 @@ class FileDigest(SecretDigest):
 
 @frozen
 class SnapshotSettings:
-    """When snapshots are taken and how much is kept (docs/configuration.md). Times are seconds."""
+    """When snapshots are taken and how much is kept. Times are seconds."""
 
     retain: int = 2
     threshold: int | None = None

@@ -1,7 +1,7 @@
 """A tunnel's file does the same to a machine under nefia as under wg-quick, up and down.
 
 hub_files/ has files in the layouts of the common tools. The intended differences, which
-docs/guides/tunnel-files.md lists, are each taken out in one place here.
+docs/reference/tunnel-files.md lists, are each taken out in one place here.
 """
 
 import re

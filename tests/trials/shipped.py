@@ -187,7 +187,7 @@ def portal(hub: Hub) -> None:
     first, files = hub.machines[0], certified(hub.directory / "portal", VIRTUAL_IP)
     for name, path in (("fullchain", files.cert), ("privkey", files.key)):
         shutil.copy(path, first.root / f"root/{name}.pem")
-    setup, account, proxy = [
+    setup, account, _passkeys, proxy = [
         each.text for each in blocks("docs/guides/portal.md") if each.kind == "sh"
     ]
     hub.type(first, f"userdel nefia-portal && {account}")

@@ -1,4 +1,4 @@
-"""Runs the programs of docs/queue.md unchanged, on real daemons whose leaders are killed.
+"""Runs the programs of docs/guides/queue.md unchanged, on real daemons whose leaders are killed.
 
     python -m tests.trials.workers [workers] [ticks]
 
@@ -27,7 +27,7 @@ from tests.end_to_end.systemd import Systemd
 from tests.manual.pages import program
 from tests.waiting import until
 
-DOCUMENT = "docs/queue.md"
+DOCUMENT = "docs/guides/queue.md"
 SQUARE = '    return {"squared": payload["number"] ** 2}'
 EVALUATE = """\
     import json, os

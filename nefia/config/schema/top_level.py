@@ -100,7 +100,7 @@ class RaftConfig:
         SNAPSHOT_THRESHOLD,
         "The number of new log entries after which a snapshot is taken. **Writing the default "
         "differs from leaving the key out**: without it, the number [rises with the state's size]"
-        "(../operate/backup.md#automatic-snapshots).",
+        "(../design/resources.md#automatic-snapshots).",
     )
     names_snapshot_threshold: bool = field(default=False, eq=False)
     """True if the file has that key, even with the default value. This is not a key itself."""

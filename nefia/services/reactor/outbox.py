@@ -1,6 +1,6 @@
 """The outbox: a replicated queue that holds each `exec` and `alert` until it has succeeded.
 
-It is an ordinary task queue with leases, attempts and dead letters (docs/queue.md). The leader
+It is a task queue with leases, attempts and dead letters (docs/guides/queue.md). The leader
 claims separately for each target (see `rules`), so one that hangs or fails blocks no other. An
 action is performed at least once: if the leader dies before it acknowledges the task, its successor
 repeats the action.

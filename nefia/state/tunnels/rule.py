@@ -1,4 +1,4 @@
-"""The one rule for who has access. `docs/people.md` states it in words.
+"""The one rule for who has access. `docs/guides/people.md` states it in words.
 
 Nothing that is decided about a person is copied to their devices or secrets. Whoever needs to know
 asks these functions, so a device that is added, rotated or restored later is bound like the others.

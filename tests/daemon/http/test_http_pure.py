@@ -175,7 +175,7 @@ def test_elections_are_counted() -> None:
     [
         "packaging/prometheus-alerts.yaml",
         "packaging/grafana-dashboard.json",
-        "docs/operate/monitoring.md",
+        "docs/reference/metrics.md",
     ],
 )
 def test_metrics_named_elsewhere_exist(file: str) -> None:
