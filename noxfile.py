@@ -37,6 +37,7 @@ def release(session: nox.Session) -> None:
     """All that .ci/run leaves out, in stages that resume. As root; `-- --help` has the options."""
     install(session, "test")
     session.install("pipx", "uv", "playwright", "pillow", "zxing-cpp")
+    session.install(*nox.project.dependency_groups(PYPROJECT, "docs"))
     session.run_install("scripts/setup-system", external=True)
     # After Ctrl-C, a stage needs time to end its daemons and containers.
     session.run("python", "-m", "tests.release_check.run", *session.posargs, interrupt_timeout=None)
@@ -44,10 +45,17 @@ def release(session: nox.Session) -> None:
 
 @nox.session
 def benchmarks(session: nox.Session) -> None:
-    """The microbenchmarks; the arguments are pytest's. docs/benchmarks.md has the others."""
+    """The microbenchmarks; the arguments are pytest's. docs/design/benchmarks.md has the others."""
     install(session, "bench")
     columns = "--benchmark-columns=min,median,max,rounds"
     session.run("pytest", "benchmarks/micro", columns, *session.posargs)
+
+
+@nox.session
+def docs(session: nox.Session) -> None:
+    """The manual as a site with search, in dist/manual/site. A broken link fails it."""
+    session.install(*nox.project.dependency_groups(PYPROJECT, "docs"))
+    session.run("python", "-m", "tools.website")
 
 
 @nox.session

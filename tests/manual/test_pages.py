@@ -22,6 +22,7 @@ from tests.manual.pages import (
     misuse,
     prose,
 )
+from tools.website import navigation
 
 EVERY_PAGE = pytest.mark.parametrize("page", PAGES)
 TOP_LEVEL = ("nefia", "tests", "tools", "fixtures", "packaging", "scripts", "benchmarks", ".ci")
@@ -31,8 +32,13 @@ WITH_OTHER_NAMES = {
     "docs/reference/admin-api.md",  # generated from the source
     "docs/start/from-keepalived.md",
     "docs/design/testing.md",
-    "docs/operate/monitoring.md",  # tests/daemon/http/ compares its metrics with the real ones
+    "docs/reference/metrics.md",  # tests/daemon/http/ compares its metrics with the real ones
 }
+FOREIGN_NAMES = {
+    *("CAP_IPC_LOCK", "CAP_SYS_NICE", "CAP_SYS_RESOURCE", "HTTPS_PROXY"),
+    *("vrrp_priority", "vrrp_rt_priority"),
+}
+MAX_TASK_WORDS = 25_000
 
 
 def shown_commands(page):
@@ -68,20 +74,41 @@ def test_links_and_anchors_resolve(page):
         assert not anchor or anchor in anchors(path), f"{path.name}#{anchor}"
 
 
-def test_the_readme_links_to_every_page():
-    assert {ROOT / page for page in PAGES[1:]} <= {path for path, _ in links("README.md")}
+def pages_in(entry):
+    if isinstance(entry, str):
+        return [entry]
+    children = entry.values() if isinstance(entry, dict) else entry
+    return [page for child in children for page in pages_in(child)]
 
 
-def test_pages_that_the_code_cites_exist():
-    directories = [ROOT / name for name in ("nefia", "packaging", "benchmarks")]
-    files = [path for each in directories for path in each.rglob("*") if path.suffix != ".pyc"]
-    cited = {
-        (page, str(path))
-        for path in files
-        if path.is_file()
-        for page in re.findall(r"docs/[\w-]+\.md", path.read_text())
-    }
-    assert {(page, path) for page, path in cited if page not in PAGES} == set()
+def test_the_indexes_list_every_page_once():
+    assert sorted(pages_in(navigation())) == sorted(PAGES)
+
+
+def test_the_pages_for_tasks_stay_short():
+    """Edge cases belong on the design pages."""
+    tasks = [page for page in PAGES if re.match("docs/(start|guides|operate)/", page)]
+    assert sum(len((ROOT / page).read_text().split()) for page in tasks) <= MAX_TASK_WORDS
+
+
+@pytest.mark.parametrize("directory", ["nefia", "packaging", "scripts", "tools", "benchmarks"])
+def test_pages_and_sections_that_hints_and_comments_cite_exist(directory):
+    cited = [
+        (path, page, anchor)
+        for path in (ROOT / directory).rglob("*")
+        if path.is_file() and path.suffix != ".pyc"
+        for page, anchor in re.findall(r"(docs/[\w/-]+\.md)#?([\w-]*)", path.read_text())
+    ]
+    assert cited
+    for path, page, anchor in cited:
+        assert page in PAGES, path
+        assert not anchor or anchor in anchors(ROOT / page), path
+
+
+def test_each_alert_names_its_page():
+    _, *alerts = (ROOT / "packaging/prometheus-alerts.yaml").read_text().split("- alert: ")
+    assert alerts
+    assert [alert.split()[0] for alert in alerts if "runbook: docs/" not in alert] == []
 
 
 @EVERY_PAGE
@@ -125,7 +152,7 @@ def test_keys_codes_events_and_variables_exist(page):
     names = {span for span in code_spans(page) if re.fullmatch(r"[A-Za-z]+(_[A-Za-z0-9]+)+", span)}
     known = {key.rpartition(".")[2] for key, _ in all_settings(Config)}
     unknown = {name for name in names - known if name not in source()}
-    assert unknown <= {"nefia_ip_ADDRESS", "CAP_IPC_LOCK", "CAP_SYS_NICE", "HTTPS_PROXY"}
+    assert unknown <= FOREIGN_NAMES | {"nefia_ip_ADDRESS"}
 
 
 def test_examples_that_are_left_to_other_tests_are_run_there():

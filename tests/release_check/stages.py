@@ -189,6 +189,7 @@ DAEMONS = (
 
 COMPANY = (*CONTAINERS, debian("pebble"), debian("curl"))
 DEBIAN = (
+    Stage("manual", ["tools.website"]),
     Stage("install", ["tests.trials.install"], AS_ROOT),
     Stage("setup", ["tests.trials.first_hub"], COMPANY),
     Stage("migration", ["tests.trials.from_wg_easy"], COMPANY),
