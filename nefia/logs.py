@@ -1,4 +1,4 @@
-"""Log output as the daemon writes it, for programs that embed a node (docs/guides/embedding.md)."""
+"""Log output as the daemon writes it, for programs that embed a node (docs/reference/python.md)."""
 
 from nefia.daemon.logs import configure
 

@@ -2,7 +2,7 @@
 
 It has no process of its own, so the guard cannot fence it, and the only graceful stop is
 cancellation. If it still runs at its deadline, the whole process is killed: a dead program runs no
-service, and the successor can rely on that (docs/guides/embedding.md). A blocked event loop could
+service, and the successor can rely on that (docs/reference/python.md). A blocked event loop could
 not do even that, so a kernel timer enforces the deadline.
 """
 

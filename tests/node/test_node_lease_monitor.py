@@ -1,4 +1,4 @@
-"""Status says when a machine does not keep up with the fast profile (docs/guides/services.md)."""
+"""Status says when a machine does not keep up with the fast profile (docs/operate/timeouts.md)."""
 
 from __future__ import annotations
 

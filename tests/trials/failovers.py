@@ -55,7 +55,7 @@ LOOK_SECONDS = 0.05
 MUTANT_TRIALS = 5
 START_SAMPLES = 20
 FAST = {"leader_lease": "150ms", "heartbeat_timeout": "350ms", "election_timeout": "350ms"}
-"""The fast profile of docs/guides/services.md."""
+"""The fast profile of docs/operate/timeouts.md."""
 NO_UDP = """table inet no_udp {
     chain outgoing { type filter hook output priority 0; udp dport 9700 drop; }
 }
