@@ -6,6 +6,7 @@ internet  203.0.113.1, the router, vpn.example.com    .2, pebble    .50, the lap
 
 from __future__ import annotations
 
+import os
 import shutil
 import ssl
 import sys
@@ -37,6 +38,8 @@ class Company(Hub):
     """The server has no route to the tunnel, and the laptop has none to the office."""
 
     def open(self, stack: ExitStack) -> None:
+        # A gateway turns forwarding on, in the network that its machine has to itself.
+        os.environ["SYSTEMD_NSPAWN_API_VFS_WRITABLE"] = "network"
         super().open(stack)
         internet = stack.enter_context(Switch())
         self.router = self.add_host(stack, GATEWAY)

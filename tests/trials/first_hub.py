@@ -1,4 +1,4 @@
-"""Follows docs/first-hub.md on three fresh Debian machines. It needs root and pebble.
+"""Follows docs/start/first-hub.md on three fresh Debian machines. It needs root and pebble.
 
     python -m tests.trials.first_hub [--release NAME] [--package FILE] [--by-hand DIRECTORY]
 
@@ -26,9 +26,10 @@ from tests.trials.company import FORWARDED, GATEWAY, NAME, SERVER, Company
 from tests.trials.hub import VIRTUAL_IP
 from tests.trials.images import scratch
 from tests.waiting import at_leisure
+from tests.wg_easy import data as wg_easy
 from tools.debian_package import ROOT, build
 
-PAGE = "docs/first-hub.md"
+PAGE = "docs/start/first-hub.md"
 MAX_COMMANDS = 8
 INSTALL, SETUP, JOIN, CONNECT, SCRIPTED = [c for block in blocks(PAGE) for c, _ in commands(block)]
 [DIALOGUE] = [block.text for block in blocks(PAGE) if block.kind == "text"]
@@ -120,6 +121,36 @@ def lose_leader(company: Company) -> None:
     company.settled()
 
 
+def come_from_wg_easy(company: Company, machine: Machine) -> None:
+    """A client keeps its file. Port 80 is forwarded late, so the first order fails."""
+    client = wg_easy.Client(2)
+    wg_easy.write_14(machine.root / "root", [client])
+    (machine.root / "root/env").write_text(f"WG_HOST={NAME}\nWG_ALLOWED_IPS=10.99.0.0/24\n")
+    rule = "type filter hook forward priority 0; tcp dport 80 reject;"
+    company.router.run("nft", f"table ip closed {{ chain web {{ {rule} }}\n}}")
+    options = f"--from wg0.json --env env --virtual-ip {VIRTUAL_IP} --acme {company.ca_options}"
+    assert "run nefia portal renew" in company.type(machine, f"cd && {SETUP} {options}")
+    company.router.run("nft", "delete table ip closed")
+    company.type(machine, "nefia portal renew")
+    text = client.file(14).replace(f"{wg_easy.HOST}:{wg_easy.PORT}", f"{NAME}:51820")
+    (file := company.directory / "laptop.conf").write_text(text.replace("10.50.", "10.99."))
+    company.laptop.run("wg-quick", "up", str(file))
+    company.settled()
+    assert "no certificate" not in company.type(machine, f"cd && {SETUP} {options}")
+
+
+def boot(company: Company, package: Path, count: int) -> None:
+    for n in range(count):
+        shutil.copy(package, company.add(f"node-{n + 1}").root / "root")
+
+
+def install(company: Company) -> Machine:
+    """Return the first machine."""
+    for machine in company.machines:
+        company.type(machine, f"cd && {INSTALL} {APT_OPTIONS}", shows=False)
+    return company.machines[0]
+
+
 def wait_for_operator(company: Company, directory: Path) -> None:
     """Write a script for each host that runs a command line there, or else a shell."""
     directory.mkdir(parents=True, exist_ok=True)
@@ -143,22 +174,22 @@ def main() -> None:
     parser.add_argument("--package", type=Path, help="one that is built already")
     parser.add_argument("--by-hand", type=Path, metavar="DIRECTORY", help="only provide the hosts")
     options = parser.parse_args()
-    with scratch() as directory, Company(directory, base_image(options.release)) as company:
-        package = options.package or build(ROOT, options.release, directory / "package")
-        machines = [company.add(f"node-{n}") for n in (1, 2, 3)]
-        for machine in machines:
-            shutil.copy(package, machine.root / "root")
-        if options.by_hand:
-            wait_for_operator(company, options.by_hand.absolute())
-            return
-        for machine in machines:
-            company.type(machine, f"cd && {INSTALL} {APT_OPTIONS}", shows=False)
-        mistype(company, machines[0])
-        count = len(machines) + follow_page(company)
-        company.say(f"The laptop reaches the office's server after {count} commands.")
-        assert count <= MAX_COMMANDS
-        lose_leader(company)
-        run_again(company, machines[0])
+    with scratch() as built:
+        package = options.package or build(ROOT, options.release, built)
+        with scratch() as directory, Company(directory, base_image(options.release)) as company:
+            boot(company, package, 3)
+            if options.by_hand:
+                wait_for_operator(company, options.by_hand.absolute())
+                return
+            mistype(company, first := install(company))
+            count = len(company.machines) + follow_page(company)
+            company.say(f"The laptop reaches the office's server after {count} commands.")
+            assert count <= MAX_COMMANDS
+            lose_leader(company)
+            run_again(company, first)
+        with scratch() as directory, Company(directory, base_image(options.release)) as company:
+            boot(company, package, 1)
+            come_from_wg_easy(company, install(company))
 
 
 if __name__ == "__main__":

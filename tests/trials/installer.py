@@ -2,14 +2,15 @@
 
     python -m tests.trials.installer [--release NAME]
 
-The machines form the hub of docs/first-hub.md, which goes through a kill, a power cut, upgrades
-that fail at each step, one that works, and a removal. They have no way to an index, so pip finds
-the locked wheels in a directory.
+The machines form the hub of docs/start/first-hub.md, which goes through a kill, a power cut,
+upgrades that fail at each step, one that works, and a removal. They have no way to an index, so pip
+finds the locked wheels in a directory.
 """
 
 from __future__ import annotations
 
 import argparse
+import json
 import shutil
 import signal
 import subprocess
@@ -22,13 +23,13 @@ from tests.manual.pages import blocks, commands
 from tests.test_packaging import INSTALLED, LOCK
 from tests.trials.company import Company
 from tests.trials.first_hub import APT_OPTIONS, follow_page, lose_leader, secrets_of
-from tests.trials.hub import status_of
 from tests.trials.images import scratch, with_packages
 from tests.trials.package_steps import invocations, kill
+from tests.waiting import at_leisure
 from tools.debian_package import NETWORK, ROOT, build_system
 from tools.debian_system import layer
 
-PREREQUISITES, _SCRIPT = (command for command, _ in commands(blocks("docs/install.md")[0]))
+PREREQUISITES, _SCRIPT = (command for command, _ in commands(blocks("docs/start/install.md")[0]))
 SCRIPT = f"cd /root/nefia && umask 077 && PIP_NO_INDEX=1 PIP_FIND_LINKS=/root/wheels {_SCRIPT}"
 DOWNLOAD = """
 python3 -m venv /root/tools
@@ -66,6 +67,14 @@ def installed(machine: Machine) -> set[Path]:
     return {it for it in found if it.is_symlink() or (it.is_file() and it.suffix != ".pyc")}
 
 
+def running_build(machine: Machine) -> str:
+    def reported() -> str | None:
+        told = json.loads(machine.run("nefia", "cluster", "members", "-o", "json").stdout)
+        return next(each["build"] for each in told["members"] if each["id"] == machine.name)
+
+    return at_leisure(reported, f"the build of {machine.name} is known")
+
+
 def refusals(company: Company, machine: Machine) -> None:
     before = installed(machine)
     told = company.type(machine, SCRIPT, fails=True)
@@ -81,32 +90,32 @@ def refusals(company: Company, machine: Machine) -> None:
 def install(company: Company, machine: Machine) -> None:
     company.type(machine, f"{PREREQUISITES} {APT_OPTIONS}", shows=False)
     company.type(machine, SCRIPT)
-    for name in (*INSTALLED, "share/doc/nefia/docs/install.md", "bin/nefia"):
+    for name in (*INSTALLED, "share/doc/nefia/docs/start/install.md", "bin/nefia"):
         is_unit = name.endswith((".service", ".socket"))
         path = f"lib/systemd/system/{Path(name).name}" if is_unit else name
         machine.run("runuser", "-u", "nefia-portal", "--", "test", "-r", f"/usr/local/{path}")
 
 
 def failed_upgrades(company: Company, machine: Machine) -> None:
-    before = installed(machine), status_of(machine)["build"]
+    before = installed(machine), running_build(machine)
     for name, line, is_undisturbed in FAULTS:
         file, started = machine.root / "root/nefia" / name, invocations(company)
         file.write_text(f"{(good := file.read_text())}{line}\n")
         assert "This machine keeps nefia" in company.type(machine, SCRIPT, fails=True)
         file.write_text(good)
         company.settled()
-        assert (installed(machine), status_of(machine)["build"]) == before
+        assert (installed(machine), running_build(machine)) == before
         assert (invocations(company) == started) == is_undisturbed
 
 
 def upgrade(company: Company) -> None:
     started, leader = invocations(company), company.settled()
     for machine in sorted(company.machines, key=lambda each: each is leader):
-        before = status_of(machine)["build"]
+        before = running_build(machine)
         (machine.root / "root/nefia/nefia/later.py").touch()
         company.type(machine, SCRIPT)
         company.settled()
-        assert status_of(machine)["build"] != before
+        assert running_build(machine) != before
         assert len([*machine.root.glob("usr/local/lib/nefia/version-*")]) == 1
     assert not started & invocations(company)
 

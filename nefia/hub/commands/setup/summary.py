@@ -47,7 +47,7 @@ def show_summary(
     lines += [f"  {outer:<9} to {inner}" for outer, inner in forward.items()]
     if commands:
         lines.append(
-            f"The machines need {raft_port}/tcp and /udp of each other, and the port below."
+            f"Between the machines, admit {raft_port}/tcp, {raft_port}/udp and join's TCP port."
         )
     for node_id, command in commands.items():
         lines += [f"\nOn the machine that will be {node_id}, within an hour:", f"  {command}"]
