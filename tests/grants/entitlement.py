@@ -34,7 +34,7 @@ STEP_SECONDS = 0.5
 @define
 class Human:
     identity: Identity
-    at_provider: set[str] = field(factory=lambda: {"staff"})
+    at_provider: set[str] = field(factory=lambda: {"staff", "it"})
     """The claims that the provider would send now. Without any, the account is blocked."""
     claims: set[str] = field(factory=set)
     """Those that it sent last, as far as the configuration named them."""
@@ -92,15 +92,20 @@ class Company:
     async def run(self, steps: int) -> None:
         await self.open()
         weights = {
-            **dict.fromkeys((self.sign_in, self.add_device), 6),
-            **dict.fromkeys((self.set_person, self.set_device, self.resume, self.recheck), 4),
-            **dict.fromkeys((self.change_claims, self.invite, self.accept), 3),
-            **dict.fromkeys((self.dismiss, self.assign, self.push, self.save, self.restore), 2),
+            **dict.fromkeys((self.sign_in, self.set_person, self.resume, self.invite), 6),
+            **dict.fromkeys(
+                (self.add_device, self.set_device, self.change_claims, self.recheck), 5
+            ),
+            **dict.fromkeys((self.dismiss, self.assign, self.accept, self.push), 2),
+            self.save: 3,
+            self.restore: 1.5,
             **dict.fromkeys((self.rotate, self.remove_device, self.switch, self.change_rule), 1),
             **dict.fromkeys((self.roll_back, self.fail_over, self.wait), 1),
         }
+        name = STAFF[0]
         for step in self.random.choices([*weights], [*weights.values()], k=steps):
-            name = self.random.choice([*STAFF, *self.people])
+            if self.random.random() < 0.3:  # Most mistakes take several steps with one person.
+                name = self.random.choice([*STAFF, *self.people])
             print(f"{self.now:.1f} {step.__name__} {name}")
             set_caller("root")  # As a new connection would. The last visitor is still the caller.
             await step(name)
@@ -122,6 +127,9 @@ class Company:
         await office.tunnel("add", **printer, preshared_key=key_of("preshared"))
         await office.ask("person_assign", service="wg0", name=PRINTER, who=GUEST)
         self.devices[PRINTER] = Device(GUEST)
+        for name in STAFF:
+            await self.add_device(name)
+        await self.save("")
 
     # What the ledger grants.
 
@@ -189,7 +197,7 @@ class Company:
         listed = (await self.office.tunnel("list", state="active", limit=1000))["peers"]
         shown = {it["public_key"]: it["group"] or "" for it in listed if it["public_key"] != BRANCH}
         assert shown == {key: self.group_of(self.devices[key]) for key in granted}
-        del self.sign_ins[:-5], self.invitations[:-2]
+        del self.sign_ins[:-5], self.invitations[:-4]
         for each in self.sign_ins:
             if me := await outcome(each.visitor("me"), is_allowed=self.is_signed_in(each)):
                 assert me["is_admin"] == self.administers(each)
@@ -263,7 +271,8 @@ class Company:
 
     def anybody(self) -> Secret | None:
         """Choose a sign-in, whether it is valid or not, or None for root."""
-        return self.random.choice([*self.sign_ins, *[None] * 5])
+        admins = [*filter(self.administers, self.sign_ins)]
+        return self.random.choice([*self.sign_ins, *admins * 6, *[None] * 8])
 
     async def decide(self, verb: str, name: str, **params) -> bool:
         params["who"] = self.people[name].identity.id
@@ -386,7 +395,7 @@ class Company:
 
     async def restore(self, _: str) -> None:
         """Devices that are newer than the snapshot go, unless the tunnel's file has them."""
-        records, saved = self.random.choice([self.snapshots[0], *self.snapshots[-2:] * 3])
+        records, saved = self.random.choice([self.snapshots[0], *self.snapshots[-2:] * 5])
         await restore(self.office, records)
         await self.office.ask("person_list")
         present = self.devices
