@@ -18,6 +18,7 @@ from attrs import define, field
 from nefia.base.caller import set_caller
 from nefia.base.errors import NefiaError
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
+from nefia.node.housekeeping import MIN_ADVANCE_SECONDS
 from nefia.state.records import Identity
 from tests.grants.office import BRANCH, ISSUER, PRINTER, WG0, Office, Visitor, secret_in
 from tests.grants.test_restore import GROUPS, TARGETS, access, restore, save
@@ -115,7 +116,7 @@ class Company:
         """The first snapshot knows no person, and has the printer only in the tunnel's file."""
         office = self.office
         office.files["wg0"] = parse_tunnel_file(WG0.replace("/27", "/20"))
-        office.configure(lifetime=LIFETIME_SECONDS)
+        office.configure(lifetime=LIFETIME_SECONDS, groups=self.random.choice(((), MAPPINGS)))
         for group, to in sorted(self.rules):
             await office.tunnel("access_allow", group=group, to=[to], default="any")
         await self.save("")
@@ -184,16 +185,17 @@ class Company:
 
     async def check(self) -> None:
         ends = [each.end for each in (*self.people.values(), *self.devices.values())]
+        late = MIN_ADVANCE_SECONDS + STEP_SECONDS  # The second of two close ones applies late.
         for end in sorted(ends):  # No expiry may fall into this check or the next step.
-            if -STEP_SECONDS < end - self.now < 2 * STEP_SECONDS:
-                await trio.sleep(end - self.now + STEP_SECONDS)
+            if -late < end - self.now < 2 * STEP_SECONDS:
+                await trio.sleep(end - self.now + late)
         granted = {
             key: self.reach_of(each)
             for key, each in self.devices.items()
             if self.is_active(each.owner) and self.now < each.end and key not in self.disabled
         }
         reached = {key: to for key, (to, _) in access(self.office).items() if key != BRANCH}
-        assert reached == granted
+        assert reached == granted, f"at {self.now} s, the ledger has {self.devices}"
         listed = (await self.office.tunnel("list", state="active", limit=1000))["peers"]
         shown = {it["public_key"]: it["group"] or "" for it in listed if it["public_key"] != BRANCH}
         assert shown == {key: self.group_of(self.devices[key]) for key in granted}
@@ -395,7 +397,7 @@ class Company:
 
     async def restore(self, _: str) -> None:
         """Devices that are newer than the snapshot go, unless the tunnel's file has them."""
-        records, saved = self.random.choice([self.snapshots[0], *self.snapshots[-2:] * 5])
+        records, saved = self.random.choice([*self.snapshots, *self.snapshots[-2:]])
         await restore(self.office, records)
         await self.office.ask("person_list")
         present = self.devices

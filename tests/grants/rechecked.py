@@ -6,7 +6,6 @@ from functools import partial
 
 import trio
 
-from nefia.node.housekeeping import MIN_ADVANCE_SECONDS
 from tests.grants.directory import Directory
 from tests.grants.entitlement import STAFF, STEP_SECONDS, Company
 from tests.grants.office import Office
@@ -25,14 +24,6 @@ class RecheckedCompany(Company):
         office.sign_in = lambda who, *it: sign_in(who, *it, refresh_token=self.directory.issue(who))
         self.grace_ends: dict[str, float] = {}
         self.unanswered, self.without_token = set(), set()
-
-    async def check(self) -> None:
-        """Wait out the expiries nearby. The second of two close ones applies a little late."""
-        late = MIN_ADVANCE_SECONDS + STEP_SECONDS
-        for end in sorted(each.end for each in (*self.people.values(), *self.devices.values())):
-            if -late < end - self.now < 2 * STEP_SECONDS:
-                await trio.sleep(end - self.now + late)
-        await super().check()
 
     def hear_provider(self, name: str) -> None:
         super().hear_provider(name)
