@@ -130,6 +130,8 @@ class Company:
         self.devices[PRINTER] = Device(GUEST)
         for name in STAFF:
             await self.add_device(name)
+        if not self.openid.groups:  # The first entry comes late, and matches nobody yet.
+            office.configure(lifetime=LIFETIME_SECONDS, groups=MAPPINGS[:1])
         await self.save("")
 
     # What the ledger grants.
@@ -195,7 +197,7 @@ class Company:
             if self.is_active(each.owner) and self.now < each.end and key not in self.disabled
         }
         reached = {key: to for key, (to, _) in access(self.office).items() if key != BRANCH}
-        assert reached == granted, f"at {self.now} s, the ledger has {self.devices}"
+        assert reached == granted, (self.now, reached, self.devices, self.people)
         listed = (await self.office.tunnel("list", state="active", limit=1000))["peers"]
         shown = {it["public_key"]: it["group"] or "" for it in listed if it["public_key"] != BRANCH}
         assert shown == {key: self.group_of(self.devices[key]) for key in granted}
@@ -393,13 +395,14 @@ class Company:
             self.office.portal = self.configurations.pop()
 
     async def save(self, _: str) -> None:
-        self.snapshots.append((save(self.office), deepcopy(self.devices)))
+        self.snapshots.append((save(self.office), deepcopy(self.devices), {*self.disabled}))
 
     async def restore(self, _: str) -> None:
         """Devices that are newer than the snapshot go, unless the tunnel's file has them."""
-        records, saved = self.random.choice([*self.snapshots, *self.snapshots[-2:]])
+        records, saved, disabled = self.random.choice([*self.snapshots, *self.snapshots[-2:]])
         await restore(self.office, records)
         await self.office.ask("person_list")
+        self.disabled |= disabled  # As with expiries, the stricter of the two applies.
         present = self.devices
         self.devices = {key: each for key, each in present.items() if key == PRINTER}
         for key, then in deepcopy(saved).items():
