@@ -1,6 +1,6 @@
 """A company whose people, administrators and provider act at random, through the real actions.
 
-Beside the cluster it keeps a ledger of what was last granted, written from docs/people.md and
+Beside the cluster it keeps a ledger of what was last granted, by docs/guides/people.md and
 without the code's rule. After each step the hub must admit exactly the ledger's devices, to exactly
 its targets, and the portal must accept exactly its secrets.
 """

@@ -15,7 +15,7 @@ FAULTS = ("", "", "", "", "failed", "lost", "refused", "refused")
 
 
 class RecheckedCompany(Company):
-    """The ledger follows docs/guides/portal-recheck.md, and what the provider answered."""
+    """The ledger follows docs/design/rechecks.md, and what the provider answered."""
 
     def __init__(self, office: Office, seed: int) -> None:
         super().__init__(office, seed)
