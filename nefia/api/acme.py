@@ -44,10 +44,14 @@ class AcmeState(Params):
     """When the portal's own pause between two attempts ends."""
     retry_after: UnixTime = 0
     """When the pause that the CA has asked for ends."""
+    renewals_asked: int = 0
+    """How many `portal_renew` requests this state reflects."""
+    accounts_asked: int = 0
+    """How many of them were for a new account."""
 
 
 class PortalLoadAcme(PortalRequest[AcmeState]):
-    """Return what `portal_save_acme` has stored."""
+    """Return what `portal_save_acme` has stored, with the effect of each later `portal_renew`."""
 
     action = "portal_load_acme"
     only_from_portal = True

@@ -107,7 +107,8 @@ class CertificateKeeper:
     async def _load(self) -> None:
         state = self._state = await self._daemon.ask(PortalLoadAcme())
         if (state.host, state.directory) != (self._host, self._directory):
-            self._state = state = state if state.host == self._host else AcmeState()
+            if state.host != self._host:
+                self._state = state = replace(state, certificate="", not_before=0, not_after=0)
             await self._save(host=self._host, directory=self._directory, is_wanted=True, **_IDLE)
         if state.certificate and state.certificate != self._served:
             try:

@@ -149,6 +149,26 @@ async def test_nobody_shortens_the_pause_that_the_ca_asks_for(world):
     assert len(world.ordered_at) == 1
 
 
+@pytest.mark.parametrize("fails", [False, True])
+async def test_a_running_attempt_overwrites_no_request_to_renew(world, monkeypatch, fails):
+    async def interrupted(work, *arguments):
+        if work == world.advance and len(world.ordered_at) == 1:
+            await world.office.ask("portal_renew", new_account=True)
+            await world.office.ask("portal_renew")
+            if fails:
+                raise ValueError("port 80 is closed")
+        return work(*arguments)
+
+    monkeypatch.setattr(trio.to_thread, "run_sync", interrupted)
+    for _ in range(3):
+        state = await world.round(1)
+    assert (len(world.ordered_at), len(world.accounts)) == (2, 2)
+    assert state.certificate.endswith(world.issued["order-2"])
+    for _ in range(2):
+        await world.round(config=evolve(CONFIG, url="https://b.invalid"))
+    assert (len(world.ordered_at), len(world.accounts)) == (3, 2)
+
+
 async def test_a_clock_that_is_ahead_orders_nothing_and_blocks_nothing(world):
     old, world.skew = await world.round(), 365 * DAY
     assert "clock is ahead" in (await world.round()).error

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 import msgspec
+import trio
 from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
@@ -20,11 +21,13 @@ from nefia.services.portal import PortalService
 from nefia.services.tenure import TenureManager
 
 NAME = "acme/portal"
+ASKED = "acme/asked"
+"""The counts of `portal_renew`. They are kept apart, or a running attempt would overwrite them."""
 
 
 class AcmeActions:
     def __init__(self, gate: Gate) -> None:
-        self._gate = gate
+        self._gate, self._renewing = gate, trio.Lock()
 
     @performs(api.PortalLoadAcme)
     async def load(self, request: api.PortalLoadAcme) -> api.AcmeState:
@@ -39,11 +42,10 @@ class AcmeActions:
 
     @performs(api.RenewPortalCertificate)
     async def renew(self, request: api.RenewPortalCertificate) -> api.RenewalAsked:
-        async with self._vault() as vault:
-            state = replace(_stored(vault), is_wanted=True, retry_at=0)
-            if request.new_account:
-                state = replace(state, account_key="", order_url="", order_key="")
-            await vault.put(NAME, msgspec.json.encode(state))
+        async with self._renewing, self._vault() as vault:
+            state = _stored(vault)
+            counts = state.renewals_asked + 1, state.accounts_asked + request.new_account
+            await vault.put(ASKED, msgspec.json.encode(counts))
         has_to_wait = state.retry_after > time.time()
         return api.RenewalAsked(format_second(state.retry_after) if has_to_wait else None)
 
@@ -72,4 +74,10 @@ class AcmeActions:
 
 
 def _stored(vault: Vault) -> api.AcmeState:
-    return msgspec.json.decode(vault.get(NAME) or b"{}", type=api.AcmeState)
+    state = msgspec.json.decode(vault.get(NAME) or b"{}", type=api.AcmeState)
+    renewals, accounts = msgspec.json.decode(vault.get(ASKED) or b"[0,0]", type=tuple[int, int])
+    if state.renewals_asked != renewals:
+        state = replace(state, renewals_asked=renewals, is_wanted=True, retry_at=0)
+    if state.accounts_asked != accounts:
+        state = replace(state, accounts_asked=accounts, account_key="", order_url="", order_key="")
+    return state
