@@ -8,6 +8,7 @@ from typing import TypeVar
 
 import structlog
 import trio
+from attrs import evolve
 from msgspec.structs import replace
 
 from nefia.admin.actions.context import Context
@@ -31,9 +32,11 @@ from nefia.hub.service import Tunnel, tunnels_among
 from nefia.net.resolver import hosts_of
 from nefia.node.node import Node
 from nefia.services.tenure import TenureManager
+from nefia.state.commands import RecordFiles
 from nefia.state.records import IssuedFile, Person
 
 THREAD_SECONDS = 10.0
+FILES_AT_ONCE = 500
 MAX_THREADS = 2
 
 T = TypeVar("T")
@@ -139,6 +142,22 @@ class Hubs:
     def files(self, tunnel: Tunnel, directory: PeerDirectory) -> IssuedFiles:
         records = self.node.machine.tunnels.of(IssuedFile).records
         return IssuedFiles(directory, _endpoint_of(tunnel, directory), records)
+
+    async def record_files(
+        self, tunnel: Tunnel, directory: PeerDirectory, *keys: str, again: bool = False
+    ) -> None:
+        """Record the present settings as those of the files of these peers, or else of all.
+
+        This follows a new key. It also precedes a change of settings, for the peers that an older
+        version has added. Only `again` replaces a record.
+        """
+        if self.node.replica.feature_level < RecordFiles.level:
+            return
+        now = evolve(directory, registry=tunnel.store.registry())
+        files = self.files(tunnel, now)
+        new = await self.in_thread(lambda: files.unknown(keys or now.records, again=again))
+        for first in range(0, len(new), FILES_AT_ONCE):
+            await self.node.replica.change(RecordFiles(tuple(new[first : first + FILES_AT_ONCE])))
 
     def heard(self, tunnel: Tunnel, name: str, key: str) -> Traffic:
         """Return the peer's traffic and last handshake, which may be with an earlier hub."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import patch
+
 import pytest
 
 from nefia.hub import hubs
@@ -41,7 +43,8 @@ async def test_a_default_outdates_the_files_that_it_changes(web, client, line):
     office = web.office
     await (await office.invite("invited")).use()
     await office.tunnel("add", name="own", public_key=new_key(), client=client)
-    await office.tunnel("import", peers=[{"name": "imported", "public_key": new_key()}])
+    with patch.object(hubs.Hubs, "record_files"):  # As by an older version.
+        await office.tunnel("import", peers=[{"name": "imported", "public_key": new_key()}])
     await office.tunnel("defaults", client=client)
     await office.tunnel("add", name="later", public_key=new_key())
     assert await outdated(office) == {"invited": [line], "imported": [line]}
@@ -51,8 +54,8 @@ async def test_a_default_outdates_the_files_that_it_changes(web, client, line):
 
 async def test_a_file_is_outdated_until_it_is_replaced_or_corrected(web, monkeypatch):
     office, browser = web.office, await web.admin()
-    for name in "ab":
-        await office.tunnel("add", name=name, public_key=new_key())
+    await office.tunnel("add", name="a", public_key=new_key())
+    await office.tunnel("import", peers=[{"name": "b", "public_key": new_key()}])
     monkeypatch.setattr(hubs, "_endpoint_of", lambda *_: "vpn.example.com:51820")
     await office.tunnel("set", name="a", allowed_ips=["10.77.0.20"])
     await office.tunnel("set", name="b", owner="sales")

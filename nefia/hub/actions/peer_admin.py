@@ -45,15 +45,12 @@ from nefia.hub.service import Tunnel
 from nefia.state.commands import (
     AddTunnelPeer,
     Command,
-    RecordFiles,
     RemoveTunnelPeer,
     RotateTunnelKey,
     SetKeyDisabled,
 )
 from nefia.state.records import Outcome, TunnelOutcome
 from nefia.state.tunnels import rule
-
-FILES_AT_ONCE = 500
 
 Commit: TypeAlias = Callable[[Command, str], Awaitable[Outcome]]
 Verb: TypeAlias = Literal["added", "changed", "removed"]
@@ -90,7 +87,7 @@ class PeerAdmin:
             )
             result = await self._add(tunnel, directory, asked, request.request_id)
             if request.file_updated and result.peer.outdated:
-                await self._record_files(tunnel, directory, asked.public_key, again=True)
+                await self._hubs.record_files(tunnel, directory, asked.public_key, again=True)
                 result.peer.outdated, result.changed = (), True
             return result
 
@@ -111,7 +108,7 @@ class PeerAdmin:
 
         command = await self._hubs.in_thread(complete)
         if asked.public_key in directory.records:
-            await self._record_files(tunnel, directory, asked.public_key)
+            await self._hubs.record_files(tunnel, directory, asked.public_key)
         what: Verb | None = "changed" if asked.public_key in directory.records else "added"
         if directory.only_in_file(asked.public_key):
             what = None  # Version 0.1 imports peer by peer, which would fill the history.
@@ -152,28 +149,12 @@ class PeerAdmin:
             self._hubs.require_level()
             hub = await self._hubs.in_thread(lambda: hub_of(tunnel, directory, peer_settings.LEVEL))
             command = peer_settings.defaults_command(directory, hub, request)
-            await self._record_files(tunnel, directory)
+            await self._hubs.record_files(tunnel, directory)
             await self._commit(command, request.request_id)
             after = evolve(directory, registry=tunnel.store.registry()).defaults
             if changed := after != directory.defaults:
                 await self._hubs.record(TunnelDefaultsChanged(directory.service))
             return DefaultsResult(directory.service, peer_settings.shown_defaults(after), changed)
-
-    async def _record_files(
-        self, tunnel: Tunnel, directory: PeerDirectory, *keys: str, again: bool = False
-    ) -> None:
-        """Record the present settings as those of the files of these peers, or else of all.
-
-        This follows a new key. It also precedes a change of settings, for the peers that an import
-        or an older version has added. Only `again` replaces a record.
-        """
-        if self._node.replica.feature_level < RecordFiles.level:
-            return
-        now = evolve(directory, registry=tunnel.store.registry())
-        files = self._hubs.files(tunnel, now)
-        new = await self._hubs.in_thread(lambda: files.unknown(keys or now.records, again=again))
-        for first in range(0, len(new), FILES_AT_ONCE):
-            await self._node.replica.change(RecordFiles(tuple(new[first : first + FILES_AT_ONCE])))
 
     async def _existing(
         self, tunnel: Tunnel, directory: PeerDirectory, request: TunnelAdd
@@ -261,7 +242,7 @@ class PeerAdmin:
                 await self._hubs.record(event)
         if not peer.is_removed:
             with suppress(NefiaError):  # The change is made, and its answer must not be lost.
-                await self._record_files(tunnel, directory, peer.public_key)
+                await self._hubs.record_files(tunnel, directory, peer.public_key)
         view = self._hubs.view(tunnel, known)
         rules = UNSET if peer.is_removed else after.may_reach(peer.service, view.group or "")
         return PeerResult(view, outcome.changed, in_effect, may_reach=rules)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 
 from msgspec.structs import asdict, replace
 
@@ -74,6 +75,9 @@ class PeerImport:
                 raise
             if names:
                 await self._hubs.record(PeersImported(directory.service, len(names), listed(names)))
+                keys = [each.public_key for each in commands]
+                with suppress(NefiaError):  # The change is made, and its answer must not be lost.
+                    await self._hubs.record_files(tunnel, directory, *keys)
             in_effect = await tunnel.sync_peers() if request.wait else False
         return Imported(len(names), refused, in_effect)
 
