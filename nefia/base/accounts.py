@@ -21,7 +21,8 @@ class Account(Struct, frozen=True, forbid_unknown_fields=True, gc=False):
 def become(account: Account | None) -> None:
     """Drop nefia's protection in a forked child, and switch to the account. Raises OSError.
 
-    Without an account, or without root, the child keeps its user.
+    Without an account, or without root, the child keeps its user. The parent may have threads, so
+    this must not log, import or take a lock.
     """
     drop_protection()
     if account is not None and os.geteuid() == 0:

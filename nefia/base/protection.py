@@ -68,7 +68,8 @@ def drop_protection() -> None:
     if _niceness() < 0:
         os.setpriority(os.PRIO_PROCESS, 0, 0)
     if _oom_score() < 0:
-        set_oom_score(0)
+        with suppress(PermissionError):  # A program that embeds nefia may have changed its user.
+            set_oom_score(0)
 
 
 def lock_memory(*, keeps_sharing: bool = False) -> None:

@@ -3,6 +3,7 @@
 import json
 import os
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -69,3 +70,15 @@ def test_a_daemon_may_stay_as_it_was_started(workdir, prefix, niceness, score):
         daemon.prefix = prefix
         cluster.form()
         assert standing(daemon.pid) == ({niceness}, score or standing(os.getpid())[1])
+
+
+def test_a_program_that_has_changed_its_user_still_runs_commands():
+    """Its files in /proc then belong to root."""
+    program = """
+import os
+from nefia.base import command_runner, protection
+protection._oom_score = lambda: -997
+os.setuid(65534)
+os._exit(command_runner.CommandRunner(["/bin/true"], {}).run())
+"""
+    assert subprocess.run([sys.executable, "-c", program]).returncode == 0
