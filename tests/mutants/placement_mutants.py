@@ -161,4 +161,32 @@ PLACEMENT_MUTANTS = (
         "",
         "raft/test_raft_slow_disks.py",
     ),
+    _mutant(
+        "uplink: a route without a carrier counts",
+        "hub/gateway/uplinks.py",
+        "= now\n        return link.fault",
+        '= now\n        return ""',
+        "services/test_uplinks.py",
+    ),
+    _mutant(
+        "uplink: the default route hides a loss",
+        "hub/gateway/uplinks.py",
+        "now.is_default and not before.is_default",
+        "False",
+        "services/test_uplinks.py",
+    ),
+    _mutant(
+        "uplink: a standby misses the leader's routes",
+        "hub/gateway/uplinks.py",
+        " and not moves",
+        "",
+        "services/test_uplinks.py",
+    ),
+    _mutant(
+        "uplink: a switch's restart moves the services",
+        "hub/gateway/uplinks.py",
+        "= 1.0, 4",
+        "= 1.0, 1",
+        "node/test_node_uplinks.py",
+    ),
 )
