@@ -9,11 +9,12 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 
+from nefia.tls.tunnel_keys import public_key_of
 from tests.end_to_end.test_portal_files import CLUSTER
 from tests.hosts import TOOLS, needs
 from tests.manual.machines import ROUTER, Site
 from tests.manual.pages import blocks
-from tests.wg_easy.data import OFFICE, WRITERS, Client, company
+from tests.wg_easy.data import HOST, HUB_KEY, OFFICE, PORT, WRITERS, Client, company
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, needs(*TOOLS, "wg-quick", "wireguard-go")]
 
@@ -92,7 +93,8 @@ def test_clients_keep_their_files_and_their_restrictions(tmp_path, version):
         assert "It lacks the expiries" in node.cli("tunnel", "import", "/run/wg0.conf").stderr
 
 
-def test_the_manual_adds_it_to_a_cluster_that_exists(tmp_path):
+@pytest.mark.parametrize("hub", ["wg0", "wg1"])
+def test_the_manual_adds_it_to_a_cluster_that_exists(tmp_path, hub):
     WRITERS[15](tmp_path, [client := Client(2)])
     with Site(tmp_path) as site:
         site.configure(node := site.nodes[0], CLUSTER)
@@ -102,7 +104,16 @@ def test_the_manual_adds_it_to_a_cluster_that_exists(tmp_path):
         site.serving()
         node.type(f"ln -s {tmp_path} wg-easy")
         init, push, take_over = blocks("docs/start/from-wg-easy.md")[-1].text.splitlines()
+        node.type("nefia tunnel add first")
+        node.type("nefia tunnel disable first")
+        assert "wg0 has peers" in node.type(f"{init} 2>&1 || true")
+        if hub == "wg0":
+            node.type("nefia tunnel remove first")
+        else:
+            init, take_over = init.replace("wg0 --replace", hub), take_over.replace("wg0", hub)
         for command in (init, f"{push} --yes", f"{take_over} --yes"):
             node.type(command)
             site.serving()
-        assert node.host.run("wg", "show", "wg1", "peers").split() == [client.public_key]
+        assert node.host.run("wg", "show", hub, "peers").split() == [client.public_key]
+        assert node.host.run("wg", "show", hub, "public-key").strip() == public_key_of(HUB_KEY)
+        assert f"Endpoint = {HOST}:{PORT}" in node.type(f"nefia tunnel add new --service {hub}")

@@ -65,13 +65,13 @@ def with_services(text: str, services: Sequence[Mapping[str, object]]) -> str:
     return comments + dump(yaml, document)
 
 
-def with_service_flag(text: str, name: str, key: str, value: bool) -> str:
-    """Return `text` with a service's key set to true, or without that key."""
+def with_service_key(text: str, name: str, key: str, value: bool | str) -> str:
+    """Return `text` with a service's key set, or without that key if `value` is false."""
     yaml, document = load_document(text)
     service = next(each for each in document["services"] if str(each.get("name")) == name)
     service.pop(key, None)
     if value:  # Not at the end, where a comment about the next service may follow the last key.
-        service.insert(len(service) - 1, key, True)
+        service.insert(len(service) - 1, key, value)
     return dump(yaml, document)
 
 

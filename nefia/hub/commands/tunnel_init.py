@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from nefia.base.errors import Conflict, InvalidArgument, InvalidConfiguration
-from nefia.base.text import parse_address
+from nefia.base.text import listed, parse_address
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.output import note, show
 from nefia.hub.commands.wg_easy_options import env_option, variables_option
@@ -99,6 +99,9 @@ def _parsed(parse: Callable[[str], Interface]) -> Callable[..., list[Interface]]
     metavar="FILE",
     help="Take the key, networks, port and endpoint from wg-easy's wg0.json or wg-easy.db.",
 )
+@click.option(
+    "--replace", is_flag=True, help="With --from: give those to the hub NAME, which has no peers."
+)
 @env_option
 @variables_option
 @pass_setup
@@ -116,7 +119,7 @@ def init(
     """Create a hub: write NAME.conf with a new key, and add its services to nefia.yaml.
 
     NAME is the name of the interface and of the service; the default is wg0. No file is
-    overwritten.
+    overwritten without --replace.
     """
     from nefia.config.loader import find_config, place_of_config
     from nefia.config.tunnel.template import tunnel_text
@@ -126,7 +129,7 @@ def init(
     if not FILE_NAME.fullmatch(f"{name}.conf") or not name[0].isalnum():
         raise InvalidArgument("NAME names an interface: at most 15 letters, digits and _.-")
     key, mtu, then = new_private_key(), None, "add NAME"
-    env, variables = reach.pop("env"), reach.pop("variables")
+    env, variables, replace = map(reach.pop, ("env", "variables", "replace"))
     if source:
         if addresses:
             raise click.UsageError("--from takes no --network: the clients keep their addresses.")
@@ -135,8 +138,12 @@ def init(
         port, reach["endpoint"] = port or old.port, reach["endpoint"] or old.endpoint
         more = [f"--env={env}"] * bool(env) + [f"--var={each}" for each in variables]
         then = shlex.join(["import", str(source), *more, "--service", name])
-    elif env or variables:
-        raise click.UsageError("--env and --var need --from.")
+        if replace:
+            _replace(setup, name, old, port, **reach)
+            note(f"Next: run nefia config push, and nefia tunnel {then}.")
+            return
+    elif env or variables or replace:
+        raise click.UsageError("--env, --var and --replace need --from.")
     found = find_config(setup.config, os.environ)
     path = found or place_of_config(setup.config, os.environ, is_root=os.geteuid() == 0)
     services = setup.load_from(path).services if found else ()
@@ -144,7 +151,9 @@ def init(
     if os.path.lexists(file) or any(each.name == name for each in services):
         what = file if os.path.lexists(file) else f"the service {name}"
         hint = "choose another NAME, such as wg1"
-        if nat and not source and name in _hubs(services):
+        if source and name in _hubs(services):
+            hint += ", or add --replace if it has no peers"
+        elif nat and name in _hubs(services):
             hint = f"to make it a gateway, run nefia tunnel gateway {name}"
         raise Conflict(f"{what} exists already", hint=hint)
     hubs = _hubs(services)
@@ -168,6 +177,53 @@ def init(
     )
 
 
+def _replace(
+    setup: Setup, name: str, server: Server, port: int, endpoint: str, **place: object
+) -> None:
+    """Give wg-easy's identity to a hub on which no device depends. Its old file is kept."""
+    from nefia.cli.paging import all_peers
+    from nefia.config.parsing.reader import yaml_text
+    from nefia.config.parsing.writer import with_service_key
+    from nefia.config.tunnel.template import tunnel_text
+    from nefia.hub.commands.tunnel.gateway import find_tunnel
+    from nefia.tls.keystore import replace_file, write_file
+
+    if any(place.values()):
+        raise click.UsageError("--replace keeps the virtual IP and its interface.")
+    config = setup.load()
+    tunnel, others = find_tunnel(config, name), _hubs(config.services)
+    in_file = [each.name for each in others.pop(name).peers]
+    if peers := in_file or [each.name for each in all_peers(setup, name).result.peers]:
+        raise Conflict(
+            f"{name} has peers, whose files need its key: {listed(peers)}",
+            hint="remove them first, or leave out --replace and choose another NAME, such as wg1",
+        )
+    if os.path.lexists(kept := tunnel.config.with_suffix(".replaced")):
+        raise Conflict(f"{kept} exists already", hint="move it away to replace the hub again")
+    addresses = _free_addresses(server.addresses, others, None, STOP_WG_EASY, but=tunnel.interface)
+    assert config.path is not None
+    texts = {
+        tunnel.config: tunnel_text(
+            server.private_key, addresses, _free_port(port, others), server.mtu
+        ),
+        config.path: with_service_key(
+            yaml_text(config.path.read_bytes()), name, "endpoint", endpoint
+        ),
+    }
+    with ExitStack() as undo:
+        write_file(kept, tunnel.config.read_bytes(), 0o600)
+        undo.callback(kept.unlink)
+        for path, text in texts.items():
+            undo.callback(replace_file, path, path.read_bytes())
+            replace_file(path, text.encode())
+        setup.load()
+        undo.pop_all()
+    show(
+        {"file": tunnel.config, "addresses": [*map(str, addresses)], "port": port, "kept": kept},
+        f"Wrote {tunnel.config} (UDP port {port}). The old file, with any hooks, is {kept}.",
+    )
+
+
 def _read_wg_easy(
     source: Path, env: Path | None, variables: Sequence[str], endpoint: str | None
 ) -> Server:
@@ -180,7 +236,7 @@ def _read_wg_easy(
         except ValueError:
             raise InvalidArgument(
                 f"{source} does not say what the clients dial",
-                hint="give --env FILE with WG_HOST, or their Endpoint as --endpoint HOST:PORT",
+                hint="give --env FILE with WG_HOST, or --var WG_HOST=HOST --var WG_PORT=PORT",
             ) from None
     return server
 
@@ -200,11 +256,16 @@ def _free_port(wanted: int | None, hubs: dict[str, TunnelFile]) -> int:
 
 
 def _free_addresses(
-    wanted: list[Interface], hubs: dict[str, TunnelFile], virtual_ip: Interface | None, hint: str
+    wanted: list[Interface],
+    hubs: dict[str, TunnelFile],
+    virtual_ip: Interface | None,
+    hint: str,
+    but: str = "",
 ) -> list[Interface]:
     """Choose the hub's addresses. Raises Conflict if a network is in use on this machine."""
     taken = {ip: f"the tunnel {name}" for name, hub in hubs.items() for ip in hub.addresses}
-    taken |= _own_addresses() | ({virtual_ip: "the virtual IP"} if virtual_ip else {})
+    taken |= {ip: link for ip, link in _own_addresses().items() if link != but}
+    taken |= {virtual_ip: "the virtual IP"} if virtual_ip else {}
 
     def conflict(address: Interface) -> str:
         found = (ip for ip in taken if ip.version == address.version)

@@ -33,7 +33,8 @@ def plan_import(server: Server, page: api.PeerPage, access: AccessRules, now: fl
     if hub.public_key != server.public_key:
         raise Conflict(
             f"{hub.service} has another key than wg-easy, so no client's file would work",
-            hint="a hub keeps its key, so create another: nefia tunnel init NAME --from FILE",
+            hint=f"if it has no peers, run nefia tunnel init {hub.service} --replace --from FILE, "
+            "and nefia config push; else create another hub: nefia tunnel init wg1 --from FILE",
         )
     if hub.defaults is None:
         raise api.needs_upgrade()

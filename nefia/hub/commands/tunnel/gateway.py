@@ -46,7 +46,7 @@ def gateway(setup: Setup, name: str, off: bool, yes: bool, no_push: bool) -> Non
     from nefia.tls.keystore import replace_file
 
     config = setup.load()
-    tunnel = _tunnel(config, name)
+    tunnel = find_tunnel(config, name)
     is_running = _check_members(setup, config, needs_key=not off)
     with ExitStack() as undo:
         edits = _edits(config, tunnel, is_on=not off)
@@ -67,7 +67,7 @@ def gateway(setup: Setup, name: str, off: bool, yes: bool, no_push: bool) -> Non
         undo.pop_all()
 
 
-def _tunnel(config: Config, name: str) -> WireguardConfig:
+def find_tunnel(config: Config, name: str) -> WireguardConfig:
     from nefia.config.schema.services import WireguardConfig
 
     tunnels = {each.name: each for each in config.services if isinstance(each, WireguardConfig)}
@@ -98,14 +98,14 @@ def _edits(
 ) -> dict[Path, tuple[bytes, bytes]]:
     """Return the old and the new content of each file that changes."""
     from nefia.config.parsing.reader import yaml_text
-    from nefia.config.parsing.writer import with_service_flag
+    from nefia.config.parsing.writer import with_service_key
     from nefia.config.tunnel.former_hooks import without_former_hooks
 
     assert config.path is not None
     edits = {}
     if tunnel.gateway != is_on:
         before = config.path.read_bytes()
-        text = with_service_flag(yaml_text(before), tunnel.name, "gateway", is_on)
+        text = with_service_key(yaml_text(before), tunnel.name, "gateway", is_on)
         edits[config.path] = before, text.encode()
     before = tunnel.config.read_bytes()
     try:
