@@ -71,7 +71,7 @@ class Answers:
 
             words.append(f"--from={self.source}")
             if endpoint := wg_easy.read(self.source, self.env, self.variables).endpoint:
-                self.name = self.name or parse_address(endpoint)[0]
+                self._name(parse_address(endpoint)[0])
             return words  # The clients go on dialling what their files say.
         words.append(f"--endpoint={format_address(self._name(), FIRST_PORT)}")
         self.routes(str(virtual_ip.network))
@@ -103,8 +103,11 @@ class Answers:
         passed = self._passed("acme_directory", "acme_email", "acme_ca", "cert", "key")
         return [url, *["--acme"] * self.acme, *passed]
 
-    def _name(self) -> str:
-        self.name = self._get("name", "The public name, such as vpn.example.com", _parse_host)
+    def _name(self, proposed: str | None = None) -> str:
+        if not self.may_ask:
+            self.name = self.name or proposed
+        question = "The public name, such as vpn.example.com"
+        self.name = self._get("name", question, _parse_host, proposed)
         return self.name
 
     def _passed(self, *names: str) -> list[str]:
