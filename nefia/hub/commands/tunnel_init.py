@@ -148,14 +148,7 @@ def init(
     path = found or place_of_config(setup.config, os.environ, is_root=os.geteuid() == 0)
     services = setup.load_from(path).services if found else ()
     file = directory.absolute() / f"{name}.conf"
-    if os.path.lexists(file) or any(each.name == name for each in services):
-        what = file if os.path.lexists(file) else f"the service {name}"
-        hint = "choose another NAME, such as wg1"
-        if source and name in _hubs(services):
-            hint += ", or add --replace if it has no peers"
-        elif nat and name in _hubs(services):
-            hint = f"to make it a gateway, run nefia tunnel gateway {name}"
-        raise Conflict(f"{what} exists already", hint=hint)
+    _require_new(file, services, is_import=bool(source), nat=nat)
     hubs = _hubs(services)
     port = _free_port(port, hubs)
     addresses = _free_addresses(
@@ -175,6 +168,20 @@ def init(
         f"Next: open UDP port {port}, start or reload nefia, and run nefia tunnel {then}. Nodes "
         "that join later get both files. For existing members, run nefia config push."
     )
+
+
+def _require_new(
+    file: Path, services: Sequence[ServiceConfig], *, is_import: bool, nat: bool
+) -> None:
+    name = file.stem
+    if os.path.lexists(file) or any(each.name == name for each in services):
+        what = file if os.path.lexists(file) else f"the service {name}"
+        hint = "choose another NAME, such as wg1"
+        if is_import and name in _hubs(services):
+            hint += ", or add --replace if it has no peers"
+        elif nat and name in _hubs(services):
+            hint = f"to make it a gateway, run nefia tunnel gateway {name}"
+        raise Conflict(f"{what} exists already", hint=hint)
 
 
 def _replace(
