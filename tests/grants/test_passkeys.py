@@ -208,4 +208,4 @@ def test_neither_the_daemon_nor_the_portal_imports_the_library():
     code = "import sys, nefia.daemon.main, nefia.hub.feature, nefia.portal.app; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
     assert "nefia.hub.actions.passkeys" in loaded
-    assert "fido2" not in loaded
+    assert not {"fido2", "acme", "josepy", "requests"} & {*loaded}
