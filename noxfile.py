@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+
 import nox
 
 nox.options.default_venv_backend = "venv"
@@ -35,12 +37,17 @@ def types(session: nox.Session) -> None:
 @nox.session
 def release(session: nox.Session) -> None:
     """All that .ci/run leaves out, in stages that resume. As root; `-- --help` has the options."""
+    check = ("-m", "tests.release_check.run", *session.posargs)
+    # Installing takes minutes, and would replace nefia under a check that is running.
+    session.run(sys.executable, *check, "--preflight", external=True, log=False)
+    if {"-h", "--help", "--list", "--table"} & {*session.posargs}:
+        return
     install(session, "test")
     session.install("pipx", "uv", "playwright", "pillow", "zxing-cpp")
     session.install(*nox.project.dependency_groups(PYPROJECT, "docs"))
     session.run_install("scripts/setup-system", external=True)
     # After Ctrl-C, a stage needs time to end its daemons and containers.
-    session.run("python", "-m", "tests.release_check.run", *session.posargs, interrupt_timeout=None)
+    session.run("python", *check, interrupt_timeout=None)
 
 
 @nox.session

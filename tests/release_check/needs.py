@@ -77,6 +77,11 @@ def npm(package: str, version: str) -> tuple[Need, ...]:
     return debian("npm"), Need(f"npm's {package}", is_installed, install)
 
 
+def _has_recent_node() -> bool:
+    """oidc-provider calls `URL.parse`."""
+    return not subprocess.run(["env", "node", "-e", "process.exit(URL.parse ? 0 : 1)"]).returncode
+
+
 def _has_releases() -> bool:
     return not subprocess.run(["git", "cat-file", "-e", RELEASES[0]], cwd=ROOT).returncode
 
@@ -103,8 +108,14 @@ LEMONLDAP = (
     *map(library, ("liblemonldap-ng-portal-perl", "libdbd-sqlite3-perl", "libio-string-perl")),
     *map(library, ("libgd-securityimage-perl", "libimage-magick-perl", "libstring-random-perl")),
 )
+OIDC_PROVIDER = (
+    *npm("oidc-provider", "9"),
+    Need("Node.js 20.18 or later, which Debian 12 lacks", _has_recent_node),
+)
+SPIN = (debian("spin"), debian("gcc"), library("libc6-dev"))
 SUITE = (
     *NETWORK,
+    *SPIN,
     debian("chromium"),
     debian("groff-base", "groff"),
     debian("pebble"),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -29,8 +30,11 @@ class Record:
 
     def __init__(self, path: Path, tree: str) -> None:
         self._path, self.tree = path, tree
-        stored = json.loads(path.read_text()) if path.exists() else []
-        self.results = [Result(**each) for each in stored]
+        try:
+            stored = json.loads(path.read_text()) if path.exists() else []
+            self.results = [Result(**each) for each in stored]
+        except (ValueError, TypeError) as error:
+            sys.exit(f"{path} is damaged ({error}). Repair it, or delete it to start over.")
 
     def add(self, result: Result) -> None:
         self.results.append(result)

@@ -15,8 +15,8 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from tests import ROOT
@@ -34,7 +34,10 @@ def source_tree(checkout: Path) -> str:
     with tempfile.TemporaryDirectory() as directory:
         environment = os.environ | {"GIT_INDEX_FILE": f"{directory}/index"}
         script = "git read-tree HEAD && git add --all && git write-tree"
-        tree = subprocess.check_output(["sh", "-c", script], cwd=checkout, env=environment)
+        try:
+            tree = subprocess.check_output(["sh", "-c", script], cwd=checkout, env=environment)
+        except subprocess.CalledProcessError:
+            sys.exit(f"git cannot identify the files in {checkout}. Run the check in a git clone.")
     return tree.decode()[:10]
 
 
@@ -64,12 +67,18 @@ def run_stage(stage: Stage, form: str, record: Record, checkout: Path) -> None:
         print(f"{time.strftime('%H:%M')} {stage.name}: {outcome}. {reason}".strip(), flush=True)
 
 
-def run_stages(stages: Sequence[Stage], form: str, record: Record, checkout: Path) -> None:
-    with (checkout / DIRECTORY / "lock").open("w") as lock, suppress(KeyboardInterrupt):
+@contextmanager
+def locked(checkout: Path) -> Iterator[None]:
+    with (checkout / DIRECTORY / "lock").open("w") as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             sys.exit("A check is already running in this checkout. --table shows its progress.")
+        yield
+
+
+def run_stages(stages: Sequence[Stage], form: str, record: Record, checkout: Path) -> None:
+    with suppress(KeyboardInterrupt):
         for stage in stages:
             record.tree = source_tree(checkout)
             run_stage(stage, stage.form(form), record, checkout)
@@ -82,7 +91,9 @@ def named(name: str, stages: Sequence[Stage]) -> list[Stage]:
 
 
 def parse(arguments: Sequence[str] | None, stages: Sequence[Stage]) -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="nox -s release --", description=__doc__)
+    parser = argparse.ArgumentParser(
+        prog="nox -s release --", description=__doc__, allow_abbrev=False
+    )
     parser.add_argument("names", nargs="*", metavar="STAGE", help="or a group (default: all)")
     forms, form = parser.add_mutually_exclusive_group(), {"dest": "form", "action": "store_const"}
     forms.add_argument("--short", const=SHORT, help="only a sample of each stage", **form)
@@ -91,6 +102,8 @@ def parse(arguments: Sequence[str] | None, stages: Sequence[Stage]) -> argparse.
     modes.add_argument("--again", action="store_true", help="also the stages that have passed")
     modes.add_argument("--table", action="store_true", help="only print the table")
     modes.add_argument("--list", action="store_true", help="only print the commands and needs")
+    # nox passes this before it installs anything. It does all but run the stages.
+    parser.add_argument("--preflight", action="store_true", help=argparse.SUPPRESS)
     parser.set_defaults(form=NORMAL)
     options = parser.parse_intermixed_args(arguments)
     for name in options.names:
@@ -121,7 +134,10 @@ def main(
         return 0
     if not options.table:
         due = [stage for stage in chosen if options.again or not record.has_passed(stage, form)]
-        run_stages(due, form, record, checkout)
+        with locked(checkout):
+            if options.preflight:
+                return 0
+            run_stages(due, form, record, checkout)
     passed = [stage for stage in stages if record.has_passed(stage, form)]
     summary = (
         f"{record.table(stages)}\n\n{len(passed)} of {len(stages)} stages have passed "
@@ -132,8 +148,15 @@ def main(
     return 0 if all(stage in passed for stage in chosen) else 1
 
 
-if __name__ == "__main__":
+def interrupt_on_signals() -> None:
+    """A stage has its own process group, so it would outlive a check that a signal has ended."""
     # A shell's background job ignores SIGINT, and the commands would inherit that.
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.default_int_handler)
+    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # Under nohup, the check goes on.
+        signal.signal(signal.SIGHUP, signal.default_int_handler)
+
+
+if __name__ == "__main__":
+    interrupt_on_signals()
     sys.exit(main())

@@ -11,9 +11,10 @@ from tests.release_check.needs import (
     IMAGES,
     LEMONLDAP,
     NETWORK,
+    OIDC_PROVIDER,
+    SPIN,
     SUITE,
     debian,
-    npm,
 )
 from tests.release_check.stage import Stage, shards
 
@@ -87,7 +88,7 @@ SIMULATIONS = (
         ],
     ),
     Stage("oracle", [f"{SIMULATE} availability --seconds 10 --seeds {{2|200}}"]),
-    Stage("model", ["tests.model.run {late services:safety|}"], (debian("spin"), debian("gcc"))),
+    Stage("model", ["tests.model.run {late services:safety|}"], SPIN),
     *shards("mutants", 3, "tests.mutants.run --jobs 1 --shard $I/{200|$N}", NETWORK),
 )
 
@@ -129,7 +130,7 @@ DAEMONS = (
             "tests.trials.portal_help_desk",
             "tests.trials.portal_passkeys",
         ],
-        (*NETWORK, debian("chromium"), *npm("oidc-provider", "9")),
+        (*NETWORK, debian("chromium"), *OIDC_PROVIDER),
     ),
     Stage(
         "acme",

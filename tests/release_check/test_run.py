@@ -1,6 +1,8 @@
 """The runner, on stages of a few lines in a repository of their own."""
 
 import fcntl
+import shutil
+import signal
 import subprocess
 
 import pytest
@@ -132,9 +134,43 @@ def test_a_stage_fails_at_its_limit(check, monkeypatch):
     assert "stopped at the limit" in check.row("a")[2]
 
 
-def test_two_checks_do_not_run_at_once(check):
+@pytest.mark.parametrize("option", ["", "--preflight"])
+def test_two_checks_do_not_run_at_once(check, option):
     check("--table")
     with (check.checkout / run.DIRECTORY / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         with pytest.raises(SystemExit, match="already running"):
-            check("", Stage("a", [PASSES]))
+            check(option, Stage("a", [PASSES]))
+
+
+def test_the_preflight_runs_no_stage(check):
+    assert check("--preflight", Stage("a", [FAILS])) == 0
+    assert check("--preflight --table", Stage("a", [FAILS])) == 1
+    assert check.row("a")[2] == "never started"
+
+
+@pytest.mark.parametrize(
+    ("inherited", "row"),
+    [(signal.SIG_DFL, ("not run", "interrupted")), (signal.SIG_IGN, ("passed", ""))],
+)
+def test_a_closed_terminal_interrupts_it_except_under_nohup(check, inherited, row):
+    handlers = {n: signal.getsignal(n) for n in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)}
+    hang_up = Need("", lambda: not signal.raise_signal(signal.SIGHUP))
+    try:
+        signal.signal(signal.SIGHUP, inherited)
+        run.interrupt_on_signals()
+        check("", Stage("a", [PASSES], (hang_up,)))
+    finally:
+        for number, handler in handlers.items():
+            signal.signal(number, handler)
+    assert check.row("a")[1:] == row
+
+
+def test_damaged_results_and_a_missing_repository_are_named(check):
+    check("--table")
+    (check.checkout / run.DIRECTORY / "results.json").touch()
+    with pytest.raises(SystemExit, match=r"results\.json is damaged"):
+        check("--table")
+    shutil.rmtree(check.checkout / ".git/objects")
+    with pytest.raises(SystemExit, match="in a git clone"):
+        check("--table")
