@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from nefia.config.schema.reactor import ReactorConfig
 from nefia.state.records import Task
@@ -57,6 +58,19 @@ def token_file(tmp_path: Path) -> Path:
     path.touch(mode=0o600)
     path.write_text(TOKEN)
     return path
+
+
+@pytest.fixture
+def one_round(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The command's clock stands still until it has tried each Reactor. Then a second passes."""
+    clock = MockClock()
+
+    async def pause(*_) -> None:
+        clock.jump(1)
+        await trio.lowlevel.checkpoint()
+
+    monkeypatch.setattr("nefia.services.reactor.sender.sleep", pause)
+    monkeypatch.setattr("nefia.base.clock.BootClock", lambda: clock)
 
 
 def written(directory: Path, config: ReactorConfig, *, enabled: bool) -> str:
@@ -127,7 +141,7 @@ def test_without_a_cluster_it_is_this_nodes(tmp_path: Path) -> None:
     assert len(node.tasks("events")) == 1
 
 
-def test_over_tls(tmp_path: Path, token_file: Path) -> None:
+def test_over_tls(tmp_path: Path, token_file: Path, one_round) -> None:
     files = certified(tmp_path / "tls", strict=False)
     config = reactor_config(tls_cert_file=files.cert, tls_key_file=files.key, token_file=token_file)
     with serving(config) as node:
@@ -157,7 +171,7 @@ def test_a_refused_event_is_not_to_be_repeated(tmp_path) -> None:
     assert "--id" not in result.stderr
 
 
-def test_an_unreachable_reactor_gives_the_command_to_retry() -> None:
+def test_an_unreachable_reactor_gives_the_command_to_retry(one_round) -> None:
     url = f"ws://127.0.0.1:{free_ports(1)[0]}"
     result = run(*SEND, "--url", url, "--timeout", "200ms", "--id", "seven")
     assert result.exit_code == 4

@@ -45,12 +45,13 @@ def test_it_is_repeated_with_the_same_key_until_there_is_an_answer(tmp_path: Pat
     assert "\N{FULL BLOCK}" in result.stdout
 
 
-def test_an_outcome_that_stays_unknown_says_what_to_do(tmp_path: Path) -> None:
+def test_an_outcome_that_stays_unknown_says_what_to_do(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("nefia.cli.framework.LEADER_WAIT_SECONDS", 0.3)
     answers, file = iter([LOST]), tmp_path / "a.conf"
     with FakeDaemon(
         tmp_path, tunnel_list={"hub": HUB}, tunnel_add=lambda _: next(answers, NoLeader("none"))
     ):
-        result = run("tunnel", "add", "a", "--output", str(file), "--timeout", "1s")
+        result = run("tunnel", "add", "a", "--output", str(file))
     assert result.exit_code == EXIT_UNKNOWN_OUTCOME
     assert "remove it first" in result.stderr
     assert not file.exists()

@@ -98,13 +98,14 @@ def test_rotate_to_the_clients_own_key_keeps_the_preshared_key(tmp_path: Path) -
     assert sent(fake) == {}
 
 
-def test_no_key_is_rotated_whose_file_would_be_lost(tmp_path: Path) -> None:
+def test_no_key_is_rotated_whose_file_would_be_lost(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("nefia.cli.framework.LEADER_WAIT_SECONDS", 0.3)
     file = tmp_path / "a.conf"
     file.write_text("the old key")
     with FakeDaemon(tmp_path, tunnel_show=SHOWN, tunnel_rotate=LOST) as fake:
         assert run("tunnel", "rotate", "a", "--output", str(file)).exit_code == EXIT_USAGE
         assert [each.action for each in fake.requests] == ["tunnel_show"]
-        result = run("tunnel", "rotate", "a", "--timeout", "0.3s")
+        result = run("tunnel", "rotate", "a")
     assert (result.exit_code, result.stdout) == (EXIT_UNKNOWN_OUTCOME, "")
     assert "nefia tunnel rotate a again" in result.stderr
 

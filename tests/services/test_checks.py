@@ -92,14 +92,16 @@ async def test_a_closed_port_fails_a_running_service(health) -> None:
     assert said == f"its check has failed 3 times: {at}: connection refused"
 
 
-async def test_ready_counts_only_at_the_start_and_has_its_time(health, tmp_path) -> None:
+async def test_ready_counts_only_at_the_start(autojump_clock) -> None:
+    config = CommandConfig(name="app", run=("true",), ready=("false",))
+    with trio.move_on_after(3600):
+        pytest.fail(await Health("node-1", TrioNodeClock()).failure(config, TENURE))
+
+
+async def test_ready_has_its_time(health, tmp_path) -> None:
     ready = ("sh", "-c", f"sleep 0.05; test -e {tmp_path}/$NEFIA_TERM")
-    config = CommandConfig(
-        name="app", run=("true",), ready=ready, check_timeout=0.01, check_interval=0.01
-    )
+    config = CommandConfig(name="app", run=("true",), ready=ready, check_timeout=0.01)
     assert await health.check(config, TENURE) == "sh: exit code 1"
-    with trio.move_on_after(0.3):
-        pytest.fail(await health.failure(config, TENURE))
     (tmp_path / str(TENURE.term)).touch()
     assert await health.check(config, TENURE) == ""
     both = CommandConfig(name="app", run=("true",), ready=ready, check=("false",), check_timeout=30)

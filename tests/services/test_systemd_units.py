@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shlex
 import shutil
 import subprocess
@@ -17,7 +18,7 @@ from nefia.config.schema.systemd import SystemdConfig
 from nefia.guard.kinds import systemd
 from nefia.guard.plan import Do
 from nefia.services import systemd_units
-from tests.waiting import eventually
+from tests.waiting import eventually, until
 
 
 @pytest.fixture(autouse=True)
@@ -116,8 +117,9 @@ def test_the_fence_unit_kills_the_cgroup_once_the_lock_is_free(tmp_path: Path) -
     argv = ["sh", "-c", script.replace("/sys/fs/cgroup", str(tmp_path)), "sh", "wait"]
     with subprocess.Popen(argv) as waiting:
         try:
-            with pytest.raises(subprocess.TimeoutExpired):
-                waiting.wait(0.1)
+            blocked = rf"-> FLOCK .*:{(tmp_path / 'gates' / name).stat().st_ino} "
+            until(lambda: re.search(blocked, Path("/proc/locks").read_text()), "it waits")
+            assert waiting.poll() is None
             assert switch.read_text() == ""
         finally:
             plan.fence()

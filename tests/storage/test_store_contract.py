@@ -30,6 +30,7 @@ from nefia.storage.wal.format import SECTOR_BYTES
 from nefia.storage.wal.log_files import DIRECTORY, LogFiles
 from nefia.storage.wal.stable_store import name_of
 from tests.storage.memory_store import Disk, MemoryStore, open_memory
+from tests.waiting import LIMIT_SECONDS
 
 AnyStore: TypeAlias = FileStore | MemoryStore
 
@@ -529,7 +530,7 @@ async def written(store: AnyStore, write: Write) -> Exception | None:
     async with trio.open_nursery() as nursery:
         await nursery.start(store.run)
         store.begin_write(write, ended)
-        with trio.fail_after(5):
+        with trio.fail_after(LIMIT_SECONDS):
             await told.wait()
         nursery.cancel_scope.cancel()
     [end] = ends
