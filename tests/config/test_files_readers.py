@@ -13,6 +13,8 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
+from nefia.base.errors import NefiaError
+from nefia.config.files import writing
 from nefia.config.files.reading import collect, digests
 from nefia.config.files.writing import install
 from nefia.config.push.bundle import Bundle, pack
@@ -135,3 +137,24 @@ def test_no_copy_has_more_readers_than_its_source(pair: Pair) -> None:
             assert readers(copy) <= allowed, seed
             assert existing or copy.parent.name == "link" or readers(copy) == allowed, seed
         assert not install(pair.config, sets), seed
+
+
+@as_root
+def test_a_directory_is_closed_before_a_key_is_staged_in_it(pair: Pair, monkeypatch) -> None:
+    for directory, mode in ((pair.source / "keys", 0o700), (pair.target / "keys", 0o755)):
+        directory.mkdir()
+        directory.chmod(mode)
+    shutil.copy(pair.source / "main.cfg", pair.source / "keys")
+    stage, seen = writing._stage, []
+
+    def stage_and_fail(change) -> None:
+        stage(change)
+        seen.extend(map(readers, directory.iterdir()))
+        if seen:
+            raise OSError("the disk is full")
+
+    monkeypatch.setattr(writing, "_stage", stage_and_fail)
+    with pytest.raises(NefiaError):
+        install(pair.config, pair.sets("keys"))
+    assert seen == [set()]
+    assert (mode_of(directory), [*directory.iterdir()]) == (0o755, [])

@@ -66,12 +66,21 @@ def install(config: Config, sets: Sequence[FileSet]) -> list[str]:
     if config.cluster.may_lead:
         directories |= _directories_of(sets)
     _tidy(directories)
+    replacements = [change for change in changes if not change.keeps_content]
     try:
-        for change in changes:
-            with failing_as(change.path, "written"):
-                _stage(change)
         with ExitStack() as undo:
+            # A directory's new mode may be all that protects a key which is staged in it.
             for change in changes:
+                if change.old and change.new and change.keeps_content:
+                    path = Path(change.path)
+                    with failing_as(path, "replaced"):
+                        undo.callback(_own, path, Tree(change.old, *owners_of(path, change.old)))
+                        _own(path, change.new)
+            undo.callback(_tidy, directories)
+            for change in replacements:
+                with failing_as(change.path, "written"):
+                    _stage(change)
+            for change in replacements:
                 with failing_as(change.path, "replaced"):
                     _swap(change, undo)
             undo.pop_all()
@@ -121,7 +130,7 @@ def _shown(files: Mapping[Path, File]) -> list[Change]:
 
 def _stage(change: Change) -> None:
     path = Path(change.path)
-    if change.new and not change.keeps_content:
+    if change.new:
         with opened(path.parent) as parent:
             change.new.create(parent, hidden(path, STAGED))
 
@@ -130,10 +139,6 @@ def _swap(change: Change, undo: ExitStack) -> None:
     """Make one change, and add its reversal to `undo`."""
     path, old, new = Path(change.path), change.old, change.new
     staged, replaced = hidden(path, STAGED), hidden(path, REPLACED)
-    if old and new and change.keeps_content:
-        undo.callback(_own, path, Tree(old, *owners_of(path, old)))
-        _own(path, new)
-        return
     # A second link keeps the name in use throughout. Among other users' files it would be suspect.
     if old and new and old.kind == new.entry.kind and is_protected(path):
         with opened(path.parent) as parent:

@@ -72,9 +72,8 @@ class PushPlan:
         }
         services = there.sub(lambda _: here, bundle.services)
         sets = tuple(each.moved(bundle.directory, here) for each in bundle.file_sets)
-        with suppress(
-            NefiaError
-        ):  # This is for comparisons. The writer repeats it, or says why not.
+        # This is for comparisons. The writer repeats it, or says why not.
+        with suppress(NefiaError):
             sets = reading.narrowed(sets)
         try:
             text = with_services_of(current_text(config), services)
