@@ -120,6 +120,7 @@ class HttpServer:
             each
             for each in self._connections
             if each.client == client or not is_at_own_limit
+            if held[each.client] >= held[client]
             if each.waits_for_client or held[each.client] > held[client] + 1
         )
         loser = max(candidates, key=lambda it: (held[it.client], it.waits_for_client), default=None)

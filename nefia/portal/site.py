@@ -139,7 +139,7 @@ class Site:
 
     async def form(self, request: Request) -> Form:
         """Read a form that its address authorizes, as an invitation's does."""
-        body = b""
+        body = bytearray()
         try:
             with trio.fail_after(FORM_TIMEOUT_SECONDS):
                 async with aclosing(request.stream()) as chunks:

@@ -180,3 +180,15 @@ async def test_requests_within_a_fair_share_are_not_ended(crowd, senders, is_ove
         await send(number, BUSY)
     assert await ask(port, request()) == b""
     assert (made.overloaded_at > -math.inf) == is_overload
+
+
+@pytest.mark.parametrize("sent", [0, len(UNFINISHED)], ids=["a new connection", "a form"])
+async def test_a_flood_of_whole_requests_displaces_no_slow_visitor(crowd, monkeypatch, sent):
+    made, _, send = crowd
+    monkeypatch.setattr(made, "_max_for_client", None)
+    visitor = await send(1, UNFINISHED[:sent])
+    for number in "2222":
+        await send(number, BUSY)
+    visitor.send(UNFINISHED[sent:] + b"123456789")
+    assert b" 200 " in await trio.to_thread.run_sync(visitor.recv, 100)
+    assert made.overloaded_at > -math.inf
