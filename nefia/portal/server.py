@@ -6,6 +6,7 @@ root. It drops its privileges before it accepts a connection.
 
 from __future__ import annotations
 
+import errno
 import gc
 import socket
 import ssl
@@ -216,7 +217,10 @@ def _listen_for_proxy(path: Path) -> socket.socket:
         )
         path.chmod(0o666)
     except OSError as error:
-        raise AddressUnavailable(f"cannot listen on {path}: {error.strerror}") from None
+        message = f"cannot listen on {path}: {error.strerror}"
+        if error.errno == errno.EROFS:
+            message += "; choose a path below /run, where nefia-guard.service may write"
+        raise AddressUnavailable(message) from None
     return listener
 
 

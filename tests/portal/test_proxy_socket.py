@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
 import tempfile
@@ -67,9 +68,19 @@ def test_it_makes_no_directory_and_deletes_no_file(path):
     assert "No such file or directory" in refusal(path / "inner.sock")
     path.write_text("kept")
     assert "is not a socket" in refusal(path)
+    for wrong in (path, path / "inner.sock"):  # A standby says so before it has to listen.
+        assert refusal(wrong) in problems(portal_at(wrong))
     assert path.read_text() == "kept"
 
 
 def test_a_symlink_on_the_way_is_refused(path):
     path.symlink_to(path.parent)
     assert "is a symlink" in refusal(path / "inner.sock")
+
+
+def test_a_directory_that_the_sandbox_closes_is_explained(path, monkeypatch):
+    def refuse(*_, **__):
+        raise OSError(errno.EROFS, "Read-only file system")
+
+    monkeypatch.setattr(server.socket, "create_server", refuse)
+    assert "nefia-guard.service" in refusal(path)

@@ -7,6 +7,7 @@ import pwd
 import ssl
 import stat
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from importlib.util import find_spec
@@ -96,7 +97,7 @@ def find_account(config: PortalConfig) -> pwd.struct_passwd | None:
 
 
 def require_safe_socket(path: Path) -> None:
-    """Raise InvalidConfiguration if another user could listen there while the portal does not."""
+    """Raise InvalidConfiguration if the portal could not listen there, or another user could."""
     for directory in path.parents:
         try:
             found = directory.lstat()
@@ -104,6 +105,8 @@ def require_safe_socket(path: Path) -> None:
             raise InvalidConfiguration(f"cannot listen on {path}: {error.strerror}") from None
         if stat.S_ISLNK(found.st_mode):
             raise InvalidConfiguration(f"{directory} is a symlink; write its target in `listen`")
+        if not stat.S_ISDIR(found.st_mode):
+            raise InvalidConfiguration(f"cannot listen on {path}: {directory} is no directory")
         # In a sticky directory, others can take a free name, but replace nothing.
         is_sticky = found.st_mode & stat.S_ISVTX and directory != path.parent
         is_writable = found.st_mode & (stat.S_IWGRP | stat.S_IWOTH) and not is_sticky
@@ -112,6 +115,9 @@ def require_safe_socket(path: Path) -> None:
                 f"another user could take the place of {path} by changing {directory}; choose "
                 f"another directory, as in {PROXY_SOCKET}"
             )
+    with suppress(OSError):
+        if not stat.S_ISSOCK(path.lstat().st_mode):
+            raise InvalidConfiguration(f"{path} exists and is not a socket; move it away")
 
 
 def require_extra() -> None:
