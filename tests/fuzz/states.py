@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from random import Random
-from typing import Any, TypeVar, get_args
+from typing import Any, TypeVar, get_args, get_origin
 
 import msgspec
 from msgspec.structs import replace
@@ -26,7 +26,6 @@ from nefia.state.commands import (
     Change,
     Command,
     EndRestore,
-    NewTask,
     RestorePart,
     validate,
 )
@@ -34,18 +33,13 @@ from nefia.state.machine import Machine
 from nefia.state.records import (
     AccessRule,
     ClientSettings,
-    DisabledKey,
     Grant,
     GrantKind,
     Identity,
     Passkey,
-    PeerProfile,
-    PeerSighting,
     Record,
     Refusal,
     TaskState,
-    TunnelAccess,
-    TunnelDefaults,
     TunnelPeer,
 )
 from nefia.state.restore import Step, steps
@@ -96,14 +90,6 @@ SENSIBLE: dict[str, Sequence[object]] = {
     "lifetime_ms": (0, 1_000, limits.DAY_MS),
 }
 """Values by field name that are likely to pass validation."""
-RECORD_LISTS = {
-    "peers": TunnelPeer,
-    "disabled": DisabledKey,
-    "sightings": PeerSighting,
-    "profiles": PeerProfile,
-    "defaults": TunnelDefaults,
-    "access": TunnelAccess,
-}
 ACCESS_PARTS: dict[str, Sequence[object]] = {
     "rules": ((), (AccessRule("staff", "hub"),), (AccessRule("", "\n", "0/tcp"),)),
     "targets": ((), ("hub", "::/0"), ("\n",)),
@@ -155,8 +141,6 @@ class Choices:
             return self.of(SENSIBLE[name])
         if name == "ids":
             return tuple([self.value("id", str) for _ in range(self.of((1, 2, 3, 0)))])
-        if name in RECORD_LISTS:
-            return (self.part(RECORD_LISTS[name]),)
         if name in ACCESS_PARTS:
             return self.of(ACCESS_PARTS[name])
         if name == "in_file":
@@ -168,8 +152,8 @@ class Choices:
         if kind is GrantKind:
             return self.of(tuple(GrantKind))
         text = str(kind)
-        if "NewTask" in text:
-            return tuple([self.part(NewTask) for _ in range(self.of((1, 1, 2, 0)))])
+        if get_origin(kind) is tuple and hasattr(item := get_args(kind)[0], "__struct_fields__"):
+            return tuple([self.part(item) for _ in range(self.of((1, 1, 2, 0)))])
         if "None" in text and self.of((True, False)):
             return None
         pools = {"bool": (False, True), "int": NUMBERS, "bytes": BYTES, "dict": LABELS}
