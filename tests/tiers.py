@@ -62,7 +62,6 @@ SMOKE = (
 """A kill, a freeze, a cut, a virtual IP, a tunnel, an access rule, the portal and the releases."""
 
 SLOW = (
-    "cli/test_cli_backup",
     "daemon/test_config_push.py",
     "model/",
     "mutants/",
@@ -78,7 +77,7 @@ SLOW = (
 
 RELEASE = (
     "admin/test_admin_parameters.py::test_both_decoders_agree_on_each_value",
-    "cli/test_cli_backup_",
+    "cli/test_cli_backup",
     "fuzz/",
     "mutants/test_kills.py",
     "net/test_net_mesh.py::test_a_peer_that_ends_every",
@@ -99,6 +98,7 @@ RELEASE = (
     "node/test_node_history.py",
     "node/test_node_installs.py",
     "node/test_node_leadership.py::test_leadership_scopes_never_overlap",
+    "node/test_node_losses.py::test_the_last_holder_of_committed",
     "node/test_node_membership.py",
     "node/test_node_pause.py",
     "node/test_node_placement.py",
@@ -125,7 +125,7 @@ RELEASE = (
     "simulation/test_daemon.py::test_workers_keep",
     "simulation/test_hostile",
     "simulation/test_late_renewal.py",
-    "simulation/test_provisioning.py",
+    "simulation/test_provisioning.py::test_all_",
     "simulation/test_wrong_clocks.py",
     "state/test_footprint.py",
     "state/test_model.py::test_behaviour_with_",

@@ -9,6 +9,12 @@ from tests.simulation.provisioning import simulate
 SEEDS, SECONDS = (1, 3), 30.0
 
 
+def test_a_short_run_violates_nothing() -> None:
+    report = simulate(SEEDS[0], 8.0)
+    assert not report.violation
+    assert report.counts["pushes installed"]
+
+
 def test_all_properties_hold() -> None:
     counts: Counter[str] = Counter()
     for seed in SEEDS:

@@ -25,6 +25,8 @@ from nefia.state.tunnels.people import People
 if TYPE_CHECKING:
     from nefia.hub.people.webauthn import RelyingParty
 
+KEY_BYTES = 32
+
 T = TypeVar("T")
 
 
@@ -32,7 +34,7 @@ class PasskeyActions:
     def __init__(self, gate: Gate) -> None:
         self._gate, self._hubs, self._grants = gate, gate.hubs, gate.grants
         self._node = gate.hubs.node
-        self._challenge_key = secrets.token_bytes()
+        self._challenge_key = secrets.token_bytes(KEY_BYTES)
         self._working = trio.Lock()
         """Anybody may ask, so passkeys take at most one of the hub's threads."""
 
