@@ -2,7 +2,7 @@
 
 Output may hold secrets that nefia does not know, and older members and old history have not even
 masked `env`. It cannot be told from nefia's own words in an error, so all such texts are hidden.
-Each warning, cause and event is worded anew from its data. Of those, only the texts in `PUBLIC`
+Each warning, cause and event is worded again from its data. Of those, only the texts in `PUBLIC`
 fields are kept, so a new field there is hidden until somebody decides otherwise. The other fields
 of a result are shown, so one that can quote a program must be hidden here by name.
 """

@@ -101,7 +101,7 @@ class SealedFile:
         require_memory(
             header.memory_bytes,
             f"the passphrase of {self._path}",
-            f"or encrypt it anew on a larger machine: age -d {self._path} | age -r KEY > NEW",
+            f"or encrypt it again on a larger machine: age -d {self._path} | age -r KEY > NEW",
         )
         return header
 
