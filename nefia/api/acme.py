@@ -12,6 +12,7 @@ from nefia.api.portal import PortalRequest
 MAX_ERROR_CHARACTERS = 400
 
 UnixTime: TypeAlias = Annotated[int, Meta(ge=0, le=2**37)]
+Count: TypeAlias = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 
 
 class AcmeState(Params):
@@ -36,7 +37,7 @@ class AcmeState(Params):
     """The unfinished order, if there is one."""
     order_key: str = ""
     """The private key for the certificate of that order."""
-    attempts: Annotated[int, Meta(ge=0)] = 0
+    attempts: Count = 0
     """The attempts since the last success."""
     error: Annotated[str, Meta(max_length=2 * MAX_ERROR_CHARACTERS)] = ""
     """Why the last attempt has failed."""
@@ -44,9 +45,9 @@ class AcmeState(Params):
     """When the portal's own pause between two attempts ends."""
     retry_after: UnixTime = 0
     """When the pause that the CA has asked for ends."""
-    renewals_asked: int = 0
+    renewals_asked: Count = 0
     """How many `portal_renew` requests this state reflects."""
-    accounts_asked: int = 0
+    accounts_asked: Count = 0
     """How many of them were for a new account."""
 
 

@@ -8,12 +8,13 @@ from msgspec import Meta, Struct
 
 from nefia.api.action import Params
 from nefia.api.portal import MAX_CLAIM_VALUES, PortalRequest, RefreshToken
+from nefia.api.values import Integer
 
 
 class ProviderAnswer(Params):
     """What came of a refresh."""
 
-    number: int
+    number: Integer
     """That of the question."""
     outcome: Literal["vouched", "refused", "failed", "lost"]
     """`failed` and `lost` say nothing about the person. After `lost`, the provider may have

@@ -48,6 +48,7 @@ VALUES = (
 RIGHT = {
     "any JSON": "1",
     "integer": "1",
+    "object": "{}",
     "`cancelled` or `dead`": '"dead"',
     "`leased` or `pending`": '"pending"',
     "list of object": '[{"payload":1}]',
