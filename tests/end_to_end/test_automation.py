@@ -30,6 +30,7 @@ services:
 TESTED_ELSEWHERE = {"bench", "drill", "dev", "watch", "daemon", "guard", "mcp serve", "write-files"}
 """These take long, do not end, or are only for systemd."""
 TESTED_ELSEWHERE.add("portal revoke-passkey")  # Only a browser makes one.
+TESTED_ELSEWHERE.add("setup")  # It needs systemd, as in tests/trials/first_hub.py.
 
 
 class Script:
@@ -149,12 +150,18 @@ def give_access(run) -> None:
     for command in ("allow staff any --default any", "default none", "show", "revoke staff any"):
         run(f"tunnel access {command}")
     run("tunnel access off --yes")
-    run("portal init https://vpn.example.com --listen 127.0.0.1:8080 --user nobody")
+    acme = "--acme --acme-directory https://127.0.0.1:1/directory"
+    run(f"portal init https://vpn.example.com {acme} --user nobody")
     run("config push --yes")
     for command in ("invite guest", "invitations", "uninvite guest"):
         run(f"tunnel {command}")
-    for command in ("login desk", "sign-ins", "sign-out desk", "passkeys"):
+    for command in ("login desk", "sign-ins", "sign-out desk", "passkeys", "renew"):
         run(f"portal {command}")
+    run("tunnel rename anna laptop")
+    for command in ("add Ann", "assign Ann laptop", "set Ann --group a", "unassign laptop", "list"):
+        run(f"person {command}")
+    for verb in ("show", "suspend", "resume", "remove"):
+        run(f"person {verb} Ann")
 
 
 def back_up(run, machine: Machine) -> None:
