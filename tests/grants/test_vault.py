@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+import trio
 
 from nefia.admin.actions.context import Context
 from nefia.base.errors import Conflict, InvalidArgument, TooLarge
@@ -14,6 +15,7 @@ from nefia.state.records import SealedSecret
 from nefia.state.tunnels import secrets
 from tests.grants.office import Office
 from tests.grants.test_lifecycle import recover_alone, restore_alone
+from tests.grants.test_rechecks import STAFF, staffed
 from tests.grants.test_restore import restore
 
 
@@ -70,3 +72,20 @@ async def test_secrets_are_bounded(office, monkeypatch, limit, value):
     with pytest.raises(InvalidArgument, match="size of a secret"):
         await vault.put("a", bytes(66 << 10))
     assert (vault.get("a"), vault.get("b")) == (b"12", None)
+
+
+async def test_a_witness_reveals_no_refresh_token(unformed):
+    """It replicates the sealed tokens, and gets none of the files that have their key."""
+    office, cluster = unformed, unformed.cluster
+    cluster.witnesses.add("n3")
+    await cluster.form("n1", "n2", "n3")
+    directory = await staffed(office)
+    for fault in ("", "failed"):  # The tokens rotate, and then status names everybody.
+        directory.fault = fault
+        await directory.round()
+    assert "failed" in await directory.warnings()
+    await trio.sleep(1)
+    snapshot = [record for _, record in cluster.up["n3"].machine.snapshot_records()]
+    assert sum(isinstance(each, SealedSecret) for each in snapshot) >= len(STAFF)
+    shown = await cluster.ask("n3", "status")
+    assert "sesame" not in repr((snapshot, shown))
