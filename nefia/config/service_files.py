@@ -12,6 +12,7 @@ from pathlib import Path
 
 from attrs import frozen
 
+from nefia.base import acl
 from nefia.base.atomic_files import sync_directory
 from nefia.base.errors import InvalidConfiguration, Permission
 from nefia.config.kinds import kind_of
@@ -45,19 +46,20 @@ class File:
     def read(cls, path: Path, *, as_is: bool = False) -> File:
         """Read a file, or a larger one to just above the limit. Raises OSError.
 
-        Unless `as_is`, the mode admits only those whom its directories admit too, since the
-        directories of a copy may be open.
+        Unless `as_is`, the mode admits only those whom its ACL and its directories admit too, since
+        a copy has no ACL, and its directories may be open.
         """
         with path.open("rb") as file:
             content, found = file.read(MAX_FILE_BYTES + 1), os.fstat(file.fileno())
-        mode, gid = found.st_mode & COPIED_MODE, found.st_gid
+            mode = found.st_mode if as_is else acl.mode_of(file.fileno())
+        mode, gid = mode & COPIED_MODE, found.st_gid
         for parent in () if as_is else _real(path).parents:
             directory = parent.stat()
             if directory.st_mode & stat.S_IXOTH:
                 continue
             if mode & stat.S_IROTH:  # At most the directory's group reaches the file.
                 mode, gid = mode & stat.S_IRWXU | (mode & stat.S_IRWXO) << 3, directory.st_gid
-            if not (directory.st_mode & stat.S_IXGRP and directory.st_gid == gid):
+            if not (acl.mode_of(parent) & stat.S_IXGRP and directory.st_gid == gid):
                 mode &= stat.S_IRWXU
         if gid == os.getegid() or mode & stat.S_IROTH or not mode & stat.S_IRGRP:
             return cls(content, mode)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import pwd
 import shutil
+import struct
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -20,6 +21,7 @@ from nefia.config.files.writing import install
 from nefia.config.push.bundle import Bundle, pack
 from nefia.config.push.changes import describe
 from nefia.config.push.plan import PushPlan
+from nefia.config.service_files import File
 from tests.config.test_files import Pair, as_root, configure
 
 ACCOUNTS = ("root", "daemon", "bin")
@@ -158,3 +160,41 @@ def test_a_directory_is_closed_before_a_key_is_staged_in_it(pair: Pair, monkeypa
         install(pair.config, pair.sets("keys"))
     assert seen == [set()]
     assert (mode_of(directory), [*directory.iterdir()]) == (0o755, [])
+
+
+def admit_only_daemon(path: Path, kind: str = "access") -> None:
+    """Do what `setfacl --set u::rwx,u:daemon:rx,g::-,m::rx,o::-` does."""
+    named = (0x02, 5, pwd.getpwnam("daemon").pw_uid)
+    entries = ((0x01, 7, -1), named, (0x04, 0, -1), (0x10, 5, -1), (0x20, 0, -1))
+    packed = b"".join(struct.pack("<HHi", *each) for each in entries)
+    os.setxattr(path, f"system.posix_acl_{kind}", struct.pack("<I", 2) + packed)
+
+
+@as_root
+@pytest.mark.parametrize("closed", ["keys/main.cfg", "keys", "."])
+def test_the_mask_of_an_acl_is_not_given_to_the_group(pair: Pair, closed: str) -> None:
+    (pair.source / "keys").mkdir()
+    key = Path(shutil.copy(pair.source / "main.cfg", pair.source / "keys"))
+    key.parent.chmod(0o755)
+    shutil.chown(pair.source / closed, group="bin")
+    admit_only_daemon(pair.source / closed)
+    source, target = (
+        configure(each.parent, files=[each / "keys"]) for each in (pair.source, pair.target)
+    )
+    assert install(target, pair.sets("keys"))
+    assert readers(pair.target / "keys/main.cfg") == set() != readers(key)
+    assert not File.read(key).mode & 0o077
+    assert not install(target, pair.sets("keys"))
+    assert not install(source, collect(source)), "the source keeps its ACL"
+    assert len({it for of in (source, target) for it in digests(of.services[0]).values()}) == 1
+
+
+@as_root
+def test_a_copy_inherits_a_default_acl_and_is_installed_once(pair: Pair) -> None:
+    key = pair.source / "main.cfg"
+    shutil.chown(key, group="bin")
+    key.chmod(0o640)
+    admit_only_daemon(pair.target, "default")
+    assert install(pair.config, pair.sets("main.cfg"))
+    assert readers(pair.target / "main.cfg") == readers(key) | {pwd.getpwnam("daemon")[2:4]}
+    assert not install(pair.config, pair.sets("main.cfg"))

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import msgspec
 
+from nefia.base import acl
 from nefia.base.errors import InvalidConfiguration, Permission
 from nefia.config.files.places import failing_as, normal, opened, real_path
 from nefia.config.files.reading import Reader, directories_above, narrowed
@@ -48,7 +49,7 @@ class Tree(msgspec.Struct, frozen=True):
     def own(self, descriptor: int) -> None:
         """Give an open file or directory the entry's owners and mode."""
         os.fchown(descriptor, self.uid, self.gid)
-        os.fchmod(descriptor, self.entry.mode & MODES[self.entry.kind])
+        acl.set_mode(descriptor, self.entry.mode & MODES[self.entry.kind])
         os.fsync(descriptor)
 
 

@@ -16,6 +16,7 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
+from nefia.base import acl
 from nefia.base.errors import InvalidConfiguration, NefiaError, Permission, TooLarge
 from nefia.base.text import format_size, printable
 from nefia.config.files.places import (
@@ -165,7 +166,7 @@ class Reader:
         return {}
 
     def parent(self, path: Path) -> Entry:
-        return self._entry(path.stat(), b"")
+        return self._entry(path.stat(), b"", path)
 
     def _walk(self, parent: int, real: Path, depth: int) -> Iterator[tuple[Path, Entry]]:
         if not real.name.isprintable():
@@ -189,7 +190,7 @@ class Reader:
                     yield real, self._entry(found, error.message.encode())
             else:
                 with opened(real.name, parent) as directory:
-                    yield real, self._entry(os.fstat(directory), b"")
+                    yield real, self._entry(os.fstat(directory), b"", directory)
                     for name in sorted(os.listdir(directory)):
                         # A unit's start gate is written by each node for itself.
                         if name != DROP_IN_NAME and not is_hidden(name):
@@ -201,17 +202,20 @@ class Reader:
             found = os.fstat(file.fileno())
             _require_ordinary(real, found)
             content = file.read(self._bytes_left + 1)
-        self._bytes_left -= len(content)
-        if self._bytes_left < 0:
-            raise _too_large(real, format_size(MAX_BYTES))
-        return self._entry(found, content)
+            self._bytes_left -= len(content)
+            if self._bytes_left < 0:
+                raise _too_large(real, format_size(MAX_BYTES))
+            return self._entry(found, content, file.fileno())
 
-    def _entry(self, found: os.stat_result, content: bytes) -> Entry:
+    def _entry(
+        self, found: os.stat_result, content: bytes, file: Path | int | None = None
+    ) -> Entry:
+        mode = found.st_mode if file is None else acl.mode_of(file)
         owners = self._user(found.st_uid), self._group(found.st_gid)
         if stat.S_ISDIR(found.st_mode):
-            return Entry("directory", content, found.st_mode & MODES["directory"], *owners)
+            return Entry("directory", content, mode & MODES["directory"], *owners)
         is_link = stat.S_ISLNK(found.st_mode)
-        return Entry("link" if is_link else "file", content, found.st_mode & MODES["file"], *owners)
+        return Entry("link" if is_link else "file", content, mode & MODES["file"], *owners)
 
 
 def _require_ordinary(real: Path, found: os.stat_result) -> None:
