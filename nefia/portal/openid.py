@@ -51,8 +51,9 @@ NAME_CLAIMS = ("preferred_username", "email", "name")
 GOOGLE, ENTRA_ID = "https://accounts.google.com", "https://login.microsoftonline."
 FORMER_ISSUERS = {GOOGLE: ("accounts.google.com",)}
 """Google documents that its ID tokens may carry either spelling."""
-TOKEN_REFUSALS = ("invalid_grant", "invalid_request", "access_denied")
-"""The errors that concern a person. Dex and LemonLDAP::NG give the second for a revoked token."""
+TOKEN_REFUSALS = ("invalid_grant", "invalid_request", "access_denied", "interaction_required")
+"""The errors that concern a person. Dex and LemonLDAP::NG give the second for a revoked token,
+and Entra ID the last for somebody whom Conditional Access stops."""
 
 
 class SignInFailed(Exception):

@@ -7,6 +7,7 @@ from functools import partial
 
 import pytest
 import trio
+from msgspec.structs import replace
 
 from nefia.base.errors import Permission
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
@@ -101,6 +102,30 @@ async def test_many_refusals_have_a_grace_that_no_failover_extends(three):
     assert not await kept_out(three)
 
 
+@pytest.mark.parametrize(
+    ("staff", "emptied", "at_once", "in_the_end"),
+    [("staff", ["bob"], ["bob"], ["bob"]), ("staff", STAFF, [], STAFF), ("*", STAFF, [], [])],
+)
+async def test_answers_without_claims_count_as_refusals(
+    office, staff, emptied, at_once, in_the_end
+):
+    async def without_claims(question):
+        answer = await refresh(question)
+        return replace(answer, claims=()) if question.subject in emptied else answer
+
+    directory = await staffed(office)
+    office.configure(**ON, staff=(staff,))
+    refresh, directory.refresh = directory.refresh, without_claims
+    await directory.round()
+    assert await kept_out(office) == {*at_once}
+    await trio.sleep(GRACE + 1)
+    await directory.round()
+    assert await kept_out(office) == {*in_the_end}
+    directory.refresh = refresh
+    await directory.round()
+    assert not await kept_out(office)
+
+
 async def test_a_directory_that_fails_late_in_a_round_suspends_nobody(office):
     async def fail() -> None:
         directory.fault = "refused"
@@ -173,7 +198,11 @@ async def test_a_sign_in_outdates_an_earlier_refusal(office, during):
 
 async def test_a_repeated_answer_is_not_taken_for_the_next_person(office):
     ask = partial((await staffed(office)).ask, issuer=ISSUER)
-    answer = {"number": (await ask())["question"]["number"], "outcome": "vouched"}
+    answer = {
+        "number": (await ask())["question"]["number"],
+        "outcome": "vouched",
+        "claims": ["alumni"],
+    }
     for _ in range(2):
         await ask(answer=answer)
     assert await kept_out(office) == {"anna"}

@@ -22,6 +22,7 @@ RECHECK_MUTANTS = (
     _mutant("an outage suspends", VERDICT, "not is_refusal", "False", PROPERTY),
     _mutant("many have no grace", VERDICT, " or are_many", "", PROPERTY),
     _mutant("a lost token has no grace", ROUNDS, "spent=token.rotates", "spent=False", PROPERTY),
+    _mutant("empty answers have no grace", ROUNDS, "if is_empty and", "if False and"),
     _mutant("a grace never ends", VERDICT, " and grace_left_ms > 0", ""),
     _mutant("each refusal restarts the grace", ROUNDS, "token.refused_ms or ", ""),
     _mutant("the next token is dropped", ROUNDS, "answer.refresh_token or token", "token"),

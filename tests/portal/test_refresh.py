@@ -47,6 +47,7 @@ async def test_a_refresh_gives_the_present_claims_and_the_next_token(fake):
     ("path", "status", "body", "outcome"),
     [
         ("/token", 400, {"error": "invalid_request"}, "refused"),
+        ("/token", 400, {"error": "interaction_required"}, "refused"),
         ("/token", 403, {"error": "invalid_grant"}, "refused"),
         ("/token", 401, {"error": "invalid_grant"}, "refused"),
         ("/token", 403, {"error": "access_denied"}, "refused"),

@@ -25,6 +25,7 @@ from nefia.base.errors import Conflict
 from nefia.base.text import format_duration, printable
 from nefia.config.schema.portal import OpenIdConfig
 from nefia.hub.actions.gate import Gate
+from nefia.hub.peers import claims as by_claims
 from nefia.hub.people.tokens import Token, Tokens
 from nefia.hub.people.verdict import MANY, verdict
 from nefia.hub.vault import Vault
@@ -124,7 +125,7 @@ class Rechecks:
             if found.round is None or not openid.recheck:
                 found.round = await self._begin(tokens, openid)
             if request.answer and request.answer.number == self._questions:
-                await self._take(found.round, tokens, request.answer)
+                await self._take(found.round, tokens, _understood(request.answer, openid))
             if question := await self._next(found.round, tokens):
                 return NextQuestion(question)
             await self._judge(found.round, tokens, openid)
@@ -173,10 +174,11 @@ class Rechecks:
         if (token := round_.handed_out) is None:
             return
         who, secret = round_.waiting[0], answer.refresh_token or token.secret
+        refused_ms = token.refused_ms or float(self._hubs.now())
         if answer.outcome == "vouched" or answer.refresh_token:
             token = Token(secret, rotates=secret != token.secret)
-        elif answer.outcome == "refused":
-            token = replace(token, refused_ms=token.refused_ms or float(self._hubs.now()))
+        if answer.outcome == "refused":
+            token = replace(token, refused_ms=refused_ms)
         if answer.outcome != "lost":
             await tokens.put(who, token)
         if answer.outcome == "vouched":
@@ -237,6 +239,17 @@ class Rechecks:
         names = [f"{self._provider.known_name(who)} ({who.id})" for who in active[:NAMED_PEOPLE]]
         more = f" and {len(active) - len(names)} more" * (len(active) > len(names))
         return (", ".join(names) + more, len(active)) if active else None
+
+
+def _understood(answer: ProviderAnswer, openid: OpenIdConfig) -> ProviderAnswer:
+    """Count an answer without claims among the refusals, unless everybody is admitted.
+
+    Authelia answers like that for a deleted account, and for all while its directory is down.
+    """
+    is_empty = answer.outcome == "vouched" and not (answer.claims or answer.admin_claims)
+    if is_empty and not by_claims.admit((), openid):
+        return replace(answer, outcome="refused")
+    return answer
 
 
 def _in_order(people: Collection[Identity]) -> list[Identity]:
