@@ -32,3 +32,10 @@ def test_an_incomplete_change_is_not_sent(tmp_path, arguments):
     with FakeDaemon(tmp_path) as fake:
         assert run("person", *arguments).exit_code == EXIT_USAGE
     assert not fake.requests
+
+
+@pytest.mark.parametrize("typed", ["2027-03-31", "2w", "30days"])
+def test_a_wrong_expiry_is_quoted_as_typed_beside_an_example_in_days(typed):
+    result = run("person", "set", "Bob", "--expires", typed)
+    assert result.exit_code == EXIT_USAGE
+    assert f'"30d" or "12h", not "{typed}"' in result.stderr

@@ -58,7 +58,13 @@ def list_option(
 def with_days(context: click.Context, option: click.Parameter, text: str | None) -> Duration | None:
     """Convert days to hours, the largest unit that the daemon knows."""
     hours = text and re.sub(r"^([0-9]{1,5})d", lambda days: f"{24 * int(days[1])}h", text)
-    return api_duration(context, option, hours)
+    try:
+        return api_duration(context, option, hours)
+    except click.BadParameter:
+        # The parser's own message would quote the hours, and leave days out of its units.
+        raise click.BadParameter(
+            f'write a duration of up to 99999 days, such as "30d" or "12h", not "{text}"'
+        ) from None
 
 
 def period_option(name: str, meaning: str) -> Callable[[F], F]:
