@@ -5,10 +5,13 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Sequence
 
+from msgspec.structs import replace
+
 from nefia.api.access import described
 from nefia.base.text import format_duration
 from nefia.state.records import PeerState, Person, TunnelAccess, TunnelRecord
 from nefia.state.tunnels.peers import Tunnels
+from nefia.state.tunnels.people import People
 from nefia.state.tunnels.rights import PeerRights, PersonRights, Rights, TunnelRights
 
 
@@ -30,10 +33,18 @@ def differences(
         found += [f"{now.peer.name} of {now.peer.service} {each}." for each in _of_peer(then, now)]
     for person in (it.person for it in present if isinstance(it, PersonRights)):
         old = then.people.records.get((person.issuer, person.subject))
-        cases = _of_person(old or then.person(person.identity), person)
+        cases = _of_person(old or _unrecorded(then, person), person)
         stays = "" if old else " The snapshot has no record of this person, so that always stays."
         found += [f"{person.name} ({person.id}) {each}.{stays}" for each in cases]
     yield from sorted(found)
+
+
+def _unrecorded(then: Tunnels, now: Person) -> Person:
+    """Return a person whom the snapshot knows at most by their devices, which have the group."""
+    devices = People(then).devices(now.identity)
+    groups = {then.profiles.of(each.service, each.public_key).group for each in devices}
+    group = min(groups - {now.claimed_group}, default=now.claimed_group)
+    return replace(then.person(now.identity), claimed_group=group)
 
 
 def _of_person(then: Person, now: Person) -> Iterator[str]:

@@ -9,7 +9,7 @@ from attrs import evolve
 from nefia.base.errors import Conflict, NewerFormat, TooLarge
 from nefia.cli.snapshot_rights import differences
 from nefia.state.commands import AddGrant, ChangePerson
-from nefia.state.records import Denial, Grant, GrantKind, Identity, TunnelRecord
+from nefia.state.records import Denial, Grant, GrantKind, Identity, Person, TunnelRecord
 from nefia.state.restore import encode_step, steps
 from nefia.state.tunnels.people import People
 from nefia.state.tunnels.rights import decode_rights
@@ -201,6 +201,20 @@ async def test_the_people_of_0_3_0_come_with_the_upgrade(unformed):
             await link.use()
     assert admitted - access(office).keys() == {phone["public_key"], laptop["public_key"]}
     assert (await states(office))["gina"] == ("active", 1)
+
+
+async def test_the_preview_takes_an_unrecorded_persons_group_from_their_devices(office):
+    async def preview():
+        present = decode_rights((await office.ask("snapshot_rights"))["records"])
+        return " ".join(each for each in differences(saved, present, 0) if "group" in each)
+
+    await (await office.sign_in("bob", "contractor")).add_device("phone")
+    records = (it for _, it in save(office) if isinstance(it, TunnelRecord))
+    saved = [it for it in records if not isinstance(it, Person)]
+    await office.sign_in("newcomer")
+    assert not await preview()
+    await office.sign_in("bob")
+    assert "and has the group contractors in the snapshot" in await preview()
 
 
 async def test_a_restore_brings_back_old_rights_only_if_it_says_so(office):
