@@ -95,8 +95,8 @@ SIMULATIONS = (
 DAEMONS = (
     Stage(
         "upgrades",
-        ["tests.trials.upgrade {--last rolling repair guard setup|}"],
-        NETWORK + HISTORY,
+        ["tests.trials.upgrade {--last rolling repair guard setup people|}"],
+        NETWORK + HISTORY + LEMONLDAP,
     ),
     Stage(
         "failovers",

@@ -23,7 +23,7 @@ def install(commit: str) -> Path:
             subprocess.run(["tar", "-x", "-C", source], input=archive, check=True)
             subprocess.run([*uv, "venv", "--clear", "-p", sys.executable, environment], check=True)
             pip = (*uv, "pip", "install", "--compile-bytecode")
-            subprocess.run([*pip, "-p", environment, f"{source}[backup]"], check=True)
+            subprocess.run([*pip, "-p", environment, f"{source}[backup,openid]"], check=True)
     return environment / "bin"
 
 

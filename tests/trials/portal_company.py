@@ -145,6 +145,7 @@ class Company(Opened):
     """What the nodes write is below `nodes`. A trial that needs the provider opens it."""
 
     portal_host = VIRTUAL_IP
+    hub_class = Hub
 
     def __init__(self, directory: Path, provider: type[Provider] = Provider) -> None:
         self._make_provider = provider
@@ -164,20 +165,23 @@ class Company(Opened):
         listen(server, WEB, SSH)
         self.provider = self._make_provider(self.directory / "provider", provider)
         self.tls = _certify(self.nodes / "tls", self.portal_host)
-        self.browser = stack.enter_context(
-            Browser(self.directory, self.desk, self.tls, self.provider.files)
-        )
+        self._open_browser(stack)
         self.hubs: list[Hub] = []
         services = self._services()
         for number, host in enumerate(hosts, 1):
             outside.plug_in(host, f"192.0.2.{number}/24")
             inside.plug_in(host, f"10.88.0.{number}/24", "eth1")
-            hub = Hub(self.nodes, f"node-{number}", f"10.88.0.{number}:9700", raft=RAFT)
+            hub = self.hub_class(self.nodes, f"node-{number}", f"10.88.0.{number}:9700", raft=RAFT)
             hub.configure(services)
             self._install(hub, host, stack)
             self.hubs.append(hub)
         self.cluster = stack.enter_context(Cluster(self.hubs)).form()
         self.nefia("tunnel", "defaults", "--route", "10.88.0.0/24")
+
+    def _open_browser(self, stack: ExitStack) -> None:
+        self.browser = stack.enter_context(
+            Browser(self.directory, self.desk, self.tls, self.provider.files)
+        )
 
     def _install(self, hub: Hub, host: Host, stack: ExitStack) -> None:
         hub.install(host, stack)

@@ -8,6 +8,7 @@
 | repair   | a corrupt snapshot is repaired in a cluster of two versions                       |
 | guard    | a guard that was left running is named as the cause, and a restart cures it       |
 | setup    | a hub that relies on the release's behaviour works as before                      |
+| people   | people who signed in to 0.3.0 keep their access, and can then be removed          |
 | format3  | e82f0cb, killed under load, is migrated; mixed nodes refuse each other            |
 | killed   | a process that is killed at each step of the migration loses nothing              |
 | replay   | random entries make the same state as in each release                             |
@@ -46,6 +47,7 @@ from tests.releases import FIXTURES, RELEASES, data
 from tests.releases.crashing import crash_at
 from tests.releases.installed import ReleaseDaemon
 from tests.releases.load import Load
+from tests.releases.people import people
 from tests.releases.record import stories_of
 from tests.releases.setups import SETUPS, SetUpHub
 from tests.trials.corruption import flip_bit, snapshots_of
@@ -404,7 +406,7 @@ def trials_from(releases):
     return {
         trial.__name__: {f"{trial.__name__} from {old}": partial(trial, old) for old in releases}
         for trial in (rolling, repair, guard, setup)
-    } | {trial.__name__: {trial.__name__: trial} for trial in (format3, killed, replay)}
+    } | {trial.__name__: {trial.__name__: trial} for trial in (people, format3, killed, replay)}
 
 
 def main():
