@@ -65,7 +65,7 @@ MAX_NAMES = 200
 MINUTES_PER_DAY = 24 * 60
 PRESENT_RIGHTS = (
     "The present people, access rules and groups would stay, and of two expiries the earlier one. "
-    "--old-rights brings back those of the snapshot."
+    "Peers that were enabled since would stay so. --old-rights brings back those of the snapshot."
 )
 OLD_RIGHTS = (
     "The people, access rules, groups and expiries would return to those of the snapshot, even "
@@ -217,7 +217,8 @@ def restore(
     kept = None if old_rights else present
     for sentence in _dropped_peers(setup, summary, status, kept or ()):
         tell(sentence)
-    saved, saved_ms = (*summary.peers, *summary.rights), info.described.cluster_ms
+    saved = (*summary.peers, *summary.rights, *summary.disabled)
+    saved_ms = info.described.cluster_ms
     cases = [] if present is None else [*differences(saved, present, saved_ms)]
     if saved or cases:
         tell(OLD_RIGHTS if old_rights else PRESENT_RIGHTS)

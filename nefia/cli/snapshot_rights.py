@@ -12,7 +12,7 @@ from nefia.base.text import format_duration
 from nefia.state.records import PeerState, Person, TunnelAccess, TunnelRecord
 from nefia.state.tunnels.peers import Tunnels
 from nefia.state.tunnels.people import People
-from nefia.state.tunnels.rights import PeerRights, PersonRights, Rights, TunnelRights
+from nefia.state.tunnels.rights import EnabledKey, PeerRights, PersonRights, Rights, TunnelRights
 
 
 def differences(
@@ -36,7 +36,18 @@ def differences(
         cases = _of_person(old or _unrecorded(then, person), person)
         stays = "" if old else " The snapshot has no record of this person, so that always stays."
         found += [f"{person.name} ({person.id}) {each}.{stays}" for each in cases]
-    yield from sorted(found)
+    yield from sorted([*found, *_of_keys(then, present)])
+
+
+def _of_keys(then: Tunnels, present: Sequence[Rights]) -> Iterator[str]:
+    enabled = {it.public_key for it in present if isinstance(it, EnabledKey)}
+    peers = dict(then.table.records.items())
+    peers |= {it.place: it.peer for it in present if isinstance(it, PeerRights)}
+    for (service, key), peer in peers.items():
+        if key in enabled and key in then.disabled.records and not peer.is_removed:
+            yield f"{peer.name} of {service} is enabled now, and disabled in the snapshot."
+    for key in {*then.disabled.records} - enabled - {key for _, key in peers}:
+        yield f"The key {key} of a tunnel's file is disabled in the snapshot, which always applies."
 
 
 def _unrecorded(then: Tunnels, now: Person) -> Person:

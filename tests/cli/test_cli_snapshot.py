@@ -21,10 +21,10 @@ from nefia.base.errors import (
 )
 from nefia.state.commands import Change, EndRestore
 from nefia.state.machine import Machine
-from nefia.state.records import AccessRule, PeerProfile, TunnelAccess, TunnelPeer
+from nefia.state.records import AccessRule, DisabledKey, PeerProfile, TunnelAccess, TunnelPeer
 from nefia.state.restore import decode_step
 from nefia.state.tunnels.peers import Tunnels
-from nefia.state.tunnels.rights import PeerRights, TunnelRights, encode_rights
+from nefia.state.tunnels.rights import EnabledKey, PeerRights, TunnelRights, encode_rights
 from nefia.storage.snapshot.file_store import SnapshotDirectory
 from nefia.storage.snapshot.format import Encoder, Sealer, SnapshotInfo
 from tests import ROOT
@@ -314,16 +314,17 @@ class TestRestoring:
             ]
 
         then, now = rights(9, "staff", "any", "internet"), rights(1, "guests", "none", "hub")
+        then.append(DisabledKey(PEER.public_key))
         other = TunnelPeer("wg0", "phone", "B" * 42 + "A=", ("10.77.0.3/32",))
         make(directory, INDEX + 1, *Tunnels([*then, other]).records())
         run("snapshot", "save", str(tmp_path / "f"))
         cluster = Cluster()
         cluster.machine.tunnels = Tunnels(now)
-        present = map(encode_rights, (PeerRights(*now[:2], False), TunnelRights(now[2])))
+        present = PeerRights(*now[:2], False), TunnelRights(now[2]), EnabledKey(PEER.public_key)
         with FakeDaemon(
             tmp_path,
             status=lambda request: cluster.status(request) | {"cluster_id": "cluster-a"},
-            snapshot_rights={"records": [*present], "cursor": None},
+            snapshot_rights={"records": [*map(encode_rights, present)], "cursor": None},
             snapshot_restore=cluster.restore,
         ) as daemon:
             shown = run("snapshot", "restore", str(tmp_path / "f"), *options).stderr
@@ -333,6 +334,7 @@ class TestRestoring:
             "wg0: the group staff has since gained hub.",
             "laptop of wg0 expires 8h later in the snapshot.",
             "laptop of wg0 has the group guests now, and the group staff in the snapshot.",
+            "laptop of wg0 is enabled now, and disabled in the snapshot.",
             "phone of wg0 is only in the snapshot, and gets the rights it had then.",
         ]
         restored = {record for _, record in cluster.machine.tunnels.records()}

@@ -395,14 +395,13 @@ class Company:
             self.office.portal = self.configurations.pop()
 
     async def save(self, _: str) -> None:
-        self.snapshots.append((save(self.office), deepcopy(self.devices), {*self.disabled}))
+        self.snapshots.append((save(self.office), deepcopy(self.devices)))
 
     async def restore(self, _: str) -> None:
         """Devices that are newer than the snapshot go, unless the tunnel's file has them."""
-        records, saved, disabled = self.random.choice([*self.snapshots, *self.snapshots[-2:]])
+        records, saved = self.random.choice([*self.snapshots, *self.snapshots[-2:]])
         await restore(self.office, records)
         await self.office.ask("person_list")
-        self.disabled |= disabled  # As with expiries, the stricter of the two applies.
         present = self.devices
         self.devices = {key: each for key, each in present.items() if key == PRINTER}
         for key, then in deepcopy(saved).items():

@@ -12,6 +12,7 @@ import trio
 from attrs import evolve
 
 from nefia.base.errors import Conflict, InvalidArgument, NotFound
+from nefia.cli.snapshot_rights import differences
 from nefia.hub.actions.restore import RestoreActions
 from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.peers.admission import admit
@@ -175,3 +176,34 @@ async def test_no_change_comes_between_the_check_and_the_last_step(office, monke
         await trio.sleep(1)
         await office.tunnel("set", name="ann", group="guests")
     assert (await office.peer("ann"))["group"] == "guests"
+
+
+@pytest.mark.parametrize("is_merged", [True, False])
+async def test_a_key_that_was_enabled_since_stays_so(office: Office, is_merged: bool) -> None:
+    """The command of 0.3.0 merges nothing. The printer is only in the file, so it has no record."""
+    await office.tunnel("add", name="ann", public_key=(key := new_key()))
+    for name in ("ann", "printer"):
+        await office.tunnel("disable", name=name)
+    saved, records = save(office), [record for _, record in office.tunnels.records()]
+    for name in ("ann", "printer"):
+        await office.tunnel("enable", name=name)
+    present = decode_rights((await office.ask("snapshot_rights"))["records"])
+    assert [*differences(records, present, 0)] == [
+        f"The key {PRINTER} of a tunnel's file is disabled in the snapshot, which always applies.",
+        "ann of wg0 is enabled now, and disabled in the snapshot.",
+    ]
+    for step in steps("r", saved, 1, 4, present if is_merged else ()):
+        await office.ask("snapshot_restore", step=encode_step(step))
+    await trio.sleep(3)
+    assert (key in access(office), PRINTER in access(office)) == (is_merged, False)
+
+
+async def test_a_key_that_is_disabled_during_a_restore_stays_so(office: Office) -> None:
+    await office.tunnel("add", name="ann", public_key=(key := new_key()))
+    await office.tunnel("disable", name="ann")
+    saved = save(office)
+    await office.tunnel("enable", name="ann")
+    finish = await begin_restore(office, saved)
+    await office.tunnel("disable", name="ann")
+    await finish()
+    assert key not in access(office)

@@ -15,6 +15,7 @@ from nefia.state.commands import EndRestore
 from nefia.state.records import PeerProfile
 from nefia.state.restore import decode_step
 from nefia.state.tunnels.rights import (
+    EnabledKey,
     PeerRights,
     PersonRights,
     Rights,
@@ -62,7 +63,8 @@ class RestoreActions:
         if pending is None or pending.begin.restore_id != restore_id:
             return  # The state refuses the step, or repeats its first answer.
         sent, saved_ms = pending.tunnel_records(), pending.begin.time_ms
-        present = await self._present_rights()
+        # To disable a key again, as the command of 0.3.0 does, gives nobody access.
+        present = [it for it in await self._present_rights() if not isinstance(it, EnabledKey)]
         if await self._hubs.in_thread(lambda: {*with_rights(sent, present, saved_ms)} != {*sent}):
             raise Conflict(
                 "the restore would undo a change of a person, a group, an expiry or a rule",
@@ -77,6 +79,7 @@ class RestoreActions:
         tunnels = self._node.machine.tunnels
         peers, profiles = tunnels.table.records, tunnels.profiles.table.records
         access, people = tunnels.access.table.records, tunnels.people.records
+        disabled = tunnels.disabled.records
 
         def of_peer(service: str, key: str) -> PeerRights:
             is_in_file = key in files[service].by_key if service in files else service in configured
@@ -88,5 +91,6 @@ class RestoreActions:
                 *(TunnelRights(access[name]) for name in sorted(access)),
                 *(PersonRights(people[key]) for key in sorted(people)),
                 *(of_peer(*place) for place in sorted(peers) if not peers[place].is_undone),
+                *(EnabledKey(key) for _, key in sorted(peers) if key not in disabled),
             ]
         )

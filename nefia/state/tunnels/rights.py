@@ -15,7 +15,14 @@ from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
 from nefia.state.levels import trimmed
-from nefia.state.records import PeerProfile, Person, TunnelAccess, TunnelPeer, TunnelRecord
+from nefia.state.records import (
+    DisabledKey,
+    PeerProfile,
+    Person,
+    TunnelAccess,
+    TunnelPeer,
+    TunnelRecord,
+)
 from nefia.state.tunnels.peers import Tunnels
 from nefia.state.tunnels.rule import earlier
 
@@ -57,7 +64,16 @@ class PersonRights(Struct, frozen=True, tag="person"):
     person: Person
 
 
-Rights: TypeAlias = PeerRights | TunnelRights | PersonRights
+class EnabledKey(Struct, frozen=True, tag="enabled"):
+    """A key that the cluster has a record of, and that is not disabled now.
+
+    A tunnel's file proves nothing: a new cluster has the same file, and knows of no disabled key.
+    """
+
+    public_key: str
+
+
+Rights: TypeAlias = PeerRights | TunnelRights | PersonRights | EnabledKey
 
 
 def with_rights(
@@ -91,7 +107,10 @@ def with_rights(
 def _without_outdated(
     saved: Iterable[TunnelRecord], present: Sequence[Rights]
 ) -> list[TunnelRecord]:
-    """Leave out the rules and people that differ now. A restore keeps those that it is not sent."""
+    """Leave out the rules, people and disabled keys that differ now.
+
+    A restore keeps the present ones that it is not sent.
+    """
 
     def place(record: TunnelRecord) -> object:
         return type(record), record.stored.key_of(record)
@@ -99,7 +118,8 @@ def _without_outdated(
     rules = [it.access for it in present if isinstance(it, TunnelRights)]
     people = [it.person for it in present if isinstance(it, PersonRights)]
     now: dict[object, TunnelRecord] = {place(it): it for some in (rules, people) for it in some}
-    return [it for it in saved if now.get(place(it), it) == it]
+    lifted = {place(DisabledKey(it.public_key)) for it in present if isinstance(it, EnabledKey)}
+    return [it for it in saved if now.get(place(it), it) == it and place(it) not in lifted]
 
 
 def _readmitted(

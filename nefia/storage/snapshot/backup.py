@@ -21,6 +21,7 @@ from nefia.state.consistency import checked
 from nefia.state.limits import MAX_UTC_MS
 from nefia.state.records import (
     Counters,
+    DisabledKey,
     Event,
     PeerProfile,
     PeerState,
@@ -53,6 +54,7 @@ class Summary:
     last_token: int
     peers: tuple[TunnelPeer, ...]
     rights: tuple[PeerProfile | TunnelAccess | Person, ...] = ()
+    disabled: tuple[DisabledKey, ...] = ()
 
     @property
     def date(self) -> str:
@@ -140,6 +142,7 @@ def summarize(source: Path | bytes) -> Summary:
     """Read and check a whole snapshot, as `opened` finds it. Raises the errors of `save`."""
     peers, last_token, utc_ms = [], 0, 0
     rights: list[PeerProfile | TunnelAccess | Person] = []
+    disabled = []
     with opened(source) as (info, records):
         for _, record in records:
             match record:
@@ -151,12 +154,16 @@ def summarize(source: Path | bytes) -> Summary:
                     peers.append(record)
                 case PeerProfile() | TunnelAccess() | Person():
                     rights.append(record)
+                case DisabledKey():
+                    disabled.append(record)
     with _metadata_file(source) as file:
         saved_ms = json.loads(file.readline()).get("saved_ms")
     is_time = isinstance(saved_ms, int) and 0 < saved_ms <= MAX_UTC_MS
     changed_ms = utc_ms if 0 < utc_ms <= MAX_UTC_MS else 0
     dated_ms = saved_ms if is_time else changed_ms
-    return Summary(info, dated_ms, changed_ms, last_token, tuple(peers), tuple(rights))
+    return Summary(
+        info, dated_ms, changed_ms, last_token, tuple(peers), tuple(rights), tuple(disabled)
+    )
 
 
 @contextmanager
