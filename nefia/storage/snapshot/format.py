@@ -22,7 +22,7 @@ from attrs import frozen
 
 from nefia.base.errors import DataDamaged, NewerFormat, NotFound
 from nefia.raft.entries import SnapshotMeta
-from nefia.state.codec import FEATURES, MAX_PLAIN_BYTES, RECORDS, Codec, Malformed
+from nefia.state.codec import MAX_PLAIN_BYTES, RECORDS, Codec, Malformed
 from nefia.state.levels import has_grown
 from nefia.state.records import KINDS, Record
 
@@ -30,7 +30,7 @@ FORMATS = {1: 1, 2: 1, 3: 2, 4: 3, 5: 4}
 """The format that holds the records and values of each feature level. A snapshot is written in the
 oldest possible format, so that the previous release can read it. That release refuses a later
 format as newer, whereas it would take an unknown record for corruption."""
-SNAPSHOT_FORMAT = FORMATS[FEATURES]
+SNAPSHOT_FORMAT = max(FORMATS.values())
 _MARKS = {level: f"level_{level}_values" for level in FORMATS}
 """Kinds without records. Each says that a record of an older kind has a value of that level."""
 _FORMAT_OF_KIND = {name: FORMATS[kind.stored.level] for name, kind in KINDS.items()} | {
