@@ -407,7 +407,8 @@ class Inviter:
             # Attempts are not limited. Nobody guesses 128 bits, and a limit would let a stranger
             # cancel the invitations of others.
             raise Permission(
-                "this token is not valid here: it has expired, or it or its CA was replaced",
+                "this token is not valid here: it has expired or been used, "
+                "or it or its CA was replaced",
                 hint="run nefia cluster invite again, and use the line that it prints",
             )
         key = requested_key(question.request.encode())

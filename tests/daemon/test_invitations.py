@@ -217,7 +217,7 @@ async def test_an_uninvited_caller_gets_nothing(scene: Scene) -> None:
     _, token = await scene.invite()
     guessed = Token(bytes(len(token.secret)), token.ca_fingerprint)
     for wrong in (replaced, guessed):
-        with pytest.raises(Permission, match="not valid here"):
+        with pytest.raises(Permission, match="not valid here: it has expired or been used"):
             await join(address, wrong)
     await join(address, token)
     with pytest.raises(Permission, match="used already, by another machine"):

@@ -9,11 +9,14 @@ import shutil
 import tempfile
 from copy import copy
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from msgspec import UNSET
 
 from nefia.api.status import ConfigVersions
+from nefia.base.errors import ServiceFailed
+from nefia.cli import units
 from nefia.cli.cluster import join as join_command
 from nefia.config import load
 from nefia.config.push.store import PushStore, Version
@@ -244,3 +247,12 @@ async def test_a_repeated_join_names_the_cluster_before_the_first_start(elsewher
     again = json.loads((await nefia(*elsewhere.words, "--if-needed", "-o", "json")).stdout)
     assert again == first | {"changed": False}
     assert again["cluster_id"] == elsewhere.scene.member.cluster_id
+
+
+async def test_the_same_line_continues_after_a_failed_start(elsewhere, monkeypatch):
+    monkeypatch.setattr(units, "require_units", Mock())
+    monkeypatch.setattr(units, "start", start := Mock(side_effect=[ServiceFailed("masked"), None]))
+    assert "masked" in (await elsewhere.join("--start")).stderr
+    again = await nefia(*elsewhere.words, "--start")
+    assert (again.exit_code, start.call_count) == (0, 2)
+    assert "has joined already" in again.stdout

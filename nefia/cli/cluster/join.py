@@ -157,7 +157,8 @@ def join(
         with suppress(OSError):  # The first write reports it.
             make_directory(config.parent)
     with turn_in(config.parent):
-        if if_needed and _is_taken(config):
+        # A start can fail or be interrupted after the join, so that line must work again.
+        if (if_needed or start) and _is_taken(config):
             _show_joined(setup, setup.load_from(config), given, addr)
             if start:
                 _start(setup)
