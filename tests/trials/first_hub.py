@@ -81,9 +81,11 @@ def follow_page(company: Company) -> int:
     told = answer_setup(company, first)
     assert tuple(re.findall(rf"(\S+) +to {VIRTUAL_IP}:", told)) == FORWARDED
     assert ", ".join(FORWARDED) in prose(PAGE)
+    assert "admit 9700/tcp, 9700/udp, 9750/tcp." in told
     joins = re.findall(JOIN.replace("TOKEN", r"\S+"), told)
     for machine, command in zip(others, joins, strict=True):
         company.type(machine, command)
+    assert "has joined already" in company.type(others[0], joins[0])
     [link] = re.findall(rf"https://{NAME}/\S+", told)
     (file := company.directory / "laptop.conf").touch(0o600)
     file.write_text(invite_laptop(company, link))

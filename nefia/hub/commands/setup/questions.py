@@ -13,7 +13,7 @@ from attrs import define
 
 from nefia.base.errors import InvalidArgument
 from nefia.base.text import format_address, parse_address, quoted
-from nefia.config.tunnel.client_routes import EVERYTHING
+from nefia.config.tunnel.client_routes import EVERYTHING, is_within
 from nefia.hub.commands.setup import network
 from nefia.hub.commands.tunnel_init import FIRST_PORT
 
@@ -74,14 +74,16 @@ class Answers:
                 self._name(parse_address(endpoint)[0])
             return words  # The clients go on dialling what their files say.
         words.append(f"--endpoint={format_address(self._name(), FIRST_PORT)}")
-        self.routes(str(virtual_ip.network))
+        self.routes(str(virtual_ip.ip))
         return words
 
     def wg_easy_options(self) -> list[str]:
         return [*self._passed("env"), *[f"--var={each}" for each in self.variables]]
 
-    def routes(self, proposed: str | None = None) -> tuple[str, ...]:
+    def routes(self, *virtual_ips: str) -> tuple[str, ...]:
         if self.route is None:
+            own = (str(each.network) for each in network.own_addresses())
+            proposed = next((it for it in own for ip in virtual_ips if is_within(ip, [it])), None)
             question = "The networks that devices reach, or all, or none"
             self.route = self._get("route", question, _parse_routes, proposed)
         return self.route

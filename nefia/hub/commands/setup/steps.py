@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import shlex
 import sys
 from collections.abc import Sequence
 from contextlib import ExitStack, redirect_stderr, redirect_stdout
@@ -58,8 +57,9 @@ def set_up(setup: Setup, answers: Answers) -> None:
         try:
             _bring_up(setup, config, answers)
         except NefiaError as error:
-            error.changed = True
-            error.hint = f"{error.hint or 'correct that'}; nefia setup then continues from here"
+            error.changed, error.message = True, f"the set-up is partly done: {error.message}"
+            again = "nefia setup with the same options then continues from here"
+            error.hint = f"{error.hint or 'correct that'}; {again}"
             raise
 
 
@@ -121,12 +121,13 @@ def _bring_up(setup: Setup, config: Config, answers: Answers) -> None:
         note("Created the cluster and its CA.")
     units.start(setup, _obstacles)
     note("nefia runs.")
-    _set_up_devices(setup, tunnel.name, answers)
+    _set_up_devices(setup, tunnel, answers)
     members = {each.id for each in setup.call(GetMembers()).members}
-    commands = {each: _invitation(setup, each) for each in further_nodes(members, answers.invite)}
+    further = further_nodes(members, answers.invite)
+    invitations = {each: _run(setup, "cluster invite", each) for each in further}
     passkey = ["--passkey"] * (not is_within(portal.host, EVERYTHING))  # It needs a domain.
     link = _run(setup, "portal login", "--valid=1h", *passkey, "--", answers.admin or "")
-    show_summary(setup, config, tunnel, portal, commands, link["url"])
+    show_summary(setup, config, tunnel, portal, invitations, link["url"])
 
 
 def _is_member(config: Config) -> bool:
@@ -149,13 +150,14 @@ def _obstacles(status: Status) -> list[str]:
     return services_down(status) if status.leader_id else ["no leader is known"]
 
 
-def _set_up_devices(setup: Setup, tunnel: str, answers: Answers) -> None:
+def _set_up_devices(setup: Setup, tunnel: WireguardConfig, answers: Answers) -> None:
     """Set the defaults that the tunnel lacks, and import wg-easy's clients."""
-    defaults, service = describe_hub(setup, tunnel).defaults, f"--service={tunnel}"
+    defaults, service = describe_hub(setup, tunnel.name).defaults, f"--service={tunnel.name}"
     if defaults is None:
         raise needs_upgrade()
     has = defaults.client
-    routes = answers.route if answers.source or has.routes is not None else answers.routes()
+    is_settled = answers.source or has.routes is not None
+    routes = answers.route if is_settled else answers.routes(*tunnel.sources)
     for flag, given, present in (("--route", routes, has.routes), ("--dns", answers.dns, has.dns)):
         if given is not None and present is None:
             _run(setup, "tunnel defaults", service, f"{flag}={','.join(given)}")
@@ -176,12 +178,6 @@ def further_nodes(members: set[str], asked: Sequence[str] | None) -> list[str]:
         return [each for each in dict.fromkeys(asked) if each not in members]
     free = [each for each in USUAL_NODES if each not in members]
     return free[len(members - {*USUAL_NODES}) :]
-
-
-def _invitation(setup: Setup, node_id: str) -> str:
-    made = _run(setup, "cluster invite", node_id)
-    words = ("nefia", "cluster", "join", made["address"], "--start", "--token", made["token"])
-    return shlex.join(words)
 
 
 def _run(setup: Setup, command: str, *words: str) -> Any:

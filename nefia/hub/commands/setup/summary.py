@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shlex
+
 from nefia.admin.why import degradations
 from nefia.api.cluster import GetStatus
 from nefia.api.services import PortalHasNoCertificate
@@ -25,10 +27,10 @@ def show_summary(
     config: Config,
     tunnel: WireguardConfig,
     portal: PortalConfig,
-    commands: dict[str, str],
+    invitations: dict[str, dict[str, str]],
     link: str,
 ) -> None:
-    """`commands` has the line with which each further machine joins."""
+    """`invitations` has the result of `cluster invite` for each further machine."""
 
     def has_answer_of_ca() -> bool:
         return all(each.why for each in setup.call(GetStatus()).find(PortalHasNoCertificate))
@@ -45,10 +47,10 @@ def show_summary(
     forward = {at: format_address((*tunnel.sources, own)[0], port) for at, port in ports.items()}
     lines = [f"\nLet {portal.host} point at your router, and forward these ports there:"]
     lines += [f"  {outer:<9} to {inner}" for outer, inner in forward.items()]
-    if commands:
-        lines.append(
-            f"Between the machines, admit {raft_port}/tcp, {raft_port}/udp and join's TCP port."
-        )
+    if joining := {f"{parse_address(each['address'])[1]}/tcp" for each in invitations.values()}:
+        between = ", ".join([f"{raft_port}/tcp", f"{raft_port}/udp", *sorted(joining)])
+        lines.append(f"Between the machines, admit {between}.")
+    commands = {node_id: _join_command(each) for node_id, each in invitations.items()}
     for node_id, command in commands.items():
         lines += [f"\nOn the machine that will be {node_id}, within an hour:", f"  {command}"]
     lines += ["\nSign in within an hour, and invite the first device:", f"  {link}"]
@@ -56,3 +58,8 @@ def show_summary(
     show({"forward": forward, "join": commands, "sign_in_url": link, "warnings": warnings}, *lines)
     for warning in warnings:
         note(f"warning: {warning}")
+
+
+def _join_command(invitation: dict[str, str]) -> str:
+    address, token = invitation["address"], invitation["token"]
+    return shlex.join(("nefia", "cluster", "join", address, "--start", "--token", token))
