@@ -82,6 +82,13 @@ def test_a_port_for_a_proxy_works_but_gets_a_note(hub, listen, notes):
     assert sum("visitors' cookies" in each for each in advice(loaded(hub))) == notes
 
 
+def test_a_second_tunnel_needs_the_portal_to_name_its_own(hub):
+    hub.write_text(f"{hub.read_text()}  - {{name: p, kind: portal, {PLAIN}}}\n")
+    options = ("--config", str(hub), "--directory", str(hub.parent), "--endpoint", "a.example:2")
+    told = run("tunnel", "init", "wg1", *options).stderr
+    assert "the portal can serve only one tunnel; write one of wg0, wg1" in told
+
+
 def test_init_writes_nothing_for_a_certificate_that_does_not_fit(hub, tmp_path):
     files, other = certified(tmp_path / "a"), certified(tmp_path / "b")
     before = hub.read_text(), sorted(hub.parent.iterdir())

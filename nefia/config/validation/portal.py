@@ -58,7 +58,8 @@ def _of_tunnel(portal: PortalConfig, config: Config) -> Iterator[tuple[str, str]
     if not names:
         yield "tunnel", "a portal needs a service of kind wireguard; run nefia tunnel init first"
     elif portal.tunnel not in names and (portal.tunnel or len(names) > 1):
-        what = f'"{portal.tunnel}" is no tunnel' if portal.tunnel else "is missing"
+        missing = "is missing, and the portal can serve only one tunnel"
+        what = f'"{portal.tunnel}" is no tunnel' if portal.tunnel else missing
         yield "tunnel", f"{what}; write one of {', '.join(names)}"
 
 
