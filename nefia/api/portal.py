@@ -99,6 +99,7 @@ Reason: TypeAlias = Literal[
     "suspended",
     "bound",
     "no_room",
+    "person_exists",
 ]
 
 _NAMED = "begins with a letter or digit, and has only letters, digits and ._@-"
@@ -133,6 +134,7 @@ REFUSALS: dict[Reason, tuple[type[errors.NefiaError], str]] = {
     "suspended": (errors.Conflict, "This person's access is suspended or has ended."),
     "bound": (errors.Conflict, "The person's group applies to all their devices. Change that one."),
     "no_room": (errors.Conflict, "This person has as many devices as they may. Remove one first."),
+    "person_exists": (errors.Conflict, "A person with a group has this name already."),
 }
 
 

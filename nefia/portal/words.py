@@ -31,6 +31,7 @@ REACHES_NOTHING = (
 _NAME_RULE = "letters, digits and . _ @ -, beginning with a letter or digit."
 _OF_FIELDS = {
     "bad_name": ("name", f"Use a short name of {_NAME_RULE}"),
+    "person_exists": ("name", "A person has this name. Choose another, or invite from their page."),
     "name_taken": ("name", "A device has this name already. Choose another."),
     "bad_key": (
         "public_key",

@@ -235,3 +235,20 @@ async def test_a_restore_brings_back_old_rights_only_if_it_says_so(office):
     assert await states(office) == {"Bob": ("suspended", 1)}
     await send("asked", old_rights=True)
     assert await states(office) == {"Bob": ("active", 1)}
+
+
+async def test_a_namesake_inherits_no_group(office):
+    await office.ask("person_add", name="gina")
+    for _ in range(2):  # Without a group of the person, the name can be invited again.
+        await (await office.invite("gina", group="guests")).use()
+        await office.tunnel("remove", name="gina")
+    await office.ask("person_set", who="gina", group="office")
+    with refused("person_exists"):
+        await invited_by(await office.admin(), "gina")
+    with pytest.raises(Conflict, match="a person gina already") as raised:
+        await office.invite("gina", group="guests")
+    who = raised.value.hint.partition("--person ")[2]
+    with pytest.raises(Conflict, match="group"):
+        await office.invite("gina", person=who, group="guests")
+    await (await office.invite("gina", person=who)).use()
+    assert (await office.peer("gina"))["group"] == "office"

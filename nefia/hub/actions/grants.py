@@ -180,7 +180,14 @@ class GrantActions:
             self._hubs.require_people()
             invitation = replace(invitation, invitee=(await find_person(self._hubs, who)).identity)
         tunnels = self._node.machine.tunnels
-        peer_settings.require_unbound(tunnels.person(invitation.holder), invitation.group or None)
+        person = tunnels.person(invitation.holder)
+        if person.group and not who:  # A stranger of the same name would inherit it.
+            raise Conflict(
+                f"there is a person {invitation.name} already, with the group {person.group}",
+                hint=f"choose another name, or invite that person with --person {person.id}",
+                reason="person_exists",
+            )
+        peer_settings.require_unbound(person, invitation.group or None)
         sponsor = tunnels.grants.table.records.get(by) if self._hubs.has_people else None
         return replace(invitation, sponsor=sponsor.holder) if sponsor else invitation
 
