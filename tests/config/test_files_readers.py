@@ -165,8 +165,11 @@ def test_a_directory_is_closed_before_a_key_is_staged_in_it(pair: Pair, monkeypa
 def admit_only_daemon(path: Path, kind: str = "access") -> None:
     """Do what `setfacl --set u::rwx,u:daemon:rx,g::-,m::rx,o::-` does."""
     named = (0x02, 5, pwd.getpwnam("daemon").pw_uid)
-    entries = ((0x01, 7, -1), named, (0x04, 0, -1), (0x10, 5, -1), (0x20, 0, -1))
-    packed = b"".join(struct.pack("<HHi", *each) for each in entries)
+    set_acl(path, [(0x01, 7, -1), named, (0x04, 0, -1), (0x10, 5, -1), (0x20, 0, -1)], kind)
+
+
+def set_acl(path: Path, entries, kind: str = "access") -> None:
+    packed = b"".join(struct.pack("<HHi", *each) for each in sorted(entries))
     os.setxattr(path, f"system.posix_acl_{kind}", struct.pack("<I", 2) + packed)
 
 
@@ -198,3 +201,15 @@ def test_a_copy_inherits_a_default_acl_and_is_installed_once(pair: Pair) -> None
     assert install(pair.config, pair.sets("main.cfg"))
     assert readers(pair.target / "main.cfg") == readers(key) | {pwd.getpwnam("daemon")[2:4]}
     assert not install(pair.config, pair.sets("main.cfg"))
+
+
+@as_root
+@pytest.mark.parametrize("closed", ["main.cfg", "."])
+@pytest.mark.parametrize("tag", [0x02, 0x08], ids=["user", "group"])
+def test_whom_an_acl_shuts_out_cannot_read_the_copy(pair: Pair, closed: str, tag: int) -> None:
+    everybody = readers(key := pair.source / "main.cfg")
+    daemon = pwd.getpwnam("daemon")
+    denied = (tag, 0, daemon.pw_uid if tag == 0x02 else daemon.pw_gid)
+    set_acl(pair.source / closed, [(0x01, 7, -1), denied, *((it, 5, -1) for it in (4, 16, 32))])
+    assert install(pair.config, pair.sets("main.cfg"))
+    assert readers(pair.target / "main.cfg") <= readers(key) < everybody
