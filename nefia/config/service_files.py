@@ -54,12 +54,12 @@ class File:
             mode = found.st_mode if as_is else acl.mode_of(file.fileno())
         mode, gid = mode & COPIED_MODE, found.st_gid
         for parent in () if as_is else _real(path).parents:
-            directory = parent.stat()
-            if directory.st_mode & stat.S_IXOTH:
+            directory, admits = parent.stat(), acl.mode_of(parent)
+            if admits & stat.S_IXOTH:
                 continue
             if mode & stat.S_IROTH:  # At most the directory's group reaches the file.
                 mode, gid = mode & stat.S_IRWXU | (mode & stat.S_IRWXO) << 3, directory.st_gid
-            if not (acl.mode_of(parent) & stat.S_IXGRP and directory.st_gid == gid):
+            if not (admits & stat.S_IXGRP and directory.st_gid == gid):
                 mode &= stat.S_IRWXU
         if gid == os.getegid() or mode & stat.S_IROTH or not mode & stat.S_IRGRP:
             return cls(content, mode)

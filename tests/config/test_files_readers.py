@@ -213,3 +213,4 @@ def test_whom_an_acl_shuts_out_cannot_read_the_copy(pair: Pair, closed: str, tag
     set_acl(pair.source / closed, [(0x01, 7, -1), denied, *((it, 5, -1) for it in (4, 16, 32))])
     assert install(pair.config, pair.sets("main.cfg"))
     assert readers(pair.target / "main.cfg") <= readers(key) < everybody
+    assert not File.read(key).mode & 0o007
