@@ -7,11 +7,18 @@ from collections import Counter
 from tests.simulation.corruptions import simulate
 
 
+def checked(seed: int) -> Counter[str]:
+    report = simulate(seed)
+    assert not report.violation, f"seed {seed}: {report.violation}"
+    return report.counts
+
+
 def test_double_corruptions_are_repaired() -> None:
     counts: Counter[str] = Counter()
     for seed in range(8):
-        report = simulate(seed)
-        assert not report.violation, f"seed {seed}: {report.violation}"
-        counts += report.counts
+        counts += checked(seed)
     assert counts["ended: repaired"] > 5
-    assert counts["allocations failed"]
+    # Only about one seed in five starves a decoder, and any change draws the schedules again.
+    assert counts["allocations failed"] or any(
+        checked(seed)["allocations failed"] for seed in range(8, 40)
+    )
