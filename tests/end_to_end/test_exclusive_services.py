@@ -118,7 +118,7 @@ def test_a_network_partition_causes_no_overlap() -> None:
 
 @pytest.mark.parametrize("mutant", MUTANTS.values(), ids=MUTANTS)
 def test_the_mutants_apply(mutant: Mutant) -> None:
-    assert planted(mutant)
+    assert all(map(planted, (mutant, *mutant.also)))
     assert mutant.kind in KINDS
 
 

@@ -18,6 +18,8 @@ class Mutant(Patch):
 
     kind: str
     raft: Mapping[str, str] = field(factory=dict)
+    also: tuple[Patch, ...] = ()
+    """These remove what would stand in for the mechanism."""
 
 
 LONG_BUDGET = {"heartbeat_timeout": "3s", "election_timeout": "3s"}
@@ -58,5 +60,6 @@ MUTANTS = {
         "    if group is not None and cgroups.is_populated(group):",
         "    return False\n    if False:",
         "guard",
+        also=(Patch("nefia/guard/watchdog.py", "yield partial(cgroups.kill, group)", "pass"),),
     ),
 }

@@ -442,7 +442,7 @@ def violation(mutant: Mutant) -> str:
     """Return the first overlap in a few failovers with the mutant, or "" if there is none."""
     kind = KINDS[mutant.kind]
     with (
-        patched_tree(mutant) as tree,
+        patched_tree(mutant, *mutant.also) as tree,
         chdir(tree),
         staged(kind.mode, on_hosts=kind.on_hosts, raft=mutant.raft) as scene,
     ):
