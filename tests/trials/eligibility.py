@@ -87,6 +87,7 @@ class Scene(Opened):
                 "address": f"{VIRTUAL_IP}/24",
                 "interface": CLIENT_SIDE,
                 "can_run": ["sh", "-c", unfit],
+                "can_run_failures": 1,  # The default would wait for up to 6 s on purpose.
             },
             {
                 "name": "life",
