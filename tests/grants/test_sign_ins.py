@@ -257,6 +257,13 @@ async def test_the_configuration_decides_who_enters_and_who_administers(office):
         await office.sign_in("ida", "it")
 
 
+async def test_a_sign_in_ends_with_its_issuer(office):
+    ida = await office.sign_in("ida", "it")
+    office.configure(issuer="https://other.example.com")
+    with refused("signed_out"):
+        await ida("me")
+
+
 async def test_the_newest_token_counts_for_all_sign_ins_of_a_person(office):
     ida = await office.sign_in("ida", "it")
     await office.sign_in("ida", "staff")
