@@ -18,6 +18,7 @@ import statistics
 import sys
 import tempfile
 import time
+from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from itertools import cycle, islice
@@ -28,7 +29,7 @@ from nefia.admin.client import AdminClient
 from nefia.base.errors import NefiaError
 from tests.end_to_end.cluster import paused
 from tests.end_to_end.readme_hub import HubNode, ReadmeHub
-from tests.processes import anonymous_kib, open_files
+from tests.processes import anonymous_kib
 from tests.waiting import at_leisure
 
 SETTINGS = {
@@ -47,7 +48,7 @@ SPARE_THREADS = 2
 
 class Size(NamedTuple):
     kib: int
-    descriptors: int
+    descriptors: Counter[str]
     threads: int
 
 
@@ -61,8 +62,19 @@ def sample(nodes: Sequence[HubNode]) -> Sample:
         for job, pid in node.processes().items():
             with suppress(OSError, StopIteration):  # It was a check, and has ended.
                 threads = len(os.listdir(f"/proc/{pid}/task"))
-                sizes[f"{node.node_id} {job}"] = Size(anonymous_kib(pid), open_files(pid), threads)
+                sizes[f"{node.node_id} {job}"] = Size(anonymous_kib(pid), open_kinds(pid), threads)
     return sizes
+
+
+def open_kinds(pid: int) -> Counter[str]:
+    """Count a process's descriptors, the sockets by protocol."""
+
+    def kind(descriptor: Path) -> str:
+        with suppress(OSError):
+            return os.getxattr(descriptor, "system.sockprotoname").rstrip(b"\0").decode()
+        return "file"
+
+    return Counter(map(kind, Path(f"/proc/{pid}/fd").iterdir()))
 
 
 def work(hub: ReadmeHub, until: float) -> int:
@@ -130,7 +142,8 @@ FAULTS: Sequence[Callable[[ReadmeHub, HubNode], None]] = (
 def judge(samples: Sequence[Sample]) -> list[str]:
     """Print the last two thirds side by side, and return what has grown.
 
-    A node has more descriptors and processes while it leads or answers, so their minima count.
+    A node has more processes while it leads, so their minimum counts. Sockets come and go, such as
+    one for the datagrams to each member, so it takes a leak to raise both ends of their range.
     """
     third = len(samples) // 3
     before, after = samples[-2 * third : -third], samples[-third:]
@@ -140,11 +153,14 @@ def judge(samples: Sequence[Sample]) -> list[str]:
     print("\n| process | anonymous KiB | descriptors | threads |\n|---|---|---|---|")
     for name in lasting(samples):
         old, new = (typical([each[name] for each in part]) for part in (before, after))
-        print(f"| {name} | {' | '.join(f'{a} to {b}' for a, b in zip(old, new, strict=True))} |")
+        shown = ((it.kib, it.descriptors.total(), it.threads) for it in (old, new))
+        print(f"| {name} | {' | '.join(f'{a} to {b}' for a, b in zip(*shown, strict=True))} |")
         if new.kib > old.kib + MAX_GROWTH_KIB:
             grown.append(f"the memory of {name}")
-        if new.descriptors > old.descriptors:
-            grown.append(f"the number of descriptors of {name}")
+        for kind in sorted(new.descriptors):
+            then, now = ([it[name].descriptors[kind] for it in part] for part in (before, after))
+            if min(now) > min(then) and max(now) > max(then):
+                grown.append(f"the number of {kind} descriptors of {name}")
         if new.threads > old.threads + SPARE_THREADS:
             grown.append(f"the number of threads of {name}")
     return grown
@@ -157,7 +173,7 @@ def lasting(samples: Sequence[Sample]) -> list[str]:
 
 def typical(sizes: Sequence[Size]) -> Size:
     kib, descriptors, threads = zip(*sizes, strict=True)
-    return Size(statistics.median_low(kib), min(descriptors), min(threads))
+    return Size(statistics.median_low(kib), min(descriptors, key=Counter.total), min(threads))
 
 
 def soak(hub: ReadmeHub, failovers: int, every_seconds: float) -> list[str]:
@@ -171,7 +187,7 @@ def soak(hub: ReadmeHub, failovers: int, every_seconds: float) -> list[str]:
         changes += work(hub, max(began + number * every_seconds, time.monotonic() + 1))
         samples.append(sample(judged))
         shown = (
-            f"{name} {size.kib}/{size.descriptors}"
+            f"{name} {size.kib}/{size.descriptors.total()}"
             for name, size in samples[-1].items()
             if name.endswith(("daemon", "guard"))
         )
