@@ -273,20 +273,22 @@ class Raft:
         if is_possible and node_id in self.log.configuration.ids:
             self._follow_later_term(node_id, term, None)
 
-    def transfer(self, now: float, target: str) -> None:
-        """Start a leadership transfer to `target` (3.10).
+    def transfer(self, now: float, target: str, extra_seconds: float = 0.0) -> None:
+        """Start a leadership transfer to `target` (3.10), with extra time for a slow disk.
 
         Proposals are refused until a new leader is elected or `TransferAborted` is reported. Raises
         NotLeader, ChangeInProgress, NotMember or PeerUnreachable.
         """
-        self._require_leader(now).begin_transfer(target)
+        self._require_leader(now).begin_transfer(target, extra_seconds)
 
-    def resign(self, now: float, reason: Cause, successor: str | None = None) -> None:
+    def resign(
+        self, now: float, reason: Cause, successor: str | None = None, extra_seconds: float = 0
+    ) -> None:
         """Step down for good, if this node leads, and have another campaign at once."""
         if not self._advance_clock(now):
             return
         if self.leader:
-            self.leader.resign(reason, successor)
+            self.leader.resign(reason, successor, extra_seconds)
         self.forbid_resumption()
 
     def forbid_resumption(self) -> None:

@@ -63,6 +63,8 @@ class Election:
         """True if the last leader has given up, or its process seems to have ended."""
         self.predecessors_end_at = -math.inf
         """When the tenures of all earlier leaders end, according to the votes so far (`timing`)."""
+        self.successor_due = -math.inf
+        """Until then, the successor that this node has named may be storing its own vote."""
         self._raft = raft
         self._random = random
         self._campaign: _Campaign | None = None
@@ -166,7 +168,8 @@ class Election:
 
     def leader_heard(self) -> None:
         self.leader_lost = False
-        self._lost_rounds, self._back_off_until = 0, -math.inf
+        self._lost_rounds = 0
+        self._back_off_until = self.successor_due = -math.inf
         self.reset_timer()
 
     def end_campaign(self) -> None:
@@ -345,6 +348,7 @@ class Election:
             and not raft.disk_is_stalled  # It could not store the vote that it promises.
             and raft.durability.hard_state_is_durable
             and not (self._ballot and raft.now < self._back_off_until)
+            and raft.now >= self.successor_due
             and message.term >= raft.term
             and raft.repair.is_up_to_date(message.last_log_index, message.last_log_term)
         )

@@ -302,8 +302,11 @@ class Leader:
         say_resigned(self.raft)
         self.raft.become_follower(self.raft.term, None, reason)
 
-    def resign(self, reason: Cause, successor: str | None = None) -> None:
-        """Step down and tell the best follower to campaign at once. This needs no disk write."""
+    def resign(self, reason: Cause, successor: str | None = None, extra_seconds: float = 0) -> None:
+        """Step down and tell the best follower to campaign at once. This needs no disk write.
+
+        For `extra_seconds`, this node helps no rival of `successor`, whose disk may be slow.
+        """
         target = successor or self.best_follower()
         if target is None:
             self._give_up(reason)
@@ -311,7 +314,8 @@ class Leader:
             self._send_timeout_now(target)
             self.raft.become_follower(self.raft.term, None, reason)
         if successor:  # If that one is not elected, any other should still come before this node.
-            self.raft.election.due += 2 * self.raft.options.heartbeat_timeout
+            self.raft.election.due += 2 * self.raft.options.heartbeat_timeout + extra_seconds
+            self.raft.election.successor_due = self.raft.now + extra_seconds
 
     # Replication (paper 5.3).
 
@@ -605,7 +609,7 @@ class Leader:
 
     # Leadership transfer (3.10).
 
-    def begin_transfer(self, target: str) -> None:
+    def begin_transfer(self, target: str, extra_seconds: float) -> None:
         if self._transfer or self.changing:
             raise ChangeInProgress("another membership change or transfer is in progress")
         if target not in self._voters or target == self.raft.node_id:
@@ -613,7 +617,7 @@ class Leader:
         if not self.repairs.counts(target):
             raise PeerUnreachable(f"{target} is still repairing its corrupt log")
         deadline = self.raft.now + self.raft.options.election_timeout
-        self._transfer = _Transfer(target, deadline)
+        self._transfer = _Transfer(target, deadline + extra_seconds)
         self._send_batch()
         self._advance_transfer()
 

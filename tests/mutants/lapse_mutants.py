@@ -99,8 +99,8 @@ LAPSE_MUTANTS = (
         7,
         "a term is resumed after giving up or a failed disk",
         CORE,
-        "            self.leader.resign(reason, successor)\n        self.forbid_resumption()\n",
-        "            self.leader.resign(reason, successor)\n",
+        "resign(reason, successor, extra_seconds)\n        self.forbid_resumption()\n",
+        "resign(reason, successor, extra_seconds)\n",
     ),
     _mutant(
         21,

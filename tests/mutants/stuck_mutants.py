@@ -49,7 +49,7 @@ STUCK_MUTANTS = (
     _mutant(
         "the leader resigns for a voter that is as stuck",
         "leader_placement",
-        "resign(move.cause, move.to.node_id)",
+        "resign(move.cause, move.to.node_id, seconds)",
         "resign(move.cause)",
         "the_successor_is_one_that_could_commit",
     ),

@@ -25,6 +25,31 @@ async def test_survivors_with_slow_disks_take_over(services, nodes, slow, sync):
     assert not services.lives.overlaps()
 
 
+@pytest.fixture
+async def slow_standby(nodes, nursery):
+    """The only other server is slower than the witness."""
+    nodes.witnesses = {"n3"}
+    services = await form(nodes, nursery)
+    nodes.disks["n2"].sync_seconds = 1.2
+    return services
+
+
+async def test_a_witness_does_not_overtake_a_slow_successor(slow_standby, nodes):
+    for _ in range(MAX_CUTS + 4):
+        nodes.isolate("n1")
+        await trio.sleep(0.7)
+        nodes.heal()
+        await trio.sleep(2.3)
+    await nodes.until(lambda: serving(slow_standby) == {"n2"}, 15)
+    assert not slow_standby.lives.overlaps()
+
+
+async def test_an_unfit_leader_hands_over_to_a_slow_standby(slow_standby, nodes):
+    slow_standby.links_down["n1"].set(True)
+    await nodes.until(lambda: serving(slow_standby) == {"n2"}, 27)
+    assert not slow_standby.lives.overlaps()
+
+
 async def test_a_leader_whose_link_flaps_gives_way_for_good(services, nodes):
     async def flap(times):
         for _ in range(times):

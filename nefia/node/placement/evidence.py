@@ -80,7 +80,9 @@ class Evidence:
         written = raft.durability.durable_index
         is_slower = self._timers.held("slower", written < raft.commit_index and [written])
         if raft.disk_is_stalled and (survey.is_disk_stalled or is_slower >= self._timeout / 2):
-            return causes.WriteStalled(), steady
+            # A disk that is only slow is better than a server that has just failed.
+            fit = [peer for peer in steady if heard[peer].reach.offers >= UNKNOWN.fitness]
+            return causes.WriteStalled(), steady if survey.is_disk_stalled else fit
         if survey.own.is_stuck and (cause := survey.why_no_commit(raft.node_id)):
             # If this node's failed survey is the older one, a shared fault may just have ended.
             latest = survey.began_at + self._timeout / 2

@@ -78,7 +78,8 @@ class LeaderPlacement:
             move = self._transfers.survey.own.has_fault and self.decision
             if isinstance(move, Move) and move.is_forced and not raft.leader.transfer_sent:
                 _log.warning("leader_cannot_commit", to=move.to.node_id, reason=str(move.cause))
-                self._replica.resign(move.cause, move.to.node_id)
+                seconds = 2 * self._transfers.survey.write_seconds  # A write may be pending.
+                self._replica.resign(move.cause, move.to.node_id, seconds)
             is_calm = not move and clock.now() - raft.writing_since < timeout / 2
             with clock.deadline_scope(next_tick(clock, timeout / (2 if is_calm else 20))):
                 await self._replica.noticed.wait()

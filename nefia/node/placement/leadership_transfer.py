@@ -78,7 +78,8 @@ class LeadershipTransfer:
         async with services_stopped(self.replica, self.services(), str(cause)):
             stopped = self.clock.now()
             to = to or self._successor(enough) or target
-            phases = await self._run_transfer(to, LEAVING_SECONDS if leaves else TRANSFER_SECONDS)
+            seconds = LEAVING_SECONDS if leaves else TRANSFER_SECONDS
+            phases = await self._run_transfer(to, seconds, seconds if is_patient else 0.0)
         before = {
             "record_ms": _milliseconds(recorded - asked),
             "stop_ms": _milliseconds(stopped - recorded),
@@ -183,14 +184,16 @@ class LeadershipTransfer:
         voters = dict.fromkeys(self._able_to_lead(enough), 0)
         return successor_among(voters, self.replica.raft.eligibility)
 
-    async def _run_transfer(self, target: str, seconds: float) -> dict[str, int]:
+    async def _run_transfer(
+        self, target: str, seconds: float, extra_seconds: float
+    ) -> dict[str, int]:
         """Run the Raft transfer within `seconds`. Return its phases in milliseconds."""
         raft = self.replica.raft
         began = self.clock.now()
         await self.replica.until(lambda: raft.leader is None or not raft.leader.changing, seconds)
         self.replica.require_leader()
         term = raft.term
-        await self.replica.ask(lambda now: raft.transfer(now, target))
+        await self.replica.ask(lambda now: raft.transfer(now, target, extra_seconds))
 
         def decided() -> bool:
             return raft.leader is None or raft.leader.transfer_sent or not raft.leader.transferring

@@ -169,9 +169,9 @@ class Replica:
             self._inputs.append(lambda now: self.raft.learn_term(now, node_id, term))
             self._run_pass()
 
-    def resign(self, reason: Cause, successor: str | None = None) -> None:
+    def resign(self, reason: Cause, successor: str | None = None, extra_seconds: float = 0) -> None:
         """Step down in the next pass, if this node leads. By default the best voter follows."""
-        self.post(lambda now: self.raft.resign(now, reason, successor))
+        self.post(lambda now: self.raft.resign(now, reason, successor, extra_seconds))
 
     async def ask(self, action: Callable[[float], T]) -> T:
         """Like `post`, but wait for the action and return its result or raise its error."""
