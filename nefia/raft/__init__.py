@@ -6,8 +6,8 @@ This package uses no event loop, clock, file, socket or logger, and its randomne
     entries, configuration, messages   the values that are stored and sent
     quorum, log, timing                majorities; the log; timeouts, leases and epochs
     core                               `Raft`: terms, roles and the inputs
-    election, follower, leader         the behaviour of each role
-    progress                           the leader's view of one follower's log
+    election, follower, leader, lapse  the behaviour of each role
+    progress, pacing                   the leader's view of one follower's log; when it sends
     durability, effects                the interface to the disk and to the driver
     leader_preference                  the order in which voters are preferred as leader
     removal                            how a node learns that it was removed

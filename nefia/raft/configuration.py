@@ -148,10 +148,6 @@ class Configuration:
             return None
         return member
 
-    def is_voter(self, node_id: str) -> bool:
-        member = self.get(node_id)
-        return member is not None and member.voter
-
     @cached_property
     def size_bytes(self) -> int:
         """The size charged for this configuration (see `ITEM_BYTES`)."""

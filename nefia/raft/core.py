@@ -195,7 +195,7 @@ class Raft:
             return "Removed"
         if not self.is_initialized:
             return "Uninitialized"
-        if not self.log.configuration.is_voter(self.node_id):
+        if self.node_id not in self.log.configuration.voters:
             return "Learner"
         return "Follower" if self.role is Role.FOLLOWER else "Candidate"
 
@@ -424,9 +424,7 @@ class Raft:
         If it was the leader, campaign without waiting for the timeout. Other voters grant their
         votes only if they have lost it too, and safety does not depend on its being dead.
         """
-        if not self._advance_clock(now):
-            return
-        if node_id == self.leader_id:
+        if self._advance_clock(now) and node_id == self.leader_id:
             self.election.lose_leader()
 
     def peers_tried(self, now: float) -> None:
@@ -576,10 +574,9 @@ class Raft:
         if term > self.term:
             self.update_hard_state(term=term, vote=None)
         old = self.role
-        if leader_id is not None or old is Role.LEADER:
-            self.campaign_cause = None
         self._become(Role.FOLLOWER, reason, leader_id)
         if leader_id is not None or old is Role.LEADER:
+            self.campaign_cause = None
             self.election.reset_timer()
         elif old is not Role.FOLLOWER:
             self.election.retry_soon()
@@ -615,8 +612,7 @@ class Raft:
     def vote_for(self, candidate: str) -> None:
         """Cast this term's one vote (paper 5.2)."""
         assert self.hard_state.vote in (None, candidate)
-        if self.hard_state.vote is None:
-            self.update_hard_state(vote=candidate)
+        self.update_hard_state(vote=candidate)
 
     def store_tenure(self, tenure_ms: int, *, clear: bool = False) -> None:
         """Keep the longer of this tenure and the stored one, or with `clear` this one alone."""
@@ -713,8 +709,6 @@ class Raft:
                     self.repair.term_rejected(message.term)
             case Heartbeat():
                 self._follower.answer_alive(message.sender, round_=0)
-            case _:
-                pass
 
     def _follow(self, message: AppendEntries | InstallSnapshot | Heartbeat) -> None:
         """Process a message of this term's leader, unless it is late and would stop an election."""

@@ -13,9 +13,7 @@ from nefia.raft.log import Log
 from nefia.raft.messages import Message
 
 MAX_WITHHELD_MESSAGES = 4096
-"""The limit while a disk stalls. The oldest messages are dropped, as the network might drop
-them.
-"""
+"""The limit while a disk stalls. The oldest messages are dropped, as a network might do too."""
 
 
 class Durability:
@@ -39,10 +37,8 @@ class Durability:
         """The version at which the log last changed."""
         self._withheld: list[tuple[int, Message]] = []
         """The messages held back, each with the version that it waits for."""
-        self._sequence = 0
-        """The number of the newest write."""
         self._out_version = 0
-        """The version that the pending write makes durable."""
+        """The version that the pending write makes durable, which is also its `sequence`."""
         self._out_last_index = 0
         """The last entry that the pending write makes durable. Truncating the log lowers it."""
         # The content of the next write.
@@ -103,9 +99,8 @@ class Durability:
         if self.in_flight_since is not None or self._version == self._durable_version:
             return None
         first = self._log_changed_from
-        self._sequence += 1
         write = Write(
-            sequence=self._sequence,
+            sequence=self._version,
             hard_state=hard_state if self._hard_state_changed else None,
             entries=() if first is None else log.from_index(first),
             snapshot=self._snapshot,
@@ -123,7 +118,7 @@ class Durability:
     def persisted(self, sequence: int, term: int) -> list[Message]:
         """Complete the pending write and return the messages of `term` that waited for it."""
         assert self.in_flight_since is not None
-        assert sequence == self._sequence
+        assert sequence == self._out_version
         self.in_flight_since = None
         self._durable_version = self._out_version
         self.durable_index = max(self.durable_index, self._out_last_index)

@@ -1,6 +1,4 @@
-"""The follower's side of replication (paper 5.3) and of snapshot installation (dissertation
-5.3).
-"""
+"""The follower's side of replication (paper 5.3) and of snapshots (dissertation 5.3)."""
 
 from __future__ import annotations
 

@@ -67,15 +67,6 @@ DEPARTURE_TIMEOUTS = 10
 
 
 @frozen
-class _Read:
-    """A pending read. It may be answered at `index` once a majority has answered `round`."""
-
-    token: int
-    index: int
-    round: int
-
-
-@frozen
 class _Transfer:
     """A leadership transfer in progress."""
 
@@ -108,9 +99,7 @@ class Leader:
         self.may_resume = True
         """False if a lapse of its lease is to be final."""
         self.term_start = raft.log.last_index + 1
-        """The index of its first entry. Reads and membership changes wait for its
-        commit.
-        """
+        """The index of its first entry. Reads and membership changes wait for its commit."""
         self.began_at = raft.now
         """When the election was won, or the term resumed."""
         self.predecessors_end_at = raft.election.predecessors_end_at
@@ -121,8 +110,8 @@ class Leader:
         self.repairs = RepairCoordinator(self)
         self.pacer = Pacer(self)
         self._departures: dict[str, _Departure] = {}
-        self._reads: deque[_Read] = deque()
-        """Pending reads, in the order of their rounds."""
+        self._reads: deque[tuple[int, ReadReady]] = deque()
+        """Pending reads in order, each with the round that a majority must answer first."""
         self._transfer: _Transfer | None = None
         """While it is set, proposals and membership changes are refused."""
         self._heartbeat_due = self._repeat_due = self._silent_due = raft.now
@@ -225,7 +214,7 @@ class Leader:
         now, interval = self.raft.now, self.raft.options.heartbeat_interval
         self._silent_due, since = now + interval, now - SILENT_HEARTBEATS * interval
         for node_id, progress in self.progress.items():
-            if (progress.heard_at or progress.tracked_since) < since:
+            if (progress.heard_at or progress.heard_since) < since:
                 self._send_heartbeat(node_id)
 
     def _send_heartbeat(self, node_id: str) -> None:
@@ -514,16 +503,15 @@ class Leader:
     def read(self, token: int) -> None:
         """Queue a read for the next round. A round confirms only reads that arrived before it."""
         index = max(self.raft.commit_index, self.term_start)
-        self._reads.append(_Read(token, index, self.rounds.latest + 1))
+        self._reads.append((self.rounds.latest + 1, ReadReady(token, index)))
         if self._is_confirmed:
             self._begin_round()
 
     def _answer_reads(self) -> None:
         if self.raft.commit_index < self.term_start:
             return  # The leader does not know yet what its predecessors committed.
-        while self._reads and self._reads[0].round <= self._confirmed_round:
-            read = self._reads.popleft()
-            self.raft.effects.reads.append(ReadReady(read.token, read.index))
+        while self._reads and self._reads[0][0] <= self._confirmed_round:
+            self.raft.effects.reads.append(self._reads.popleft()[1])
         if self._reads and self._is_confirmed:
             self._begin_round()
 
@@ -573,7 +561,7 @@ class Leader:
         for node_id in sorted(others):
             if self._departures.pop(node_id, None):
                 del self.progress[node_id]  # It may return with an empty log.
-            self.progress.setdefault(node_id, Progress(index, tracked_since=self.raft.now))
+            self.progress.setdefault(node_id, Progress(index, heard_since=self.raft.now))
         for node_id in sorted(self.progress.keys() - others):
             self._departures.setdefault(node_id, _Departure(index))
 
@@ -582,7 +570,7 @@ class Leader:
         for node_id, departure in self._departures.items():
             self._departures[node_id] = evolve(departure, deadline=limit)
             self._replicate(node_id, self.progress[node_id])
-        if not self.raft.log.configuration.is_voter(self.raft.node_id):
+        if self.raft.node_id not in self._voters:
             self.resign(causes.NoLongerVoter())  # 4.2.2
 
     def _drop_departures(self) -> None:

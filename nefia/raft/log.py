@@ -90,9 +90,7 @@ class Log:
         return self.base_term if term is None else term
 
     def is_up_to_date(self, last_index: int, last_term: int) -> bool:
-        """Return whether a log with this end is at least as up to date as this one (paper
-        5.4.1).
-        """
+        """Return whether a log with this end is at least as up to date (paper 5.4.1)."""
         return (last_term, last_index) >= (self.last_term, self.last_index)
 
     def newest_at_most(self, index: int, term: int) -> tuple[int, int]:

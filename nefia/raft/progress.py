@@ -39,12 +39,10 @@ class Progress:
     mode: Mode = Mode.PROBE
     acked_round: int = 0
     """The newest round that the follower has answered. It never decreases."""
-    tracked_since: float = 0.0
-    """When the leadership began or the follower was added, on the leader's clock."""
     heard_at: float | None = None
     """When the follower last answered, on the leader's clock. None if it has not yet."""
     heard_since: float = 0.0
-    """Since when it has answered without a pause as long as a lease."""
+    """Since when it has answered without a pause as long as a lease, or else has been tracked."""
     replied_at: float = 0.0
     """When it last said how far its log reaches, or else `heard_since`."""
     is_stalled: bool = False
@@ -135,25 +133,20 @@ class Progress:
         self.next_index = max(self.next_index, index + 1)
         return advanced
 
-    def refused(self, prev_log_index: int, next_index: int, round_: int = 0) -> bool:
+    def refused(self, prev_log_index: int, next_index: int, round_: int = 0) -> None:
         """Note that the follower's log differs at `prev_log_index`, and probe from `next_index`.
 
-        Returns False for a stale refusal. A refusal at or below `match_index` is normally stale,
+        A stale refusal is ignored. A refusal at or below `match_index` is normally stale,
         and acting on it would cause a storm of refusals. If it answers a round later than the
         match, however, the follower has lost entries to corruption.
         """
         if prev_log_index <= self.match_index:
             if round_ <= self._matched_round:
-                return False
+                return
             self.match_index = 0
-        match self.mode:
-            case Mode.SNAPSHOT:
-                return False
-            case Mode.PROBE if prev_log_index != self.next_index - 1:
-                return False
-            case _:
-                self._probe_from(max(self.match_index + 1, min(next_index, prev_log_index)))
-                return True
+        answers_probe = self.mode is Mode.PROBE and prev_log_index == self.next_index - 1
+        if answers_probe or self.mode is Mode.REPLICATE:
+            self._probe_from(max(self.match_index + 1, min(next_index, prev_log_index)))
 
     def lost_messages(self) -> None:
         """Assume that the messages in flight are lost, and probe the follower's position again."""

@@ -108,9 +108,7 @@ class _Suspicion:
 
 
 class SelfRepair:
-    """Restricts a node whose log is corrupt. The durable part of its state is
-    `HardState.repair`.
-    """
+    """Restricts a node whose log is corrupt. Its durable state is `HardState.repair`."""
 
     def __init__(self, raft: Raft, random: Random, *, lacks_snapshot: bool) -> None:
         self._raft = raft

@@ -49,9 +49,7 @@ REPEATS_PER_HEARTBEAT = 4
 """A heartbeat that no majority has answered is repeated this often until the next is due."""
 
 ELECTION_SPREAD = 0.15
-"""The random part of an election timeout, as a fraction of it. It is small, as retries are
-quick.
-"""
+"""The random part of an election timeout, as a fraction of it. It is small: retries are quick."""
 
 FIRST_CHOICE_SPREAD = (0.002, 0.01)
 OTHERS_SPREAD = (0.03, ELECTION_SPREAD)
@@ -128,10 +126,9 @@ class Rounds:
         """Each round that may still extend the lease, with its start. There are few, because
         heartbeats are regular and reads share rounds."""
 
-    def begin(self, now: float) -> int:
+    def begin(self, now: float) -> None:
         self.latest += 1
         self._begun.append((self.latest, now))
-        return self.latest
 
     def begun_at(self, round_: int) -> float | None:
         """Return when the newest known round up to `round_` began, and forget the earlier ones."""

@@ -60,7 +60,7 @@ async def test_a_joined_node_keeps_the_edits_since_the_last_push():
         assert (await nefia(*words)).exit_code == 0
         await new.start()
         await soon(lambda: new.node.status().config_version == ConfigVersions(cluster=1, node=1))
-        await soon(lambda: first.node.configuration.is_voter("node-4"))
+        await soon(lambda: "node-4" in first.node.configuration.voters)
         config = load(Path(new.setup.config), state_dir=None, environ={}, is_root=True)
         assert config.services[0].token_file.read_text() == "n" * 40 != TOKEN
         events = (await first.ask("history"))["events"]

@@ -71,8 +71,8 @@ CORRUPTION_MUTANTS = (
         20,
         "the leader believes that what was stored is there for ever",
         PROGRESS,
-        "            if round_ <= self._matched_round:\n                return False\n",
-        "            return False\n",
+        "            if round_ <= self._matched_round:\n                return\n",
+        "            return\n",
         REPAIR_TESTS,
     ),
 )

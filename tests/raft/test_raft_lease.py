@@ -16,7 +16,9 @@ from tests.raft.raft_cluster import Cluster, members
 def test_a_round_is_found_by_the_newest_that_is_not_after_it() -> None:
     rounds = Rounds()
     assert rounds.begun_at(0) is None
-    assert [rounds.begin(at) for at in (1.0, 2.0, 3.0)] == [1, 2, 3]
+    for at in (1.0, 2.0, 3.0):
+        rounds.begin(at)
+    assert rounds.latest == 3
     assert rounds.begun_at(1) == 1.0
     assert rounds.begun_at(2) == 2.0
     assert rounds.begun_at(7) == 3.0

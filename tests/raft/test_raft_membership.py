@@ -117,11 +117,11 @@ def test_a_learner_that_has_caught_up_becomes_a_voter() -> None:
     leader.change(cluster.now, leader.log.configuration.with_member(learner("d")))
     cluster.deliver()
     cluster.pass_time(0.5)
-    assert leader.log.configuration.is_voter("d")
+    assert "d" in leader.log.configuration.voters
     member = leader.log.configuration.get("d")
     assert member
     assert not member.promote
-    assert cluster["d"].log.configuration.is_voter("d")
+    assert "d" in cluster["d"].log.configuration.voters
 
 
 @pytest.mark.parametrize(("promote", "instance"), [(False, "d.0"), (True, "")])
@@ -133,7 +133,7 @@ def test_a_learner_that_is_not_to_be_promoted_or_was_never_seen_stays_one(
     cluster = Cluster(configuration)
     leader = cluster.elect("a")
     cluster.pass_time(1.0)
-    assert not leader.log.configuration.is_voter("d")
+    assert "d" not in leader.log.configuration.voters
 
 
 def test_a_learner_neither_counts_nor_campaigns() -> None:

@@ -80,26 +80,28 @@ def test_a_late_answer_takes_nothing_back() -> None:
 def test_a_refusal_moves_the_probe_back() -> None:
     progress = Progress(next_index=50)
     progress.sent(55, 1, 0.0)
-    assert progress.refused(49, 8)
+    progress.refused(49, 8)
     assert (progress.next_index, progress.may_send) == (8, True)
 
 
 def test_a_refusal_of_another_position_is_ignored() -> None:
     progress = Progress(next_index=50)
     progress.sent(55, 1, 0.0)
-    assert not progress.refused(30, 8)
+    progress.refused(30, 8)
     assert (progress.next_index, progress.may_send) == (50, False)
 
 
 def test_a_refusal_never_moves_the_probe_forward() -> None:
     progress = Progress(next_index=50)
-    assert progress.refused(49, 70)
+    progress.refused(49, 70)
     assert progress.next_index == 49
 
 
 def test_a_refusal_of_what_was_acknowledged_is_ignored() -> None:
     for progress in (replicating(10), Progress(next_index=11, match_index=10)):
-        assert not progress.refused(10, 3)
+        mode = progress.mode
+        progress.refused(10, 3)
+        assert progress.mode is mode
         assert (progress.match_index, progress.next_index) == (10, 11)
 
 
@@ -107,7 +109,7 @@ def test_a_refusal_in_the_pipeline_starts_over_above_the_match() -> None:
     progress = replicating(10)
     progress.sent(11, 1, 0.0)
     progress.sent(12, 1, 0.0)
-    assert progress.refused(11, 3)
+    progress.refused(11, 3)
     assert (progress.mode, progress.next_index) == (Mode.PROBE, 11)
     assert progress.unanswered_since() is None
 
@@ -117,7 +119,8 @@ def test_a_snapshot_stops_everything_until_it_is_installed() -> None:
     progress.begin_snapshot()
     progress.snapshot = SnapshotMeta(40, 3, Configuration(), 1)
     assert not progress.may_send
-    assert not progress.refused(9, 1)
+    progress.refused(9, 1)
+    assert progress.mode is Mode.SNAPSHOT
     progress.matched(10)
     assert not progress.may_send
     progress.matched(40)

@@ -32,7 +32,7 @@ def silent(raft: Raft, now: float, seconds: float) -> Iterator[str]:
         return
     for node_id in sorted(raft.log.configuration.ids & leader.progress.keys()):
         progress = leader.progress[node_id]
-        since = progress.tracked_since if progress.heard_at is None else progress.heard_at
+        since = progress.heard_since if progress.heard_at is None else progress.heard_at
         if now - since > seconds:
             yield node_id
 

@@ -110,7 +110,9 @@ class LeadershipTransfer:
             while not self._has_caught_up(to, enough) or raft.commit_index < enough:
                 await sleep(self.clock, POLL_SECONDS)
         target = to or self._successor(enough)
-        self._require_working_disks(enough)
+        voters, stalled = raft.log.configuration.voters, self._stalled
+        if raft.commit_index < enough and len(voters - stalled) < majority(voters):
+            raise _no_quorum(f"the disk has stalled on {', '.join(sorted(stalled))}")
         if target is None or not self._has_caught_up(target, enough):
             self.replica.require_leader()
             raise PeerUnreachable(
@@ -118,10 +120,7 @@ class LeadershipTransfer:
                 hint="see nefia cluster members -o wide",
             )
         if raft.commit_index < enough:
-            cause = self.survey.why_stuck() or "no majority stores new entries"
-            raise NoQuorum(
-                f"{cause}, so this node stays the leader", hint="see nefia cluster status"
-            )
+            raise _no_quorum(self.survey.why_stuck() or "no majority stores new entries")
         eligible = followers.eligible(raft, self.clock.now(), enough)
         if able and eligible and target not in eligible:
             raise CannotServe(
@@ -143,17 +142,6 @@ class LeadershipTransfer:
     def _stalled(self) -> frozenset[str]:
         leader = self.replica.raft.leader
         return leader.stalled_voters if leader else frozenset()
-
-    def _require_working_disks(self, enough: int) -> None:
-        """Raise NoQuorum if stalled disks keep the index `enough` from being committed."""
-        raft, stalled = self.replica.raft, self._stalled
-        voters = raft.log.configuration.voters
-        if enough > raft.commit_index and len(voters - stalled) < majority(voters):
-            raise NoQuorum(
-                f"the disk has stalled on {', '.join(sorted(stalled))}, so this node stays the "
-                "leader",
-                hint="see nefia cluster status",
-            )
 
     def _has_caught_up(self, to: str | None, enough: int) -> bool:
         """Return whether `to` has reached `enough`. None stands for any voter of the best rank."""
@@ -223,6 +211,10 @@ class LeadershipTransfer:
             "catch_up_ms": _milliseconds(caught_up - began),
             "election_ms": _milliseconds(self.clock.now() - caught_up),
         }
+
+
+def _no_quorum(cause: Cause | str) -> NoQuorum:
+    return NoQuorum(f"{cause}, so this node stays the leader", hint="see nefia cluster status")
 
 
 def _milliseconds(seconds: float) -> int:

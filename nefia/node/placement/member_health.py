@@ -386,9 +386,7 @@ class MemberHealth:
     def refresh(self) -> None:
         """Derive the eligibility of all members again."""
         raft = self._replica.raft
-        eligibility = {
-            node_id: self._eligibility_of(node_id) for node_id in raft.log.configuration.ids
-        }
+        eligibility = {it: self.eligibility_with(it, self.report_of(it)) for it in self.members}
         if eligibility != raft.eligibility:
             before, raft.eligibility = raft.eligibility, eligibility
             self.notify()
@@ -401,14 +399,10 @@ class MemberHealth:
         self.changed.set()
         self.changed = trio.Event()
 
-    def _eligibility_of(self, node_id: str) -> Eligibility:
-        report = self.report_of(node_id)
+    def eligibility_with(self, node_id: str, report: HealthReport | None) -> Eligibility:
+        """Return the eligibility that the member has with this report."""
         if report is None:
             return Eligibility(Ability.UNFIT, cause=causes.NotReported(), failed=NOT_COUNTED)
-        return self.eligibility_with(node_id, report)
-
-    def eligibility_with(self, node_id: str, report: HealthReport) -> Eligibility:
-        """Return the eligibility that the member has with this report."""
         ability, cause = self._assess(node_id, report)
         failed = report.failed
         if report.reason and failed == NONE_FAILED:  # It runs an earlier version.
