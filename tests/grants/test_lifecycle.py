@@ -28,14 +28,14 @@ async def restore_alone(cluster) -> None:
     await cluster.start("n1")
 
 
-@pytest.mark.parametrize("begin_anew", [recover_alone, restore_alone])
-async def test_a_new_beginning_voids_grants_and_keeps_rules(three, begin_anew):
+@pytest.mark.parametrize("start_over", [recover_alone, restore_alone])
+async def test_a_new_beginning_voids_grants_and_keeps_rules(three, start_over):
     await three.tunnel("access_allow", group="office", to=["hub"])
     anna, link = await three.invite("anna"), await three.link()
     ada, bob = await three.admin(), await three.sign_in("bob")
     await bob.add_device("phone")
     rules = await three.tunnel("access")
-    await begin_anew(three.cluster)
+    await start_over(three.cluster)
     for use in (anna.use, partial(link, "use_link")):
         with refused("bad_link"):
             await use()

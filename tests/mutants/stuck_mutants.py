@@ -95,7 +95,7 @@ STUCK_MUTANTS = (
     _mutant(
         "a voter counts although its answers are lost",
         "reach",
-        "not self._hears(asker)",
+        "not self.hears(asker)",
         "False",
         "writes_return_soon_if_only_the_leaders_datagrams_pass",
         "lasting_faults",
@@ -105,7 +105,7 @@ STUCK_MUTANTS = (
     _mutant(
         "a partition is taken for a black hole",
         "reach",
-        "if not self._hears(peer):",
+        "if not self.hears(peer):",
         "if False:",
         "a_partition_that_swallows_a_probe_is_no_black_hole",
     ),

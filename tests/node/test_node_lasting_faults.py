@@ -3,6 +3,7 @@
 import pytest
 import trio
 
+from nefia.api.remarks import causes
 from tests.node.test_node_stuck import form, serving
 from tests.simulation.availability.bounds import MAX_CUTS, Bounds
 
@@ -34,14 +35,50 @@ async def slow_standby(nodes, nursery):
     return services
 
 
-async def test_a_witness_does_not_overtake_a_slow_successor(slow_standby, nodes):
-    for _ in range(MAX_CUTS + 4):
+async def flap(nodes, times, writes=0):
+    """Cut n1 off for 0.7 s in every 3 s, with so many writes between two cuts."""
+    for _ in range(times):
         nodes.isolate("n1")
         await trio.sleep(0.7)
         nodes.heal()
-        await trio.sleep(2.3)
-    await nodes.until(lambda: serving(slow_standby) == {"n2"}, 15)
+        for _ in range(writes or 1):
+            if writes:
+                nodes.begin("n3", "queue_push", payload="any", forward=True)
+            await trio.sleep(2.3 / (writes or 1))
+
+
+@pytest.mark.parametrize(("sync", "writes"), [(1.2, 3), (2.0, 0)])
+async def test_a_slow_standby_replaces_a_flapping_leader_for_good(
+    slow_standby, nodes, sync, writes
+):
+    nodes.disks["n2"].sync_seconds = sync
+    await flap(nodes, MAX_CUTS + 2, writes)
+    assert serving(slow_standby) == {"n2"}
+    running = slow_standby.lives.running()
+    await flap(nodes, 7, writes)  # This outlasts the suspicion of n1.
+    assert slow_standby.lives.running() == running
     assert not slow_standby.lives.overlaps()
+
+
+async def test_a_slow_leader_gives_the_lead_back_once_the_link_is_steady(slow_standby, nodes):
+    await flap(nodes, MAX_CUTS + 2)
+    assert serving(slow_standby) == {"n2"}
+    for _ in range(30):  # The suspicion, and then the failback delay.
+        nodes.begin("n3", "queue_push", payload="any", forward=True)
+        await trio.sleep(1)
+    assert serving(slow_standby) == {"n1"}
+
+
+@pytest.mark.parametrize(("is_stalled", "heir", "limit"), [(False, "n2", 27), (True, "n1", 5)])
+async def test_a_witness_waits_for_a_slow_server_but_not_for_a_stalled_one(
+    slow_standby, nodes, is_stalled, heir, limit
+):
+    if is_stalled:
+        nodes.disks["n2"].stall()
+    nodes.up["n1"].node.replica.resign(causes.MajoritySilent(0.7), "n3", 0)
+    await nodes.until(lambda: not serving(slow_standby), 1)
+    await nodes.until(lambda: serving(slow_standby) - {"n3"}, limit)
+    assert serving(slow_standby) == {heir}
 
 
 async def test_an_unfit_leader_hands_over_to_a_slow_standby(slow_standby, nodes):
@@ -51,17 +88,10 @@ async def test_an_unfit_leader_hands_over_to_a_slow_standby(slow_standby, nodes)
 
 
 async def test_a_leader_whose_link_flaps_gives_way_for_good(services, nodes):
-    async def flap(times):
-        for _ in range(times):
-            nodes.isolate("n1")
-            await trio.sleep(0.7)
-            nodes.heal()
-            await trio.sleep(2.3)
-
-    await flap(MAX_CUTS)
+    await flap(nodes, MAX_CUTS)
     assert serving(services) in ({"n2"}, {"n3"})
     running = services.lives.running()
-    await flap(8)
+    await flap(nodes, 8)
     assert services.lives.running() == running
     assert not services.lives.overlaps()
 

@@ -75,6 +75,10 @@ def test_an_ineligible_leader_makes_way_for_any_sound_voter():
         if not (leader.eligibility.ability.is_eligible or leader.obstacle):
             sound = Voter("z", FIT, faults=Faults(9, NOW_MS), is_passed_over=True)
             move = decide(Picture(leader, (*others, sound), NOW_MS))
+            if isinstance(move, Stay):  # For a while, one that has not just failed goes first.
+                assert move.awaited.eligibility.ability is Ability.FIT
+                assert move.awaited.faults.at_ms < NOW_MS
+                move = decide(Picture(leader, (*others, sound), NOW_MS + 15_000))
             assert isinstance(move, Move)
             assert move.to.eligibility.ability is Ability.FIT
 

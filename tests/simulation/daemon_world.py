@@ -236,7 +236,7 @@ class World(Cluster):
             with process.scope:
                 await self._run_node(process, listeners)
         except* (DiskFailed, DataDamaged, MemoryError):
-            self.journal.record(process.name, "ends, to read its disk anew")
+            self.journal.record(process.name, "ends, to read its disk again")
             self.journal.count("nodes ended by a failed disk")
             if self.up.get(process.name) is process:
                 self.bring_down(process.name)

@@ -215,7 +215,7 @@ def restrict(hub: Hub) -> None:
     assert hub.answers()
 
 
-def install_anew(hub: Hub, package: Path) -> None:
+def install_from_scratch(hub: Hub, package: Path) -> None:
     """The units also start where no earlier package or command has made their directories."""
     hub.say("== a new machine")
     machine = hub.add("node-4")
@@ -251,7 +251,7 @@ def run(earlier: Path, later: Path, release: str, directory: Path) -> None:
         hub.type(hub.settled(), "nefia drill --yes")
         reinstall(hub, hub.follower())
         remove(hub)
-        install_anew(hub, later)
+        install_from_scratch(hub, later)
 
 
 def main(arguments: list[str] | None = None) -> int:

@@ -60,12 +60,17 @@ class Evidence:
             or self._survey.own.is_handicapped  # Forwarded changes may not even arrive.
         )
         self._survey.set_symptoms(
-            frozenset(mute | still),
+            frozenset(mute | still | self._awaited() - answering),
             is_stuck=is_stuck,
             has_lasted=waited >= LASTING_TIMEOUTS * raft.options.heartbeat_timeout,
             # The others need to watch only the lapse that could move the lead.
             lapse=max(self._replica.lease_monitor.interruptions(now)[WARN_AFTER - 2 :], default=0),
         )
+
+    def _awaited(self) -> set[str]:
+        """An ineligible leader also counts pings: a voter is silent while it stores the term."""
+        peers = [] if self._records.own.ability.is_eligible else self._health.connected()
+        return set(filter(self._survey.hears, peers))
 
     def forget(self) -> None:
         """Note that the term is over."""
@@ -80,9 +85,7 @@ class Evidence:
         written = raft.durability.durable_index
         is_slower = self._timers.held("slower", written < raft.commit_index and [written])
         if raft.disk_is_stalled and (survey.is_disk_stalled or is_slower >= self._timeout / 2):
-            # A disk that is only slow is better than a server that has just failed.
-            fit = [peer for peer in steady if heard[peer].reach.offers >= UNKNOWN.fitness]
-            return causes.WriteStalled(), steady if survey.is_disk_stalled else fit
+            return causes.WriteStalled(), steady
         if survey.own.is_stuck and (cause := survey.why_no_commit(raft.node_id)):
             # If this node's failed survey is the older one, a shared fault may just have ended.
             latest = survey.began_at + self._timeout / 2
@@ -114,6 +117,7 @@ class Evidence:
         offers, connected = self._offers(leader, steady), frozenset(health.connected())
         is_new = now < leader.began_at + raft.options.leader_lease  # Answers may be on their way.
         heard = connected if is_new else connected & followers.counting(raft, now)
+        heard |= self._awaited().difference(followers.answering(raft, now), survey.own.stalled)
         heard = heard.difference(survey.own.black_holes)
         ready = heard & followers.caught_up(raft, now) - survey.lagging
 
@@ -150,6 +154,7 @@ class Evidence:
             tuple(map(voter, sorted(raft.log.configuration.voters - {raft.node_id}))),
             now_ms=self._replica.cluster_ms(now),
             failure=failure,
+            is_only_slow=isinstance(failure, causes.WriteStalled) and not survey.is_disk_stalled,
             to_move=frozenset(records.to_move),
             has_yielded=records.has_yielded,
             onward="" if is_overdue else records.onward,

@@ -147,7 +147,7 @@ class ReachSurvey:
         """When the survey began whose result is `own`."""
         self.stuck_since = math.inf
         self.lagging: frozenset[str] = frozenset()
-        """On the leader, the members that answer heartbeats but store none of what they lack."""
+        """On the leader, the members that are alive but store none of what they lack."""
         self._raft = raft
         self._health = health
         self._store = store
@@ -311,8 +311,9 @@ class ReachSurvey:
     async def _survey(self, nursery: trio.Nursery) -> None:
         """Probe the members, and publish once there is an offer, or no answer is outstanding."""
         began_at, own_id, peers = self._clock.now(), self._raft.node_id, self._health.connected()
-        if began_at - self.began_at > self._valid_seconds:
-            self.own = evolve(self.own, sync_ms=0)
+        if began_at - self.began_at > self._valid_seconds:  # The disk may have recovered since.
+            write_ms = round(self._raft.last_write_seconds * 1000)
+            self.own = evolve(self.own, sync_ms=min(self.own.sync_ms, write_ms))
         self._states, self._has_failed_connect = {own_id: self._own_state()}, False
         self._lost = Counter({peer: n for peer, n in self._lost.items() if peer in peers})
         for peer in sorted({*peers} - self._probing):
@@ -333,14 +334,14 @@ class ReachSurvey:
                 state = await self._mesh.calls.ask(peer, PROBE, request, 2 * seconds)
             self._states[peer] = state
             del self._lost[peer]
-        if not self._hears(peer):
+        if not self.hears(peer):
             del self._lost[peer]
         elif timeout.cancelled_caught:  # A quick refusal says nothing about large messages.
             self._lost[peer] += 1
             self._wake.set()
         self._probing.remove(peer)
 
-    def _hears(self, peer: str) -> bool:
+    def hears(self, peer: str) -> bool:
         return self._mesh.heard_at(peer) > self._clock.now() - self._probe_seconds
 
     def _result(self) -> Reach:
@@ -405,7 +406,7 @@ class ReachSurvey:
         return VoterState(
             is_stalled=self.is_disk_stalled,
             counts=not (
-                raft.halted or raft.repair.has_amnesia or (asker and not self._hears(asker))
+                raft.halted or raft.repair.has_amnesia or (asker and not self.hears(asker))
             ),
             log_end=(raft.log.last_term, raft.log.last_index),
         )

@@ -13,11 +13,11 @@ from attrs import field, frozen
 
 from nefia.api.remarks import Cause, causes
 from nefia.raft.leader_preference import Ability, Eligibility, FailedChecks, successor_among
-from nefia.state.cluster.placement import MAX_SUSPICION_MS, Faults
+from nefia.state.cluster.placement import FIRST_SUSPICION_MS, MAX_SUSPICION_MS, Faults
 
 MAX_STEADY_SECONDS = 30.0
 """The longest that an unfit voter which keeps failing must stay better than an unfit leader."""
-_ELIGIBLE = Eligibility(Ability.SUSPECT).fitness
+_ELIGIBLE, _FIT = Eligibility(Ability.SUSPECT).fitness, Eligibility(Ability.FIT).fitness
 
 
 @frozen
@@ -61,6 +61,8 @@ class Picture:
     now_ms: int = 0
     failure: Cause | None = None
     """Set if the leader cannot commit, or lapses keep interrupting its services."""
+    is_only_slow: bool = False
+    """The failure is a disk that works, but more slowly than a majority's."""
     to_move: frozenset[str] = frozenset()
     """The services with `on_failure: auto` that are to be tried on another node."""
     has_yielded: bool = False
@@ -101,10 +103,7 @@ class Stay:
 def decide(picture: Picture) -> Move | Stay:
     """Return what the leader should do now."""
     leader, voters = picture.leader, [it for it in picture.others if it.is_heard]
-    # Results come first, but the services must be able to follow.
-    enough = min(leader.eligibility.fitness, _ELIGIBLE)
-    proven = [it for it in voters if it.offers >= enough]
-    if picture.failure and (best := _best(proven, by_log=True)):
+    if picture.failure and (best := _best(_proven(picture, voters), by_log=True)):
         return Move(best, picture.failure, is_forced=True)
     if leader.obstacle:
         return Stay()
@@ -119,11 +118,38 @@ def decide(picture: Picture) -> Move | Stay:
     waits = {it.node_id: max(_wait_seconds(picture, it), 0.0) for it in voters}
     seconds = min(waits.values(), default=math.inf)
     first = [it for it in voters if waits[it.node_id] == seconds < math.inf]
-    best = _best([it for it in first if it.is_caught_up] or [it for it in first if it.via])
+    if best := _best_ready(first):
+        first = [it for it in first if _gives_way(picture, best, it)] or first
+        best = _best_ready(first)
     if best is None or seconds or (best.is_rechecking and _differs_in_can_run(leader, best)):
         return Stay(best or _best(first), seconds)
     cause = _cause(leader, best)
     return Move(best, causes.DetourBegun(best.node_id, best.via, cause) if best.via else cause)
+
+
+def _proven(picture: Picture, voters: list[Voter]) -> list[Voter]:
+    """Return the voters for which a failing leader resigns. The services must be able to follow."""
+    enough = min(picture.leader.eligibility.fitness, _ELIGIBLE)
+    if picture.is_only_slow:  # That is better than a server whose own fault may go on.
+        enough, voters = _FIT, [it for it in voters if _has_recovered(it, picture.now_ms)]
+        if all(it.eligibility.fitness < _FIT for it in voters):
+            return []
+    return [it for it in voters if it.offers >= enough]
+
+
+def _has_recovered(voter: Voter, now_ms: int) -> bool:
+    delay = voter.faults.failback_delay_ms(now_ms) / 1000
+    return not voter.faults.counted(now_ms) or voter.steady_seconds >= delay
+
+
+def _gives_way(picture: Picture, voter: Voter, to: Voter) -> bool:
+    """A voter that has just failed waits for one that is as fit, which may only be slower."""
+    is_latest = voter.faults.at_ms > max(to.faults.at_ms, picture.now_ms - FIRST_SUSPICION_MS)
+    return is_latest and to.eligibility.fitness >= voter.eligibility.fitness
+
+
+def _best_ready(voters: list[Voter]) -> Voter | None:
+    return _best([it for it in voters if it.is_caught_up] or [it for it in voters if it.via])
 
 
 def _best(voters: list[Voter], *, by_log: bool = False) -> Voter | None:

@@ -7,6 +7,7 @@ from collections import Counter, defaultdict
 
 import trio
 
+from nefia.state.cluster.placement import FIRST_SUSPICION_MS
 from tests.simulation.availability.bounds import MAX_CUTS, MAX_TURNS
 from tests.simulation.availability.truth import Truth, conditions_of
 from tests.simulation.availability.world import LARGE_BYTES, FaultyWorld
@@ -17,6 +18,8 @@ WRITE_SECONDS = 0.5
 """The time between two writes to one leader. A disk or a link shows its fault only with changes."""
 STAY_SECONDS = 6.0
 """How long all must go well before the oracle is satisfied."""
+RELAPSE_SECONDS = FIRST_SUSPICION_MS / 1000 + STAY_SECONDS
+"""The same after a move away from a flapping link, whose node is soon trusted again."""
 
 
 class Oracle:
@@ -28,9 +31,9 @@ class Oracle:
         self._term = max(world.checkers.leaders)
         self._may_stop = self._may_move = False
         """True once the present services have had a reason to, even if it has passed since."""
-        self._begin_anew()
+        self._start_over()
 
-    def _begin_anew(self) -> None:
+    def _start_over(self) -> None:
         """Restart all clocks and counts, because the faults or the members have changed."""
         world, now = self._world, trio.current_time()
         self._conditions, self._truth = conditions_of(world), Truth(world)
@@ -49,7 +52,7 @@ class Oracle:
         async with trio.open_nursery() as writes:
             while True:
                 if conditions_of(self._world) != self._conditions:
-                    self._begin_anew()
+                    self._start_over()
                 self._can_work = self._truth.can_work()
                 self._check_stops()
                 self._check_turns()
@@ -76,7 +79,8 @@ class Oracle:
         seconds = trio.current_time() - self._changed_at
         if not self._can_work:
             return seconds >= STAY_SECONDS + (0 if self._may_move else truth.bounds.services)
-        is_calm = self._written_at >= self._stopped_at + STAY_SECONDS
+        stay = RELAPSE_SECONDS if truth.flaps and self._has_stopped else STAY_SECONDS
+        is_calm = self._written_at >= self._stopped_at + stay
         return is_calm and self._owner in truth.eligible and seconds >= flapping
 
     def _require(self, condition: bool, complaint: str) -> None:
