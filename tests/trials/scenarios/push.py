@@ -79,7 +79,7 @@ def undisturbed(hub: Hub) -> Iterator[None]:
     """During the block, nobody is elected and every ping through the tunnel is answered."""
     before = elections(hub)
     log = hub.directory / "ping.log"
-    command = f"exec ping -n -i {PING_SECONDS} {HUB_IN_TUNNEL} > {log}"
+    command = f"exec ping -n -D -i {PING_SECONDS} {HUB_IN_TUNNEL} > {log}"
     with hub.remote.start("sh", "-c", command) as ping:
         try:
             time.sleep(1)
@@ -92,7 +92,9 @@ def undisturbed(hub: Hub) -> Iterator[None]:
             ping.kill()
     replies = sorted(map(int, re.findall(r"icmp_seq=(\d+) ttl", log.read_text())))
     hub.say(f"{replies[-1]} pings through the tunnel, {replies[-1] - len(replies)} lost")
-    assert replies == [*range(1, len(replies) + 1)]
+    times = {int(n): at for at, n in re.findall(r"\[(\S+)\].* icmp_seq=(\d+)", log.read_text())}
+    gaps = {n - 1: at for n, at in times.items() if n > 1 and n - 1 not in times}
+    assert replies == [*range(1, len(replies) + 1)], f"lost pings, and when: {gaps}"
     assert elections(hub) == before
 
 
