@@ -360,9 +360,7 @@ class Tunnel:
     async def _recall_peers(self) -> None:
         await self._sync_peers()  # The file may have been edited together with the link.
         async with self._device_lock:
-            present = await self._read_peers()
-            await self._device.prepare_keepalives(present)
-            await self._apply_peers(self._hub, present)
+            await self._device.send_keepalives(await self._read_peers())
 
     async def _try(self, change: Callable[[], Awaitable[None]]) -> bool:
         if not self.is_up:

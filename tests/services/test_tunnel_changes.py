@@ -147,6 +147,17 @@ async def test_recalling_the_peers_does_not_undo_wg_syncconf(inner, link):
 
 
 @simulated
+async def test_recalling_a_peer_touches_nothing_but_its_keepalive(inner, link):
+    tunnel = await started(inner, link)
+    link.set(A, Endpoint="192.0.2.77:1", handshake=str(int(time.time())))
+    await watch(tunnel, 1)
+    link.told.clear()
+    await tunnel.recall_peers()
+    await watch(tunnel, 2 * POLL_SECONDS)
+    assert link.told == [f"wg set wg0 peer {A} persistent-keepalive {it}" for it in ("off", 8)]
+
+
+@simulated
 async def test_a_mistake_in_another_peer_does_not_undo_a_revocation(inner, link):
     tunnel = await started(inner, link)
     edit(tunnel, A, "no-key")

@@ -48,7 +48,10 @@ class Link(FakeTools):
     async def run(self, argv, text):
         for section in text.split("[Peer]\n")[1:]:
             values = dict(line.split("=", 1) for line in section.splitlines())
-            self.set(values.pop("PublicKey"), **values)
+            self.set(values.pop("PublicKey"), **{"AllowedIPs": "(none)"} | values)
+        if "persistent-keepalive" in argv:
+            for public_key, interval in zip(argv[4::4], argv[6::4], strict=True):
+                self.set(public_key, PersistentKeepalive=interval)
         if argv[-1] == "remove":
             for public_key in argv[4::3]:
                 del self.peers[public_key]

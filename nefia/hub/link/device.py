@@ -163,7 +163,10 @@ class Device:
         await self._run(("wg", "set", self._name, "private-key", "/dev/stdin"), private_key)
 
     async def remove(self, keys: Iterable[str]) -> None:
-        if words := [word for key in sorted(keys) for word in ("peer", key, "remove")]:
+        await self._set(dict.fromkeys(keys, ("remove",)))
+
+    async def _set(self, changes: Mapping[str, tuple[str, ...]]) -> None:
+        if words := [word for key in sorted(changes) for word in ("peer", key, *changes[key])]:
             await self._run(("wg", "set", self._name, *words), "")
 
     async def stage(
@@ -262,15 +265,18 @@ class Device:
         if sections:
             await self._run(("wg", "addconf", self._name, "/dev/stdin"), sections)
 
-    async def prepare_keepalives(self, present: Mapping[str, PeerStatus]) -> None:
-        """Have the next `set_peers` send a packet to each peer that has been connected.
+    async def send_keepalives(self, present: Mapping[str, PeerStatus]) -> None:
+        """Send a packet to each peer that has been connected.
 
-        WireGuard sends a keepalive at once only when its interval changes from off to on.
+        WireGuard sends a keepalive at once only when its interval changes from off to on. That
+        needs `wg set`, since each [Peer] of `wg addconf` first takes the peer's networks away.
         """
-        keys = {key for key, each in present.items() if each.latest_handshake and each.endpoint}
-        self._staged |= keys
-        off = {"PersistentKeepalive": "off"}
-        await self._add("".join([_section("Peer", {"PublicKey": key} | off) for key in keys]))
+        heard = [each for each in present.values() if each.latest_handshake and each.endpoint]
+        intervals = {each.public_key: each.keepalive or self._keepalive for each in heard}
+        self._staged |= intervals.keys()  # If wg fails, `set_peers` turns them on again.
+        await self._set(dict.fromkeys(intervals, ("persistent-keepalive", "off")))
+        await self._set({key: ("persistent-keepalive", it) for key, it in intervals.items()})
+        self._staged -= intervals.keys()
 
     def abandon_last_endpoints(self, present: Mapping[str, PeerStatus]) -> None:
         """Have `set_peers` restore the configured endpoint of peers that have not answered."""

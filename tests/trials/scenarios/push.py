@@ -37,7 +37,7 @@ REPORT = """\
     run: [/etc/nefia/scripts/report.sh]
     env: {API_TOKEN: never-shown}
 """
-PING_SECONDS = 0.02
+PING_SECONDS = 0.005
 
 
 def edit(hub: Hub, machine: Machine, old: str, new: str, path: str = YAML) -> None:
