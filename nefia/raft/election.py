@@ -343,6 +343,7 @@ class Election:
     def on_pre_vote(self, message: PreVote) -> None:
         """Say whether this node would vote for the sender. Term and vote stay unchanged (9.6)."""
         raft = self._raft
+        is_up_to_date = raft.repair.is_up_to_date(message.last_log_index, message.last_log_term)
         granted = (
             not self.hears_leader
             and not raft.disk_is_stalled  # It could not store the vote that it promises.
@@ -350,12 +351,15 @@ class Election:
             and not (self._ballot and raft.now < self._back_off_until)
             and raft.now >= self.successor_due
             and message.term >= raft.term
-            and raft.repair.is_up_to_date(message.last_log_index, message.last_log_term)
+            and is_up_to_date
         )
         committed_index, committed = raft.log.configuration_at(raft.commit_index)
         removed = not granted and committed_index > 0 and committed.get(message.sender) is None
         if granted:
             self._defer_to(message.sender)
+        elif self.leader_lost and self._deferral_seconds and not (is_up_to_date or self._campaign):
+            # The better voter lacks entries, which it may get only if this node leads first.
+            self.due = min(self.due, self._earliest + max(GRANT_HOLD_SECONDS))
         raft.send(
             PreVoteReply(
                 sender=raft.node_id,

@@ -197,6 +197,13 @@ PLACEMENT_MUTANTS = (
         "node/test_node_lasting_faults.py",
     ),
     _mutant(
+        "election: a witness waits for a server that cannot win",
+        "raft/election.py",
+        "elif self.leader_lost and",
+        "elif False and",
+        "raft/test_raft_preference.py",
+    ),
+    _mutant(
         "uplink: a route without a carrier counts",
         "hub/gateway/uplinks.py",
         "= now\n        return link.fault",

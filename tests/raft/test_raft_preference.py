@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from random import Random
 
+import pytest
+
 from nefia.raft.leader_preference import (
     Ability,
     Eligibility,
     best_first,
     should_defer,
 )
+from tests.raft.raft_cluster import Cluster, members
 
 VOTERS = ("a", "b", "c")
 ABILITIES = tuple(Ability)
@@ -32,3 +35,19 @@ def test_only_an_ineligible_node_defers_and_only_to_a_better_one() -> None:
         waits = should_defer("a", VOTERS, eligibility)
         assert waits == (has_better and eligibility["a"].ability < Ability.SUSPECT)
         assert not all(should_defer(voter, VOTERS, eligibility) for voter in VOTERS)
+
+
+@pytest.mark.parametrize(("voters", "heir"), [("abc", "c"), ("abcde", "b")])
+def test_a_witness_with_the_newest_entry_leads_soon_but_only_if_it_must(voters, heir):
+    cluster = Cluster(members(voters))
+    leader = cluster.elect("a")
+    for name in sorted({*voters} - {"a", "c"}):
+        cluster.cut("a", name)
+    leader.propose(cluster.now, [b"x"])
+    cluster.pass_time(0.1)
+    cluster.cut("a", "c")
+    for name in voters[1:]:
+        cluster[name].eligibility = {"c": Eligibility(Ability.WITNESS)}
+        cluster[name].peer_lost(cluster.now, "a")
+    cluster.pass_time(0.3)
+    assert cluster[heir].leader
