@@ -14,6 +14,8 @@ def environment(library: object, offset_file: object) -> dict[str, str]:
         "FAKETIME_TIMESTAMP_FILE": str(offset_file),
         "FAKETIME_CACHE_DURATION": "1",
         "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+        # That fix ends timed waits at once, so a thread that waits for the GIL would spin.
+        "FAKETIME_FORCE_MONOTONIC_FIX": "0",
         "FAKETIME_DISABLE_SHM": "1",
         "NO_FAKE_STAT": "1",
     }
