@@ -558,7 +558,8 @@ def broken(site: Site, _count: int) -> None:
 def reconfigure(site: Site, _count: int) -> None:
     """A unit that is no longer a service is restored, and nginx as a command says why it fails."""
     site.settled()
-    command = "services: [{name: web, kind: command, run: [nginx, -g, 'daemon off;']}]"
+    run = "[nginx, -g, 'daemon off; error_log /opt/nginx.log;']"  # The sandbox protects /opt.
+    command = f"services: [{{name: web, kind: command, run: {run}}}]"
     for services in (command, "", NGINX + OTHERS):
         for machine in site.machines:
             configure(machine, services)
