@@ -43,6 +43,8 @@ from tests.trials.tunnel_peers import reaches
 from tests.waiting import LIMIT_SECONDS, as_soon_as, at_leisure, until
 
 PHONE = {"viewport": {"width": 390, "height": 844}, "device_scale_factor": 2}
+BROKEN_OFF = "broken off"
+"""Stands for a key whose page ended after its headers. SECURITY.md says that it is lost."""
 MOMENTS = ("", "last_index", "applied_index")
 """In a race, the leader is killed at once, or as soon as this index of its status grows."""
 FORGERIES = (
@@ -216,6 +218,8 @@ def _use(company: Company, link: str, start: threading.Barrier, retried: set, ad
     transport = httpx2.HTTPTransport(context, local_address=address)
     with httpx2.Client(transport=transport, headers={"Origin": URL}, timeout=3) as client:
         page = client.get(link, timeout=LIMIT_SECONDS).raise_for_status()
+        statuses = []
+        client.event_hooks["response"].append(lambda it: statuses.append(it.status_code))
         form = dict(re.findall(r'name="(\w+)" value="(.*?)"', page.text))
         start.wait(LIMIT_SECONDS)
 
@@ -228,7 +232,9 @@ def _use(company: Company, link: str, start: threading.Barrier, retried: set, ad
 
         response = at_leisure(submit, "the portal answers")
     assert response.status_code in (200, 410), response.text
-    return private_key_in(html.unescape(response.text)) if response.status_code == 200 else ""
+    if response.status_code == 200:
+        return private_key_in(html.unescape(response.text))
+    return BROKEN_OFF if 200 in statuses else ""
 
 
 def race(company: Company, options: argparse.Namespace) -> None:
@@ -251,9 +257,12 @@ def race(company: Company, options: argparse.Namespace) -> None:
         peers = company.peers()
         assert len(won) == 1, f"{len(won)} people got a key"
         assert sorted(peers) == sorted(f"guest-{each}" for each in range(number + 1))
-        assert peers[name]["public_key"] == public_key_of(won[0])
-        print(f"one peer and one key of {count} uses; {len(retried)} had to try again")
-        keys += won
+        if won == [BROKEN_OFF]:
+            print(f"one peer of {count} uses, but the leader died while it sent the key")
+        else:
+            assert peers[name]["public_key"] == public_key_of(won[0])
+            print(f"one peer and one key of {count} uses; {len(retried)} had to try again")
+            keys += won
         company.revive(leader)
     company.cluster.wait_equal()
     assert_nowhere(company, [], keys)
