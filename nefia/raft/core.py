@@ -129,7 +129,6 @@ class Raft:
         """How well each member would lead (`leader_preference`). It affects who campaigns first
         and who receives a transfer, but never a vote. The driver replaces it, and never changes it
         in place."""
-        self.last_write_seconds = 0.0
         self.halted = False
         """True after `write_failed`. A halted node takes no further part in the protocol."""
         self.effects = Effects()
@@ -321,7 +320,7 @@ class Raft:
     def persisted(self, now: float, sequence: int) -> None:
         """Note that the write numbered `sequence` is durable."""
         was_durable = self.durability.hard_state_is_durable
-        self.last_write_seconds = now - self.writing_since
+        self.durability.last_write_seconds = now - self.writing_since
         # Release the messages first: the write is durable even if the node is halted or deposed.
         self.effects.send += self.durability.persisted(sequence, self.term)
         self._follower.defers_apply = False
@@ -329,7 +328,7 @@ class Raft:
             return
         self.repair.persisted()
         if self.durability.hard_state_is_durable and not was_durable:
-            self.election.hard_state_stored(self.last_write_seconds)
+            self.election.hard_state_stored(self.durability.last_write_seconds)
         if self.leader:
             self.leader.advance_commit()
 

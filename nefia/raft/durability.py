@@ -27,6 +27,7 @@ class Durability:
         """The log on disk equals the log in memory up to this index."""
         self.in_flight_since: float | None = None
         """When the pending write began, or None if there is none."""
+        self.last_write_seconds = 0.0
         self._version = 0
         """Counts the changes of the persistent state. No other version exceeds it."""
         self._durable_version = 0

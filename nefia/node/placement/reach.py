@@ -312,7 +312,7 @@ class ReachSurvey:
         """Probe the members, and publish once there is an offer, or no answer is outstanding."""
         began_at, own_id, peers = self._clock.now(), self._raft.node_id, self._health.connected()
         if began_at - self.began_at > self._valid_seconds:  # The disk may have recovered since.
-            write_ms = round(self._raft.last_write_seconds * 1000)
+            write_ms = round(self._raft.durability.last_write_seconds * 1000)
             self.own = evolve(self.own, sync_ms=min(self.own.sync_ms, write_ms))
         self._states, self._has_failed_connect = {own_id: self._own_state()}, False
         self._lost = Counter({peer: n for peer, n in self._lost.items() if peer in peers})
