@@ -67,6 +67,15 @@ DEPARTURE_TIMEOUTS = 10
 
 
 @frozen
+class _Read:
+    """A pending read. It may be answered at `index` once a majority has answered `round`."""
+
+    token: int
+    index: int
+    round: int
+
+
+@frozen
 class _Transfer:
     """A leadership transfer in progress."""
 
@@ -110,8 +119,8 @@ class Leader:
         self.repairs = RepairCoordinator(self)
         self.pacer = Pacer(self)
         self._departures: dict[str, _Departure] = {}
-        self._reads: deque[tuple[int, ReadReady]] = deque()
-        """Pending reads in order, each with the round that a majority must answer first."""
+        self._reads: deque[_Read] = deque()
+        """Pending reads, in the order of their rounds."""
         self._transfer: _Transfer | None = None
         """While it is set, proposals and membership changes are refused."""
         self._heartbeat_due = self._repeat_due = self._silent_due = raft.now
@@ -503,15 +512,16 @@ class Leader:
     def read(self, token: int) -> None:
         """Queue a read for the next round. A round confirms only reads that arrived before it."""
         index = max(self.raft.commit_index, self.term_start)
-        self._reads.append((self.rounds.latest + 1, ReadReady(token, index)))
+        self._reads.append(_Read(token, index, self.rounds.latest + 1))
         if self._is_confirmed:
             self._begin_round()
 
     def _answer_reads(self) -> None:
         if self.raft.commit_index < self.term_start:
             return  # The leader does not know yet what its predecessors committed.
-        while self._reads and self._reads[0][0] <= self._confirmed_round:
-            self.raft.effects.reads.append(self._reads.popleft()[1])
+        while self._reads and self._reads[0].round <= self._confirmed_round:
+            read = self._reads.popleft()
+            self.raft.effects.reads.append(ReadReady(read.token, read.index))
         if self._reads and self._is_confirmed:
             self._begin_round()
 

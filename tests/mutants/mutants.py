@@ -168,8 +168,8 @@ MUTANTS = (
         8,
         "a read is answered without a round that follows it",
         LEADER,
-        "self._reads.append((self.rounds.latest + 1, ReadReady(token, index)))",
-        "self._reads.append((self._confirmed_round, ReadReady(token, index)))",
+        "self._reads.append(_Read(token, index, self.rounds.latest + 1))",
+        "self._reads.append(_Read(token, index, self._confirmed_round))",
         REPLICATION,
     ),
     Mutant(
