@@ -10,7 +10,9 @@ LOG_FILES = "nefia/storage/wal/log_files.py"
 LOG_INDEX = "nefia/storage/wal/index.py"
 SNAPSHOT_FILES = "nefia/storage/snapshot/file_store.py"
 SNAPSHOT_REPAIR = "nefia/node/snapshot/repair.py"
+TAIL_CHECK = "nefia/node/replication/tail_check.py"
 
+TAILS = "tests/node/test_tail_check.py"
 NODES = "tests/node/test_node_repair.py"
 FILES = "tests/storage/test_nothing_erased.py"
 
@@ -24,6 +26,27 @@ def tested(name: str, file: str, old: str, new: str, test: str) -> Mutant:
 
 
 REPAIR_MUTANTS = (
+    tested(
+        "a node votes before it has compared the end of its log",
+        TAIL_CHECK,
+        "bool(self._voters) and not raft.repair.has_amnesia",
+        "False",
+        f"{TAILS}::test_the_last_copy_survives_the_election",
+    ),
+    tested(
+        "a voter that reads its entries slowly is passed over",
+        TAIL_CHECK,
+        "max(heard_at, self._mesh.poll().get(voter, heard_at))",
+        "heard_at",
+        f"{TAILS}::test_a_voter_that_answers_slowly_is_waited_for",
+    ),
+    tested(
+        "a starting node waits for the answer of a silent voter",
+        TAIL_CHECK,
+        "await self._ask_while_heard(voter, end)",
+        "await self._ask(voter, end)",
+        f"{TAILS}::test_a_majority_waits_no_longer_for_a_voter_that_falls_silent_when_asked",
+    ),
     tested(
         "a lack of memory is taken for malformed bytes",
         "nefia/state/codec.py",

@@ -3,7 +3,9 @@
 import pytest
 import trio
 
+from nefia.node.replication.tail_check import TailCheck
 from nefia.raft.entries import HardState, RepairState
+from tests.node.cluster import Cluster
 from tests.node.snapshots import BY_HAND, fill, tasks, with_snapshots
 from tests.storage.memory_store import MemoryStore
 
@@ -68,6 +70,42 @@ async def test_a_majority_waits_one_heartbeat_timeout_for_a_voter_that_is_down(n
         await cluster.start(name)
     await cluster.new_leader()
     assert 0 < trio.current_time() - began - cluster.settings.options.heartbeat_timeout < 0.3
+    assert await task_counts(cluster) == [6, 6, 6]
+
+
+def delay_answers(monkeypatch, name, seconds):
+    """Have `name` read for that long before it answers. Return an event for its first question."""
+    read_after, asked = TailCheck._read_after, trio.Event()
+
+    async def delayed(check, index, term):
+        if check._raft.node_id == name:
+            asked.set()
+            await trio.sleep(seconds)
+        return await read_after(check, index, term)
+
+    monkeypatch.setattr(TailCheck, "_read_after", delayed)
+    return asked
+
+
+@pytest.mark.parametrize("fault", [Cluster.isolate, Cluster.pause])
+async def test_a_majority_waits_no_longer_for_a_voter_that_falls_silent_when_asked(
+    nursery, monkeypatch, fault
+):
+    cluster = await stopped_with_one_copy(nursery)
+    asked = delay_answers(monkeypatch, "n3", 0.1)
+    for name in ("n1", "n2", "n3"):
+        await cluster.start(name)
+    await asked.wait()
+    fault(cluster, "n3")
+    began = trio.current_time()
+    await cluster.new_leader()
+    assert trio.current_time() - began < cluster.settings.options.heartbeat_timeout + 0.5
+
+
+async def test_a_voter_that_answers_slowly_is_waited_for(nursery, monkeypatch):
+    cluster = await stopped_with_one_copy(nursery)
+    forget_state(cluster)  # So it cannot be elected itself.
+    delay_answers(monkeypatch, "n1", 3.0)
     assert await task_counts(cluster) == [6, 6, 6]
 
 

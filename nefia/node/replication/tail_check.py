@@ -8,8 +8,8 @@ include voters that cannot lead themselves because their own files are corrupt.
 The copy is safe whether or not the entries were committed. It only extends the log, and leaves it
 a prefix of some leader's log (log matching, paper 5.3), like an AppendEntries that arrived late.
 
-A voter that stays unreachable for a heartbeat timeout is passed over, because a majority has to be
-able to start without it. docs/design/guarantees.md states that limit.
+A voter that stays unreachable for a heartbeat timeout is passed over, even if it was asked before,
+because a majority has to be able to start without it. docs/design/guarantees.md states that limit.
 """
 
 from __future__ import annotations
@@ -82,7 +82,7 @@ class TailCheck:
         while raft.repair.tail_unchecked:
             repair, log = raft.hard_state.repair, raft.log
             end = (repair.index, repair.term) if repair else (log.last_index, log.last_term)
-            entries = None if raft.write_in_flight else await self._ask(voter, end)
+            entries = None if raft.write_in_flight else await self._ask_while_heard(voter, end)
             if entries is None:
                 if self._clock.now() >= reach_by and not raft.write_in_flight:
                     return
@@ -100,6 +100,22 @@ class TailCheck:
             elif await self._replica.ask(partial(raft.extend, end=end, entries=entries)):
                 first, last = entries[0].index, entries[-1].index
                 _log.info("entries_copied", peer=voter, first=first, last=last)
+
+    async def _ask_while_heard(self, voter: str, end: tuple[int, int]) -> Sequence[Entry] | None:
+        """Like `_ask`, but wait only while the voter answers pings. Its disk may be slow."""
+        entries = None
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._cancel_when_silent, voter, nursery.cancel_scope)
+            entries = await self._ask(voter, end)
+            nursery.cancel_scope.cancel()
+        return entries
+
+    async def _cancel_when_silent(self, voter: str, scope: trio.CancelScope) -> None:
+        options, heard_at = self._raft.options, self._clock.now()
+        while self._clock.now() - heard_at < options.heartbeat_timeout:
+            await sleep(self._clock, options.heartbeat_interval)
+            heard_at = max(heard_at, self._mesh.poll().get(voter, heard_at))
+        scope.cancel()
 
     async def _ask(self, voter: str, end: tuple[int, int]) -> Sequence[Entry] | None:
         """Return the voter's entries after `end`, or None if it is unreachable."""
