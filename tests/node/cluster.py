@@ -261,6 +261,8 @@ class Cluster:
             begun = Leadership(process.name, term, [[trio.current_time(), float("inf")]])
             process.leadership = begun
             self.leaderships.append(begun)
+            if not process.clock.running.is_set():  # It was paused just before this step.
+                self._acts_until_now(process)
 
             async def until_it_is_lost() -> None:
                 """Services may still be stopping afterwards. They are recorded separately."""

@@ -45,6 +45,8 @@ class Copies:
     def __init__(self, disks: Mapping[str, Disk], committed: Mapping[int, Entry]) -> None:
         self._disks = disks
         self._committed = committed
+        self.may_be_forged = False
+        """True if a member lies. A node may then give up a state whose snapshots are sound."""
 
     def lost(self) -> set[int]:
         return without_copy(self._disks.values(), self._committed.values())
@@ -69,7 +71,8 @@ class Copies:
             def pop(self, snapshot_id, default=None):
                 """The store calls this to set a corrupt snapshot aside."""
                 held = self.get(snapshot_id)
-                require(not (held and is_sound(*held)), f"{name} condemns a sound snapshot")
+                is_needed = held and is_sound(*held) and not copies.may_be_forged
+                require(not is_needed, f"{name} condemns a sound snapshot")
                 return super().pop(snapshot_id, default)
 
         disk._apply = watched_apply

@@ -54,6 +54,7 @@ class LyingMember(Simulation):
 
     async def _phases(self, world: World) -> None:
         world.checkers = NoCheckers(self.journal, self.scenario.options.leader_lease)
+        world.copies.may_be_forged = True
         await self._form(world)
         liar = self._random.choice(world.names)
         with trio.move_on_after(self.scenario.seconds):

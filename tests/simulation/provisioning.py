@@ -113,8 +113,11 @@ class Operator:
         if self._random.random() < 0.5 and (machine := self._edit()):
             await self._shell.run(machine.name, "config", "push", "--yes")
         elif machine := self._a_server():
-            kept = History(machine.path, self._world.up[machine.name].node.cluster_id).by_name()
-            name = self._random.choice([*kept] or ["1"])
+            history = History(machine.path, self._world.up[machine.name].node.cluster_id)
+            # Unlike real machines, these differ in their directories. So what one had after its
+            # join names the inviter's scripts, and has no files that the checkers could follow.
+            kept = [name for name, it in history.by_name().items() if history.bundle(it).files]
+            name = self._random.choice(kept or ["1"])
             await self._shell.run(machine.name, "config", "rollback", name, "--yes", "--force")
 
     async def _forge(self) -> None:

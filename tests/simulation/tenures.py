@@ -117,6 +117,8 @@ class Promises:
 
     def sending(self, node: SimulatedNode, raft: Raft, message: Message, now: float) -> None:
         match message:
+            case Heartbeat(round=0):
+                pass  # A lapse's question sustains nothing, even if it leaves after the resumption.
             case AppendEntries() | InstallSnapshot() | Heartbeat():
                 self._passes_on_its_wait(node, raft, message)
                 if (message.term, message.round) not in self._rounds:

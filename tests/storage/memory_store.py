@@ -310,7 +310,8 @@ class MemoryStore:
             await trio.sleep_forever()
 
     def begin_write(self, write: Write, ended: Ended) -> None:
-        self._nursery.start_soon(self._write_and_tell, write, ended)
+        with suppress(RuntimeError):  # `run` has ended, and no write reports its end after that.
+            self._nursery.start_soon(self._write_and_tell, write, ended)
 
     async def _write_and_tell(self, write: Write, ended: Ended) -> None:
         try:
