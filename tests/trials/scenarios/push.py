@@ -38,6 +38,7 @@ REPORT = """\
     env: {API_TOKEN: never-shown}
 """
 PING_SECONDS = 0.005
+AFTERWARDS_SECONDS = 2.0
 
 
 def edit(hub: Hub, machine: Machine, old: str, new: str, path: str = YAML) -> None:
@@ -87,7 +88,8 @@ def undisturbed(hub: Hub) -> Iterator[None]:
             time.sleep(1)
             assert ping.poll() is None
             replies = [int(n) for n in re.findall(r"from .* icmp_seq=(\d+) ttl", log.read_text())]
-            until(lambda: f"icmp_seq={replies[-1] + 100} ttl" in log.read_text(), "pings go on")
+            last = replies[-1] + round(AFTERWARDS_SECONDS / PING_SECONDS)
+            until(lambda: f"icmp_seq={last} ttl" in log.read_text(), "pings go on")
         finally:
             ping.kill()
     replies = sorted(map(int, re.findall(r"icmp_seq=(\d+) ttl", log.read_text())))
