@@ -368,6 +368,8 @@ class Tunnel:
         try:
             await self._with_timeout(change)
         except OSError as error:
+            if not self.is_up:  # The link was taken down meanwhile, which is no fault.
+                return False
             if not self._error:
                 _log.error("peers_not_set", service=self.config.name, error=str(error))
             self._error = str(error) or repr(error)

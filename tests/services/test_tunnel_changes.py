@@ -8,6 +8,7 @@ import time
 import pytest
 import trio
 from structlog.testing import capture_logs
+from trio.testing import wait_all_tasks_blocked
 
 from nefia.hub.link.corrections import EDIT_SECONDS, NOTICE_SECONDS
 from nefia.hub.service import LOOK_UP_AGAIN_SECONDS, POLL_SECONDS
@@ -144,6 +145,18 @@ async def test_recalling_the_peers_does_not_undo_wg_syncconf(inner, link):
     sync_file(tunnel, link)
     await tunnel.recall_peers()
     assert link.peers.keys() == {NEW, B, C}
+
+
+@simulated
+async def test_a_change_that_meets_the_stop_is_no_error(inner, link):
+    tunnel = await started(inner, link)
+    link.hangs = True
+    with capture_logs() as logs:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(tunnel.recall_peers)
+            await wait_all_tasks_blocked()
+            await tunnel.stop("a switchover")
+    assert "peers_not_set" not in [each["event"] for each in logs]
 
 
 @simulated
