@@ -83,6 +83,7 @@ def test_a_wrong_answer_is_asked_again(machine: Machine, monkeypatch) -> None:
         ("--address", "10.99.0.2", "does not have"),
         ("--name", "vpn.example.com:443", "no host name"),
         ("--route", None, "--route is missing"),
+        ("--route", "office", "'office' does not appear to be"),
         ("--acme-directory", "nonsense", "directory"),
     ],
 )
@@ -92,6 +93,11 @@ def test_a_mistake_leaves_nothing_behind(machine: Machine, option, value, why) -
     assert why in told
     assert "Nothing was changed" in told
     assert machine.files() == before
+
+
+@pytest.mark.parametrize("word", ["all", "none"])
+def test_the_option_for_routes_takes_the_words_of_its_question(machine: Machine, word) -> None:
+    assert STOPPED in machine.set_up(OPTIONS | {"--route": word}, "--acme")
 
 
 def test_it_continues_after_an_error_and_replaces_nothing(machine: Machine) -> None:

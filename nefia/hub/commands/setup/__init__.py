@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from ipaddress import ip_network
 from pathlib import Path
 from typing import Any
 
@@ -11,10 +10,17 @@ import click
 from nefia.api.tunnels import server_or_domain
 from nefia.base.text import parse_node_id
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
-from nefia.hub.commands.tunnel.options import list_option
+from nefia.hub.commands.tunnel.options import list_option, parse_routes
 from nefia.hub.commands.wg_easy_options import env_option, variables_option
 
 _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
+
+
+def _routes(_: click.Context, __: click.Option, texts: tuple[str, ...]) -> tuple[str, ...] | None:
+    try:
+        return parse_routes(",".join(texts)) if texts else None
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from None
 
 
 @click.command(cls=NefiaCommand)
@@ -23,8 +29,12 @@ _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 )
 @click.option("--virtual-ip", metavar="IP", help="A free address in this machine's network.")
 @click.option("--name", metavar="HOST", help="The public name of the hub and its portal.")
-@list_option(
-    "--route", "NETWORKS", ip_network, "What devices reach through the hub, or '' for nothing else."
+@click.option(
+    "--route",
+    multiple=True,
+    metavar="NETWORKS",
+    callback=_routes,
+    help="What devices reach through the hub, or all, or none.",
 )
 @list_option("--dns", "LIST", server_or_domain, "The devices' name servers and search domains.")
 @click.option(

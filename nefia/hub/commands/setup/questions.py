@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
-from ipaddress import ip_network
 from pathlib import Path
 from typing import TypeVar
 
@@ -13,8 +12,9 @@ from attrs import define
 
 from nefia.base.errors import InvalidArgument
 from nefia.base.text import format_address, parse_address, quoted
-from nefia.config.tunnel.client_routes import EVERYTHING, is_within
+from nefia.config.tunnel.client_routes import is_within
 from nefia.hub.commands.setup import network
+from nefia.hub.commands.tunnel.options import parse_routes
 from nefia.hub.commands.tunnel_init import FIRST_PORT
 
 RAFT_PORT = 9700
@@ -85,7 +85,7 @@ class Answers:
             own = (str(each.network) for each in network.own_addresses())
             proposed = next((it for it in own for ip in virtual_ips if is_within(ip, [it])), None)
             question = "The networks that devices reach, or all, or none"
-            self.route = self._get("route", question, _parse_routes, proposed)
+            self.route = self._get("route", question, parse_routes, proposed)
         return self.route
 
     def portal_arguments(self) -> list[str]:
@@ -142,11 +142,6 @@ def _parse_host(text: str) -> str:
         return parse_address(format_address(text.lower().rstrip("."), FIRST_PORT))[0]
     except ValueError:
         raise ValueError(f"{quoted(text)} is no host name; leave out https:// and a port") from None
-
-
-def _parse_routes(text: str) -> tuple[str, ...]:
-    words = {"all": EVERYTHING, "none": ()}.get(text.lower(), text.replace(",", " ").split())
-    return tuple([str(ip_network(each)) for each in words])
 
 
 def _parse_file(text: str) -> Path:

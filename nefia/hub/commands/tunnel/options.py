@@ -55,6 +55,12 @@ def list_option(
     return click.option(name, multiple=True, metavar=metavar, callback=values, help=meaning)
 
 
+def parse_routes(text: str) -> tuple[str, ...]:
+    """Return the networks in a list, or those for "all" or "none". Raises ValueError."""
+    words = {"all": EVERYTHING, "none": ()}.get(text.lower(), text.replace(",", " ").split())
+    return tuple([str(ip_network(each)) for each in words])
+
+
 def with_days(context: click.Context, option: click.Parameter, text: str | None) -> Duration | None:
     """Convert days to hours, the largest unit that the daemon knows."""
     hours = text and re.sub(r"^([0-9]{1,5})d", lambda days: f"{24 * int(days[1])}h", text)
