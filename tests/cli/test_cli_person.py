@@ -18,6 +18,7 @@ def test_a_removal_names_what_it_leaves(tmp_path):
         result = run("person", "remove", "Bob")
     assert "do not end with them: auditor and 2 more." in result.stdout
     assert "has not applied this yet" in result.stderr
+    assert "never assigned to them stays" in result.stderr
 
 
 def test_a_limit_of_0_is_set_and_empty_values_are_unset(tmp_path):

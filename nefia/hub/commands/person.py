@@ -115,6 +115,7 @@ def remove(setup: Setup, who: str) -> None:
     The peers that they have admitted for others are listed, and stay.
     """
     _report(setup.answer(api.PersonRemove(who)))
+    note("Their keys are revoked. A peer that was never assigned to them stays, whatever its name.")
 
 
 @person.command(cls=NefiaCommand)
