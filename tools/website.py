@@ -16,7 +16,10 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 BUILD = ROOT / "dist/manual"
 TOP_LEVEL_FILES = ("README.md", "SECURITY.md", "CHANGELOG.md", "LICENSE")
+STYLE = "td:first-child code { white-space: nowrap } td:nth-child(n + 4) { min-width: 16em }"
+"""Keeps the reference's keys in one piece, and their meanings readable on a phone."""
 SETTINGS = {
+    "extra_css": ["tables.css"],
     "site_name": "nefia",
     "docs_dir": "pages",
     "use_directory_urls": False,
@@ -62,6 +65,7 @@ def main() -> int:
     shutil.copytree(ROOT / "docs", BUILD / "pages/docs")
     for name in TOP_LEVEL_FILES:
         shutil.copy(ROOT / name, BUILD / "pages")
+    (BUILD / "pages/tables.css").write_text(STYLE)
     (BUILD / "mkdocs.yml").write_text(json.dumps({**SETTINGS, "nav": navigation()}))
     return subprocess.call([sys.executable, "-m", "zensical", "build", "--strict"], cwd=BUILD)
 
