@@ -136,13 +136,13 @@ def _election(raft: Raft) -> Election | None:
 
 def _peer(raft: Raft, peer: PeerStatus, now: float) -> PeerLink:
     progress = raft.leader.progress.get(peer.peer) if raft.leader else None
-    heard_at = progress.heard_at if progress else None
+    heard_at = progress.heard_at if progress else -math.inf
     return PeerLink(
         id=peer.peer,
         address=peer.address,
         connected=peer.lanes_up > 0,
         since_ms=round((now - peer.since) * 1000),
-        heard_ms=None if heard_at is None else _ms(now - heard_at),
+        heard_ms=_ms(now - heard_at),
         error=peer.error,
         said_goodbye=peer.said_goodbye,
         parted=peer.parted,
@@ -199,8 +199,7 @@ def _member(raft: Raft, member: Member, now: float, reachable: bool) -> api.Memb
     if progress is not None:
         shown.match_index = progress.match_index
         shown.lag = raft.log.last_index - progress.match_index
-        if progress.heard_at is not None:
-            shown.last_contact_ms = round((now - progress.heard_at) * 1000)
+        shown.last_contact_ms = _ms(now - progress.heard_at)
     return shown
 
 

@@ -223,7 +223,7 @@ class Leader:
         now, interval = self.raft.now, self.raft.options.heartbeat_interval
         self._silent_due, since = now + interval, now - SILENT_HEARTBEATS * interval
         for node_id, progress in self.progress.items():
-            if (progress.heard_at or progress.heard_since) < since:
+            if max(progress.heard_at, progress.heard_since) < since:
                 self._send_heartbeat(node_id)
 
     def _send_heartbeat(self, node_id: str) -> None:
@@ -292,7 +292,7 @@ class Leader:
         since = raft.now - raft.options.heartbeat_timeout
         stalled = {raft.node_id} if raft.disk_is_stalled else set()
         for node_id, progress in self.progress.items():
-            if progress.is_stalled and (progress.heard_at or 0.0) >= since:
+            if progress.is_stalled and progress.heard_at >= since:
                 stalled.add(node_id)
         return self._voters & stalled
 
@@ -417,7 +417,7 @@ class Leader:
         progress = self.progress.get(reply.sender)
         if progress is None:
             return
-        if self.raft.now - (progress.heard_at or -math.inf) >= self.raft.options.leader_lease:
+        if self.raft.now - progress.heard_at >= self.raft.options.leader_lease:
             progress.heard_since = progress.replied_at = self.raft.now
         if not isinstance(reply, HeartbeatReply):
             self._on_replicated(reply, progress)
@@ -643,7 +643,6 @@ class Leader:
             if node_id in self._voters
             and node_id not in self.repairs.repairing
             and not progress.is_stalled
-            and progress.heard_at is not None
             and progress.heard_at >= since
         }
         enough = min(self.raft.commit_index, max(matched.values(), default=0))

@@ -7,6 +7,7 @@ snapshot   The next entry is compacted. Only heartbeats go until a snapshot is i
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from enum import Enum
 
@@ -39,8 +40,8 @@ class Progress:
     mode: Mode = Mode.PROBE
     acked_round: int = 0
     """The newest round that the follower has answered. It never decreases."""
-    heard_at: float | None = None
-    """When the follower last answered, on the leader's clock. None if it has not yet."""
+    heard_at: float = -math.inf
+    """When the follower last answered, on the leader's clock."""
     heard_since: float = 0.0
     """Since when it has answered without a pause as long as a lease, or else has been tracked."""
     replied_at: float = 0.0
@@ -120,7 +121,7 @@ class Progress:
         while self._in_flight and self._in_flight[0][0] <= index:
             _, size_bytes, sent_at = self._in_flight.popleft()
             self._in_flight_bytes -= size_bytes
-            took_seconds = (self.heard_at or sent_at) - sent_at
+            took_seconds = max(self.heard_at - sent_at, 0.0)
             self.store_seconds += NEWEST_WEIGHT * (took_seconds - self.store_seconds)
         advanced = index > self.match_index
         if advanced:

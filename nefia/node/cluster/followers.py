@@ -17,11 +17,7 @@ def answering(raft: Raft, now: float) -> frozenset[str]:
     if raft.leader is None:
         return frozenset()
     since = now - raft.options.heartbeat_timeout
-    heard = {
-        node_id
-        for node_id, progress in raft.leader.progress.items()
-        if progress.heard_at is not None and progress.heard_at >= since
-    }
+    heard = {node_id for node_id, it in raft.leader.progress.items() if it.heard_at >= since}
     return frozenset(heard | {raft.node_id})
 
 
@@ -32,8 +28,7 @@ def silent(raft: Raft, now: float, seconds: float) -> Iterator[str]:
         return
     for node_id in sorted(raft.log.configuration.ids & leader.progress.keys()):
         progress = leader.progress[node_id]
-        since = progress.heard_since if progress.heard_at is None else progress.heard_at
-        if now - since > seconds:
+        if now - max(progress.heard_at, progress.heard_since) > seconds:
             yield node_id
 
 
@@ -65,7 +60,6 @@ def caught_up(raft: Raft, now: float, enough: int | None = None) -> frozenset[st
         if node_id in raft.log.configuration.voters
         and leader.repairs.counts(node_id)
         and not progress.is_stalled
-        and progress.heard_at is not None
         and progress.heard_at >= since
         and progress.match_index >= enough
     )
