@@ -63,8 +63,8 @@ class Election:
         """True if the last leader has given up, or its process seems to have ended."""
         self.predecessors_end_at = -math.inf
         """When the tenures of all earlier leaders end, according to the votes so far (`timing`)."""
-        self.successor_due = -math.inf
-        """Until then, the successor that this node has named may be storing its own vote."""
+        self.successor, self.successor_due = "", -math.inf
+        """The successor that this node has named, and until when that may be storing its vote."""
         self._raft = raft
         self._random = random
         self._campaign: _Campaign | None = None
@@ -349,7 +349,7 @@ class Election:
             and not raft.disk_is_stalled  # It could not store the vote that it promises.
             and raft.durability.hard_state_is_durable
             and not (self._ballot and raft.now < self._back_off_until)
-            and raft.now >= self.successor_due
+            and (raft.now >= self.successor_due or message.sender == self.successor)
             and message.term >= raft.term
             and is_up_to_date
         )
@@ -358,7 +358,7 @@ class Election:
         if granted:
             self._defer_to(message.sender)
         elif self.leader_lost and self._deferral_seconds and not (is_up_to_date or self._campaign):
-            # The better voter lacks entries, which it may get only if this node leads first.
+            # The sender lacks entries, which it may get only if this node leads first.
             self.due = min(self.due, self._earliest + max(GRANT_HOLD_SECONDS))
         raft.send(
             PreVoteReply(

@@ -312,8 +312,9 @@ class Leader:
             self._send_timeout_now(target)
             self.raft.become_follower(self.raft.term, None, reason)
         if successor:  # If that one is not elected, any other should still come before this node.
-            self.raft.election.due += 2 * self.raft.options.heartbeat_timeout + extra_seconds
-            self.raft.election.successor_due = self.raft.now + extra_seconds
+            election = self.raft.election
+            election.due += 2 * self.raft.options.heartbeat_timeout + extra_seconds
+            election.successor, election.successor_due = successor, self.raft.now + extra_seconds
 
     # Replication (paper 5.3).
 

@@ -7,6 +7,7 @@ from attrs import evolve
 from tests.mutants.mistakes import Mutant
 from tests.mutants.placement_mutants import NUMBER
 
+LASTING = "tests/node/test_node_lasting_faults.py"
 STAYS = "the_leader_stays_unless_the_others_would_serve"
 
 
@@ -19,6 +20,31 @@ def _mutant(name: str, module: str, old: str, new: str, test: str, file: str = "
 
 
 STUCK_MUTANTS = (
+    Mutant(
+        NUMBER,
+        "stuck: a leader that has resigned refuses its own successor",
+        "nefia/raft/election.py",
+        " or message.sender == self.successor)",
+        ")",
+        (f"{LASTING}::test_a_successor_that_missed_its_call_is_still_helped",),
+        simulated=False,
+    ),
+    _mutant(
+        "a leader that resigns allows for its own disk",
+        "leader_placement",
+        "sync_seconds_of(move.to.node_id)",
+        "sync_seconds_of(raft.node_id)",
+        "a_slow_leader_does_not_wait_long_for_a_quick_successor",
+        "lasting_faults",
+    ),
+    _mutant(
+        "a switchover allows a quick target as long as a slow one",
+        "leadership_transfer",
+        "allowance(recorded - asked)",
+        "seconds",
+        "a_second_switchover_does_not_wait_long_for_a_quick_target",
+        "lasting_faults",
+    ),
     evolve(
         _mutant(
             "a leader with a hanging disk goes on",

@@ -2,6 +2,8 @@
 
 import pytest
 import trio
+from structlog import reset_defaults
+from structlog.testing import capture_logs
 
 from nefia.api.remarks import causes
 from tests.node.test_node_stuck import form, serving
@@ -85,6 +87,49 @@ async def test_an_unfit_leader_hands_over_to_a_slow_standby(slow_standby, nodes)
     slow_standby.links_down["n1"].set(True)
     await nodes.until(lambda: serving(slow_standby) == {"n2"}, 27)
     assert not slow_standby.lives.overlaps()
+
+
+async def test_a_successor_that_missed_its_call_is_still_helped(services, nodes):
+    nodes.crash("n3")
+    nodes.up["n2"].raft.election.on_timeout_now = lambda message: None
+    nodes.up["n1"].node.replica.resign(causes.MajoritySilent(0.7), "n2", 15)
+    await nodes.until(lambda: serving(services) == {"n2"}, 3)
+
+
+async def test_a_slow_leader_does_not_wait_long_for_a_quick_successor(services, nodes):
+    for name in ("n2", "n3"):
+        services.links_down[name].set(True)
+    nodes.disks["n1"].sync_seconds = sync = 2.0
+    for _ in range(4):  # The leader measures its disk, and has no successor yet.
+        await nodes.push("n1", "any")
+    for name in ("n2", "n3"):
+        services.links_down[name].set(False)
+        nodes.pause_at_timeout_now(name)
+    with trio.fail_after(30):
+        while not nodes.paused:
+            nodes.begin("n1", "queue_push", payload="any")
+            await trio.sleep(0.5)
+    [other] = {"n2", "n3"} - nodes.paused
+    term = nodes.up["n1"].raft.term
+    # The old leader grants a pre-vote once its pending writes have ended.
+    await nodes.until(lambda: nodes.up[other].raft.term > term, 2 * sync + 2)
+    limit = Bounds(timeout=1.0, sync=sync).services_after_kill
+    await nodes.until(lambda: serving(services) == {other}, limit)
+
+
+async def test_a_second_switchover_does_not_wait_long_for_a_quick_target(nodes, nursery):
+    nodes.witnesses = {"n3"}
+    services = await form(nodes, nursery)
+    nodes.disks["n2"].sync_seconds = 1.2
+    nodes.pause_at_timeout_now("n2")
+    reset_defaults()
+    with capture_logs() as logs:
+        services.links_down["n1"].set(True)
+        await nodes.until(lambda: any(it["event"] == "hand_over_failed" for it in logs))
+    nodes.disks["n2"].sync_seconds = 0
+    await nodes.until(lambda: nodes.paused)
+    term = nodes.up["n1"].raft.term
+    await nodes.until(lambda: nodes.up["n1"].raft.term > term, 3)
 
 
 async def test_a_leader_whose_link_flaps_gives_way_for_good(services, nodes):

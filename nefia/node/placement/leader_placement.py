@@ -16,7 +16,7 @@ from nefia.base.errors import NefiaError
 from nefia.node.cluster import followers
 from nefia.node.placement.detours import Detours
 from nefia.node.placement.evidence import Evidence
-from nefia.node.placement.leadership_transfer import LeadershipTransfer
+from nefia.node.placement.leadership_transfer import LeadershipTransfer, allowance
 from nefia.node.placement.records import PlacementRecords
 from nefia.node.placement.rule import Move, Stay, decide
 from nefia.node.placement.services import require_commit
@@ -78,7 +78,7 @@ class LeaderPlacement:
             move = self._transfers.survey.own.has_fault and self.decision
             if isinstance(move, Move) and move.is_forced and not raft.leader.transfer_sent:
                 _log.warning("leader_cannot_commit", to=move.to.node_id, reason=str(move.cause))
-                seconds = 2 * self._transfers.survey.write_seconds  # A write may be pending.
+                seconds = allowance(self._transfers.survey.sync_seconds_of(move.to.node_id))
                 self._replica.resign(move.cause, move.to.node_id, seconds)
             is_calm = not move and clock.now() - raft.writing_since < timeout / 2
             with clock.deadline_scope(next_tick(clock, timeout / (2 if is_calm else 20))):

@@ -22,7 +22,7 @@ from nefia.base.errors import (
 )
 from nefia.node.cluster import followers
 from nefia.node.history import EventRecorder
-from nefia.node.placement.reach import ReachSurvey
+from nefia.node.placement.reach import MAX_SYNC_SECONDS, SYNCS_PER_WRITE, ReachSurvey
 from nefia.node.placement.services import LeaderServices, services_stopped
 from nefia.node.replication.replica import Replica
 from nefia.raft.leader_preference import UNKNOWN, rank, successor_among
@@ -34,6 +34,11 @@ TRANSFER_SECONDS = 10.0
 LEAVING_SECONDS = 2.0
 """Replaces `TRANSFER_SECONDS` for a node that is shutting down."""
 POLL_SECONDS = 0.01
+
+
+def allowance(sync_seconds: float) -> float:
+    """Return how long a successor may need to finish a pending write and to store its own vote."""
+    return 2 * SYNCS_PER_WRITE * min(sync_seconds, MAX_SYNC_SECONDS)
 
 
 @frozen
@@ -60,7 +65,7 @@ class LeadershipTransfer:
         """Stop the services, transfer the leadership (3.10) and wait for the new leader.
 
         `leaves` means that this node is shutting down, so an ineligible successor is accepted too.
-        So it is with `is_detour` (`detours`). `is_patient` allows for slow disks.
+        So it is with `is_detour` (`detours`). `is_patient` gives a slow disk time to catch up.
 
         Raises ChangeInProgress and OutcomeUnknown, and like `require_successor` and
         `services_stopped`.
@@ -79,7 +84,8 @@ class LeadershipTransfer:
             stopped = self.clock.now()
             to = to or self._successor(enough) or target
             seconds = LEAVING_SECONDS if leaves else TRANSFER_SECONDS
-            phases = await self._run_transfer(to, seconds, seconds if is_patient else 0.0)
+            # The target has just shown how long it takes to store an entry.
+            phases = await self._run_transfer(to, seconds, allowance(recorded - asked))
         before = {
             "record_ms": _milliseconds(recorded - asked),
             "stop_ms": _milliseconds(stopped - recorded),
@@ -191,7 +197,7 @@ class LeadershipTransfer:
 
         await self.replica.until(decided, seconds)
         caught_up = self.clock.now()
-        if raft.leader and not raft.leader.transferring:
+        if raft.leader and not raft.leader.transfer_sent:
             raise PeerUnreachable(
                 f"{target} did not catch up in time, so the transfer was aborted",
                 hint="see the lag in nefia cluster members -o wide",

@@ -229,6 +229,9 @@ class ReachSurvey:
         lost, stalled = self._members_in(reach.black_holes), self._members_in(reach.stalled)
         return NoWorkingMajority(node_id, lost, stalled)
 
+    def sync_seconds_of(self, node_id: str) -> float:
+        return self._results.get(node_id, Reach()).sync_ms / 1000
+
     def why_stuck(self) -> Cause | None:
         """Return why the leader commits nothing, if it does not."""
         leader_id = self._raft.leader_id or ""
@@ -386,15 +389,11 @@ class ReachSurvey:
         return max((it for it in syncs if 0 < it <= MAX_SYNC_SECONDS), default=0.0)
 
     @property
-    def write_seconds(self) -> float:
-        return SYNCS_PER_WRITE * self._sync_seconds
-
-    @property
     def is_disk_stalled(self) -> bool:
         """True if a write takes far longer than any disk has just needed."""
         limit = TEST_WRITE_TIMEOUTS * self._raft.options.heartbeat_timeout
         since = min(self._writing_since, self._raft.writing_since + limit)
-        return self._clock.now() - since >= limit + self.write_seconds
+        return self._clock.now() - since >= limit + SYNCS_PER_WRITE * self._sync_seconds
 
     def _own_state(self, asker: str = "") -> VoterState:
         """Describe this node, and begin a test write, since a disk that gets no entry may hang too.
