@@ -35,7 +35,10 @@ EVERY_DEPENDENCY = (
     "tests/services/reactor tests/state/test_codec.py tests/tls"
 )
 """Between them these tests use every dependency."""
-KERNEL_FENCES = "tests/guard/test_kernel_lease.py tests/guard/test_kill_timer.py"
+KERNEL_FENCES = (
+    "tests/guard/test_kernel_lease.py tests/guard/test_kill_timer.py tests/guard/test_watchdog.py"
+)
+"""A file for each shard."""
 
 TESTS = (
     Stage(
@@ -217,7 +220,7 @@ DEBIAN = (
         "machines-services", [f"{SCENARIOS} {{services.reload|services tunnel units}}"], CONTAINERS
     ),
     Stage("firewalls", ["tests.trials.firewalls {ufw|}"], CONTAINERS),
-    *shards("kernel", 2, f"tests.kernel {PLUGIN} --shard $I/$N {{{KERNEL_FENCES}|}}", GUEST),
+    *shards("kernel", 3, f"tests.kernel {PLUGIN} --shard $I/$N {{{KERNEL_FENCES}|}}", GUEST),
 )
 
 STAGES = (*TESTS, *SIMULATIONS, *DAEMONS, *DEBIAN)
