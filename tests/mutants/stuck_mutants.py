@@ -30,6 +30,14 @@ STUCK_MUTANTS = (
         simulated=False,
     ),
     _mutant(
+        "a stuck leader says so only once",
+        "reach",
+        "if self.own.is_stuck and turn % REPEATS_PER_HEARTBEAT == 0:",
+        "if False:",
+        "a_brief_cut_leaves_time_for_another_until_writes_return",
+        "lasting_faults",
+    ),
+    _mutant(
         "a leader that resigns allows for its own disk",
         "leader_placement",
         "sync_seconds_of(move.to.node_id)",

@@ -7,7 +7,7 @@ from structlog.testing import capture_logs
 
 from nefia.api.remarks import causes
 from tests.node.test_node_stuck import form, serving
-from tests.simulation.availability.bounds import MAX_CUTS, Bounds
+from tests.simulation.availability.bounds import HARMLESS_CUT_SECONDS, MAX_CUTS, Bounds
 
 
 @pytest.fixture
@@ -153,3 +153,17 @@ async def test_writes_return_soon_if_only_the_leaders_datagrams_pass(services, n
     assert not bound.cancelled_caught, "writes have not returned"
     await nodes.until(lambda: serving(services) == {successor}, 2)
     assert not services.lives.overlaps()
+
+
+@pytest.mark.parametrize("cut_at", [1.2, 2.2, 3.8], ids=["first note", "offers", "election"])
+async def test_a_brief_cut_leaves_time_for_another_until_writes_return(services, nodes, cut_at):
+    nodes.net.no_tcp.update(pair for it in ("n2", "n3") for pair in (("n1", it), (it, "n1")))
+    nodes.begin("n1", "queue_push", payload="lost")
+    with trio.move_on_after(Bounds(timeout=1.0, sync=0.0).writes - HARMLESS_CUT_SECONDS) as bound:
+        await trio.sleep(cut_at)
+        for name in ("n1", "n2"):
+            nodes.isolate(name)
+        await trio.sleep(HARMLESS_CUT_SECONDS)
+        nodes.heal()
+        await nodes.push(await nodes.new_leader("n1"), "stored")
+    assert not bound.cancelled_caught, "writes have not returned"

@@ -16,6 +16,7 @@ import math
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import count
 
 import structlog
 import trio
@@ -33,6 +34,7 @@ from nefia.node.placement.member_health import MemberHealth
 from nefia.raft.core import Raft
 from nefia.raft.leader_preference import UNKNOWN
 from nefia.raft.quorum import majority
+from nefia.raft.timing import REPEATS_PER_HEARTBEAT
 from nefia.state.codec import Codec
 from nefia.storage.interface import LogStore
 
@@ -322,11 +324,14 @@ class ReachSurvey:
         for peer in sorted({*peers} - self._probing):
             self._probing.add(peer)
             nursery.start_soon(self._probe, peer)
-        while True:
+        for turn in count(1):
             await sleep(self._clock, self._raft.options.repeat_interval)
             if (result := self._result()).offers or not self._probing:
                 self.began_at = began_at
-                return self._publish(result)
+                self._publish(result)
+                return
+            if self.own.is_stuck and turn % REPEATS_PER_HEARTBEAT == 0:
+                self._publish(self.own)  # The note that begins the others' surveys may be lost.
 
     async def _probe(self, peer: str) -> None:
         request, seconds = Probe(bytes(PADDING_BYTES)), self._probe_seconds + self._sync_seconds
