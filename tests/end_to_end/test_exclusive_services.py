@@ -82,6 +82,8 @@ def test_a_hung_disk_causes_no_overlap() -> None:
 
 @contextmanager
 def slow_disks(calls: str):
+    """Each system call of a daemon then waits for strace, which lacks the daemon's priority. Beside
+    another test's daemons, that can cost a lease."""
     with staged("polite", on_hosts=False) as scene, ExitStack() as disks:
         leader, run = scene.settle()
         for daemon in scene.cluster.daemons:
@@ -89,6 +91,7 @@ def slow_disks(calls: str):
         yield scene, leader, run
 
 
+@pytest.mark.alone
 @needs_strace
 def test_disks_that_are_all_slow_move_nothing() -> None:
     with slow_disks("pwrite64,fdatasync,fsync") as (scene, leader, first):
@@ -97,6 +100,7 @@ def test_disks_that_are_all_slow_move_nothing() -> None:
         assert [(run.key, run.lives_on) for run in scene.runs()] == [(first.key, True)]
 
 
+@pytest.mark.alone
 @needs_strace
 def test_slow_disks_give_services_within_ten_syncs_and_two_election_timeouts() -> None:
     # Each durable write has one pwrite. Delaying its fdatasync too would count it twice.

@@ -20,6 +20,7 @@ from tests.release_check.stage import Stage, shards
 
 PLUGIN = "-p tests.release_check.plugin"
 PARALLEL = f"{PLUGIN} --quiet {{|-n 2 --dist worksteal}}"
+SIDE_BY_SIDE = "release and realtime and not alone"
 OTHER_PYTHON = "tests.release_check.other_python"
 SIMULATE = "tests.simulation.run --first $SEED --kind"
 SCENARIOS = "tests.trials.machines"
@@ -46,7 +47,8 @@ TESTS = (
         [f"pytest {PARALLEL} -m 'release and not realtime' {{--shard 1/12|}}"],
         SUITE,
     ),
-    *shards("tests", 2, f"pytest {PARALLEL} -m 'release and realtime' --shard $I/{{30|$N}}", SUITE),
+    *shards("tests", 2, f"pytest {PARALLEL} -m '{SIDE_BY_SIDE}' --shard $I/{{30|$N}}", SUITE),
+    Stage("tests-alone", [f"pytest {PLUGIN} --quiet -m alone"], NETWORK),
     Stage(
         "properties",
         [f"pytest {PARALLEL} -m hypothesis --hypothesis-profile thorough {{--shard 1/20|}}"],
