@@ -116,8 +116,8 @@ DAEMONS = (
     Stage(
         "placement",
         [
-            "tests.trials.eligibility --count {1|3|20} clients frozen one drain newest preferred "
-            "{|kills|kills flapping}"
+            "tests.trials.eligibility --count {1|3|20} clients frozen one successor drain newest "
+            "preferred {|kills|kills flapping}"
         ],
         NETWORK,
     ),

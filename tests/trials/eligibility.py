@@ -222,6 +222,17 @@ def leave_one(scene: Scene) -> float:
     return scene.served_after(at, [fit])
 
 
+def freeze_successor(scene: Scene) -> float:
+    """The lead goes to the second node, which does not know yet that its guard is frozen."""
+    time.sleep(_random.uniform(0, 2))  # Let the fault fall anywhere between two questions to it.
+    leader, _ = scene.settle()
+    successor, last = scene.others(leader)
+    at = boottime()
+    _stop_guard(scene, successor)
+    _take_down(scene, leader)
+    return scene.served_after(at, [last])
+
+
 def drain(scene: Scene) -> float:
     leader, _ = scene.settle()
     at = boottime()
@@ -320,6 +331,9 @@ KINDS = {
     "clients": Kind("the leader's side to the clients is down", lose_clients, 3.0),
     "frozen": Kind("its web server is frozen", freeze_server, 3.0),
     "one": Kind("one node can serve, beside a witness", leave_one, 5.0, ({}, {}, {}, WITNESS)),
+    "successor": Kind(
+        "the successor's guard is frozen", freeze_successor, 5.0, (PREFERRED, {"priority": 50}, {})
+    ),
     "drain": Kind("`drain` of the leader", drain, 0.5),
     "newest": Kind("a drained node alone has the newest entries", drained_has_newest),
     "preferred": Kind(

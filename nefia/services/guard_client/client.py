@@ -67,7 +67,7 @@ RETRY_SECONDS = 0.5
 """The pause between attempts to get a guard."""
 EXIT_SECONDS = 5.0
 """How long an exiting daemon waits for a guard that it has started."""
-STATUS_SECONDS = 2.0
+STATUS_SECONDS = 1.0
 IDLE_TIMEOUT_SECONDS = 3.0
 """The time in which a guard without a tenure must answer. If it is frozen it cannot begin one, and
 this node would wrongly count as eligible."""
