@@ -37,9 +37,12 @@ EVERY_DEPENDENCY = (
 )
 """Between them these tests use every dependency."""
 KERNEL_FENCES = (
-    "tests/guard/test_kernel_lease.py tests/guard/test_kill_timer.py tests/guard/test_watchdog.py"
+    "tests/guard/test_kernel_lease.py tests/guard/test_kernel_locks.py "
+    "tests/guard/test_kill_timer.py tests/guard/test_watchdog.py"
 )
 """A file for each shard."""
+KERNEL_HUBS = "tests/kernel/test_stock_kernel.py"
+"""In the guest, this file takes as long as a shard of the others."""
 
 TESTS = (
     Stage(
@@ -94,7 +97,7 @@ SIMULATIONS = (
     ),
     Stage("oracle", [f"{SIMULATE} availability --seconds 10 --seeds {{2|200}}"]),
     Stage("model", ["tests.model.run {late services:safety|}"], SPIN),
-    *shards("mutants", 3, "tests.mutants.run --jobs 1 --shard $I/{200|$N}", NETWORK),
+    *shards("mutants", 4, "tests.mutants.run --jobs 1 --shard $I/{200|$N}", NETWORK),
 )
 
 DAEMONS = (
@@ -222,7 +225,13 @@ DEBIAN = (
         "machines-services", [f"{SCENARIOS} {{services.reload|services tunnel units}}"], CONTAINERS
     ),
     Stage("firewalls", ["tests.trials.firewalls {ufw|}"], CONTAINERS),
-    *shards("kernel", 3, f"tests.kernel {PLUGIN} --shard $I/$N {{{KERNEL_FENCES}|}}", GUEST),
+    *shards(
+        "kernel",
+        4,
+        f"tests.kernel {PLUGIN} --shard $I/$N {{{KERNEL_FENCES}|--ignore {KERNEL_HUBS}}}",
+        GUEST,
+    ),
+    Stage("kernel-hubs", [f"tests.kernel {PLUGIN} {KERNEL_HUBS} {{-k apparmor|}}"], GUEST),
 )
 
 STAGES = (*TESTS, *SIMULATIONS, *DAEMONS, *DEBIAN)
