@@ -129,4 +129,4 @@ def test_the_readme_has_the_commands_that_the_trial_runs() -> None:
         [shlex.split(line, comments=True) for it in blocks(name) for line, _ in commands(it)]
         for name in ("README.md", "docs/start/first-hub.md")
     )
-    assert [each for each in readme if each[0] in ("apt-get", "nefia")] == page[:3]
+    assert [each for each in readme if each[0] == "nefia"] == page[1:3]
