@@ -12,10 +12,11 @@ from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import patch
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from nefia.base.errors import NoDaemon
 from nefia.cli.root import root
+from nefia.provisioning.join_files import JoinedFiles
 from tests.simulation import blocking
 from tests.simulation.daemon_journal import NODE
 from tests.simulation.tls_world import TlsWorld
@@ -79,13 +80,17 @@ class Shell:
     @contextmanager
     def in_place(self) -> Iterator[None]:
         """Give commands the simulated time and sockets."""
-        world = self._world
+        world, joined = self._world, JoinedFiles.of
         replaced = blocking.clocks(lambda: world.utc().timestamp()) | {
             "nefia.cli.rotate_ca.datetime": world.datetime,
             "nefia.cli.config.os": SimpleNamespace(**vars(os) | {"geteuid": lambda: 0}),
             "nefia.admin.client.connect": partial(_AdminSocket, world),
             "nefia.cli.cluster.join_client._connect": lambda address: blocking.connect_to_join(
                 partial(world.network.connect, NODE.get()), address
+            ),
+            # These machines share a file system, so a join would replace the inviter's own scripts.
+            "nefia.provisioning.join_files.JoinedFiles.of": lambda answer: evolve(
+                joined(answer), replaced={}
             ),
         }
         with ExitStack() as stack:
