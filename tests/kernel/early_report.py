@@ -5,4 +5,4 @@ import sys
 
 def pytest_runtest_logreport(report):
     if report.failed:
-        print(f"\n{report.longreprtext}\n", file=sys.__stdout__, flush=True)
+        print(f"\n{report.longreprtext}\n{report.capstdout}", file=sys.__stdout__, flush=True)
