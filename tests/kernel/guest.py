@@ -21,7 +21,8 @@ MACHINE = (
 )
 KERNEL_OPTIONS = (
     "root=/dev/vda rw console=ttyS0 quiet panic=-1 mitigations=off systemd.unit=job.service "
-    "tsc=reliable clocksource=tsc"  # The kernel would otherwise choose the slow, emulated HPET.
+    "tsc=reliable clocksource=tsc "  # The kernel would otherwise choose the slow, emulated HPET.
+    "norandmaps"  # qemu translates a library again for each address at which it is loaded.
 )
 
 

@@ -42,7 +42,9 @@ KERNEL_FENCES = (
 )
 """A file for each shard."""
 KERNEL_HUBS = "tests/kernel/test_stock_kernel.py"
-"""In the guest, this file takes as long as a shard of the others."""
+"""In the guest, this file takes as long as two shards of the others."""
+UNDER_LOAD = "deletes or thousand or outlasts"
+"""Its tests with many peers or a large ruleset."""
 
 TESTS = (
     Stage(
@@ -231,7 +233,13 @@ DEBIAN = (
         f"tests.kernel {PLUGIN} --shard $I/$N {{{KERNEL_FENCES}|--ignore {KERNEL_HUBS}}}",
         GUEST,
     ),
-    Stage("kernel-hubs", [f"tests.kernel {PLUGIN} {KERNEL_HUBS} {{-k apparmor|}}"], GUEST),
+    *(
+        Stage(f"kernel-{name}", [f"tests.kernel {PLUGIN} {KERNEL_HUBS} -k '{tests}'"], GUEST)
+        for name, tests in (
+            ("hubs", f"{{apparmor|not ({UNDER_LOAD})}}"),
+            ("load", f"{{deletes|{UNDER_LOAD}}}"),
+        )
+    ),
 )
 
 STAGES = (*TESTS, *SIMULATIONS, *DAEMONS, *DEBIAN)
