@@ -8,9 +8,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from tests.waiting import until
+from tests.waiting import IN_GUEST, until
 
-FREEZER = Path("/sys/fs/cgroup/freezer")
+FREEZER = Path("/run/freezer" if IN_GUEST else "/sys/fs/cgroup/freezer")
 """The freezer of cgroup v1. That of cgroup v2 lets SIGKILL through."""
 
 

@@ -5,6 +5,7 @@ cd /opt/src
 stty -F /dev/ttyS1 raw
 {
     mount -t tmpfs tmpfs /tmp
+    mount --mkdir -t cgroup -o freezer freezer /run/freezer
     # Tests that look for wireguard-go would skip without it. A fallback to this one fails.
     ln -s /bin/false /usr/local/bin/wireguard-go
     modprobe wireguard && bash job
