@@ -129,4 +129,6 @@ def test_the_readme_has_the_commands_that_the_trial_runs() -> None:
         [shlex.split(line, comments=True) for it in blocks(name) for line, _ in commands(it)]
         for name in ("README.md", "docs/start/first-hub.md")
     )
-    assert [each for each in readme if each[0] == "nefia"] == page[1:3]
+    install = ["scripts/install"]  # The installer's trial runs it in place of the page's package.
+    shown = [each for each in readme if each[0] in ("apt-get", "nefia", *install)]
+    assert shown == [install, *page[1:3]]
