@@ -525,8 +525,9 @@ class ServiceCluster:
             self._nursery.start_soon(guard.run)
         guard.has_daemon = lambda: self.cluster.up.get(process.name) is process
         node = process.node
-        services: list[Service] = [*guard.services]
-        if self._stops is not None:
+        # The real factory gives a witness no services either.
+        services: list[Service] = [*guard.services] if node.may_lead else []
+        if node.may_lead and self._stops is not None:
             inner = InnerService(process, self.lives, self._nursery, self._stops)
             self._inner[process.name] = inner
             services.append(inner)

@@ -180,8 +180,6 @@ class ProvisioningCheckers:
 
     def _service_starts(self, name: str, term: int) -> None:
         """A new leader starts no service with files older than an acknowledged push."""
-        if name in self._world.witnesses:
-            return  # Here every node has the stand-ins, but the real factory gives a witness none.
         due = max((n for n, newest in self.acknowledged.items() if newest < term), default=0)
         has = installed_on(self._world.machines[name]).number
         require(has >= due, f"{name} starts a service with version {has}, and not {due}")
