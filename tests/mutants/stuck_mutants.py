@@ -30,6 +30,14 @@ STUCK_MUTANTS = (
         simulated=False,
     ),
     _mutant(
+        "a transfer that goes on is called aborted",
+        "leadership_transfer",
+        "if not await self.replica.until(decided, seconds):",
+        "if not await self.replica.until(decided, seconds) and False:",
+        "a_transfer_that_outlasts_its_request_is_not_called_aborted",
+        "leadership",
+    ),
+    _mutant(
         "a stuck leader says so only once",
         "reach",
         "if self.own.is_stuck and turn % REPEATS_PER_HEARTBEAT == 0:",

@@ -7,6 +7,7 @@ from random import Random
 
 import pytest
 import trio
+from attrs import evolve
 
 from nefia.base.errors import CannotServe, NefiaError
 from tests.node.cluster import Cluster, Leadership, overlapping
@@ -44,6 +45,23 @@ async def test_it_ends_before_leadership_is_transferred(cluster: Cluster) -> Non
     assert leader is not None, "it still waits for n2"
     assert leader.transfer_sent
     assert last_leadership(cluster, "n1").periods[-1][1] <= trio.current_time() - 0.09
+
+
+async def test_a_transfer_that_outlasts_its_request_is_not_called_aborted(cluster: Cluster) -> None:
+    raft = cluster.up["n1"].raft
+    raft.options = evolve(raft.options, election_timeout=15.0)
+
+    async def leave_n2_behind(reason: str) -> bool:
+        cluster.disks["n2"].stall()
+        await cluster.push("n1", "late")
+        return False
+
+    cluster.up["n1"].node.services.stand_down = leave_n2_behind
+    with pytest.raises(NefiaError) as failed:
+        await cluster.ask("n1", "transfer_leader", to="n2")
+    cluster.disks["n2"].release()
+    await cluster.until(lambda: cluster.leader == "n2", 1)
+    assert failed.value.changed == "unknown"
 
 
 async def test_it_lasts_through_changes_of_the_members(cluster: Cluster) -> None:

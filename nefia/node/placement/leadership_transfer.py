@@ -84,7 +84,7 @@ class LeadershipTransfer:
             stopped = self.clock.now()
             to = to or self._successor(enough) or target
             seconds = LEAVING_SECONDS if leaves else TRANSFER_SECONDS
-            # The target has just shown how long it takes to store an entry.
+            # The time for that event stands for the target's sync, which is not known here.
             phases = await self._run_transfer(to, seconds, allowance(recorded - asked))
         before = {
             "record_ms": _milliseconds(recorded - asked),
@@ -195,7 +195,11 @@ class LeadershipTransfer:
         def elected() -> bool:
             return raft.term > term and raft.leader_id is not None
 
-        await self.replica.until(decided, seconds)
+        if not await self.replica.until(decided, seconds):
+            raise OutcomeUnknown(
+                f"{target} has not caught up yet, and may still become the leader",
+                hint="see nefia cluster status",
+            )
         caught_up = self.clock.now()
         if raft.leader and not raft.leader.transfer_sent:
             raise PeerUnreachable(
