@@ -12,7 +12,6 @@ from pathlib import Path
 from attrs import frozen
 
 from tests import ROOT
-from tests.freezer import has_freezer
 from tests.releases import RELEASES
 
 NODE_MODULES = ROOT / ".nox" / "npm" / "node_modules"
@@ -82,13 +81,19 @@ def _has_recent_node() -> bool:
     return not subprocess.run(["env", "node", "-e", "process.exit(URL.parse ? 0 : 1)"]).returncode
 
 
+def _has_freezer() -> bool:
+    from tests.freezer import has_freezer  # It needs Trio, which nox's own Python may lack.
+
+    return has_freezer()
+
+
 def _has_releases() -> bool:
     return not subprocess.run(["git", "cat-file", "-e", RELEASES[0]], cwd=ROOT).returncode
 
 
 AS_ROOT = (Need("root", lambda: os.geteuid() == 0),)
 HISTORY = (Need("the releases' commits (git fetch --unshallow)", _has_releases),)
-FREEZER = (Need("the freezer of cgroup v1", has_freezer),)
+FREEZER = (Need("the freezer of cgroup v1", _has_freezer),)
 NETWORK = (
     *AS_ROOT,
     Need("/dev/net/tun", Path("/dev/net/tun").exists),

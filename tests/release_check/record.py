@@ -7,7 +7,8 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from attrs import asdict, frozen
+from attrs import asdict, evolve, field, frozen
+from attrs.validators import in_
 
 from tests.release_check.stage import FORMS, NORMAL, Stage
 
@@ -19,8 +20,8 @@ COLUMNS = ("stage", "source tree", "result", "minutes", "reason")
 class Result:
     stage: str
     tree: str
-    form: str
-    outcome: str
+    form: str = field(validator=in_(FORMS))
+    outcome: str = field(validator=in_((PASSED, FAILED, NOT_RUN)))
     reason: str = ""
     seconds: float = 0.0
 
@@ -34,10 +35,17 @@ class Record:
             stored = json.loads(path.read_text()) if path.exists() else []
             self.results = [Result(**each) for each in stored]
         except (ValueError, TypeError) as error:
-            sys.exit(f"{path} is damaged ({error}). Repair it, or delete it to start over.")
+            sys.exit(f"{path} is damaged ({error.args[0]}). Repair it, or delete it to start over.")
 
-    def add(self, result: Result) -> None:
-        self.results.append(result)
+    def begin(self, stage: Stage, form: str) -> None:
+        self.results.append(Result(stage.name, self.tree, form, NOT_RUN, "running, or killed"))
+        self._save()
+
+    def end(self, outcome: str, reason: str, seconds: float) -> None:
+        self.results[-1] = evolve(self.results[-1], outcome=outcome, reason=reason, seconds=seconds)
+        self._save()
+
+    def _save(self) -> None:
         unfinished = self._path.with_suffix(".new")
         unfinished.write_text(json.dumps([asdict(each) for each in self.results], indent=1))
         unfinished.replace(self._path)

@@ -22,7 +22,7 @@ from pathlib import Path
 from tests import ROOT
 from tests.release_check.commands import run_all
 from tests.release_check.needs import first_unmet
-from tests.release_check.record import FAILED, NOT_RUN, PASSED, Record, Result
+from tests.release_check.record import FAILED, NOT_RUN, PASSED, Record
 from tests.release_check.stage import FULL, LIMIT_MINUTES, NORMAL, SHORT, Stage
 from tests.release_check.stages import STAGES
 
@@ -41,6 +41,14 @@ def source_tree(checkout: Path) -> str:
     return tree.decode()[:10]
 
 
+def modification_times(checkout: Path) -> dict[Path, int]:
+    """These also reveal an edit that was undone, as by `git stash` and `git stash pop`."""
+    argv = ("git", "ls-files", "-z", "--cached", "--others", "--exclude-standard")
+    names = os.fsdecode(subprocess.check_output(argv, cwd=checkout)).split("\0")
+    paths = (checkout / name for name in names)
+    return {path: path.stat().st_mtime_ns for path in paths if path.is_file()}
+
+
 def first_seed(tree: str) -> int:
     """Each tree gets fresh seeds, and a second attempt cannot escape one that failed."""
     return int(tree[:7], 16)
@@ -51,19 +59,21 @@ def run_stage(stage: Stage, form: str, record: Record, checkout: Path) -> None:
     log = DIRECTORY / f"{len(record.results) + 1:03}-{stage.name}.log"
     print(f"{time.strftime('%H:%M')} {stage.name}: see {log}", flush=True)
     began, outcome, reason = time.monotonic(), NOT_RUN, "interrupted"
+    before = record.tree, modification_times(checkout)
+    record.begin(stage, form)
     try:
         if need := first_unmet(stage.needs):
             reason = f"needs {need.name}"
             return
         commands = stage.commands(form, first_seed(record.tree))
         ended = run_all(commands, checkout, checkout / log, LIMIT_MINUTES[form])
-        if ended[0] == PASSED and source_tree(checkout) != record.tree:
+        if ended[0] == PASSED and (source_tree(checkout), modification_times(checkout)) != before:
             ended = NOT_RUN, "the source tree changed while it ran"
         outcome, reason = ended
     finally:
         if outcome == FAILED:
             reason = f"{reason} ({log.name})"
-        record.add(Result(stage.name, record.tree, form, outcome, reason, time.monotonic() - began))
+        record.end(outcome, reason, time.monotonic() - began)
         print(f"{time.strftime('%H:%M')} {stage.name}: {outcome}. {reason}".strip(), flush=True)
 
 
@@ -137,6 +147,8 @@ def main(
         with locked(checkout):
             if options.preflight:
                 return 0
+            if skipped := ", ".join(stage.name for stage in chosen if stage not in due):
+                print(f"Skipping what has passed on this tree, unless you add --again: {skipped}")
             run_stages(due, form, record, checkout)
     passed = [stage for stage in stages if record.has_passed(stage, form)]
     summary = (

@@ -4,9 +4,11 @@ import fcntl
 import shutil
 import signal
 import subprocess
+import sys
 
 import pytest
 
+from tests import ROOT
 from tests.release_check import commands, run
 from tests.release_check.needs import Need
 from tests.release_check.stage import Stage
@@ -18,6 +20,7 @@ exec(sys.argv[1])
 """
 PASSES, FAILS = "do pass", "do 'assert 0, \"two owners\"'"
 LACKS = "do 'print(\"NOT TESTED: needs a freezer\"); exit(77)'"
+UNDOES_AN_EDIT = "do 'import os; os.system(\"echo >> do.py; git checkout do.py\")'"
 
 
 class Check:
@@ -56,6 +59,7 @@ def check(tmp_path):
         ([LACKS, PASSES], "not run", "needs a freezer"),
         ([LACKS, "do exit(77)"], "failed", "do exited with 77: no output; needs a freezer"),
         (['do \'open("new", "w")\''], "not run", "the source tree changed while it ran"),
+        ([UNDOES_AN_EDIT], "not run", "the source tree changed while it ran"),
     ],
 )
 def test_a_stage_ends_as_its_worst_command(check, monkeypatch, templates, result, reason):
@@ -85,6 +89,18 @@ def test_it_resumes_after_an_interruption(check):
     assert check.row("c") == ("", "not run", "never started")
     assert check("", first, Stage("b", ["do 2"]), last) == 0
     assert check.calls() == ["1", "2", "3"]
+
+
+def test_the_table_shows_a_stage_that_has_not_ended(check):
+    rows = []
+
+    def look():
+        rows.append((check("--table", stage), *check.row("a")[1:]))
+        return True
+
+    stage = Stage("a", [PASSES], (Need("", look),))
+    assert check("", stage) == check("--again", stage) == 0
+    assert set(rows) == {(1, "not run", "running, or killed")}
 
 
 def test_a_pass_counts_only_for_its_tree_which_has_its_own_seed(check):
@@ -149,6 +165,11 @@ def test_the_preflight_runs_no_stage(check):
     assert check.row("a")[2] == "never started"
 
 
+def test_the_preflight_needs_only_what_nox_has():
+    script = "import sys, tests.release_check.run; assert not {'nefia', 'trio'} & {*sys.modules}"
+    subprocess.run([sys.executable, "-c", script], cwd=ROOT, check=True)
+
+
 @pytest.mark.parametrize(
     ("inherited", "row"),
     [(signal.SIG_DFL, ("not run", "interrupted")), (signal.SIG_IGN, ("passed", ""))],
@@ -166,9 +187,10 @@ def test_a_closed_terminal_interrupts_it_except_under_nohup(check, inherited, ro
     assert check.row("a")[1:] == row
 
 
-def test_damaged_results_and_a_missing_repository_are_named(check):
+@pytest.mark.parametrize("text", ["", '[{"stage": "", "tree": "", "form": "", "outcome": ""}]'])
+def test_damaged_results_and_a_missing_repository_are_named(check, text):
     check("--table")
-    (check.checkout / run.DIRECTORY / "results.json").touch()
+    (check.checkout / run.DIRECTORY / "results.json").write_text(text)
     with pytest.raises(SystemExit, match=r"results\.json is damaged"):
         check("--table")
     shutil.rmtree(check.checkout / ".git/objects")
