@@ -14,6 +14,7 @@ from nefia.config import load
 from nefia.hub.commands import tunnel_init
 from nefia.hub.commands.setup import network, questions
 from nefia.hub.commands.setup.steps import further_nodes
+from nefia.hub.commands.tunnel.options import parse_routes
 from tests.cli.fake_daemon import run
 from tests.manual.pages import blocks, commands
 
@@ -95,8 +96,9 @@ def test_a_mistake_leaves_nothing_behind(machine: Machine, option, value, why) -
     assert machine.files() == before
 
 
-@pytest.mark.parametrize("word", ["all", "none"])
-def test_the_option_for_routes_takes_the_words_of_its_question(machine: Machine, word) -> None:
+@pytest.mark.parametrize(("word", "routes"), [("all", ("0.0.0.0/0", "::/0")), ("none", ())])
+def test_the_option_for_routes_takes_the_words_of_its_question(machine, word, routes) -> None:
+    assert parse_routes(word) == routes
     assert STOPPED in machine.set_up(OPTIONS | {"--route": word}, "--acme")
 
 
