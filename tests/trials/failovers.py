@@ -309,7 +309,8 @@ def stutter(scene: Scene, leader: Daemon) -> float:
         leader.resume()
         time.sleep(_random.uniform(*RUN_BETWEEN_STOPS_SECONDS))
     ended = scene.end_of_old()
-    return max(at for at in stops if at <= ended)
+    # The last trial's lapses can make the leader resign before this one's first stop.
+    return max((at for at in stops if at <= ended), default=ended)
 
 
 def _cut(*directions: str) -> Fault:
