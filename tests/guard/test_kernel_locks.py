@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 
 import pytest
@@ -50,7 +51,11 @@ class Scene:
         self.guard = stack.enter_context(guard(tmp_path, host=self.lan.node))
 
     def renewing(self, condition, what):
-        return until(lambda: self.guard.renew(LEASE) or condition(), what)
+        """The programs that one look at `condition` runs may take longer than a lease."""
+        with ThreadPoolExecutor() as pool:
+            waiting = pool.submit(until, condition, what)
+            until(lambda: self.guard.renew(LEASE) or waiting.done(), what)
+        return waiting.result()
 
     def start(self, config, hub=None):
         self.guard.send(Start(self.guard.next_seq(), to_section(config), LEADER, hub))
