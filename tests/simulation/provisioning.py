@@ -206,8 +206,12 @@ class Operator:
             world.journal.count(f"{action}: {outcome}")
 
     async def _remove(self) -> None:
-        name = self._random.choice(sorted(self._world.named()))
-        await self.order("remove_peer", id=name, revoke=self._random.random() < 0.3)
+        """Keep a server. nefia lets an ineligible last one go, and a witness cannot push."""
+        world = self._world
+        name, revoke = self._random.choice(sorted(world.named())), self._random.random() < 0.3
+        possible = world.checkers.undecided_configurations()
+        if all(each.voters - world.witnesses - {name} for each in possible):
+            await self.order("remove_peer", id=name, revoke=revoke)
 
     async def _transfer(self) -> None:
         await self.order("transfer_leader")
