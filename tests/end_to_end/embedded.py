@@ -31,8 +31,7 @@ from tests import ROOT
 COUNTER = ROOT / "fixtures" / "embedding" / "counter.py"
 LOCK_MODE = 0o600
 LOOK_SECONDS = 0.02
-BLOCKED_SECONDS = 9.0
-"""Three heartbeat timeouts of `PATIENT`."""
+BLOCKED_SECONDS = 3.0
 
 
 def is_stubborn(lock: str) -> bool:
