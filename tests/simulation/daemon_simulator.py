@@ -177,12 +177,17 @@ class Simulation:
         faults.heal_all()
         self.journal.record("-", "all is healed")
         limit = CONVERGENCE_TIMEOUTS * self.scenario.options.election_timeout
-        if not await world.wait_for(lambda: _is_settled(world), limit):
+
+        def is_calm() -> bool:
+            # Until its services run, a leader that has just failed rightly makes way.
+            return _is_settled(world) and world.up[world.leader].node.services.has_no_failure
+
+        if not await world.wait_for(is_calm, limit):
             states = {
                 name: (p.raft.state_name, p.raft.term, p.machine.applied_index)
                 for name, p in sorted(world.up.items())
             }
-            raise Violation(f"all is healed, but the members do not agree: {states}")
+            raise Violation(f"all is healed, but members disagree or services are down: {states}")
         leader = world.leader
         await trio.sleep(STABLE_SECONDS)
         require(world.leader == leader, f"{leader} hands over to {world.leader} for no reason")
