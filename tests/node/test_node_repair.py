@@ -15,10 +15,12 @@ from nefia.node.snapshot.repair import SnapshotRepair
 from nefia.raft.effects import Write
 from nefia.raft.entries import Entry
 from nefia.state.codec import RECORDS
+from nefia.state.restore import encode_step
 from tests.admin.statuses import received
 from tests.node.cluster import Cluster
 from tests.node.snapshots import fill, held, tasks, with_snapshots
 from tests.simulation.copies import failing_allocations
+from tests.state.crafted import BEGIN
 
 SETTINGS = SnapshotSettings(threshold=1_000_000, trailing_logs=1, retain=1)
 ALL = ("n1", "n2", "n3")
@@ -167,6 +169,24 @@ async def test_a_node_without_its_snapshot_votes_and_stores_but_never_leads(
     await cluster.start("n3")
     await trio.sleep(10)
     assert cluster.leader is None, "n3 lacks an entry, and n1 has no state"
+
+
+async def test_an_abandoned_restore_delays_a_repair_but_no_commit(
+    nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The restore expires by an entry, which needs the very node that waits for a snapshot."""
+    monkeypatch.setattr("nefia.state.restore.IDLE_TIMEOUT_MS", 20_000)
+    cluster = await formed(nursery)
+    await compact(cluster, "n2")
+    await cluster.ask("n1", "snapshot_restore", step=encode_step(BEGIN))
+    cluster.crash("n2")
+    cluster.crash("n3")
+    cluster.disks["n2"].snapshot_area.corrupt(Random(1))
+    n2 = await cluster.start("n2")
+    await trio.sleep(10)
+    await cluster.push("n1", "committed with the copy on n2")
+    assert n2.raft.repair.lacks_snapshot
+    await repaired(cluster, 11, "n1", "n2")
 
 
 async def test_a_member_whose_own_snapshot_is_corrupt_takes_another(nursery: trio.Nursery) -> None:
