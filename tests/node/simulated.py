@@ -16,6 +16,11 @@ DEFAULT_SEED = 1
 T = TypeVar("T")
 
 
+async def at_once(function: Callable[..., T], *arguments: object, **_: object) -> T:
+    """Replaces `trio.to_thread.run_sync`, since the simulated clock would not wait for a thread."""
+    return function(*arguments)
+
+
 def run_seed(main: Callable[[int], Awaitable[object]], seed: int) -> None:
     """Run `main(seed)` with the task order drawn from the seed. A failure prints the seed."""
     try:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from ipaddress import ip_interface
 from pathlib import Path
 
@@ -18,6 +18,7 @@ from nefia.services.conntrack.conntrackd import CacheStats, Control, SyncLink
 from nefia.services.conntrack.sync import POLL_SECONDS, ConntrackSync
 from nefia.state.commands import AcquireTenure
 from tests.node.cluster import Cluster
+from tests.node.simulated import at_once
 from tests.services.remarks import warning_of
 
 ADDRESS = AddressConfig(
@@ -54,11 +55,6 @@ class Gateway:
             raise ServiceFailed("conntrackd does not run")
         packets = 0 if self.failure == "hears no other node" else int(trio.current_time())
         return CacheStats(0, conntrackd.MAX_FLOWS if self.failure == "is full" else 0, packets)
-
-
-async def at_once(function: Callable[..., object], *arguments: object, **_: object) -> object:
-    """Run the function inline, since the simulated clock would not wait for a thread."""
-    return function(*arguments)
 
 
 @pytest.fixture

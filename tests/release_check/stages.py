@@ -93,8 +93,8 @@ SIMULATIONS = (
         "seeds-hostile",
         [
             f"{SIMULATE} hostile --seconds 10 --seeds {{10|500|5000}}",
-            f"{SIMULATE} hostile-member --seconds 10 --seeds {{1|30|500}}",
-            f"{SIMULATE} hostile-clients --seconds 10 --seeds {{1|30|500}}",
+            f"{SIMULATE} hostile-member --seconds 10 --seeds {{1|30|500}} --hash-seeds {{1|4}}",
+            f"{SIMULATE} hostile-clients --seconds 10 --seeds {{1|30|500}} --hash-seeds {{1|4}}",
         ],
     ),
     Stage("oracle", [f"{SIMULATE} availability --seconds 10 --seeds {{2|200}}"]),

@@ -12,15 +12,12 @@ from nefia.services.links import Links
 from nefia.services.virtual_ip import conflict_monitor
 from nefia.services.virtual_ip.claims import Claim
 from nefia.services.virtual_ip.conflict_monitor import AddressMonitor
+from tests.node.simulated import at_once
 from tests.services.remarks import warning_of
 
 VIP = Address(packed("192.0.2.10"), 24, 7, 3)
 CONFIG = AddressConfig(name="ip", address=str(VIP))
 CLAIM = Claim(VIP.ip, bytes(6), "eth0")
-
-
-async def at_once(function, *arguments, **_):
-    return function(*arguments)
 
 
 @pytest.mark.parametrize(("frozen_seconds", "answers"), [(0, 1), (9, 0)])

@@ -18,7 +18,7 @@ import trio
 from attrs import evolve
 
 from nefia.raft.quorum import majority
-from tests.node.simulated import run_simulated
+from tests.node.simulated import at_once, run_simulated
 from tests.simulation import linearizability
 from tests.simulation.checkers import Violation, require
 from tests.simulation.copies import failing_allocations
@@ -41,6 +41,8 @@ SERVING_SECONDS = 15.0
 """How long services may stay down, or on an ineligible node, once a majority is healed."""
 STABLE_SECONDS = 3.0
 """The leader must not change for this long once all faults have ended."""
+RESTORE_IDLE_MS = 5_000
+"""An abandoned restore can delay a repair, so it must expire within the time for convergence."""
 LIMIT_SECONDS = 600.0
 """Simulated time allowed beyond the scenario's. It only stops runs that would never end."""
 
@@ -278,7 +280,9 @@ def simulate(
         "tests.storage.memory_store.SURVIVAL_PROBABILITY", 1 - scenario.lost_write_chance
     )
     blocks = patch("nefia.net.transfer.BLOCK_BYTES", scenario.block_bytes)
-    with journal.in_place(), survival, blocks:
+    restores = patch("nefia.state.restore.IDLE_TIMEOUT_MS", RESTORE_IDLE_MS)
+    threads = patch("trio.to_thread.run_sync", at_once)
+    with journal.in_place(), survival, blocks, restores, threads:
         run_simulated(partial(of(scenario, report, journal).run), seed=seed)
     report.cpu_seconds = time.process_time() - cpu_began
     report.counts = journal.counts
