@@ -11,7 +11,7 @@ from attrs import evolve
 from nefia.admin.why import degradations, explain
 from nefia.base.errors import ChangeInProgress, DataDamaged, DiskFailed, OutOfResources
 from nefia.node.settings import SnapshotSettings
-from nefia.node.snapshot.repair import SnapshotRepair
+from nefia.node.snapshot.repair import POLL_SECONDS, SnapshotRepair
 from nefia.raft.effects import Write
 from nefia.raft.entries import Entry
 from nefia.state.codec import RECORDS
@@ -174,7 +174,7 @@ async def test_a_node_without_its_snapshot_votes_and_stores_but_never_leads(
 async def test_an_abandoned_restore_delays_a_repair_but_no_commit(
     nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The restore expires by an entry, which needs the very node that waits for a snapshot."""
+    """The entry that expires the restore commits only if n2 stores it while it lacks a snapshot."""
     monkeypatch.setattr("nefia.state.restore.IDLE_TIMEOUT_MS", 20_000)
     cluster = await formed(nursery)
     await compact(cluster, "n2")
@@ -187,6 +187,32 @@ async def test_an_abandoned_restore_delays_a_repair_but_no_commit(
     await cluster.push("n1", "committed with the copy on n2")
     assert n2.raft.repair.lacks_snapshot
     await repaired(cluster, 11, "n1", "n2")
+
+
+async def test_without_a_leader_a_restart_frees_a_repair_from_an_abandoned_restore(
+    nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Only n3 has a state, and it lacks an entry. So nobody can lead, or expire the restore."""
+    monkeypatch.setattr("nefia.state.restore.IDLE_TIMEOUT_MS", 10_000)
+    cluster = await formed(nursery)
+    await compact(cluster, "n1", "n2")
+    await cluster.ask("n1", "snapshot_restore", step=encode_step(BEGIN))
+    await cluster.until(cluster.is_calm)
+    cluster.isolate("n3")
+    await trio.sleep(4)  # Its connections end, so the entry cannot arrive later.
+    await cluster.push("n1", "n3 lacks this")
+    for name in ("n1", "n2"):
+        cluster.crash(name)
+        cluster.disks[name].snapshot_area.corrupt(Random(1))
+        await cluster.start(name)
+    cluster.heal()
+    await trio.sleep(20)
+    assert cluster.leader is None
+    said = await why(cluster, "n1")
+    await trio.sleep(POLL_SECONDS)  # Attempts to send alternate with their failures.
+    assert "n3 sends no snapshot: a snapshot is being restored" in said + await why(cluster, "n1")
+    await cluster.restart("n3")
+    await repaired(cluster, 11, *ALL)
 
 
 async def test_a_member_whose_own_snapshot_is_corrupt_takes_another(nursery: trio.Nursery) -> None:
