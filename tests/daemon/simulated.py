@@ -19,12 +19,8 @@ import trio
 from nefia.admin.client import connect
 from nefia.storage.io_thread import Job
 from tests.net.net_memory import MemoryNetwork
+from tests.node.simulated import at_once
 from tests.simulation import blocking
-
-
-async def _at_once(function, *arguments, **_):
-    await trio.lowlevel.checkpoint()
-    return function(*arguments)
 
 
 def _begin_at_once(_thread, work, then=lambda result: None):
@@ -56,7 +52,7 @@ def simulated_machine():
     replaced = blocking.clocks(unix_time) | {
         "time.time_ns": lambda: int(unix_time() * 1e9),
         "nefia.daemon.daemon.Random": lambda: Random(next(seeds)),
-        "trio.to_thread.run_sync": _at_once,
+        "trio.to_thread.run_sync": at_once,
         "nefia.storage.io_thread.IoThread.begin": _begin_at_once,
         "nefia.storage.io_thread.IoThread.join": lambda _: None,
         "nefia.storage.file_store.DirectWriter": Mock(side_effect=OSError),  # It has a thread.

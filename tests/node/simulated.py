@@ -18,6 +18,7 @@ T = TypeVar("T")
 
 async def at_once(function: Callable[..., T], *arguments: object, **_: object) -> T:
     """Replaces `trio.to_thread.run_sync`, since the simulated clock would not wait for a thread."""
+    await trio.lowlevel.checkpoint()
     return function(*arguments)
 
 

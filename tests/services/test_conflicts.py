@@ -15,9 +15,8 @@ from nefia.services.virtual_ip import conflict_monitor
 from nefia.services.virtual_ip.claims import Claim
 from nefia.services.virtual_ip.conflict_monitor import AddressMonitor
 from nefia.services.virtual_ip.conflicts import MAX_CONFLICTS, WARNING_SECONDS
-from tests.node.simulated import run_simulated
+from tests.node.simulated import at_once, run_simulated
 from tests.services.remarks import warning_of
-from tests.services.test_conflict_monitor import at_once
 
 simulated = pytest.mark.trio(run=run_simulated)
 

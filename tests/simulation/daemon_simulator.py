@@ -180,11 +180,11 @@ class Simulation:
         self.journal.record("-", "all is healed")
         limit = CONVERGENCE_TIMEOUTS * self.scenario.options.election_timeout
 
-        def is_calm() -> bool:
-            # Until its services run, a leader that has just failed rightly makes way.
+        def is_serving() -> bool:
+            # A suspect leader may still hand over until its services run.
             return _is_settled(world) and world.up[world.leader].node.services.has_no_failure
 
-        if not await world.wait_for(is_calm, limit):
+        if not await world.wait_for(is_serving, limit):
             states = {
                 name: (p.raft.state_name, p.raft.term, p.machine.applied_index)
                 for name, p in sorted(world.up.items())
