@@ -69,6 +69,21 @@ async def begin(guard: GuardClient, term: int = 1, *, lease: float = LEASE_SECON
         await guard.begin(term, boottime() + lease, STOP_BUDGET)
 
 
+async def start_with_short_lease(guard: GuardClient, config: ServiceConfig, lease: float) -> None:
+    """Renew the lease until the service runs, since a busy disk can delay its start."""
+
+    async def renew() -> None:
+        while True:
+            guard.renew(boottime() + lease)
+            await trio.sleep(lease / 10)
+
+    await begin(guard, lease=lease)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(renew)
+        await guard.service(config).start(TENURE)
+        nursery.cancel_scope.cancel()
+
+
 async def over(guard: GuardClient) -> None:
     with trio.fail_after(LIMIT_SECONDS):
         await guard.over()
@@ -151,8 +166,7 @@ async def test_the_lease_ends_the_tenure_without_the_daemon(tmp_path: Path) -> N
     config = sleeper(tmp_path / "pid")
     async with open_guard([config], tmp_path, CLOCK) as guard:
         began = boottime()
-        await begin(guard, lease=0.5)
-        await guard.service(config).start(TENURE)
+        await start_with_short_lease(guard, config, 0.5)
         await over(guard)
         assert boottime() >= began + 0.5
         assert not lives(pid_in(tmp_path / "pid"))
@@ -325,8 +339,7 @@ async def test_a_guard_frozen_beyond_the_end_is_killed(tmp_path: Path) -> None:
     """A frozen guard can end nothing, but killing it ends its services."""
     config = sleeper(tmp_path / "pid")
     async with open_guard([config], tmp_path, CLOCK) as guard:
-        await begin(guard, lease=1.0)
-        await guard.service(config).start(TENURE)
+        await start_with_short_lease(guard, config, 1.0)
         pid, stopped = pid_in(tmp_path / "pid"), guard_of(tmp_path)
         os.kill(stopped, signal.SIGSTOP)
         await lost(guard)
@@ -385,8 +398,7 @@ async def test_an_idle_guard_that_is_frozen_is_killed(tmp_path: Path) -> None:
 async def test_a_guard_that_ends_its_services_is_left_to_it(tmp_path: Path) -> None:
     config = hook("true", f"sleep 1; touch {tmp_path}/demoted")
     async with open_guard([config], tmp_path, CLOCK) as guard:
-        await begin(guard, lease=0.5)
-        await guard.service(config).start(TENURE)
+        await start_with_short_lease(guard, config, 0.5)
         pid = guard_of(tmp_path)
         guard.end("planned")
         await over(guard)
