@@ -67,6 +67,12 @@ class HostileClient:
         self._sessions = deque(["0123456789abcdef"], MAX_KNOWN_IDS)
 
     async def run(self) -> None:
+        """Call while the faults last. Do not wait for this before they have been healed: some
+        calls ignore a cancellation, and cannot end on a node that is frozen."""
+        with trio.move_on_after(self._world.scenario.seconds):
+            await self._call_for_ever()
+
+    async def _call_for_ever(self) -> None:
         random = self._random
         while True:
             await trio.sleep(random.expovariate(1 / PAUSE_SECONDS))
@@ -118,7 +124,8 @@ class HostileSimulation(Simulation):
                 faults = Faults(world, fault_tasks)
                 faults.start()
                 for number in range(self.scenario.clients):
-                    fault_tasks.start_soon(HostileClient(world, number).run)
+                    world.nursery.start_soon(HostileClient(world, number).run)
+                await trio.sleep_forever()
         if not world.has_intact_quorum(world.names):
             self.journal.count("clusters left with too few whole logs")
             return

@@ -61,7 +61,7 @@ class LyingMember(Simulation):
             async with trio.open_nursery() as fault_tasks:
                 faults = Faults(world, fault_tasks)
                 faults.start()
-                fault_tasks.start_soon(HostileClient(world, 0).run)
+                world.nursery.start_soon(HostileClient(world, 0).run)
                 await self._lie(world, liar)
         faults.heal_all()
         world.kept_down.add(liar)
