@@ -165,7 +165,8 @@ def live(setup: Setup, interval: float) -> None:
     if not sys.stdout.isatty():
         Console().print(*map(frame, _observations(setup, interval)))
         return
-    with Live(console=Console(), screen=True, auto_refresh=False) as screen:
+    # In older versions of rich, the redirected stdout denies being a terminal.
+    with Live(console=Console(), screen=True, auto_refresh=False, redirect_stdout=False) as screen:
         for each in _observations(setup, interval):
             screen.update(frame(each), refresh=True)
 
