@@ -211,10 +211,10 @@ class TestErrors:
 
     def test_silence(self, tmp_path: Path) -> None:
         with FakeDaemon(tmp_path, members=MEMBERS, queue_push=None):
-            result = run("bench", "--timeout", "50ms", "--in-flight", "3", "--batch", "2")
+            result = run("bench", "--timeout", "1s", "--in-flight", "3", "--batch", "2")
         assert result.exit_code == 7
         assert "note: up to 6 tasks are left in the queue nefia-bench." in result.stderr
-        assert "error: timeout: no answer within 0.05 s; 3 requests" in result.stderr
+        assert "error: timeout: no answer within 1 s; 3 requests" in result.stderr
 
     def test_tasks_that_cannot_be_removed_are_reported(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
