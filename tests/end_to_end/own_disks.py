@@ -84,7 +84,7 @@ class Machine(Daemon):
         at_leisure(lambda: self.versions() == [*names], f"{self.node_id} has kept {names}")
 
     def settings(self) -> dict[str, Any]:
-        return dict(YAML(typ="safe").load(self.config))
+        return dict(YAML(typ="safe", pure=True).load(self.config))
 
     def found(self, services: list[dict[str, Any]]) -> None:
         """Make this machine the first node of a cluster with TLS."""

@@ -99,7 +99,7 @@ def test_a_tunnel_that_is_not_configured_any_more_is_cleaned_up(tmp_path):
                         os.kill(pid, number)
             daemon.kill()
             assert "masquerade" in host.run("nft", "list", "ruleset")
-            values = YAML(typ="safe").load(daemon.config)
+            values = YAML(typ="safe", pure=True).load(daemon.config)
             values["services"] = [{"name": "other", "kind": "hook"}]
             daemon.config.write_text(json.dumps(values))
             daemon.start()

@@ -37,7 +37,8 @@ def main() -> int:
         install = (*UV, "pip", "install", "--python", venv)
         if options.lowest:
             subprocess.run([*install, *LOWEST.split()], check=True)
-        subprocess.run([*install, "--editable", ".", "--group", "test"], check=True)
+        # Some tests install an earlier release with uv.
+        subprocess.run([*install, "uv", "--editable", ".", "--group", "test"], check=True)
         os.environ["PATH"] = f"{venv}/bin:{os.environ['PATH']}"
         return subprocess.run([f"{venv}/bin/python", "-m", "pytest", *arguments]).returncode
 
