@@ -176,13 +176,15 @@ def test_a_node_is_back_soon_after_seconds_of_disk_errors(cluster: Cluster) -> N
     follower = next(each for each in cluster.daemons if each is not cluster.wait_leader())
     with hung_disk(follower, "pwrite64,fdatasync,fsync:error=EIO"):
         end = time.monotonic() + ERROR_SECONDS
-        while time.monotonic() < end:
+
+        def has_failed_again() -> bool:
             cluster.wait_leader().call("queue_push", payload="meanwhile")
-            time.sleep(0.1)
+            return time.monotonic() > end and follower.log_text.count("event=node_restarts") > 1
+
+        until(has_failed_again, "a restart fails too", pause=0.1)
     began = time.monotonic()
     cluster.wait_healthy()
     cluster.wait_equal()
-    assert follower.log_text.count("event=node_restarts") > 1
     assert time.monotonic() - began < BACK_SECONDS
 
 

@@ -139,6 +139,7 @@ async def test_own_and_virtual_addresses_are_ignored_under_any_leader(gateway: G
 async def test_a_reload_takes_effect_within_a_tenure(
     gateway: Gateway, nursery: trio.Nursery
 ) -> None:
+    await trio.sleep(POLL_SECONDS / 2)  # A reload within a poll can fail it, and delay the next.
     gateway.flows.take([evolve(ADDRESS, flows=False)])
     await nursery.start(gateway.flows.serve)
     await trio.sleep(2 * POLL_SECONDS)
