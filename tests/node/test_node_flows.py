@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 import trio
 from attrs import evolve
+from structlog.testing import capture_logs
 
 from nefia.base.errors import ServiceFailed
 from nefia.config.schema.services import AddressConfig, WireguardConfig
@@ -139,7 +140,6 @@ async def test_own_and_virtual_addresses_are_ignored_under_any_leader(gateway: G
 async def test_a_reload_takes_effect_within_a_tenure(
     gateway: Gateway, nursery: trio.Nursery
 ) -> None:
-    await trio.sleep(POLL_SECONDS / 2)  # A reload within a poll can fail it, and delay the next.
     gateway.flows.take([evolve(ADDRESS, flows=False)])
     await nursery.start(gateway.flows.serve)
     await trio.sleep(2 * POLL_SECONDS)
@@ -148,3 +148,15 @@ async def test_a_reload_takes_effect_within_a_tenure(
     await trio.sleep(POLL_SECONDS)
     assert gateway.asked == RESEND
     assert "no address of its own on eth9" in warning_of(gateway.flows)
+
+
+async def test_a_reload_within_a_poll_does_not_fail_it(gateway, monkeypatch):
+    def links_after_a_reload(cluster_id):
+        gateway.flows.take([evolve(ADDRESS, flows=False)])
+        return gateway.links(cluster_id)
+
+    monkeypatch.setattr(flows, "_local_links", links_after_a_reload)
+    with capture_logs() as logs:
+        await trio.sleep(2 * POLL_SECONDS)
+    assert gateway.flows.status() is None
+    assert "flows_at_risk" not in [each["event"] for each in logs]

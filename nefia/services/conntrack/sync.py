@@ -142,8 +142,10 @@ class ConntrackSync:
         me = self._node.configuration.get(self._node.node_id)
         if me is None:
             return None
+        # A reload may come at any await, so the configuration is read before the first.
         virtual_ips = {ip for each in self._configs for ip in each.ips}
         tunnels = {each.created_interface for each in self._configs}
+        named = next(filter(None, (each.flows_interface for each in with_flows(self._configs))), "")
         # Older kernels answer only while no interface is being changed, so this needs a thread.
         links = await trio.to_thread.run_sync(
             _local_links, self._node.cluster_id, abandon_on_cancel=True
@@ -154,7 +156,6 @@ class ConntrackSync:
             for each in links
             if each.interface not in tunnels and str(each.address.ip) not in virtual_ips
         ]
-        named = next(filter(None, (each.flows_interface for each in with_flows(self._configs))), "")
         if named and all(each.interface != named for each in own):
             named = await trio.to_thread.run_sync(_main_name, named, abandon_on_cancel=True)
         named = named or await _interface_of(me.address, own, self._node.resolver)
