@@ -171,20 +171,19 @@ def hung_disk(daemon: Daemon, *faults: str) -> Iterator[None]:
 
 
 @needs_strace
+@pytest.mark.alone
 def test_a_node_is_back_soon_after_seconds_of_disk_errors(cluster: Cluster) -> None:
     """It retries after 1, 2 and 4 s, regardless of earlier failures."""
     follower = next(each for each in cluster.daemons if each is not cluster.wait_leader())
     with hung_disk(follower, "pwrite64,fdatasync,fsync:error=EIO"):
         end = time.monotonic() + ERROR_SECONDS
-
-        def has_failed_again() -> bool:
+        while time.monotonic() < end:
             cluster.wait_leader().call("queue_push", payload="meanwhile")
-            return time.monotonic() > end and follower.log_text.count("event=node_restarts") > 1
-
-        until(has_failed_again, "a restart fails too", pause=0.1)
+            time.sleep(0.1)
     began = time.monotonic()
     cluster.wait_healthy()
     cluster.wait_equal()
+    assert follower.log_text.count("event=node_restarts") > 1
     assert time.monotonic() - began < BACK_SECONDS
 
 
