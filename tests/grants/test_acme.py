@@ -20,6 +20,7 @@ from nefia.portal.acme_client import AcmeClient, new_key
 from nefia.portal.certificate import CertificateKeeper
 from nefia.services.portal import PortalService
 from tests.grants.office import HOUR, PORTAL
+from tests.node.simulated import at_once
 
 DAY = 24 * HOUR
 CONFIG = evolve(PORTAL, acme=AcmeConfig(directory="https://ca.invalid/dir"))
@@ -80,10 +81,7 @@ class World:
 
 @pytest.fixture
 async def world(office, monkeypatch):
-    async def without_thread(work, *arguments):
-        return work(*arguments)
-
-    monkeypatch.setattr(trio.to_thread, "run_sync", without_thread)
+    monkeypatch.setattr(trio.to_thread, "run_sync", at_once)
     return World(office)
 
 

@@ -9,7 +9,6 @@ import socket
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
 
 import msgspec
 import pytest
@@ -43,7 +42,7 @@ from nefia.state.commands import AdvanceTime, RecordSightings
 from nefia.state.records import Refusal
 from nefia.tls.tunnel_keys import seal
 from tests.end_to_end.tunnels import write_tunnel
-from tests.node.simulated import run_simulated
+from tests.node.simulated import at_once, run_simulated
 from tests.state.state_driver import Driver
 from tests.state.test_state_tunnels import add, key, remove
 
@@ -314,11 +313,6 @@ class FakeGuardService:
 def inner(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeGuardService:
     """A service for a file with the peers of `DUMP`. Threads run inline, as simulated time would
     not wait."""
-
-    async def at_once(function: Any, *arguments: object, **_: object) -> Any:
-        await trio.lowlevel.checkpoint()
-        return function(*arguments)
-
     monkeypatch.setattr(trio.to_thread, "run_sync", at_once)
     monkeypatch.setattr(forwarding, "SYSCTLS", tmp_path)
     own = {"PublicKey": C, "Endpoint": "192.0.2.3:7", "PersistentKeepalive": "3"}
