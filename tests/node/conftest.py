@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import logging
 import os
 from collections.abc import Iterator
 from pathlib import Path
@@ -30,11 +29,16 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker(pytest.mark.trio(run=run_simulated), append=False)
 
 
+def _drop(*_):
+    raise structlog.DropEvent
+
+
 @pytest.fixture(autouse=True)
 def _few_logs() -> Iterator[None]:
     """Hide a cluster's thousands of log lines. NEFIA_TEST_LOGS=1 shows them with a failure."""
     if not os.environ.get("NEFIA_TEST_LOGS"):
-        structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.CRITICAL))
+        # A filter by level would also hide them from `capture_logs`, which replaces processors.
+        structlog.configure(processors=[_drop])
     yield
     structlog.reset_defaults()
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-import structlog
 import trio
 from attrs import evolve
 from structlog.testing import capture_logs
@@ -94,7 +93,6 @@ async def test_a_snapshot_message_does_no_harm(cluster: Cluster) -> None:
 def test_a_slow_round_trip_is_not_taken_for_clock_skew(by_ms: int, warnings: int) -> None:
     welcome = Welcome(node_id="n2", instance_id="", cluster_id="", incarnation="", utc_ms=10_000)
     monitor = ClockSkewMonitor()
-    structlog.reset_defaults()
     with capture_logs() as logs:
         for _ in range(3):
             monitor.check(welcome, utc_ms=10_000 - by_ms, round_trip_seconds=0.3)
@@ -109,7 +107,6 @@ async def test_clock_skew_is_reported(cluster: Cluster, monkeypatch: pytest.Monk
     welcome = node.membership.met("n2")
     assert welcome
     monkeypatch.setattr("nefia.node.node._utc_ms", lambda: welcome.utc_ms)
-    structlog.reset_defaults()
     with capture_logs() as logs:
         node.on_peer_connected("n2", evolve(welcome, utc_ms=welcome.utc_ms + 50), 0.0)
         node.on_peer_refreshed(evolve(welcome, utc_ms=welcome.utc_ms - 3_600_000), 0.0)
@@ -123,7 +120,6 @@ async def test_clock_skew_is_reported(cluster: Cluster, monkeypatch: pytest.Monk
 
 async def test_settings_are_compared_by_key(cluster: Cluster) -> None:
     """That includes reloaded settings. Only a node that differs from the leader reports drift."""
-    structlog.reset_defaults()
     nodes = {name: process.node for name, process in cluster.up.items()}
     service = {"services[0].name": "hub", "services[0].run": "a"}
     with capture_logs() as logs:

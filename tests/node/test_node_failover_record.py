@@ -6,7 +6,6 @@ from itertools import count
 import msgspec
 import pytest
 import trio
-from structlog import reset_defaults
 from structlog.testing import capture_logs
 
 from nefia.api.history import HistoryEvent
@@ -84,7 +83,6 @@ async def test_a_time_without_services_is_no_downtime(nodes, nursery):
 
 
 async def test_a_power_loss_shows_everywhere(services):
-    reset_defaults()
     with capture_logs() as logs:
         said = await only_record(services, power_off(services, "n1"), early=HEARTBEAT_SECONDS)
     leader, [record] = services.cluster.leader, await records(services)

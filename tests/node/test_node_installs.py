@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterator
 from random import Random
 
 import pytest
-import structlog
 import trio
 from attrs import evolve
 from structlog.testing import capture_logs
@@ -114,7 +113,6 @@ async def halfway(cluster: Cluster) -> None:
 @pytest.fixture
 def staged_at() -> Iterator[Callable[[], list[int]]]:
     """Return how many bytes were already staged at the start of each transfer."""
-    structlog.reset_defaults()
     with capture_logs() as logs:
         yield lambda: [each["staged"] for each in logs if each["event"] == "snapshot_arrives"]
 

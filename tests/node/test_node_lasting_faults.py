@@ -2,7 +2,6 @@
 
 import pytest
 import trio
-from structlog import reset_defaults
 from structlog.testing import capture_logs
 
 from nefia.api.remarks import causes
@@ -122,7 +121,6 @@ async def test_a_second_switchover_does_not_wait_long_for_a_quick_target(nodes, 
     services = await form(nodes, nursery)
     nodes.disks["n2"].sync_seconds = 1.2
     nodes.pause_at_timeout_now("n2")
-    reset_defaults()
     with capture_logs() as logs:
         services.links_down["n1"].set(True)
         await nodes.until(lambda: any(it["event"] == "hand_over_failed" for it in logs))
