@@ -17,6 +17,7 @@ from unittest.mock import patch
 import trio
 from attrs import evolve
 
+from nefia.raft.leader_preference import UNKNOWN, Ability
 from nefia.raft.quorum import majority
 from tests.node.simulated import at_once, run_simulated
 from tests.simulation import linearizability
@@ -180,11 +181,15 @@ class Simulation:
         self.journal.record("-", "all is healed")
         limit = CONVERGENCE_TIMEOUTS * self.scenario.options.election_timeout
 
-        def is_serving() -> bool:
-            # A suspect leader may still hand over until its services run.
-            return _is_settled(world) and world.up[world.leader].node.services.has_no_failure
+        def serves(name: str) -> bool:
+            return world.up[name].node.services.has_no_failure
 
-        if not await world.wait_for(is_serving, limit):
+        def must_stay(name: str) -> bool:
+            """A leader that is not fit may hand over until its services run."""
+            own = world.up[name].raft.eligibility.get(name, UNKNOWN)
+            return own.ability is Ability.FIT or serves(name)
+
+        if not await world.wait_for(lambda: _is_settled(world) and must_stay(world.leader), limit):
             states = {
                 name: (p.raft.state_name, p.raft.term, p.machine.applied_index)
                 for name, p in sorted(world.up.items())
@@ -193,6 +198,7 @@ class Simulation:
         leader = world.leader
         await trio.sleep(STABLE_SECONDS)
         require(world.leader == leader, f"{leader} hands over to {world.leader} for no reason")
+        require(await world.wait_for(partial(serves, leader), limit), f"{leader} does not serve")
 
     async def _read_all(self, world: World, shared: dict[str, list[str]]) -> None:
         """Read all acknowledged tasks and sessions, so that the history shows any loss."""

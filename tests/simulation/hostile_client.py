@@ -65,12 +65,18 @@ class HostileClient:
         self._random = Random(f"hostile {world.scenario.seed} {number}")
         self._actions = sorted(ACTIONS.keys() - OPERATOR_ACTIONS)
         self._sessions = deque(["0123456789abcdef"], MAX_KNOWN_IDS)
+        self._has_ended = False
 
     async def run(self) -> None:
-        """Call while the faults last. Do not wait for this before they have been healed: some
-        calls ignore a cancellation, and cannot end on a node that is frozen."""
+        """Call while the faults last."""
         with trio.move_on_after(self._world.scenario.seconds):
             await self._call_for_ever()
+        self._has_ended = True
+
+    async def require_end(self) -> None:
+        """Call this once all is healed: some calls ignore a cancellation while a node is frozen."""
+        has_ended = await self._world.wait_for(lambda: self._has_ended, CALL_TIMEOUT_SECONDS)
+        require(has_ended, "all is healed, but a cancelled call does not end")
 
     async def _call_for_ever(self) -> None:
         random = self._random
@@ -119,18 +125,21 @@ class HostileClient:
 class HostileSimulation(Simulation):
     async def _phases(self, world: World) -> None:
         await self._form(world)
+        clients = [HostileClient(world, number) for number in range(self.scenario.clients)]
         with trio.move_on_after(self.scenario.seconds):
             async with trio.open_nursery() as fault_tasks:
                 faults = Faults(world, fault_tasks)
                 faults.start()
-                for number in range(self.scenario.clients):
-                    world.nursery.start_soon(HostileClient(world, number).run)
+                for client in clients:
+                    world.nursery.start_soon(client.run)
                 await trio.sleep_forever()
         if not world.has_intact_quorum(world.names):
             self.journal.count("clusters left with too few whole logs")
             return
         self.report.recovery_timeouts = await self._recovers(world, faults.leave_a_quorum())
         await self._converges(world, faults)
+        for client in clients:
+            await client.require_end()
         for process in world.up.values():
             failed = process.machine.failed_index
             require(failed is None, f"entry {failed} could not be applied")

@@ -57,11 +57,12 @@ class LyingMember(Simulation):
         world.copies.may_be_forged = True
         await self._form(world)
         liar = self._random.choice(world.names)
+        client = HostileClient(world, 0)
         with trio.move_on_after(self.scenario.seconds):
             async with trio.open_nursery() as fault_tasks:
                 faults = Faults(world, fault_tasks)
                 faults.start()
-                world.nursery.start_soon(HostileClient(world, 0).run)
+                world.nursery.start_soon(client.run)
                 await self._lie(world, liar)
         faults.heal_all()
         world.kept_down.add(liar)
@@ -73,6 +74,7 @@ class LyingMember(Simulation):
         await self._others_recover(world)
         passed = trio.current_time() - begun
         self.report.recovery_timeouts = passed / self.scenario.options.election_timeout
+        await client.require_end()
 
     async def _lie(self, world: World, liar: str) -> None:
         lies = Lies(liar, self._random, FEATURES)
