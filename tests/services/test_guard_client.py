@@ -69,8 +69,8 @@ async def begin(guard: GuardClient, term: int = 1, *, lease: float = LEASE_SECON
         await guard.begin(term, boottime() + lease, STOP_BUDGET)
 
 
-async def start_with_short_lease(guard: GuardClient, config: ServiceConfig, lease: float) -> None:
-    """Renew the lease until the service runs, since a busy disk can delay its start."""
+async def start_with_short_lease(guard: GuardClient, config: ServiceConfig, lease: float) -> float:
+    """Renew the lease until the service runs, since a busy disk can delay that. Return its end."""
 
     async def renew() -> None:
         while True:
@@ -82,6 +82,9 @@ async def start_with_short_lease(guard: GuardClient, config: ServiceConfig, leas
         nursery.start_soon(renew)
         await guard.service(config).start(TENURE)
         nursery.cancel_scope.cancel()
+    lease_end = boottime() + lease
+    guard.renew(lease_end)
+    return lease_end
 
 
 async def over(guard: GuardClient) -> None:
@@ -165,10 +168,9 @@ async def test_one_term_is_one_tenure(tmp_path: Path) -> None:
 async def test_the_lease_ends_the_tenure_without_the_daemon(tmp_path: Path) -> None:
     config = sleeper(tmp_path / "pid")
     async with open_guard([config], tmp_path, CLOCK) as guard:
-        began = boottime()
-        await start_with_short_lease(guard, config, 0.5)
+        lease_end = await start_with_short_lease(guard, config, 0.5)
         await over(guard)
-        assert boottime() >= began + 0.5
+        assert boottime() >= lease_end
         assert not lives(pid_in(tmp_path / "pid"))
 
 
