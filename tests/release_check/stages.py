@@ -20,6 +20,7 @@ from tests.release_check.stage import Stage, shards
 
 PLUGIN = "-p tests.release_check.plugin"
 PARALLEL = f"{PLUGIN} --quiet {{|-n 2 --dist worksteal}}"
+SIMULATED = "release and not realtime"
 SIDE_BY_SIDE = "release and realtime and not alone"
 OTHER_PYTHON = "tests.release_check.other_python"
 SIMULATE = "tests.simulation.run --first $SEED --kind"
@@ -47,10 +48,8 @@ UNDER_LOAD = "deletes or thousand or outlasts"
 """Its tests with many peers or a large ruleset."""
 
 TESTS = (
-    Stage(
-        "tests-simulated",
-        [f"pytest {PARALLEL} -m 'release and not realtime' {{--shard 1/12|}}"],
-        SUITE,
+    *shards(
+        "tests-simulated", 2, f"pytest {PARALLEL} -m '{SIMULATED}' --shard $I/{{24|$N}}", SUITE
     ),
     *shards("tests", 2, f"pytest {PARALLEL} -m '{SIDE_BY_SIDE}' --shard $I/{{30|$N}}", SUITE),
     Stage("tests-alone", [f"pytest {PLUGIN} --quiet -m alone"], NETWORK),
