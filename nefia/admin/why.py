@@ -470,7 +470,8 @@ def _stalled_repair(status: Status) -> str:
         )
     return (
         "All members are running. If no leader comes within a minute and no snapshot is being "
-        "sent, only nefia cluster recover helps: delete nothing, stop the daemons, and run it."
+        "sent, restart the daemons. After that, only nefia cluster recover helps: delete nothing, "
+        "stop the daemons, and run it."
     )
 
 

@@ -261,7 +261,8 @@ async def test_why_names_the_missing_entries_and_where_they_are(nursery: trio.Nu
         for each in degradations(received(await cluster.ask("n1", "status")))
     )
     for name in ALL:
-        assert "only nefia cluster recover helps" in await why(cluster, name)
+        advice = "restart the daemons. After that, only nefia cluster recover helps"
+        assert advice in await why(cluster, name)
         assert "election should start" not in await why(cluster, name)
 
 
