@@ -22,9 +22,7 @@ from tests.waiting import eventually, until
 
 
 @pytest.fixture(autouse=True)
-def _places(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    (tmp_path / "etc").mkdir()
-    monkeypatch.setattr(systemd_units, "DROP_INS", tmp_path / "etc")
+def _places(tmp_path: Path, drop_ins: None, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(systemd_units, "GATES", tmp_path / "gates")
     monkeypatch.setattr(systemd, "GATES", tmp_path / "gates")
     monkeypatch.setattr(systemd._Unit, "_find_cgroup", lambda self: None)

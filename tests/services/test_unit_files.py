@@ -38,8 +38,7 @@ class Systemd:
 
 
 @pytest.fixture
-def systemd(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Systemd:
-    monkeypatch.setattr(systemd_units, "DROP_INS", tmp_path)
+def systemd(drop_ins: None, monkeypatch: pytest.MonkeyPatch) -> Systemd:
     monkeypatch.setattr(systemd_units, "systemctl", fake := Systemd())
     return fake
 

@@ -26,7 +26,7 @@ PART = "db@main.service"
     ids=["postgresql", "openvpn", "bare", "worker", "dependency", "dependent", "nothing"],
 )
 async def test_the_real_units_are_named_until_they_are_listed(
-    shown, is_named, tmp_path, monkeypatch, nursery
+    shown, is_named, tmp_path, drop_ins, monkeypatch, nursery
 ):
     asked = []
 
@@ -38,7 +38,6 @@ async def test_the_real_units_are_named_until_they_are_listed(
         asked.append(verb)
         return "\n\n".join(map(described, arguments[1:]))
 
-    monkeypatch.setattr(systemd_units, "DROP_INS", tmp_path)
     monkeypatch.setattr(systemd_units, "systemctl", systemctl)
     listed, clock = {"db.service"}, TrioNodeClock()
     units = systemd_units.Units(tmp_path, lambda: listed, set)
