@@ -63,10 +63,16 @@ SMOKE = (
 
 SLOW = (
     "daemon/test_config_push.py",
+    "daemon/test_invitations.py",
+    "daemon/test_joined_node.py",
+    "grants/",
     "model/",
     "mutants/",
+    "net/test_net_calls.py",
     "node/",
     "release_check/",
+    "releases/test_fixtures.py",
+    "releases/test_migration.py",
     "simulation/",
     "storage/",
     "test_layers.py",
