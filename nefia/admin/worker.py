@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import logging
 import math
 import reprlib
@@ -73,6 +74,9 @@ class Worker:
 
     `do(task, lease)` returns the task's result, and an exception fails the attempt. A thread
     extends the lease meanwhile. The other arguments are those of `Client.claim`.
+
+    `do` must have finished its work when it returns. An `async def` or a generator has not even
+    begun by then, so it is refused with InvalidArgument.
     """
 
     def __init__(
@@ -87,6 +91,8 @@ class Worker:
         order: Literal["fair", "oldest"] | None = None,
         lease: float = 30,
     ) -> None:
+        if _defers_its_work(do):
+            raise _not_run("is an async function or a generator")
         self._client = client
         self._do = do
         self._lease_seconds = lease
@@ -130,11 +136,27 @@ class Worker:
                 _log.warning("task %s failed", task.id, exc_info=True)
                 self._report(partial(self._client.fail, task, _as_text(error)), lease)
             else:
+                self._refuse_deferred_work(task, result, lease)
                 self._acknowledge(task, result, lease)
         except (*_TASK_IS_GONE, Internal, Overloaded) as error:
             _log.warning("task %s was given up: %s", task.id, error)
         finally:
             finished.set()
+
+    def _refuse_deferred_work(self, task: Task, result: object, lease: Lease) -> None:
+        """Catch what a wrapper, such as a lambda or a decorator, has hidden from the constructor.
+
+        This ends `run`, since the same mistake would use up the attempts of every task.
+        """
+        is_generator = inspect.isgenerator(result) or inspect.isasyncgen(result)
+        if not is_generator and not inspect.isawaitable(result):
+            return
+        if inspect.iscoroutine(result):
+            result.close()
+        mistake = _not_run(f"has returned an object of the type {type(result).__name__}")
+        with suppress(NefiaError):  # The task then returns when its lease expires.
+            self._report(partial(self._client.fail, task, mistake.message, retry_after=0), lease)
+        raise mistake
 
     def _acknowledge(self, task: Task, result: Any, lease: Lease) -> None:
         """Acknowledge finished work in any case.
@@ -188,6 +210,19 @@ class Worker:
                     raise
                 _log.warning("retrying after %s: %s", error.code, error)
             time.sleep(PAUSE_SECONDS)
+
+
+def _defers_its_work(do: Callable[..., object]) -> bool:
+    kinds = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
+    return any(is_kind(do) or is_kind(type(do).__call__) for is_kind in kinds)
+
+
+def _not_run(mistake: str) -> InvalidArgument:
+    return InvalidArgument(
+        f"the worker's function {mistake}, so its work would never run",
+        hint="pass a plain function that returns when the work is done; for async code, see "
+        "docs/guides/queue.md#async-programs",
+    )
 
 
 def _as_text(value: object) -> str:

@@ -6,6 +6,7 @@ from tests.manual.pages import Block, commands
 
 FILES = {
     "worker.py": "tests/trials/workers.py",
+    "async_worker.py": "tests/admin/test_worker.py",
     "worker.sh": "tests/trials/workers.py",
     "tick.sh": "tests/trials/workers.py",
     "report.service": "tests/trials/workers.py",
