@@ -25,6 +25,7 @@ LISTINGS = (
     "tunnel invitations",
     "portal sign-ins",
     "config history",
+    "person list",
 )
 CHANGES = (
     "tunnel defaults --route 192.168.1.0/24 --dns 192.168.1.53",
@@ -38,6 +39,14 @@ CHANGES = (
     "tunnel rotate builder",
     "tunnel disable lost",
     "tunnel remove gone",
+    "person add Carol",
+    "tunnel add tablet",
+    "person assign Carol tablet",
+    "person set Carol --group contractors --device-limit 2",
+    "person add Dave",
+    "tunnel add desktop --group staff",
+    "person assign Dave desktop",
+    "person suspend Dave",
     "cluster invite node-2",
 )
 

@@ -91,6 +91,7 @@ SETUPS = {
     ),
 }
 SETUPS["83fbd0e"] = SETUPS["6a9db37"]
+SETUPS["bda0c91"] = SETUPS["6a9db37"]
 
 
 class SetUpHub(Opened):

@@ -20,10 +20,11 @@ from nefia.state.machine import Machine
 HAS_LEVEL_2 = hasattr(commands, "SweepTasks")
 HAS_LEVEL_3 = hasattr(commands, "SetStateLimit")
 HAS_LEVEL_4 = hasattr(commands, "AddGrant")
+HAS_LEVEL_5 = hasattr(commands, "ChangePerson")
 if HAS_LEVEL_3:
     from nefia.state import codec, restore
 
-    steps = partial(restore.steps, level=4 if HAS_LEVEL_4 else 3)
+    steps = partial(restore.steps, level=codec.FEATURES)
 elif HAS_LEVEL_2:
     from nefia.state import wire as codec
     from nefia.state.replacing import steps
@@ -141,6 +142,8 @@ def random_command(story, random):
         choices += [kind(*claim, delivery=pick("ab"))] * 3
         choices += [release_of_a_claim(story, random)] * 2
         choices += hub_commands(story, random)
+    if HAS_LEVEL_5:
+        choices += people_commands(story, random)
     return pick(choices)
 
 
@@ -189,6 +192,61 @@ def hub_commands(story, random):
         commands.ChangePeerByGrant(sign_in, pick(changes), peer.allowed_ips, is_staff=False),
         commands.ChangePeerByGrant(sign_in, pick(changes), peer.allowed_ips, is_staff=True),
         commands.RenewDevices(sign_in, devices, lifetime_ms, group),
+    ]
+
+
+def people_commands(story, random):
+    """Return the commands of level 5 for people, their devices, passkeys and secrets."""
+    pick = random.choice
+    kinds = records.GrantKind
+    name = f"device-{random.randrange(99)}"
+    key = b64encode(random.randbytes(32)).decode()
+    group = pick(("", "staff", "guests"))
+    lifetime_ms = pick((9000, 99 * HOUR_MS))
+    guest = records.Identity.local(pick(("ada", "bob")))
+    employee = records.Identity("https://id.example.com", pick("ab"))
+    person = pick((guest, employee, employee))
+
+    unknown = records.TunnelPeer("hub", name, key, ())
+    peer = pick([each for each in held(story, "tunnel_peer") if not each.is_removed] or [unknown])
+    add = partial(commands.AddTunnelPeerV4, "hub", networks=("10.8.0.0/24",))
+    change = pick(
+        (
+            add(peer.name, peer.public_key, group=group),
+            add(peer.name, peer.public_key, unset=("group",)),
+            add(name, peer.public_key, renames=True),
+            commands.RotateTunnelKey("hub", key, peer.public_key),
+        )
+    )
+
+    grant = partial(records.Grant, random.randbytes(32).hex(), service="hub", name=guest.subject)
+    grants = held(story, "grant") or [grant(kinds.LINK)]
+    by = pick(grants)
+    sign_in = pick([each for each in grants if each.kind is kinds.SIGN_IN] or [by]).hash
+    link = pick([each for each in grants if each.may_enrol] or [by]).hash
+    invitation = grant(kinds.INVITATION, name=name, group=group, invitee=person, sponsor=guest)
+    passkey = records.Passkey(pick("xy"), guest, "vpn.example.com", b"credential", 0)
+    by_passkey = grant(kinds.SIGN_IN, passkey=passkey.id)
+    devices = tuple(each.public_key for each in held(story, "peer_profile") if each.identity)
+    decide = partial(commands.ChangePerson, person, person.subject)
+    return [
+        change,
+        add(name, key, group=group),
+        decide(group, pick((0, lifetime_ms)), pick((None, 2))),
+        decide(unset=(pick(("group", "expires", "device_limit")),), is_suspended=False),
+        decide(is_suspended=pick((False, True)), removes_devices=random.random() < 0.2),
+        commands.VouchForPerson(employee, employee.subject, pick((group, group, None)), ("it",)),
+        *[commands.AssignDevice("hub", peer.public_key, pick((person, person, None)))] * 2,
+        commands.AddGrant(invitation, lifetime_ms),
+        commands.AddGrant(grant(kinds.LINK, may_enrol=True), 99 * HOUR_MS),
+        commands.AddPeerByGrant(by.hash, add(by.name, key), 3 if by.identity else 0, True),
+        commands.ChangePeerByGrant(sign_in, change, peer.allowed_ips, False, True),
+        commands.RenewDevices(sign_in, devices, lifetime_ms, group),
+        commands.AddPasskey(passkey, commands.AddGrant(by_passkey, lifetime_ms, link)),
+        commands.UsePasskey(commands.AddGrant(by_passkey, lifetime_ms), story.now, 0),
+        commands.RevokePasskeys(pick("xyz")),
+        commands.StoreSecret(pick(("acme/account", "token")), pick((b"", b"sealed"))),
+        commands.RecordFiles((records.IssuedFile("hub", peer.public_key, random.randbytes(28)),)),
     ]
 
 

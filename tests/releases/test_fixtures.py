@@ -20,6 +20,7 @@ CHECKSUMS = {
     "c22b662": "610eadad50888663b4de8aae31b0a94ab89ec2f470709e72913271ea6958b251",
     "6a9db37": "90be9f449e6213e267399b17cb79d63c35ec2709d2849fb953ffa829a1c56879",
     "83fbd0e": "dd82b8ae7db7dc0f6285c39d896b407ee3592921b0d55a0cc325d0fd6915e2f8",
+    "bda0c91": "2d7ea00d84819ae12051fa947a9cfb153fd92605524feb75876e9246c3efd427",
 }
 
 each_release = pytest.mark.parametrize("release", RELEASES)

@@ -22,10 +22,11 @@ from tests.storage.sample_snapshots import FORMAT_1_KINDS, described
 RELEASED_FORMATS = {
     **dict.fromkeys(("disabled_key", "peer_sighting", "state_limit", "statement"), 2),
     **dict.fromkeys(("peer_profile", "tunnel_defaults", "tunnel_access", "grant"), 3),
+    **dict.fromkeys(("person", "sealed_secret", "issued_file", "passkey", "level_5_values"), 4),
 }
 
 
-@pytest.mark.parametrize("kind", [*records.KINDS, "level_5_values"])
+@pytest.mark.parametrize("kind", [*records.KINDS, "level_5_values", "level_6_values"])
 def test_the_previous_release_reads_a_snapshot_or_calls_it_newer(kind, monkeypatch):
     info = SnapshotInfo(described(9), (KindSize("counters", 1, 9), KindSize(kind, 1, 9)), 0, b"")
     metadata = snapshot_format.encode_metadata(info)
@@ -35,7 +36,7 @@ def test_the_previous_release_reads_a_snapshot_or_calls_it_newer(kind, monkeypat
         assert json.loads(metadata.splitlines()[0])["format"] == 1
         assert snapshot_format.read_metadata(BytesIO(metadata), "file") == info
     else:
-        with pytest.raises(NewerFormat, match=f"has format {RELEASED_FORMATS.get(kind, 4)}"):
+        with pytest.raises(NewerFormat, match=f"has format {RELEASED_FORMATS.get(kind, 5)}"):
             snapshot_format.read_metadata(BytesIO(metadata), "file")
 
 

@@ -68,6 +68,7 @@ MIXABLE = {
     "c22b662": Release("0.1.0", 2, 6),
     "6a9db37": Release("0.2.0", 3, 7),
     "83fbd0e": Release("0.3.0", 4, 8),
+    "bda0c91": Release("0.4.0", 5, 9),
 }
 """The releases whose nodes can run together with today's."""
 SERVICES = [{"name": "app", "kind": "command", "run": ["sleep", "3600"]}]
