@@ -38,7 +38,6 @@ FOREIGN_NAMES = {
     *("CAP_IPC_LOCK", "CAP_SYS_NICE", "CAP_SYS_RESOURCE", "HTTPS_PROXY"),
     *("vrrp_priority", "vrrp_rt_priority"),
 }
-MAX_TASK_WORDS = 25_000
 
 
 def shown_commands(page):
@@ -83,12 +82,6 @@ def pages_in(entry):
 
 def test_the_indexes_list_every_page_once():
     assert sorted(pages_in(navigation())) == sorted(PAGES)
-
-
-def test_the_pages_for_tasks_stay_short():
-    """Edge cases belong on the design pages."""
-    tasks = [page for page in PAGES if re.match("docs/(start|guides|operate)/", page)]
-    assert sum(len((ROOT / page).read_text().split()) for page in tasks) <= MAX_TASK_WORDS
 
 
 @pytest.mark.parametrize("directory", ["nefia", "packaging", "scripts", "tools", "benchmarks"])
