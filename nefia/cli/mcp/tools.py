@@ -233,7 +233,8 @@ TOOLS = (
     Tool(
         "queue.show",
         "One task",
-        "Show one task with its full payload, result and last error.",
+        "Show one task with its payload, result and last error. Each is cut after "
+        f"{models.MAX_SHOWN_CHARACTERS} characters. `nefia queue show` prints them whole.",
         queue.QueueGet,
         models.OneTask,
         ("id",),

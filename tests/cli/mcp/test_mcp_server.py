@@ -28,6 +28,7 @@ from nefia.cli.mcp.models import NOTICE
 from nefia.cli.mcp.server import Server, build
 from nefia.cli.mcp.tools import TOOLS, DaemonGateway, ToolNames
 from tests.admin.statuses import BOTH, FAILED, LEADING, sent, status
+from tests.cli.fake_daemon import TASK
 
 CHANGING = {"nefia.cluster.init", "nefia.cluster.add_peer", "nefia.cluster.remove_peer"}
 READING = {
@@ -130,6 +131,20 @@ async def test_a_structured_answer_keeps_fields_of_later_versions() -> None:
     assert result.structured_content is not None
     assert result.structured_content.items() >= STATUS.items()
     assert json.loads(text_of(result)) == result.structured_content
+
+
+@pytest.mark.parametrize(
+    "text", ["x" * 200_000, ["é"] * 40_000, "\ud800" * 7000], ids=["text", "list", "escapes"]
+)
+async def test_one_task_cannot_fill_an_agents_context(text) -> None:
+    task = TASK | {"payload": text, "result": text, "error": "a short error"}
+    async with Client(server_of(FakeAdmin({"queue_get": {"task": task}}))) as client:
+        result = await client.call_tool("nefia.queue.show", {"id": task["id"]})
+    shown = result.structured_content["task"]["untrusted"]
+    for name in ("payload", "result"):
+        assert shown[name].endswith(" [cut]")
+        assert len(shown[name].removesuffix(" [cut]")) == 8000
+    assert shown["error"] == "a short error"
 
 
 async def test_the_status_in_words() -> None:
