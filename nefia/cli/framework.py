@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, Unpack
@@ -229,23 +229,56 @@ class Group(click.Group):
         super().__init__(*args, **kwargs)
         self.params += _global_options()
 
+    def headings(self, ctx: click.Context) -> Mapping[str, Iterable[str]]:
+        """Return the names of the commands that `--help` lists under each heading."""
+        return {"Commands": self.list_commands(ctx)}
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """List the commands with their whole summaries, which click would cut at the margin."""
+        for heading, names in self.headings(ctx).items():
+            rows = []
+            for name in names:
+                command = self.get_command(ctx, name)
+                if command is not None and not command.hidden:
+                    rows.append((name, command.get_short_help_str(limit=sys.maxsize)))
+            with formatter.section(heading):
+                formatter.write_dl(rows)
+
 
 class Root(Group):
     """The top-level group, which turns every error into a message and an exit code.
 
     `modules` has the module of each command, which is imported when that command is needed.
+    `headings` arranges the commands in `--help`. `shortcuts` names commands of a group that also
+    work without the group's name, each with its group.
     """
 
     group_class = Group
 
-    def __init__(self, *args: Any, modules: dict[str, str], **kwargs: Any) -> None:
+    def __init__(
+        self,
+        *args: Any,
+        modules: Mapping[str, str],
+        headings: Mapping[str, Iterable[str]],
+        shortcuts: Mapping[str, str],
+        **kwargs: Any,
+    ) -> None:
         super().__init__(*args, **kwargs)
         self._modules = modules
+        self._headings = headings
+        self._shortcuts = shortcuts
+
+    def headings(self, ctx: click.Context) -> Mapping[str, Iterable[str]]:
+        return self._headings
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        return sorted(self.commands.keys() | self._modules)
+        return sorted(self.commands.keys() | self._modules.keys())
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        if cmd_name in self._shortcuts:
+            group = self.get_command(ctx, self._shortcuts[cmd_name])
+            assert isinstance(group, click.Group), cmd_name
+            return group.get_command(ctx, cmd_name)
         if cmd_name in self._modules.keys() - self.commands.keys():
             self.add_command(getattr(import_module(self._modules[cmd_name]), cmd_name))
         return super().get_command(ctx, cmd_name)

@@ -14,9 +14,19 @@ from nefia.cli.output import is_data, note, show
 from nefia.features import command_modules
 
 MAX_DEV_NODES = 9
+HEADINGS = {
+    "Get started": ("dev", "setup", "daemon"),
+    "See what is going on": ("status", "members", "watch"),
+    "Manage the VPN": ("tunnel", "person", "portal"),
+    "Manage the cluster": ("cluster", "service", "config", "cert"),
+    "Run work": ("queue", "session", "event"),
+    "Back up and test": ("backup", "restore", "snapshot", "drill", "bench"),
+    "Other commands": ("mcp", "completion", "version"),
+}
+SHORTCUTS = {"status": "cluster", "members": "cluster"}
 
 
-@click.group(cls=Root, modules=command_modules())
+@click.group(cls=Root, modules=command_modules(), headings=HEADINGS, shortcuts=SHORTCUTS)
 @click.version_option(__version__, message="nefia %(version)s")
 def root() -> None:
     """Active-passive high availability on Raft.

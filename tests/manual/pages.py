@@ -19,7 +19,6 @@ from itertools import pairwise
 import click
 from attrs import evolve, frozen
 
-from nefia.cli.framework import commands_of
 from nefia.cli.root import root
 from tests import ROOT
 
@@ -138,7 +137,7 @@ def misuse(command: str) -> str:
                 return f"{current.name} has no option {word}"
         elif isinstance(current, click.Group):
             for name in word.split("|"):
-                if name not in commands_of(current):
+                if current.get_command(click.Context(current), name) is None:
                     return f"{current.name} has no command {name}"
-            current = commands_of(current)[word.partition("|")[0]]
+            current = current.get_command(click.Context(current), word.partition("|")[0])
     return ""
