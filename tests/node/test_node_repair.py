@@ -9,9 +9,15 @@ import trio
 from attrs import evolve
 
 from nefia.admin.why import degradations, explain
-from nefia.base.errors import ChangeInProgress, DataDamaged, DiskFailed, OutOfResources
+from nefia.base.errors import (
+    ChangeInProgress,
+    DataDamaged,
+    DiskFailed,
+    NefiaError,
+    OutOfResources,
+)
 from nefia.node.settings import SnapshotSettings
-from nefia.node.snapshot.repair import POLL_SECONDS, SnapshotRepair
+from nefia.node.snapshot.repair import MIN_UPTIME_SECONDS, POLL_SECONDS, SnapshotRepair
 from nefia.raft.effects import Write
 from nefia.raft.entries import Entry
 from nefia.state.codec import RECORDS
@@ -176,6 +182,7 @@ async def test_an_abandoned_restore_delays_a_repair_but_no_commit(
 ) -> None:
     """The entry that expires the restore commits only if n2 stores it while it lacks a snapshot."""
     monkeypatch.setattr("nefia.state.restore.IDLE_TIMEOUT_MS", 20_000)
+    monkeypatch.setattr("nefia.node.snapshot.repair.MIN_UPTIME_SECONDS", 0)
     cluster = await formed(nursery)
     await compact(cluster, "n2")
     await cluster.ask("n1", "snapshot_restore", step=encode_step(BEGIN))
@@ -187,31 +194,45 @@ async def test_an_abandoned_restore_delays_a_repair_but_no_commit(
     await cluster.push("n1", "committed with the copy on n2")
     assert n2.raft.repair.lacks_snapshot
     await repaired(cluster, 11, "n1", "n2")
+    assert not cluster.failures, "a leader does not restart for it"
 
 
-async def test_without_a_leader_a_restart_frees_a_repair_from_an_abandoned_restore(
-    nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("has_diverged", [False, pytest.param(True, marks=pytest.mark.release)])
+async def test_without_a_leader_a_member_gets_out_of_an_abandoned_restore(
+    nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch, has_diverged: bool
 ) -> None:
-    """Only n3 has a state, and it lacks an entry. So nobody can lead, or expire the restore."""
-    monkeypatch.setattr("nefia.state.restore.IDLE_TIMEOUT_MS", 10_000)
+    """Only n1 has a state, and it lacks an entry. So nobody can lead, or expire the restore."""
+    monkeypatch.setattr("nefia.state.restore.IDLE_TIMEOUT_MS", 20_000)
     cluster = await formed(nursery)
-    await compact(cluster, "n1", "n2")
+    await compact(cluster, "n2", "n3")
     await cluster.ask("n1", "snapshot_restore", step=encode_step(BEGIN))
     await cluster.until(cluster.is_calm)
-    cluster.isolate("n3")
-    await trio.sleep(4)  # Its connections end, so the entry cannot arrive later.
-    await cluster.push("n1", "n3 lacks this")
-    for name in ("n1", "n2"):
+    shared_index = cluster.disks["n1"].last_index
+    cluster.crash("n2")
+    cluster.crash("n3")
+    if has_diverged:
+        with pytest.raises(NefiaError):
+            await cluster.push("n1", "only n1 has this")
+    assert (cluster.disks["n1"].last_index > shared_index) == has_diverged
+    cluster.isolate("n1")
+    await trio.sleep(4)
+    await cluster.start("n2")
+    await cluster.start("n3")
+    await cluster.push(await cluster.new_leader(), "n1 lacks this")
+    for name in ("n2", "n3"):
         cluster.crash(name)
         cluster.disks[name].snapshot_area.corrupt(Random(1))
-        await cluster.start(name)
+    await cluster.start("n2")
+    await cluster.start("n3")
+    assert cluster.up["n1"].node.machine.restoring
     cluster.heal()
-    await trio.sleep(20)
-    assert cluster.leader is None
-    said = await why(cluster, "n1")
-    await trio.sleep(POLL_SECONDS)  # Attempts to send alternate with their failures.
-    assert "n3 sends no snapshot: a snapshot is being restored" in said + await why(cluster, "n1")
-    await cluster.restart("n3")
+    said = ""
+    deadline = trio.current_time() + 2 * MIN_UPTIME_SECONDS
+    while "n1" in cluster.up and cluster.leader is None and trio.current_time() < deadline:
+        said += await why(cluster, "n2")  # Attempts to send alternate with their failures.
+        await trio.sleep(POLL_SECONDS / 2)
+    assert "n1 sends no snapshot: a snapshot is being restored" in said
+    assert "unfinished restore" in cluster.failures["n1"].message
     await repaired(cluster, 11, *ALL)
 
 

@@ -8,6 +8,10 @@ The node asks the members in turn (`SnapshotWanted`). One that can help says so 
 snapshot as a leader would (`net.transfer`), and `installer` stages and verifies it. The node's own
 log and its corrupt files are untouched until that snapshot is durable. The answers also say what
 each member has, for `nefia cluster why`.
+
+A member cannot take a snapshot while its state holds an unfinished `nefia snapshot restore`, and
+only a leader can end that restore. If there is none for long, the member restarts its node; see
+`SnapshotRepair._restart_if_stuck_in_restore`.
 """
 
 from __future__ import annotations
@@ -23,7 +27,7 @@ from attrs import asdict, frozen
 
 from nefia.api.status import Healing, Repair, SnapshotOffer, Status
 from nefia.base.clock import NodeClock, sleep
-from nefia.base.errors import DataDamaged, NefiaError, NotMember
+from nefia.base.errors import ChangeInProgress, DataDamaged, NefiaError, NotMember
 from nefia.net.call import Call
 from nefia.net.mesh import Mesh
 from nefia.node.replication.replica import Replica
@@ -40,6 +44,9 @@ RECHECK_SECONDS = 30.0
 """The interval at which this node reads its own suspect files again, while there is no leader."""
 WAITING_SECONDS = 20.0
 """For this long after its last request, a member counts as waiting for a repair."""
+MIN_UPTIME_SECONDS = 30.0
+"""A node runs for this long before it restarts to get out of a restore. If the restart does not
+help, the node is still up for most of the time, and can tell the operator why it is stuck."""
 MAX_PROBLEM_CHARACTERS = 200
 
 _log = structlog.get_logger("nefia.node")
@@ -96,6 +103,7 @@ class SnapshotRepair:
         self._installer = installer
         self._sender = sender
         self._unfilled_index = unfilled_index
+        self._started_at = clock.now()
         self._nursery: trio.Nursery | None = None
         self._answers: dict[str, SnapshotAvailability | str] = {}
         """Each member's last answer, or why it gave none."""
@@ -212,8 +220,28 @@ class SnapshotRepair:
             await self._sender.transfer(peer, minimum_index)
         except NefiaError as error:
             self._problems[peer] = error.message[:MAX_PROBLEM_CHARACTERS]
+            if isinstance(error, ChangeInProgress):
+                self._restart_if_stuck_in_restore(peer)
         finally:
             self._sending.discard(peer)
+
+    def _restart_if_stuck_in_restore(self, peer: str) -> None:
+        """Restart the node if a restore keeps it from sending a snapshot, and nobody leads.
+
+        Suppose that n1 and n2 have lost their snapshots, and that n3 lacks their last entry. Then
+        none of them can lead, and so a restore that n3 has begun to apply never ends. A restart
+        opens two ways out. First n3 copies the entries that continue its log (`tail_check`), after
+        which it can lead. If its log has diverged, it applies the log anew, and only as far as a
+        member asks. It can take a snapshot there, unless the restore began earlier.
+        """
+        is_stuck = self._replica.applier.machine.restoring and self._raft.repair.is_long_leaderless
+        if is_stuck and self._clock.now() - self._started_at > MIN_UPTIME_SECONDS:
+            self._replica.end(
+                DataDamaged(
+                    f"{peer} needs a snapshot, which this node cannot take during an unfinished "
+                    "restore; reloading the log"
+                )
+            )
 
     # Status.
 
