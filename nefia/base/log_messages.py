@@ -170,6 +170,7 @@ MESSAGES = {
     "checks_cannot_run": "Cannot run health checks.",
     "links_not_watched": "Cannot monitor the network interfaces.",
     "unit_ungated": "A systemd unit has left the services, and no longer depends on the lease.",
+    "stray_unit_stopped": "Stopped a systemd unit that ran on this node without the lease.",
     "units_not_gated": "Could not make the systemd units depend on the lease.",
     "units_still_gated": "Could not remove the lease gate from systemd units.",
     # The guard and fencing.

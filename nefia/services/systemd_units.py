@@ -3,6 +3,10 @@
 The drop-in is in /etc, because a package usually enables its unit: at boot, systemd would start it
 before nefia runs. It is removed when the unit is no longer a service. `guard.kinds.systemd` has the
 other side of the gate.
+
+A drop-in has no effect until systemd has read it, and the daemon can die between any two steps. So
+it does not remember which steps it has taken. Every second it asks systemd which gates are in force
+and which units run, and corrects what is wrong.
 """
 
 from __future__ import annotations
@@ -14,6 +18,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from typing import TypeAlias
 
 import structlog
 import trio
@@ -42,6 +47,7 @@ _ENDING = ("ActiveState", "Result", "Job")
 _PULLED_IN = ("Wants", "Requires", "BindsTo", "Upholds")
 _PARTS = ("Type", "ExecStart", "ConsistsOf", "BoundBy", *_PULLED_IN)
 """The properties that `_parts_of` reads."""
+_POLLED = (*_USABILITY, *_ENDING, *_PARTS, "SubState")
 ASK_SECONDS = 5.0
 _SKIPPED = "Not started: only the leader runs this unit. See nefia service list."
 _LOCKED = 75
@@ -50,6 +56,9 @@ _SCRIPT = (
     f'[ -e "$$0" ] && flock -ns -E {_LOCKED} 0 < "$$0"; [ $$? = {_LOCKED} ] || '
     f'{{ echo "{_SKIPPED}"; exit 1; }}'
 )
+
+_Shown: TypeAlias = dict[str, str]
+"""The properties of one unit, by name, as `systemctl show` prints them."""
 
 _log = structlog.get_logger("nefia.services")
 
@@ -100,13 +109,17 @@ def other_owner(state_dir: Path, unit: str) -> Path | None:
     return None
 
 
-def write_gates(state_dir: Path, units: Collection[str], reset: Collection[str] = ()) -> set[str]:
+def write_gates(
+    state_dir: Path, units: Collection[str], reset: Collection[str] | None = None
+) -> set[str]:
     """Give these units, and no others, the drop-in. Returns the units whose file has changed.
 
-    Those in `reset` get one that refuses every start. Another daemon's drop-in stays as it is.
-    Blocks. Raises OSError.
+    The units in `reset` get a drop-in that refuses every start. Without `reset`, those that have
+    such a drop-in keep it. Another daemon's drop-in stays as it is. Blocks. Raises OSError.
     """
     found = gated_units(state_dir)
+    if reset is None:
+        reset = [unit for unit, text in found.items() if MISSING_UNIT in text]
     texts = {unit: drop_in(state_dir, unit, is_reset=unit in reset) for unit in units}
     outdated = [unit for unit in units if found.get(unit) != texts[unit]]
     outdated = [unit for unit in outdated if not other_owner(state_dir, unit)]
@@ -138,12 +151,13 @@ class Units:
         self._configured = configured
         self._started = started
         self._lock = trio.Lock()
-        self._changed: set[str] = set()
-        """The units whose drop-in systemd has yet to read."""
-        self._reset: set[str] = set()
-        """The units whose gate a later drop-in has reset."""
+        """Held from a question to systemd until the answer has been acted on. Otherwise a unit
+        could be stopped as a stray just after the leader has started it."""
+        self._reloaded_in_vain: set[str] = set()
+        """The units whose drop-in was still not in force after a `daemon-reload`, for example
+        because a file of the same name hides it. Reloading every second would not help them."""
         self._ungated: set[str] = set()
-        """The units that have lost their gate, until systemd says that they are not enabled."""
+        """The units that have left the services, until they are disabled and their gate is gone."""
         self._unlisted: list[UnitPartsUnlisted] = []
         self._threads = trio.CapacityLimiter(1)
         self._reconfigured = trio.Event()
@@ -165,9 +179,6 @@ class Units:
         while True:
             self._reconfigured = trio.Event()
             wanted = self._wanted()
-            # If systemd does not answer, as during its upgrade, the units may still be fine.
-            with suppress(ServiceFailed):
-                await self._poll()
             try:
                 await self.update()
                 logged = ""
@@ -176,9 +187,8 @@ class Units:
                     _log.error("units_not_gated", error=error.message)
                 logged = error.message
             await self._forget_disabled()
-            with clock.deadline_scope(
-                clock.now() + (POLL_SECONDS if wanted or logged or self._ungated else math.inf)
-            ):
+            pause = POLL_SECONDS if wanted or logged or self._ungated else math.inf
+            with clock.deadline_scope(clock.now() + pause):
                 await self._reconfigured.wait()
 
     async def end_of(self, unit: str) -> str:
@@ -190,81 +200,111 @@ class Units:
         finally:
             del self._watched[send]
 
-    async def _poll(self) -> None:
-        """Report the watched units that have ended, and stop those that run without a gate."""
+    async def update(self) -> None:
+        """Bring the drop-ins and systemd into line with the services. Raises ServiceFailed."""
+        async with self._lock:
+            wanted = self._wanted()
+            shown = await self._poll(wanted)
+            rewritten = await self._write(wanted, shown)
+            self._reloaded_in_vain -= rewritten
+            if rewritten or self._unread(wanted, shown) - self._reloaded_in_vain:
+                await systemctl("daemon-reload")
+                shown = await self._poll(wanted)  # Anybody may have started a unit until now.
+                self._reloaded_in_vain = self._unread(wanted, shown)
+            elif shown is not None:
+                self._reloaded_in_vain &= self._unread(wanted, shown)
+        if shown is not None:
+            with suppress(ServiceFailed):
+                self._unlisted = await _unlisted_parts({unit: shown[unit] for unit in wanted})
+
+    async def _poll(self, wanted: set[str]) -> dict[str, _Shown] | None:
+        """Ask systemd about the units, report those that have ended, and stop the strays.
+
+        Returns None if systemd does not answer, as during its upgrade. The units may still be fine.
+        """
         watched = dict(self._watched)
-        units = sorted({*self._wanted(), *watched.values()})
-        shown = dict(zip(units, await show(units, *_USABILITY, *_ENDING, *_PARTS), strict=True))
+        started_before = self._started()
+        units = {*wanted, *self._ungated, *watched.values()}
+        try:
+            shown = await _show_by_unit(units, *_POLLED)
+        except ServiceFailed:
+            return None
         for channel, unit in watched.items():
             if reason := _why_ended(shown[unit]):
                 with suppress(trio.WouldBlock):
                     channel.send_nowait(reason)
-        self._reset = {unit for unit in units if _is_reset(shown[unit])}
-        if strays := [u for u in sorted(self._reset - self._started()) if not _why_ended(shown[u])]:
-            await systemctl("stop", "--no-block", *strays)
-        self._unlisted = await _unlisted_parts(shown)
+        must_not_run = self._configured() - started_before - self._started()
+        for unit in shown:
+            if unit in must_not_run and _runs(shown[unit]):
+                await self._stop_stray(unit)
+        return shown
+
+    async def _stop_stray(self, unit: str) -> None:
+        """Stop a unit that runs without the lease. It was started while it had no gate."""
+        if await self._other_owner(unit):
+            return
+        with suppress(ServiceFailed):  # The next poll tries again.
+            await systemctl("stop", "--no-block", unit)
+            _log.warning("stray_unit_stopped", unit=unit)
+
+    async def _other_owner(self, unit: str) -> Path | None:
+        find_owner = partial(other_owner, self._state_dir, unit)
+        return await trio.to_thread.run_sync(find_owner, abandon_on_cancel=True)
+
+    async def _write(self, wanted: set[str], shown: dict[str, _Shown] | None) -> set[str]:
+        """Write and remove drop-ins, and return the units whose file has changed."""
+        reset = None if shown is None else [unit for unit in shown if _is_reset(shown[unit])]
+        write = partial(write_gates, self._state_dir, wanted, reset)
+        try:
+            rewritten = await trio.to_thread.run_sync(
+                write, abandon_on_cancel=True, limiter=self._threads
+            )
+        except OSError as error:
+            raise ServiceFailed(
+                f"cannot write the start gate: {error}; the daemon has to run as root, and "
+                f"its unit needs ReadWritePaths={DROP_INS}"
+            ) from None
+        for unit in sorted(rewritten - wanted):
+            _log.warning("unit_ungated", unit=unit, meaning=ungated_warning(unit))
+            self._ungated.add(unit)
+        return rewritten
+
+    def _unread(self, wanted: set[str], shown: dict[str, _Shown] | None) -> set[str]:
+        """Return the units for which systemd has yet to read a new drop-in, or a deletion."""
+        if shown is None:
+            return set()
+        lacking = {unit for unit in wanted if not _is_in_force(shown[unit])}
+        left = self._ungated - wanted
+        lingering = {unit for unit in shown if unit in left and _has_drop_in(shown[unit])}
+        return lacking | lingering
 
     async def _forget_disabled(self) -> None:
-        units = sorted(self._ungated)
         with suppress(ServiceFailed):
-            for unit, shown in zip(units, await show(units, "UnitFileState"), strict=True):
-                if not shown["UnitFileState"].startswith("enabled") or unit in self._wanted():
+            found = await _show_by_unit(self._ungated, "UnitFileState", "DropInPaths")
+            for unit, shown in found.items():
+                is_enabled = shown["UnitFileState"].startswith("enabled")
+                if unit in self._wanted() or not (is_enabled or _has_drop_in(shown)):
                     self._ungated.discard(unit)
-
-    async def update(self) -> None:
-        """Write and remove drop-ins, and have systemd read them. Raises ServiceFailed."""
-        async with self._lock:
-            wanted = self._wanted()
-            try:
-                rewritten = await trio.to_thread.run_sync(
-                    write_gates,
-                    self._state_dir,
-                    wanted,
-                    self._reset,
-                    abandon_on_cancel=True,
-                    limiter=self._threads,
-                )
-            except OSError as error:
-                raise ServiceFailed(
-                    f"cannot write the start gate: {error}; the daemon has to run as root, and "
-                    f"its unit needs ReadWritePaths={DROP_INS}"
-                ) from None
-            self._changed |= rewritten
-            for unit in sorted(rewritten - wanted):
-                _log.warning("unit_ungated", unit=unit, meaning=ungated_warning(unit))
-                self._ungated.add(unit)
-            if self._changed:
-                changed = set(self._changed)
-                await systemctl("daemon-reload")
-                # Anybody may have started them while they had no gate.
-                if strays := changed & self._configured() - self._started():
-                    with suppress(ServiceFailed):  # One that is not installed does not run.
-                        await systemctl("stop", "--no-block", *sorted(strays))
-                self._changed -= changed
 
     async def prepare(self, unit: str) -> tuple[str, ...]:
         """Make sure that systemd has the unit, with its gate. Returns `Start.triggers`.
 
         Raises ServiceFailed.
         """
-        find_owner = partial(other_owner, self._state_dir, unit)
-        if owner := await trio.to_thread.run_sync(find_owner, abandon_on_cancel=True):
+        if owner := await self._other_owner(unit):
             raise ServiceFailed(
                 f"{unit} belongs to the nefia of {owner}; if that is no longer used, delete "
                 f"{_path_of(unit)}"
             )
+        names = (*_USABILITY, "Requires", "TriggeredBy")
         async with self._lock:  # `update` may be about to stop it, if a reload has just added it.
-            names = (*_USABILITY, "TriggeredBy")
             [shown] = await show([unit], *names)
-        lacks_gate = shown["LoadState"] == "loaded" and str(GATES) not in shown["ExecCondition"]
-        if not _is_reset(shown) and (lacks_gate or unit in self._reset):
-            self._reset = self._reset - {unit}
-            self._changed.add(unit)
+        if not _is_in_force(shown):
             await self.update()
             [shown] = await show([unit], *names)
         if reason := _why_unusable(unit, shown):
             raise ServiceFailed(reason)
-        if str(GATES) not in shown["ExecCondition"]:
+        if not _has_gate(shown):
             raise ServiceFailed(_no_gate(unit))
         triggers = await show(_words(shown["TriggeredBy"]), "Id", "ActiveState")
         return tuple(each["Id"] for each in triggers if each["ActiveState"] == "failed")
@@ -284,7 +324,7 @@ def _words(value: str) -> list[str]:
     return [word.strip('"').replace("\\\\", "\\") for word in value.split()]
 
 
-def _parts_of(shown: dict[str, str]) -> set[str]:
+def _parts_of(shown: _Shown) -> set[str]:
     """Return the services that do a unit's work, as opposed to those that it merely needs."""
 
     def services(*names: str) -> set[str]:
@@ -297,7 +337,7 @@ def _parts_of(shown: dict[str, str]) -> set[str]:
     return stopped_with & pulled_in
 
 
-async def _unlisted_parts(listed: dict[str, dict[str, str]]) -> list[UnitPartsUnlisted]:
+async def _unlisted_parts(listed: dict[str, _Shown]) -> list[UnitPartsUnlisted]:
     found = []
     for unit, shown in listed.items():
         parts = await show(sorted(_parts_of(shown) - listed.keys()), "Id", "LoadState")
@@ -310,12 +350,12 @@ async def advice(services: Iterable[ServiceBase], clock: NodeClock) -> list[str]
     """Return a warning for each unit whose work is done by others that are no services."""
     units = [unit for each in services for unit in each.units]
     with suppress(ServiceFailed), clock.deadline_scope(clock.now() + ASK_SECONDS):
-        shown = dict(zip(units, await show(units, *_PARTS), strict=True))
+        shown = await _show_by_unit(units, *_PARTS)
         return [*map(str, await _unlisted_parts(shown))]
     return []  # This machine may not be the one that is to run them.
 
 
-def _why_unusable(unit: str, shown: dict[str, str]) -> str:
+def _why_unusable(unit: str, shown: _Shown) -> str:
     if shown["LoadState"] == "not-found":
         return f"{unit} is not installed"
     if shown["LoadState"] != "loaded":
@@ -327,8 +367,34 @@ def _why_unusable(unit: str, shown: dict[str, str]) -> str:
     return _no_gate(unit) if _is_reset(shown) else ""
 
 
-def _is_reset(shown: dict[str, str]) -> bool:
-    return DROP_IN_NAME in shown["DropInPaths"] and str(GATES) not in shown["ExecCondition"]
+def _is_reset(shown: _Shown) -> bool:
+    """Return True if systemd has read the gate, and then a later drop-in that removes it."""
+    return _has_drop_in(shown) and not _has_gate(shown)
+
+
+def _has_drop_in(shown: _Shown) -> bool:
+    return DROP_IN_NAME in shown["DropInPaths"]
+
+
+def _has_gate(shown: _Shown) -> bool:
+    return str(GATES) in shown["ExecCondition"]
+
+
+def _is_in_force(shown: _Shown) -> bool:
+    """Return True if systemd uses the drop-in that this unit should have."""
+    if shown["LoadState"] != "loaded":
+        return True  # It cannot start, and systemd reads its drop-ins when it loads the unit.
+    refuses_every_start = MISSING_UNIT in _words(shown["Requires"])
+    if _has_gate(shown):
+        return not refuses_every_start
+    return refuses_every_start
+
+
+def _runs(shown: _Shown) -> bool:
+    """Return True if the unit is active, or is starting and has got past its gate."""
+    if shown["ActiveState"] in ("inactive", "failed", "deactivating"):
+        return False
+    return shown["SubState"] != "condition"
 
 
 def _no_gate(unit: str) -> str:
@@ -352,7 +418,7 @@ async def why_ended(*units: str) -> list[str]:
     return [_why_ended(each) for each in await show(units, "Id", *_ENDING)]
 
 
-def _why_ended(shown: dict[str, str]) -> str:
+def _why_ended(shown: _Shown) -> str:
     if shown["ActiveState"] not in ("inactive", "failed") or shown["Job"]:
         return ""
     unit = shown["Id"]
@@ -378,7 +444,12 @@ async def reload(unit: str) -> str | None:
     return None
 
 
-async def show(units: Sequence[str], *names: str) -> list[dict[str, str]]:
+async def _show_by_unit(units: Collection[str], *names: str) -> dict[str, _Shown]:
+    ordered = sorted(units)
+    return dict(zip(ordered, await show(ordered, *names), strict=True))
+
+
+async def show(units: Sequence[str], *names: str) -> list[_Shown]:
     """Return properties of each unit. Their lines are joined. Raises ServiceFailed."""
     if not units:
         return []

@@ -110,6 +110,15 @@ for _ in range(2_000_000):
         pass
 """
 """Each machine sends into its tunnel whenever it has one, so that a tunnel that is up shows."""
+KILLING_SYSTEMCTL = """#!/bin/sh
+if [ "$1" = daemon-reload ] && [ -e /var/lib/nefia/kill-at-reload ]; then
+    /usr/bin/systemctl start nginx
+    rm /var/lib/nefia/kill-at-reload
+    exec /usr/bin/systemctl kill --signal=KILL nefia
+fi
+exec /usr/bin/systemctl "$@"
+"""
+"""Starts nginx and kills the daemon, in place of the daemon's next `daemon-reload`."""
 
 
 class Site(Opened):
@@ -515,6 +524,23 @@ def revert(site: Site, _count: int) -> None:
     at_leisure(lambda: "gate-was-reset" not in prop(follower, "nginx", "Requires"), "it may start")
 
 
+def killed_at_daemon_reload(site: Site, _count: int) -> None:
+    """The daemon dies when it has written a gate, and the next daemon finds the file up to date."""
+    _, follower = site.settled()
+    wrapper = follower.root / "usr/local/bin/systemctl"
+    wrapper.write_text(KILLING_SYSTEMCTL)
+    wrapper.chmod(0o755)
+    flag = follower.root / "var/lib/nefia/kill-at-reload"
+    flag.touch()
+    follower.run("/usr/bin/systemctl", "revert", "nginx")
+    at_leisure(lambda: not flag.exists(), "the daemon has been killed")
+    wrapper.unlink()
+    at_leisure(lambda: "nefia-units" in prop(follower, "nginx", "ExecCondition"), "it is gated")
+    at_leisure(lambda: not runs(follower, "nginx"), "it is stopped")
+    follower.run("systemctl", "start", "nginx")
+    assert not is_active(follower, "nginx")
+
+
 def reboot(site: Site, _count: int) -> None:
     """The leader switches over at shutdown, and comes back without its enabled nginx."""
     leader, _ = site.settled()
@@ -647,6 +673,7 @@ TRIALS = {
         *(stuck, stuck_with_daemon, without_watchdog, without_closing_the_gate),
         *(
             revert,
+            killed_at_daemon_reload,
             broken,
             reboot,
             reconfigure,
