@@ -280,6 +280,10 @@ class TenureManager(LeaderServices):
         return not self._stopped.is_set() or bool(self.supervisor.kept)
 
     @property
+    def has_tenure(self) -> bool:
+        return self._scope is not None or not self.supervisor.all
+
+    @property
     def has_no_failure(self) -> bool:
         return self.supervisor.has_no_failure
 
