@@ -14,6 +14,7 @@ from nefia.node.cluster import followers
 from nefia.node.monitors.lease_monitor import WARN_AFTER
 from nefia.node.placement.reach import ReachSurvey
 from nefia.node.placement.records import PlacementRecords
+from nefia.node.placement.results import Results
 from nefia.node.placement.rule import Picture, Voter
 from nefia.raft.leader import Leader
 from nefia.raft.leader_preference import UNKNOWN
@@ -34,6 +35,7 @@ class Evidence:
     def __init__(self, records: PlacementRecords, survey: ReachSurvey, clock: NodeClock) -> None:
         self._records, self._survey, self._clock = records, survey, clock
         self._replica, self._raft, self._health = records.replica, records.raft, records.health
+        self._results = Results(records.replica, records.health, clock, records.services)
         self._timers = Stopwatches(clock)
         self._timeout = 0.9 * self._raft.options.heartbeat_timeout  # A tick may come a little late.
         self._stalled_at = -math.inf
@@ -46,6 +48,7 @@ class Evidence:
         def standstill(node_id: str, index: int) -> float:
             return self._timers.held(("still", node_id), index < raft.log.last_index and [index])
 
+        self._results.observe(leader)
         answering, voters = followers.answering(raft, now), raft.log.configuration.voters
         heard = {peer: it for peer, it in leader.progress.items() if peer in answering}
         mute = {peer for peer, it in heard.items() if now - it.replied_at >= timeout}
@@ -64,7 +67,7 @@ class Evidence:
             is_stuck=is_stuck,
             has_lasted=waited >= LASTING_TIMEOUTS * raft.options.heartbeat_timeout,
             # The others need to watch only the lapse that could move the lead.
-            lapse=max(self._replica.lease_monitor.interruptions(now)[WARN_AFTER - 2 :], default=0),
+            lapse=max(self._results.setbacks()[WARN_AFTER - 2 :], default=0),
         )
 
     def _awaited(self) -> set[str]:
@@ -75,6 +78,7 @@ class Evidence:
     def forget(self) -> None:
         """Note that the term is over."""
         self._timers = Stopwatches(self._clock)
+        self._results.end_outage()
         self._survey.set_symptoms(frozenset(), is_stuck=False, has_lasted=False, lapse=0)
 
     def _failure(self, leader: Leader) -> tuple[Cause | None, list[str]]:
@@ -90,7 +94,7 @@ class Evidence:
             # If this node's failed survey is the older one, a shared fault may just have ended.
             latest = survey.began_at + self._timeout / 2
             return causes.CannotCommit(cause), [peer for peer in steady if since[peer] <= latest]
-        too_many = self._replica.lease_monitor.interruptions(self._clock.now())[WARN_AFTER - 1 :]
+        too_many = self._results.setbacks()[WARN_AFTER - 1 :]
         outlasted = [peer for peer, it in heard.items() if it.reach.outlasted in too_many]
         if leader.lapse and outlasted:
             seconds = round(leader.began_at - leader.lapse.contact_at, 2)

@@ -75,12 +75,13 @@ class LeaderPlacement:
                     self._evidence.forget()
                 await self._replica.noticed.wait()
             self._evidence.observe(raft.leader)
+            is_settled = clock.now() - raft.leader.began_at >= timeout
             move = self._transfers.survey.own.has_fault and self.decision
             if isinstance(move, Move) and move.is_forced and not raft.leader.transfer_sent:
                 _log.warning("leader_cannot_commit", to=move.to.node_id, reason=str(move.cause))
                 seconds = allowance(self._transfers.survey.sync_seconds_of(move.to.node_id))
                 self._replica.resign(move.cause, move.to.node_id, seconds)
-            is_calm = not move and clock.now() - raft.writing_since < timeout / 2
+            is_calm = is_settled and not move and clock.now() - raft.writing_since < timeout / 2
             with clock.deadline_scope(next_tick(clock, timeout / (2 if is_calm else 20))):
                 await self._replica.noticed.wait()
 

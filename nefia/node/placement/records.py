@@ -49,7 +49,7 @@ class PlacementRecords:
         services: Callable[[], LeaderServices],
     ) -> None:
         self.replica, self.raft, self.health = replica, replica.raft, health
-        self._clock, self._services = clock, services
+        self._clock, self.services = clock, services
         self._begin_term(0)
 
     def _begin_term(self, term: int) -> None:
@@ -70,7 +70,7 @@ class PlacementRecords:
         Nor does it lack a service that it has just dropped, however long it takes to record that.
         Nor do its failures count while it installs a push, which may be their remedy.
         """
-        node_id, services = self.raft.node_id, self._services()
+        node_id, services = self.raft.node_id, self.services()
         own = self.raft.eligibility.get(node_id, UNKNOWN)
         lacks_services = own.ability is Ability.UNFIT and not self.health.own.reason
         has_dropped_them = lacks_services and self._could_serve.get(node_id, False)
@@ -121,7 +121,7 @@ class PlacementRecords:
 
     async def update(self) -> None:
         own_id = self.raft.node_id
-        if self.health.placement.served != own_id and self._services().is_serving:
+        if self.health.placement.served != own_id and self.services().is_serving:
             await self.write(Remember(SERVED, NODE, own_id))
         await self._record_services()
         await self._record_recoveries()
@@ -204,7 +204,7 @@ class PlacementRecords:
         A node's attempt also ends with its configuration. Otherwise, undoing a push would revive
         the failure, and move the services at once.
         """
-        services, health = self._services(), self.health
+        services, health = self.services(), self.health
         if services.has_no_failure:
             self.to_move, self.has_yielded = set(), False
         faults = health.placement.faults.get(health.node_id, Faults())

@@ -51,6 +51,11 @@ class LeaderServices:
         return False
 
     @property
+    def has_tenure(self) -> bool:
+        """True while a tenure runs the services, however they fare, or there are no services."""
+        return True
+
+    @property
     def has_no_failure(self) -> bool:
         """True if every service runs, except those that an operator stops, restarts or adds."""
         return True
