@@ -28,24 +28,20 @@ PART = "db@main.service"
 async def test_the_real_units_are_named_until_they_are_listed(
     shown, is_named, tmp_path, drop_ins, monkeypatch, nursery
 ):
-    asked = []
-
     def described(unit):
         state = "not-found" if unit == "missing.service" else "loaded"
         return f"Id={unit}\nLoadState={state}" + f"\n{shown}" * (unit == "db.service")
 
     async def systemctl(verb, *arguments):
-        asked.append(verb)
         return "\n\n".join(map(described, arguments[1:]))
 
     monkeypatch.setattr(systemd_units, "systemctl", systemctl)
     listed, clock = {"db.service"}, TrioNodeClock()
     units = systemd_units.Units(tmp_path, lambda: listed, set)
-    nursery.start_soon(units.run, clock)
-    await eventually(lambda: "daemon-reload" in asked)
+    await units.update()
     assert [each.parts for each in units.remarks()] == [(PART,)] * is_named
     notes = await systemd_units.advice([SystemdConfig(name="db", unit="db.service")], clock)
     assert notes == [*map(str, units.remarks())]
     listed.add(PART)
-    units.reconfigured()
+    nursery.start_soon(units.run, clock)
     await eventually(lambda: not units.remarks())
