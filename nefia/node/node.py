@@ -51,8 +51,10 @@ from nefia.node.cluster.invitations import InvitationRecorder
 from nefia.node.cluster.member_reconciler import MemberReconciler
 from nefia.node.cluster.membership import Membership
 from nefia.node.cluster.split_brain import SplitBrainDetector
+from nefia.node.fence_proofs import FenceProofs
 from nefia.node.history import EventRecorder
 from nefia.node.housekeeping import Housekeeping
+from nefia.node.leader_services import LeaderServices
 from nefia.node.monitors.clock_skew import ClockJudge, ClockSkewMonitor
 from nefia.node.monitors.config_drift import DriftMonitor
 from nefia.node.monitors.health_events import HealthEvents
@@ -60,24 +62,22 @@ from nefia.node.monitors.stalled_disks import report_stalls, stalled_disks_warni
 from nefia.node.monitors.standbys import StandbyMonitor
 from nefia.node.monitors.state_digest import DigestChecker
 from nefia.node.monitors.state_limit import StateLimiter
+from nefia.node.outages.failovers import FailoverRecorder
+from nefia.node.outages.resignations import Resignations
 from nefia.node.placement.detours import Detours
-from nefia.node.placement.failovers import FailoverRecorder
-from nefia.node.placement.fence_proofs import FenceProofs
 from nefia.node.placement.leader_placement import LeaderPlacement
 from nefia.node.placement.leadership_transfer import LeadershipTransfer
 from nefia.node.placement.member_health import HealthReport, MemberHealth
 from nefia.node.placement.reach import ReachSurvey
 from nefia.node.placement.records import PlacementRecords
 from nefia.node.placement.requests import PlacementRequests
-from nefia.node.placement.resignations import Resignations
-from nefia.node.placement.returning_members import ReturningMembers
-from nefia.node.placement.services import LeaderServices
 from nefia.node.replication.applier import Applier
 from nefia.node.replication.forwarding import RELAY_SECONDS, Forwarder
 from nefia.node.replication.log_repair import LogRepair
 from nefia.node.replication.replica import Replica
 from nefia.node.replication.state_rebuild import StateRebuilder
 from nefia.node.replication.tail_check import TailCheck
+from nefia.node.returning_members import ReturningMembers
 from nefia.node.settings import Settings
 from nefia.node.snapshot.installer import Installer
 from nefia.node.snapshot.repair import SnapshotRepair

@@ -4,7 +4,7 @@ A tenure begins after these steps:
 
 1. An entry of the leader's own term is applied, so that it knows what earlier leaders committed.
 2. The tenures of all earlier leaders are over. That is so at once if the last one has committed
-   `released`, or its guard has proven it (`node.placement.fence_proofs`). Otherwise the leader
+   `released`, or its guard has proven it (`node.fence_proofs`). Otherwise the leader
    waits for as long as the votes said (`raft.timing`, `services.turn`).
 3. The guard, if there is one, has accepted the tenure.
 4. `acquired` for this term is committed, with the guard's commitment.
@@ -39,8 +39,8 @@ from nefia.base.errors import GuardLost, NefiaError
 from nefia.config import ServiceConfig
 from nefia.guard.ipc import FencingSupport
 from nefia.guard.state_machine import extension_of
+from nefia.node.leader_services import LeaderServices
 from nefia.node.node import Node
-from nefia.node.placement.services import LeaderServices
 from nefia.services import fencing_status
 from nefia.services.interface import (
     Guard,

@@ -18,7 +18,7 @@ from nefia.admin.protocol import AdminRequest, Result, encode_answer
 from nefia.admin.server import is_one_command
 from nefia.base.errors import NefiaError, NotLeader, OtherMachine, Overloaded
 from nefia.node import node as node_module
-from nefia.node.placement.services import LeaderServices
+from nefia.node.leader_services import LeaderServices
 from nefia.node.watchers import Watcher
 from nefia.state.codec import FEATURES
 from nefia.state.commands import Change, Command, validate

@@ -135,7 +135,7 @@ PLACEMENT_MUTANTS = (
     ),
     _mutant(
         "services: a late heartbeat shortens the downtime",
-        "node/placement/failovers.py",
+        "node/outages/failovers.py",
         "max(e.now_ms for e in sightings) - max(e.seen_ms for e in sightings)",
         "min(e.now_ms - e.seen_ms for e in sightings)",
         "node/test_node_failover_record.py",

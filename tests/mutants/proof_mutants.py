@@ -9,7 +9,7 @@ from tests.mutants.mistakes import Mutant
 
 LEADERSHIP = "nefia/services/tenure.py"
 PROOF = "nefia/guard/fence_proof.py"
-PROOFS = "nefia/node/placement/fence_proofs.py"
+PROOFS = "nefia/node/fence_proofs.py"
 SERVICE_LEASE = "nefia/state/cluster/service_lease.py"
 TENURE = "nefia/guard/state_machine.py"
 NUMBER = 19

@@ -14,7 +14,7 @@ from nefia.api.status import Status
 from nefia.base.errors import Overloaded
 from nefia.daemon.http.metrics import Meters
 from nefia.node import node
-from nefia.node.placement import failovers, resignations
+from nefia.node.outages import failovers, resignations
 from nefia.services.reactor.cluster_events import event_of
 from nefia.state.cluster.events import shown, what_happened
 from nefia.state.commands import RecordEvent

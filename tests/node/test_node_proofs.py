@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from nefia.base.commitment import SECRET_BYTES, commitment_of
-from nefia.node.placement.fence_proofs import (
+from nefia.node.fence_proofs import (
     GREETING_SECONDS,
     MAX_EARLY,
     SILENCE_SECONDS,

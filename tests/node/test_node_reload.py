@@ -6,7 +6,7 @@ from attrs import evolve
 
 from nefia.base.errors import PeerUnreachable
 from nefia.config.schema.services import CommandConfig
-from nefia.node.placement.services import services_stopped
+from nefia.node.leader_services import services_stopped
 from nefia.services.tenure import TenureManager
 from tests.node.service_stubs import InnerService, ServiceCluster, StubGuard
 

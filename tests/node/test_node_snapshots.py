@@ -384,7 +384,7 @@ async def test_days_of_rare_writes_leaves_little_behind(
         "monitors.standbys.CHECK",
         "monitors.state_limit.RETRY",
         "cluster.duplicate_cluster.ASK",
-        "placement.fence_proofs.GREETING",
+        "fence_proofs.GREETING",
     ):
         monkeypatch.setattr(f"nefia.node.{chore}_SECONDS", HOUR_SECONDS)
     slow = Options(heartbeat_timeout=600.0, election_timeout=600.0, leader_lease=300.0)

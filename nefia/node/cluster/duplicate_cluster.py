@@ -39,7 +39,7 @@ from nefia.node.cluster.discovery import (
     clustered_peers,
     join_instructions,
 )
-from nefia.node.placement.services import LeaderServices
+from nefia.node.leader_services import LeaderServices
 from nefia.node.replication.replica import Replica
 from nefia.state.commands import Remember
 from nefia.state.records import Refusal

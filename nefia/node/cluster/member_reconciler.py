@@ -20,7 +20,7 @@ from nefia.base.text import format_duration
 from nefia.net.handshake import Welcome
 from nefia.node.cluster import followers
 from nefia.node.cluster.membership import require_quorum_without
-from nefia.node.placement.services import LeaderServices
+from nefia.node.leader_services import LeaderServices
 from nefia.node.replication.replica import Replica
 from nefia.raft.configuration import MET, MOVED, REMOVED, Configuration, Member, Note
 from nefia.raft.core import Raft

@@ -30,7 +30,7 @@ from nefia.base.text import parse_address, parse_node_id
 from nefia.net.dialer import PeerRefused
 from nefia.net.handshake import Welcome
 from nefia.node.cluster import followers, revocation
-from nefia.node.placement.services import LeaderServices, require_commit, services_stopped
+from nefia.node.leader_services import LeaderServices, require_commit, services_stopped
 from nefia.node.replication.proposals import entry_replaced
 from nefia.node.replication.replica import Replica
 from nefia.raft.configuration import (

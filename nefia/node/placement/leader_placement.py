@@ -14,12 +14,12 @@ from nefia.api.status import Status
 from nefia.base.clock import next_tick, sleep
 from nefia.base.errors import NefiaError
 from nefia.node.cluster import followers
+from nefia.node.leader_services import require_commit
 from nefia.node.placement.detours import Detours
 from nefia.node.placement.evidence import Evidence
 from nefia.node.placement.leadership_transfer import LeadershipTransfer, allowance
 from nefia.node.placement.records import PlacementRecords
 from nefia.node.placement.rule import Move, Stay, decide
-from nefia.node.placement.services import require_commit
 from nefia.raft.leader_preference import Ability
 from nefia.state.cluster.placement import CALLED, SERVED
 from nefia.state.commands import Remember

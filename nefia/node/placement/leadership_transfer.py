@@ -22,8 +22,8 @@ from nefia.base.errors import (
 )
 from nefia.node.cluster import followers
 from nefia.node.history import EventRecorder
+from nefia.node.leader_services import LeaderServices, services_stopped
 from nefia.node.placement.reach import MAX_SYNC_SECONDS, SYNCS_PER_WRITE, ReachSurvey
-from nefia.node.placement.services import LeaderServices, services_stopped
 from nefia.node.replication.replica import Replica
 from nefia.raft.leader_preference import UNKNOWN, rank, successor_among
 from nefia.raft.quorum import majority

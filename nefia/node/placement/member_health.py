@@ -111,7 +111,7 @@ class Level3Report(BasicReport):
     settings: str = field(default="", validator=max_len(MAX_REASON_CHARACTERS))
     """The digest of its configuration (`node.monitors.config_drift`)."""
     serving_term: int = 0
-    """The term in which it runs all services now, or 0 (`node.placement.failovers`)."""
+    """The term in which it runs all services now, or 0 (`node.outages.failovers`)."""
 
 
 @frozen(kw_only=True)

@@ -12,9 +12,9 @@ from attrs import evolve
 from nefia.api.remarks import causes
 from nefia.base.clock import NodeClock
 from nefia.base.errors import NefiaError
+from nefia.node.leader_services import LeaderServices
 from nefia.node.placement.member_health import MemberHealth
 from nefia.node.placement.rule import fails_less
-from nefia.node.placement.services import LeaderServices
 from nefia.node.replication.replica import Replica
 from nefia.raft.leader_preference import UNKNOWN, Ability, Eligibility
 from nefia.state.cluster.placement import (

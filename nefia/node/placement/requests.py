@@ -10,10 +10,10 @@ from nefia.api.members import Changed, Transferred
 from nefia.api.remarks import causes
 from nefia.base.errors import NefiaError, NotMember
 from nefia.node.cluster import followers
+from nefia.node.leader_services import require_fenced
 from nefia.node.placement.leader_placement import LeaderPlacement
 from nefia.node.placement.leadership_transfer import LeadershipTransfer
 from nefia.node.placement.rule import Move
-from nefia.node.placement.services import require_fenced
 from nefia.state.cluster.placement import DRAINED, FAULTS, PASSED_OVER, STOPPED, YES
 from nefia.state.commands import Remember
 

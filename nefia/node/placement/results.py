@@ -20,9 +20,9 @@ from collections import deque
 from collections.abc import Callable
 
 from nefia.base.clock import NodeClock
+from nefia.node.leader_services import LeaderServices
 from nefia.node.monitors.lease_monitor import MAX_RETURNS
 from nefia.node.placement.member_health import MemberHealth
-from nefia.node.placement.services import LeaderServices
 from nefia.node.replication.replica import Replica
 from nefia.raft.leader import Leader
 from nefia.raft.leader_preference import UNKNOWN

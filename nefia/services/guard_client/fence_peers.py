@@ -15,8 +15,8 @@ from nefia.base.clock import NodeClock, sleep
 from nefia.base.system import send_datagrams
 from nefia.base.text import parse_address
 from nefia.net.resolver import Resolver, hosts_of
+from nefia.node.fence_proofs import GREETING_SECONDS
 from nefia.node.node import Node
-from nefia.node.placement.fence_proofs import GREETING_SECONDS
 from nefia.raft.effects import ConfigurationChanged, Notice
 from nefia.services.interface import Guard
 

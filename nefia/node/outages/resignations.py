@@ -2,7 +2,7 @@
 
 A leader records a switchover itself. But one that resigns cannot wait for a commit, and its disk
 may be the very reason. So its successor asks it afterwards, and writes the event. The question
-does not pass an MTU black hole, but then the survey (`reach`) has told the reason already.
+does not pass an MTU black hole, but then the survey (`placement.reach`) has told the reason.
 """
 
 from __future__ import annotations

@@ -31,8 +31,8 @@ from nefia.base.text import format_instant
 from nefia.net.call import Call
 from nefia.net.calls import Calls
 from nefia.node.history import RETRY_SECONDS, EventRecorder
+from nefia.node.leader_services import LeaderServices
 from nefia.node.placement.member_health import MemberHealth
-from nefia.node.placement.services import LeaderServices
 from nefia.state.cluster.events import what_happened
 from nefia.state.limits import MAX_TIME_MS
 from nefia.state.records import Event
