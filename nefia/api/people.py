@@ -14,6 +14,9 @@ from nefia.api.tunnels import OnPeer, check_change
 from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, Duration, NextCursor
 
 MAX_LISTED_NAMES = 1_000
+LOST = "(lost)"
+"""Shown as the group of a device that has lost the source of its group. It is no valid name, so no
+access rule can open anything to it."""
 
 Standing: TypeAlias = Literal["active", "suspended", "refused", "expired"]
 GroupSource: TypeAlias = Literal["person", "device", "provider"]
@@ -58,13 +61,15 @@ class PersonDevice(Struct, kw_only=True):
     state: str
     """`active`, `disabled` or `expired`."""
     group: str | None
-    """Its group."""
+    """Its group, or `(lost)` if it reaches nothing until it gets one."""
     group_from: GroupSource
     """Whether that is set for the person, set for the device, or given by the claims."""
     expires_at: str | None
     """The earlier of its own expiry and the person's."""
     may_reach: tuple[Rule, ...] | None
     """What the access rules open to it while it is active. Null if its tunnel has none."""
+    own_group: str | None = None
+    """The group that an administrator gave the device, whether or not it is in force."""
 
 
 class PersonDetail(ReadResult, kw_only=True):

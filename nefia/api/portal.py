@@ -311,6 +311,12 @@ class Device(Struct, kw_only=True):
     locked: Literal["routed", "shared", "disabled"] | None
     """Why the person who asks cannot change it: networks are routed to it, another tunnel has its
     key too, or (for staff) it is disabled."""
+    own_group: str | None = None
+    """The group that an administrator gave the device. Empty if 0.4.0 has pinned it to none."""
+    own_expires_at: str | None = None
+    """Its expiry, unless it has that from its person or from their sign-ins."""
+    signs_in: bool = False
+    """Its person signs in at the portal's provider."""
 
 
 class OwnDevices(Struct):
@@ -514,6 +520,11 @@ class PortalSet(OnDevice[Changed]):
     group: GroupName = ""
     unset: tuple[Literal["owner", "group", "expires"], ...] = ()
     """Settings to delete. Without `expires`, the peer never expires."""
+    renews: bool = False
+    """As in `tunnel_set`."""
+    is_own_group: bool = False
+    """Store `group` even if the device has that group from its person or the claims. Otherwise it
+    is taken for a form's field that nobody has edited."""
 
     def check(self) -> Self:
         check_change(None, self.unset, owner=self.owner, group=self.group, expires=self.expires)

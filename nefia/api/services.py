@@ -436,6 +436,56 @@ class PeopleUngrouped(_TunnelWarning, tag="access_people_ungrouped"):
         )
 
 
+class _DeviceList(_TunnelList):
+    """Devices that share one problem."""
+
+    problem: ClassVar[str]
+
+    def __str__(self) -> str:
+        more = f" and {self.count - len(self.first)} more" if self.count > len(self.first) else ""
+        return f"{self.service}: {self.problem.format(', '.join(self.first) + more)}"
+
+
+class GroupLost(_DeviceList, tag="access_group_lost"):
+    """Some devices had their group from a former person or from the claims, and reach nothing
+    until they get another."""
+
+    problem = (
+        "these devices have lost their group, and reach nothing: {}; give each a group with nefia "
+        "tunnel set or nefia person set, or disable it"
+    )
+
+
+class GroupPinned(_DeviceList, tag="access_group_pinned"):
+    """Version 0.4.0 or older has deleted the group of some devices of staff. They ignore the
+    claims, and get the tunnel's default."""
+
+    problem = (
+        "an older version has pinned these devices to no group, so they ignore their person's "
+        "claims: {}; run nefia tunnel set NAME --unset group, or give each a group"
+    )
+
+
+class GroupCopied(_DeviceList, tag="access_group_copied"):
+    """Some devices store a group that version 0.4.0 has copied from a former person or from the
+    claims. No administrator gave it to them."""
+
+    problem = (
+        "these devices keep a group that an older version has copied from a former person or from "
+        "the claims: {}; confirm or change it with nefia tunnel set NAME --group GROUP"
+    )
+
+
+class GroupMissing(_DeviceList, tag="access_group_missing"):
+    """Some devices get the tunnel's default, although another device of their person has a
+    group."""
+
+    problem = (
+        "these devices get the default access, although another device of their person has a "
+        "group: {}; give each a group with nefia tunnel set, or the person with nefia person set"
+    )
+
+
 class GroupsWithoutRules(_TunnelList, tag="access_groups_without_rules"):
     """Some peers are in a group that no access rule mentions, perhaps because of a typo."""
 

@@ -171,7 +171,7 @@ class Peer(Traffic, kw_only=True):
     owner: str | None = None
     """Whose device it is."""
     group: str | None = None
-    """Its group."""
+    """Its group, or `(lost)` if it reaches nothing until it gets one."""
     client: Client = Client()
     """Its own settings, which take the place of the tunnel's defaults."""
     person: str | None = None
@@ -300,8 +300,13 @@ class TunnelSet(OnPeer):
     unset: Unset = ()
     file_updated: bool = False
     """The device's file has the present settings, so it is no longer `outdated`."""
+    renews: bool = False
+    """Delete the expiry, or the `never`, that an administrator gave the device of somebody at the
+    provider. It gets the portal's `lifetime`, which their sign-ins renew."""
 
     def check(self) -> Self:
+        if self.renews and (self.expires or "expires" in self.unset):
+            raise InvalidArgument('"renews" and "expires" exclude each other')
         self.allowed_ips = tuple(map(_network, self.allowed_ips))
         check_change(
             self.client, self.unset, owner=self.owner, group=self.group, expires=self.expires

@@ -9,10 +9,19 @@ from msgspec.structs import replace
 
 from nefia.api.access import described
 from nefia.base.text import format_duration
-from nefia.state.records import PeerState, Person, TunnelAccess, TunnelRecord
+from nefia.state.records import (
+    PeerProfile,
+    PeerState,
+    Person,
+    TunnelAccess,
+    TunnelPeer,
+    TunnelRecord,
+)
+from nefia.state.tunnels.group_sources import has_copy
 from nefia.state.tunnels.peers import Tunnels
 from nefia.state.tunnels.people import People
 from nefia.state.tunnels.rights import EnabledKey, PeerRights, PersonRights, Rights, TunnelRights
+from nefia.state.tunnels.rule import is_routed
 
 
 def differences(
@@ -93,8 +102,8 @@ def _of_peer(saved: Tunnels, now: PeerRights) -> Iterator[str]:
         if now.restricts_file:
             yield "is not in the snapshot, and the tunnel's file gives it neither group nor expiry"
         return
-    groups = now.profile.group, saved.profiles.of(*now.place).group
-    new, old = (f"the group {each}" if each else "no group" for each in groups)
+    new = _group_of(now.peer, now.profile)
+    old = _group_of(then, saved.profiles.of(*now.place))
     if new != old:
         yield f"has {new} now, and {old} in the snapshot"
     owners = now.profile.identity, saved.profiles.of(*now.place).identity
@@ -102,6 +111,15 @@ def _of_peer(saved: Tunnels, now: PeerRights) -> Iterator[str]:
     if new != old:
         yield f"belongs to {new} now, and to {old} in the snapshot"
     yield from _of_expiry(then.expires_ms, now.peer.expires_ms)
+
+
+def _group_of(peer: TunnelPeer, profile: PeerProfile) -> str:
+    """Describe a device's own group. An older version's copy of the claims is its person's."""
+    signs_in = profile.identity is not None and not profile.identity.is_local
+    is_of_claims = signs_in and has_copy(profile) and not is_routed(peer)
+    if profile.group and not is_of_claims:
+        return f"the group {profile.group}"
+    return "a lost group" if profile.has_lost_group else "no group"
 
 
 def _of_expiry(old_ms: int, new_ms: int) -> Iterator[str]:

@@ -17,6 +17,7 @@ from attrs import evolve
 from msgspec.structs import replace
 
 from nefia.api import services as shown
+from nefia.api.people import LOST
 from nefia.api.remarks import Remark
 from nefia.base.clock import NodeClock, sleep, tick
 from nefia.base.errors import ServiceFailed
@@ -590,7 +591,9 @@ class Tunnel:
     def _access_remarks(self) -> Iterator[Remark]:
         name, restriction = self.config.name, self._admission.restriction
         if restriction:
-            yield from shown.GroupsWithoutRules.of(name, restriction.without_rules - {UNMATCHED})
+            mistyped = restriction.without_rules - {UNMATCHED, LOST}
+            yield from shown.GroupsWithoutRules.of(name, mistyped)
+            yield from self._admission.review.warnings(name)
             ungrouped = self._admission.ungrouped_people
             yield from claims.warnings(ungrouped, restriction.access, self.store.configured())
         elif self._last_inputs and (stored := {*self._last_inputs[1].access}):

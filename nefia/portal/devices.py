@@ -11,7 +11,7 @@ from starlette.responses import JSONResponse, Response
 
 from nefia.api import portal as api
 from nefia.api.access import described
-from nefia.api.people import PortalAssign, PortalPeople, PortalPerson
+from nefia.api.people import LOST, Person, PortalAssign, PortalPeople, PortalPerson
 from nefia.base.errors import NefiaError, NotFound
 from nefia.base.text import MAX_PEER_NAME_CHARACTERS
 from nefia.portal import handout, words
@@ -133,10 +133,10 @@ async def device(visit: Visit) -> Response:
             return await _save(visit)
     shown = await _shown(visit)
     peer = shown.device.peer
-    form = visit.editor(owner=peer.owner, group=peer.group, expires=(peer.expires_at or "")[:10])
-    person = None
-    if visit.me.is_admin and peer.person:
-        person = (await visit.site.ask(PortalPerson(peer.person, secret=visit.secret))).person
+    # The form shows what is set for the device, and not what it has from its person.
+    expires = (shown.device.own_expires_at or "")[:10]
+    form = visit.editor(owner=peer.owner, group=shown.device.own_group, expires=expires)
+    person = await _person_of(visit, shown.device) if visit.me.is_admin else None
     groups = await visit.groups() if visit.me.is_admin else []
     return visit.page(
         "device",
@@ -144,6 +144,7 @@ async def device(visit: Visit) -> Response:
         text=shown.config,
         may_reach=None if shown.may_reach is None else described(shown.may_reach),
         reaches_nothing=shown.may_reach == (),
+        has_lost_group=peer.group == LOST,
         person=person,
         form=form,
         wrong=wrong,
@@ -151,15 +152,25 @@ async def device(visit: Visit) -> Response:
     )
 
 
+async def _person_of(visit: Visit, device: api.Device) -> Person | None:
+    if device.person is None:
+        return None
+    return (await visit.site.ask(PortalPerson(device.person, secret=visit.secret))).person
+
+
 async def _save(visit: Visit) -> Response:
     given, unset = visit.edits("owner", "group", "expires")
+    # Without a last day of its own, the device of somebody at the provider follows their sign-ins.
+    renews = "expires" in unset and (await _shown(visit)).device.signs_in
     request = api.PortalSet(
         visit.secret,
         _name(visit),
         expires=visit.expires() if given["expires"] else None,
         owner=visit.owner() if given["owner"] else "",
         group=given["group"],
-        unset=unset,
+        unset=tuple([each for each in unset if each != "expires" or not renews]),
+        renews=renews,
+        is_own_group=True,
     )
     return _done(visit, await visit.site.ask(request), "saved")
 

@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from attrs import define
 
 from nefia.api import access
-from nefia.api.people import Person, PersonDevice
+from nefia.api.people import LOST, Person, PersonDevice
 from nefia.api.portal import REFUSALS, Device
 from nefia.base.errors import NefiaError
 from nefia.base.text import format_size
@@ -27,6 +27,10 @@ NOT_IN_EFFECT = "This is not in effect yet. It will be as soon as the VPN server
 REACHES_NOTHING = (
     "The access rules let this device reach nothing, since they open nothing to its group, or to "
     "devices without one."
+)
+LOST_GROUP = (
+    "It had its group from a former person or from a company account, and reaches nothing until "
+    "it or its person gets a group."
 )
 _NAME_RULE = "letters, digits and . _ @ -, beginning with a letter or digit."
 _OF_FIELDS = {
@@ -141,6 +145,8 @@ def why(person: Person, device: PersonDevice, default: str | None) -> str:
         return f"The device is {device.state}."
     if default is None:
         return "There are no access rules."
+    if device.group == LOST:
+        return LOST_GROUP
     if not device.group:
         return f"It has no group, and such devices reach {by_default(default)}."
     rules = "has these rules" if device.may_reach else "has no rules"

@@ -39,7 +39,7 @@ class Human:
     """The claims that the provider would send now. Without any, the account is blocked."""
     claims: set[str] = field(factory=set)
     """Those that it sent last, as far as the configuration named them."""
-    claimed_group: str | None = None
+    claimed_group: str = ""
     is_refused: bool = False
     is_suspended: bool = False
     group: str = ""
@@ -51,9 +51,11 @@ class Human:
 class Device:
     owner: str | None
     group: str = ""
+    """The one that an administrator gave it."""
     end: float = inf
-    has_own_group: bool = False
     has_own_end: bool = False
+    is_routed: bool = False
+    has_lost_group: bool = False
 
 
 @define
@@ -97,7 +99,8 @@ class Company:
             **dict.fromkeys(
                 (self.add_device, self.set_device, self.change_claims, self.recheck), 5
             ),
-            **dict.fromkeys((self.dismiss, self.assign, self.accept, self.push), 2),
+            **dict.fromkeys((self.dismiss, self.accept, self.push, self.route), 2),
+            self.assign: 4,
             self.save: 3,
             self.restore: 1.5,
             **dict.fromkeys((self.rotate, self.remove_device, self.switch, self.change_rule), 1),
@@ -171,12 +174,20 @@ class Company:
         limit = self.people[name].limit
         return len(self.devices_of(name)) < (usual if limit is None else limit)
 
-    def owners_group(self, device: Device) -> str | None:
+    def sources(self, device: Device) -> tuple[str, str]:
+        """Return the group that is set for its person, and the one that their claims offer it."""
         who = self.people.get(device.owner)
-        return who and (who.group or (None if device.has_own_group else who.claimed_group))
+        if who is None:
+            return "", ""
+        return who.group, "" if device.is_routed else who.claimed_group
 
     def group_of(self, device: Device) -> str:
-        return device.group if (group := self.owners_group(device)) is None else group
+        of_person, of_claims = self.sources(device)
+        return of_person or device.group or of_claims or ("(lost)" if device.has_lost_group else "")
+
+    def set_routed(self, device: Device, *, is_routed: bool) -> None:
+        device.has_lost_group |= is_routed and bool(self.sources(device)[1])
+        device.is_routed = is_routed
 
     def is_bound(self, name: str | None, group: str) -> bool:
         return bool(name and group) and self.people[name].group not in ("", group)
@@ -226,8 +237,7 @@ class Company:
     def regroup(self, name: str) -> None:
         who, openid = self.people[name], self.openid
         matches = [group for value, group in openid.groups if value in who.claims]
-        follows = any(not each.has_own_group for each in self.devices_of(name).values())
-        otherwise = "" if not openid.groups or (follows and not who.claimed_group) else "unmatched"
+        otherwise = "unmatched" if openid.groups else ""
         who.claimed_group = matches[0] if matches else openid.fallback_group or otherwise
 
     async def recheck(self, name: str) -> None:
@@ -246,7 +256,8 @@ class Company:
         if visitor := await outcome(request, is_allowed=self.is_active(name)):
             self.sign_ins.append(Secret(visitor, (name,)))
             for device in self.devices_of(name).values() if name in STAFF else ():
-                device.end = device.end if device.has_own_end else self.now + LIFETIME_SECONDS
+                if not (device.has_own_end or device.is_routed):
+                    device.end = self.now + LIFETIME_SECONDS
 
     def new_key(self) -> str:
         return key_of(f"device {next(self.numbers)}")
@@ -269,7 +280,7 @@ class Company:
             secret, key = self.invitations.pop(0), self.new_key()
             may = self.is_valid(secret) and self.has_room(secret.people[0])
             if await outcome(secret.visitor.use(key), is_allowed=may):
-                self.devices[key] = Device(secret.people[0], secret.group, inf, bool(secret.group))
+                self.devices[key] = Device(secret.people[0], secret.group)
 
     # What administrators do, and others try.
 
@@ -282,6 +293,7 @@ class Company:
         params["who"] = self.people[name].identity.id
         if by := self.anybody():
             may = self.administers(by) and name not in by.people
+            may &= verb == "suspend" or not any(d.is_routed for d in self.devices_of(name).values())
             return bool(await outcome(by.visitor(f"{verb}_person", **params), is_allowed=may))
         return bool(await self.office.ask(f"person_{verb}", **params))
 
@@ -333,15 +345,35 @@ class Company:
         return self.random.sample([*self.devices.items()], min(1, len(self.devices)))
 
     async def set_device(self, _: str) -> None:
-        group, seconds = self.random.choice(GROUPS), self.random.choice(PERIODS_SECONDS)
+        group = self.random.choice((*GROUPS, "", ""))
+        seconds = self.random.choice(PERIODS_SECONDS)
         for key, device in self.one_device():
-            if self.random.random() < 0.5:
+            kind = self.random.random()
+            if kind < 0.25:
                 await self.office.tunnel("set", name=key, expires=f"{seconds}s")
-                device.end, device.has_own_end = self.now + seconds, True
-                continue
-            request = self.office.tunnel("set", name=key, group=group)
-            if await outcome(request, is_allowed=not self.is_bound(device.owner, group)):
-                device.group, device.has_own_group = group, True
+                device.end = self.now + seconds
+                device.has_own_end = True
+            elif kind < 0.4 and device.owner in STAFF:
+                await self.office.tunnel("set", name=key, renews=True)
+                if device.has_own_end or device.end == inf:
+                    device.end = self.now + LIFETIME_SECONDS
+                device.has_own_end = False
+            else:
+                setting = {"group": group} if group else {"unset": ["group"]}
+                request = self.office.tunnel("set", name=key, **setting)
+                if await outcome(request, is_allowed=not self.is_bound(device.owner, group)):
+                    device.group = group
+
+    async def route(self, _: str) -> None:
+        """Route a network to a device, or take it away again."""
+        for key, device in self.one_device():
+            if key == PRINTER:
+                return
+            networks = [it for it in (await self.office.peer(key))["allowed_ips"] if "/32" in it]
+            if not device.is_routed:
+                networks.append(f"172.16.{next(self.numbers)}.0/24")
+            await self.office.tunnel("set", name=key, allowed_ips=networks)
+            self.set_routed(device, is_routed=not device.is_routed)
 
     async def assign(self, name: str) -> None:
         for key, device in self.one_device():
@@ -349,9 +381,10 @@ class Company:
             request = self.office.ask("person_assign", service="wg0", name=key, who=who or "")
             may = who in (None, device.owner) or self.has_room(name)
             if await outcome(request, is_allowed=may) and who != device.owner:
-                is_own = bool(device.group) and self.owners_group(device) is None
-                group, end = self.group_of(device), device.end
-                self.devices[key] = Device(who, group, end, is_own, end < inf)
+                device.has_lost_group |= any(self.sources(device))
+                if device.owner is None:
+                    device.has_own_end = device.end < inf
+                device.owner = who
 
     async def rotate(self, _: str) -> None:
         for old, _device in self.one_device():
@@ -407,6 +440,7 @@ class Company:
         for key, then in deepcopy(saved).items():
             if key not in self.removed:
                 device = self.devices[key] = present.get(key, then)
+                self.set_routed(device, is_routed=then.is_routed)
                 device.end = min(device.end, then.end)
         for name in self.people:
             self.revoke(name, self.sign_ins + self.invitations)

@@ -121,7 +121,7 @@ async def test_a_sign_in_undoes_nothing_that_an_administrator_has_set(office):
     assert await states_of(bob) == {
         "a": ("expired", "contractors"),
         "b": ("active", "guests"),
-        "c": ("active", "office"),
+        "c": ("active", "(lost)"),
         "d": ("disabled", "contractors"),
     }
     devices = (await bob("devices"))["devices"]

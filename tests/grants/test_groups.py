@@ -6,7 +6,9 @@ from random import Random
 
 import pytest
 
-from tests.grants.office import OPENID, refused
+from nefia.state.commands import VouchForPerson
+from nefia.state.records import Identity
+from tests.grants.office import ISSUER, OPENID, refused
 
 STAFF = (*OPENID.staff, "intern")
 EVERYTHING = ["any"]
@@ -47,19 +49,31 @@ async def test_rules_that_come_later_open_nothing_either(office):
     assert await reach_of(bob) == [[]]
 
 
-async def test_one_device_that_an_administrator_has_ungrouped_frees_no_other(office):
+async def test_a_rollback_leaves_nobody_with_the_default(office):
     await restrict(office)
-    bob = await office.sign_in("bob", "it")
-    await office.tunnel("set", name=(await bob.add_device("a"))["name"], unset=["group"])
-    await bob.add_device("b")
-    assert await reach_of(bob) == [EVERYTHING, []]
+    office.configure(staff=STAFF)
+    bob = await office.sign_in("bob", "intern")
+    await bob.add_device("phone")
+    for groups, reach in (((), EVERYTHING), (OPENID.groups, [])):
+        office.configure(staff=STAFF, groups=groups)
+        await office.recheck("bob", "intern")
+        assert await reach_of(bob) == [reach]
+
+
+async def test_a_device_before_the_first_sign_in_frees_nobody(office):
+    await restrict(office)
+    await office.ask("person_add", name="Bob", subject="bob")
+    await (await office.invite("phone", person="bob")).use()
+    assert await reach_of(await office.sign_in("bob", "it")) == [[]]
 
 
 async def ungrouped_person(office):
+    """Return somebody whom 0.4.0 has left without a group, although he matches no entry."""
     await restrict(office)
-    office.configure(staff=STAFF, groups=())
-    await (await office.sign_in("bob", "intern")).add_device("phone")
     office.configure(staff=STAFF)
+    await (await office.sign_in("bob", "intern")).add_device("phone")
+    replica = office.cluster.up[office.cluster.leader].node.replica
+    await replica.change(VouchForPerson(Identity(ISSUER, "bob"), "Bob", ""))
     return await office.sign_in("bob", "intern")
 
 

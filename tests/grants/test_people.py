@@ -5,11 +5,21 @@ from __future__ import annotations
 import pytest
 import trio
 from attrs import evolve
+from msgspec.structs import replace
 
+from nefia.api.people import LOST
 from nefia.base.errors import Conflict, NewerFormat, TooLarge
 from nefia.cli.snapshot_rights import differences
 from nefia.state.commands import AddGrant, ChangePerson
-from nefia.state.records import Denial, Grant, GrantKind, Identity, Person, TunnelRecord
+from nefia.state.records import (
+    Denial,
+    Grant,
+    GrantKind,
+    Identity,
+    PeerProfile,
+    Person,
+    TunnelRecord,
+)
 from nefia.state.restore import encode_step, steps
 from nefia.state.tunnels.people import People
 from nefia.state.tunnels.rights import decode_rights
@@ -109,7 +119,7 @@ async def test_routing_a_network_brings_back_no_lost_group(office):
     await office.recheck("bob", "contractor")
     for number, each in enumerate((own, invited)):
         routed = await office.tunnel("set", name=each["name"], allowed_ips=[f"10.9.{number}.0/24"])
-        assert routed["peer"]["group"] == "contractors"
+        assert routed["peer"]["group"] == LOST
 
 
 async def test_an_administrator_cannot_shed_a_device(office):
@@ -210,7 +220,11 @@ async def test_the_preview_takes_an_unrecorded_persons_group_from_their_devices(
 
     await (await office.sign_in("bob", "contractor")).add_device("phone")
     records = (it for _, it in save(office) if isinstance(it, TunnelRecord))
-    saved = [it for it in records if not isinstance(it, Person)]
+    saved = [  # As 0.3.0 has stored them.
+        replace(it, group="contractors") if isinstance(it, PeerProfile) else it
+        for it in records
+        if not isinstance(it, Person)
+    ]
     await office.sign_in("newcomer")
     assert not await preview()
     await office.sign_in("bob")

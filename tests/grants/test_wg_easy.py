@@ -41,7 +41,7 @@ async def test_restrictions_and_addresses_are_kept(office, tmp_path, write):
     assert (await office.peer("Jürgens-iPhone-5"))["has_preshared_key"]
     new = await office.tunnel("add", name="new", public_key=Client(0).public_key)
     assert [*new["peer"]["allowed_ips"]] == ["10.8.0.152/32"]
-    assert not (await planned(office, file)).peers
+    assert not (await planned(office, file, AccessRules("wg0", "none", 0, []))).peers
 
 
 async def test_no_state_on_the_way_admits_a_barred_client(three, tmp_path, nursery):
@@ -69,7 +69,10 @@ async def test_a_hub_keeps_its_key(office, tmp_path):
 async def test_what_an_earlier_import_has_lost_is_named(office, tmp_path):
     client = Client(2, expires=NOW + DAY, limits=["10.1.0.1"])
     await office.tunnel("add", name="old", public_key=client.public_key)
-    note = (await planned(office, write_15(tmp_path, [client]))).notes[-1]
+    file = write_15(tmp_path, [client])
+    with pytest.raises(Conflict, match="would cut off old"):
+        await planned(office, file)
+    note = (await planned(office, file, AccessRules("wg0", "none", 1, []))).notes[-1]
     assert note.endswith(f"ends it at {client.expiry[:19]}Z, and wg-easy limits it to 10.1.0.1/32.")
 
 
@@ -77,8 +80,9 @@ async def test_unrestricted_clients_stay_so_and_too_many_rules_disable(office, t
     clients = [Client(2, limits=EVERYTHING)]
     clients += [Client(n, limits=[f"10.1.{n}.{i}:1" for i in range(100)]) for n in range(3, 8)]
     file = write_15(tmp_path, clients)
-    plan = await planned(office, file)
+    plan = await planned(office, file, AccessRules("wg0", "any", 0, []))
     assert not plan.peers[0].group
+    assert "added later reaches everything" in plan.notes[-1]
     assert not any(each.disabled for each in plan.peers)
 
     plan = await planned(office, file, AccessRules("wg0", "none", 0, []))
@@ -92,3 +96,15 @@ async def test_a_first_rule_cuts_off_no_present_group(office, tmp_path):
     access = msgspec.convert(await office.tunnel("access"), AccessRules)
     with pytest.raises(Conflict, match="would cut off the groups staff"):
         await planned(office, write_15(tmp_path, [Client(2)]), access)
+
+
+@pytest.mark.parametrize("limits", [EVERYTHING, ["10.1.0.1"]])
+async def test_a_firewall_leaves_no_later_device_unrestricted(office, tmp_path, limits):
+    plan = await planned(office, write_15(tmp_path, [Client(2, limits=limits)]))
+    assert plan.restricts
+    assert plan.groups[plan.peers[0].group]
+
+
+async def test_without_a_firewall_no_rule_is_made(office, tmp_path):
+    plan = await planned(office, write_14(tmp_path, [Client(2)]))
+    assert (plan.restricts, plan.groups) == (False, {})

@@ -72,8 +72,8 @@ ACCESS_MUTANTS = (
     _restore(
         "lets a sign-in undo a limit",
         RIGHTS,
-        ', "is_group_fixed", "is_expiry_fixed")',
-        ")",
+        '("is_group_fixed", "is_expiry_fixed")',
+        "()",
         "no_sign_in_undoes_what_an_administrator_has_set_since",
     ),
     _restore(

@@ -6,6 +6,8 @@ from tests.mutants.mistakes import Mutant
 
 RULE = "nefia/state/tunnels/rule.py"
 PEOPLE = "nefia/state/tunnels/people.py"
+SOURCES = "nefia/state/tunnels/group_sources.py"
+PROFILES = "nefia/state/tunnels/profiles.py"
 VISITORS = "nefia/state/tunnels/visitors.py"
 RIGHTS = "nefia/state/tunnels/rights.py"
 CLAIMS = "nefia/hub/peers/claims.py"
@@ -25,8 +27,22 @@ PEOPLE_MUTANTS = (
     _mutant("nobody expires", RULE, "0 < person.expires_ms <= now"),
     _mutant("a refused person stays", RULE, "person.is_refused"),
     _mutant("a device escapes the group", RULE, "if person.group:", "if False:"),
-    _mutant("a recheck changes no group", RULE, "person.claimed_group is not None"),
-    _mutant("claims override a device's group", RULE, "not profile.is_group_fixed", "True"),
+    _mutant("a recheck changes no group", RULE, "if claimed is None:", "if True:"),
+    _mutant("claims override a device's group", RULE, "profile.is_group_fixed"),
+    _mutant("claims reach a routed peer", RULE, "None if is_routed(peer) else ", ""),
+    _mutant("a lost group is the default", RULE, "LOST if profile.has_lost_group else ", ""),
+    _mutant("a deleted group pins a device", PROFILES, "command.copies_nothing"),
+    _mutant("a lease is never renewed again", PROFILES, "command.renews"),
+    _mutant("a hand-over copies the group", PEOPLE, "command.copies_nothing"),
+    _mutant(
+        "a hand-over loses nothing", SOURCES, "former.group or rule.claimed_group(peer, former)"
+    ),
+    _mutant("a hand-over fixes a lease", SOURCES, "profile.is_expiry_fixed if former else ", ""),
+    _mutant(
+        "a route loses nothing",
+        SOURCES,
+        "bool(rule.person_of(profile.identity, people).claimed_group)",
+    ),
     _mutant("no limit binds", RULE, "person.device_limit is None", "True"),
     _mutant("an invitation outlasts its sponsor", RULE, "grant.people", "grant.people[:1]"),
     _mutant("the hub ignores people", ADMISSION, "p.identity in out"),
@@ -40,16 +56,21 @@ PEOPLE_MUTANTS = (
     _mutant("a refusal is final", PEOPLE, "is_refused=False", "is_refused=old.is_refused"),
     _mutant("a refusal ends no sign-in", PEOPLE, "grants.remove(sign_in.hash)", "pass"),
     _mutant("a recheck changes no role", PEOPLE, "claims=command.claims", "claims=sign_in.claims"),
-    _mutant("an assigned device loses its group", PEOPLE, "group=terms.group", 'group=""'),
+    _mutant("an assigned device loses its group", SOURCES, "bool(to and profile.group)"),
     _mutant("a refused sign-in changes nothing", PROVIDER, "await self.refuse(who)", "pass"),
     _mutant("a guest is nobody", VISITORS, "identity=grant.holder", "identity=None"),
     _mutant("one lifts one's own limits", ADMIN, "person.identity == grant.holder"),
-    _mutant("no match gets the default", CLAIMS, "openid.groups and not is_ungrouped"),
-    _mutant("the ungrouped are locked out", CLAIMS, 'had == {""}'),
+    _mutant(
+        "no match gets the default",
+        CLAIMS,
+        "openid.groups and not _was_left_ungrouped(person, devices)",
+    ),
+    _mutant("a rollback leaves the default", CLAIMS, "person.is_unmapped"),
     _mutant("a restore brings back people", RIGHTS, "in (rules, people)", "in (rules,)"),
     _mutant("a restore brings back rules", RIGHTS, "in (rules, people)", "in (people,)"),
     _mutant("a restore brings back groups", RIGHTS, '("group", "identity",', '("identity",'),
     _mutant("a restore brings back owners", RIGHTS, '("group", "identity",', '("group",'),
+    _mutant("a restore forgets a lost group", RIGHTS, ', "has_lost_group"', ""),
     _mutant("a restore frees a group", RIGHTS, '"is_group_fixed", ', ""),
     _mutant("a restore extends an expiry", RIGHTS, "replace(then, expires_ms=earlier_ms)", "then"),
     _mutant("a restore frees a peer of the file", RIGHTS, ", self.profile.identity)", ")"),

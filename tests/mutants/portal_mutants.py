@@ -204,7 +204,12 @@ PORTAL_MUTANTS = (
         "device_pages a_browser_repeats_only_its_latest_form",
         "seed = self.cookie(request, SEED) or secrets.token_hex(32)",
     ),
-    _without("no match gets the default", PEOPLE, "openid.groups and not is_ungrouped", "groups"),
+    _without(
+        "no match gets the default",
+        PEOPLE,
+        "openid.groups and not _was_left_ungrouped(person, devices)",
+        "groups",
+    ),
     _web(
         "a key follows from a cookie",
         "nefia/portal/handout.py",

@@ -187,7 +187,7 @@ class GrantActions:
                 hint=f"choose another name, or invite that person with --person {person.id}",
                 reason="person_exists",
             )
-        peer_settings.require_unbound(person, invitation.group or None)
+        peer_settings.require_unbound(person, invitation.group)
         sponsor = tunnels.grants.table.records.get(by) if self._hubs.has_people else None
         return replace(invitation, sponsor=sponsor.holder) if sponsor else invitation
 

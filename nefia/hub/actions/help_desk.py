@@ -7,6 +7,7 @@ from typing import Any
 from nefia.admin.actions.action import performs
 from nefia.api import grants, tunnels
 from nefia.api import portal as api
+from nefia.api.people import LOST
 from nefia.api.portal import refusal
 from nefia.config.tunnel.client_file import ClientFile
 from nefia.config.tunnel.peer_names import as_stored, composed
@@ -76,7 +77,7 @@ class HelpDesk:
             mapped = visit.portal.openid.groups if visit.portal.openid else ()
             access = visit.directory.registry.access.get(visit.directory.service)
             of_rules = access.groups if access else ()
-            names = sorted({*of_peers, *of_rules, *[as_stored(group) for _, group in mapped]})
+            names = sorted({*of_peers, *of_rules, *[as_stored(it) for _, it in mapped]} - {LOST})
             ungrouped = [""] if access and access.rules_of("") else []
             with_access = [*ungrouped, *sorted(of_rules)] if access else None
             return api.Groups(names[: api.MAX_GROUPS], with_access)
@@ -101,16 +102,17 @@ class HelpDesk:
             if visit.directory.only_in_file(peer.public_key):
                 raise refusal("in_file")
             check_settings(request.owner, request.group)
-            # A form sends all its fields. An unchanged group must still follow its owner's claims.
+            is_unedited = not request.is_own_group and as_stored(request.group) == peer.group
             asked = tunnels.TunnelSet(
                 name=peer.public_key,
                 service=visit.grant.service,
                 expires=request.expires,
                 owner=request.owner,
-                group="" if as_stored(request.group) == peer.group else request.group,
-                unset=tuple([each for each in request.unset if each != "group" or peer.group]),
+                group="" if is_unedited else request.group,
+                unset=request.unset,
+                renews=request.renews,
             )
-            return visit.changed(await changer.set(asked))
+            return visit.changed(await changer.set(asked.check()))
 
     @performs(api.PortalRename)
     async def portal_rename(self, request: api.PortalRename) -> api.Changed:

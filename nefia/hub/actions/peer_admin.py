@@ -8,6 +8,7 @@ from typing import Literal, TypeAlias
 
 from attrs import evolve
 from msgspec import UNSET
+from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
 from nefia.api.history import (
@@ -44,6 +45,7 @@ from nefia.hub.peers.peer_directory import (
 from nefia.hub.service import Tunnel
 from nefia.state.commands import (
     AddTunnelPeer,
+    AddTunnelPeerV4,
     Command,
     RemoveTunnelPeer,
     RotateTunnelKey,
@@ -85,14 +87,22 @@ class PeerAdmin:
                     directory, peer_settings.as_addition(directory, request)
                 )
             )
-            result = await self._add(tunnel, directory, asked, request.request_id)
+            result = await self._add(
+                tunnel, directory, asked, request.request_id, renews=request.renews
+            )
             if request.file_updated and result.peer.outdated:
                 await self._hubs.record_files(tunnel, directory, asked.public_key, again=True)
                 result.peer.outdated, result.changed = (), True
             return result
 
     async def _add(
-        self, tunnel: Tunnel, directory: PeerDirectory, asked: TunnelAdd, request_id: str
+        self,
+        tunnel: Tunnel,
+        directory: PeerDirectory,
+        asked: TunnelAdd,
+        request_id: str,
+        *,
+        renews: bool = False,
     ) -> PeerResult:
         level, members, now = (
             self._node.replica.feature_level,
@@ -103,6 +113,11 @@ class PeerAdmin:
         def complete() -> AddTunnelPeer:
             hub, interface = hub_of(tunnel, directory, level), tunnel.config.interface
             command = peer_settings.addition_command(directory, hub, asked, level, now)
+            if renews:
+                assert isinstance(command, AddTunnelPeerV4)
+                services = tunnel.store.configured()
+                lifetime_ms = peer_settings.renewal_ms(directory, asked.public_key, services)
+                command = replace(command, renews=True, default_lifetime_ms=lifetime_ms)
             protected = protected_networks(interface, members) if asked.allowed_ips else {}
             return directory.addition(command, asked.preshared_key, protected)
 

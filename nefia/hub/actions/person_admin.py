@@ -15,11 +15,11 @@ from nefia.base.errors import InvalidConfiguration
 from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.visit import check_settings
-from nefia.hub.peers.peer_settings import duration_ms, require_in_cluster
+from nefia.hub.peers.peer_settings import SOURCES_LEVEL, duration_ms, require_in_cluster
 from nefia.hub.people.roster import Roster, find_person
 from nefia.state.commands import AssignDevice, ChangePerson
 from nefia.state.records import GrantKind, Identity, PeerState, Person, TunnelPeer
-from nefia.state.tunnels import rule
+from nefia.state.tunnels import group_sources, rule
 from nefia.state.tunnels.people import People
 
 Verb: TypeAlias = Literal["added", "changed", "suspended", "resumed", "removed"]
@@ -169,7 +169,9 @@ class PersonAdmin:
         peer = await hubs.in_thread(lambda: require_in_cluster(directory, asked.name))
         identity = (await find_person(hubs, asked.who)).identity if asked.who else None
         service, key = directory.service, peer.public_key
-        await self._grants.commit(AssignDevice(service, key, identity, by), asked.request_id)
+        copies_nothing = self._node.replica.feature_level >= SOURCES_LEVEL
+        command = AssignDevice(service, key, identity, by, copies_nothing)
+        await self._grants.commit(command, asked.request_id)
         in_effect = await hubs.sync_all() and not tunnel.is_left_out(key)
         _, after = await hubs.find(service)
         now = after.of_record(after.registry.peers[service, key])
@@ -198,7 +200,8 @@ class PersonAdmin:
 
     def _device(self, peer: TunnelPeer, roster: Roster) -> api.PersonDevice:
         tunnels, key = self._node.machine.tunnels, peer.public_key
-        terms = rule.terms(peer, roster.profiles[peer.service, key], roster.records, roster.now)
+        profile = roster.profiles[peer.service, key]
+        terms = rule.terms(peer, profile, roster.records, roster.now)
         access = tunnels.access.table.records.get(peer.service)
         return api.PersonDevice(
             service=peer.service,
@@ -209,6 +212,7 @@ class PersonAdmin:
             group_from=terms.group_from,
             expires_at=roster.instant(terms.expires_ms),
             may_reach=access.shown_for(terms.group) if access else None,
+            own_group=group_sources.own_group(profile) or None,
         )
 
 

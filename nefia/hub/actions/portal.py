@@ -103,12 +103,17 @@ class PortalActions:
         if not devices:
             return
         grant, keys = visit.grant, tuple([each.public_key for each in devices])
-        lifetime_ms, group = round(openid.lifetime * 1000), self._group_of(grant, openid)
+        lifetime_ms = round(openid.lifetime * 1000)
+        group = self._for_device(self._group_of(grant, openid))
         await self._grants.commit(RenewDevices(grant.hash, keys, lifetime_ms, group))
         for each in () if self._hubs.has_people else devices:  # Otherwise the person has an event.
             if visit.rules.tunnels.profiles.of(grant.service, each.public_key).group != each.group:
                 moved = PeerChanged(grant.service, each.name, "changed", each.allowed_ips)
                 await self._hubs.record(moved)
+
+    def _for_device(self, claimed_group: str) -> str:
+        """Return what a device stores of the claims: nothing, once its person can store them."""
+        return "" if self._hubs.has_people else claimed_group
 
     def _group_of(self, grant: Grant, openid: OpenIdConfig) -> str:
         return self._gate.provider.group_of(grant.holder, grant.claims, openid)
@@ -156,13 +161,14 @@ class PortalActions:
             grant, openid = visit.grant, visit.portal.openid
             if grant.identity is None or openid is None:
                 raise refusal("not_allowed")
+            group = await self._gate.provider.apply(grant.identity, grant.claims, openid)
             # Nobody else has this suffix, so a name says nothing about other people's devices.
             asked = tunnels.TunnelAdd(
                 name=f"{'-'.join(request.name.split())}@{grant.person}",
                 public_key=request.public_key,
                 expires=Duration(f"{round(openid.lifetime * 1000)}ms"),
                 owner=grant.name,
-                group=await self._gate.provider.apply(grant.identity, grant.claims, openid),
+                group=self._for_device(group),
             )
             return await visit.add(asked, request.retry_secret, openid.devices)
 

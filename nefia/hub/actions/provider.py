@@ -12,6 +12,7 @@ from nefia.config.tunnel.peer_names import composed
 from nefia.hub.actions.grants import GrantActions
 from nefia.hub.hubs import Hubs
 from nefia.hub.peers import claims as by_claims
+from nefia.hub.peers.peer_settings import SOURCES_LEVEL
 from nefia.state.commands import RevokeGrants, VouchForPerson
 from nefia.state.records import Identity, PeerProfile
 from nefia.state.tunnels.people import People, vouched
@@ -53,7 +54,10 @@ class Provider:
         """Give an admitted person the group for these claims, and return it."""
         group = self.group_of(who, claims, openid)
         if self._hubs.has_people:
-            await self._store(VouchForPerson(who, name or self.known_name(who), group, claims))
+            can_tell = self._node.replica.feature_level >= SOURCES_LEVEL
+            is_unmapped = can_tell and not group and not openid.groups
+            name = name or self.known_name(who)
+            await self._store(VouchForPerson(who, name, group, claims, is_unmapped))
         return group
 
     async def refuse(self, who: Identity) -> None:

@@ -10,6 +10,7 @@ from nefia.admin.actions.action import performs
 from nefia.api import cluster as api
 from nefia.base.errors import Conflict, ServiceFailed
 from nefia.hub.hubs import Hubs
+from nefia.hub.peers.peer_settings import SOURCES_LEVEL
 from nefia.raft.timing import first_of_next_epoch
 from nefia.state.commands import EndRestore
 from nefia.state.records import PeerProfile
@@ -80,11 +81,12 @@ class RestoreActions:
         peers, profiles = tunnels.table.records, tunnels.profiles.table.records
         access, people = tunnels.access.table.records, tunnels.people.records
         disabled = tunnels.disabled.records
+        copies_nothing = self._node.replica.feature_level >= SOURCES_LEVEL
 
         def of_peer(service: str, key: str) -> PeerRights:
             is_in_file = key in files[service].by_key if service in files else service in configured
             profile = profiles.get((service, key)) or PeerProfile(service, key)
-            return PeerRights(peers[service, key], profile, is_in_file)
+            return PeerRights(peers[service, key], profile, is_in_file, copies_nothing)
 
         return await self._hubs.in_thread(
             lambda: [

@@ -30,7 +30,7 @@ from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.hub.service import Tunnel
 from nefia.state import commands
 from nefia.state.records import Grant, GrantKind, Outcome, PeerState
-from nefia.state.tunnels import validation
+from nefia.state.tunnels import group_sources, validation
 from nefia.state.tunnels.visitors import Visitors
 
 
@@ -110,14 +110,21 @@ class Visit:
         profile = self.rules.tunnels.profiles.of(self.directory.service, peer.public_key)
         person, lock = profile.identity.id if profile.identity else None, self.lock_of(peer)
         is_disabled = shown.state == PeerState.DISABLED
-        signs_in = profile.identity is not None and not profile.identity.is_local
+        openid = self.portal.openid
+        signs_in = bool(openid and profile.identity and profile.identity.issuer == openid.issuer)
+        follows_sign_ins = signs_in and not profile.is_expiry_fixed and not lock
+        record = self.rules.tunnels.table.records.get((self.directory.service, peer.public_key))
+        own_expires_ms = record.expires_ms if record and not follows_sign_ins else 0
         return Device(
             peer=shown,
             label=peer.name.removesuffix(f"@{person}") if person else peer.name,
             person=person,
             connected=is_connected(self.tunnel, peer.public_key),
-            renews=signs_in and not profile.is_expiry_fixed and not lock,
+            renews=follows_sign_ins,
             locked=lock or ("disabled" if is_disabled and self.is_staff else None),
+            own_group=group_sources.own_group(profile),
+            own_expires_at=self.grants.instant(own_expires_ms) if own_expires_ms else None,
+            signs_in=signs_in,
         )
 
     def changed(self, result: PeerResult) -> Changed:

@@ -139,7 +139,7 @@ def assign(setup: Setup, who: str, device: str, service: str) -> None:
 @changing
 @pass_setup
 def unassign(setup: Setup, device: str, service: str) -> None:
-    """Let a peer belong to nobody. It keeps its present group and its own expiry."""
+    """Let a peer belong to nobody. It keeps its own group and expiry, not its person's."""
     answer = setup.answer(api.PersonAssign(device, service, who=""))
     show(answer, f"{answer.result.peer.name} belongs to nobody.")
     note_obstacles(answer.result)
@@ -175,6 +175,8 @@ def _report(answer: Answer[api.PersonDetail]) -> None:
 def _access_of(device: api.PersonDevice) -> str:
     if device.state != "active":
         return f"is {device.state}"
+    if device.group == api.LOST and device.may_reach is not None:
+        return "has lost its group, and reaches nothing until it gets one"
     reach = "everything" if device.may_reach is None else described(device.may_reach)
     why = (
         f"in the {device.group_from}'s group {device.group}" if device.group else "without a group"

@@ -16,6 +16,7 @@ from nefia.hub.access.restriction import Restriction
 from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.link.routes import routed_networks
 from nefia.hub.peers import claims
+from nefia.hub.peers.review import Review
 from nefia.state.records import PeerProfile, PeerState, TunnelAccess, TunnelDefaults, TunnelPeer
 from nefia.state.tunnels import rule
 from nefia.state.tunnels.validation import MAX_LIVE_NETWORKS, is_endpoint, overlap
@@ -106,6 +107,8 @@ class Admission:
     """What the admitted peers may reach, or None without access rules."""
     ungrouped_people: tuple[str, ...] = ()
     """Those with an expired device count too, since a sign-in renews it."""
+    review: Review = field(factory=Review)
+    """The admitted devices whose rights deserve a look. Without access rules there are none."""
 
 
 def admit(
@@ -124,19 +127,8 @@ def admit(
     records = registry.records_for(service, in_file)
     valid = {k: p for k, p in records.items() if p.state(registry.time_ms) is PeerState.ACTIVE}
     active = {key: peer for key, peer in valid.items() if key not in registry.barred}
-    peers: dict[str, WireguardPeer] = {}
-    problems, unresolved, members = [], set(), tuple(registry.members.items())
-    for key, record in active.items():
-        if member := _overlapped_member(record.allowed_ips, members):
-            problems.append(
-                f"{record.name} is not admitted: its networks include the member {member}"
-            )
-        elif opened := _unsealed_peer(record, hub.private_key):
-            peers[key] = opened
-        else:
-            problems.append(
-                f"{record.name} is not admitted: its preshared key needs the old PrivateKey"
-            )
+    peers, problems = _of_records(active.values(), hub, registry)
+    unresolved = set()
     own = [peer for key, peer in in_file.items() if key not in records]
     own = [peer for peer in own if peer.public_key not in registry.barred]
     faulty = [peer for peer in own if peer.error]
@@ -176,7 +168,35 @@ def admit(
         known=frozenset(({*in_file, *hooks.added} - records.keys()) | groups.keys()),
         restriction=Restriction.of(access, admitted, groups) if access else None,
         ungrouped_people=_ungrouped_people(service, groups, registry),
+        review=_review(active.values(), registry, access) if access else Review(),
     )
+
+
+def _of_records(
+    records: Iterable[TunnelPeer], hub: TunnelFile, registry: PeerRegistry
+) -> tuple[dict[str, WireguardPeer], list[str]]:
+    """Return the peers that can be served by public key, and a clause about each of the others."""
+    peers = {}
+    problems = []
+    members = tuple(registry.members.items())
+    for record in records:
+        if member := _overlapped_member(record.allowed_ips, members):
+            problems.append(
+                f"{record.name} is not admitted: its networks include the member {member}"
+            )
+        elif opened := _unsealed_peer(record, hub.private_key):
+            peers[record.public_key] = opened
+        else:
+            problems.append(
+                f"{record.name} is not admitted: its preshared key needs the old PrivateKey"
+            )
+    return peers, problems
+
+
+def _review(peers: Iterable[TunnelPeer], registry: PeerRegistry, access: TunnelAccess) -> Review:
+    profiles = ((each, registry.profiles.get((each.service, each.public_key))) for each in peers)
+    devices = ((peer, profile, registry.terms(peer)) for peer, profile in profiles if profile)
+    return Review.of(devices, registry.people, access)
 
 
 def _ungrouped_people(

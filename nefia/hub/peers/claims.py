@@ -40,11 +40,20 @@ def group_of(
     matches = (group for value, group in openid.groups if value in claims)
     if group := next(matches, openid.fallback_group):
         return as_stored(group)
-    # Neither an upgrade nor the first entry of `groups` locks out a person who has had no group.
-    last = person.claimed_group
-    had = {each.group if last is None else last for each in devices if not each.is_group_fixed}
-    is_ungrouped = had == {""}
-    return UNMATCHED if openid.groups and not is_ungrouped else ""
+    return UNMATCHED if openid.groups and not _was_left_ungrouped(person, devices) else ""
+
+
+def _was_left_ungrouped(person: Person, devices: Iterable[PeerProfile]) -> bool:
+    """Tell whether an older version gave this person's devices no group, although they match none.
+
+    No upgrade locks such a person out. Status names them instead.
+    """
+    following = [each for each in devices if not each.is_group_fixed]
+    if not following or any(each.has_lost_group for each in following):
+        return False
+    if person.name:
+        return person.claimed_group == "" and not person.is_unmapped
+    return not any(each.group for each in following)  # Only the devices of 0.3.0 know.
 
 
 def ungrouped(devices: Iterable[PeerProfile | None]) -> tuple[str, ...]:

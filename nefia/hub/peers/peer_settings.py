@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from msgspec.structs import asdict, replace
 
 from nefia.api.plain_settings import plain_settings
@@ -17,7 +19,9 @@ from nefia.api.tunnels import (
     TunnelSetDefaults,
 )
 from nefia.api.values import Duration
-from nefia.base.errors import Conflict
+from nefia.base.errors import Conflict, NewerFormat
+from nefia.config import ServiceConfig
+from nefia.config.schema.portal import PortalConfig
 from nefia.config.tunnel.client_file import ClientFile
 from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.hub.peers.address_reuse import reusable_addresses
@@ -30,6 +34,8 @@ from nefia.state.tunnels import rule
 from nefia.state.tunnels.profiles import changed_defaults, changed_profile
 
 LEVEL = AddTunnelPeerV4.level
+SOURCES_LEVEL = 6
+"""From this feature level on, no command copies a group (`state.tunnels.group_sources`)."""
 
 
 def needs_level(request: TunnelAdd) -> bool:
@@ -49,10 +55,37 @@ def require_in_cluster(directory: PeerDirectory, name: str) -> KnownPeer:
     return peer
 
 
-def require_unbound(person: Person, group: str | None) -> None:
-    """Refuse to give a device a group that its person's would override. None changes nothing."""
-    if person.group and group not in (None, person.group):
+def require_unbound(person: Person, group: str) -> None:
+    """Refuse to give a device a group that its person's would override."""
+    if person.group and group not in ("", person.group):
         raise refusal("bound")
+
+
+def needs_newer_members(what: str, meanwhile: str) -> NewerFormat:
+    return NewerFormat(
+        f"a member runs nefia 0.4 or older, which cannot {what}",
+        changed=False,
+        hint=f"upgrade all members; until then, {meanwhile}",
+    )
+
+
+def renewal_ms(directory: PeerDirectory, key: str, services: Iterable[ServiceConfig]) -> int:
+    """Return the lifetime with which a device begins to follow its person's sign-ins again.
+
+    It is 0 for a device that does so already. Raises Conflict.
+    """
+    place = directory.service, key
+    peer = directory.records[key]
+    profile = directory.registry.profiles.get(place) or PeerProfile(*place)
+    portals = (each for each in services if isinstance(each, PortalConfig))
+    openid = next((it.openid for it in portals if it.tunnel in ("", directory.service)), None)
+    if openid is None or profile.identity is None or profile.identity.issuer != openid.issuer:
+        raise Conflict(
+            f"{peer.name} does not belong to somebody who signs in at the portal's provider",
+            hint="give it an expiry with --expires",
+        )
+    follows = peer.expires_ms and not profile.is_expiry_fixed
+    return 0 if follows else round(openid.lifetime * 1000)
 
 
 def as_addition(directory: PeerDirectory, request: TunnelSet) -> TunnelAdd:
@@ -118,7 +151,13 @@ def addition_command(
     before = directory.registry.profiles.get(place) or PeerProfile(*place)
     if before.identity:
         person = rule.person_of(before.identity, directory.registry.people)
-        require_unbound(person, "" if "group" in request.unset else request.group or None)
+        require_unbound(person, request.group)
+        if level >= SOURCES_LEVEL:
+            command = replace(command, copies_nothing=True)
+        elif "group" in request.unset and person.claimed_group:
+            # The older rule would pin it to the tunnel's default.
+            what = "let a device follow its person's claims again"
+            raise needs_newer_members(what, f"give it the group {person.claimed_group}")
     if (client := changed_profile(before, command).client) != before.client:
         ClientFile.of(hub, client).check()
     return command

@@ -25,6 +25,8 @@ class Plan:
     peers: list[api.ImportedPeer] = Factory(list)
     groups: dict[str, tuple[Rule, ...]] = Factory(dict)
     """The new groups. Their rules have to be in force before the peers arrive."""
+    restricts: bool = False
+    """The tunnel gets its first access rules, with the default `none`."""
 
 
 def plan_import(server: Server, page: api.PeerPage, access: AccessRules, now: float) -> Plan:
@@ -43,6 +45,7 @@ def plan_import(server: Server, page: api.PeerPage, access: AccessRules, now: fl
     known = {each.public_key: each for each in page.peers if each.source == "cluster"}
     new = [each for each in server.clients if each.peer.public_key not in known]
     plan = Plan(api.ClientParams(**lacking), [*server.notes, *_differences(server, hub)])
+    plan.restricts = server.has_firewall and access.default is None
     keys, usual = {each.peer.public_key for each in new}, present | lacking
     taken = [p.name for p in page.peers if p.public_key not in keys and p.state != "removed"]
     names = numbered([as_name(each.peer.name) or "client" for each in new], taken)
@@ -61,18 +64,35 @@ def plan_import(server: Server, page: api.PeerPage, access: AccessRules, now: fl
     for client in server.clients:
         if (old := known.get(client.peer.public_key)) and (what := _lacks(old, client, access)):
             plan.notes.append(f"{old.name} is known already and stays as it is, but {what}.")
-    if plan.groups and access.default is None and access.groups:
-        raise Conflict(
-            f"wg-easy's limits need access rules, and the first rule would cut off the groups "
-            f"{listed([each.group for each in access.groups])}",
-            hint="give each of them rules first: nefia tunnel access allow GROUP any --default any",
+    if plan.restricts:
+        staying = [p for p in page.peers if p.public_key not in keys and p.state != "removed"]
+        _require_nobody_cut_off(staying)
+        plan.notes.append("A peer that is added later reaches nothing until it has a group.")
+    elif server.has_firewall and access.default == ANY:
+        plan.notes.append(
+            "Unlike in wg-easy, a peer that is added later reaches everything until it has a "
+            "group. To change that, run nefia tunnel access default none."
         )
     return plan
 
 
+def _require_nobody_cut_off(peers: list[api.Peer]) -> None:
+    """Refuse to bring the first rules to a hub that has other peers. Raises Conflict."""
+    cause = "wg-easy's firewall needs access rules, and the first rule would cut off"
+    if groups := sorted({each.group for each in peers if each.group}):
+        hint = "give each of them rules first: nefia tunnel access allow GROUP any"
+        raise Conflict(f"{cause} the groups {listed(groups)}", hint=hint)
+    if peers:
+        raise Conflict(
+            f"{cause} {listed([each.name for each in peers])}",
+            hint="give them a group with rules, or say what peers without a group may reach: "
+            "nefia tunnel access default none, any or group:NAME",
+        )
+
+
 def _group(client: Client, plan: Plan, access: AccessRules) -> str:
     """Return the client's group. Its name follows from its rules, so a second run finds it."""
-    if client.limits is None and access.default in (None, ANY):
+    if client.limits is None and access.default in (None, ANY) and not plan.restricts:
         return ""
     rules = (Rule(ANY),) if client.limits is None else client.limits
     name = f"wg-easy-{sha256(described(rules).encode()).hexdigest()[:10]}"

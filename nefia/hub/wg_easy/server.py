@@ -70,6 +70,8 @@ class Server:
     clients: list[Client] = field(repr=False)
     notes: list[str]
     """A sentence about each thing that is not kept."""
+    has_firewall: bool = False
+    """wg-easy limits its clients, also those that it gets later."""
 
     def __attrs_post_init__(self) -> None:
         if public_key_of(self.private_key) != self.public_key:

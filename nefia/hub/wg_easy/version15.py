@@ -110,6 +110,7 @@ def read(path: Path, environment: Mapping[str, str]) -> Server:
         ),
         clients=[_client(row, hub, usual, families) for row in rows],
         notes=[*notes, "wg-easy's accounts and one-time links are not kept."],
+        has_firewall=hub.firewall_enabled,
     )
 
 

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from nefia.state import limits
 from nefia.state.commands.command import Command
+from nefia.state.levels import Since
 from nefia.state.records import Identity
 from nefia.state.tunnels import validation
 from nefia.state.validation import between, lasts, not_empty, printable
@@ -54,6 +57,8 @@ class VouchForPerson(Command, frozen=True, tag=101):
     """The group that the claims give, or None if the person is refused."""
     claims: tuple[str, ...] = ()
     """They replace those of the person's sign-ins."""
+    is_unmapped: Annotated[bool, Since(6)] = False
+    """See `Person.is_unmapped`."""
 
     def check(self) -> None:
         self.identity.check()
@@ -67,11 +72,14 @@ class AssignDevice(Command, frozen=True, tag=102):
 
     action = "assign_device"
     level = 5
+    may_differ = frozenset({"copies_nothing"})
 
     service: str
     public_key: str
     identity: Identity | None
     by: str = ""
+    copies_nothing: Annotated[bool, Since(6)] = False
+    """The device does not keep a group that it had from its former person."""
 
     def check(self) -> None:
         not_empty("service", self.service)

@@ -181,7 +181,7 @@ class AddTunnelPeerV4(AddTunnelPeer, frozen=True, tag=70):
 
     level = 4
     may_differ = AddTunnelPeer.may_differ | {
-        *("default_lifetime_ms", "reusable", "renames"),
+        *("default_lifetime_ms", "reusable", "renames", "copies_nothing"),
         *("owner", "group", "client", "unset"),  # See `content`.
     }
 
@@ -196,6 +196,10 @@ class AddTunnelPeerV4(AddTunnelPeer, frozen=True, tag=70):
     """Addresses of long-removed peers, for an IP version that has no unused one left."""
     renames: Annotated[bool, Since(5)] = False
     """The peer with this key gets `name`. Otherwise another name is taken for a mistake."""
+    copies_nothing: Annotated[bool, Since(6)] = False
+    """A person's device follows `group_sources`, and a deleted group is as if never set."""
+    renews: Annotated[bool, Since(6)] = False
+    """Its person's sign-ins move its expiry again. It gets `default_lifetime_ms`, if any."""
 
     def check(self) -> None:
         AddTunnelPeer.check(self)
@@ -205,6 +209,10 @@ class AddTunnelPeerV4(AddTunnelPeer, frozen=True, tag=70):
         lasts("lifetime", self.default_lifetime_ms, 0, limits.MAX_LIFETIME_MS)
         validation.check_networks("reusable", self.reusable)
         validation.check_routable(self.reusable)
+
+    @property
+    def changes_group(self) -> bool:
+        return bool(self.group) or "group" in self.unset
 
     @property
     def needed_level(self) -> int:

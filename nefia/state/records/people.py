@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from nefia.state import limits
+from nefia.state.levels import Since
 from nefia.state.records.record import Restore, Stored, TunnelRecord
 from nefia.state.records.tunnels import Identity
 from nefia.state.tunnels import validation as tunnel_validation
@@ -32,6 +35,8 @@ class Person(TunnelRecord, frozen=True):
     """This and `claimed_group` are the provider's last word."""
     claimed_group: str | None = None
     """None until the provider has vouched for the person. "" means no group."""
+    is_unmapped: Annotated[bool, Since(6)] = False
+    """`claimed_group` is empty only because the portal mapped no claims to groups at the time."""
 
     def check(self) -> None:
         tunnel_validation.check_person(self.issuer, self.subject, self.name)

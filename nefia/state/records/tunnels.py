@@ -179,8 +179,11 @@ class PeerProfile(TunnelRecord, frozen=True):
     is_expiry_fixed: bool = False
     """True if an administrator has set the expiry of such a peer, so that no sign-in does."""
     is_group_fixed: bool = False
+    """True if an administrator has set the group of such a peer, which then ignores the claims."""
     admitted_by: Annotated[Identity | None, Since(5)] = None
     """Who has invited it or made its key in the portal, or else first owned or assigned it."""
+    has_lost_group: Annotated[bool, Since(6)] = False
+    """It has once lost a source of its group, so the tunnel's default never applies to it."""
 
     def check(self) -> None:
         for identity in filter(None, (self.identity, self.admitted_by)):

@@ -49,10 +49,11 @@ from nefia.state.records import (
     TunnelRecord,
 )
 from nefia.state.tables import KeyedTable
+from nefia.state.tunnels import group_sources
 from nefia.state.tunnels.access import Access
 from nefia.state.tunnels.grants import Grants
 from nefia.state.tunnels.profiles import Profiles, changed_profile
-from nefia.state.tunnels.rule import own_group, person_of
+from nefia.state.tunnels.rule import person_of
 from nefia.state.tunnels.validation import (
     MAX_ALL_KEYS,
     MAX_KEPT_ADDRESSES,
@@ -200,15 +201,25 @@ class Tunnels:
         self._require_room(peer, former, command.level)
         profile = before = self.profiles.of(peer.service, peer.public_key)
         if isinstance(command, AddTunnelPeerV4):
-            blank = PeerProfile(peer.service, peer.public_key)
-            profile = changed_profile(blank if _is_new(former) else before, command)
-            if former:
-                group = own_group(former, peer, profile, self.people.records)
-                profile = replace(profile, group=group)
+            profile = self._profile_after(command, former, peer)
             self.profiles.require_room(profile)
             self.profiles.put(profile)
         self._put(peer)
         return TunnelOutcome(peer, (peer, profile) != (former, before))
+
+    def _profile_after(
+        self, command: AddTunnelPeerV4, former: TunnelPeer | None, peer: TunnelPeer
+    ) -> PeerProfile:
+        if former is None or former.is_undone:
+            return changed_profile(PeerProfile(peer.service, peer.public_key), command)
+        people = self.people.records
+        profile = self.profiles.of(peer.service, peer.public_key)
+        if not command.copies_nothing:
+            profile = changed_profile(profile, command)
+            return group_sources.rerouted_with_copy(former, peer, profile, people)
+        if command.changes_group:
+            profile = group_sources.without_copy(former, profile, people)
+        return group_sources.rerouted(former, peer, changed_profile(profile, command), people)
 
     def _require_no_conflict(self, peer: TunnelPeer, now: int, but: str = "") -> None:
         """Raise Conflict if the peer cannot be active beside the others, except the key `but`."""
@@ -449,7 +460,8 @@ def _expiry_ms(command: AddTunnelPeer, former: TunnelPeer | None, now: int) -> i
     """Return when the peer expires. Below feature level 4, an update drops an omitted expiry."""
     lifetime_ms = command.lifetime_ms
     if isinstance(command, AddTunnelPeerV4) and not lifetime_ms and "expires" not in command.unset:
-        if former is not None and not former.is_undone:
+        starts_anew = command.renews and command.default_lifetime_ms
+        if former is not None and not former.is_undone and not starts_anew:
             return former.expires_ms
         lifetime_ms = command.default_lifetime_ms
     return now + lifetime_ms if lifetime_ms else 0

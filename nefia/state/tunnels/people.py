@@ -28,6 +28,7 @@ from nefia.state.records import (
     TunnelPeer,
 )
 from nefia.state.tunnels import rule
+from nefia.state.tunnels.group_sources import handed_over, handed_over_with_copy
 from nefia.state.tunnels.peers import Tunnels
 from nefia.state.tunnels.validation import MAX_ALL_KEYS, MAX_DEVICES
 
@@ -106,7 +107,7 @@ class People:
         return None
 
     def assign(self, command: AssignDevice, now: int) -> Outcome:
-        """The device keeps the group and expiry that it has. What it lacks follows the person."""
+        """The device keeps its own group and expiry. What it lacks follows the person."""
         tunnels, identity = self.tunnels, command.identity
         by = tunnels.grants.get(command.by, now, GrantKind.SIGN_IN)
         if command.by and by is None:
@@ -119,23 +120,18 @@ class People:
             return TimeOutcome()
         if identity and not self.has_room(identity):
             return Denial("no_room")
-        terms = rule.terms(peer, old, tunnels.people.records, now)
-        new = replace(
-            old,
-            identity=identity,
-            group=terms.group,
-            is_group_fixed=bool(identity and terms.group and terms.group_from == "device"),
-            is_expiry_fixed=bool(identity and peer.expires_ms),
-            admitted_by=old.admitted_by or old.identity or (by.holder if by else None),
-        )
-        tunnels.profiles.put(new)
+        hand_over = handed_over if command.copies_nothing else handed_over_with_copy
+        new = hand_over(peer, old, identity, tunnels.people.records)
+        admitted_by = old.admitted_by or old.identity or (by.holder if by else None)
+        tunnels.profiles.put(replace(new, admitted_by=admitted_by))
         return TimeOutcome()
 
 
 def vouched(old: Person, command: VouchForPerson) -> Person:
     if command.group is None:
         return replace(old, name=command.name, is_refused=True)
-    return replace(old, name=command.name, is_refused=False, claimed_group=command.group)
+    admitted = replace(old, name=command.name, is_refused=False)
+    return replace(admitted, claimed_group=command.group, is_unmapped=command.is_unmapped)
 
 
 def _changed(old: Person, command: ChangePerson, now: int) -> Person:

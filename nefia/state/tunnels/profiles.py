@@ -79,15 +79,19 @@ class Profiles:
 
 
 def changed_profile(old: PeerProfile, command: AddTunnelPeerV4) -> PeerProfile:
-    is_self_made, unset = old.identity is not None, command.unset
+    has_person = old.identity is not None
+    unset = command.unset
     sets_expiry = bool(command.lifetime_ms) or "expires" in unset
-    sets_group = bool(command.group) or "group" in unset
+    has_own_expiry = (old.is_expiry_fixed or sets_expiry) and not command.renews
+    has_own_group = old.is_group_fixed or command.changes_group
+    if command.copies_nothing and "group" in unset:
+        has_own_group = False
     given = {name: value for name, value in plain_settings(command).items() if value}
     blank = plain_settings(PeerProfile(old.service, old.public_key))
     return replace(
         old,
-        is_expiry_fixed=is_self_made and (old.is_expiry_fixed or sets_expiry),
-        is_group_fixed=is_self_made and (old.is_group_fixed or sets_group),
+        is_expiry_fixed=has_person and has_own_expiry,
+        is_group_fixed=has_person and has_own_group,
         client=_changed_client(old.client, command),
         **given | {name: blank[name] for name in unset if name in blank},
     )

@@ -23,13 +23,15 @@ from nefia.state.records import (
     TunnelPeer,
     TunnelRecord,
 )
+from nefia.state.tunnels.group_sources import rerouted, rerouted_with_copy
 from nefia.state.tunnels.peers import Tunnels
 from nefia.state.tunnels.rule import earlier
 
 LONG_AGO_MS = 1
 """An expiry that has passed. 0 would mean never."""
-_RIGHTS_IN_PROFILE = ("group", "identity", "admitted_by", "is_group_fixed", "is_expiry_fixed")
-"""Without the last two, the owner's next sign-in would undo what an administrator has set."""
+_RIGHTS_IN_PROFILE = ("group", "identity", "admitted_by", "has_lost_group")
+_SET_IN_PROFILE = ("is_group_fixed", "is_expiry_fixed")
+"""Without these, the owner's next sign-in would undo what an administrator has set."""
 
 
 class PeerRights(Struct, frozen=True, tag="peer"):
@@ -39,6 +41,8 @@ class PeerRights(Struct, frozen=True, tag="peer"):
     profile: PeerProfile
     is_in_file: bool
     """The tunnel's file or a hook has its key too, or the file cannot be read."""
+    copies_nothing: bool = False
+    """All members have feature level 6, and so can store that the peer has lost its group."""
 
     @property
     def place(self) -> tuple[str, str]:
@@ -47,9 +51,8 @@ class PeerRights(Struct, frozen=True, tag="peer"):
     @property
     def restricts_file(self) -> bool:
         """Without these records, the file would admit the peer with no group, expiry or person."""
-        return self.is_in_file and any(
-            (self.peer.expires_ms, self.profile.group, self.profile.identity)
-        )
+        has_group = self.profile.group or self.profile.has_lost_group
+        return self.is_in_file and any((self.peer.expires_ms, has_group, self.profile.identity))
 
 
 class TunnelRights(Struct, frozen=True, tag="tunnel"):
@@ -86,14 +89,20 @@ def with_rights(
     kept = _without_outdated(saved, present)
     peers = {(it.service, it.public_key): it for it in kept if isinstance(it, TunnelPeer)}
     profiles = {(it.service, it.public_key): it for it in kept if isinstance(it, PeerProfile)}
+    known = (it.person for it in present if isinstance(it, PersonRights))
+    people = {(it.issuer, it.subject): it for it in known}
     staying = []
     for now in (it for it in present if isinstance(it, PeerRights) and not it.peer.is_removed):
         place = now.place
         if (then := peers.get(place)) and not then.is_undone:
             earlier_ms = earlier(then.expires_ms, now.peer.expires_ms)
             peers[place] = replace(then, expires_ms=earlier_ms)
-            rights = {name: getattr(now.profile, name) for name in _RIGHTS_IN_PROFILE}
-            profiles[place] = replace(profiles.get(place) or PeerProfile(*place), **rights)
+            names = *_RIGHTS_IN_PROFILE, *_SET_IN_PROFILE
+            rights = {name: getattr(now.profile, name) for name in names}
+            profile = replace(profiles.get(place) or PeerProfile(*place), **rights)
+            # The snapshot may route a network to the device, which ends the claims' say.
+            reroute = rerouted if now.copies_nothing else rerouted_with_copy
+            profiles[place] = reroute(now.peer, then, profile, people)
         elif now.restricts_file:
             peers[place], profiles[place] = replace(now.peer, expires_ms=LONG_AGO_MS), now.profile
             staying.append(now.peer)

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple, TypeAlias
 
-from nefia.api.people import GroupSource, Standing
+from nefia.api.people import LOST, GroupSource, Standing
 from nefia.state.records import Grant, Identity, PeerProfile, PeerState, Person, TunnelPeer
 from nefia.state.tunnels.validation import is_host
 
@@ -49,29 +49,38 @@ def counts(grant: Grant, people: PersonRecords, now: int) -> bool:
 
 def terms(peer: TunnelPeer, profile: PeerProfile | None, people: PersonRecords, now: int) -> Terms:
     state = peer.state(now)
-    if profile is None or profile.identity is None or peer.is_removed:
+    if profile is None or peer.is_removed:
         return Terms(state, peer.expires_ms, profile.group if profile else "", "device")
+    if profile.identity is None:
+        return Terms(state, peer.expires_ms, _stored_group(profile), "device")
     person = person_of(profile.identity, people)
     if (why := standing(person, now)) != "active":
         state = PeerState.EXPIRED if why == "expired" else PeerState.DISABLED
     expires_ms = earlier(peer.expires_ms, person.expires_ms)
     if person.group:
         return Terms(state, expires_ms, person.group, "person")
-    if _follows_claims(peer, profile) and person.claimed_group is not None:
-        return Terms(state, expires_ms, person.claimed_group, "provider")
-    return Terms(state, expires_ms, profile.group, "device")
+    claimed = None if profile.is_group_fixed else claimed_group(peer, person)
+    if claimed is None:
+        return Terms(state, expires_ms, _stored_group(profile), "device")
+    if not claimed and profile.has_lost_group:
+        return Terms(state, expires_ms, LOST, "device")
+    return Terms(state, expires_ms, claimed, "provider")
 
 
-def _follows_claims(peer: TunnelPeer, profile: PeerProfile) -> bool:
-    """The portal reports the claims, and is not trusted with a peer that routes a network."""
-    return not profile.is_group_fixed and all(map(is_host, peer.allowed_ips))
+def _stored_group(profile: PeerProfile) -> str:
+    return profile.group or (LOST if profile.has_lost_group else "")
 
 
-def own_group(old: TunnelPeer, new: TunnelPeer, profile: PeerProfile, people: PersonRecords) -> str:
-    """Return a changed device's own group. One that stops following the claims keeps their last."""
-    claimed = person_of(profile.identity, people).claimed_group if profile.identity else None
-    stops = _follows_claims(old, profile) and not _follows_claims(new, profile)
-    return claimed if stops and claimed is not None else profile.group
+def is_routed(peer: TunnelPeer) -> bool:
+    return not all(map(is_host, peer.allowed_ips))
+
+
+def claimed_group(peer: TunnelPeer, person: Person) -> str | None:
+    """Return the group that the claims offer to a device, or None if they say nothing about it.
+
+    The portal reports the claims, and is not trusted with a peer that routes a network.
+    """
+    return None if is_routed(peer) else person.claimed_group
 
 
 def device_limit(person: Person, configured: int) -> int:

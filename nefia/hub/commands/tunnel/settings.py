@@ -65,6 +65,7 @@ def _described(peer: api.Peer) -> str:
     peer_options,
     unset="Delete this setting. The tunnel's default then applies, except for expires.",
 )
+@click.option("--renews", is_flag=True, help="Its person's sign-ins set its expiry again.")
 @click.option("--file-updated", is_flag=True, help="Its file was corrected, and is not outdated.")
 @changing
 @pass_setup
