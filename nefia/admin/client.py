@@ -8,10 +8,12 @@ from __future__ import annotations
 import json
 import math
 import os
+import select
 import socket
 import time
-from collections.abc import Iterator
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, Generic, Self, TypedDict, TypeVar, Unpack
 
@@ -31,8 +33,29 @@ from nefia.base.errors import (
 DEFAULT_TIMEOUT_SECONDS = 30.0
 CONNECT_TIMEOUT_SECONDS = 5.0
 READ_CHUNK_BYTES = 64 << 10
+ABANDON_SECONDS = 0.1
+"""How often a waiting call asks whether it is abandoned."""
 
 R = TypeVar("R")
+
+_is_abandoned: ContextVar[Callable[[], bool] | None] = ContextVar("is_abandoned", default=None)
+
+
+class Abandoned(Exception):
+    """The caller has lost interest in the answer, of which nothing was read."""
+
+
+@contextmanager
+def abandoned_when(condition: Callable[[], bool]) -> Iterator[None]:
+    """Make this thread's calls within the block raise Abandoned once `condition` is true.
+
+    A worker stops waiting for a task in this way. The daemon takes back a task that was not read.
+    """
+    token = _is_abandoned.set(condition)
+    try:
+        yield
+    finally:
+        _is_abandoned.reset(token)
 
 
 class CallOptions(TypedDict, total=False):
@@ -53,6 +76,8 @@ class Answer(Generic[R]):
 
 def connect(path: str) -> socket.socket:
     """Connect to the admin socket at `path`. Raises NoDaemon and Permission."""
+    if (is_abandoned := _is_abandoned.get()) and is_abandoned():
+        raise Abandoned
     connection = socket.socket(socket.AF_UNIX)
     try:
         connection.settimeout(CONNECT_TIMEOUT_SECONDS)
@@ -156,6 +181,8 @@ class AdminClient:
             self._wait_until(deadline)
             with suppress(BrokenPipeError):  # A daemon that rejects us may have said why.
                 self._socket.sendall(line)
+            if is_abandoned := _is_abandoned.get():
+                self._await_answer(deadline, is_abandoned)
             while True:
                 answer = json.loads(self._line(deadline))
                 # `seq` is None if the daemon could not parse the request or rejects the connection.
@@ -167,6 +194,16 @@ class AdminClient:
             if _reads_only(action):
                 raise self._connection_lost() from None
             raise _unanswered(action, params, "the daemon broke off without an answer") from None
+
+    def _await_answer(self, deadline: float, is_abandoned: Callable[[], bool]) -> None:
+        poll = select.poll()
+        poll.register(self._socket, select.POLLIN)
+        while True:
+            is_readable = poll.poll(ABANDON_SECONDS * 1000)
+            if is_abandoned():
+                raise Abandoned
+            if is_readable or time.monotonic() >= deadline:
+                return
 
     def _line(self, deadline: float) -> bytes:
         searched = 0

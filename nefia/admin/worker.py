@@ -5,15 +5,16 @@ from __future__ import annotations
 import inspect
 import logging
 import math
-import reprlib
 import threading
 import time
 import uuid
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Literal, TypeVar
 
+from nefia.admin.client import Abandoned, abandoned_when
+from nefia.admin.task_text import error_text, result_text, shortened_error
 from nefia.admin.typed_client import TRANSIENT, Client, Task
 from nefia.base.errors import (
     AddressUnavailable,
@@ -29,15 +30,15 @@ from nefia.base.errors import (
     Overloaded,
     TooLarge,
 )
+from nefia.base.text import format_duration
 
 T = TypeVar("T")
 
 WAIT_SECONDS = 20.0
-"""How long one claim waits for a task, and so how long an idle worker may take to stop."""
+"""How long one claim waits for a task."""
 PAUSE_SECONDS = 1.0
-MAX_TEXT_CHARACTERS = 4000
-"""The length of an error, or of a result that is sent as text."""
 DROPPED = "the result was dropped, since the state was full"
+ERROR_DROPPED = "the error was dropped, since the state was full"
 CERTAIN_SHARE = 0.95
 """The part of a lease that a worker relies on. The rest allows for clocks that drift."""
 
@@ -52,19 +53,33 @@ def _now() -> float:
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
+class AttemptFailed(Exception):
+    """Fails an attempt with exactly this error. `retry_after` is that of `Client.fail`."""
+
+    def __init__(self, error: str, retry_after: float | None = None) -> None:
+        super().__init__(error)
+        self.error = error
+        self.retry_after = retry_after
+
+
 class Lease:
     """Tells the function that works on a task whether the task is still this worker's."""
 
     def __init__(self) -> None:
         self._until = 0.0
+        self._is_timed_out = False
 
     @property
     def held(self) -> bool:
         """False once another worker may have the task."""
-        return _now() < self._until
+        return _now() < self._until and not self._is_timed_out
 
     def check(self) -> None:
         """Raise LeaseLost unless the lease is held."""
+        if self._is_timed_out:
+            raise LeaseLost(
+                "the time limit has ended the lease, so another worker may have the task"
+            )
         if not self.held:
             raise LeaseLost("the lease could not be extended, so another worker may have the task")
 
@@ -77,6 +92,9 @@ class Worker:
 
     `do` must have finished its work when it returns. An `async def` or a generator has not even
     begun by then, so it is refused with InvalidArgument.
+
+    After `time_limit` seconds the attempt fails and the lease ends, so that another worker can take
+    the task. Python cannot interrupt `do`. This worker waits for it, and discards what it returns.
     """
 
     def __init__(
@@ -90,9 +108,15 @@ class Worker:
         or_no_host: bool = False,
         order: Literal["fair", "oldest"] | None = None,
         lease: float = 30,
+        time_limit: float | None = None,
     ) -> None:
         if _defers_its_work(do):
             raise _not_run("is an async function or a generator")
+        if time_limit is not None and not _is_time_limit(time_limit):
+            raise InvalidArgument(
+                f"time_limit must be a number of seconds above 0, or None, not {time_limit!r}"
+            )
+        self._time_limit = time_limit
         self._client = client
         self._do = do
         self._lease_seconds = lease
@@ -118,30 +142,71 @@ class Worker:
         Raises permanent errors, such as InvalidArgument and Permission.
         """
         while not self._stopping:
-            with suppress(*_RETRYABLE):  # These are raised only while the worker is stopping.
-                if task := self._retry(self._claim, lambda: not self._stopping):
+            # These are raised only while the worker is stopping.
+            with suppress(Abandoned, *_RETRYABLE):
+                with abandoned_when(lambda: self._stopping):
+                    task = self._retry(self._claim, lambda: not self._stopping)
+                if task:
                     self._perform(task)
 
     def _perform(self, task: Task) -> None:
-        lease, finished = Lease(), threading.Event()
+        lease = Lease()
+        finished = threading.Event()
         try:
             # The answer to a repeated claim may be old, so the lease is confirmed first.
             self._extend(task, lease, lambda: not self._stopping)
             threading.Thread(
                 target=self._keep_lease, args=(task, lease, finished), daemon=True
             ).start()
-            try:
-                result = self._do(task, lease)
-            except Exception as error:
-                _log.warning("task %s failed", task.id, exc_info=True)
-                self._report(partial(self._client.fail, task, _as_text(error)), lease)
-            else:
-                self._refuse_deferred_work(task, result, lease)
-                self._acknowledge(task, result, lease)
+            self._attempt(task, lease, finished)
         except (*_TASK_IS_GONE, Internal, Overloaded) as error:
             _log.warning("task %s was given up: %s", task.id, error)
         finally:
             finished.set()
+
+    def _attempt(self, task: Task, lease: Lease, finished: threading.Event) -> None:
+        """Call `do`, and report its outcome unless the time limit has failed the attempt."""
+        failure = None
+        result = None
+        try:
+            with self._time_limited(task, lease, finished):
+                result = self._do(task, lease)
+        except AttemptFailed as error:
+            failure = error
+        except Exception as error:
+            _log.warning("task %s failed", task.id, exc_info=True)
+            failure = AttemptFailed(error_text(error))
+        if lease._is_timed_out:
+            _log.warning("task %s has ended after its time limit, so its outcome is lost", task.id)
+        elif failure is not None:
+            self._fail(task, failure, lease)
+        else:
+            self._refuse_deferred_work(task, result, lease)
+            self._acknowledge(task, result, lease)
+
+    @contextmanager
+    def _time_limited(self, task: Task, lease: Lease, finished: threading.Event) -> Iterator[None]:
+        """After the block, the time limit has either failed the attempt or never will."""
+        if self._time_limit is None:
+            yield
+            return
+        error = f"the attempt has exceeded its time limit of {format_duration(self._time_limit)}"
+
+        def time_out() -> None:
+            lease._is_timed_out = True
+            finished.set()  # The lease then expires, even if the failure cannot be reported.
+            _log.warning("task %s: %s", task.id, error)
+            with suppress(NefiaError):
+                self._fail(task, AttemptFailed(error), lease)
+
+        timer = threading.Timer(self._time_limit, time_out)
+        timer.daemon = True
+        timer.start()
+        try:
+            yield
+        finally:
+            timer.cancel()
+            timer.join()
 
     def _refuse_deferred_work(self, task: Task, result: object, lease: Lease) -> None:
         """Catch what a wrapper, such as a lambda or a decorator, has hidden from the constructor.
@@ -155,7 +220,7 @@ class Worker:
             result.close()
         mistake = _not_run(f"has returned an object of the type {type(result).__name__}")
         with suppress(NefiaError):  # The task then returns when its lease expires.
-            self._report(partial(self._client.fail, task, mistake.message, retry_after=0), lease)
+            self._fail(task, AttemptFailed(mistake.message, retry_after=0), lease)
         raise mistake
 
     def _acknowledge(self, task: Task, result: Any, lease: Lease) -> None:
@@ -167,11 +232,22 @@ class Worker:
         try:
             try:
                 self._report(partial(self._client.ack, task, result), lease)
-            except (InvalidArgument, TooLarge):
-                self._report(partial(self._client.ack, task, _as_text(result)), lease)
+            except (InvalidArgument, TooLarge) as refusal:
+                _log.warning("the result of task %s is stored as text: %s", task.id, refusal)
+                self._report(partial(self._client.ack, task, result_text(result)), lease)
         except Overloaded:
             _log.warning("the result of task %s is dropped, since the state is full", task.id)
             self._report(partial(self._client.ack, task, DROPPED), lease)
+
+    def _fail(self, task: Task, failure: AttemptFailed, lease: Lease) -> None:
+        fail = partial(self._client.fail, task, retry_after=failure.retry_after)
+        try:
+            self._report(partial(fail, shortened_error(failure.error)), lease)
+        except Overloaded:
+            _log.warning(
+                "the error of task %s is dropped, since the state is full: %s", task.id, failure
+            )
+            self._report(partial(fail, ERROR_DROPPED), lease)
 
     def _report(self, answer: Callable[..., Task], lease: Lease) -> None:
         """Report a result. A full state is retried for one lease only, since it gets space only
@@ -225,12 +301,5 @@ def _not_run(mistake: str) -> InvalidArgument:
     )
 
 
-def _as_text(value: object) -> str:
-    """Return any value as text that is short enough for a result or an error."""
-    shown = reprlib.Repr()
-    shown.maxstring = shown.maxother = MAX_TEXT_CHARACTERS
-    try:
-        text = shown.repr(value)[:MAX_TEXT_CHARACTERS]
-    except ValueError as error:  # an integer with thousands of digits
-        return str(error)
-    return text.encode(errors="replace").decode()
+def _is_time_limit(seconds: object) -> bool:
+    return isinstance(seconds, int | float) and 0 < seconds < threading.TIMEOUT_MAX

@@ -1,4 +1,4 @@
-"""Runs an operator's command to its end, for health checks, validators and the Reactor.
+"""Runs an operator's command to its end, for health checks, validators, the Reactor and tasks.
 
 The runner blocks, so each caller gives it a thread. Only the guard starts commands in another way,
 because it must never block and has no threads (`guard.linux.processes`).
@@ -12,7 +12,7 @@ import signal
 import subprocess
 import threading
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
 from io import FileIO
@@ -34,10 +34,13 @@ class CommandRunner:
         environment: Mapping[str, str],
         account: Account | None = None,
         text: bytes = b"",
+        max_output_bytes: int = MAX_OUTPUT_BYTES,
     ) -> None:
         """Without an `account`, the command runs as this process does. `text` is its input."""
         self.output = b""
         """The end of what the command has printed so far."""
+        self.printed_bytes = 0
+        self._max_output_bytes = max_output_bytes
         self._argv, self._environment, self._account, self._text = argv, environment, account, text
         self._lock = threading.Lock()
         self._pid: int | None = None
@@ -45,10 +48,13 @@ class CommandRunner:
         never another process's."""
         self._is_killed = False
 
-    def run(self, output_seconds: float = 0.0) -> int:
+    def run(
+        self, output_seconds: float = 0.0, on_start: Callable[[int], None] = lambda pid: None
+    ) -> int:
         """Return the exit code, which is negative for a signal. Raises the errors of `Popen`.
 
         A child that holds the output open gets `output_seconds` more after the command's exit.
+        `on_start` gets the command's PID, which is also the ID of its process group.
         """
         with ExitStack() as pipes:
             (its_input, stdin), (stdout, its_output) = self._pipe(pipes), self._pipe(pipes)
@@ -57,6 +63,7 @@ class CommandRunner:
             with process:
                 self._pid = process.pid
                 try:
+                    on_start(process.pid)
                     if self._is_killed:
                         self.kill()
                     self._communicate(process.pid, stdin, stdout.fileno(), output_seconds)
@@ -98,12 +105,16 @@ class CommandRunner:
 
     def kill(self) -> None:
         """Kill the process group, or do so as soon as it exists. Any thread may call this."""
+        self._is_killed = True
+        self.send(signal.SIGKILL)
+
+    def send(self, number: signal.Signals) -> None:
+        """Send a signal to the process group, if it exists. Any thread may call this."""
         with self._lock:
-            self._is_killed = True
             if self._pid is not None:
                 # The group may be empty, or its remaining processes may belong to another user.
                 with suppress(ProcessLookupError, PermissionError):
-                    os.killpg(self._pid, signal.SIGKILL)
+                    os.killpg(self._pid, number)
 
     def _communicate(self, pid: int, stdin: FileIO, output: int, output_seconds: float) -> None:
         """Write the input and collect the output until the command exits."""
@@ -135,7 +146,8 @@ class CommandRunner:
     def _read(self, output: int) -> bool:
         """Return whether more output may follow."""
         chunk = os.read(output, PIPE_BYTES)
-        self.output = (self.output + chunk)[-MAX_OUTPUT_BYTES:]
+        self.printed_bytes += len(chunk)
+        self.output = (self.output + chunk)[-self._max_output_bytes :]
         return bool(chunk)
 
     def _write(self, stdin: FileIO) -> bool:

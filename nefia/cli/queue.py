@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import os
 import socket
+import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, BinaryIO, get_args
+from typing import Any, BinaryIO, TypeVar, get_args
 
 import click
-from msgspec.structs import astuple
+from msgspec.structs import astuple, replace
 
 from nefia.admin import MAX_LINE_BYTES
 from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS, Answer
+from nefia.admin.task_text import MAX_QUOTED_CHARACTERS
 from nefia.api import queue as api
 from nefia.api.action import Change
-from nefia.api.values import Json
+from nefia.api.values import Duration, Json
 from nefia.base.encodings import decode_text
 from nefia.base.errors import InvalidArgument, NefiaError, TooLarge
 from nefia.cli.completion import queue_names, task_ids
@@ -39,15 +41,16 @@ from nefia.cli.output import (
     show_records,
 )
 from nefia.cli.paging import all_pages, show_list
+from nefia.cli.retries import through_failover
+from nefia.cli.tasks.outcomes import show_outcome, show_outcomes
+from nefia.cli.tasks.work import work
 
-MAX_QUOTED_CHARACTERS = 40_000
-"""The limit for output that is stored as a string. It fits in a result even if JSON takes six bytes
-for each character."""
+T = TypeVar("T")
 
 
 @click.group(cls=Group)
 def queue() -> None:
-    """Push, claim and manage tasks in the replicated queue."""
+    """Push, run and manage tasks in the replicated queue."""
 
 
 def _show_state(answer: Answer[api.OneTask]) -> None:
@@ -77,25 +80,81 @@ def _duration_option(name: str, meaning: str) -> Callable[[F], F]:
 @_duration_option("--delay", "How long the task waits before it can be claimed.")
 @click.option("--key", help="A deduplication key: a second push with it changes nothing.")
 @click.option("--max-attempts", type=int, help="The task is dead after this many attempts.")
+@click.option(
+    "--hosts", metavar="HOST,...", help="Push one task for each of these hosts, with one payload."
+)
+@_duration_option(
+    "--period",
+    "Push one task in each period of this length, however often and on however many nodes this "
+    "runs. Periods count from midnight UTC.",
+)
+@click.option(
+    "--wait",
+    is_flag=True,
+    help="Wait until the task has finished, for at most --timeout, and print its result.",
+)
 @changing
 @pass_setup
-def push(setup: Setup, /, batch: Any, **params: Any) -> None:
+def push(setup: Setup, /, batch: Any, wait: bool, **params: Any) -> int:
     """Add a task and print its id.
 
     PAYLOAD is JSON, or - to read it from stdin.
+
+    With --wait, the exit code is 0 if the task has succeeded, 1 if it has not, and 7 if it is still
+    unfinished after --timeout.
     """
     if (batch is None) == (params["payload"] is None):
         raise click.UsageError("Give either a PAYLOAD or a --batch of tasks.")
-    if batch is not None:
-        if options := ", ".join(f"--{name.replace('_', '-')}" for name in given(params)):
-            raise click.UsageError(f"--batch excludes {options}: each task has its own settings.")
-        pushed = setup.answer(api.QueuePushMany(batch))  # The daemon checks each task.
-        show(pushed, *(task.id for task in pushed.result.tasks))
-        return
-    answer = setup.answer(api.QueuePush(**given(params)))
+    if batch is not None and (names := given(params)):
+        options = ", ".join(f"--{name.replace('_', '-')}" for name in names)
+        raise click.UsageError(f"--batch excludes {options}: each task has its own settings.")
+    began = time.monotonic()
+    is_retried = wait or params["period"] is not None
+    # The daemon checks each task of a batch.
+    request = _push_request(**params) if batch is None else api.QueuePushMany(batch)
+    if isinstance(request, api.QueuePushMany):
+        pushed = _send_push(setup, request, is_retried)
+        ids = [task.id for task in pushed.result.tasks]
+        if wait:
+            return show_outcomes(setup, ids, began)
+        show(pushed, *ids)
+        return 0
+    answer = _send_push(setup, request, is_retried)
+    task_id = answer.result.task.id
     if not answer.result.changed:
-        note(f"Task {answer.result.task.id} has this key already; nothing was changed.")
-    show(answer, answer.result.task.id)
+        note(f"Task {task_id} has this key already; nothing was changed.")
+    if wait:
+        return show_outcome(setup, task_id, began)
+    show(answer, task_id)
+    return 0
+
+
+def _push_request(
+    hosts: str | None, period: Duration | None, **params: Any
+) -> api.QueuePush | api.QueuePushMany:
+    task = api.QueuePush(**given(params))
+    if period is not None:
+        if period.ms == 0 or period.ms % 1000:
+            raise click.UsageError("--period must be a whole number of seconds, at least 1s.")
+        seconds = period.ms // 1000
+        task.key = f"{task.key or task.queue}@{int(time.time()) // seconds * seconds}"
+    if hosts is None:
+        return task
+    if params["host"] is not None:
+        raise click.UsageError("Give either --host or --hosts.")
+    names = dict.fromkeys(name.strip() for name in hosts.split(","))
+    if "" in names:  # The cause is often an unset shell variable.
+        raise click.UsageError("--hosts has an empty name. Write it as web-1,web-2.")
+    shared = api.TaskParams(**given(params))
+    tasks = (replace(shared, host=name, key=task.key and f"{task.key}/{name}") for name in names)
+    return api.QueuePushMany(tuple(tasks))
+
+
+def _send_push(setup: Setup, request: Change[T], is_retried: bool) -> Answer[T]:
+    return through_failover(setup, request) if is_retried else setup.answer(request)
+
+
+queue.add_command(work)
 
 
 @queue.command()

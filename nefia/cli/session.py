@@ -15,15 +15,16 @@ from nefia.api.sessions import (
     SessionTouch,
     SessionUpdate,
 )
+from nefia.base.errors import NefiaError
 from nefia.cli.framework import Group, Setup, given, pass_setup
-from nefia.cli.options import changing, reading_state
-from nefia.cli.output import show, show_data, show_record, show_records
+from nefia.cli.options import changing, reading_state, timeout_option
+from nefia.cli.output import show, show_data, show_error, show_record, show_records
 from nefia.cli.paging import show_list
 
 
 @click.group(cls=Group)
 def session() -> None:
-    """Manage SSH session records, which survive a failover.
+    """Run commands in SSH sessions, which survive a failover.
 
     A session's id may be shortened to a unique prefix of at least 8 digits.
     """
@@ -51,10 +52,12 @@ labels_option = click.option(
 
 @session.command("open")
 @click.option("--host", required=True, help="The host that the session is on.")
-@click.option("--root", help="The session's root directory on that host.")
+@click.option(
+    "--root", help="The directory in which the session begins, unless --cwd names another."
+)
 @click.option("--cwd", help="The session's working directory.")
-@click.option("--user", help="The user who is logged in.")
-@click.option("--shell", help="The session's shell.")
+@click.option("--user", help="The user to log in as.")
+@click.option("--shell", help="The session's shell. By default, the user's login shell.")
 @labels_option
 @changing
 @pass_setup
@@ -62,6 +65,36 @@ def open_session(setup: Setup, /, **params: Any) -> None:
     """Open a session and print its id."""
     answer = setup.answer(SessionOpen(**given(params)))
     show(answer, answer.result.session.id)
+
+
+@session.command("exec")
+@click.argument("session_id", metavar="ID")
+@click.argument("command", metavar="-- COMMAND...", nargs=-1, required=True)
+@click.option(
+    "-F",
+    "--ssh-config",
+    type=click.Path(exists=True, dir_okay=False),
+    help="A configuration file for ssh, instead of ~/.ssh/config.",
+)
+@timeout_option
+@pass_setup
+def execute(
+    setup: Setup, /, session_id: str, command: tuple[str, ...], ssh_config: str | None
+) -> int:
+    """Run a command over SSH, in the directory where the session's last one ended.
+
+    A COMMAND of one argument is a line for the remote shell. Several arguments arrive unchanged.
+
+    The output and the exit code are the command's own. If ssh or nefia fails, the exit code is 255.
+    Stopping this command or ssh does not stop the remote command.
+    """
+    from nefia.cli.sessions.execution import EXIT_SSH_FAILED, run_in_session
+
+    try:
+        return run_in_session(setup, session_id, command, ssh_config)
+    except NefiaError as error:
+        show_error(error)
+        return EXIT_SSH_FAILED
 
 
 @session.command("show")

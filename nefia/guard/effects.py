@@ -57,9 +57,10 @@ class CallAction:
 
 @frozen
 class Terminate:
-    """Send SIGTERM to all processes of a run."""
+    """Send SIGTERM to all processes of a run, or only to those that the guard has started."""
 
     run: int
+    spares_children: bool = False
 
 
 @frozen

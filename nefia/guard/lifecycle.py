@@ -325,7 +325,7 @@ class Lifecycles:
                 raise AssertionError("a running service has no steps")
             case Phase.STOPPING:
                 service.is_terminated = True
-                self._out.add(Terminate(service.run))
+                self._out.add(Terminate(service.run, service.plan.stops_its_children))
                 self._out.census_soon()
             case Phase.FENCED | Phase.CLEANING:
                 self._out.census_soon()

@@ -354,6 +354,8 @@ class GuardLoop:
                 self._spawn(effect)
             case CallAction():
                 self._call_action(effect)
+            case Terminate(run, spares_children=True):
+                self._children.send_to_commands(signal.SIGTERM, run)
             case Terminate(run):
                 self._children.send(signal.SIGTERM, run)
             case Kill(run):

@@ -88,6 +88,8 @@ class Plan:
     """Steps of the start that wait for the daemon's `Finish`."""
     stop: tuple[Step, ...] = ()
     """Steps of a graceful stop. Then all processes get SIGTERM, and SIGKILL at the deadline."""
+    stops_its_children: bool = False
+    """If true, only `main` gets that SIGTERM. SIGKILL still goes to all processes."""
     silence: Callable[[], None] = _nothing
     """Does the part of `fence` that needs no lock, and is called just before it."""
     fence: Callable[[], None] = _nothing

@@ -2,13 +2,17 @@
 
 import functools
 import json
+import math
 import signal
 import subprocess
 import sys
+import threading
 
 import pytest
 
 import nefia
+from nefia.admin import task_text, worker
+from nefia.state import limits
 from tests.cli.fake_daemon import TASK, FakeDaemon
 from tests.manual.pages import program
 from tests.waiting import until
@@ -63,12 +67,12 @@ def test_a_function_that_would_not_run_is_refused(client, do):
 @pytest.mark.parametrize("do", [*DEFERRING, Awaitable])
 def test_work_that_a_wrapper_has_deferred_is_not_acknowledged(client, tmp_path, do):
     def wrapper(task, lease):
-        worker.stop()
+        one.stop()
         return do(task, lease)
 
-    worker = nefia.Worker(client, "mail", wrapper)
+    one = nefia.Worker(client, "mail", wrapper)
     with FakeDaemon(tmp_path, **USUAL) as daemon, pytest.raises(nefia.InvalidArgument):
-        worker.run()
+        one.run()
     [failure] = sent(daemon, "queue_fail")
     assert "would never run" in failure.error
     assert sent(daemon, "queue_ack") == []
@@ -89,3 +93,103 @@ def test_the_guides_async_program(client, tmp_path):
         finally:
             process.kill()
     assert json.loads(acks[0].result.text) == {"squared": 49}
+
+
+def work_once(client, tmp_path, do, answers=(), **options):
+    """Return the daemon of a worker that is stopped during its first task."""
+
+    def stop_and_do(task, lease):
+        one.stop()
+        return do(lease, daemon)
+
+    one = nefia.Worker(client, "mail", stop_and_do, **options)
+    with FakeDaemon(tmp_path, **USUAL | dict(answers)) as daemon:
+        one.run()
+    return daemon
+
+
+def test_an_idle_worker_stops_without_waiting_for_its_claim(client, tmp_path, monkeypatch):
+    monkeypatch.setattr(worker, "WAIT_SECONDS", 3600)
+    one = nefia.Worker(client, "mail", print)
+    thread = threading.Thread(target=one.run, daemon=True)
+    with FakeDaemon(tmp_path, queue_claim=None) as daemon:
+        thread.start()
+        until(lambda: daemon.requests, "it waits for a task")
+        one.stop()
+        until(lambda: not thread.is_alive(), "it has stopped")
+    assert len(daemon.requests) == 1
+
+
+class TestTheTimeLimit:
+    def test_fails_the_attempt_while_the_work_still_hangs(self, client, tmp_path):
+        held = []
+
+        def do(lease, daemon):
+            until(lambda: sent(daemon, "queue_fail"), "the attempt has failed")
+            held.append(lease.held)
+            return "too late"
+
+        daemon = work_once(client, tmp_path, do, time_limit=0.05)
+        [failure] = sent(daemon, "queue_fail")
+        assert failure.error == "the attempt has exceeded its time limit of 50ms"
+        assert (held, sent(daemon, "queue_ack")) == ([False], [])
+
+    def test_leaves_quick_work_alone(self, client, tmp_path):
+        daemon = work_once(client, tmp_path, lambda *_: 1, time_limit=3600)
+        assert (len(sent(daemon, "queue_ack")), sent(daemon, "queue_fail")) == (1, [])
+
+    @pytest.mark.parametrize("seconds", [0, -1, math.nan, math.inf, "5s"])
+    def test_must_be_a_positive_number(self, client, seconds):
+        with pytest.raises(nefia.InvalidArgument, match="time_limit"):
+            nefia.Worker(client, "mail", print, time_limit=seconds)
+
+
+class TestNothingIsLostSilently:
+    def error_of(self, client, tmp_path, do, answers=()):
+        return sent(work_once(client, tmp_path, do, answers), "queue_fail")[-1].error
+
+    def test_an_error_has_its_file_its_notes_and_its_cause(self, client, tmp_path):
+        def do(lease, daemon):
+            try:
+                (tmp_path / "missing.csv").read_text()
+            except OSError as cause:
+                error = ValueError("no report")
+                error.add_note("for customer 7")
+                raise error from cause
+
+        error = self.error_of(client, tmp_path, do)
+        assert error.startswith("ValueError('no report')\nfor customer 7\ncaused by FileNotFound")
+        assert "missing.csv" in error
+
+    def test_a_long_error_keeps_both_ends_and_says_what_it_lacks(self, client, tmp_path):
+        def do(lease, daemon):
+            raise ValueError("first" + "é" * 50_000 + "last")
+
+        error = self.error_of(client, tmp_path, do)
+        head, _, rest = error.partition(" [")
+        count, _, tail = rest.partition(" bytes are left out] ")
+        assert (head[:17], tail[-6:]) == ("ValueError('first", "last')")
+        assert len((head + tail).encode()) + int(count) == 100_023
+        assert len(error.encode()) <= task_text.MAX_ERROR_BYTES == limits.MAX_ERROR_BYTES
+
+    def test_an_error_that_does_not_fit_still_fails_the_attempt(self, client, tmp_path):
+        def fail(request):
+            return nefia.Overloaded("full") if len(request.params.error) > 200 else ANSWER
+
+        def do(lease, daemon):
+            raise ValueError("e" * 1000)
+
+        daemon = work_once(client, tmp_path, do, {"queue_fail": fail}, lease=0.5)
+        assert sent(daemon, "queue_fail")[-1].error == worker.ERROR_DROPPED
+
+    def test_a_result_that_is_not_json_is_stored_whole(self, client, tmp_path, caplog):
+        result = {"rows": list(range(100)), "a": 1, "b": 2, "c": 3, "d": [[[[[[[{4}]]]]]]]}
+        [ack] = sent(work_once(client, tmp_path, lambda *_: result), "queue_ack")
+        assert json.loads(ack.result.text) == repr(result)
+        assert "stored as text" in caplog.text
+
+    @pytest.mark.parametrize("result", ["\0" * 300_000, "\ud800" * 300_000, 10**5000], ids=type)
+    def test_the_text_of_any_result_fits(self, result):
+        text = task_text.result_text(result)
+        assert len(json.dumps(text)) <= limits.MAX_RESULT_BYTES
+        assert "left out" in text or "cannot be shown" in text

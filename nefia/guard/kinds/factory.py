@@ -6,11 +6,14 @@ No other part of the guard tells the kinds apart.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from itertools import pairwise
+from os.path import basename
 from typing import Any, assert_never
 
 import msgspec
 from attrs import evolve, fields, frozen
 
+from nefia.base.text import format_duration
 from nefia.config import ServiceConfig
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.reactor import ReactorConfig
@@ -22,7 +25,7 @@ from nefia.config.schema.services import (
     WireguardConfig,
 )
 from nefia.config.schema.systemd import SystemdConfig
-from nefia.guard import REASON
+from nefia.guard import REASON, STOP_TIMEOUT
 from nefia.guard.ipc import GuardMessageMalformed, HubFacts, Section, Start
 from nefia.guard.kinds import systemd, wireguard
 from nefia.guard.kinds.virtual_ip import service as virtual_ip
@@ -47,7 +50,7 @@ def kind_of(config: ServiceConfig) -> GuardKind:
     """Return the declaration of a service's kind."""
     match config:
         case CommandConfig():
-            return GuardKind(plan=lambda start: Plan(main=config.run, account=start.account))
+            return GuardKind(plan=lambda start: _command_plan(config, start))
         case HookConfig():
             hook = Plan(start=_runs(config.on_promote), after=_runs(config.on_demote))
             return GuardKind(plan=lambda start: evolve(hook, account=start.account))
@@ -78,6 +81,21 @@ def kind_of(config: ServiceConfig) -> GuardKind:
             assert_never(config)
 
 
+def _command_plan(config: CommandConfig, start: Start) -> Plan:
+    plan = Plan(main=config.run, account=start.account)
+    if not _is_queue_worker(config.run):
+        return plan
+    # SIGTERM for the worker's commands would make a switchover repeat each of them.
+    environment = {STOP_TIMEOUT: format_duration(config.stop_timeout)}
+    return evolve(plan, stops_its_children=True, environment=environment)
+
+
+def _is_queue_worker(argv: tuple[str, ...]) -> bool:
+    """Return whether this is `nefia queue work` itself. A wrapper may not pass SIGTERM on."""
+    is_nefia = basename(argv[0]) == "nefia" or argv[1:3] == ("-m", "nefia")
+    return is_nefia and ("queue", "work") in pairwise(argv)
+
+
 def plan_of(config: ServiceConfig, start: Start) -> Plan:
     """Return the plan that runs a service. Raises OSError."""
     return _with_env(kind_of(config).plan(start), config)
@@ -89,7 +107,9 @@ def removal_of(config: ServiceConfig) -> Plan:
 
 
 def _with_env(plan: Plan, config: ServiceConfig) -> Plan:
-    return evolve(plan, environment=dict(config.env)) if kind_of(config).commands_get_env else plan
+    if not kind_of(config).commands_get_env:
+        return plan
+    return evolve(plan, environment={**plan.environment, **dict(config.env)})
 
 
 def with_abandoned(services: Sequence[ServiceConfig]) -> list[ServiceConfig]:

@@ -25,6 +25,7 @@ from attrs import define, field
 from nefia.base.accounts import become
 from nefia.base.program_output import MAX_OUTPUT_BYTES, Mask
 from nefia.config.schema.service_base import SET_BY_NEFIA
+from nefia.guard import STOP_TIMEOUT
 from nefia.guard.commands import environment_for
 from nefia.guard.effects import Spawn
 from nefia.guard.ipc import LOCK_NAME
@@ -64,7 +65,8 @@ class Child:
     @cached_property
     def mask(self) -> Mask:
         """Masks the service's `env` in the output."""
-        return Mask(each for each in self.spawn.environment.items() if each[0] not in SET_BY_NEFIA)
+        ours = {*SET_BY_NEFIA, STOP_TIMEOUT}
+        return Mask(each for each in self.spawn.environment.items() if each[0] not in ours)
 
     def read_output(self) -> bytes | None:
         """Return the available output: None if there is none yet, and empty at the end."""
@@ -177,6 +179,12 @@ class Children:
         outside = {process.pid for process in self._of_run(run)}
         for pid in outside.union(self._groups.members(run) if self._groups else ()):
             _signal(pid, number)
+
+    def send_to_commands(self, number: signal.Signals, run: int) -> None:
+        """Send a signal to the commands that the guard has started, but not to their children."""
+        for pid, child in self.by_pid.items():
+            if child.spawn.run == run:
+                _signal(pid, number)
 
     def kill(self, run: int) -> None:
         # /proc comes first here and below: a new command moves from there into its cgroup.
@@ -356,7 +364,7 @@ def _execute(
     """Prepare the forked child and execute the command. A failure is written to its output."""
     try:
         os.setsid()
-        death_signal.arm()
+        death_signal.arm(os.getpid())
         if cgroup is not None:
             with suppress(OSError):  # Then it is found in /proc.
                 cgroups.join(cgroup)

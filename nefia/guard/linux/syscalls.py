@@ -169,10 +169,10 @@ class GroupDeathSignal:
     def __init__(self) -> None:
         self._ends = os.pipe()
 
-    def arm(self) -> None:
-        """Call this in the child once it leads a group, and before it drops its privileges."""
+    def arm(self, group: int) -> None:
+        """Call this once the child leads `group`, with the privileges to kill that group."""
         for end in self._ends:
-            signal_on_close(end, -os.getpid(), signal.SIGKILL)
+            signal_on_close(end, -group, signal.SIGKILL)
 
     def close(self) -> None:
         """Close the pipe, which kills all processes that are still in the group."""

@@ -1,0 +1,1 @@
+"""The parts of `nefia session exec`."""

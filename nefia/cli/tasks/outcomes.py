@@ -1,0 +1,145 @@
+"""`nefia queue push --wait`: follows tasks until they have finished, and prints their results.
+
+It polls, because that works on any node, through failovers, and over the workers' socket.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Iterator, Sequence
+
+from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS, Answer
+from nefia.admin.typed_client import TRANSIENT
+from nefia.api.queue import OneTask, QueueGet, Task
+from nefia.base.errors import EXIT_FAILED, NefiaError, NotFound, OutcomeUnknown, Overloaded
+from nefia.base.text import listed
+from nefia.cli.framework import Setup
+from nefia.cli.output import is_data, json_line, line, note, show_data
+from nefia.cli.tasks.result import CommandResult
+
+FIRST_PAUSE_SECONDS = 0.05
+MAX_PAUSE_SECONDS = 1.0
+PAUSE_SECONDS_PER_TASK = 0.005
+"""Keeps a large batch from taking much of the leader's time."""
+MIN_ANSWER_SECONDS = 1.0
+"""How long a read may take even if the timeout is nearly over."""
+
+
+def show_outcome(setup: Setup, task_id: str, began: float) -> int:
+    """Wait for one task, print its result, and return the exit code."""
+    [answer] = _Follower(setup, [task_id], began).finished()
+    _show(answer.result.task, prefix="")
+    show_data(answer)
+    return 0 if _has_succeeded(answer.result.task) else EXIT_FAILED
+
+
+def show_outcomes(setup: Setup, ids: Sequence[str], began: float) -> int:
+    """Print each result as it comes, with the task's host or id before each line."""
+    answers = {}
+    failed = []
+    for answer in _Follower(setup, ids, began).finished():
+        task = answer.result.task
+        answers[task.id] = answer.json["task"]
+        _show(task, prefix=f"{task.host or task.id}: ")
+        if not _has_succeeded(task):
+            failed.append(task.host or task.id)
+    show_data({"tasks": [answers[each] for each in ids]})
+    if failed:
+        note(f"{len(failed)} of {len(answers)} tasks did not succeed: {listed(failed)}.")
+    return EXIT_FAILED if failed else 0
+
+
+def _has_succeeded(task: Task) -> bool:
+    result = CommandResult.in_task(task)
+    return task.state == "done" and (result is None or result.exit_code == 0)
+
+
+def _show(task: Task, prefix: str) -> None:
+    if task.state != "done":
+        cause = f": {task.error.rstrip()}" if task.error else "."
+        note(f"{_name(task)} is {task.state}{cause}")
+        return
+    if is_data():
+        return
+    result = CommandResult.in_task(task)
+    if result is None:
+        line(prefix + json_line(task.result), flush=True)
+        return
+    if result.omitted_bytes:
+        note(f"{_name(task)}: the first {result.omitted_bytes} bytes of output are left out.")
+    for text in result.output.removesuffix("\n").split("\n") if result.output else ():
+        line(prefix + text.removesuffix("\r"), flush=True)
+    if result.exit_code:
+        note(f"{_name(task)} has ended with exit code {result.exit_code}.")
+
+
+def _name(task: Task) -> str:
+    return f"Task {task.id} for {task.host}" if task.host else f"Task {task.id}"
+
+
+class _Follower:
+    """Follows some tasks, until `--timeout` after `began` or else for as long as they take."""
+
+    def __init__(self, setup: Setup, ids: Sequence[str], began: float) -> None:
+        self._setup = setup
+        self._deadline = began + (setup.timeout or math.inf)
+        self._unfinished = dict.fromkeys(ids, 0)
+        """For each task, the last attempt whose failure was shown."""
+        self._is_cut_off = False
+
+    def finished(self) -> Iterator[Answer[OneTask]]:
+        """Yield each task once it has finished. Every error says that the tasks were pushed."""
+        pause = FIRST_PAUSE_SECONDS
+        try:
+            while True:
+                yield from self._look()
+                if not self._unfinished:
+                    return
+                remaining = self._deadline - time.monotonic()
+                if remaining <= 0:
+                    raise OutcomeUnknown("the timeout is over", hint=self._how_to_go_on())
+                time.sleep(min(pause + PAUSE_SECONDS_PER_TASK * len(self._unfinished), remaining))
+                pause = min(2 * pause, MAX_PAUSE_SECONDS)
+        except NefiaError as error:
+            error.changed = True
+            if isinstance(error, NotFound):
+                error.hint = "the task was pushed, but removed before its result could be read"
+            raise
+        except KeyboardInterrupt:
+            note(f"\nInterrupted. {self._how_to_go_on()}.")
+            raise
+
+    def _look(self) -> Iterator[Answer[OneTask]]:
+        for task_id in list(self._unfinished):
+            remaining = max(self._deadline - time.monotonic(), MIN_ANSWER_SECONDS)
+            timeout = min(remaining, DEFAULT_TIMEOUT_SECONDS)
+            try:
+                answer = self._setup.answer(QueueGet(task_id), timeout=timeout)
+            except (*TRANSIENT, Overloaded) as error:
+                if not self._is_cut_off:
+                    note(f"Still waiting, after {error.code}: {error.message}")
+                self._is_cut_off = True
+                return
+            self._is_cut_off = False
+            task = answer.result.task
+            if task.finished_at is not None:
+                del self._unfinished[task_id]
+                yield answer
+            elif task.state == "pending" and task.error:
+                self._show_failed_attempt(task)
+
+    def _show_failed_attempt(self, task: Task) -> None:
+        """Say why the wait goes on, since the next attempt can be minutes away."""
+        if self._unfinished[task.id] != task.attempt:
+            self._unfinished[task.id] = task.attempt
+            note(
+                f"{_name(task)} has failed in attempt {task.attempt} of {task.max_attempts}, and "
+                f"is retried from {task.run_at}: {task.error.rstrip()}"
+            )
+
+    def _how_to_go_on(self) -> str:
+        return (
+            f"These tasks stay in the queue: {listed(list(self._unfinished))}. Use "
+            "`nefia queue show ID` or `nefia queue cancel ID`"
+        )

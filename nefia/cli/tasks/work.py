@@ -1,0 +1,141 @@
+"""`nefia queue work`: its options. `pool` runs the workers, and `task_command` each task."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import socket
+from typing import Any
+
+import click
+
+from nefia.base.errors import InvalidArgument
+from nefia.cli.completion import queue_names
+from nefia.cli.framework import NefiaCommand, Setup, pass_setup
+from nefia.cli.options import duration, streaming
+from nefia.guard import STOP_TIMEOUT
+
+MAX_CONCURRENCY = 64
+"""Each worker keeps a connection to the daemon, which limits their number."""
+MAX_EXIT_CODE = 255
+
+
+def _exit_codes(
+    context: click.Context, parameter: click.Parameter, text: str | None
+) -> frozenset[int] | None:
+    if text is None:
+        return None
+    valid = {str(code): code for code in range(1, MAX_EXIT_CODE + 1)}
+    try:
+        return frozenset(valid[word.strip()] for word in text.split(","))
+    except KeyError:
+        raise click.BadParameter("write exit codes from 1 to 255, such as 75,255") from None
+
+
+@click.command(cls=NefiaCommand)
+@click.argument("command", metavar="-- COMMAND...", nargs=-1, required=True)
+@click.option("--queue", required=True, shell_complete=queue_names, help="The queue to work on.")
+@click.option("--host", default="", help="Only tasks for this host.")
+@click.option(
+    "--or-no-host",
+    is_flag=True,
+    help="With --host, also take tasks that have no host. Alone, take only those.",
+)
+@click.option("--worker", help="The worker's name. By default, this host and this pid.")
+@click.option(
+    "--concurrency",
+    type=click.IntRange(1, MAX_CONCURRENCY),
+    default=1,
+    metavar="N",
+    help="How many commands run at once. By default, 1.",
+)
+@click.option(
+    "--time-limit",
+    default="1h",
+    metavar="DURATION",
+    callback=duration,
+    help="Stop a command after this long, and fail the attempt. By default, 1h; 0 is no limit.",
+)
+@click.option("--raw", is_flag=True, help="Pass a payload that is a string as text, not as JSON.")
+@click.option(
+    "--retry-on",
+    metavar="CODE,...",
+    callback=_exit_codes,
+    help="Only these exit codes fail the attempt, and any other is the task's result. By "
+    "default, all but 0 fail it.",
+)
+@click.option(
+    "--retry-after",
+    metavar="DURATION",
+    callback=duration,
+    help="The delay after a failed attempt. By default, 10s at first, then minutes.",
+)
+@click.option(
+    "--mask",
+    "masked",
+    multiple=True,
+    metavar="NAME",
+    help="Also keep this environment variable's value out of the stored output.",
+)
+@click.option(
+    "--lease",
+    default="30s",
+    metavar="DURATION",
+    callback=duration,
+    help="How long a task waits for another worker if this one dies. By default, 30s.",
+)
+@click.option(
+    "--stop-timeout",
+    default="10s",
+    envvar=STOP_TIMEOUT,
+    metavar="DURATION",
+    callback=duration,
+    help="Exit within this time after SIGTERM. By default, the service's stop_timeout, or 10s.",
+)
+@streaming
+@pass_setup
+def work(setup: Setup, /, command: tuple[str, ...], **options: Any) -> None:
+    """Run a command for each task of a queue.
+
+    The command gets the payload on stdin, and NEFIA_TASK_ID, NEFIA_TASK_HOST, NEFIA_TASK_QUEUE,
+    NEFIA_TASK_KEY, NEFIA_ATTEMPT and NEFIA_TOKEN in its environment. No shell is involved. Its exit
+    code and the end of its output are stored in the task.
+
+    On SIGTERM or Ctrl-C, running commands may finish. The others are stopped and their tasks
+    returned, before --stop-timeout is over or at a second signal.
+    """
+    from nefia.admin.typed_client import Client
+    from nefia.admin.worker import Worker
+    from nefia.cli.tasks.pool import Pool
+    from nefia.cli.tasks.task_command import TaskCommand, mask_for
+
+    if not options["queue"]:  # The cause is often an unset shell variable.
+        raise click.UsageError("--queue must not be empty.")
+    if shutil.which(command[0]) is None:
+        raise InvalidArgument(
+            f'"{command[0]}" is not a program that this user can run',
+            hint="give the program and each argument as a word of its own, or use sh -c",
+        )
+    task_command = TaskCommand(
+        argv=command,
+        mask=mask_for(os.environ, options["masked"]),
+        is_raw=options["raw"],
+        time_limit=options["time_limit"] or None,
+        lease_seconds=options["lease"],
+        retry_on=options["retry_on"],
+        retry_after=options["retry_after"],
+    )
+    client = Client(setup.socket_path())
+    workers = [
+        Worker(
+            client,
+            options["queue"],
+            task_command.run,
+            name=options["worker"] or f"{socket.gethostname()}:{os.getpid()}",
+            host=options["host"],
+            or_no_host=options["or_no_host"],
+            lease=options["lease"],
+        )
+        for _ in range(options["concurrency"])
+    ]
+    Pool(workers, task_command, options["stop_timeout"]).run(client.socket)

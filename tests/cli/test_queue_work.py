@@ -1,0 +1,132 @@
+"""One task of `nefia queue work`. tests/end_to_end/test_queue_work.py runs the whole command."""
+
+import json
+import os
+import threading
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+import nefia
+from nefia.admin.worker import AttemptFailed
+from nefia.cli.tasks import task_command
+from nefia.cli.tasks.task_command import MAX_OUTPUT_BYTES, TaskCommand, mask_for
+from tests.cli.fake_daemon import TASK, FakeDaemon, run
+from tests.waiting import until
+
+HELD = SimpleNamespace(held=True)
+
+
+def command(script, **settings):
+    usual = dict.fromkeys(("time_limit", "retry_on", "retry_after"))
+    usual |= {"mask": mask_for(os.environ, ()), "is_raw": False, "lease_seconds": 1}
+    return TaskCommand(**{"argv": ("sh", "-c", script)} | usual | settings)
+
+
+def task(**fields):
+    return nefia.Task.from_json(TASK | fields)
+
+
+def failure_of(failing, lease=HELD):
+    with pytest.raises(AttemptFailed) as raised:
+        failing.run(task(), lease)
+    return raised.value
+
+
+def test_the_task_arrives_as_data():
+    script = 'cat; echo "$NEFIA_TASK_ID $NEFIA_TASK_HOST $NEFIA_TOKEN $NEFIA_ATTEMPT" >&2'
+    result = command(script).run(task(host="$(exit 1)", payload="é `x`"), HELD)
+    assert result == {"exit_code": 0, "output": '"é `x`"\n12 $(exit 1) 7 1\n', "omitted_bytes": 0}
+
+
+@pytest.mark.parametrize(
+    ("payload", "text"), [("df -h", "df -h"), ("", ""), ([1], "[1]\n"), (None, "null\n")]
+)
+def test_a_raw_string_has_no_quotes(payload, text):
+    assert command("cat", is_raw=True).run(task(payload=payload), HELD)["output"] == text
+
+
+def test_the_end_of_the_output_is_kept_and_masked(monkeypatch):
+    monkeypatch.setenv("API_TOKEN", "correct-horse")
+    script = 'head -c 100000 /dev/zero; printf " $API_TOKEN."'
+    result = command(script).run(task(payload="x" * 200_000), HELD)
+    assert result["output"].endswith("\0 ***.")
+    assert result["omitted_bytes"] == 100_015 - MAX_OUTPUT_BYTES
+    error = failure_of(command(f"{script}; exit 3")).error
+    assert error.startswith(f"exit code 3\n[{result['omitted_bytes']} bytes are left out]\n")
+    assert error.endswith("\0 ***.")
+
+
+def test_a_service_masks_all_of_its_env_and_a_shell_only_what_is_named(monkeypatch):
+    monkeypatch.setenv("PATH", "/usr/local/bin")
+    environment = {"PATH": "/usr/local/bin", "DSN": "postgres://secret"}
+    text = "/usr/local/bin postgres://secret"
+    assert mask_for(environment, ()).output(text) == text
+    assert mask_for(environment, ["DSN"]).output(text) == "/usr/local/bin ***"
+    in_service = environment | {"NEFIA_SERVICE_RUN": "1"}
+    assert mask_for(in_service, ()).output(text) == "/usr/local/bin ***"
+
+
+def test_only_the_named_exit_codes_and_signals_fail_the_attempt():
+    settings = {"retry_on": frozenset({255}), "retry_after": 5}
+    assert command("exit 3", **settings).run(task(), HELD)["exit_code"] == 3
+    failure = failure_of(command("exit 255", **settings))
+    assert (failure.error, failure.retry_after) == ("exit code 255", 5)
+    assert failure_of(command("kill -9 $$", **settings)).error == "killed by SIGKILL"
+
+
+def test_a_program_that_has_vanished_fails_the_attempt():
+    assert "cannot be run" in failure_of(command("", argv=("/gone",))).error
+
+
+def test_the_time_limit_fails_a_command_that_then_exits_with_0():
+    script = "trap 'echo bye; exit 0' TERM; sleep 1000 & wait"
+    error = failure_of(command(script, time_limit=0.2)).error
+    assert error.startswith("stopped at the time limit of 200ms")
+
+
+@pytest.mark.parametrize("cause", ["the lease was lost", "the worker was stopped"])
+def test_a_stubborn_command_is_killed_with_its_children(tmp_path, monkeypatch, cause):
+    monkeypatch.setattr(task_command, "SHUTDOWN_GRACE_SECONDS", 0.01)
+    child = tmp_path / "child"
+    child.touch()
+    stubborn = command(f"trap '' TERM; sleep 1000 & echo $! >{child}; wait", retry_after=60)
+    lease = SimpleNamespace(held=True)
+
+    def interrupt():
+        until(child.read_text, "the command runs")
+        if "lease" in cause:
+            lease.held = False
+        else:
+            stubborn.stop_all()
+
+    threading.Thread(target=interrupt).start()
+    failure = failure_of(stubborn, lease)
+    assert (failure.error, failure.retry_after) == (f"stopped, since {cause}", 0)
+    directory = Path(f"/proc/{child.read_text().strip()}/cwd")
+    until(lambda: not os.path.exists(directory), "its child is gone")
+
+
+def test_a_permanent_error_ends_the_worker_after_its_tasks(tmp_path):
+    claims = [nefia.Permission("not this queue"), {"task": TASK}]
+    answers = {"queue_extend": {"task": TASK}, "queue_ack": {"task": TASK}}
+    with FakeDaemon(tmp_path, queue_claim=lambda request: claims.pop(), **answers) as daemon:
+        result = run("queue", "work", "--queue", "q", "-o", "json", "--", "echo", "-n", "hi")
+    assert (result.exit_code, json.loads(result.stdout)["exit_code"]) == (6, 0)
+    [ack] = [each.params for each in daemon.requests if each.action == "queue_ack"]
+    assert json.loads(ack.result.text)["output"] == "hi"
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        "--queue q -- no-such-program",
+        "--queue= -- true",
+        "--queue q --retry-on 0 -- true",
+        "--queue q --mask NO_SUCH_VARIABLE -- true",
+        "--queue q",
+    ],
+)
+def test_mistakes_claim_nothing(words):
+    assert run("queue", "work", *words.split()).exit_code == 2

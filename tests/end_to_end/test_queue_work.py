@@ -1,0 +1,123 @@
+"""`nefia queue work` as a process, on real daemons: its signals, its lease, and a switchover."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+from contextlib import contextmanager
+
+import pytest
+
+from tests.end_to_end.cluster import PATIENT, all_tasks, new_cluster
+from tests.waiting import until
+
+pytestmark = pytest.mark.end_to_end
+
+GATED = (
+    'echo $$ >>"$0/$NEFIA_TASK_ID.pid"; until [ -e "$0/$NEFIA_TASK_ID.go" ]; do sleep 0.05; done'
+)
+"""A command that records each of its starts, and ends when the test says so."""
+
+
+@pytest.fixture
+def daemon(tmp_path):
+    with new_cluster(tmp_path, 1, raft=PATIENT) as cluster:
+        yield cluster.form().wait_leader()
+
+
+@contextmanager
+def working(daemon, directory, *options):
+    argv = daemon.argv("queue", "work", "--queue=q", *options, "--", "sh", "-c", GATED, directory)
+    with subprocess.Popen(argv) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def push(daemon):
+    return daemon.call("queue_push", queue="q", payload=None)["task"]["id"]
+
+
+def starts(directory, task_id):
+    path = directory / f"{task_id}.pid"
+    return path.read_text().split() if path.exists() else []
+
+
+def begun(daemon, directory):
+    """Push a task, and return its id once its command runs."""
+    task_id = push(daemon)
+    until(lambda: starts(directory, task_id), "the command runs")
+    return task_id
+
+
+def is_gone(directory, task_id):
+    return not os.path.exists(f"/proc/{starts(directory, task_id)[0]}/cwd")
+
+
+def states(daemon):
+    return [(task["state"], task["attempt"]) for task in all_tasks(daemon)]
+
+
+def test_on_sigterm_it_finishes_or_returns_its_tasks_and_takes_no_more(daemon, tmp_path):
+    with working(daemon, tmp_path, "--concurrency=3", "--stop-timeout=4s") as worker:
+        quick = begun(daemon, tmp_path)
+        slow = begun(daemon, tmp_path)
+        worker.terminate()
+        (tmp_path / f"{quick}.go").touch()
+        until(lambda: states(daemon)[0] == ("done", 1), "the quick task is done")
+        push(daemon)
+        assert worker.wait(30) == 0
+    until(lambda: states(daemon)[2] == ("pending", 0), "the late task has lost no attempt")
+    assert states(daemon)[1] == ("pending", 1)
+    assert daemon.call("queue_stats")["queues"]["q"]["ready"] == 2
+    assert is_gone(tmp_path, slow)
+
+
+def test_a_second_signal_returns_the_tasks_at_once(daemon, tmp_path):
+    with working(daemon, tmp_path, "--stop-timeout=1h") as worker:
+        begun(daemon, tmp_path)
+        worker.send_signal(signal.SIGINT)
+        worker.terminate()
+        assert worker.wait(30) == 0
+    assert states(daemon) == [("pending", 1)]
+
+
+def test_its_commands_die_with_it(daemon, tmp_path):
+    with working(daemon, tmp_path) as worker:
+        task_id = begun(daemon, tmp_path)
+        worker.kill()
+        until(lambda: is_gone(tmp_path, task_id), "the command is gone")
+
+
+@pytest.mark.parametrize("fault", ["cancel", "outage"])
+def test_a_lost_lease_stops_the_command(daemon, tmp_path, fault):
+    with working(daemon, tmp_path, "--lease=2s") as worker:
+        task_id = begun(daemon, tmp_path)
+        if fault == "cancel":
+            daemon.call("queue_cancel", id=task_id)
+        else:
+            daemon.kill()
+        until(lambda: is_gone(tmp_path, task_id), "the command is gone")
+        assert worker.poll() is None
+
+
+def test_as_a_service_it_finishes_its_commands_in_a_switchover(tmp_path):
+    """The command outlasts the default of 10 s only if the worker knows its `stop_timeout`."""
+    script = 'echo $$ >>"$0/1.pid"; sleep 12; echo "$DSN in $HOME"'
+    run = [sys.executable, "-m", "nefia", "queue", "work", "--queue=q"]
+    with new_cluster(tmp_path, 2, raft=PATIENT) as cluster:
+        for node in cluster.daemons:
+            own = [*run, f"--state-dir={node.state_dir}", "--", "sh", "-c", script, str(tmp_path)]
+            service = {"name": "work", "kind": "command", "run": own, "stop_timeout": "1m"}
+            service["env"] = {"DSN": "postgres://secret"}
+            config = json.loads(node.config.read_text()) | {"services": [service]}
+            node.config.write_text(json.dumps(config))
+        leader = cluster.form().wait_leader()
+        task_id = begun(leader, tmp_path)
+        moved = leader.cli("cluster", "transfer-leader")
+        assert moved.returncode == 0, moved.stderr
+        task = cluster.wait_leader().call("queue_get", id=task_id)["task"]
+    assert (task["state"], len(starts(tmp_path, task_id))) == ("done", 1)
+    assert task["result"]["output"].startswith("*** in /")
