@@ -487,6 +487,16 @@ class AccessEnded(Happening, tag="access_ended"):
     service: str
 
 
+class ConnectionLogKept(Happening, tag="connection_log_kept"):
+    group, says = "tunnel", "the connection log keeps its entries for {retention}"
+    retention: str
+    """A duration, such as `30d`."""
+
+
+class ConnectionLogEnded(Happening, tag="connection_log_ended"):
+    group, says = "tunnel", "the connection log is switched off and deleted"
+
+
 class PeersImported(Happening, tag="peers_imported"):
     group, says = "tunnel", "{count} peers are imported into {service}: {names}"
     service: str

@@ -92,6 +92,12 @@ def format_duration(seconds: float) -> str:
     return "".join(parts)
 
 
+def format_days(seconds: float) -> str:
+    """Like `format_duration`, but write whole days as "30d", as the options for a hub take them."""
+    days, rest = divmod(seconds, 24 * 3600)
+    return format_duration(seconds) if rest else f"{days:.0f}d"
+
+
 def parse_size(text: str) -> int:
     """Return the bytes in text such as "64MiB" (a binary unit), "1.5GB" (decimal) or "512B".
 

@@ -15,6 +15,7 @@ from nefia.hub.access.enforcer import Enforcers
 from nefia.hub.access.member_ports import member_ports
 from nefia.hub.actions.acme import AcmeActions
 from nefia.hub.actions.audit import Audit
+from nefia.hub.actions.connection_log import ConnectionLogActions
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.grants import GrantActions
 from nefia.hub.actions.help_desk import HelpDesk
@@ -53,6 +54,7 @@ def owners(context: Context) -> list[object]:
         lookup,
         rules := RuleAdmin(hubs),
         Audit(gate, rules),
+        ConnectionLogActions(gate),
         RestoreActions(hubs),
         grants,
         PersonAdmin(gate),

@@ -17,6 +17,7 @@ from nefia.api.grants import INVITATION_PATH, LOGIN_PATH
 from nefia.base.errors import InvalidArgument, NefiaError, NewerFormat, Overloaded
 from nefia.portal import (
     audit,
+    connection_log,
     devices,
     downloads,
     grants,
@@ -71,6 +72,7 @@ ROUTES = (
     ("/person/suspend", signed(people.suspend), CHANGE),
     ("/person/resume", signed(people.resume), CHANGE),
     ("/person/remove", signed(people.remove), FORM),
+    ("/connections", signed(connection_log.connections), READ),
     ("/access", signed(audit.access), READ),
     ("/history", signed(audit.history), READ),
     ("/invitations/many", signed(invite_many.invite_many), FORM),

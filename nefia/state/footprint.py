@@ -17,6 +17,7 @@ from nefia.state.records import (
     ApplicationOutcome,
     Grant,
     Identity,
+    LoggedConnection,
     Outcome,
     PeerProfile,
     Person,
@@ -45,6 +46,7 @@ CLIENT_TEXT_BYTES = 96
 """One route, name server or search domain in a peer's profile."""
 GRANT_BYTES = 2048
 IDENTITY_BYTES = 1024
+LOGGED_CONNECTION_BYTES = 1536
 REQUEST_BYTES = 768
 ANSWERED_TASK_BYTES = 512
 """Each task in the remembered outcome of a request."""
@@ -115,6 +117,12 @@ def of_grant(grant: Grant) -> int:
 def of_person(person: Person) -> int:
     texts = person.name, person.group, person.claimed_group or ""
     return _of_identity(person.identity) + weighted(sum(map(of_text, texts)))
+
+
+def of_logged_connection(entry: LoggedConnection) -> int:
+    texts = entry.service, entry.endpoint, entry.name, entry.person_name, *entry.addresses
+    text_bytes = sum(map(of_text, texts))
+    return LOGGED_CONNECTION_BYTES + weighted(text_bytes) + _of_identity(entry.identity)
 
 
 def _of_identity(who: Identity | None) -> int:

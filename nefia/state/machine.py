@@ -60,6 +60,7 @@ from nefia.state.records import (
 from nefia.state.restore import Part, PendingRestore
 from nefia.state.sessions import Sessions
 from nefia.state.tables import DIGEST_BYTES, DIGEST_MODULUS, hash_sum
+from nefia.state.tunnels.connection_log import room_bytes
 from nefia.state.tunnels.passkeys import Passkeys
 from nefia.state.tunnels.peers import Tunnels, find_conflict
 from nefia.state.tunnels.people import People
@@ -198,7 +199,8 @@ class Machine:
             commands.SetKeyDisabled: self.tunnels.set_disabled,
             commands.StoreSecret: lambda command, _: store_secret(self.tunnels, command),
             commands.RecordFiles: self.tunnels.record_files,
-            commands.RecordSightings: self.tunnels.record_sightings,
+            commands.RecordSightings: self._record_sightings,
+            commands.SetLogRetention: self.tunnels.connection_log.set_retention,
             commands.AddGrant: people.add_grant,
             commands.RevokeGrants: self.tunnels.grants.revoke,
             commands.AddPeerByGrant: visitors.add,
@@ -308,6 +310,7 @@ class Machine:
             self._queue.expire(now),
             self._requests.expire(now),
             self.tunnels.grants.expire(now),
+            self.tunnels.connection_log.expire(now),
         )
         return all(ended)
 
@@ -330,6 +333,11 @@ class Machine:
     def retention(self) -> commands.SetRetention:
         """The retention settings in force."""
         return commands.SetRetention(self._queue.retention_ms, self._session_gc_ms)
+
+    def _record_sightings(self, command: commands.RecordSightings, now: int) -> Outcome:
+        outcome = self.tunnels.record_sightings(command, now)
+        self.tunnels.connection_log.shrink_to(room_bytes(self.budget.limit_bytes))
+        return outcome
 
     def _release_claim(self, command: commands.ReleaseClaim, now: int) -> Outcome:
         return self._queue.release(self._requests.withdraw(command), now)
@@ -453,7 +461,7 @@ class Machine:
 
         A result at or before `time_ms` means that something is overdue. The times are those of
         sessions and their periodic collection, task leases and delays, the retention of finished
-        tasks, request ids, tunnel peers, grants, and an abandoned restore.
+        tasks, request ids, tunnel peers, grants, the connection log, and an abandoned restore.
         """
         times = (
             self._sessions.next_expiry_ms(self.time_ms, self._session_gc_ms),
@@ -461,6 +469,7 @@ class Machine:
             self._requests.next_expiry_ms,
             self.tunnels.next_expiry_ms(self.time_ms),
             self.tunnels.grants.next_expiry_ms,
+            self.tunnels.connection_log.next_expiry_ms,
             self._pending_restore.end_ms if self._pending_restore else None,
         )
         return min((time for time in times if time is not None), default=None)

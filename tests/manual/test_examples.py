@@ -301,6 +301,11 @@ def tunnel_peers(reader: Reader, site: Site) -> None:
 
 
 @scenario
+def connection_log(reader: Reader, site: Site) -> None:
+    set_up_hub(site)
+
+
+@scenario
 def firewalls(reader: Reader, site: Site) -> None:
     set_up_hub(site)
     reader.follow()

@@ -150,6 +150,7 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.RevokeAccess("wg0", "staff", ("hub",), ("443/tcp",)),
     c.EndAccess("wg0"),
     c.RecordFiles((wire_records.ISSUED_FILE,)),
+    c.SetLogRetention(3_600_000),
     c.StoreSecret("acme/account", b"s"),
     c.ChangePerson(wire_records.IDENTITY, "Anna", "staff", 7, 2, ("group",), True, True, "1f"),
     c.VouchForPerson(wire_records.IDENTITY, "Anna", "staff", ("it",)),

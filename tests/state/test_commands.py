@@ -93,6 +93,7 @@ GOOD: list[Command] = [
     commands.RevokeGrants(""),
     commands.AddPeerByGrant(GRANT.hash, commands.AddTunnelPeerV4("wg0", "a", "A" * 43 + "=")),
     commands.ChangePeerByGrant(GRANT.hash, commands.SetKeyDisabled("A" * 43 + "=", True), (), True),
+    commands.SetLogRetention(3_600_000),
     commands.StoreSecret("a", b""),
     commands.ChangePerson(GRANT.holder, "Anna"),
     commands.VouchForPerson(GRANT.holder, "Anna", None),

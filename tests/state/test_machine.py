@@ -308,6 +308,7 @@ STRANGE: list[Command] = [
     commands.AddPeerByGrant(GRANT.hash, commands.AddTunnelPeerV4("wg0", NO_TEXT, NO_TEXT), HUGE),
     commands.ChangePeerByGrant(GRANT.hash, commands.SetKeyDisabled(NO_TEXT, True), (), False),
     commands.RecordFiles((IssuedFile(NO_TEXT, NO_TEXT, b""),)),
+    commands.SetLogRetention(HUGE),
     commands.StoreSecret(NO_TEXT, b"s"),
     commands.ChangePerson(GRANT.holder, NO_TEXT, NO_TEXT, HUGE, HUGE),
     commands.VouchForPerson(GRANT.holder, NO_TEXT, NO_TEXT),

@@ -18,6 +18,8 @@ from nefia.state.records import (
     GrantKind,
     Identity,
     IssuedFile,
+    LoggedConnection,
+    LogRetention,
     Memory,
     Outcome,
     Passkey,
@@ -127,6 +129,8 @@ RECORDS: tuple[Record, ...] = (
     PASSKEY,
     ACCESS,
     ISSUED_FILE,
+    LogRetention(3_600_000),
+    LoggedConnection("wg0", "A" * 43 + "=", 2, "192.0.2.7:1", 3, 4, 5, 6, "pc", ("10.8.0.2/32",)),
     SealedSecret("acme/account", b"\x04" * 17),
     Person("https://id", "7", "Anna", "guests", 9, 2, True, True, "staff"),
 )

@@ -10,6 +10,7 @@ docs/design/contributing.md says how to add a record or a field.
 """
 
 from nefia.state.records.cluster import *  # noqa: F403
+from nefia.state.records.connection_log import *  # noqa: F403
 from nefia.state.records.grants import *  # noqa: F403
 from nefia.state.records.issued_files import *  # noqa: F403
 from nefia.state.records.outcomes import *  # noqa: F403

@@ -36,6 +36,7 @@ from nefia.state.records import (
     Grant,
     Identity,
     IssuedFile,
+    LoggedConnection,
     Outcome,
     PeerProfile,
     PeerSighting,
@@ -51,6 +52,7 @@ from nefia.state.records import (
 from nefia.state.tables import KeyedTable
 from nefia.state.tunnels import group_sources
 from nefia.state.tunnels.access import Access
+from nefia.state.tunnels.connection_log import ConnectionLog, entry_for
 from nefia.state.tunnels.grants import Grants
 from nefia.state.tunnels.profiles import Profiles, changed_profile
 from nefia.state.tunnels.rule import person_of
@@ -123,6 +125,7 @@ class Tunnels:
         self.profiles = Profiles()
         self.grants = Grants()
         self.access = Access()
+        self.connection_log = ConnectionLog()
         self._expiries: SortedList[int] = SortedList()
         """Those of peers and of people."""
         self._indexes: defaultdict[str, _Index] = defaultdict(_Index)
@@ -134,6 +137,7 @@ class Tunnels:
             self.grants.table,
         ]
         named += self.profiles.table, self.profiles.defaults, self.access.table
+        named += self.connection_log.retentions, self.connection_log.table
         self._tables = {each.kind: each for each in named}
         """A table for each class of `TunnelRecord`, in the order of a snapshot."""
         for kind in KINDS.values():
@@ -145,6 +149,7 @@ class Tunnels:
             Grant: self.grants.put,
             Person: self.put_person,
             PeerProfile: self.profiles.put,
+            LoggedConnection: self.connection_log.put,
         }
         for record in records:
             indexed.get(type(record), self.of(type(record)).store)(record)
@@ -291,6 +296,7 @@ class Tunnels:
         if not _is_new(former):
             self.profiles.put(replace(self.profiles.of(service, old_key), public_key=key))
         self.profiles.retire(service, old_key, now)
+        self.connection_log.pass_on(service, old_key, key)
         self._put(TunnelPeer(service, old.name, old_key, (), is_removed=True))
         self._put(peer)
         return TunnelOutcome(peer, changed=True)
@@ -342,7 +348,7 @@ class Tunnels:
             table.store(file)
         return TimeOutcome()
 
-    def record_sightings(self, command: RecordSightings, _: int) -> Outcome:
+    def record_sightings(self, command: RecordSightings, now: int) -> Outcome:
         table, most = self.sightings, MAX_ALL_KEYS
         if refusal := _refusal(command):
             return refusal
@@ -352,9 +358,20 @@ class Tunnels:
             place = sighting.service, sighting.public_key
             if sighting.endpoint:
                 table.store(sighting)
+                self._log_sighting(sighting, now)
             elif place in table.records:
                 table.remove(place)
         return TimeOutcome()
+
+    def _log_sighting(self, sighting: PeerSighting, now: int) -> None:
+        if not self.connection_log.retention_ms:
+            return
+        place = sighting.service, sighting.public_key
+        identity = self.profiles.of(*place).identity
+        person = self.person(identity) if identity else None
+        self.connection_log.add(
+            entry_for(sighting, self.table.records.get(place), person, now), now
+        )
 
     def replaced_by(self, records: Iterable[TunnelRecord], level: int = 2, now: int = 0) -> Tunnels:
         """Return the state that results from restoring a snapshot with these records.
@@ -383,6 +400,7 @@ class Tunnels:
     def footprint_bytes(self) -> int:
         """What the peers count against the state limit, removed ones too."""
         beside_bytes = self.profiles.footprint_bytes + self.grants.footprint_bytes
+        beside_bytes += self.connection_log.footprint_bytes
         return self._networks * footprint.NETWORK_BYTES + self._people_bytes + beside_bytes
 
     def next_expiry_ms(self, now: int) -> int | None:

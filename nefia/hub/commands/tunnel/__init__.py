@@ -6,7 +6,7 @@ import click
 
 from nefia.cli.framework import Group
 from nefia.hub.commands import tunnel_init
-from nefia.hub.commands.tunnel import access, add, gateway, importing, invite, peers, settings
+from nefia.hub.commands.tunnel import access, add, gateway, importing, invite, log, peers, settings
 
 COMMANDS = (
     access.access,
@@ -17,6 +17,7 @@ COMMANDS = (
     invite.invitations,
     invite.invite,
     invite.uninvite,
+    log.log,
     peers.disable,
     peers.enable,
     peers.list_peers,

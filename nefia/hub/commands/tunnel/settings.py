@@ -9,7 +9,7 @@ from msgspec import to_builtins
 
 from nefia.api import tunnels as api
 from nefia.api.plain_settings import plain_settings
-from nefia.base.text import format_duration
+from nefia.base.text import format_days
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import changing, reading_state
 from nefia.cli.output import line, note, show, show_data, write_data
@@ -24,8 +24,6 @@ from nefia.hub.commands.tunnel.options import (
     settings,
 )
 from nefia.hub.commands.tunnel.requests import describe_hub, note_access, note_obstacles
-
-DAY_MS = 24 * 3600 * 1000
 
 
 @click.command("show", cls=NefiaCommand)
@@ -145,4 +143,4 @@ def _listed(hub: api.Hub, of: api.Defaults) -> dict[str, object]:
 def _period(ms: int | None) -> str:
     if not ms:
         return ""
-    return format_duration(ms / 1000) if ms % DAY_MS else f"{ms // DAY_MS}d"
+    return format_days(ms / 1000)

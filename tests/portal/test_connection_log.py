@@ -1,0 +1,107 @@
+"""An auditor's questions, through the actions and on the portal's page."""
+
+from datetime import UTC, datetime
+
+import pytest
+
+from nefia.base.errors import InvalidArgument, NotFound
+from nefia.hub.link.device import PeerStatus
+from nefia.hub.link.endpoints import EndpointRecorder
+from tests.grants.conftest import three  # noqa: F401
+from tests.grants.office import PRINTER, new_key, refused
+from tests.portal.web import *  # noqa: F403
+
+TUESDAY = int(datetime(2026, 3, 3, 9, tzinfo=UTC).timestamp())
+DAY = 24 * 3600
+
+
+async def hear(office, public_key, endpoint, handshake):
+    """Let the leader's hub find this handshake."""
+    leader = office.cluster.up[await office.cluster.new_leader()]
+    store = office.tunnels_of(leader.node)["wg0"].store
+    status = PeerStatus(
+        public_key=public_key,
+        endpoint=endpoint,
+        latest_handshake=handshake,
+        received_bytes=1,
+        sent_bytes=1,
+    )
+    await EndpointRecorder(store).update([status], {public_key, *store.sightings()}, 0)
+
+
+async def a_week(office):
+    """Anna's phone connects on Tuesday and on Thursday, and the printer on Wednesday."""
+    await office.ask("tunnel_log_keep", retention="720h")
+    anna = await office.sign_in("anna")
+    phone = await office.peer((await anna.add_device("phone"))["name"])
+    await hear(office, phone["public_key"], "203.0.113.9:1", TUESDAY)
+    await hear(office, PRINTER, "198.51.100.7:1", TUESDAY + DAY)
+    await hear(office, phone["public_key"], "[2001:db8::7]:1", TUESDAY + 2 * DAY)
+    return anna, phone
+
+
+async def origins(office, **filters):
+    return [entry["endpoint"] for entry in (await office.tunnel("log", **filters))["entries"]]
+
+
+async def test_the_log_answers_by_time_person_device_and_address(three):  # noqa: F811
+    office = three
+    _, phone = await a_week(office)
+    await office.fail_over()
+    await office.tunnel("rotate", name=phone["name"], public_key=new_key())
+    await office.tunnel("rename", name=phone["name"], new_name="mobile")
+
+    tuesday = {"since": "2026-03-03T00:00:00Z", "until": "2026-03-03T23:59:59Z"}
+    [entry] = (await office.tunnel("log", **tuesday))["entries"]
+    assert (entry["device"], entry["person_name"]) == (phone["name"], "Anna")
+    assert (entry["first_seen"], entry["is_ongoing"]) == ("2026-03-03T09:00:00Z", False)
+    assert entry["addresses"] == phone["allowed_ips"]
+
+    annas = ["[2001:db8::7]:1", "203.0.113.9:1"]
+    for filters in ({"person": "Anna"}, {"device": "mobile"}, {"device": phone["name"]}):
+        assert await origins(office, **filters) == annas
+    assert await origins(office, search="10.77.0.2") == ["198.51.100.7:1"]
+    assert await origins(office, search="2001:db8::7") == annas[:1]
+    assert await origins(office, search="10.77.0.") == []
+    assert await origins(office, service="wg1") == []
+    two_minutes_later = "2026-03-03T10:02:00+01:00"
+    assert await origins(office, since=two_minutes_later, until=two_minutes_later) == annas[1:]
+
+    first = await office.tunnel("log", limit=2)
+    assert await origins(office, cursor=first["cursor"]) == annas[1:]
+
+
+async def test_a_mistyped_question_is_no_proof_that_nobody_was_connected(office):
+    await a_week(office)
+    for filters in ({"device": "fone"}, {"person": "Ana"}):
+        with pytest.raises(NotFound):
+            await origins(office, **filters)
+    swapped = {"since": "2026-03-04T00:00:00Z", "until": "2026-03-03T00:00:00Z"}
+    for filters in (swapped, {"since": "2026-03-03"}, {"until": "Tuesday"}):
+        with pytest.raises(InvalidArgument):
+            await origins(office, **filters)
+
+
+async def test_the_history_has_the_switch_and_none_of_the_entries(office):
+    await a_week(office)
+    assert (await office.ask("tunnel_log_off"))["retention_ms"] is None
+    assert await origins(office) == []
+    history = str(await office.ask("history", limit=1000))
+    assert "keeps its entries for 30d" in history
+    assert "switched off and deleted" in history
+    assert "203.0.113.9" not in history
+
+
+async def test_only_administrators_see_the_page(web):
+    admin = await web.admin()
+    assert "Connections are not logged" in (await admin.open("/connections")).text
+    anna, _ = await a_week(web.office)
+    with refused("not_allowed"):
+        await anna("log")
+
+    page = await admin.open("/connections?from=2026-03-04&to=2026-03-04")
+    assert len(page.rows) == 1
+    assert "printer10.77.0.2 Nobody 198.51.100.7:1" in page.text
+    person = await admin.follow(await admin.open("/people"), "Anna")
+    assert len((await admin.follow(person, "When this person was connected")).rows) == 2
+    assert (await admin.open("/connections?from=Tuesday")).status == 400
