@@ -77,7 +77,6 @@ PURE_IMPORTS = {
             "functools.lru_cache",
             "hashlib",
             "heapq",
-            "immutables",
             "ipaddress",
             "json",
             "json.encoder",

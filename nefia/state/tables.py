@@ -18,12 +18,12 @@ from typing import Any, Generic, Protocol, TypeVar, cast
 
 import attrs
 import msgspec
-from immutables import Map
 from msgspec import Struct
 
 from nefia.base.errors import InvalidArgument
 from nefia.state.levels import packer
 from nefia.state.limits import MAX_ANSWER_BYTES, MAX_PAGE_RECORDS
+from nefia.state.persistent_map import PersistentMap
 from nefia.state.records import TunnelRecord
 
 K = TypeVar("K", bound=Hashable)
@@ -145,7 +145,7 @@ class Table(DigestedTable[K, R]):
 
     def __init__(self, records: Iterable[tuple[K, R]] = ()) -> None:
         super().__init__()
-        self.records: Map[K, R] = Map(records)
+        self.records = PersistentMap(records)
         self._sum = hash_sum(self.records.values())
 
     def get_many(self, keys: Iterable[K]) -> Iterable[R | None]:

@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from typing import Generic, Self, TypeAlias, TypeVar
 
 from attrs import evolve, field, frozen
-from immutables import Map
+from rpds import HashTrieMap
 
 from nefia.base.text import parse_duration
 from nefia.state.commands import DEFAULT_MAX_ATTEMPTS, DEFAULT_QUEUE
@@ -36,7 +36,7 @@ NOT_CONTENT = ("request_id", "forward", "consistency", "wait")
 Answer: TypeAlias = object
 """The model's form of an answer: an error code, or hashable values."""
 
-Requests: TypeAlias = Map[str, tuple[str, Answer]]
+Requests: TypeAlias = "HashTrieMap[str, tuple[str, Answer]]"
 """Maps each request id to the request's content and its answer."""
 
 
@@ -44,7 +44,7 @@ Requests: TypeAlias = Map[str, tuple[str, Answer]]
 class ModelState:
     """The part that all model states share: the requests that are deduplicated."""
 
-    requests: Requests = field(factory=Map)
+    requests: Requests = field(factory=HashTrieMap)
 
 
 S = TypeVar("S", bound=ModelState)
@@ -100,7 +100,7 @@ class _Model(Generic[S]):
             yield state, answer if first == content else "conflict"
             return
         for after, answer in self._perform(state, operation):
-            requests = after.requests.set(request, (content, answer))
+            requests = after.requests.insert(request, (content, answer))
             yield evolve(after, requests=requests), answer
 
     def knowing(self, operations: Sequence[Operation]) -> Self:

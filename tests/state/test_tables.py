@@ -1,4 +1,4 @@
-"""The containers of the queue: sets of numbers, and records by number."""
+"""The state's containers: sets of numbers, records by number, and persistent maps."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from attrs import frozen
 from hypothesis import given
 from hypothesis import strategies as st
 
+from nefia.state.persistent_map import BUCKETS, PersistentMap
 from nefia.state.queue.index import BITS, BLOCK_MASK, BLOCK_SHIFT, NumberSet
 from nefia.state.tables import BLOCK_SIZE, NumberedTable
 
@@ -122,3 +123,27 @@ def test_missing_records() -> None:
     assert table.get(10**9) is None
     with pytest.raises(AssertionError):
         table[4]
+
+
+KEYS = st.sampled_from([0, 1, BUCKETS, 2 * BUCKETS, "a", ("wg0", "a")])
+"""Some of them share a bucket."""
+
+
+@given(st.dictionaries(KEYS, st.integers()), st.lists(st.tuples(KEYS, st.none() | st.integers())))
+def test_every_version_of_a_persistent_map_stays_equal_to_its_dict(first, changes):
+    versions = [(PersistentMap(first.items()), first)]
+    for key, value in changes:
+        last, model = versions[-1]
+        if value is not None:
+            versions.append((last.set(key, value), model | {key: value}))
+        elif key in model:
+            versions.append((last.delete(key), {k: v for k, v in model.items() if k != key}))
+        else:
+            with pytest.raises(KeyError):
+                last.delete(key)
+    newest, newest_model = versions[-1]
+    for version, model in versions:
+        assert {key: version[key] for key in version} == dict(version.items()) == model
+        assert (len(version), sorted(version.values())) == (len(model), sorted(model.values()))
+        assert (version.get(0, "none"), 0 in version) == (model.get(0, "none"), 0 in model)
+        assert (version == newest) == (model == newest_model)
