@@ -11,12 +11,15 @@ nox.options.reuse_existing_virtualenvs = True
 nox.options.sessions = ["lint", "types"]
 
 
-def install(session: nox.Session, group: str) -> None:
-    """The project and one of pyproject.toml's dependency groups."""
-    session.install("-e", ".", *nox.project.dependency_groups(PYPROJECT, group))
-
-
 PYPROJECT = nox.project.load_toml("pyproject.toml")
+USERS_LOCK = "packaging/requirements.txt"
+LOCK = "packaging/development.txt"
+
+
+def install(session: nox.Session, group: str) -> None:
+    """Install the project and one of pyproject.toml's dependency groups, at the locked versions."""
+    wanted = nox.project.dependency_groups(PYPROJECT, group)
+    session.install("--constraint", LOCK, "--editable", ".", *wanted)
 
 
 @nox.session
@@ -42,9 +45,7 @@ def release(session: nox.Session) -> None:
     session.run(sys.executable, *check, "--preflight", external=True, log=False)
     if {"-h", "--help", "--list", "--table"} & {*session.posargs}:
         return
-    install(session, "test")
-    session.install("pipx", "uv", "playwright", "pillow", "zxing-cpp")
-    session.install(*nox.project.dependency_groups(PYPROJECT, "docs"))
+    install(session, "release")
     session.run_install("scripts/setup-system", external=True)
     # After Ctrl-C, a stage needs time to end its daemons and containers.
     session.run("python", *check, interrupt_timeout=None)
@@ -61,18 +62,22 @@ def benchmarks(session: nox.Session) -> None:
 @nox.session
 def docs(session: nox.Session) -> None:
     """The manual as a site with search, in dist/manual/site. A broken link fails it."""
-    session.install(*nox.project.dependency_groups(PYPROJECT, "docs"))
+    session.install("--constraint", LOCK, *nox.project.dependency_groups(PYPROJECT, "docs"))
     session.run("python", "-m", "tools.website")
 
 
 @nox.session
 def lock(session: nox.Session) -> None:
-    """packaging/requirements.txt: what the Debian packages hold, with hashes, newest versions."""
+    """Lock what is installed for users and for developers. `-- --upgrade` takes newer versions."""
     session.install("uv")
-    to = ("--output-file", "packaging/requirements.txt", "--upgrade", "--no-annotate")
-    kinds = ("--universal", "--python-version", "3.11", "--generate-hashes", "--all-extras")
+    compile_lock = ("uv", "pip", "compile", "--quiet", "pyproject.toml", *session.posargs)
+    common = ("--universal", "--python-version=3.11", "--all-extras", "--no-annotate")
     by = {"UV_CUSTOM_COMPILE_COMMAND": "nox -s lock"}
-    session.run("uv", "pip", "compile", "--quiet", *kinds, *to, "pyproject.toml", env=by)
+    session.run(*compile_lock, *common, "--generate-hashes", f"--output-file={USERS_LOCK}", env=by)
+    # The tests run on the same versions that users get.
+    groups = [f"--group={name}" for name in PYPROJECT["dependency-groups"]]
+    shared = f"--constraints={USERS_LOCK}"
+    session.run(*compile_lock, *common, *groups, shared, f"--output-file={LOCK}", env=by)
 
 
 @nox.session

@@ -24,6 +24,7 @@ from tools import manual
 
 PACKAGING = ROOT / "packaging"
 LOCK = PACKAGING / "requirements.txt"
+DEVELOPMENT_LOCK = PACKAGING / "development.txt"
 INSTALLED = {
     "share/man/man1/nefia.1": "nefia.1",
     "share/bash-completion/completions/nefia": "completions/nefia.bash",
@@ -146,8 +147,27 @@ def test_the_completion_is_what_the_command_prints(shell: str) -> None:
 def test_the_debian_package_holds_all_that_nefia_needs() -> None:
     """Regenerate the lock file with `nox -s lock` after changing the dependencies."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    locked = dict(re.findall(r"^([a-z0-9-]+)==(\S+)", LOCK.read_text(), re.MULTILINE))
+    locked = pins(LOCK)
     for line in (*project["dependencies"], *project["optional-dependencies"]["mcp"]):
         wanted = Requirement(line)
         name = canonicalize_name(wanted.name)
         assert wanted.specifier.contains(locked[name]), name
+
+
+def pins(lock: Path) -> dict[str, str]:
+    return dict(re.findall(r"^([a-z0-9-]+)==(\S+)", lock.read_text(), re.MULTILINE))
+
+
+def test_developers_get_locked_tools_and_the_versions_that_users_get() -> None:
+    """Regenerate the lock files with `nox -s lock` after changing the dependencies."""
+    locked = pins(DEVELOPMENT_LOCK)
+    assert locked.items() >= pins(LOCK).items()
+    groups = tomllib.loads((ROOT / "pyproject.toml").read_text())["dependency-groups"]
+    for line in (line for group in groups.values() for line in group if isinstance(line, str)):
+        wanted = Requirement(line)
+        assert wanted.specifier.contains(locked[canonicalize_name(wanted.name)]), line
+
+
+def test_no_lock_names_an_index() -> None:
+    for lock in (LOCK, DEVELOPMENT_LOCK):
+        assert not re.search("://|--index|--find-links", lock.read_text())

@@ -1,6 +1,6 @@
 """Run pytest on another Python, in a fresh environment. Further arguments are pytest's.
 
-python -m tests.release_check.other_python 3.13 [--lowest] tests/base
+python -m tests.release_check.other_python 3.13 [--lowest | --newest] tests/base
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import tempfile
 from tests.release_check.not_tested import not_tested
 
 UV = (sys.executable, "-m", "uv", "--quiet")
+LOCK = "packaging/development.txt"
 LOWEST = "--resolution=lowest-direct --only-binary=:all: --all-extras -r pyproject.toml"
 
 
@@ -28,6 +29,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, allow_abbrev=False)
     parser.add_argument("version")
     parser.add_argument("--lowest", action="store_true", help="the oldest allowed dependencies")
+    parser.add_argument("--newest", action="store_true", help="the newest, instead of the locked")
     options, arguments = parser.parse_known_args()
     if not (python := find(options.version)):
         return not_tested(f"needs python{options.version}, on the PATH or in pyenv")
@@ -37,8 +39,9 @@ def main() -> int:
         install = (*UV, "pip", "install", "--python", venv)
         if options.lowest:
             subprocess.run([*install, *LOWEST.split()], check=True)
+        lock = () if options.lowest or options.newest else ("--constraints", LOCK)
         # Some tests install an earlier release with uv.
-        subprocess.run([*install, "uv", "--editable", ".", "--group", "test"], check=True)
+        subprocess.run([*install, *lock, "uv", "--editable", ".", "--group", "test"], check=True)
         os.environ["PATH"] = f"{venv}/bin:{os.environ['PATH']}"
         return subprocess.run([f"{venv}/bin/python", "-m", "pytest", *arguments]).returncode
 

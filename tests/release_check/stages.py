@@ -67,7 +67,7 @@ TESTS = (
             ],
             SUITE,
         )
-        for version in ("3.12", "3.13")
+        for version in ("3.12", "3.13", "3.14")
     ),
     Stage(
         "lowest",
@@ -75,6 +75,11 @@ TESTS = (
             f"{OTHER_PYTHON} 3.11 --lowest {PARALLEL} {{{VERSION_SENSITIVE}|{EVERY_DEPENDENCY}}}",
             f"{{||{OTHER_PYTHON} 3.13 --lowest {PLUGIN} --quiet {EVERY_DEPENDENCY}}}",
         ],
+        SUITE,
+    ),
+    Stage(
+        "newest",
+        [f"{OTHER_PYTHON} 3.11 --newest {PARALLEL} {{{VERSION_SENSITIVE}|{EVERY_DEPENDENCY}}}"],
         SUITE,
     ),
     Stage("i386", [f"tests.trials.i386 {PLUGIN} --quiet {{-k kill_timer|}}"], NETWORK + IMAGES),
