@@ -10,6 +10,7 @@ from pathlib import Path
 from attrs import asdict, evolve, field, frozen
 from attrs.validators import in_
 
+from tests.release_check.source_tree import SourceTree
 from tests.release_check.stage import FORMS, NORMAL, Stage
 
 PASSED, FAILED, NOT_RUN = "passed", "failed", "not run"
@@ -20,6 +21,7 @@ COLUMNS = ("stage", "source tree", "result", "minutes", "reason")
 class Result:
     stage: str
     tree: str
+    """The id of the files on which the stage depends."""
     form: str = field(validator=in_(FORMS))
     outcome: str = field(validator=in_((PASSED, FAILED, NOT_RUN)))
     reason: str = ""
@@ -29,8 +31,9 @@ class Result:
 class Record:
     """A file of results, oldest first, as it bears on one source tree."""
 
-    def __init__(self, path: Path, tree: str) -> None:
-        self._path, self.tree = path, tree
+    def __init__(self, path: Path, tree: SourceTree) -> None:
+        self._path = path
+        self.tree = tree
         try:
             stored = json.loads(path.read_text()) if path.exists() else []
             self.results = [Result(**each) for each in stored]
@@ -38,7 +41,8 @@ class Record:
             sys.exit(f"{path} is damaged ({error.args[0]}). Repair it, or delete it to start over.")
 
     def begin(self, stage: Stage, form: str) -> None:
-        self.results.append(Result(stage.name, self.tree, form, NOT_RUN, "running, or killed"))
+        tree = self.tree.id_for(stage)
+        self.results.append(Result(stage.name, tree, form, NOT_RUN, "running, or killed"))
         self._save()
 
     def end(self, outcome: str, reason: str, seconds: float) -> None:
@@ -66,7 +70,8 @@ class Record:
         return "\n".join(f"| {' | '.join(map(str.ljust, row, widths))} |" for row in rows)
 
     def _on_this_tree(self, stage: Stage) -> list[Result]:
-        return [each for each in self.results if (each.stage, each.tree) == (stage.name, self.tree)]
+        tree = self.tree.id_for(stage)
+        return [each for each in self.results if (each.stage, each.tree) == (stage.name, tree)]
 
     def _row(self, stage: Stage) -> tuple[str, ...]:
         here = self._on_this_tree(stage)

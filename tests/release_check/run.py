@@ -8,12 +8,9 @@ from __future__ import annotations
 
 import argparse
 import fcntl
-import os
 import shlex
 import signal
-import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -23,30 +20,11 @@ from tests import ROOT
 from tests.release_check.commands import run_all
 from tests.release_check.needs import first_unmet
 from tests.release_check.record import FAILED, NOT_RUN, PASSED, Record
+from tests.release_check.source_tree import SourceTree
 from tests.release_check.stage import FULL, LIMIT_MINUTES, NORMAL, SHORT, Stage
 from tests.release_check.stages import STAGES
 
 DIRECTORY = Path(".nox/release-check")
-
-
-def source_tree(checkout: Path) -> str:
-    """Return git's id of the files as they are. Without changes, it is that of `HEAD^{tree}`."""
-    with tempfile.TemporaryDirectory() as directory:
-        environment = os.environ | {"GIT_INDEX_FILE": f"{directory}/index"}
-        script = "git read-tree HEAD && git add --all && git write-tree"
-        try:
-            tree = subprocess.check_output(["sh", "-c", script], cwd=checkout, env=environment)
-        except subprocess.CalledProcessError:
-            sys.exit(f"git cannot identify the files in {checkout}. Run the check in a git clone.")
-    return tree.decode()[:10]
-
-
-def modification_times(checkout: Path) -> dict[Path, int]:
-    """These also reveal an edit that was undone, as by `git stash` and `git stash pop`."""
-    argv = ("git", "ls-files", "-z", "--cached", "--others", "--exclude-standard")
-    names = os.fsdecode(subprocess.check_output(argv, cwd=checkout)).split("\0")
-    paths = (checkout / name for name in names)
-    return {path: path.stat().st_mtime_ns for path in paths if path.is_file()}
 
 
 def first_seed(tree: str) -> int:
@@ -54,20 +32,25 @@ def first_seed(tree: str) -> int:
     return int(tree[:7], 16)
 
 
+def state_for(stage: Stage, tree: SourceTree) -> object:
+    """Return a value that differs after any edit that bears on the stage."""
+    return tree.id_for(stage), tree.modification_times(stage)
+
+
 def run_stage(stage: Stage, form: str, record: Record, checkout: Path) -> None:
     """Run the stage and record its result, even if it is interrupted."""
     log = DIRECTORY / f"{len(record.results) + 1:03}-{stage.name}.log"
     print(f"{time.strftime('%H:%M')} {stage.name}: see {log}", flush=True)
     began, outcome, reason = time.monotonic(), NOT_RUN, "interrupted"
-    before = record.tree, modification_times(checkout)
+    before = state_for(stage, record.tree)
     record.begin(stage, form)
     try:
         if need := first_unmet(stage.needs):
             reason = f"needs {need.name}"
             return
-        commands = stage.commands(form, first_seed(record.tree))
+        commands = stage.commands(form, first_seed(record.tree.id_for(stage)))
         ended = run_all(commands, checkout, checkout / log, LIMIT_MINUTES[form])
-        if ended[0] == PASSED and (source_tree(checkout), modification_times(checkout)) != before:
+        if ended[0] == PASSED and state_for(stage, SourceTree(checkout)) != before:
             ended = NOT_RUN, "the source tree changed while it ran"
         outcome, reason = ended
     finally:
@@ -90,9 +73,9 @@ def locked(checkout: Path) -> Iterator[None]:
 def run_stages(stages: Sequence[Stage], form: str, record: Record, checkout: Path) -> None:
     with suppress(KeyboardInterrupt):
         for stage in stages:
-            record.tree = source_tree(checkout)
+            record.tree = SourceTree(checkout)
             run_stage(stage, stage.form(form), record, checkout)
-    record.tree = source_tree(checkout)
+    record.tree = SourceTree(checkout)
 
 
 def named(name: str, stages: Sequence[Stage]) -> list[Stage]:
@@ -137,10 +120,10 @@ def main(
     options = parse(arguments, stages)
     chosen, form = options.stages, options.form
     (checkout / DIRECTORY).mkdir(parents=True, exist_ok=True)
-    record = Record(checkout / DIRECTORY / "results.json", source_tree(checkout))
+    record = Record(checkout / DIRECTORY / "results.json", SourceTree(checkout))
     if options.list:
         for stage in chosen:
-            describe(stage, form, first_seed(record.tree))
+            describe(stage, form, first_seed(record.tree.id_for(stage)))
         return 0
     if not options.table:
         due = [stage for stage in chosen if options.again or not record.has_passed(stage, form)]
@@ -153,7 +136,7 @@ def main(
     passed = [stage for stage in stages if record.has_passed(stage, form)]
     summary = (
         f"{record.table(stages)}\n\n{len(passed)} of {len(stages)} stages have passed "
-        f"in the {form} form on this source tree, {record.tree}.\n"
+        f"in the {form} form on this source tree.\n"
     )
     (checkout / DIRECTORY / "table.md").write_text(summary)
     print(f"\n{summary}", end="")

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 from tests.release_check.needs import (
     AS_ROOT,
     CONTAINERS,
@@ -247,3 +249,6 @@ DEBIAN = (
 )
 
 STAGES = (*TESTS, *SIMULATIONS, *DAEMONS, *DEBIAN)
+
+if __name__ == "__main__":  # The workflow makes a job of each name.
+    print(json.dumps([stage.name for stage in STAGES]))

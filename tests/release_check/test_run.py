@@ -107,13 +107,26 @@ def test_a_pass_counts_only_for_its_tree_which_has_its_own_seed(check):
     stage = Stage("a", ["do $SEED"])
     check("", stage)
     check("--again", stage)
-    tree = subprocess.check_output(["git", "rev-parse", "HEAD^{tree}"], cwd=check.checkout)
+    tree = check.row("a")[0]
     (check.checkout / "do.py").write_text(f"{PROGRAM}\n")
     assert check("--table", stage) == 1
-    assert check.row("a")[0] == f"{tree.decode()[:10]} (outdated)"
+    assert check.row("a")[0] == f"{tree} (outdated)"
     assert check("", stage) == 0
     first, second, third = check.calls()
     assert first == second != third
+
+
+def test_an_edit_of_markdown_outdates_only_the_stages_that_read_it(check):
+    (check.checkout / "reader.py").write_text("import library\n")
+    (check.checkout / "library.py").write_text('open("guide.md").close()\n')
+    (check.checkout / "guide.md").write_text("first")
+    stages = Stage("a", [PASSES]), Stage("b", ["reader"])
+    assert check("", *stages) == 0
+    (check.checkout / "other.md").write_text("new")
+    assert check("--table", *stages) == 0
+    (check.checkout / "guide.md").write_text("second")
+    assert check("--table", *stages) == 1
+    assert ["outdated" in check.row(name)[0] for name in "ab"] == [False, True]
 
 
 def test_a_pass_counts_only_for_forms_that_are_no_longer(check):

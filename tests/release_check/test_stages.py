@@ -1,6 +1,9 @@
 """The stages leave nothing out, and the manual agrees with them."""
 
+import json
 import re
+import subprocess
+import sys
 from importlib.util import find_spec
 
 import pytest
@@ -8,6 +11,7 @@ import pytest
 from tests import ROOT
 from tests.end_to_end.patched import planted
 from tests.release_check.run import named
+from tests.release_check.source_tree import SourceTree
 from tests.release_check.stage import FORMS, NORMAL
 from tests.release_check.stages import SCENARIOS, STAGES
 from tests.simulation.run import SIMULATORS
@@ -42,6 +46,22 @@ def test_each_trial_has_a_stage():
     trials = {path.stem for path in paths if f"-m tests.trials.{path.stem}" in path.read_text()}
     staged = {command[0].removeprefix("tests.trials.") for command in COMMANDS}
     assert trials - staged - {"lan_observer"} == MEASUREMENTS
+
+
+def test_a_stage_depends_on_the_pages_that_its_programs_read():
+    tree = SourceTree(ROOT)
+    pages = {stage.name: tree.pages_read_by(stage) for stage in STAGES}
+    assert "docs/start/first-hub.md" in pages["setup"]
+    assert "docs/operate/restore.md" in pages["machines-members"]
+    assert pages["manual"] == pages["tests-1"] == {"*.md"}
+    assert pages["oracle"] == pages["seeds-core"] == set()
+
+
+def test_the_workflow_gets_the_name_of_each_stage():
+    module = "tests.release_check.stages"
+    assert f"python -m {module}" in (ROOT / ".github/workflows/checks.yaml").read_text()
+    listed = subprocess.check_output([sys.executable, "-m", module], cwd=ROOT)
+    assert json.loads(listed) == [stage.name for stage in STAGES]
 
 
 def test_each_scenario_runs_once():
