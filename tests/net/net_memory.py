@@ -102,7 +102,7 @@ class _Pipe(_Waiting):
         is_lost = hub.is_cut(self.source, self.target) or self.dialled in hub.no_tcp
         if hub.backs_off and self.lost_at is None and is_lost:
             self.lost_at = now
-        when = now + hub.latency() + hub.resend_seconds()
+        when = now + hub.latency(self.source, self.target) + hub.resend_seconds()
         if self.arriving:
             when = max(when, self.arriving[-1][0])
         self.data += data
@@ -256,6 +256,8 @@ class MemoryNetwork:
         self.random = random or Random(1)
         self.delay_seconds = delay_seconds
         self.jitter_seconds = jitter_seconds
+        self.delays: dict[tuple[str, str], tuple[float, float]] = {}
+        """What a slow link adds to the delay and to the jitter, by (from, to). `heal` leaves it."""
         self.listeners: dict[str, MemoryListener] = {}
         self.silent: set[tuple[str, str]] = set()
         self.mtus: dict[tuple[str, str], float] = {}
@@ -285,8 +287,21 @@ class MemoryNetwork:
     def of(self, node: str) -> NodeNetwork:
         return NodeNetwork(self, node)
 
-    def latency(self) -> float:
-        return self.delay_seconds + self.jitter_seconds * self.random.random() ** 2
+    def latency(self, source: str, target: str) -> float:
+        delay, jitter = self._delay_and_jitter(source, target)
+        return delay + jitter * self.random.random() ** 2
+
+    def longest_round_trip(self, one: str, other: str) -> float:
+        return sum(self._delay_and_jitter(one, other)) + sum(self._delay_and_jitter(other, one))
+
+    def _delay_and_jitter(self, source: str, target: str) -> tuple[float, float]:
+        delay, jitter = self.delays.get((source, target), (0.0, 0.0))
+        return self.delay_seconds + delay, self.jitter_seconds + jitter
+
+    def add_delay(self, source: str, target: str, seconds: float, jitter: float = 0.0) -> None:
+        """Make one direction of a link slower, until `delays` is cleared."""
+        old_seconds, old_jitter = self.delays.get((source, target), (0.0, 0.0))
+        self.delays[source, target] = old_seconds + seconds, old_jitter + jitter
 
     def _is_lost(self) -> bool:
         return bool(self.loss) and self.random.random() < self.loss
@@ -310,7 +325,7 @@ class MemoryNetwork:
         if (source, target) in self.no_udp:
             return
         if self.carries(source, target, len(data)) and len(port.arriving) < MAX_WAITING_DATAGRAMS:
-            when = trio.current_time() + self.latency()
+            when = trio.current_time() + self.latency(source, target)
             heapq.heappush(port.arriving, (when, self.datagram_count, data))
             port.wake_at(when)
 
@@ -390,7 +405,8 @@ class MemoryNetwork:
     async def connect(self, source: str, address: str) -> MemoryStream:
         target = address.partition(":")[0]
         self.dials.append((source, address))
-        await trio.sleep(max(2 * self.latency(), MIN_DIAL_SECONDS))
+        round_trip = self.latency(source, target) + self.latency(target, source)
+        await trio.sleep(max(round_trip, MIN_DIAL_SECONDS))
         dialled = source, target
         ways = {dialled, (target, source)}
         began = trio.current_time()
