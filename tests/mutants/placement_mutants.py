@@ -15,15 +15,15 @@ PLACEMENT_MUTANTS = (
     _mutant(
         "a leader hands over to who is no better",
         "node/placement/rule.py",
-        "other.fitness > own.fitness:",
-        "other.fitness >= own.fitness:",
+        "candidate.fitness > leader.fitness:",
+        "candidate.fitness >= leader.fitness:",
         "node/test_rule.py",
     ),
     _mutant(
         "a priority counts at once",
         "node/placement/rule.py",
-        "else delay - voter.steady_seconds",
-        "else 0.0",
+        "return max(seconds - voter.steady_seconds, NOW)",
+        "return NOW",
         "node/test_rule.py",
     ),
     _mutant(
@@ -50,14 +50,14 @@ PLACEMENT_MUTANTS = (
     _mutant(
         "an operator's transfer is taken back for a priority",
         "node/placement/evidence.py",
-        "node_id in health.placement.passed_over",
+        "node_id in self._health.placement.passed_over",
         "False",
         "node/test_node_resumed_placement.py::test_a_lapse_does_not_undo_a_switchover",
     ),
     _mutant(
         "a witness returns the leadership before the better server has caught up",
         "node/placement/rule.py",
-        "it.node_id == picture.onward",
+        "voter.node_id == picture.onward",
         "False",
         "node/test_node_detours.py",
     ),
@@ -71,7 +71,7 @@ PLACEMENT_MUTANTS = (
     _mutant(
         "a weighted check that costs the leadership is no fault",
         "node/placement/records.py",
-        "        if has_failed and ahead:\n",
+        "        if ahead:\n",
         "        if False:\n",
         "node/test_node_checks.py::test_a_flapping_check_that_moved_nothing_is_no_fault",
     ),
@@ -108,8 +108,8 @@ PLACEMENT_MUTANTS = (
     _mutant(
         "services: a node with drift gets the services",
         "node/placement/rule.py",
-        "voters = same\n",
-        "pass\n",
+        "    return without_drift\n",
+        "    return able\n",
         "node/test_rule.py",
     ),
     _mutant(
@@ -122,8 +122,8 @@ PLACEMENT_MUTANTS = (
     _mutant(
         "services: two faults make two nodes take turns",
         "node/placement/rule.py",
-        "return there < here and not",
-        "return not",
+        "if not there.issubset(here):",
+        "if False:",
         "node/test_rule.py",
     ),
     _mutant(
@@ -164,29 +164,29 @@ PLACEMENT_MUTANTS = (
     _mutant(
         "slow disk: a slow leader resigns for a flapping node",
         "node/placement/rule.py",
-        " if _has_recovered(it, picture.now_ms)]",
+        " if _has_recovered(voter, picture.now_ms)]",
         "]",
         "node/test_node_lasting_faults.py",
     ),
     _mutant(
         "slow disk: the lead returns to the node that has just failed",
         "node/placement/rule.py",
-        "return is_latest and ",
-        "return False and ",
+        "return steadier or voters",
+        "return voters",
         "node/test_node_lasting_faults.py",
     ),
     _mutant(
         "slow disk: a voter that stores the term counts as silent",
-        "node/placement/evidence.py",
-        "set(filter(self._survey.hears, peers))",
+        "node/placement/results.py",
+        "set(filter(self._survey.hears, self._records.health.connected()))",
         "set()",
         "node/test_node_lasting_faults.py",
     ),
     _mutant(
         "slow disk: a witness waits for a stalled disk",
         "node/placement/evidence.py",
-        ", survey.own.stalled)",
-        ")",
+        ".difference(self._survey.own.stalled)",
+        "",
         "node/test_node_lasting_faults.py",
     ),
     _mutant(

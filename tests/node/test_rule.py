@@ -8,7 +8,8 @@ import pytest
 from attrs import evolve
 
 from nefia.api.remarks import causes
-from nefia.node.placement.rule import Move, Picture, Stay, Voter, decide
+from nefia.node.placement.picture import Move, Picture, Stay, Voter
+from nefia.node.placement.rule import decide
 from nefia.raft.leader_preference import Ability, Eligibility, FailedChecks
 from nefia.state.cluster.placement import Faults
 

@@ -2,7 +2,7 @@
 
 A lease that comes back in the same term causes no election, and so would go unnoticed. It is only a
 notice, because a brief cut of the network is no fault of the cluster. Lapses that keep interrupting
-the services are a warning, and count against the leader (`placement.rule`).
+the services are a warning, and count against the leader (`placement.results`).
 
 `status.slow_voters_warning` reports voters that are always late. A short lease is more often lost
 to an occasional pause of this process, its disk, the network or the voters. All of these show as a

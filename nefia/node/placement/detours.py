@@ -21,7 +21,7 @@ from nefia.base.errors import NefiaError
 from nefia.net.call import Call
 from nefia.net.calls import Calls
 from nefia.node.placement.member_health import MAX_REPORT_BYTES, HealthReport, MemberHealth
-from nefia.node.placement.rule import Voter
+from nefia.node.placement.picture import Voter
 from nefia.state.cluster.placement import Faults
 
 HOP_SECONDS = 1.0
@@ -60,7 +60,8 @@ class Detours:
 
     async def search(self, voters: Collection[Voter]) -> dict[str, Voter]:
         """Return each silent voter that another one reaches, as seen there, if a search is due."""
-        health, found = self._member_health, dict[str, Voter]()
+        health = self._member_health
+        found: dict[str, Voter] = {}
         able = health.connected(FETCH_REPORT.level)
         vias = [it.node_id for it in voters if it.is_caught_up and it.node_id in able]
         silent = [it for it in voters if not it.is_heard]
@@ -86,7 +87,8 @@ class Detours:
 
     async def _answer(self, peer: str, request: ReportWanted) -> FetchedReport:
         """A request is passed only to the node it names, so it cannot loop."""
-        node_id, health = request.node_id, self._member_health
+        node_id = request.node_id
+        health = self._member_health
         report = health.own if node_id == health.node_id else None
         if node_id in health.connected(FETCH_REPORT.level):
             report = await self._fetch(node_id, node_id, HOP_SECONDS)

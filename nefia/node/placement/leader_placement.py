@@ -1,4 +1,9 @@
-"""Asks `rule` whether the lead should move, and carries out the answer."""
+"""Asks `rule` whether the lead should move, and carries out the answer.
+
+Two tasks do so. `run` makes the switchovers, in the leadership scope. `watch` makes the
+resignations. It runs outside that scope and never waits for a commit, since a leader that has to
+resign may have neither a lasting lease nor a working disk.
+"""
 
 from __future__ import annotations
 
@@ -18,8 +23,10 @@ from nefia.node.leader_services import require_commit
 from nefia.node.placement.detours import Detours
 from nefia.node.placement.evidence import Evidence
 from nefia.node.placement.leadership_transfer import LeadershipTransfer, allowance
+from nefia.node.placement.picture import Move, Stay
 from nefia.node.placement.records import PlacementRecords
-from nefia.node.placement.rule import Move, Stay, decide
+from nefia.node.placement.rule import decide
+from nefia.raft.leader import Leader
 from nefia.raft.leader_preference import Ability
 from nefia.state.cluster.placement import CALLED, SERVED
 from nefia.state.commands import Remember
@@ -27,6 +34,9 @@ from nefia.state.commands import Remember
 CHECK_SECONDS = 1.0
 URGENT_CHECK_SECONDS = 0.05
 """The interval while this node is ineligible, and a better voter only has to get ready."""
+CALM_LOOKS = 2
+CLOSE_LOOKS = 20
+"""How often in a heartbeat timeout `watch` looks at the results: usually, and when in doubt."""
 
 _log = structlog.get_logger("nefia.node")
 
@@ -40,8 +50,12 @@ class LeaderPlacement:
         self.records = records
         self.switchovers = 0
         """The operators' switchovers in progress. `run` starts none of its own meanwhile."""
-        self._transfers, self._detours, self._clock = transfers, detours, transfers.clock
-        self._replica, self._raft = records.replica, records.raft
+        self._transfers = transfers
+        self._detours = detours
+        self._clock = transfers.clock
+        self._survey = transfers.survey
+        self._replica = records.replica
+        self._raft = records.raft
         self._evidence = Evidence(records, transfers.survey, self._clock)
 
     @property
@@ -52,38 +66,60 @@ class LeaderPlacement:
     @property
     def has_better_leader(self) -> bool:
         """True if the lead moves as soon as a successor that has answered is ready."""
-        if isinstance(it := self.decision, Move):
+        decision = self.decision
+        if isinstance(decision, Move):
             return True
-        heard = followers.answering(self._raft, self._clock.now())
-        return it.awaited is not None and it.awaited.node_id in heard and not it.seconds
+        if decision.awaited is None or decision.seconds:
+            return False
+        return decision.awaited.node_id in followers.answering(self._raft, self._clock.now())
 
     def annotate(self, status: Status) -> None:
         """Add the decision to a leader's status, unless all is as it should be."""
-        it, ability = self.decision, self.records.own.ability
-        has_fault = ability is not Ability.FIT or self._transfers.survey.own.has_fault
-        if self._raft.leader and (has_fault or isinstance(it, Move) or it.awaited):
-            status.evidence.decision = str(it)
-        if ability is Ability.UNFIT and isinstance(it, Stay) and it.awaited and it.seconds:
-            status.add(TakeoverDelayed(it.awaited.node_id, math.ceil(it.seconds)))
+        decision = self.decision
+        ability = self.records.own.ability
+        has_fault = ability is not Ability.FIT or self._survey.own.has_fault
+        if self._raft.leader and (has_fault or isinstance(decision, Move) or decision.awaited):
+            status.evidence.decision = str(decision)
+        match decision:
+            case Stay(awaited, seconds) if awaited and seconds and ability is Ability.UNFIT:
+                status.add(TakeoverDelayed(awaited.node_id, math.ceil(seconds)))
+
+    # Resignations.
 
     async def watch(self) -> None:
-        """Make the forced moves. Unlike `run`, this waits for no commit and needs no lease."""
-        raft, clock, timeout = self._raft, self._clock, self._raft.options.heartbeat_timeout
+        """Watch the results whenever this node leads, and resign if the rule says so."""
         while True:
-            while raft.leader is None:
-                if raft.lapse is None:
-                    self._evidence.forget()
+            leader = await self._until_leading()
+            self._evidence.results.observe(leader)
+            if self._survey.own.has_fault:
+                self._resign_if_due(leader)
+            looks = CLOSE_LOOKS if self._is_in_doubt(leader) else CALM_LOOKS
+            pause = self._raft.options.heartbeat_timeout / looks
+            with self._clock.deadline_scope(next_tick(self._clock, pause)):
                 await self._replica.noticed.wait()
-            self._evidence.observe(raft.leader)
-            is_settled = clock.now() - raft.leader.began_at >= timeout
-            move = self._transfers.survey.own.has_fault and self.decision
-            if isinstance(move, Move) and move.is_forced and not raft.leader.transfer_sent:
-                _log.warning("leader_cannot_commit", to=move.to.node_id, reason=str(move.cause))
-                seconds = allowance(self._transfers.survey.sync_seconds_of(move.to.node_id))
-                self._replica.resign(move.cause, move.to.node_id, seconds)
-            is_calm = is_settled and not move and clock.now() - raft.writing_since < timeout / 2
-            with clock.deadline_scope(next_tick(clock, timeout / (2 if is_calm else 20))):
-                await self._replica.noticed.wait()
+
+    async def _until_leading(self) -> Leader:
+        while self._raft.leader is None:
+            if self._raft.lapse is None:
+                self._evidence.forget()
+            await self._replica.noticed.wait()
+        return self._raft.leader
+
+    def _is_in_doubt(self, leader: Leader) -> bool:
+        now = self._clock.now()
+        timeout = self._raft.options.heartbeat_timeout
+        is_new = now - leader.began_at < timeout
+        is_write_slow = now - self._raft.writing_since >= timeout / 2
+        return is_new or is_write_slow or self._survey.own.has_fault
+
+    def _resign_if_due(self, leader: Leader) -> None:
+        move = self.decision
+        if isinstance(move, Move) and move.is_forced and not leader.transfer_sent:
+            _log.warning("leader_cannot_commit", to=move.to.node_id, reason=str(move.cause))
+            seconds = allowance(self._survey.sync_seconds_of(move.to.node_id))
+            self._replica.resign(move.cause, move.to.node_id, seconds)
+
+    # Switchovers.
 
     async def run(self) -> None:
         """Keep the records, and make the switchovers."""
@@ -92,10 +128,10 @@ class LeaderPlacement:
         while True:
             changed = self.records.health.changed
             await self.records.update()
-            it = await self._decide_with_detours()
-            if isinstance(it, Move) and not (it.is_forced or self.switchovers):
-                await self._switch_over(it, is_retry=failed_to == it.to.node_id)
-                failed_to = it.to.node_id
+            move = await self._decide_with_detours()
+            if isinstance(move, Move) and not move.is_forced and not self.switchovers:
+                await self._switch_over(move, is_retry=failed_to == move.to.node_id)
+                failed_to = move.to.node_id  # A success would have cancelled this task.
             elif self.records.own.ability is Ability.DRAINED and not self.switchovers:
                 await self._stand_down()
             is_urgent = not self.records.own.ability.is_eligible and self.has_better_leader
@@ -104,9 +140,12 @@ class LeaderPlacement:
                 await changed.wait()
 
     async def _decide_with_detours(self) -> Move | Stay:
-        if (leader := self._raft.leader) is None:
+        """A leader in trouble that finds no successor looks for one behind the other voters."""
+        leader = self._raft.leader
+        if leader is None:
             return Stay()
-        decision = decide(picture := self._evidence.picture(leader))
+        picture = self._evidence.picture(leader)
+        decision = decide(picture)
         if isinstance(decision, Move) or not picture.has_trouble:
             return decision
         found = await self._detours.search(picture.others)
@@ -115,13 +154,16 @@ class LeaderPlacement:
         return decide(evolve(picture, others=tuple(others)))
 
     async def _switch_over(self, move: Move, *, is_retry: bool) -> None:
-        records, to = self.records, move.to.via or move.to.node_id
-        is_detour, records.onward = bool(move.to.via) or to == records.onward, ""
+        records = self.records
+        to = move.to.via or move.to.node_id
+        is_detour = bool(move.to.via) or to == records.onward
+        records.onward = ""
         _log.info("leader_makes_way", to=to, reason=str(move.cause))
         await records.blame()  # The results may have come since the last update.
         if move.to.via:
             self._detours.back_off()
         elif records.own.ability is move.to.eligibility.ability is Ability.UNFIT:
+            # It was unfit already, so `blame` has not counted the further check that it fails.
             await records.note_fault(self._raft.node_id, is_suspect=False)
         # Record the target first: if it cannot win, this node no longer leads when that shows.
         await records.write(Remember(SERVED, CALLED, f"{move.to.via} {move.to.node_id}".strip()))

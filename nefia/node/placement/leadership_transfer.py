@@ -70,7 +70,8 @@ class LeadershipTransfer:
         Raises ChangeInProgress and OutcomeUnknown, and like `require_successor` and
         `services_stopped`.
         """
-        raft, able = self.replica.raft, not (leaves or is_detour)
+        raft = self.replica.raft
+        able = not (leaves or is_detour)
         target, enough = await self.require_successor(to, able=able, is_patient=is_patient)
         asked = self.clock.now()
         with self.clock.deadline_scope(asked + RECORD_SECONDS):
@@ -116,7 +117,8 @@ class LeadershipTransfer:
             while not self._has_caught_up(to, enough) or raft.commit_index < enough:
                 await sleep(self.clock, POLL_SECONDS)
         target = to or self._successor(enough)
-        voters, stalled = raft.log.configuration.voters, self._stalled
+        voters = raft.log.configuration.voters
+        stalled = self._stalled
         if raft.commit_index < enough and len(voters - stalled) < majority(voters):
             raise _no_quorum(f"the disk has stalled on {', '.join(sorted(stalled))}")
         if target is None or not self._has_caught_up(target, enough):
@@ -127,8 +129,14 @@ class LeadershipTransfer:
             )
         if raft.commit_index < enough:
             raise _no_quorum(self.survey.why_stuck() or "no majority stores new entries")
+        if able:
+            self._require_able(target, enough)
+        return target, enough
+
+    def _require_able(self, target: str, enough: int) -> None:
+        raft = self.replica.raft
         eligible = followers.eligible(raft, self.clock.now(), enough)
-        if able and eligible and target not in eligible:
+        if eligible and target not in eligible:
             raise CannotServe(
                 f"{target} could not run the services: {raft.eligibility[target].cause}",
                 hint="see nefia cluster members -o wide",
@@ -136,13 +144,12 @@ class LeadershipTransfer:
         # A voter that answers counts although it lags for a moment.
         others = sorted(followers.eligible(raft, self.clock.now(), 0) - {raft.node_id})
         without_drift = [e for e in others if not raft.eligibility.get(e, UNKNOWN).drift]
-        if able and without_drift and target not in without_drift:
+        if without_drift and target not in without_drift:
             raise CannotServe(
                 f"the configuration of {target} differs from the leader's, so it would undo a "
                 f"change: {raft.eligibility[target].drift}",
                 hint=f"make it equal there and reload nefia, or choose {without_drift[0]}",
             )
-        return target, enough
 
     @property
     def _stalled(self) -> frozenset[str]:
@@ -151,7 +158,8 @@ class LeadershipTransfer:
 
     def _has_caught_up(self, to: str | None, enough: int) -> bool:
         """Return whether `to` has reached `enough`. None stands for any voter of the best rank."""
-        caught_up, eligibility = self._able_to_lead(enough), self.replica.raft.eligibility
+        caught_up = self._able_to_lead(enough)
+        eligibility = self.replica.raft.eligibility
         if to is None and (best := self._successor(0)):
             return any(rank(each, eligibility) == rank(best, eligibility) for each in caught_up)
         return to in caught_up

@@ -45,10 +45,13 @@ from nefia.state.cluster.service_lease import ServiceLease
 SEND_SECONDS = 2.0
 RETRY_SECONDS = 0.5
 MAX_REASON_CHARACTERS = 300
-MAX_SERVICES, MAX_NAME_CHARACTERS = 128, 32
+MAX_SERVICES = 128
+MAX_NAME_CHARACTERS = 32
 MAX_REPORT_BYTES = 128 * 1024
 """This leaves room for `MAX_SERVICES` virtual IPs, each with `MAX_NETWORKS` IPv6 networks."""
-MAX_PROBLEMS = MAX_NETWORKS = MAX_FAILING = 8
+MAX_PROBLEMS = 8
+MAX_NETWORKS = 8
+MAX_FAILING = 8
 
 R = TypeVar("R", bound="BasicReport")
 
@@ -283,11 +286,13 @@ class MemberHealth:
         Until then, a difference may only mean that one has not yet noticed what affects both. A
         member of an earlier version does not check again, and is taken at its word.
         """
-        here, there = self.report_of(one), self.report_of(other)
+        here = self.report_of(one)
+        there = self.report_of(other)
         if not (here and there and here.latest and there.latest):
             return True
-        seen = here.rechecked.get(other, 0), there.rechecked.get(one, 0)
-        return seen == (there.turns, here.turns)
+        has_rechecked_here = here.rechecked.get(other, 0) == there.turns
+        has_rechecked_there = there.rechecked.get(one, 0) == here.turns
+        return has_rechecked_here and has_rechecked_there
 
     def latest_of(self, node_id: str) -> FailedChecks | None:
         return report.latest if (report := self.report_of(node_id)) else None
@@ -353,7 +358,8 @@ class MemberHealth:
     async def _send(self, peer: str, report: HealthReport) -> None:
         known = (kind for kind, call in REPORTS.items() if self._calls.knows(peer, call))
         kind = next(known, BasicReport)
-        self._sent[peer], requests = report, self._requests[peer]
+        self._sent[peer] = report
+        requests = self._requests[peer]
         try:
             answer = await self._calls.ask(peer, REPORTS[kind], _as(kind, report), SEND_SECONDS)
             if requests == self._requests[peer]:  # Otherwise a newer report may have overtaken it.
@@ -388,7 +394,8 @@ class MemberHealth:
         raft = self._replica.raft
         eligibility = {it: self.eligibility_with(it, self.report_of(it)) for it in self.members}
         if eligibility != raft.eligibility:
-            before, raft.eligibility = raft.eligibility, eligibility
+            before = raft.eligibility
+            raft.eligibility = eligibility
             self.notify()
             for node_id in sorted(eligibility):
                 if eligibility[node_id] != before.get(node_id):
@@ -409,10 +416,12 @@ class MemberHealth:
             failed = NOT_COUNTED
         if missing := self.missing_services(report):
             failed = evolve(failed, obstacles=failed.obstacles + len(missing))
-        priority, drift = report.weighted_priority, self.drift_of(node_id)
+        drift = self.drift_of(node_id)
+        priority = report.weighted_priority
         return Eligibility(ability, priority, cause, drift, failed, report.lowered_by)
 
     def _assess(self, node_id: str, report: HealthReport) -> tuple[Ability, Cause | None]:
+        """Return the member's ability and its cause. The first case that applies decides."""
         placement = self.placement
         missing = self.missing_services(report)
         if not report.may_lead:

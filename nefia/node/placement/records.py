@@ -1,9 +1,26 @@
-"""Keeps the replicated record of what has gone wrong lately (`state.cluster.placement`)."""
+"""Keeps the replicated record of what has gone wrong lately (`state.cluster.placement`).
+
+The record outlasts a leader, so that the next one does not hand the lead straight back to a node
+that has just failed. Each *fault* of a node lengthens its later waits (`rule`). A fault that may
+recur at once also makes the node *suspect* for a while.
+
+    the node                                         recorded by                suspect
+    crashed or was cut off while it served           `_blame_predecessor`       no
+    resigned while it served                         `_blame_predecessor`       yes
+    did not win the election of a switchover         `_blame_predecessor`       yes
+    fails a check that another node passes           `blame`                    yes
+    lost the first place through a weighted check    `_record_weight`           no
+    had a service with `on_failure: yield` fail      `service_failed`           yes
+    gave up on a service with `on_failure: auto`     `give_up`                  until it is repaired
+    made way for a node that is only less unfit      `leader_placement`         no
+    had a tenure refused by its guard                `services.tenure`          yes
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from enum import Enum, auto
 from functools import partial
 
 import trio
@@ -38,8 +55,19 @@ ONE_FAULT_MS = 5_000
 """Failures of one node within this time count as one."""
 
 
+class _Extent(Enum):
+    """Whom the failure of a node's `can_run` concerns."""
+
+    ITS_OWN = auto()
+    """The check goes better on another server."""
+    SHARED = auto()
+    """It goes no better anywhere else, as when a router has died."""
+    OPEN = auto()
+    """Some server has not yet run its checks again."""
+
+
 class PlacementRecords:
-    """Only a leader uses it. The public fields mean what they do in `rule`."""
+    """Only a leader uses it. It calls `begin` whenever it gets a lease, and then `update`."""
 
     def __init__(
         self,
@@ -48,37 +76,53 @@ class PlacementRecords:
         clock: NodeClock,
         services: Callable[[], LeaderServices],
     ) -> None:
-        self.replica, self.raft, self.health = replica, replica.raft, health
-        self._clock, self.services = clock, services
+        self.replica = replica
+        self.raft = replica.raft
+        self.health = health
+        self.services = services
+        self._clock = clock
         self._begin_term(0)
 
     def _begin_term(self, term: int) -> None:
-        self.to_move, self.has_yielded = set[str](), False
-        self.overtakers, self.onward = set[str](), ""
+        """Reset what is not replicated."""
+        self.to_move: set[str] = set()
+        """As in `Picture`, like the next two."""
+        self.has_yielded = False
+        self.onward = ""
+        self.overtakers: set[str] = set()
+        """The voters for which `Voter.has_overtaken` holds."""
         self._term = term
-        self._could_serve: dict[str, bool] = {}
-        """For each member, whether it was eligible at the last check."""
+        self._was_eligible: dict[str, bool] = {}
+        """For each member, whether it was eligible at the last `update`."""
         self._unblamed: set[str] = set()
         """The members that have become unfit, until it is known if all nodes share that."""
-        self._lost_weight = self.health.own.failed.weight
-        """This node's `FailedChecks.weight` when it was last judged."""
+        self._judged_weight = self.health.own.failed.weight
+        """This node's `FailedChecks.weight` when `_record_weight` last came to a verdict."""
 
     @property
     def own(self) -> Eligibility:
-        """This node's eligibility. A leader that runs all its services is not suspect.
-
-        Nor does it lack a service that it has just dropped, however long it takes to record that.
-        Nor do its failures count while it installs a push, which may be their remedy.
-        """
-        node_id, services = self.raft.node_id, self.services()
-        own = self.raft.eligibility.get(node_id, UNKNOWN)
-        lacks_services = own.ability is Ability.UNFIT and not self.health.own.reason
-        has_dropped_them = lacks_services and self._could_serve.get(node_id, False)
-        works = own.ability is Ability.SUSPECT and (services.has_no_failure or services.is_held)
-        # A hub whose clock is behind runs, but cannot call its clients.
-        if has_dropped_them or (works and not isinstance(own.cause, causes.ClockWrong)):
+        """This node's eligibility as the leader, which may be better than that of a standby."""
+        own = self.raft.eligibility.get(self.raft.node_id, UNKNOWN)
+        if self._has_just_dropped_services(own) or self._has_cleared_suspicion(own):
             return evolve(own, ability=Ability.FIT, cause=None, drift="")
         return own
+
+    def _has_just_dropped_services(self, own: Eligibility) -> bool:
+        """A reload has removed a service. Until that is recorded, this node seems to lack it."""
+        only_lacks_services = own.ability is Ability.UNFIT and not self.health.own.reason
+        return only_lacks_services and self._was_eligible.get(self.raft.node_id, False)
+
+    def _has_cleared_suspicion(self, own: Eligibility) -> bool:
+        """A leader that runs all its services is not suspect for its past."""
+        if own.ability is not Ability.SUSPECT:
+            return False
+        if isinstance(own.cause, causes.ClockWrong):
+            return False  # A hub whose clock is behind runs, but cannot call its clients.
+        services = self.services()
+        # Failures do not count while a push is installed, since that may be their remedy.
+        return services.has_no_failure or services.is_held
+
+    # Writing.
 
     async def write(self, *commands: Remember) -> None:
         """Commit `commands` within `WRITE_SECONDS`, or leave them to the next check."""
@@ -94,158 +138,168 @@ class PlacementRecords:
     def _now_ms(self) -> int:
         return self.replica.cluster_ms(self._clock.now())
 
-    async def begin(self) -> None:
-        """Record a failure for a previous leader that never released its tenure.
+    async def note_fault(self, node_id: str, *, is_suspect: bool) -> None:
+        """Count a fault against the node. `is_suspect` means that it may recur at once."""
+        placement = self.health.placement
+        now_ms = self._now_ms()
+        faults = placement.faults.get(node_id, Faults())
+        is_counted_already = faults.count > 0 and now_ms < faults.at_ms + ONE_FAULT_MS
+        if is_counted_already:
+            turns_out_worse = is_suspect and faults.suspect_until_ms <= now_ms
+            if not turns_out_worse:
+                return
+            faults = evolve(faults, count=faults.count - 1)
+        more = faults.with_another(now_ms, is_suspect=is_suspect)
+        commands = [Remember(FAULTS, node_id, text_of(more))]
+        if node_id in (placement.served, self.raft.node_id):
+            # The node that was preferred to the others has failed, so priorities count again.
+            commands += [Remember(PASSED_OVER, each, "") for each in sorted(placement.passed_over)]
+        await self.write(*commands)
 
-        A transfer target that did not become the leader has failed too. In a resumed term nobody
-        has: the tenure is this node's own, and no target was told to campaign.
-        """
-        if not (is_resumed := self._term == self.raft.term):
+    # When a leadership begins.
+
+    async def begin(self) -> None:
+        """Record how the previous leadership has ended, and that this node serves now."""
+        is_resumed = self._term == self.raft.term
+        if not is_resumed:
             self._begin_term(self.raft.term)
         machine = await self.replica.inherited_state()
         self.health.reload_state()
-        served, node_id = self.health.placement.served, self.raft.node_id
-        called, _, onward = self.health.placement.called.partition(" ")
+        node_id = self.raft.node_id
+        placement = self.health.placement
+        called, _, onward = placement.called.partition(" ")
         self.onward = onward if called == node_id else ""
         serves = node_id if self.own.ability.is_eligible else ""
-        async with trio.open_nursery() as nursery:  # A second entry would delay the services.
-            if machine.service_lease.held and served and not is_resumed:
-                has_resigned = isinstance(self.raft.campaign_cause, causes.ToldToCampaign)
-                nursery.start_soon(partial(self.note_fault, served, is_suspect=has_resigned))
-            elif called not in ("", node_id) and not is_resumed:
-                nursery.start_soon(partial(self.note_fault, called, is_suspect=True))
+        # These writes share one entry, since a second one would delay the services.
+        async with trio.open_nursery() as nursery:
+            if not is_resumed:
+                unreleased = placement.served if machine.service_lease.held else ""
+                self._blame_predecessor(nursery, unreleased, called)
             if called:
                 nursery.start_soon(self.write, Remember(SERVED, CALLED, ""))
-            if served != serves:
+            if placement.served != serves:
                 nursery.start_soon(self.write, Remember(SERVED, NODE, serves))
 
+    def _blame_predecessor(self, nursery: trio.Nursery, unreleased: str, called: str) -> None:
+        """Record the fault, if any, through which this node has come to lead.
+
+        `unreleased` is the node that served last, if no planned stop has ended its tenure. `called`
+        is the node to which the previous leader was switching over.
+        """
+        if unreleased:
+            # A crash is over once the node is back, but the reason for a resignation may last.
+            has_resigned = isinstance(self.raft.campaign_cause, causes.ToldToCampaign)
+            nursery.start_soon(partial(self.note_fault, unreleased, is_suspect=has_resigned))
+        elif called not in ("", self.raft.node_id):
+            nursery.start_soon(partial(self.note_fault, called, is_suspect=True))
+
+    # While it lasts.
+
     async def update(self) -> None:
-        own_id = self.raft.node_id
-        if self.health.placement.served != own_id and self.services().is_serving:
-            await self.write(Remember(SERVED, NODE, own_id))
+        """Bring the whole record up to date."""
+        node_id = self.raft.node_id
+        if self.health.placement.served != node_id and self.services().is_serving:
+            await self.write(Remember(SERVED, NODE, node_id))
         await self._record_services()
         await self._record_recoveries()
         await self._forget_removed_services()
-        members = self.raft.log.configuration.ids
-        if forgotten := self.health.placement.forgetting(members):
+        if forgotten := self.health.placement.forgetting(self.raft.log.configuration.ids):
             await self.write(*forgotten)
-        for node_id, eligibility in self.raft.eligibility.items():
-            ability = (self.own if node_id == own_id else eligibility).ability
-            could, can = self._could_serve.get(node_id, False), ability.is_eligible
-            if could and not can:
-                self._unblamed.add(node_id)
-            self._could_serve[node_id] = can and self.health.is_examined(node_id)
+        self._notice_lost_eligibility()
         await self.blame()
+
+    async def _record_services(self) -> None:
+        """Record this node's services as those that every eligible node must have.
+
+        A leader that lacks a service by mistake must not make its own list the standard. So it has
+        to be eligible, or have been until its list changed, unless all servers have the same list.
+        """
+        own = self.health.own.services
+        if own == self.health.placement.services:
+            return
+        was_eligible = self._was_eligible.get(self.raft.node_id, False)
+        if self.own.ability.is_eligible or was_eligible or self.health.all_have(own):
+            await self.write(*self.health.placement.recording(own))
+
+    async def _forget_removed_services(self) -> None:
+        """Forget that a removed service was stopped, so that a later one of its name starts."""
+        own = self.health.own
+        placement = self.health.placement
+        is_recorded = own.may_lead and own.services == placement.services
+        removed = sorted(placement.stopped - {*own.services})
+        if is_recorded and removed:
+            await self.write(*(Remember(STOPPED, name, "") for name in removed))
+
+    # Failed checks.
+
+    def _notice_lost_eligibility(self) -> None:
+        for node_id, eligibility in self.raft.eligibility.items():
+            ability = self.own.ability if node_id == self.raft.node_id else eligibility.ability
+            if self._was_eligible.get(node_id, False) and not ability.is_eligible:
+                self._unblamed.add(node_id)
+            self._was_eligible[node_id] = ability.is_eligible and self.health.is_examined(node_id)
 
     async def blame(self) -> None:
         """Record a fault for each member that has become unfit, unless all nodes share that."""
-        health = self.health
-        self._unblamed = set(filter(health.has_failed, self._unblamed & health.members))
+        self._unblamed = set(filter(self.health.has_failed, self._unblamed & self.health.members))
         for node_id in sorted(self._unblamed):
             failed = self.raft.eligibility.get(node_id, UNKNOWN).failed
-            is_shared = not (failed.fatal or failed.obstacles) and self._is_shared(node_id)
-            if is_shared is not None:
+            if failed.fatal or failed.obstacles:
+                extent = _Extent.ITS_OWN  # It lacks something, such as its guard or a file.
+            else:
+                extent = self._extent_of_failure(node_id, by_weight=False)
+            if extent is not _Extent.OPEN:
                 self._unblamed.discard(node_id)
-            if is_shared is False:
+            if extent is _Extent.ITS_OWN:
                 await self.note_fault(node_id, is_suspect=True)
         await self._record_weight()
 
-    def _is_shared(self, node_id: str, *, by_weight: bool = False) -> bool | None:
-        """Return whether `can_run` goes no better on any other server; None if that is open."""
+    def _extent_of_failure(self, node_id: str, *, by_weight: bool) -> _Extent:
+        """Compare the node's last runs of `can_run` with those of the other servers."""
         health = self.health
-        others = [
-            other
-            for other in {health.node_id, *health.connected()} - {node_id}
-            if (it := health.report_of(other)) and it.may_lead and (it.latest or not it.reason)
-        ]
-        known = [other for other in others if health.are_comparable(other, node_id)]
-        latest = health.latest_of(node_id)
-        if any(fails_less(health.latest_of(it), latest, by_weight=by_weight) for it in known):
-            return False
-        return True if known == others else None
+        extent = _Extent.SHARED
+        for other in {health.node_id, *health.connected()} - {node_id}:
+            report = health.report_of(other)
+            if report is None or not report.may_lead:
+                continue
+            if report.reason and report.latest is None:
+                continue  # It is unfit too, and has no runs to compare.
+            if not health.are_comparable(other, node_id):
+                extent = _Extent.OPEN
+            elif fails_less(report.latest, health.latest_of(node_id), by_weight=by_weight):
+                return _Extent.ITS_OWN
+        return extent
 
     async def _record_weight(self) -> None:
         """Count a weighted check that begins to fail here as a fault, if it costs the first place.
 
         That delays the failback, and ends the effect of an operator's switchover.
         """
-        own, raft = self.own, self.raft
-        ahead = {
+        own = self.own
+        weight = own.failed.weight
+        extent = self._extent_of_failure(self.raft.node_id, by_weight=True)
+        has_failed = weight > self._judged_weight and extent is _Extent.ITS_OWN
+        if extent is not _Extent.OPEN or weight < self._judged_weight:
+            self._judged_weight = weight
+        ahead = self._voters_ahead_of(own)
+        if not has_failed:
+            self.overtakers &= ahead
+            return
+        self.overtakers = ahead
+        if ahead:
+            await self.note_fault(self.raft.node_id, is_suspect=False)
+
+    def _voters_ahead_of(self, own: Eligibility) -> set[str]:
+        """Return the voters with a higher priority that are eligible, or no less able."""
+        return {
             node_id
-            for node_id, it in raft.eligibility.items()
-            if node_id in raft.log.configuration.voters
-            and it.ability >= min(own.ability, Ability.SUSPECT)
-            and it.priority > own.priority
+            for node_id, other in self.raft.eligibility.items()
+            if node_id in self.raft.log.configuration.voters
+            and other.ability >= min(own.ability, Ability.SUSPECT)
+            and other.priority > own.priority
         }
-        is_shared = self._is_shared(raft.node_id, by_weight=True)
-        has_failed = own.failed.weight > self._lost_weight and is_shared is False
-        if is_shared is not None or own.failed.weight < self._lost_weight:
-            self._lost_weight = own.failed.weight
-        self.overtakers = ahead if has_failed else ahead & self.overtakers
-        if has_failed and ahead:
-            await self.note_fault(raft.node_id, is_suspect=False)
 
-    async def _record_services(self) -> None:
-        """Record this node's services as those that every eligible node must have.
-
-        This requires that the node is eligible, that it was eligible until its list changed, or
-        that all voters which may lead have the same list.
-        """
-        own, node_id = self.health.own.services, self.raft.node_id
-        if own == self.health.placement.services:
-            return
-        is_eligible = self.own.ability.is_eligible or self._could_serve.get(node_id, False)
-        if is_eligible or self.health.all_have(own):
-            await self.write(*self.health.placement.recording(own))
-
-    async def _record_recoveries(self) -> None:
-        """End the attempts of each service that has run here for long, or is gone.
-
-        A node's attempt also ends with its configuration. Otherwise, undoing a push would revive
-        the failure, and move the services at once.
-        """
-        services, health = self.services(), self.health
-        if services.has_no_failure:
-            self.to_move, self.has_yielded = set(), False
-        faults = health.placement.faults.get(health.node_id, Faults())
-        for name, attempts in health.placement.attempts.items():
-            has_given_up = name in health.failed_services(health.node_id)
-            needed_ms = faults.recovery_ms(self._now_ms(), has_given_up=has_given_up)
-            has_worked = services.running_seconds(name) * 1000 >= needed_ms
-            if name not in (*health.placement.services, *health.own.services):
-                await self.write(Attempts().stored_for(name))
-            elif has_worked:
-                # Nothing shows that those nodes are repaired, so they must not preempt this one.
-                untested = sorted(attempts.nodes.keys() - {health.node_id})
-                passed_over = [Remember(PASSED_OVER, each, YES) for each in untested]
-                await self.write(*passed_over, Attempts().stored_for(name))
-            elif changed := [
-                node_id
-                for node_id, digest in attempts.nodes.items()
-                if (report := health.report_of(node_id)) and report.settings != digest
-            ]:
-                await self.write(attempts.without(changed).stored_for(name))
-
-    async def _forget_removed_services(self) -> None:
-        """Forget that a removed service was stopped, so that a later one of its name starts."""
-        own, placement = self.health.own, self.health.placement
-        is_recorded = own.may_lead and own.services == placement.services
-        if is_recorded and (removed := sorted(placement.stopped - {*own.services})):
-            await self.write(*(Remember(STOPPED, name, "") for name in removed))
-
-    async def note_fault(self, node_id: str, *, is_suspect: bool) -> None:
-        placement, now_ms = self.health.placement, self._now_ms()
-        faults = placement.faults.get(node_id, Faults())
-        is_same = faults.count and now_ms < faults.at_ms + ONE_FAULT_MS
-        if is_same and (faults.suspect_until_ms > now_ms or not is_suspect):
-            return
-        if is_same:  # The same failure has turned out to be worse.
-            faults = evolve(faults, count=faults.count - 1)
-        more = faults.with_another(now_ms, is_suspect=is_suspect)
-        commands = [Remember(FAULTS, node_id, text_of(more))]
-        if node_id in (placement.served, self.raft.node_id):  # Priorities now count again.
-            commands += [Remember(PASSED_OVER, it, "") for it in sorted(placement.passed_over)]
-        await self.write(*commands)
+    # Failed services.
 
     async def service_failed(self) -> None:
         """Record that a service with `on_failure: yield` has failed on this leader."""
@@ -272,3 +326,37 @@ class PlacementRecords:
         health.notify()
         is_recorded = service in health.failed_services(health.node_id)
         return more.has_run and is_recorded
+
+    async def _record_recoveries(self) -> None:
+        """Forget who has given up on a service, once that says nothing about the present."""
+        health = self.health
+        if self.services().has_no_failure:
+            self.to_move = set()
+            self.has_yielded = False
+        for name, attempts in health.placement.attempts.items():
+            is_removed = name not in (*health.placement.services, *health.own.services)
+            if is_removed:
+                await self.write(Attempts().stored_for(name))
+            elif self._has_worked_for_long(name):
+                # Nothing shows that those nodes are repaired, so they must not preempt this one.
+                untested = sorted(attempts.nodes.keys() - {health.node_id})
+                passed_over = [Remember(PASSED_OVER, each, YES) for each in untested]
+                await self.write(*passed_over, Attempts().stored_for(name))
+            elif reconfigured := self._reconfigured_since(attempts):
+                # Otherwise, undoing a push would revive the failure, and move the services at once.
+                await self.write(attempts.without(reconfigured).stored_for(name))
+
+    def _has_worked_for_long(self, service: str) -> bool:
+        node_id = self.raft.node_id
+        faults = self.health.placement.faults.get(node_id, Faults())
+        has_given_up = service in self.health.failed_services(node_id)
+        needed_ms = faults.recovery_ms(self._now_ms(), has_given_up=has_given_up)
+        return self.services().running_seconds(service) * 1000 >= needed_ms
+
+    def _reconfigured_since(self, attempts: Attempts) -> list[str]:
+        """Return the nodes whose configuration has changed since they gave up."""
+        return [
+            node_id
+            for node_id, digest in attempts.nodes.items()
+            if (report := self.health.report_of(node_id)) and report.settings != digest
+        ]

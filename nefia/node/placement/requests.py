@@ -13,7 +13,7 @@ from nefia.node.cluster import followers
 from nefia.node.leader_services import require_fenced
 from nefia.node.placement.leader_placement import LeaderPlacement
 from nefia.node.placement.leadership_transfer import LeadershipTransfer
-from nefia.node.placement.rule import Move
+from nefia.node.placement.picture import Move
 from nefia.state.cluster.placement import DRAINED, FAULTS, PASSED_OVER, STOPPED, YES
 from nefia.state.commands import Remember
 
@@ -25,8 +25,11 @@ class PlacementRequests:
     """Its methods raise NotLeader or NoLeader unless this node leads."""
 
     def __init__(self, placement: LeaderPlacement, transfers: LeadershipTransfer) -> None:
-        self._placement, self._records, self._transfers = placement, placement.records, transfers
-        self._replica, self._health = transfers.replica, placement.records.health
+        self._placement = placement
+        self._records = placement.records
+        self._health = placement.records.health
+        self._transfers = transfers
+        self._replica = transfers.replica
         self._lock = trio.Lock()
 
     async def transfer(self, to: str | None, reason: str) -> Transferred:
@@ -38,16 +41,11 @@ class PlacementRequests:
         if to == self._replica.raft.node_id:
             return Transferred(to, self._replica.raft.term)
         target, _ = await self._transfers.require_successor(to, able=True)
-        node_id, passed_over = self._replica.raft.node_id, self._health.placement.passed_over
+        node_id = self._replica.raft.node_id
         self._placement.switchovers += 1
         try:
             await self._records.write(Remember(PASSED_OVER, node_id, YES))
-            # Clear the target's failures, or it would transfer the leadership back at once.
-            against = (FAULTS, self._health.placement.faults), (PASSED_OVER, passed_over)
-            await self._records.write(
-                *[Remember(of, target, "") for of, who in against if target in who]
-            )
-            await self._records.write(*self._health.placement.forgetting_attempts({target}))
+            await self._forgive(target)
             return await self._transfers.transfer(to, causes.Requested(reason))
         except NefiaError:
             await self._records.write(Remember(PASSED_OVER, node_id, ""))
@@ -56,6 +54,16 @@ class PlacementRequests:
             self._placement.switchovers -= 1
             self._health.notify()
 
+    async def _forgive(self, target: str) -> None:
+        """Clear the target's record, or it would transfer the leadership back at once."""
+        commands = []
+        if target in self._health.placement.faults:
+            commands.append(Remember(FAULTS, target, ""))
+        if target in self._health.placement.passed_over:
+            commands.append(Remember(PASSED_OVER, target, ""))
+        await self._records.write(*commands)
+        await self._records.write(*self._health.placement.forgetting_attempts({target}))
+
     async def drain(self, node_id: str, reason: str, *, force: bool) -> Changed:
         """Keep the services off a member until `resume`. It leads only if no other node can.
 
@@ -63,12 +71,14 @@ class PlacementRequests:
         `require_fenced`.
         """
         self._require_member(node_id)
-        command, raft = Remember(DRAINED, node_id, YES), self._replica.raft
+        raft = self._replica.raft
+        command = Remember(DRAINED, node_id, YES)
         if not await self._set(command, Drained(node_id), reason, needs_another=not force):
             return Changed(False)
-        services, term = self._transfers.services(), raft.term
-        ends = services.is_serving or isinstance(self._placement.decision, Move)
-        if node_id == raft.node_id and ends:
+        services = self._transfers.services()
+        term = raft.term
+        will_step_down = services.is_serving or isinstance(self._placement.decision, Move)
+        if node_id == raft.node_id and will_step_down:
             await self._replica.until(lambda: not raft.leader or raft.term > term, MOVE_SECONDS)
             if not services.is_serving:
                 require_fenced(self._replica, services)

@@ -1,4 +1,9 @@
-"""Judges a leader by the result: does it run its services steadily?
+"""Watches what a leader achieves: do its changes commit, and do its services run steadily?
+
+A lease needs only small messages and no disk, so it may hold while nothing commits. And a lease may
+keep coming back, but never for long enough to start a service. So the lease alone says little. When
+the results are bad, all members try out what they could do in the leader's place (`reach`,
+`lease_trial`), and `failures` compares the two.
 
 A leader is *at work* once its lease has lasted and a tenure runs its services. What the services
 then do is their own affair: `start_timeout` and `on_failure` deal with it. Any other time is an
@@ -17,57 +22,138 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Callable
 
-from nefia.base.clock import NodeClock
-from nefia.node.leader_services import LeaderServices
-from nefia.node.monitors.lease_monitor import MAX_RETURNS
-from nefia.node.placement.member_health import MemberHealth
-from nefia.node.replication.replica import Replica
+from nefia.base.clock import NodeClock, Stopwatches
+from nefia.node.cluster import followers
+from nefia.node.monitors.lease_monitor import MAX_RETURNS, WARN_AFTER
+from nefia.node.placement.reach import ReachSurvey
+from nefia.node.placement.records import PlacementRecords
 from nefia.raft.leader import Leader
 from nefia.raft.leader_preference import UNKNOWN
+from nefia.raft.quorum import majority
+
+TOO_MANY_SETBACKS = WARN_AFTER
+"""This setback, and each later one, can cost the leader its place."""
+PATIENCE_TIMEOUTS = 0.9
+"""A wait is too long after a heartbeat timeout. This is less, since a look may come a bit late."""
+LASTING_TIMEOUTS = 4
+"""After this many heartbeat timeouts, a stuck leader is reported even if no cause is found."""
 
 
 class Results:
-    """What this node has achieved as the leader. It outlasts a lapse."""
+    """This node's results as the leader. They outlast a lapse, but not the term."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        health: MemberHealth,
-        clock: NodeClock,
-        services: Callable[[], LeaderServices],
-    ) -> None:
-        self._replica = replica
-        self._raft = replica.raft
-        self._health = health
+    def __init__(self, records: PlacementRecords, survey: ReachSurvey, clock: NodeClock) -> None:
+        self.patience = PATIENCE_TIMEOUTS * records.raft.options.heartbeat_timeout
+        """The seconds after which a wait for a commit or for an answer is too long."""
+        self._records = records
+        self._raft = records.raft
+        self._survey = survey
         self._clock = clock
-        self._services = services
+        self._timers = Stopwatches(clock)
+        self._disk_stalled_at = -math.inf
+        """When this node's disk was last found stalled."""
         self._outage_since = math.inf
         self._lapses_in_outage: deque[int] = deque(maxlen=MAX_RETURNS)
 
     def observe(self, leader: Leader) -> None:
-        """Look at the result. Call it when a term is resumed, and often just after that."""
+        """Look at the results, and tell the survey.
+
+        Call it twice in each heartbeat timeout, and more often just after the term has begun or
+        resumed.
+        """
+        raft = self._raft
+        self._observe_services(leader)
+        if self._clock.now() - raft.writing_since >= raft.options.heartbeat_timeout:
+            self._disk_stalled_at = self._clock.now()
+        without_commit = self._seconds_stuck_at(raft.node_id, raft.commit_index)
+        self._survey.set_symptoms(
+            self._lagging(leader),
+            is_stuck=self._is_stuck(leader, without_commit),
+            has_lasted=without_commit >= LASTING_TIMEOUTS * raft.options.heartbeat_timeout,
+            lapse=self._setback_to_announce(),
+        )
+
+    def forget(self) -> None:
+        """Note that the term is over."""
+        self._timers = Stopwatches(self._clock)
+        self._end_outage()
+        self._survey.set_symptoms(frozenset(), is_stuck=False, has_lasted=False, lapse=0)
+
+    # Commits.
+
+    def _seconds_stuck_at(self, node_id: str, index: int) -> float:
+        """Return for how long the node has stood at `index`, although the log goes further."""
+        is_behind = index < self._raft.log.last_index
+        return self._timers.held(node_id, [index] if is_behind else None)
+
+    def _is_stuck(self, leader: Leader, seconds_without_commit: float) -> bool:
+        """Return whether changes wait for too long, or would if there were any."""
+        if seconds_without_commit >= self.patience:
+            return True
+        if self._needs_mute_voters(leader):
+            return True
+        if self._clock.now() - self._disk_stalled_at <= 1.5 * self.patience:
+            return True  # The write may have ended, but the next one may be as slow.
+        return self._survey.own.is_handicapped  # Forwarded changes may not even arrive.
+
+    def _needs_mute_voters(self, leader: Leader) -> bool:
+        """Return whether the majority that keeps up the lease could not store an entry."""
+        mute = self._mute(leader)
+        voters = self._raft.log.configuration.voters
+        answering = followers.answering(self._raft, self._clock.now())
+        return bool(mute) and len(voters & (answering - mute)) < majority(voters)
+
+    def _mute(self, leader: Leader) -> set[str]:
+        """Return the members that answer heartbeats but no appends, as when only UDP passes."""
+        now = self._clock.now()
+        answering = followers.answering(self._raft, now)
+        return {
+            peer
+            for peer, progress in leader.progress.items()
+            if peer in answering and now - progress.replied_at >= self.patience
+        }
+
+    def _lagging(self, leader: Leader) -> frozenset[str]:
+        """Return the members that are alive, but store none of the entries that they lack."""
+        answering = followers.answering(self._raft, self._clock.now())
+        standing_still = {
+            peer
+            for peer, progress in leader.progress.items()
+            if peer in answering
+            and self._seconds_stuck_at(peer, progress.match_index) >= self.patience
+        }
+        return frozenset(self._mute(leader) | standing_still | self.storing_the_term())
+
+    def storing_the_term(self) -> set[str]:
+        """Return the members that answer pings but no heartbeats, if this leader is ineligible.
+
+        A voter with a slow disk is silent for seconds while it stores a new term. A witness that
+        took it for dead would hand the lead to a worse server. An eligible leader is in no hurry.
+        """
+        if self._records.own.ability.is_eligible:
+            return set()
+        pinged = set(filter(self._survey.hears, self._records.health.connected()))
+        return pinged - followers.answering(self._raft, self._clock.now())
+
+    # Services.
+
+    def _observe_services(self, leader: Leader) -> None:
         if self._is_at_work(leader) or self._waits_for_predecessor(leader):
-            self.end_outage()
+            self._end_outage()
             return
         has_lapsed_in_outage = leader.lapse is not None and self._outage_since < leader.began_at
         if has_lapsed_in_outage and leader.term_start not in self._lapses_in_outage:
             self._lapses_in_outage.append(leader.term_start)
         self._outage_since = min(self._outage_since, self._clock.now())
 
-    def end_outage(self) -> None:
+    def _end_outage(self) -> None:
         self._outage_since = math.inf
         self._lapses_in_outage.clear()
 
-    def setbacks(self) -> list[int]:
-        """Return the setbacks that still count, the oldest first."""
-        interruptions = self._replica.lease_monitor.interruptions(self._clock.now())
-        return sorted({*interruptions, *self._lapses_in_outage})
-
     def _is_at_work(self, leader: Leader) -> bool:
-        services = self._services()
-        if services.is_serving and self._health.own.serving_term == self._raft.term:
+        services = self._records.services()
+        if services.is_serving and self._records.health.own.serving_term == self._raft.term:
             return True  # All services run. Tunnels and virtual IPs do so through a brief lapse.
         if self._is_stand_in():
             return False
@@ -86,6 +172,23 @@ class Results:
 
     def _waits_for_predecessor(self, leader: Leader) -> bool:
         """Any other leader would have to wait just as long."""
-        service_lease = self._replica.applier.machine.service_lease
+        service_lease = self._records.replica.applier.machine.service_lease
         is_over = service_lease.term == self._raft.term or not service_lease.held
         return self._clock.now() < leader.predecessors_end_at and not is_over
+
+    def _setbacks(self) -> list[int]:
+        """Return the setbacks that still count, the oldest first."""
+        interruptions = self._records.replica.lease_monitor.interruptions(self._clock.now())
+        return sorted({*interruptions, *self._lapses_in_outage})
+
+    def setbacks_too_many(self) -> list[int]:
+        """Return the third setback and all later ones."""
+        return self._setbacks()[TOO_MANY_SETBACKS - 1 :]
+
+    def _setback_to_announce(self) -> int:
+        """Return the newest setback if the next one could move the lead, or else 0.
+
+        The other members begin their `lease_trial` when they hear of it.
+        """
+        setbacks = self._setbacks()
+        return setbacks[-1] if len(setbacks) >= TOO_MANY_SETBACKS - 1 else 0

@@ -1,231 +1,335 @@
-"""The one rule that decides whether the lead should move, and to whom (docs/design/leadership.md).
+"""Decides whether the lead should move, and to whom (docs/design/leadership.md).
 
-It is a pure function of a `Picture`, which is the leader's own view and may be stale. No decision
-can make two nodes serve, since that is up to Raft and the tenures. The lead moves only to a voter
-that is strictly better, and one that has failed waits for longer each time, so it cannot circulate.
+`decide` is a pure function of a `Picture`, which is the leader's own view and may be stale. No
+decision can make two nodes serve, since that is up to Raft and the tenures. The lead moves only to
+a voter that would do better, and a voter that has failed waits for longer each time. So the lead
+cannot circulate.
+
+There are two ways to move. A *switchover* stops the services in order and commits that, so it needs
+a leader that works. A leader that fails *resigns* instead, which needs nothing but one message.
 """
 
 from __future__ import annotations
 
 import math
 
-from attrs import field, frozen
-
 from nefia.api.remarks import Cause, causes
+from nefia.node.placement.picture import Move, Picture, Stay, Voter
 from nefia.raft.leader_preference import Ability, Eligibility, FailedChecks, successor_among
-from nefia.state.cluster.placement import FIRST_SUSPICION_MS, MAX_SUSPICION_MS, Faults
+from nefia.state.cluster.placement import FIRST_SUSPICION_MS, MAX_SUSPICION_MS
 
+NOW = 0.0
+NEVER = math.inf
 MAX_STEADY_SECONDS = 30.0
 """The longest that an unfit voter which keeps failing must stay better than an unfit leader."""
-_ELIGIBLE, _FIT = Eligibility(Ability.SUSPECT).fitness, Eligibility(Ability.FIT).fitness
 
-
-@frozen
-class Voter:
-    """What the leader knows of one voter, or of itself."""
-
-    node_id: str
-    eligibility: Eligibility
-    is_heard: bool = True
-    """It answers the leader, or `via`."""
-    via: str = ""
-    """The voter that reaches it, if the leader does not."""
-    is_caught_up: bool = True
-    match_index: int = 0
-    obstacle: Cause | None = None
-    """Why it could not commit as the leader."""
-    offers: tuple[int, ...] = ()
-    """The best fitness in a majority that would elect it, and has worked during `Picture.failure`.
-    It is empty unless the voter has shown that."""
-    steady_seconds: float = 0.0
-    """How long it has been caught up and as fit as the leader without a break."""
-    faults: Faults = field(factory=Faults)
-    is_passed_over: bool = False
-    """Its priority is ignored until the next failure, as after an operator's switchover."""
-    has_overtaken: bool = False
-    """Its priority has been higher ever since a weighted check failed on the leader."""
-    given_up: frozenset[str] = frozenset()
-    """The services with `on_failure: auto` that it has given up on."""
-    latest: FailedChecks | None = None
-    """The `can_run` checks whose last run has failed there, if that is known."""
-    is_rechecking: bool = False
-    """It or the leader has yet to run `can_run` again since the other's results changed."""
-
-
-@frozen
-class Picture:
-    """The cluster, as its leader sees it at the cluster time `now_ms`."""
-
-    leader: Voter
-    others: tuple[Voter, ...]
-    now_ms: int = 0
-    failure: Cause | None = None
-    """Set if the leader cannot commit, or lapses keep interrupting its services."""
-    is_only_slow: bool = False
-    """The failure is a disk that works, but more slowly than a majority's."""
-    to_move: frozenset[str] = frozenset()
-    """The services with `on_failure: auto` that are to be tried on another node."""
-    has_yielded: bool = False
-    """A service with `on_failure: yield` has failed since all services last ran."""
-    onward: str = ""
-    """The voter that the previous leader has just chosen, but could not reach."""
-
-    @property
-    def has_trouble(self) -> bool:
-        """True if the leader is ineligible, or a failed service should move."""
-        return bool(self.to_move or self.has_yielded) or self.leader.eligibility.fitness < _ELIGIBLE
-
-
-@frozen
-class Move:
-    to: Voter
-    cause: Cause
-    is_forced: bool = False
-    """The leader resigns, since a switchover needs commits and a lease that lasts."""
-
-    def __str__(self) -> str:
-        return f"It makes way for {self.to.node_id}: {self.cause}."
-
-
-@frozen
-class Stay:
-    awaited: Voter | None = None
-    """The voter that would do better, but is not ready, or has to wait for `seconds`."""
-    seconds: float = 0.0
-
-    def __str__(self) -> str:
-        if self.awaited is None:
-            return "It stays, because no other node has shown that it would do better."
-        when = f"in about {math.ceil(self.seconds)} s" if self.seconds else "once that is ready"
-        return f"It makes way for {self.awaited.node_id} {when}."
+_ELIGIBLE = Eligibility(Ability.SUSPECT).fitness
+_FIT = Eligibility(Ability.FIT).fitness
 
 
 def decide(picture: Picture) -> Move | Stay:
-    """Return what the leader should do now."""
-    leader, voters = picture.leader, [it for it in picture.others if it.is_heard]
-    if picture.failure and (best := _best(_proven(picture, voters), by_log=True)):
-        return Move(best, picture.failure, is_forced=True)
-    if leader.obstacle:
-        return Stay()
-    # This node's own choice might be the previous leader, whose reasons it does not know.
-    if best := _best([it for it in voters if it.node_id == picture.onward]):
-        return Move(best, causes.DetourCompleted(best.node_id)) if best.is_caught_up else Stay(best)
-    voters = [it for it in voters if not (it.obstacle or _shares_the_failure(leader, it))]
-    # A voter with configuration drift would undo a change, so it is the last resort.
-    same = [it for it in voters if not it.eligibility.drift]
-    if not picture.has_trouble or any(it.eligibility.ability.is_eligible for it in same):
-        voters = same
-    waits = {it.node_id: max(_wait_seconds(picture, it), 0.0) for it in voters}
-    seconds = min(waits.values(), default=math.inf)
-    first = [it for it in voters if waits[it.node_id] == seconds < math.inf]
-    if best := _best_ready(first):
-        first = [it for it in first if _gives_way(picture, best, it)] or first
-        best = _best_ready(first)
-    if best is None or seconds or (best.is_rechecking and _differs_in_can_run(leader, best)):
-        return Stay(best or _best(first), seconds)
-    cause = _cause(leader, best)
-    return Move(best, causes.DetourBegun(best.node_id, best.via, cause) if best.via else cause)
-
-
-def _proven(picture: Picture, voters: list[Voter]) -> list[Voter]:
-    """Return the voters for which a failing leader resigns. The services must be able to follow."""
-    enough = min(picture.leader.eligibility.fitness, _ELIGIBLE)
-    if picture.is_only_slow:  # That is better than a server whose own fault may go on.
-        enough, voters = _FIT, [it for it in voters if _has_recovered(it, picture.now_ms)]
-        if all(it.eligibility.fitness < _FIT for it in voters):
-            return []
-    return [it for it in voters if it.offers >= enough]
-
-
-def _has_recovered(voter: Voter, now_ms: int) -> bool:
-    delay = voter.faults.failback_delay_ms(now_ms) / 1000
-    return not voter.faults.counted(now_ms) or voter.steady_seconds >= delay
-
-
-def _gives_way(picture: Picture, voter: Voter, to: Voter) -> bool:
-    """A voter that has just failed waits for one that is as fit, which may only be slower."""
-    is_latest = voter.faults.at_ms > max(to.faults.at_ms, picture.now_ms - FIRST_SUSPICION_MS)
-    return is_latest and to.eligibility.fitness >= voter.eligibility.fitness
-
-
-def _best_ready(voters: list[Voter]) -> Voter | None:
-    return _best([it for it in voters if it.is_caught_up] or [it for it in voters if it.via])
+    """Return what the leader should do now. The first case that applies decides."""
+    voters = [voter for voter in picture.others if voter.is_heard]
+    if resignation := _resignation(picture, voters):
+        return resignation
+    if picture.leader.obstacle:
+        return Stay()  # A switchover would stop the services, and then fail to commit.
+    if second_hop := _end_of_detour(picture, voters):
+        return second_hop
+    return _switchover(picture, _candidates(picture, voters))
 
 
 def _best(voters: list[Voter], *, by_log: bool = False) -> Voter | None:
-    """`by_log` prefers the longer log among equals, for a successor that gets no more entries."""
-    matched = {it.node_id: it.match_index if by_log else 0 for it in voters}
-    node_id = successor_among(matched, {it.node_id: it.eligibility for it in voters})
-    return next((it for it in voters if it.node_id == node_id), None)
+    """Return the best voter by `leader_preference.rank`. Among equals, the lowest id goes first.
+
+    With `by_log`, the longest log goes first among equals.
+    """
+    matched = {voter.node_id: voter.match_index if by_log else 0 for voter in voters}
+    node_id = successor_among(matched, {voter.node_id: voter.eligibility for voter in voters})
+    return next((voter for voter in voters if voter.node_id == node_id), None)
 
 
-def _wait_seconds(picture: Picture, voter: Voter) -> float:
-    """Return how long the voter must wait for the lead, or infinity if it is no better."""
-    own, other, faults = picture.leader.eligibility, voter.eligibility, voter.faults
-    delay = faults.failback_delay_ms(picture.now_ms) / 1000
-    failback = math.inf if voter.is_passed_over else delay - voter.steady_seconds
-    delay = min(delay, MAX_SUSPICION_MS / 1000)  # The limit, if the voter would serve better.
-    back_off = delay - (picture.now_ms - faults.at_ms) / 1000 if faults.count > 1 else 0.0
-    if other.fitness > own.fitness:
-        if own.ability is other.ability is Ability.UNFIT:
-            return min(back_off, min(2.0**faults.count, MAX_STEADY_SECONDS) - voter.steady_seconds)
-        still_serves = isinstance(own.cause, causes.ClockWrong) and not picture.has_trouble
-        return failback if still_serves and (voter.is_passed_over or faults.count) else 0.0
-    if other.fitness < own.fitness or own.ability < Ability.UNFIT:
-        return math.inf
-    if own.ability is Ability.SUSPECT:
-        return 0.0 if _is_worth_trying(picture, voter) else math.inf
-    if other.priority <= own.priority or voter.is_passed_over:
-        return math.inf
-    if own.failed.weight <= other.failed.weight:
-        return failback if own.ability is Ability.FIT else math.inf
-    if voter.has_overtaken and back_off <= 0:
-        return 0.0
-    return max(delay - voter.steady_seconds, back_off if own.ability is Ability.UNFIT else 0.0)
+# A leader that fails resigns.
+
+
+def _resignation(picture: Picture, voters: list[Voter]) -> Move | None:
+    """Resign for the best voter that has shown that it would do better, if this leader fails."""
+    if picture.failure is None:
+        return None
+    if picture.is_only_slow:
+        successors = _successors_of_slow_leader(picture, voters)
+    else:
+        successors = _successors_of_failing_leader(picture, voters)
+    # The successor gets no more entries from this leader, and needs a long log to be elected.
+    best = _best(successors, by_log=True)
+    return Move(best, picture.failure, is_forced=True) if best else None
+
+
+def _successors_of_failing_leader(picture: Picture, voters: list[Voter]) -> list[Voter]:
+    """Return the voters whose majority has a node that is eligible, or no worse than the leader.
+
+    Otherwise the services could not follow. A leader with a stalled disk keeps running them rather
+    than resign for a witness and a drained server. Past faults and drift exclude nobody here.
+    """
+    enough = min(picture.leader.eligibility.fitness, _ELIGIBLE)
+    return [voter for voter in voters if voter.offers >= enough]
+
+
+def _successors_of_slow_leader(picture: Picture, voters: list[Voter]) -> list[Voter]:
+    """Return the voters for which a leader with a slow but working disk resigns.
+
+    Its services run and its changes commit, which is better than a quick server whose link may
+    still flap. So it takes a server that is fit, and has recovered from any recent fault.
+    """
+    recovered = [voter for voter in voters if _has_recovered(voter, picture.now_ms)]
+    if not any(voter.eligibility.ability is Ability.FIT for voter in recovered):
+        return []
+    return [voter for voter in recovered if voter.offers >= _FIT]
+
+
+def _has_recovered(voter: Voter, now_ms: int) -> bool:
+    """Return whether the voter has no recent fault, or has been steady for its failback delay."""
+    if not voter.faults.counted(now_ms):
+        return True
+    return voter.steady_seconds >= voter.faults.failback_delay_ms(now_ms) / 1000
+
+
+# A leader in the middle of a detour passes the lead on.
+
+
+def _end_of_detour(picture: Picture, voters: list[Voter]) -> Move | Stay | None:
+    """Follow the previous leader's choice.
+
+    This node's own choice might be the previous leader again, whose reasons it does not know.
+    """
+    for voter in voters:
+        if voter.node_id == picture.onward:
+            if not voter.is_caught_up:
+                return Stay(voter)
+            return Move(voter, causes.DetourCompleted(voter.node_id))
+    return None
+
+
+# Any other leader switches over, once a better voter has waited for long enough.
+
+
+def _candidates(picture: Picture, voters: list[Voter]) -> list[Voter]:
+    """Return the voters that may receive a switchover at all."""
+    able = [
+        voter
+        for voter in voters
+        if not voter.obstacle and not _shares_the_failure(picture.leader, voter)
+    ]
+    # A voter with configuration drift would undo a change, so it is the last resort.
+    without_drift = [voter for voter in able if not voter.eligibility.drift]
+    has_choice = any(voter.eligibility.ability.is_eligible for voter in without_drift)
+    if picture.has_trouble and not has_choice:
+        return able
+    return without_drift
+
+
+def _switchover(picture: Picture, candidates: list[Voter]) -> Move | Stay:
+    """Switch over to the best of the candidates whose wait is over, if one of them is ready."""
+    waits = {voter.node_id: seconds_until_switchover(picture, voter) for voter in candidates}
+    seconds = min(waits.values(), default=NEVER)
+    if seconds == NEVER:
+        return Stay(None, NEVER)
+    first_in_line = [voter for voter in candidates if waits[voter.node_id] == seconds]
+    first_in_line = _without_fresh_fault(picture, first_in_line)
+    best = _best_ready(first_in_line)
+    if best is None:
+        return Stay(_best(first_in_line), seconds)
+    if seconds > NOW:
+        return Stay(best, seconds)
+    if best.is_rechecking and _is_better_only_by_can_run(picture.leader, best):
+        return Stay(best)  # Its next run may show that it shares the failure.
+    cause = _cause_of_switchover(picture.leader, best)
+    if best.via:
+        return Move(best, causes.DetourBegun(best.node_id, best.via, cause))
+    return Move(best, cause)
+
+
+def _best_ready(voters: list[Voter]) -> Voter | None:
+    """Return the best voter that has caught up, or else the best that a detour reaches."""
+    caught_up = [voter for voter in voters if voter.is_caught_up]
+    by_detour = [voter for voter in voters if voter.via]
+    return _best(caught_up or by_detour)
+
+
+def _without_fresh_fault(picture: Picture, voters: list[Voter]) -> list[Voter]:
+    """If the best ready voter has just failed, return the voters that go before it. Else all.
+
+    Suppose that a server's link flaps, and the witness has taken over. That server has caught up at
+    once, while the other one is still writing to its slow disk. The slow server is worth the wait.
+    """
+    best = _best_ready(voters)
+    if best is None or best.faults.at_ms <= picture.now_ms - FIRST_SUSPICION_MS:
+        return voters
+    steadier = [
+        voter
+        for voter in voters
+        if voter.faults.at_ms < best.faults.at_ms
+        and voter.eligibility.fitness >= best.eligibility.fitness
+    ]
+    return steadier or voters
+
+
+def _cause_of_switchover(leader: Voter, successor: Voter) -> Cause:
+    own = leader.eligibility
+    other = successor.eligibility
+    if own.fitness == other.fitness and own.ability is not Ability.SUSPECT:
+        if own.failed.weight > other.failed.weight:
+            return causes.PriorityLowered(leader.node_id, own.lowered_by, own.priority)
+        return causes.HigherPriority(successor.node_id)
+    cause = own.cause or causes.ServiceNotWorking()
+    if own.ability is other.ability is Ability.UNFIT:
+        return causes.FailsFewerChecks(successor.node_id, cause)
+    return cause
+
+
+# How long a candidate waits.
+
+
+def seconds_until_switchover(picture: Picture, voter: Voter) -> float:
+    """Return how long the leader waits before it switches over to `voter`, or NEVER."""
+    leader = picture.leader.eligibility
+    candidate = voter.eligibility
+    if candidate.fitness < leader.fitness:
+        return NEVER
+    if candidate.fitness > leader.fitness:
+        return _wait_for_fitter_voter(picture, voter)
+    if leader.ability < Ability.UNFIT:
+        return NEVER  # Both are witnesses, or both are drained.
+    if leader.ability is Ability.SUSPECT:
+        return NOW if _is_worth_trying(picture, voter) else NEVER
+    return _wait_for_higher_priority(picture, voter)
+
+
+def _wait_for_fitter_voter(picture: Picture, voter: Voter) -> float:
+    """A fitter voter takes over at once, whatever its past, with two exceptions."""
+    leader = picture.leader.eligibility
+    if leader.ability is voter.eligibility.ability is Ability.UNFIT:
+        return _wait_among_unfit(picture, voter)
+    if isinstance(leader.cause, causes.ClockWrong) and not picture.has_trouble:
+        return _wait_for_right_clock(picture, voter)
+    return NOW
+
+
+def _wait_among_unfit(picture: Picture, voter: Voter) -> float:
+    """Both fail checks, and the voter fails fewer. If its checks flap, that may not last.
+
+    So from its second fault on, it must have been the better one for 4 s, then 8 s, and so on.
+    """
+    steady_for = min(2.0**voter.faults.count, MAX_STEADY_SECONDS)
+    return min(_wait_until_steady(voter, steady_for), _back_off(picture, voter))
+
+
+def _wait_for_right_clock(picture: Picture, voter: Voter) -> float:
+    """The leader's clock is behind, but its services run. That is not worth a risk."""
+    if voter.is_passed_over:
+        return NEVER
+    if voter.faults.count:
+        return _wait_for_failback(picture, voter)
+    return NOW
 
 
 def _is_worth_trying(picture: Picture, voter: Voter) -> bool:
-    """Return whether the voter is suspect only for reasons that do not concern this failure."""
-    if picture.has_yielded and voter.faults.suspect_until_ms <= picture.now_ms:
+    """Both are suspect. Return whether the leader's failed service may work on the voter."""
+    is_suspect_for_recent_fault = voter.faults.suspect_until_ms > picture.now_ms
+    if picture.has_yielded and not is_suspect_for_recent_fault:
         return True
-    # If it has given up on a service that works here, the two would take turns for ever.
-    here, there = picture.leader.given_up, voter.given_up
-    return there < here and not picture.to_move.isdisjoint(here - there)
+    here = picture.leader.given_up
+    there = voter.given_up
+    if not there.issubset(here):
+        return False  # A service that works here fails there, so the two would take turns for ever.
+    return bool(picture.to_move & (here - there))
 
 
-def _differs_in_can_run(leader: Voter, voter: Voter) -> bool:
-    """Return whether only the results of `can_run` make the voter better."""
-    own, other = leader.eligibility, voter.eligibility
-    here, there = own.failed, other.failed
-    if own.ability < Ability.UNFIT or voter.via:
-        return False
-    if own.fitness == other.fitness:
-        return here.weight > there.weight
-    starts_the_same = (here.fatal, here.obstacles) == (there.fatal, there.obstacles)
-    return starts_the_same and here.can_run > there.can_run
+def _wait_for_higher_priority(picture: Picture, voter: Voter) -> float:
+    """Both are fit, or equally unfit. Only a higher priority is a reason to move."""
+    leader = picture.leader.eligibility
+    candidate = voter.eligibility
+    if candidate.priority <= leader.priority or voter.is_passed_over:
+        return NEVER
+    if leader.failed.weight > candidate.failed.weight:
+        return _wait_after_weighted_check(picture, voter)
+    if leader.ability is Ability.UNFIT:
+        return NEVER  # The services would be interrupted, and run no better afterwards.
+    return _wait_for_failback(picture, voter)
+
+
+def _wait_for_failback(picture: Picture, voter: Voter) -> float:
+    """Nothing is wrong with the leader, so the voter has to prove itself first."""
+    return _wait_until_steady(voter, voter.faults.failback_delay_ms(picture.now_ms) / 1000)
+
+
+def _wait_after_weighted_check(picture: Picture, voter: Voter) -> float:
+    """The leader fails more weighted checks than the voter, so the voter would serve better.
+
+    If the leader's failure has just put the voter first, the voter takes over at once, unless it
+    keeps failing itself. If the voter has come first by recovering, it has to prove itself.
+    """
+    back_off = _back_off(picture, voter)
+    if voter.has_overtaken and back_off == NOW:
+        return NOW
+    until_steady = _wait_until_steady(voter, _limited_delay(picture, voter))
+    if picture.leader.eligibility.ability is Ability.UNFIT:
+        return max(until_steady, back_off)
+    return until_steady
+
+
+def _wait_until_steady(voter: Voter, seconds: float) -> float:
+    """Return the time until the voter has been steady for `seconds`."""
+    return max(seconds - voter.steady_seconds, NOW)
+
+
+def _back_off(picture: Picture, voter: Voter) -> float:
+    """Return the rest of a delay that begins at the voter's last fault. One fault is forgiven."""
+    if voter.faults.count <= 1:
+        return NOW
+    seconds_since_fault = (picture.now_ms - voter.faults.at_ms) / 1000
+    return max(_limited_delay(picture, voter) - seconds_since_fault, NOW)
+
+
+def _limited_delay(picture: Picture, voter: Voter) -> float:
+    """Return the failback delay, but at most ten minutes, for a voter that would serve better."""
+    return min(voter.faults.failback_delay_ms(picture.now_ms), MAX_SUSPICION_MS) / 1000
+
+
+# A `can_run` that fails on all nodes moves nothing.
 
 
 def _shares_the_failure(leader: Voter, voter: Voter) -> bool:
-    """Return whether the voter is about to fail the same checks, or the leader to pass them."""
+    """Return whether the voter only seems better, because its last `can_run` went no better.
+
+    Either the voter is about to fail the same checks, or the leader is about to pass them again.
+    """
+    if not _is_better_only_by_can_run(leader, voter):
+        return False
     by_weight = leader.eligibility.fitness == voter.eligibility.fitness
-    is_better = fails_less(voter.latest, leader.latest, by_weight=by_weight)
-    return _differs_in_can_run(leader, voter) and not is_better
+    return not fails_less(voter.latest, leader.latest, by_weight=by_weight)
+
+
+def _is_better_only_by_can_run(leader: Voter, voter: Voter) -> bool:
+    if leader.eligibility.ability < Ability.UNFIT:
+        return False  # A witness or a drained node serves nothing, whatever its checks say.
+    if voter.via:
+        return False  # Without a link, the two cannot compare their runs.
+    here = leader.eligibility.failed
+    there = voter.eligibility.failed
+    if leader.eligibility.fitness == voter.eligibility.fitness:
+        return here.weight > there.weight
+    can_start_the_same = (here.fatal, here.obstacles) == (there.fatal, there.obstacles)
+    return can_start_the_same and here.can_run > there.can_run
 
 
 def fails_less(one: FailedChecks | None, other: FailedChecks | None, *, by_weight: bool) -> bool:
-    """Compare the last runs of two nodes' `can_run`. A node without any is taken at its word."""
+    """Return whether the last runs of `can_run` went better on one node than on the other.
+
+    If a node reports no runs, nothing suggests a shared failure, and the answer is True.
+    """
     if one is None or other is None:
         return True
-    return one.weight < other.weight if by_weight else one.can_run < other.can_run
-
-
-def _cause(leader: Voter, to: Voter) -> Cause:
-    own, other = leader.eligibility, to.eligibility
-    is_by_priority = own.fitness == other.fitness and own.ability is not Ability.SUSPECT
-    if is_by_priority and own.failed.weight > other.failed.weight:
-        return causes.PriorityLowered(leader.node_id, own.lowered_by, own.priority)
-    if is_by_priority:
-        return causes.HigherPriority(to.node_id)
-    cause = own.cause or causes.ServiceNotWorking()
-    are_unfit = own.ability is other.ability is Ability.UNFIT
-    return causes.FailsFewerChecks(to.node_id, cause) if are_unfit else cause
+    if by_weight:
+        return one.weight < other.weight
+    return one.can_run < other.can_run

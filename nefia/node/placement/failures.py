@@ -1,0 +1,120 @@
+"""Says whether the leader fails, and which voters have shown that they do not share the failure.
+
+Bad `results` alone move nothing, since the next leader might do no better. So each case here has
+two halves: what the leader has failed to do, and what another member has done *at the same time*.
+A fault that all nodes share then leaves nobody to resign for.
+"""
+
+from __future__ import annotations
+
+from attrs import frozen
+
+from nefia.api.remarks import Cause, causes
+from nefia.base.clock import NodeClock, Stopwatches
+from nefia.node.cluster import followers
+from nefia.node.placement.reach import ReachSurvey
+from nefia.node.placement.results import Results
+from nefia.raft.core import Raft
+from nefia.raft.leader import Leader
+
+
+@frozen
+class Failure:
+    cause: Cause
+    unaffected: list[str]
+    """The members that have shown that they do not share it. There may be none."""
+    is_only_slow: bool = False
+    """As in `Picture`."""
+
+
+class Failures:
+    """The judge of one term."""
+
+    def __init__(self, raft: Raft, results: Results, survey: ReachSurvey, clock: NodeClock) -> None:
+        self._raft = raft
+        self._results = results
+        self._survey = survey
+        self._clock = clock
+        self._patience = results.patience
+        self._timers = Stopwatches(clock)
+
+    def find(self, leader: Leader) -> Failure | None:
+        """Return the first failure that applies."""
+        return self._bad_disk() or self._no_commits() or self._too_many_setbacks(leader)
+
+    def _bad_disk(self) -> Failure | None:
+        """A write to the leader's own disk has taken a heartbeat timeout."""
+        raft = self._raft
+        written = raft.durability.durable_index
+        is_overtaken = written < raft.commit_index  # A majority has stored more without this disk.
+        overtaken_seconds = self._timers.held("overtaken", [written] if is_overtaken else None)
+        if not raft.disk_is_stalled:
+            return None
+        if self._survey.is_disk_stalled:
+            return Failure(causes.WriteStalled(), self._steady_offerers())
+        if overtaken_seconds >= self._patience / 2:
+            return Failure(causes.WriteStalled(), self._steady_offerers(), is_only_slow=True)
+        return None  # The other disks are just as slow.
+
+    def _no_commits(self) -> Failure | None:
+        """Changes wait, and the leader's own survey finds no majority that could store them."""
+        survey = self._survey
+        cause = survey.why_no_commit(self._raft.node_id)
+        if not (survey.own.is_stuck and cause):
+            return None
+        # When a shared fault ends, a member's survey may succeed before the leader repeats its own.
+        # So an offer counts only if it already stood when the leader's survey failed.
+        latest = survey.began_at + self._patience / 2
+        earlier = [peer for peer in self._steady_offerers() if self._offers_since(peer) <= latest]
+        return Failure(causes.CannotCommit(cause), earlier)
+
+    def _too_many_setbacks(self, leader: Leader) -> Failure | None:
+        """Lapses keep stopping the services, or keep them from starting.
+
+        A member is unaffected if it would have kept its lease during the third setback or a later
+        one. It has then passed its `lease_trial`.
+        """
+        setbacks = self._results.setbacks_too_many()
+        heard = self._survey.heard
+        unaffected = [peer for peer in heard if heard[peer].reach.outlasted in setbacks]
+        if leader.lapse is None or not unaffected:
+            return None
+        silent_seconds = round(leader.began_at - leader.lapse.contact_at, 2)
+        return Failure(causes.MajoritySilent(silent_seconds), unaffected)
+
+    def _steady_offerers(self) -> list[str]:
+        """Return the members that could have led for a heartbeat timeout, while this one was stuck.
+
+        A single survey is not enough: on shared storage, their disks stall just after the leader's.
+        """
+        return [
+            peer
+            for peer, heard in self._survey.heard.items()
+            if heard.at - self._offers_since(peer) >= self._patience
+        ]
+
+    def _offers_since(self, peer: str) -> float:
+        return max(self._survey.heard[peer].offers_since, self._survey.stuck_since)
+
+    def offers(self, leader: Leader, failure: Failure | None) -> dict[str, tuple[int, ...]]:
+        """Return `Voter.offers` for each voter that the leader could tell to campaign now."""
+        unaffected = failure.unaffected if failure else []
+        if self._awaits_more_offers(unaffected):
+            return {}
+        reachable = followers.caught_up(self._raft, self._clock.now(), 0)
+        offers = {}
+        for peer, heard in self._survey.heard.items():
+            team = (peer, *heard.reach.presumed)
+            if peer in unaffected and reachable.issuperset(team):
+                # A voter of an earlier version does not say how long its log is. If it is the
+                # longest, that voter would refuse its vote, but could win the election itself.
+                longest = max(team, key=lambda voter: leader.progress[voter].match_index)
+                offers[longest] = heard.reach.offers
+        return offers
+
+    def _awaits_more_offers(self, unaffected: list[str]) -> bool:
+        """The best voter may not be the first whose offer counts, so the rest get a moment."""
+        seconds = self._timers.held("offers", bool(unaffected))
+        heard = self._survey.heard
+        are_more_coming = any(heard[peer].reach.offers for peer in heard if peer not in unaffected)
+        return are_more_coming and seconds < self._patience / 4
