@@ -54,6 +54,14 @@ async def test_a_passkey_signs_in_after_a_failover(three):
     assert (await three.history())[-1][0] == f"Jürgen K signs in with the passkey {passkey['id']}"
 
 
+async def test_a_user_handle_cannot_be_derived_from_the_name(office):
+    handles = set()
+    for _ in range(2):
+        challenge = await (await office.link("ada", passkey=True))("challenge")
+        handles.add(urlsafe_b64decode(json.loads(challenge["options"])["user"]["id"] + "=="))
+    assert [len(each) for each in handles] == [64, 64]
+
+
 async def test_only_a_link_made_for_it_enrols_and_only_once(office):
     device, link = Authenticator(office), await office.link(passkey=True)
     answer = await device.prepare(link.secret)

@@ -26,6 +26,7 @@ from nefia.state.records import Grant, Identity, Passkey
 
 CHALLENGE_MS = 5 * 60_000
 TIME_BYTES, NONCE_BYTES, ID_CHARACTERS, MAX_CAUSE_CHARACTERS = 8, 16, 16, 200
+HANDLE_BYTES = 64
 VERIFIED = webauthn.UserVerificationRequirement.REQUIRED
 """A passkey is the only factor, so the authenticator must ask for a PIN or a fingerprint."""
 
@@ -76,7 +77,10 @@ class RelyingParty:
     ) -> tuple[Any, object]:
         if link is None:
             return self._server.authenticate_begin(user_verification=VERIFIED, challenge=challenge)
-        name, handle = link.name, sha256(link.name.encode()).digest()
+        name = link.name
+        # An authenticator may reveal the handle without a PIN, so it must say nothing about the
+        # person (WebAuthn, section 14.6.1). A sign-in goes by the credential's id.
+        handle = secrets.token_bytes(HANDLE_BYTES)
         return self._server.register_begin(
             webauthn.PublicKeyCredentialUserEntity(name=name, id=handle, display_name=name),
             credentials=[webauthn.AttestedCredentialData(each.credential) for each in own],
