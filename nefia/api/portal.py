@@ -235,6 +235,10 @@ class Me(SignIn, kw_only=True):
     """The group that the person's own devices get."""
     device_limit: int
     """How many own devices the person may have. It is 0 without OpenID Connect."""
+    sign_in_by: str | None = None
+    """The provider cannot be asked about the person, whose access ends then without a sign-in."""
+    are_people_at_risk: bool = False
+    """For administrators: `portal_rechecks` lists somebody who is about to lose access."""
 
 
 class SignedIn(Struct):

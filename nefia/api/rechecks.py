@@ -1,14 +1,34 @@
-"""The action by which the portal asks the OpenID provider again on the daemon's behalf."""
+"""The actions around asking the OpenID provider again, which the portal does for the daemon."""
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from typing import Annotated, Literal, TypeAlias
 
 from msgspec import Meta, Struct
 
-from nefia.api.action import Params
-from nefia.api.portal import MAX_CLAIM_VALUES, PortalRequest, RefreshToken
-from nefia.api.values import Integer
+from nefia.api.action import Change, Params, Read, ReadResult
+from nefia.api.portal import (
+    MAX_CLAIM_VALUES,
+    PortalRequest,
+    RefreshToken,
+    SmallPageLimit,
+    WithSecret,
+)
+from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, Integer, Name, NextCursor
+
+Risk: TypeAlias = Literal[
+    "refused", "token_lost", "not_admitted", "lesser_group", "unchecked", "lapsed"
+]
+HELD_RISKS = ("refused", "token_lost", "not_admitted", "lesser_group")
+
+_RISKS: dict[Risk, str] = {
+    "refused": "The provider refuses the person.",
+    "token_lost": "The person's token may have been lost, which a new sign-in repairs.",
+    "not_admitted": "The provider sends no value that admits the person, only: {}.",
+    "lesser_group": "The person's claims give the group {}, which lacks some of their access.",
+    "unchecked": "The provider cannot be asked about the person, who has to sign in again.",
+    "lapsed": "The person did not sign in in time, and is kept out until they do.",
+}
 
 
 class ProviderAnswer(Params):
@@ -57,3 +77,85 @@ class PortalRecheck(PortalRequest[NextQuestion]):
     """Where the portal will send the token, which must be the configured issuer."""
     answer: ProviderAnswer | None = None
     """The answer to the last question."""
+    is_provider_down: bool = False
+    """The provider did not serve its configuration when the round began."""
+
+
+class PersonAtRisk(Struct, kw_only=True):
+    """Somebody who is about to lose access, or has lost it for lack of a sign-in."""
+
+    id: str
+    """The person's id."""
+    name: str
+    """The person's name."""
+    risk: Risk
+    """Held losses: the provider has `refused` the token, perhaps because its successor was lost
+    (`token_lost`), or the claims are `not_admitted` or give a `lesser_group`. Otherwise the person
+    is `unchecked` and has to sign in, or has not done so in time (`lapsed`)."""
+    detail: str
+    """The claim's first values for `not_admitted`, and the new group for `lesser_group`."""
+    until: str
+    """The first round after this time applies the loss."""
+
+
+def explained(person: PersonAtRisk) -> str:
+    return _RISKS[person.risk].format(person.detail)
+
+
+class RiskPage(ReadResult, kw_only=True):
+    people: list[PersonAtRisk]
+    """The people, those with a held loss first."""
+    held: int
+    """The number of held losses on all pages."""
+    digest: str
+    """Identifies those losses, for `recheck_confirm`."""
+    issuer: str | None
+    """The portal's present issuer, or null if it has none."""
+    cursor: NextCursor
+
+
+class Confirmed(Struct):
+    """The held losses that were applied."""
+
+    confirmed: int
+    """Their number."""
+    in_effect: bool
+    """If false, the change is committed, but a hub is down or has not applied it yet."""
+
+
+class RecheckList(Read[RiskPage]):
+    """List the people whose loss of access is held, and those who have to sign in again. A new
+    leader knows the held losses after its first round."""
+
+    action = "recheck_list"
+
+    limit: SmallPageLimit = DEFAULT_PAGE_RECORDS
+    cursor: Cursor = ""
+
+
+class RecheckConfirm(Change[Confirmed]):
+    """Apply all held losses now, without waiting for the end of their grace."""
+
+    action = "recheck_confirm"
+
+    digest: Name
+    """That of `recheck_list`. If other losses are held by now, the answer is `conflict`."""
+
+
+class PortalRechecks(WithSecret[RiskPage]):
+    """Like `recheck_list`. For administrators."""
+
+    action = "portal_rechecks"
+    reads_only = True
+
+    limit: SmallPageLimit = DEFAULT_PAGE_RECORDS
+    cursor: Cursor = ""
+
+
+class PortalConfirmLosses(WithSecret[Confirmed]):
+    """Like `recheck_confirm`. For administrators."""
+
+    action = "portal_confirm_losses"
+
+    digest: Name
+    """That of `portal_rechecks`."""

@@ -31,6 +31,7 @@ from nefia.cli import config_history
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.options import yes_option
 from nefia.cli.output import line, note, show
+from nefia.cli.provider_preview import show_left_behind
 
 if TYPE_CHECKING:
     from nefia.config import Config
@@ -203,7 +204,8 @@ class _Push:
         self._setup, self._config, self._status, self._force = setup, config, status, force
         salt, user = os.urandom(SALT_BYTES), os.environ.get("SUDO_USER") or "root"
         user = printable(user[:MAX_USER_CHARACTERS])
-        self._digest = digest_of(pack(salt, Origin(user, status.node_id, rollback_of)))
+        self._bundle = pack(salt, Origin(user, status.node_id, rollback_of))
+        self._digest = digest_of(self._bundle)
         self._source = salt.hex(), user, rollback_of, force
 
     def _signed(self, audience: str, version: int) -> str:
@@ -238,6 +240,7 @@ class _Push:
             raise
         if not checked.result.unchanged:
             _show_changes(self._status.node_id, checked.result)
+            show_left_behind(self._setup, self._bundle)
         if absent := ", ".join(checked.result.unreachable):
             note(f"Not checked, being unreachable: {absent}.")
         return checked

@@ -25,6 +25,8 @@ from nefia.hub.actions.peer_import import PeerImport
 from nefia.hub.actions.peer_lookup import PeerLookup
 from nefia.hub.actions.person_admin import PersonAdmin
 from nefia.hub.actions.portal import PortalActions
+from nefia.hub.actions.provider_change import ProviderChange
+from nefia.hub.actions.recheck_admin import RecheckAdmin
 from nefia.hub.actions.rechecks import Rechecks
 from nefia.hub.actions.restore import RestoreActions
 from nefia.hub.actions.rule_admin import RuleAdmin
@@ -60,6 +62,8 @@ def owners(context: Context) -> list[object]:
         PersonAdmin(gate),
         PortalActions(gate, rechecks),
         rechecks,
+        RecheckAdmin(gate, rechecks),
+        ProviderChange(gate, rechecks),
         PasskeyActions(gate),
         AcmeActions(gate),
         HelpDesk(gate, lookup),

@@ -25,6 +25,7 @@ from nefia.portal import (
     links,
     passkeys,
     people,
+    recheck_page,
     words,
 )
 from nefia.portal.daemon import Daemon, over_socket
@@ -82,6 +83,7 @@ ROUTES = (
     ("/sign-ins", signed(grants.sign_ins), FORM),
     ("/passkey", passkeys.ceremony, CHANGE),
     ("/passkeys", signed(passkeys.passkeys), FORM),
+    ("/rechecks", signed(recheck_page.rechecks), FORM),
     ("/sign-out", signed(grants.sign_out), CHANGE),
 )
 

@@ -54,6 +54,9 @@ FORMER_ISSUERS = {GOOGLE: ("accounts.google.com",)}
 TOKEN_REFUSALS = ("invalid_grant", "invalid_request", "access_denied", "interaction_required")
 """The errors that concern a person. Dex and LemonLDAP::NG give the second for a revoked token,
 and Entra ID the last for somebody whom Conditional Access stops."""
+OFFLINE_ACCESS = "offline_access"
+LEMONLDAP_SCOPES = ("openid", "profile", "email", "address", "phone")
+"""LemonLDAP::NG always lists exactly these, although it needs `offline_access`."""
 
 
 class SignInFailed(Exception):
@@ -101,6 +104,8 @@ class _Endpoints(Struct, frozen=True):
     jwks_uri: str
     userinfo_endpoint: str | None = None
     token_endpoint_auth_methods_supported: tuple[str, ...] | None = None
+    scopes_supported: Any = None
+    """A malformed list must not stop a provider that works otherwise."""
 
 
 class _KeySet(Struct, frozen=True):
@@ -176,7 +181,7 @@ class Provider:
             "response_type": "code",
             "client_id": self._settings.client_id,
             "redirect_uri": self._redirect_uri,
-            **access_parameters(self._settings),
+            **access_parameters(self._settings, endpoints.scopes_supported),
             "state": _derive("state", cookie),
             "nonce": _derive("nonce", cookie),
             "code_challenge": _digest(_derive("verifier", cookie)),
@@ -211,16 +216,28 @@ class Provider:
             raise Refused("the ID token's nonce is not that of this sign-in")
         return await self._person(claims, endpoints.userinfo_endpoint, tokens)
 
+    async def is_down(self) -> bool:
+        try:
+            await self._endpoints.get(REFETCH_SECONDS)
+        except SignInFailed:
+            return True
+        return False
+
     async def refresh(self, question: Question) -> ProviderAnswer:
         """Ask what the provider says of a person now."""
+        form = {"grant_type": "refresh_token", "refresh_token": question.refresh_token}
+        is_entra_id = self._settings.issuer.startswith(ENTRA_ID)
+        if is_entra_id:
+            # Without it, Entra ID may answer invalid_request (AADSTS90009). Others get none, since
+            # they would refuse a scope that was configured after the person's sign-in.
+            form["scope"] = access_parameters(self._settings)["scope"]
         try:
             # A recent answer shows that the provider is up, so no token is lost in a dead site.
             endpoints = await self._endpoints.get(REFETCH_SECONDS)
-            tokens = await self._redeem(
-                endpoints, grant_type="refresh_token", refresh_token=question.refresh_token
-            )
+            tokens = await self._redeem(endpoints, **form)
         except SignInFailed as error:
-            if error.code in TOKEN_REFUSALS:
+            blames_request = is_entra_id and error.code == "invalid_request"
+            if error.code in TOKEN_REFUSALS and not blames_request:
                 return ProviderAnswer(question.number, "refused")
             outcome: Literal["lost", "failed"] = "lost" if error.in_doubt else "failed"
             return ProviderAnswer(question.number, outcome, cause=str(error))
@@ -297,14 +314,20 @@ class Provider:
         try:
             return await self._ask(_Tokens, "the token endpoint", url, "POST", data=form, auth=auth)
         except Refused as error:
+            hints = [str(error)]
+            if error.code == "invalid_client":
+                method = "client_secret_basic" if auth else "client_secret_post"
+                hints.append(
+                    "check client_id and the client secret, and that the provider lets this client "
+                    f"authenticate by {'none' if secret is None else method}"
+                )
             # The quotes may belong to the secret, so only a refusal makes them suspect.
             if secret and secret[0] == secret[-1] and secret[0] in "\"'":
-                raise Refused(
-                    f"{error}; the client secret is in quotes, as echo on Windows saves it, so "
-                    "remove them from client_secret_file unless they are part of it",
-                    code=error.code,
-                ) from None
-            raise
+                hints.append(
+                    "the client secret is in quotes, as echo on Windows saves it, so remove them "
+                    "from client_secret_file unless they are part of it"
+                )
+            raise Refused("; ".join(hints), code=error.code) from None
 
     async def _verify(self, token: str) -> Claims:
         """Return the claims of an ID token that the provider issued for this client."""
@@ -374,8 +397,7 @@ class Provider:
                 # 401 concerns the client (RFC 6749, section 5.2). Auth0 calls it access_denied.
                 if response.status_code == 401 and method == "POST" and said != "invalid_grant":
                     code = "invalid_client"
-                hint = "; check client_id and the client secret" * (code == "invalid_client")
-                raise Refused(f"{what} answered {printable(said)}{hint}", code=code)
+                raise Refused(f"{what} answered {printable(said)}", code=code)
         except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
             if response.status_code == 200:
                 cause = f"the answer of {what} is malformed: {error}"
@@ -384,19 +406,27 @@ class Provider:
         raise Unavailable(cause, in_doubt=response.is_server_error)
 
 
-def access_parameters(settings: OpenIdSettings) -> dict[str, str]:
-    """Return the parameters that say what a sign-in asks for."""
+def access_parameters(settings: OpenIdSettings, supported: object = None) -> dict[str, str]:
+    """Return what a sign-in asks for. `supported` is the provider's list of scopes, if any."""
     scopes, more = ["openid", *settings.scopes], {}
     if settings.recheck:
         if settings.issuer == GOOGLE:
             more["access_type"] = "offline"  # It does not know the scope.
-        else:
-            scopes.append("offline_access")
+        elif _may_know_offline_access(supported):
+            scopes.append(OFFLINE_ACCESS)
         # OpenID Connect Core, section 11, requires this. Entra ID does not, and would stop
         # everybody in a tenant where only administrators may consent.
-        if not settings.issuer.startswith(ENTRA_ID):
+        is_offline = OFFLINE_ACCESS in scopes or settings.issuer == GOOGLE
+        if is_offline and not settings.issuer.startswith(ENTRA_ID):
             more["prompt"] = "consent"
     return {"scope": " ".join(dict.fromkeys(scopes)), **more}
+
+
+def _may_know_offline_access(supported: object) -> bool:
+    """GitLab refuses a sign-in with that scope, and gives a refresh token without it."""
+    if not isinstance(supported, list) or not supported:
+        return True
+    return OFFLINE_ACCESS in supported or tuple(supported) == LEMONLDAP_SCOPES
 
 
 def _describe(error: BaseException) -> str:

@@ -13,7 +13,7 @@ from starlette.routing import Route
 from nefia.api.portal import PortalSignIn
 from nefia.base.errors import InvalidArgument, Permission
 from nefia.base.text import listed, printable
-from nefia.portal.openid import Provider, Refused, Unavailable
+from nefia.portal.openid import Person, Provider, Refused, Unavailable
 from nefia.portal.settings import OpenIdSettings
 from nefia.portal.site import Problem, Site
 
@@ -51,10 +51,12 @@ def routes(site: Site, settings: OpenIdSettings) -> list[Route]:
                 name=person.name,
                 claim=settings.claim,
                 values=listed([printable(each) for each in person.values]),
-                cause=_no_value(settings) if lacks_claim else error.message,
+                cause=_no_value(settings.claim, settings) if lacks_claim else error.message,
             )
             text = f"You are signed in as {person.name}. Ask your administrator for access."
             raise Problem(403, "This account may not use the VPN", text) from None
+        if not signed_in.me.is_admin:
+            _log_why_staff(person, settings)
         response = site.signed_in(signed_in.secret)
         site.delete_cookie(response, ATTEMPT)
         return response
@@ -62,11 +64,24 @@ def routes(site: Site, settings: OpenIdSettings) -> list[Route]:
     return [Route("/openid/start", start), Route(CALLBACK, callback)]
 
 
-def _no_value(settings: OpenIdSettings) -> str:
-    if settings.claim == "email":
-        return "the provider sent no verified email address"
-    cause = f"the provider sent no value of {settings.claim}; have it add that claim to the token"
-    if settings.claim == "groups" and "groups" not in settings.scopes:
+def _log_why_staff(person: Person, settings: OpenIdSettings) -> None:
+    """Nothing else tells an administrator who gets the staff's pages what is missing."""
+    claim = settings.admins_claim or settings.claim
+    values = person.admin_values if settings.admins_claim else person.values
+    _log.info(
+        "openid_not_admin",
+        name=person.name,
+        claim=claim,
+        values=listed([printable(each) for each in values]),
+        cause="no value is in admins" if values else _no_value(claim, settings),
+    )
+
+
+def _no_value(claim: str, settings: OpenIdSettings) -> str:
+    if claim == "email":
+        return "the provider sent no verified email address, which needs email_verified: true"
+    cause = f"the provider sent no value of {claim}; have it add that claim to the token"
+    if claim == "groups" and "groups" not in settings.scopes:
         return f"{cause}, which Authelia, Dex and Okta do only with scopes: [groups]"
     return cause
 

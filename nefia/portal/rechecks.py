@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Awaitable, Callable
 from typing import TypeAlias
 
@@ -17,25 +16,36 @@ from nefia.portal.settings import OpenIdSettings
 ROUNDS_PER_INTERVAL = 2
 """That leaves half of the interval for the round itself, and for a failover."""
 RETRY_SECONDS = 5.0
+UPKEEP_SECONDS = 60.0
+"""Without `recheck`, a round asks nobody. The daemon only deletes tokens and starts lifetimes."""
 
 Refresh: TypeAlias = Callable[[Question], Awaitable[ProviderAnswer]]
 
 _log = structlog.get_logger()
 
 
-async def run(daemon: Daemon, settings: OpenIdSettings, refresh: Refresh) -> None:
-    """Without `recheck` there is one round, in which the daemon deletes any tokens."""
+async def run(
+    daemon: Daemon,
+    settings: OpenIdSettings,
+    refresh: Refresh,
+    is_down: Callable[[], Awaitable[bool]],
+) -> None:
+    pause = settings.recheck / ROUNDS_PER_INTERVAL if settings.recheck else UPKEEP_SECONDS
     while True:
-        due = trio.current_time() + (settings.recheck or math.inf) / ROUNDS_PER_INTERVAL
-        await one_round(daemon, settings.issuer, refresh)
+        due = trio.current_time() + pause
+        is_provider_down = bool(settings.recheck) and await is_down()
+        await one_round(daemon, settings.issuer, refresh, is_provider_down=is_provider_down)
         await trio.sleep_until(due)
 
 
-async def one_round(daemon: Daemon, issuer: str, refresh: Refresh) -> None:
-    answer, logged = None, ""
+async def one_round(
+    daemon: Daemon, issuer: str, refresh: Refresh, *, is_provider_down: bool = False
+) -> None:
+    answer = None
+    logged = ""
     while True:
         try:
-            question = (await daemon.ask(PortalRecheck(issuer, answer))).question
+            question = (await daemon.ask(PortalRecheck(issuer, answer, is_provider_down))).question
         except NefiaError as error:
             if error.message != logged:
                 _log.warning("recheck_delayed", cause=(logged := error.message))

@@ -159,7 +159,8 @@ def _rechecks(settings: OpenIdSettings, daemon: Path) -> Callable[[], Awaitable[
     from nefia.portal.openid import Provider
 
     provider = Provider(settings, redirect_uri="")
-    return partial(rechecks.run, Daemon(over_socket(daemon)), settings, provider.refresh)
+    asked = Daemon(over_socket(daemon))
+    return partial(rechecks.run, asked, settings, provider.refresh, provider.is_down)
 
 
 def _openid_settings(config: OpenIdConfig) -> OpenIdSettings:

@@ -60,7 +60,9 @@ from nefia.state.records import (
 from nefia.state.restore import Part, PendingRestore
 from nefia.state.sessions import Sessions
 from nefia.state.tables import DIGEST_BYTES, DIGEST_MODULUS, hash_sum
+from nefia.state.tunnels.approvals import Approvals
 from nefia.state.tunnels.connection_log import room_bytes
+from nefia.state.tunnels.moves import move_person
 from nefia.state.tunnels.passkeys import Passkeys
 from nefia.state.tunnels.peers import Tunnels, find_conflict
 from nefia.state.tunnels.people import People
@@ -149,8 +151,7 @@ class Machine:
         self._connect(self.budget.limit)
 
     def _bound_handlers(self) -> dict[type[Command], Callable[..., Outcome]]:
-        queue, visitors, people = self._queue, Visitors(self.tunnels), People(self.tunnels)
-        passkeys = Passkeys(self.tunnels)
+        queue = self._queue
         return {
             commands.OpenSession: self._sessions.open,
             commands.TouchSession: self._sessions.touch,
@@ -181,6 +182,17 @@ class Machine:
             commands.PledgeTenure: self.service_lease.acquire,
             commands.ReleaseTenure: self.service_lease.release,
             commands.Remember: self.service_lease.remember,
+            commands.PutStatement: self.statements.store,
+            commands.ApplicationCommand: self._apply_to_application,
+            **self._handlers_of_hub(),
+        }
+
+    def _handlers_of_hub(self) -> dict[type[Command], Callable[..., Outcome]]:
+        visitors = Visitors(self.tunnels)
+        people = People(self.tunnels)
+        passkeys = Passkeys(self.tunnels)
+        approvals = Approvals(self.tunnels)
+        return {
             commands.AddTunnelPeer: self.tunnels.add,
             commands.RemoveTunnelPeer: self.tunnels.remove,
             commands.RestoreTunnelPeers: self._restore_part,
@@ -212,8 +224,10 @@ class Machine:
             commands.AddPasskey: passkeys.add,
             commands.UsePasskey: passkeys.use,
             commands.RevokePasskeys: passkeys.revoke,
-            commands.PutStatement: self.statements.store,
-            commands.ApplicationCommand: self._apply_to_application,
+            commands.MarkUnchecked: approvals.mark,
+            commands.ClearUnchecked: approvals.clear,
+            commands.StartLifetimes: approvals.start_lifetimes,
+            commands.MovePerson: lambda command, now: move_person(self.tunnels, command, now),
         }
 
     # Changes.

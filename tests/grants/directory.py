@@ -12,7 +12,7 @@ from nefia.api.rechecks import ProviderAnswer, Question
 from nefia.base.caller import FROM_PORTAL
 from nefia.portal import rechecks
 from nefia.portal.daemon import Daemon
-from tests.grants.office import ISSUER, Office, Visitor
+from tests.grants.office import Office, Visitor
 
 
 class Directory:
@@ -53,10 +53,15 @@ class Directory:
         await self.meanwhile.pop(who, trio.lowlevel.checkpoint)()
         return answer
 
+    async def is_down(self) -> bool:
+        return self.fault == "failed"
+
     async def round(self) -> None:
         self.answers.clear()
+        issuer = self.office.portal.openid.issuer
+        is_down = await self.is_down()
         with trio.move_on_after(30) as limit:
-            await rechecks.one_round(self.daemon, ISSUER, self.refresh)
+            await rechecks.one_round(self.daemon, issuer, self.refresh, is_provider_down=is_down)
         assert not limit.cancelled_caught, "the round does not end"
 
     async def lose_answer(self, subject: str) -> None:

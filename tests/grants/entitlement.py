@@ -280,7 +280,8 @@ class Company:
             secret, key = self.invitations.pop(0), self.new_key()
             may = self.is_valid(secret) and self.has_room(secret.people[0])
             if await outcome(secret.visitor.use(key), is_allowed=may):
-                self.devices[key] = Device(secret.people[0], secret.group)
+                end = self.now + LIFETIME_SECONDS if secret.people[0] in STAFF else inf
+                self.devices[key] = Device(secret.people[0], secret.group, end)
 
     # What administrators do, and others try.
 

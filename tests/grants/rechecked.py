@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from copy import deepcopy
 from functools import partial
+from math import inf
 
 import trio
 
 from tests.grants.directory import Directory
-from tests.grants.entitlement import STAFF, STEP_SECONDS, Company
+from tests.grants.entitlement import LIFETIME_SECONDS, STAFF, STEP_SECONDS, Company, Device
 from tests.grants.office import Office
 
 GRACE_SECONDS = 6.0
@@ -35,6 +37,7 @@ class RecheckedCompany(Company):
         directory = self.directory
         directory.claims = {each: tuple(sorted(self.people[each].at_provider)) for each in STAFF}
         directory.fault = self.random.choice(FAULTS)
+        self.start_lifetimes()
         if name == STAFF[0] and self.random.random() < 0.4 and self.has_device(name):
             await directory.lose_answer(name)
             self.unanswered.add(name)
@@ -44,12 +47,35 @@ class RecheckedCompany(Company):
                 await trio.sleep(4 * STEP_SECONDS)
         await directory.round()
         answers, warned = dict(directory.answers), await directory.warnings()
-        new = {who for who, said in answers.items() if said == "refused"} - self.unanswered
+        for who in STAFF:
+            if answers.get(who) == "vouched" and self.would_lose(who):
+                answers[who] = "less"
+                self.unanswered.discard(who)
+        new = {who for who, said in answers.items() if said in ("refused", "less")}
+        new -= self.unanswered
         are_many = sum(not self.people[who].is_refused for who in new) == len(STAFF)
         for who in STAFF:
             warning = self.hear(who, answers.get(who), are_many=are_many)
             if warning and self.is_active(who):
                 assert who.title() in warned.get(warning, "")
+
+    def start_lifetimes(self) -> None:
+        for device in self.devices.values():
+            follows = device.owner in STAFF and not (device.has_own_end or device.is_routed)
+            if follows and device.end == inf:
+                device.end = self.now + LIFETIME_SECONDS
+
+    def would_lose(self, name: str) -> bool:
+        """Tell whether the person's present claims take something away."""
+        before = self.people[name]
+        if not self.is_admitted(before.at_provider):
+            return True
+        after = self.people[name] = deepcopy(before)
+        after.claims = after.at_provider
+        self.regroup(name)
+        self.people[name] = before
+        old, new = (self.reach_of(Device(None, it.claimed_group)) for it in (before, after))
+        return not before.is_refused and not old <= new
 
     def has_device(self, name: str) -> bool:
         return any(self.now < each.end for each in self.devices_of(name).values())
@@ -65,13 +91,21 @@ class RecheckedCompany(Company):
             return ""
         if said == "lost":
             self.unanswered.add(name)
-        if said != "refused":
+        if said in ("lost", "failed"):
             return "failed"
+        who = self.people[name]
         end = self.grace_ends.setdefault(name, self.now + GRACE_SECONDS)
-        if end < self.now or not (are_many or name in self.unanswered):
-            self.people[name].is_refused = True
+        if self.now < end and (are_many or name in self.unanswered) and not who.is_refused:
+            if said == "less":
+                openid = self.openid
+                who.claims = who.at_provider & {*openid.staff, *openid.admins, *dict(openid.groups)}
+            return "grace"
+        if said == "less":
+            super().hear_provider(name)
+        else:
+            who.is_refused = True
             self.revoke(name, self.sign_ins)
-        return "grace"
+        return ""
 
     async def restore(self, name: str) -> None:
         """A deleted token comes back as it was saved, which the ledger does not know."""

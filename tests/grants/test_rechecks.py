@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from nefia.base.errors import Permission
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
-from nefia.hub.people.verdict import verdict
+from nefia.hub.people.verdict import Tally
 from nefia.portal import rechecks
 from nefia.portal.settings import OpenIdSettings
 from nefia.state.records import SealedSecret
@@ -44,18 +44,18 @@ async def kept_out(office: Office) -> set[str]:
 )
 @pytest.mark.parametrize("spent", [False, True])
 def test_the_verdict(refusals, vouched, is_doubted, spent):
-    judge = partial(verdict, may_be_spent=spent, refused=refusals, vouched=vouched)
-    expected = "grace" if is_doubted or spent else "suspend"
-    assert judge(is_refusal=True, grace_left_ms=1) == expected
-    assert judge(is_refusal=True, grace_left_ms=0) == "suspend"
-    assert judge(is_refusal=False, grace_left_ms=0) == "warn"
+    holds = partial(Tally(vouched, losses=refusals).holds_loss, may_be_spent=spent)
+    assert holds(grace_left_ms=1) == bool(is_doubted or spent)
+    assert not holds(grace_left_ms=0)
 
 
 async def test_changes_apply_within_the_interval_and_extend_nothing(office, nursery):
     directory = await staffed(office)
     carl, before = await directory.sign_in("carl", "it", "staff"), await devices(office)
     settings = OpenIdSettings(issuer=ISSUER, client_id="portal", recheck=INTERVAL)
-    nursery.start_soon(rechecks.run, directory.daemon, settings, directory.refresh)
+    nursery.start_soon(
+        rechecks.run, directory.daemon, settings, directory.refresh, directory.is_down
+    )
     await trio.sleep(1)
     directory.claims = {"bob": ("contractor",), "carl": ("staff",)}
     await trio.sleep(INTERVAL / 2)
@@ -201,11 +201,12 @@ async def test_a_repeated_answer_is_not_taken_for_the_next_person(office):
     answer = {
         "number": (await ask())["question"]["number"],
         "outcome": "vouched",
-        "claims": ["alumni"],
+        "claims": ["contractor"],
     }
     for _ in range(2):
         await ask(answer=answer)
-    assert await kept_out(office) == {"anna"}
+    groups = [each["group"] for _, each in sorted((await devices(office)).items())]
+    assert groups == ["contractors", "office", "office"]
 
 
 async def test_an_unusable_answer_holds_nobody_up_and_keeps_its_token(office):

@@ -46,6 +46,7 @@ CHANGES_OF_A_PEER = {
 def requests():
     """Yield every action that takes a secret, with plausible parameters."""
     values = {"new_name": "other", "name": "printer", "who": "ada", "public_key": new_key()}
+    values["digest"] = "0"
     for name, action in sorted(declarations().items()):
         if action.access is not Access.PORTAL:
             continue

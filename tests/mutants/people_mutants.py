@@ -57,7 +57,12 @@ PEOPLE_MUTANTS = (
     _mutant("a refusal ends no sign-in", PEOPLE, "grants.remove(sign_in.hash)", "pass"),
     _mutant("a recheck changes no role", PEOPLE, "claims=command.claims", "claims=sign_in.claims"),
     _mutant("an assigned device loses its group", SOURCES, "bool(to and profile.group)"),
-    _mutant("a refused sign-in changes nothing", PROVIDER, "await self.refuse(who)", "pass"),
+    _mutant(
+        "a refused sign-in changes nothing",
+        PROVIDER,
+        "await self.refuse(who)\n            return ()",
+        "return ()",
+    ),
     _mutant("a guest is nobody", VISITORS, "identity=grant.holder", "identity=None"),
     _mutant("one lifts one's own limits", ADMIN, "person.identity == grant.holder"),
     _mutant(

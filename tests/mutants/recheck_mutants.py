@@ -7,8 +7,15 @@ from tests.mutants.mistakes import Mutant
 ROUNDS = "nefia/hub/actions/rechecks.py"
 VERDICT = "nefia/hub/people/verdict.py"
 TOKENS = "nefia/hub/people/tokens.py"
+PROVIDER = "nefia/hub/actions/provider.py"
+LEASES = "nefia/hub/people/leases.py"
+LIFETIMES = "nefia/hub/actions/lifetimes.py"
+MOVES = "nefia/state/tunnels/moves.py"
 CLIENT = "nefia/portal/openid.py"
 CASES = "tests/grants/test_rechecks.py"
+LEASE_CASES = "tests/grants/test_leases.py"
+LOSS_CASES = "tests/grants/test_losses.py"
+MOVE_CASES = "tests/grants/test_moves.py"
 ANSWERS = "tests/portal/test_refresh.py"
 PROPERTY = "tests/grants/test_entitlement.py::test_access_follows_a_provider_that_is_asked_again"
 
@@ -18,21 +25,34 @@ def _mutant(name: str, file: str, old: str, new: str, test: str = CASES) -> Muta
 
 
 RECHECK_MUTANTS = (
-    _mutant("nobody is suspended", ROUNDS, "await self._provider.refuse(who)", "pass", PROPERTY),
-    _mutant("an outage suspends", VERDICT, "not is_refusal", "False", PROPERTY),
-    _mutant("many have no grace", VERDICT, " or are_many", "", PROPERTY),
+    _mutant(
+        "nobody is suspended",
+        ROUNDS,
+        "await self._provider.apply_loss(who, loss)",
+        "pass",
+        PROPERTY,
+    ),
+    _mutant(
+        "an outage suspends",
+        ROUNDS,
+        "round_.failed[who] = answer.cause",
+        "await self._provider.refuse(who)",
+        PROPERTY,
+    ),
+    _mutant(
+        "many have no grace", VERDICT, " or self._are_many(self.losses)) and", ") and", PROPERTY
+    ),
     _mutant("a lost token has no grace", ROUNDS, "spent=token.rotates", "spent=False", PROPERTY),
-    _mutant("empty answers have no grace", ROUNDS, "if is_empty and", "if False and"),
     _mutant("a grace never ends", VERDICT, " and grace_left_ms > 0", ""),
     _mutant("each refusal restarts the grace", ROUNDS, "token.refused_ms or ", ""),
     _mutant("the next token is dropped", ROUNDS, "answer.refresh_token or token", "token"),
     _mutant("a timeout loses no token", ROUNDS, 'answer.outcome != "lost"', "True"),
     _mutant("nobody is asked twice", ROUNDS, " or round_.asks_twice()", ""),
-    _mutant("leavers add up", ROUNDS, "self._node.machine.tunnels.person(who).is_refused", "False"),
+    _mutant("leavers add up", ROUNDS, "elif not is_kept_out:", "else:"),
     _mutant(
         "a refusal outlasts a sign-in",
         ROUNDS,
-        "round:\n            round_.unjudged.pop(who, None)",
+        "round:\n            round_.forget(who)",
         "round:",
     ),
     _mutant("an answer outlasts a sign-in", ROUNDS, "round_.waiting[0] == who", "False"),
@@ -42,8 +62,46 @@ RECHECK_MUTANTS = (
     _mutant("admin.sock gets tokens", "nefia/api/rechecks.py", "portal = True", "portal = False"),
     _mutant("another client gets tokens", TOKENS, "self._client_id, ", ""),
     _mutant("a new issuer gets tokens", TOKENS, "self._issuer, ", ""),
-    _mutant("one refusal suffices", ROUNDS, "_in_order(self.refused) + ", ""),
+    _mutant("one refusal suffices", ROUNDS, "_in_order(self.losers) + ", ""),
     _mutant("a restore spends tokens", "nefia/state/records/secrets.py", "_PRESENT", "_SAVED"),
     _mutant("any error refuses", CLIENT, "error.code in TOKEN_REFUSALS", "error.code", ANSWERS),
+    _mutant("no lease starts", ROUNDS, "await self._leases.start(unchecked)", "pass", LEASE_CASES),
+    _mutant("no lease ends", ROUNDS, "self._leases.has_run_out(who, openid)", "False", LEASE_CASES),
+    _mutant("a lease ends early", LEASES, " and ends_ms <= self._hubs.now()", "", LEASE_CASES),
+    _mutant("an outage ends a lease", ROUNDS, "tally.can_people_sign_in", "True", LEASE_CASES),
+    _mutant("an outage starts a lease", ROUNDS, "tally.are_failures_personal", "True", LEASE_CASES),
+    _mutant(
+        "a rollback finds no token", ROUNDS, "self._leases.wait_for_tokens()", "0", LEASE_CASES
+    ),
+    _mutant("a sign-in renews no lease", ROUNDS, "await self._leases.renew(who)", "", LEASE_CASES),
+    _mutant(
+        "devices stay endless", ROUNDS, "await start_lifetimes(self._gate, openid)", "", LEASE_CASES
+    ),
+    _mutant(
+        "a branch expires",
+        LIFETIMES,
+        "not visit.lock_of(visit.directory.of_record(each))",
+        "True",
+        LEASE_CASES,
+    ),
+    _mutant(
+        "other claims are no loss",
+        PROVIDER,
+        'Loss("not_admitted", _shown(answer.claims), answer)',
+        "None",
+        LOSS_CASES,
+    ),
+    _mutant("a lesser group is no loss", PROVIDER, "{*others} <= {*rules}", "True", LOSS_CASES),
+    _mutant(
+        "a held loss keeps the role",
+        ROUNDS,
+        "await self._provider.apply_to_sign_ins(who, loss)",
+        "",
+        LOSS_CASES,
+    ),
+    _mutant("a move lifts a suspension", MOVES, "old.is_suspended or there", "there", MOVE_CASES),
+    _mutant(
+        "a rollback undoes a move", MOVES, "is_suspended=True, has_moved", "has_moved", MOVE_CASES
+    ),
     _mutant("another's claims count", CLIENT, 'claims["sub"] != subject', "False", ANSWERS),
 )

@@ -59,6 +59,8 @@ class FakeProvider(Opened):
         """Every code and token, none of which may be logged."""
         self.refresh_token = "first-token"
         """The only one that works."""
+        self.refreshes: list[dict[str, str]] = []
+        """The form of each refresh."""
         self.awake = threading.Event()
         self.awake.set()
         self._requests: dict[str, dict[str, str]] = {}
@@ -120,6 +122,7 @@ class FakeProvider(Opened):
         if client != (CLIENT, self.secret):
             return 401, {"error": "invalid_client"}
         if form["grant_type"] == "refresh_token":
+            self.refreshes.append(form)
             if form["refresh_token"] != self.refresh_token:
                 return 400, {"error": "invalid_grant", "error_description": form["refresh_token"]}
             return self._tokens(None)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from urllib.parse import urlencode
 
@@ -30,9 +31,15 @@ class Visit:
     def __init__(self, fake: FakeProvider) -> None:
         self.fake, self.browser = fake, Browser(self, URL)
         self.asserted: list[PortalSignIn] = []
+        self.admins_claim = ""
 
     async def __call__(self, scope, receive, send) -> None:
-        openid = OpenIdSettings(issuer=self.fake.issuer, client_id=CLIENT, client_secret=SECRET)
+        openid = OpenIdSettings(
+            issuer=self.fake.issuer,
+            client_id=CLIENT,
+            client_secret=SECRET,
+            admins_claim=self.admins_claim,
+        )
         app = create_app(Settings(url=URL, socket=Path("unused"), openid=openid), self)
         await app(scope, receive, send)
 
@@ -40,7 +47,7 @@ class Visit:
         self.asserted.append(request)
         if "staff" not in request.claims:
             raise refusal("not_admitted")
-        return SignedIn("the-secret-of-a-new-sign-in", 3600, me=None)
+        return SignedIn("the-secret-of-a-new-sign-in", 3600, SimpleNamespace(is_admin=False))
 
     async def get(self, path: str) -> httpx2.Response:
         return await self.browser.client.get(path, follow_redirects=False)
@@ -93,6 +100,26 @@ async def test_the_log_names_the_scope_that_a_missing_claim_may_need(visit):
     with capture_logs() as logged:
         await visit.browser.open(await visit.callback())
     assert "scopes: [groups]" in logged[0]["cause"]
+
+
+@pytest.mark.parametrize(
+    ("admins_claim", "claims", "cause"),
+    [
+        ("email", {"email": "anna@example.com"}, "email_verified: true"),
+        ("email", {"email": "anna@example.com", "email_verified": "true"}, "email_verified: true"),
+        ("email", {"email": "anna@example.com", "email_verified": True}, "no value is in admins"),
+        ("roles", {}, "sent no value of roles"),
+        ("", {}, "no value is in admins"),
+    ],
+)
+async def test_the_log_says_why_somebody_is_only_staff(visit, admins_claim, claims, cause):
+    visit.admins_claim = admins_claim
+    visit.fake.claims |= claims
+    with capture_logs() as logged:
+        await visit.get(await visit.callback())
+    [line] = logged
+    assert (line["event"], line["claim"]) == ("openid_not_admin", admins_claim or "groups")
+    assert cause in line["cause"]
 
 
 async def test_an_outage_gets_a_page_that_keeps_its_cause_in_the_log(visit):

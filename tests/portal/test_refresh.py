@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from urllib.parse import parse_qs, urlsplit
+
 import pytest
 
 from nefia.api.rechecks import ProviderAnswer, Question
@@ -32,6 +34,54 @@ def test_only_the_setting_asks_for_offline_access(issuer, expected):
     for recheck, asked in ((60, expected), (None, {"scope": "openid"})):
         settings = OpenIdSettings(issuer=issuer, client_id="a", scopes=(), recheck=recheck)
         assert openid.access_parameters(settings) == asked
+
+
+GITLAB = ["api", "read_user", "openid", "profile", "email"]
+LEMONLDAP = ["openid", "profile", "email", "address", "phone"]
+
+
+@pytest.mark.parametrize(
+    ("supported", "configured", "is_asked"),
+    [
+        (GITLAB, (), False),
+        (GITLAB, ("offline_access",), True),
+        ([*GITLAB, "offline_access"], (), True),
+        (LEMONLDAP, (), True),
+        (None, (), True),
+        ("openid profile", (), True),
+    ],
+)
+async def test_offline_access_is_not_asked_of_a_provider_that_lacks_it(
+    fake, supported, configured, is_asked
+):
+    fake.discovery["scopes_supported"] = supported
+    client = client_of(fake, recheck=60, scopes=configured)
+    asked = parse_qs(urlsplit((await client.begin()).url).query)
+    assert ("offline_access" in asked["scope"][0], "prompt" in asked) == (is_asked, is_asked)
+    assert (await sign_in(fake, client)).refresh_token
+
+
+async def test_only_entra_id_gets_the_scope_and_may_blame_the_request(fake, monkeypatch):
+    await refresh(fake, client_of(fake, recheck=60))
+    monkeypatch.setattr(openid, "ENTRA_ID", fake.issuer)
+    await refresh(fake, client_of(fake, recheck=60))
+    assert [each.get("scope") for each in fake.refreshes] == [None, "openid profile offline_access"]
+    for error, outcome in (("invalid_request", "failed"), ("invalid_grant", "refused")):
+        fake.answers["/token"] = 400, {"error": error}
+        assert (await refresh(fake)).outcome == outcome
+
+
+async def test_a_client_that_is_registered_for_another_method_is_told_which_was_used(fake):
+    # The provider lists both methods, but takes this client's secret only from the form.
+    methods = ["client_secret_basic", "client_secret_post"]
+    fake.discovery["token_endpoint_auth_methods_supported"] = methods
+    assert "authenticate by client_secret_basic" in (await refresh(fake)).cause
+
+
+async def test_an_outage_is_noticed_without_a_token(fake):
+    assert not await client_of(fake).is_down()
+    fake.answers[DISCOVERY] = 502, {}
+    assert await client_of(fake).is_down()
 
 
 async def test_a_refresh_gives_the_present_claims_and_the_next_token(fake):

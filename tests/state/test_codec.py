@@ -158,6 +158,10 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.AddPasskey(wire_records.PASSKEY, c.AddGrant(wire_records.GRANT, 7, "1f")),
     c.UsePasskey(c.AddGrant(wire_records.GRANT, 7), 5, 8),
     c.RevokePasskeys("ada", "1f"),
+    c.MarkUnchecked((wire_records.IDENTITY,), True),
+    c.ClearUnchecked((wire_records.IDENTITY,)),
+    c.StartLifetimes("wg0", ("k=",), 7),
+    c.MovePerson(wire_records.IDENTITY, wire_records.Identity("https://new", "8"), "Anna"),
     c.RestoreRecords("r-1", 1, "person", b"\x90"),
 )
 

@@ -27,6 +27,7 @@ from nefia.state.commands import (
 )
 from nefia.state.deduplication import fingerprint
 from nefia.state.machine import Machine
+from nefia.state.records import Identity
 from tests.state.state_driver import NEW_SESSION
 from tests.state.wire_records import GRANT, PASSKEY
 
@@ -95,6 +96,10 @@ GOOD: list[Command] = [
     commands.ChangePeerByGrant(GRANT.hash, commands.SetKeyDisabled("A" * 43 + "=", True), (), True),
     commands.SetLogRetention(3_600_000),
     commands.StoreSecret("a", b""),
+    commands.MarkUnchecked((GRANT.holder,)),
+    commands.ClearUnchecked((GRANT.holder,)),
+    commands.StartLifetimes("wg0", ("A" * 43 + "=",), 1),
+    commands.MovePerson(Identity("https://a", "1"), Identity("https://b", "1"), "Anna"),
     commands.ChangePerson(GRANT.holder, "Anna"),
     commands.VouchForPerson(GRANT.holder, "Anna", None),
     commands.AssignDevice("wg0", "A" * 43 + "=", None),

@@ -21,6 +21,10 @@ VALID = (
     commands.VouchForPerson(Identity.local("a"), "a", "staff", ("it",)),
     commands.AssignDevice("wg0", key("a"), Identity.local("a"), HASH),
     commands.RenewDevices(HASH, (key("a"),), 1_000, "staff"),
+    commands.MarkUnchecked((Identity("i", "s"),)),
+    commands.ClearUnchecked((Identity("i", "s"),)),
+    commands.StartLifetimes("wg0", (key("a"),), 1_000),
+    commands.MovePerson(Identity("i", "s"), Identity("j", "s"), "a"),
     commands.AllowAccess("wg0", "staff", ("group:a",), ("22/tcp",), "group:a"),
     commands.RevokeAccess("wg0", "staff", ("group:a",), ("22/tcp",)),
 )

@@ -43,6 +43,7 @@ from nefia.state.records import (
     TunnelDefaults,
     TunnelOutcome,
     TunnelPeer,
+    UncheckedPerson,
 )
 
 SESSION = Session(
@@ -133,4 +134,5 @@ RECORDS: tuple[Record, ...] = (
     LoggedConnection("wg0", "A" * 43 + "=", 2, "192.0.2.7:1", 3, 4, 5, 6, "pc", ("10.8.0.2/32",)),
     SealedSecret("acme/account", b"\x04" * 17),
     Person("https://id", "7", "Anna", "guests", 9, 2, True, True, "staff"),
+    UncheckedPerson(IDENTITY, 9, True),
 )

@@ -25,8 +25,10 @@ from nefia.state.commands import (
     ChangePeerByGrant,
     ChangePerson,
     Command,
+    MovePerson,
     RenewDevices,
     RevokeAccess,
+    StartLifetimes,
     VouchForPerson,
 )
 from nefia.state.machine import Machine
@@ -44,6 +46,8 @@ _MAY_TAKE_RIGHTS = (
     ChangePerson,
     VouchForPerson,
     AssignDevice,
+    StartLifetimes,
+    MovePerson,
 )
 """The commands that can take away what a restore would give back."""
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nefia.api.remarks.remark import StatusWarning
+from nefia.api.remarks.remark import Notice, StatusWarning
 
 
 class _AboutPeople(StatusWarning):
@@ -22,22 +22,54 @@ class RecheckNoToken(_AboutPeople, tag="recheck_no_token"):
 
 
 class RecheckFailed(_AboutPeople, tag="recheck_failed"):
-    """The provider gave no usable answer about some people, whose access stays as it is."""
+    """The provider gave no usable answer about some people, whose access stays for now."""
 
-    says = "the provider could not be asked about {people}, whose access stays as it is: {error}"
+    says = "the provider could not be asked about {people}, whose access stays for now: {error}"
     error: str
 
 
 class RecheckGrace(_AboutPeople, tag="recheck_grace"):
-    """The provider refuses many people at once, or a token whose successor may have been lost."""
+    """The provider's answers take access from many people at once, or it refuses a token whose
+    successor may have been lost."""
 
     says = (
-        "the provider refuses {people}, perhaps by a fault, so they have a grace, of which the "
-        "first ends at {until}; check its directory, and have them sign in again, or run nefia "
-        "person suspend"
+        "the provider's answers take access from {people}, perhaps by a fault, so they have a "
+        "grace, of which the first ends at {until}; see why with nefia portal rechecks, and fix "
+        "the cause or run nefia portal confirm-losses"
     )
     until: str
     """When the first grace ends."""
+
+
+class RecheckSignInDue(_AboutPeople, tag="recheck_sign_in_due"):
+    """The provider cannot be asked about some people, who lose access unless they sign in."""
+
+    says = (
+        "without a new sign-in to the portal, access ends for {people}, the first at {until}; "
+        "tell them, or undo the change of the issuer, the client or the tunnel's key; nefia portal "
+        "rechecks lists all"
+    )
+    until: str
+    """When the first of them has to have signed in."""
+
+
+class RecheckLapsed(Notice, tag="recheck_lapsed"):
+    """The provider cannot be asked about some people, who have not signed in in time."""
+
+    says = "access has ended for {people}, until they sign in to the portal again"
+    people: str
+    """The first of them, each with the person's id."""
+    count: int
+    """The number of all of them."""
+
+
+class PeopleLeftBehind(_AboutPeople, tag="people_left_behind"):
+    """Some people are suspended or restricted under another issuer than the portal's."""
+
+    says = (
+        "the suspension or restriction of {people} belongs to another issuer, so it does not bind "
+        "whoever signs in now; carry it over with nefia person move"
+    )
 
 
 class RecheckOverdue(StatusWarning, tag="recheck_overdue"):

@@ -18,6 +18,7 @@ from nefia.config.files.sets import FileSet
 from nefia.config.parsing.services_block import same
 from nefia.config.parsing.spelling import Spelled
 from nefia.config.push.plan import PushPlan
+from nefia.config.push.provider_changes import provider_warnings
 from nefia.config.schema.systemd import full_unit_name, ungated_warning
 from nefia.config.service_files import File
 from nefia.config.tunnel.references import sections_of_tunnels
@@ -57,6 +58,7 @@ def describe(before: PushPlan, after: PushPlan, *, reveal: bool = False) -> list
     lines = [f"warning: {ungated_warning(unit)}" for unit in sorted(_units(old) - _units(new))]
     if tunnels and _hub_identity(before, old) - _hub_identity(after, new):
         lines.insert(0, "warning: a hub's address, port or key changes; its clients need new files")
+    lines += provider_warnings(old.values(), new.values())
     lines += _services(old, new, reveal)
     for path, file in after.files.items():
         was, is_tunnel = before.files.get(path), path.name in tunnels

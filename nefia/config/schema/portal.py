@@ -136,6 +136,7 @@ def _value(raw: Scalar) -> str:
 
 
 URL = Kind("URL", _origin)
+ISSUER = Kind("URL", _issuer)
 _VALUE = Kind("text", _value)
 _FILE = optional(PATH, absent=None)
 _VALUES = Texts(_VALUE, MAX_CLAIM_VALUES)
@@ -146,9 +147,7 @@ class OpenIdConfig:
     """Sign-in through an OpenID Connect provider."""
 
     issuer: str = field(
-        metadata=described(
-            Kind("URL", _issuer), None, "The provider's issuer, exactly as its tokens name it."
-        )
+        metadata=described(ISSUER, None, "The provider's issuer, exactly as its tokens name it.")
     )
     client_id: str = field(metadata=described(_VALUE, None, "The portal's client id there."))
     client_secret_file: Path | None = setting(
@@ -214,7 +213,8 @@ class OpenIdConfig:
     lifetime: float = setting(
         duration("1m", "8760h"),
         "2160h",
-        "A device that its owner has added expires this long after the owner's last sign-in.",
+        "A person's device expires this long after they got it or last signed in, unless an "
+        "administrator has set its expiry.",
     )
     recheck: float | None = setting(
         optional(duration("10s", "168h"), absent=None),
@@ -225,7 +225,13 @@ class OpenIdConfig:
     recheck_grace: float = setting(
         duration("1m", "720h"),
         "24h",
-        "How long people keep their access if the provider's refusal may be due to a fault.",
+        "How long people keep their access if the provider's answer may be due to a fault.",
+    )
+    recheck_sign_in: float = setting(
+        duration("1m", "2160h"),
+        "168h",
+        "With `recheck`, how long somebody about whom the provider [cannot be asked]"
+        "(../guides/portal-recheck.md#when-somebody-cannot-be-checked) has to sign in again.",
     )
 
 

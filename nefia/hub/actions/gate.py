@@ -9,6 +9,7 @@ from typing import Any, TypeAlias
 import trio
 
 from nefia.api import portal as api
+from nefia.api.action import Request
 from nefia.api.people import PortalOnPerson, PortalPeople, PortalSetPerson
 from nefia.api.portal import refusal
 from nefia.base.caller import set_caller
@@ -57,7 +58,7 @@ class Gate:
         return grant
 
     @asynccontextmanager
-    async def turn(self, request: api.PortalRequest[Any]) -> AsyncIterator[None]:
+    async def turn(self, request: Request[Any]) -> AsyncIterator[None]:
         async with self.reading if request.reads_only else self._changing:
             clock = self._node.history.clock
             with clock.deadline_scope(clock.now() + CHANGE_SECONDS) as scope:

@@ -15,7 +15,8 @@ from nefia.api.values import Duration
 from nefia.config.schema.portal import UNMATCHED, OpenIdConfig, PortalConfig
 from nefia.config.tunnel.peer_names import as_stored
 from nefia.hub.actions.gate import INVITATIONS, Gate, act_as
-from nefia.hub.actions.grants import hash_of, new_secret
+from nefia.hub.actions.grants import hash_of, is_admin, new_secret
+from nefia.hub.actions.lifetimes import with_lifetime
 from nefia.hub.actions.provider import name_of
 from nefia.hub.actions.rechecks import Rechecks
 from nefia.hub.actions.visit import Visit, active_peer, check
@@ -57,7 +58,8 @@ class PortalActions:
     @performs(api.PortalUseInvitation)
     async def portal_use_invitation(self, request: api.PortalUseInvitation) -> api.Handout:
         async with self._gate.visit(request, *INVITATIONS) as visit:
-            return await visit.add(_invited(visit.grant, request.public_key), request.retry_secret)
+            asked = with_lifetime(_invited(visit.grant, request.public_key), visit)
+            return await visit.add(asked, request.retry_secret)
 
     # Signing in and out.
 
@@ -130,6 +132,8 @@ class PortalActions:
             tunnel=grant.service,
             group=(person.group or self._group_of(grant, openid) or None) if openid else None,
             device_limit=rule.device_limit(person, openid.devices) if openid else 0,
+            sign_in_by=self._rechecks.sign_in_by(grant.holder),
+            are_people_at_risk=is_admin(grant, portal.openid) and self._rechecks.has_risks(),
         )
 
     @performs(api.PortalMe)

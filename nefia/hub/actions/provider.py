@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Literal
+from typing import Literal, NamedTuple
 
+import structlog
+
+from nefia.api.access import ANY, Rule
 from nefia.api.history import PersonChanged
-from nefia.base.text import printable
+from nefia.api.rechecks import ProviderAnswer, Risk
+from nefia.base.text import listed, printable
 from nefia.config.schema.portal import OpenIdConfig
 from nefia.config.tunnel.peer_names import composed
 from nefia.hub.actions.grants import GrantActions
@@ -18,6 +22,18 @@ from nefia.state.records import Identity, PeerProfile
 from nefia.state.tunnels.people import People, vouched
 
 MAX_NAME_CHARACTERS = 100
+NAMED_PEOPLE = 20
+
+_log = structlog.get_logger()
+
+
+class Loss(NamedTuple):
+    """An answer of the provider's that takes access from a person."""
+
+    risk: Risk
+    detail: str = ""
+    answer: ProviderAnswer | None = None
+    """The answer, if it has claims. Without any, the person is refused."""
 
 
 def name_of(claimed: str) -> str:
@@ -42,11 +58,67 @@ class Provider:
         if openid is None or who.issuer != openid.issuer:
             return ()
         values = by_claims.named(claims, admin_claims, openid)
+        self._log_lost_role(who, values, admin_claims if openid.admins_claim else claims, openid)
         if not by_claims.admit(values, openid):
             await self.refuse(who)
             return ()
         await self.apply(who, values, openid, name_of(name))
         return values
+
+    def _log_lost_role(
+        self, who: Identity, values: Collection[str], sent: Collection[str], openid: OpenIdConfig
+    ) -> None:
+        sign_ins = self._node.machine.tunnels.grants.signed_in_as(who, self._hubs.now())
+        was_admin = any(by_claims.administer(each.claims, openid) for each in sign_ins)
+        if was_admin and not by_claims.administer(values, openid):
+            claim = openid.admins_claim or openid.claim
+            cause = f"no value of {claim} is in admins" if sent else f"the provider sent no {claim}"
+            if claim == "email" and not sent:
+                cause += " with email_verified: true"
+            name = self.known_name(who)
+            _log.info("admin_role_lost", name=name, person=who.id, cause=cause, values=_shown(sent))
+
+    def loss_in(self, answer: ProviderAnswer, who: Identity) -> Loss | None:
+        """Return what an answer would take from the person's devices, if anything."""
+        portal, service = self._grants.portal()
+        if answer.outcome == "refused":
+            return Loss("refused")
+        if answer.outcome != "vouched" or portal.openid is None:
+            return None
+        values = by_claims.named(answer.claims, answer.admin_claims, portal.openid)
+        if not by_claims.admit(values, portal.openid):
+            if answer.claims or answer.admin_claims:
+                return Loss("not_admitted", _shown(answer.claims), answer)
+            # Authelia answers so for a deleted account, and for all while its directory is down.
+            return Loss("refused")
+        tunnels = self._node.machine.tunnels
+        person = tunnels.person(who)
+        access = tunnels.access.table.records.get(service)
+        if access is None or person.is_refused or person.claimed_group is None:
+            return None
+        group = self.group_of(who, values, portal.openid)
+        if _covers(access.shown_for(group), access.shown_for(person.claimed_group)):
+            return None
+        return Loss("lesser_group", group or "(none)", answer)
+
+    async def apply_loss(self, who: Identity, loss: Loss) -> None:
+        if loss.answer:
+            await self.vouch(who, "", loss.answer.claims, loss.answer.admin_claims)
+        else:
+            await self.refuse(who)
+
+    async def apply_to_sign_ins(self, who: Identity, loss: Loss) -> None:
+        """Only the devices wait for a loss to be judged. An administrator's role does not."""
+        openid = self._grants.portal()[0].openid
+        person = self._node.machine.tunnels.person(who)
+        if loss.answer is None or openid is None or person.claimed_group is None:
+            return
+        claims = loss.answer.claims
+        admin_claims = loss.answer.admin_claims
+        values = by_claims.named(claims, admin_claims, openid)
+        self._log_lost_role(who, values, admin_claims if openid.admins_claim else claims, openid)
+        group = person.claimed_group
+        await self._store(VouchForPerson(who, person.name, group, values, person.is_unmapped))
 
     async def apply(
         self, who: Identity, claims: tuple[str, ...], openid: OpenIdConfig, name: str = ""
@@ -82,6 +154,14 @@ class Provider:
         owners = (each.owner for each in self._devices(who) if each.owner)
         return self._node.machine.tunnels.person(who).name or next(owners, who.subject)
 
+    def named(self, people: Collection[Identity]) -> tuple[str, int]:
+        """Name the first of these people, and count all."""
+        first = sorted(people, key=lambda who: who.subject)[:NAMED_PEOPLE]
+        names = ", ".join(f"{self.known_name(who)} ({who.id})" for who in first)
+        if more := len(people) - len(first):
+            names += f" and {more} more"
+        return names, len(people)
+
     async def _store(self, command: VouchForPerson) -> None:
         tunnels = self._node.machine.tunnels
         old = tunnels.person(command.identity)
@@ -101,3 +181,12 @@ class Provider:
         elif had <= {new.claimed_group}:
             return
         await self._hubs.record(PersonChanged(new.name, new.id, what))
+
+
+def _covers(rules: Collection[Rule], others: Collection[Rule]) -> bool:
+    """Rules are compared as they are written. In doubt, a change of the group counts as a loss."""
+    return Rule(ANY) in rules or {*others} <= {*rules}
+
+
+def _shown(values: Collection[str]) -> str:
+    return listed([printable(each) for each in values]) or "nothing"

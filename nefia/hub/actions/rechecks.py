@@ -1,15 +1,16 @@
 """Asks the provider again about everybody who has access, in rounds.
 
 The portal keeps the time and talks to the provider. The daemon hands it one token at a time, so a
-failover loses at most one. What the provider vouches for applies at once. All else is judged at the
-end of the round, when it is known how many were refused. A new leader begins a new round.
+failover loses at most one. An answer that takes nothing away applies at once. All else is judged at
+the end of the round, when it is known how many share it. A new leader begins a new round.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from contextlib import suppress
+from typing import NamedTuple
 
 import trio
 from attrs import Factory, define
@@ -17,23 +18,22 @@ from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
 from nefia.api.portal import refusal
-from nefia.api.rechecks import NextQuestion, PortalRecheck, ProviderAnswer, Question
-from nefia.api.remarks import rechecks as remarks
-from nefia.api.status import Status
+from nefia.api.rechecks import NextQuestion, PortalRecheck, ProviderAnswer, Question, Risk
 from nefia.base.caller import set_caller
 from nefia.base.errors import Conflict
-from nefia.base.text import format_duration, printable
+from nefia.base.text import printable
 from nefia.config.schema.portal import OpenIdConfig
 from nefia.hub.actions.gate import Gate
-from nefia.hub.peers import claims as by_claims
+from nefia.hub.actions.lifetimes import start_lifetimes
+from nefia.hub.actions.provider import Loss
+from nefia.hub.people.leases import Leases
 from nefia.hub.people.tokens import Token, Tokens
-from nefia.hub.people.verdict import MANY, verdict
+from nefia.hub.people.verdict import MANY, Tally
 from nefia.hub.vault import Vault
 from nefia.state.records import Identity
 from nefia.state.tunnels.rule import standing
 
 MAX_CAUSE_CHARACTERS = 400
-NAMED_PEOPLE = 20
 
 
 @define
@@ -43,24 +43,37 @@ class _Round:
     handed_out: Token | None = None
     """The first one's token as it was before the open question, if there is one."""
     vouched: set[Identity] = Factory(set)
-    refused: set[Identity] = Factory(set)
-    """Those whose refusal neither a suspension nor a lost token explains."""
-    unjudged: dict[Identity, ProviderAnswer] = Factory(dict)
+    """Those who lose nothing."""
+    losers: set[Identity] = Factory(set)
+    """Those who lose something, unless a lost token explains it."""
+    failed: dict[Identity, str] = Factory(dict)
+    """Those about whom there is no usable answer, each with the cause."""
+    unjudged: dict[Identity, Loss] = Factory(dict)
     has_asked_twice: bool = False
 
     def asks_twice(self) -> bool:
-        """Ask once more about the refused, and then about some others. Tell whether anybody waits.
+        """Ask once more about the losers, and then about some others. Tell whether anybody waits.
 
         A directory that was down at either end of the round would look like a few dismissals.
         """
-        if self.refused and self.vouched and not self.has_asked_twice:
+        if self.losers and self.vouched and not self.has_asked_twice:
             self.has_asked_twice = True
-            self.waiting += _in_order(self.refused) + _in_order(self.vouched)[:MANY]
+            self.waiting += _in_order(self.losers) + _in_order(self.vouched)[:MANY]
         return bool(self.waiting)
+
+    def forget(self, who: Identity) -> None:
+        self.unjudged.pop(who, None)
+        self.failed.pop(who, None)
+
+
+class HeldLoss(NamedTuple):
+    loss: Loss
+    ends_ms: int
+    """When its grace ends."""
 
 
 @define
-class _Findings:
+class Findings:
     """What the leader of one term knows. A person is in at most one of the collections."""
 
     term: int
@@ -68,81 +81,134 @@ class _Findings:
     round: _Round | None = None
     no_token: set[Identity] = Factory(set)
     causes: dict[Identity, str] = Factory(dict)
-    grace_ends_ms: dict[Identity, int] = Factory(dict)
+    held: dict[Identity, HeldLoss] = Factory(dict)
 
     def forget(self, who: Identity) -> None:
         self.no_token.discard(who)
         self.causes.pop(who, None)
-        self.grace_ends_ms.pop(who, None)
+        self.held.pop(who, None)
+
+
+class AtRisk(NamedTuple):
+    """Somebody who is about to lose access, or has lost it for lack of a sign-in."""
+
+    who: Identity
+    risk: Risk
+    ends_ms: int
+    detail: str = ""
 
 
 class Rechecks:
     def __init__(self, gate: Gate) -> None:
-        self._gate, self._hubs, self._node = gate, gate.hubs, gate.hubs.node
+        self._gate = gate
+        self._hubs = gate.hubs
+        self._node = gate.hubs.node
         self._provider = gate.provider
+        self._leases = Leases(gate.hubs)
         self._questions = 0
-        self._findings = _Findings(term=0, finished_ms=0)
-        self._node.annotators.append(self._annotate)
+        self._findings = Findings(term=0, finished_ms=0)
 
     @property
-    def _found(self) -> _Findings:
+    def found(self) -> Findings:
         if self._findings.term != self._node.term:
-            self._findings = _Findings(self._node.term, self._hubs.now())
+            self._findings = Findings(self._node.term, self._hubs.now())
         return self._findings
 
-    async def _tokens(self, openid: OpenIdConfig) -> Tokens:
+    @property
+    def openid(self) -> OpenIdConfig | None:
+        """The portal's provider, if it is asked again."""
+        portal = self._gate.grants.configured()
+        return portal.openid if portal and portal.openid and portal.openid.recheck else None
+
+    async def tokens(self, issuer: str, client_id: str) -> Tokens:
         vault = await Vault.open(self._hubs, self._gate.grants.portal()[1])
-        return Tokens(vault, openid.issuer, openid.client_id)
+        return Tokens(vault, issuer, client_id)
+
+    # Sign-ins.
 
     async def signed_in(self, who: Identity, secret: str, openid: OpenIdConfig | None) -> None:
         """Keep the token of a sign-in, which outdates all earlier answers. Call it in a turn."""
         # A stranger has no record, and neither has anybody below feature level 5.
         if not (openid and openid.recheck and self._node.machine.tunnels.person(who).name):
             return
-        if round_ := self._found.round:
-            round_.unjudged.pop(who, None)
+        if round_ := self.found.round:
+            round_.forget(who)
             if round_.waiting and round_.waiting[0] == who:
                 round_.handed_out = None
-        self._found.forget(who)
+        self.found.forget(who)
+        if await self._keep_token(who, secret, openid):
+            await self._leases.clear([who])
+        else:
+            self.found.no_token.add(who)
+            await self._leases.renew(who)
+
+    async def _keep_token(self, who: Identity, secret: str, openid: OpenIdConfig) -> bool:
+        """Store a sign-in's token, and tell whether the person has a usable one now."""
         with suppress(Conflict):
-            tokens = await self._tokens(openid)
+            tokens = await self.tokens(openid.issuer, openid.client_id)
             # A visitor can leave offline access out of the request, which must not end the checks.
             token = Token(secret) if secret else tokens.get(who)
-            await tokens.put(who, None if token and token.refused_ms else token)
-            if tokens.get(who):
-                return
-        self._found.no_token.add(who)
+            if token:
+                await tokens.put(who, None if token.refused_ms else token)
+            return tokens.get(who) is not None
+        return False
+
+    # Rounds.
 
     @performs(PortalRecheck)
     async def portal_recheck(self, request: PortalRecheck) -> NextQuestion:
         async with self._gate.turn(request):
             await self._node.replica.read()
-            found, openid = self._found, self._gate.grants.portal()[0].openid
+            found = self.found
+            openid = self._gate.grants.portal()[0].openid
             if openid is None or request.issuer != openid.issuer:
                 raise refusal("not_allowed")
             set_caller("the provider")
-            tokens = await self._tokens(openid)
+            tokens = await self.tokens(openid.issuer, openid.client_id)
             if found.round is None or not openid.recheck:
                 found.round = await self._begin(tokens, openid)
+            round_ = found.round
             if request.answer and request.answer.number == self._questions:
-                await self._take(found.round, tokens, _understood(request.answer, openid))
-            if question := await self._next(found.round, tokens):
+                await self._take(round_, tokens, request.answer)
+            if question := await self._next(round_, tokens):
                 return NextQuestion(question)
-            await self._judge(found.round, tokens, openid)
-            found.round, found.finished_ms = None, self._hubs.now()
+            tally = Tally(
+                vouched=len(round_.vouched),
+                losses=len(round_.losers),
+                failures=len(round_.failed),
+                is_provider_down=request.is_provider_down,
+            )
+            await self._judge_losses(round_, tally, tokens, openid)
+            await self._judge_unchecked(round_, tally, openid)
+            found.round = None
+            found.finished_ms = self._hubs.now()
             return NextQuestion(None)
 
     async def _begin(self, tokens: Tokens, openid: OpenIdConfig) -> _Round:
-        people, found = await self._holders() if openid.recheck else [], self._found
-        await tokens.keep_only(people)
-        for who in {*found.no_token, *found.causes, *found.grace_ends_ms}.difference(people):
+        await start_lifetimes(self._gate, openid)
+        people = await self.holders() if openid.recheck else []
+        found = self.found
+        for who in {*found.no_token, *found.causes, *found.held}.difference(people):
             found.forget(who)
+        checked = await tokens.usable_among(people)
+        leased = {each.identity for each in self._leases.records()}
+        await self._leases.clear(_in_order(leased.difference(people)))
+        unchecked = [who for who in people if who not in checked]
+        await self._leases.start(unchecked)
+        if self._leases.wait_for_tokens() or (unchecked and not self._leases.are_stored):
+            # A token of another client, issuer or key cannot be told from one that nobody needs.
+            known = {each.identity for each in self._node.machine.tunnels.people.records.values()}
+            await tokens.delete(known.difference(people))
+        else:
+            await tokens.keep_only(checked)
         return _Round(deque(people))
 
-    async def _holders(self) -> list[Identity]:
+    async def holders(self) -> list[Identity]:
         """Return who has an unexpired device, sign-in or invitation, even while suspended."""
-        tunnels, now_ms = self._node.machine.tunnels, self._hubs.now()
-        peers, profiles = tunnels.table.records, tunnels.profiles.table.records
+        tunnels = self._node.machine.tunnels
+        now_ms = self._hubs.now()
+        peers = tunnels.table.records
+        profiles = tunnels.profiles.table.records
         grants = tunnels.grants.table.records
 
         def find() -> list[Identity]:
@@ -162,94 +228,119 @@ class Rechecks:
             who = round_.waiting[0]
             if token := tokens.get(who):
                 await tokens.put(who, replace(token, may_be_spent=token.rotates))
-                round_.handed_out, self._questions = token, self._questions + 1
+                round_.handed_out = token
+                self._questions += 1
                 return Question(self._questions, who.subject, token.secret)
             round_.handed_out = None
-            self._found.forget(round_.waiting.popleft())
-            self._found.no_token.add(who)
+            self.found.forget(round_.waiting.popleft())
+            self.found.no_token.add(who)
             await trio.lowlevel.checkpoint()
         return None
 
     async def _take(self, round_: _Round, tokens: Tokens, answer: ProviderAnswer) -> None:
         if (token := round_.handed_out) is None:
             return
-        who, secret = round_.waiting[0], answer.refresh_token or token.secret
-        refused_ms = token.refused_ms or float(self._hubs.now())
-        if answer.outcome == "vouched" or answer.refresh_token:
-            token = Token(secret, rotates=secret != token.secret)
-        if answer.outcome == "refused":
-            token = replace(token, refused_ms=refused_ms)
+        who = round_.waiting[0]
+        loss = self._provider.loss_in(answer, who)
+        token = self._token_after(answer, token, is_loss=loss is not None)
         if answer.outcome != "lost":
             await tokens.put(who, token)
-        if answer.outcome == "vouched":
+        is_kept_out = self._node.machine.tunnels.person(who).is_refused
+        round_.forget(who)
+        if answer.outcome in ("failed", "lost"):
+            if not is_kept_out:
+                round_.failed[who] = answer.cause
+        elif loss is None:
             await self._provider.vouch(who, "", answer.claims, answer.admin_claims)
-            self._found.forget(who)
+            self.found.forget(who)
             round_.vouched.add(who)
-            round_.refused.discard(who)
-            round_.unjudged.pop(who, None)
-        elif not self._node.machine.tunnels.person(who).is_refused:
-            round_.unjudged[who] = answer
-            if answer.outcome == "refused" and not token.may_be_spent:
+            round_.losers.discard(who)
+        elif not is_kept_out:
+            await self._provider.apply_to_sign_ins(who, loss)
+            round_.unjudged[who] = loss
+            if not token.may_be_spent:
                 round_.vouched.discard(who)
-                round_.refused.add(who)
+                round_.losers.add(who)
+        if answer.outcome in ("vouched", "refused"):
+            await self._leases.clear([who])
         round_.waiting.popleft()
         round_.handed_out = None
 
-    async def _judge(self, round_: _Round, tokens: Tokens, openid: OpenIdConfig) -> None:
-        for who, answer in list(round_.unjudged.items()):
+    def _token_after(self, answer: ProviderAnswer, token: Token, *, is_loss: bool) -> Token:
+        secret = answer.refresh_token or token.secret
+        refused_ms = token.refused_ms or float(self._hubs.now())
+        if answer.outcome == "vouched" or answer.refresh_token:
+            token = Token(secret, rotates=secret != token.secret)
+        return replace(token, refused_ms=refused_ms) if is_loss else token
+
+    async def _judge_losses(
+        self, round_: _Round, tally: Tally, tokens: Tokens, openid: OpenIdConfig
+    ) -> None:
+        for who, loss in list(round_.unjudged.items()):
             await trio.lowlevel.checkpoint()
-            self._found.forget(who)
+            self.found.forget(who)
             if (token := tokens.get(who)) is None:
                 continue  # The tunnel's key or the client has changed meanwhile.
             ends_ms = round(token.refused_ms + openid.recheck_grace * 1000)
-            match verdict(
-                is_refusal=answer.outcome == "refused",
-                may_be_spent=token.may_be_spent,
-                refused=len(round_.refused),
-                vouched=len(round_.vouched),
-                grace_left_ms=ends_ms - self._hubs.now(),
-            ):
-                case "suspend":
-                    await self._provider.refuse(who)
-                case "grace":
-                    self._found.grace_ends_ms[who] = ends_ms
-                case "warn":
-                    self._found.causes[who] = printable(answer.cause, MAX_CAUSE_CHARACTERS)
+            left_ms = ends_ms - self._hubs.now()
+            if tally.holds_loss(may_be_spent=token.may_be_spent, grace_left_ms=left_ms):
+                shown = loss._replace(risk="token_lost") if token.may_be_spent else loss
+                self.found.held[who] = HeldLoss(shown, ends_ms)
+            else:
+                await self._provider.apply_loss(who, loss)
             del round_.unjudged[who]
 
-    def _annotate(self, status: Status) -> None:
-        portal = self._gate.grants.configured() if self._node.leads else None
-        if not (portal and portal.openid and portal.openid.recheck):
+    async def _judge_unchecked(self, round_: _Round, tally: Tally, openid: OpenIdConfig) -> None:
+        """Keep out those who have not signed in in time, unless an outage is to blame."""
+        for who, cause in round_.failed.items():
+            self.found.forget(who)
+            self.found.causes[who] = printable(cause, MAX_CAUSE_CHARACTERS)
+        unchecked = [*self.found.no_token] if tally.can_people_sign_in else []
+        if tally.are_failures_personal:
+            await self._leases.start(round_.failed)
+            unchecked += round_.failed
+        set_caller("recheck_sign_in")
+        for who in _in_order(unchecked):
+            is_kept_out = self._node.machine.tunnels.person(who).is_refused
+            if self._leases.has_run_out(who, openid) and not is_kept_out:
+                await self._provider.refuse(who)
+
+    # What administrators and the people themselves are told.
+
+    async def confirm(self, who: Identity) -> None:
+        """Apply a held loss now. Call it in a turn."""
+        found = self.found
+        await self._provider.apply_loss(who, found.held[who].loss)
+        found.forget(who)
+        if found.round:
+            found.round.forget(who)
+
+    def risks(self) -> Iterator[AtRisk]:
+        """Yield them in no order. Those whom an administrator keeps out are left out."""
+        if (openid := self.openid) is None:
             return
-        found = self._found
-        if (seconds := (self._hubs.now() - found.finished_ms) // 1000) > portal.openid.recheck:
-            status.add(remarks.RecheckOverdue(format_duration(seconds)))
-        if people := self._named(found.no_token):
-            status.add(remarks.RecheckNoToken(*people))
-        if people := self._named(found.causes):
-            status.add(remarks.RecheckFailed(*people, next(reversed(found.causes.values()))))
-        if people := self._named(found.grace_ends_ms):
-            until = self._gate.grants.instant(min(found.grace_ends_ms.values()))
-            status.add(remarks.RecheckGrace(*people, until))
+        held = self.found.held
+        for who, (loss, ends_ms) in held.items():
+            if self.standing(who) == "active":
+                yield AtRisk(who, loss.risk, ends_ms, loss.detail)
+        for who in (each.identity for each in self._leases.records()):
+            due_ms = self._leases.ends_ms(who, openid)
+            if due_ms is None or who in held:
+                continue
+            if self.standing(who) == "active":
+                yield AtRisk(who, "unchecked", due_ms)
+            elif self.standing(who) == "refused" and due_ms <= self._hubs.now():
+                yield AtRisk(who, "lapsed", due_ms)
 
-    def _named(self, people: Collection[Identity]) -> tuple[str, int] | None:
-        """Name and count those who are not kept out anyway."""
-        person, now_ms = self._node.machine.tunnels.person, self._hubs.now()
-        active = [who for who in _in_order(people) if standing(person(who), now_ms) == "active"]
-        names = [f"{self._provider.known_name(who)} ({who.id})" for who in active[:NAMED_PEOPLE]]
-        more = f" and {len(active) - len(names)} more" * (len(active) > len(names))
-        return (", ".join(names) + more, len(active)) if active else None
+    def has_risks(self) -> bool:
+        return any(each.risk != "lapsed" for each in self.risks())
 
+    def sign_in_by(self, who: Identity) -> str | None:
+        ends_ms = self._leases.ends_ms(who, self.openid) if self.openid else None
+        return None if ends_ms is None else self._gate.grants.instant(ends_ms)
 
-def _understood(answer: ProviderAnswer, openid: OpenIdConfig) -> ProviderAnswer:
-    """Count an answer without claims among the refusals, unless everybody is admitted.
-
-    Authelia answers like that for a deleted account, and for all while its directory is down.
-    """
-    is_empty = answer.outcome == "vouched" and not (answer.claims or answer.admin_claims)
-    if is_empty and not by_claims.admit((), openid):
-        return replace(answer, outcome="refused")
-    return answer
+    def standing(self, who: Identity) -> str:
+        return standing(self._node.machine.tunnels.person(who), self._hubs.now())
 
 
 def _in_order(people: Collection[Identity]) -> list[Identity]:

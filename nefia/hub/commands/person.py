@@ -14,6 +14,7 @@ from nefia.cli.framework import Group, NefiaCommand, Setup, pass_setup
 from nefia.cli.options import changing, reading_state
 from nefia.cli.output import line, note, show, show_data, show_records
 from nefia.cli.paging import all_pages
+from nefia.hub.commands.person_move import move
 from nefia.hub.commands.tunnel.options import NEVER, period_option, service_option
 from nefia.hub.commands.tunnel.requests import NOT_IN_EFFECT, note_obstacles
 
@@ -22,7 +23,7 @@ _device = click.argument("device", shell_complete=peer_names)
 _SETTINGS = click.Choice([name.replace("_", "-") for name in get_args(api.PersonSetting)])
 
 
-@click.group(cls=Group)
+@click.group(cls=Group, commands=[move])
 def person() -> None:
     """Set and end the VPN access of people, with all their devices.
 

@@ -60,6 +60,7 @@ class Roster:
         return [
             replace(rule.person_of(who, self.records), name=name or who.subject)
             for who, name in names.items()
+            if not rule.person_of(who, self.records).has_moved
         ]
 
     def find(self, who: str) -> Person:

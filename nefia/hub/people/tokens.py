@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from hashlib import sha256
 
 import structlog
+import trio
 from attrs import frozen
 from msgspec import Struct, msgpack
 
@@ -27,7 +28,7 @@ class Token(Struct, frozen=True):
     may_be_spent: bool = False
     """It rotates, and was handed out for a refresh whose outcome is not stored."""
     refused_ms: float = 0.0
-    """The cluster time of the first refusal since the provider last vouched, or 0."""
+    """The cluster time of the first loss since the provider last took nothing away, or 0."""
 
 
 @frozen
@@ -49,7 +50,21 @@ class Tokens:
         except TooLarge as error:
             _log.warning("refresh_token_lost", person=who.id, error=error.message)
 
+    async def usable_among(self, people: Iterable[Identity]) -> set[Identity]:
+        usable = set()
+        for who in people:
+            await trio.lowlevel.checkpoint()  # There may be thousands to decrypt.
+            if self.get(who):
+                usable.add(who)
+        return usable
+
+    async def delete(self, people: Iterable[Identity]) -> None:
+        for who in people:
+            await trio.lowlevel.checkpoint()
+            await self._vault.put(self._name(who), b"")
+
     async def keep_only(self, people: Iterable[Identity]) -> None:
+        """Delete all other tokens, also those of another issuer or client."""
         for name in sorted({*self._vault.names(PREFIX)} - {*map(self._name, people)}):
             await self._vault.put(name, b"")
 

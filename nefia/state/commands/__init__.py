@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, TypeAlias, Union
 
+from nefia.state.commands.approvals import *  # noqa: F403
 from nefia.state.commands.cluster import *  # noqa: F403
 from nefia.state.commands.command import Command as Command
 from nefia.state.commands.command import CommandPart

@@ -37,6 +37,8 @@ class Person(TunnelRecord, frozen=True):
     """None until the provider has vouched for the person. "" means no group."""
     is_unmapped: Annotated[bool, Since(6)] = False
     """`claimed_group` is empty only because the portal mapped no claims to groups at the time."""
+    has_moved: Annotated[bool, Since(6)] = False
+    """The person has another identity now. This one stays suspended, and is not listed."""
 
     def check(self) -> None:
         tunnel_validation.check_person(self.issuer, self.subject, self.name)

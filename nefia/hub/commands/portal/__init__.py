@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from nefia.cli.framework import Group
-from nefia.hub.commands.portal import passkeys, sign_ins
+from nefia.hub.commands.portal import passkeys, rechecks, sign_ins
 from nefia.hub.commands.portal.renew import renew
 from nefia.hub.commands.portal_init import init
 
@@ -14,6 +14,8 @@ COMMANDS = (
     renew,
     passkeys.list_passkeys,
     passkeys.revoke_passkey,
+    rechecks.list_rechecks,
+    rechecks.confirm_losses,
     sign_ins.list_sign_ins,
     sign_ins.login,
     sign_ins.sign_out,

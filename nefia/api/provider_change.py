@@ -1,0 +1,61 @@
+"""The actions around a change of the portal's OpenID provider."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+from nefia.api.action import Change, Read, ReadResult
+from nefia.api.grants import PersonName
+
+
+class LeftBehind(ReadResult):
+    """Whom other settings of the provider would affect."""
+
+    restricted: str
+    """The first people of another issuer who are suspended, or have a group, an expiry or a device
+    limit, each with their id. None of that binds whoever signs in at this issuer."""
+    restricted_count: int
+    """The number of all of them."""
+    without_token: str
+    """The first people whose refresh token would stop counting, each with their id."""
+    without_token_count: int
+    """The number of all of them."""
+
+
+class ProviderPreview(Read[LeftBehind]):
+    """Tell whose restriction or refresh token would stop counting with these `openid` settings."""
+
+    action = "provider_preview"
+
+    issuer: PersonName
+    """The future `issuer`."""
+    client_id: PersonName
+    """The future `client_id`."""
+    rechecks: bool = True
+    """`recheck` will be set."""
+
+
+class Moved(Struct):
+    """A person with a new identity."""
+
+    id: str
+    """The person's new id."""
+    in_effect: bool
+    """If false, the change is committed, but a hub is down or has not applied it yet."""
+
+
+class PersonMove(Change[Moved]):
+    """Give a person another issuer or subject. Their devices, invitations, suspension and
+    restrictions follow, and nobody can sign in with the former identity. If the new identity is
+    known already, the stricter restrictions apply, and two different groups are a `conflict`."""
+
+    action = "person_move"
+
+    issuer: PersonName
+    """The person's present issuer."""
+    subject: PersonName
+    """The person's present subject."""
+    new_issuer: PersonName
+    """The issuer from now on."""
+    new_subject: PersonName
+    """The person's subject there."""

@@ -1,0 +1,46 @@
+"""Warns of the changes to a portal's `openid` block that decide who has access."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+from nefia.config.parsing.services_block import same
+
+_AT_NEXT_ANSWER = (
+    "devices follow at the next sign-in or recheck, but if many lose access at a recheck, that "
+    "waits for recheck_grace or nefia portal confirm-losses"
+)
+_EFFECTS = {
+    "issuer": "everybody who signs in is a new person, without devices, suspension or refresh "
+    "token, unless you run nefia person move",
+    "client_id": "no refresh token counts any more; if subjects differ by client, as at Entra ID, "
+    "nor does any suspension, unless you run nefia person move",
+    "claim": f"staff and groups must match its values; {_AT_NEXT_ANSWER}",
+    "admins_claim": "admins must match its values",
+    "admins": "that decides at once who administers all devices",
+    "staff": f"that decides who has access; {_AT_NEXT_ANSWER}",
+    "groups": f"that decides what people reach; {_AT_NEXT_ANSWER}",
+    "fallback_group": f"that decides what people reach; {_AT_NEXT_ANSWER}",
+}
+
+
+def openid_in(services: Iterable[Any]) -> dict[str, Any]:
+    """Return the portal's `openid` block among services as plain values, or an empty one."""
+    blocks = (each.get("openid") for each in services if each.get("kind") == "portal")
+    return next((each for each in blocks if isinstance(each, dict)), {})
+
+
+def provider_warnings(old_services: Iterable[Any], new_services: Iterable[Any]) -> Iterator[str]:
+    old = openid_in(old_services)
+    new = openid_in(new_services)
+    if not old:
+        return
+    if not new:
+        yield "warning: openid is removed; nobody is checked or renewed at the provider any more"
+        return
+    for key, effect in _EFFECTS.items():
+        if not same(old.get(key) or None, new.get(key) or None, key):
+            yield f"warning: openid.{key} changes; {effect}"
+    if old.get("recheck") and not new.get("recheck"):
+        yield "warning: openid.recheck is removed; all refresh tokens are deleted for good"

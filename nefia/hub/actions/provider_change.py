@@ -1,0 +1,88 @@
+"""Tells what a change of the provider leaves behind, and moves people to a new issuer."""
+
+from __future__ import annotations
+
+from nefia.admin.actions.action import performs
+from nefia.api import provider_change as api
+from nefia.api.history import PersonChanged
+from nefia.api.remarks.rechecks import PeopleLeftBehind
+from nefia.api.status import Status
+from nefia.base.errors import NotFound
+from nefia.hub.actions.gate import Gate
+from nefia.hub.actions.rechecks import Rechecks
+from nefia.state.commands import MovePerson
+from nefia.state.records import Identity, Person
+from nefia.state.tunnels.people import People
+from nefia.state.tunnels.rule import PersonRecords
+
+
+class ProviderChange:
+    def __init__(self, gate: Gate, rechecks: Rechecks) -> None:
+        self._gate = gate
+        self._hubs = gate.hubs
+        self._node = gate.hubs.node
+        self._rechecks = rechecks
+        self._restricted: tuple[PersonRecords, list[Identity]] = ({}, [])
+        """Status is asked often and the people are many, so this is kept until one changes."""
+        self._node.annotators.append(self._annotate)
+
+    @performs(api.ProviderPreview)
+    async def provider_preview(self, request: api.ProviderPreview) -> api.LeftBehind:
+        await self._hubs.context.machine(request)
+        restricted = self._restricted_outside(request.issuer)
+        without_token = await self._losing_tokens(request)
+        named = self._gate.provider.named
+        return api.LeftBehind(*named(restricted), *named(without_token))
+
+    def _restricted_outside(self, issuer: str) -> list[Identity]:
+        """Return who could shed an administrator's restriction by signing in at `issuer`."""
+        records = self._node.machine.tunnels.people.records
+        if self._restricted[0] is not records:
+            found = [each.identity for each in records.values() if _is_restricted(each)]
+            self._restricted = records, found
+        return [who for who in self._restricted[1] if who.issuer != issuer]
+
+    async def _losing_tokens(self, asked: api.ProviderPreview) -> set[Identity]:
+        if (openid := self._rechecks.openid) is None:
+            return set()
+        if asked.rechecks and (asked.issuer, asked.client_id) == (openid.issuer, openid.client_id):
+            return set()
+        present = await self._rechecks.tokens(openid.issuer, openid.client_id)
+        checked = await present.usable_among(await self._rechecks.holders())
+        if not asked.rechecks:
+            return checked
+        future = await self._rechecks.tokens(asked.issuer, asked.client_id)
+        return checked - await future.usable_among(checked)
+
+    @performs(api.PersonMove)
+    async def person_move(self, request: api.PersonMove) -> api.Moved:
+        old = Identity(request.issuer, request.subject)
+        new = Identity(request.new_issuer, request.new_subject)
+        async with self._gate.turn(request):
+            machine = await self._node.replica.read()
+            people = People(machine.tunnels)
+            is_retry = machine.remembers(request.request_id)
+            is_known = people.tunnels.person(old).name or people.devices(old)
+            if not (is_known or people.grants(old, self._hubs.now()) or is_retry):
+                raise NotFound(
+                    f"nobody has the subject {old.subject} at {old.issuer}",
+                    hint="nefia person list -o wide shows both",
+                )
+            name = self._gate.provider.known_name(old)
+            await self._gate.grants.commit(MovePerson(old, new, name), request.request_id)
+            if not is_retry:
+                settings = (f"id: {new.id}", f"issuer: {new.issuer}")
+                await self._hubs.record(PersonChanged(name, old.id, "changed", settings))
+            return api.Moved(new.id, await self._hubs.sync_all())
+
+    def _annotate(self, status: Status) -> None:
+        portal = self._gate.grants.configured() if self._node.leads else None
+        if portal and portal.openid and (people := self._restricted_outside(portal.openid.issuer)):
+            status.add(PeopleLeftBehind(*self._gate.provider.named(people)))
+
+
+def _is_restricted(person: Person) -> bool:
+    if person.identity.is_local or person.has_moved:
+        return False
+    has_limit = person.device_limit is not None
+    return bool(person.is_suspended or person.group or person.expires_ms or has_limit)

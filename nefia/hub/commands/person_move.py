@@ -1,0 +1,187 @@
+"""`nefia person move`: takes people to a new issuer, with their devices and restrictions."""
+
+from __future__ import annotations
+
+import csv
+import io
+from collections import Counter
+from collections.abc import Iterator
+from typing import BinaryIO
+
+import click
+from msgspec import Struct
+
+from nefia.api.people import Person, PersonList
+from nefia.api.provider_change import PersonMove
+from nefia.api.rechecks import RecheckList
+from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NotFound, TooLarge
+from nefia.base.text import InvalidValue, format_size, listed, printable
+from nefia.cli.framework import NefiaCommand, Setup, pass_setup
+from nefia.cli.options import reading, yes_option
+from nefia.cli.output import line, note, show
+from nefia.cli.paging import all_pages
+from nefia.hub.commands.confirmation import confirm
+from nefia.hub.commands.tunnel.requests import NOT_IN_EFFECT
+
+MAX_LIST_BYTES = 32 << 20
+
+
+class Move(Struct):
+    person: Person
+    new_subject: str
+    joins: Person | None
+    """Who has the new identity already. The two become one person."""
+
+
+class Plan(Struct):
+    moves: list[Move]
+    staying: list[Person]
+    """The issuer's people whom the list leaves out."""
+
+
+@click.command(cls=NefiaCommand)
+@click.argument("issuer")
+@click.argument("new_issuer")
+@click.option(
+    "--subjects",
+    type=click.File("rb"),
+    metavar="FILE",
+    help="Move only these people: a CSV file with a subject and the new subject on each line.",
+)
+@click.option("--dry-run", is_flag=True, help="Show who would move, but change nothing.")
+@yes_option
+@reading
+@pass_setup
+def move(
+    setup: Setup, issuer: str, new_issuer: str, subjects: BinaryIO | None, dry_run: bool, yes: bool
+) -> None:
+    """Move the people of ISSUER to NEW_ISSUER, with their devices, suspensions and restrictions.
+
+    Everybody keeps their subject, unless --subjects gives another. Names and email addresses match
+    nobody. Afterwards these people cannot sign in at ISSUER. To undo it, move them back.
+    """
+    _check_issuer(new_issuer)
+    if issuer == new_issuer and subjects is None:
+        raise click.UsageError("The issuers are the same. To change subjects, give --subjects.")
+    given = _read_subjects(subjects) if subjects else None
+    plan = _plan(all_pages(setup, PersonList()).result.people, issuer, new_issuer, given)
+    for text in _preview(plan, issuer):
+        line(text)
+    if (configured := setup.call(RecheckList(limit=1)).issuer) != new_issuer:
+        note(
+            f"The portal's issuer is {configured or 'not set'}. Moved people cannot sign in until "
+            f"you push {new_issuer}."
+        )
+    if dry_run:
+        note("This was a dry run, so nothing was changed.")
+        show(plan)
+        return
+    if not yes:
+        confirm("Move these people?")
+    in_effect = _perform(setup, plan.moves, issuer, new_issuer)
+    show(plan, f"People moved to {new_issuer}: {len(plan.moves)}.")
+    if not in_effect:
+        note(NOT_IN_EFFECT)
+
+
+def _check_issuer(text: str) -> None:
+    from nefia.config.schema.portal import ISSUER
+
+    try:
+        ISSUER.convert(text)
+    except InvalidValue as error:
+        raise InvalidArgument(str(error)) from None
+
+
+def _read_subjects(file: BinaryIO) -> dict[str, str]:
+    """Return each subject's new subject."""
+    data = file.read(MAX_LIST_BYTES + 1)
+    if len(data) > MAX_LIST_BYTES:
+        raise TooLarge(f"the list of subjects is larger than {format_size(MAX_LIST_BYTES)}")
+    try:
+        rows = list(csv.reader(io.StringIO(data.decode("utf-8-sig"), newline="")))
+    except (UnicodeError, csv.Error) as error:
+        raise InvalidArgument(f"the list of subjects is not CSV in UTF-8: {error}") from None
+    pairs = []
+    for number, row in enumerate(rows, 1):
+        cells = [each.strip() for each in row]
+        if len(cells) == 2 and all(cells):
+            pairs.append((cells[0], cells[1]))
+        elif any(cells):
+            raise InvalidArgument(
+                f"line {number} of the list is not two subjects with a comma between them"
+            )
+    for column in zip(*pairs, strict=True):
+        if twice := [printable(each) for each, count in Counter(column).items() if count > 1]:
+            raise InvalidArgument(f"the list names {listed(twice)} more than once")
+    return dict(pairs)
+
+
+def _plan(people: list[Person], issuer: str, new_issuer: str, given: dict[str, str] | None) -> Plan:
+    old = {each.subject: each for each in people if each.issuer == issuer}
+    there = {each.subject: each for each in people if each.issuer == new_issuer}
+    subjects = {each: each for each in old} if given is None else given
+    if issuer == new_issuer and (both := sorted(subjects.keys() & {*subjects.values()})):
+        raise InvalidArgument(f"the list has {listed([*map(printable, both)])} in both columns")
+    moves = [Move(old[it], new, there.get(new)) for it, new in subjects.items() if it in old]
+    if not moves:
+        issuers = sorted({each.issuer for each in people if each.issuer})
+        raise NotFound(
+            f"nobody {'on the list ' if given is not None else ''}has the issuer {issuer}",
+            hint=f"nefia person list -o wide shows issuers and subjects; there are: "
+            f"{listed(issuers) or 'none'}",
+        )
+    if unknown := [printable(each) for each in subjects if each not in old]:
+        note(f"Not known at {issuer}, or moved already: {listed(unknown)}.")
+    if clashes := [_named(each.person) for each in moves if _has_two_groups(each)]:
+        raise Conflict(
+            f"{listed(clashes)} would have two groups, one of each identity",
+            hint="give both the same with nefia person set",
+        )
+    # If the command is interrupted, a suspension is what must have moved.
+    moves.sort(key=lambda each: each.person.state != "suspended")
+    return Plan(moves, [each for subject, each in old.items() if subject not in subjects])
+
+
+def _has_two_groups(move: Move) -> bool:
+    return move.joins is not None and len({move.person.group, move.joins.group} - {None}) > 1
+
+
+def _preview(plan: Plan, issuer: str) -> Iterator[str]:
+    for each in plan.moves:
+        joins = f", and becomes one person with {_named(each.joins)}" if each.joins else ""
+        subject = printable(each.new_subject)
+        yield f"{_named(each.person)} gets the subject {subject}{joins}: {_carried(each.person)}"
+    for person in plan.staying:
+        yield f"{_named(person)} is not on the list, and stays at {issuer}: {_carried(person)}"
+
+
+def _carried(person: Person) -> str:
+    facts = {
+        "devices": person.devices,
+        "group": person.group,
+        "expires": person.expires_at,
+        "device limit": person.device_limit,
+    }
+    shown = [f"{name} {value}" for name, value in facts.items() if value is not None]
+    return ", ".join([person.state, *shown])
+
+
+def _named(person: Person) -> str:
+    return f"{person.name} ({person.id})"
+
+
+def _perform(setup: Setup, moves: list[Move], issuer: str, new_issuer: str) -> bool:
+    """Move one person at a time, and return whether the hubs have applied it all."""
+    in_effect = True
+    for done, each in enumerate(moves):
+        request = PersonMove(issuer, each.person.subject, new_issuer, each.new_subject)
+        try:
+            in_effect = setup.call(request).in_effect
+        except NefiaError:
+            note(
+                f"{done} of {len(moves)} people were moved before {_named(each.person)}. Running "
+                "the command again moves the rest."
+            )
+            raise
+    return in_effect

@@ -1,0 +1,65 @@
+"""The time that somebody has to sign in again, if the provider cannot be asked about them.
+
+Below feature level 6 nothing is stored, so no such time begins before the upgrade is complete.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from attrs import frozen
+
+from nefia.config.schema.portal import OpenIdConfig
+from nefia.hub.hubs import Hubs
+from nefia.state.commands import MAX_APPROVALS_AT_ONCE, ClearUnchecked, MarkUnchecked
+from nefia.state.records import Identity, UncheckedPerson
+
+
+@frozen
+class Leases:
+    _hubs: Hubs
+
+    @property
+    def are_stored(self) -> bool:
+        return self._hubs.node.replica.feature_level >= MarkUnchecked.level
+
+    def records(self) -> Iterable[UncheckedPerson]:
+        return self._hubs.node.machine.tunnels.of(UncheckedPerson).records.values()
+
+    def _of(self, who: Identity) -> UncheckedPerson | None:
+        table = self._hubs.node.machine.tunnels.of(UncheckedPerson)
+        return table.records.get((who.issuer, who.subject))
+
+    def ends_ms(self, who: Identity, openid: OpenIdConfig) -> int | None:
+        record = self._of(who)
+        return record.since_ms + round(openid.recheck_sign_in * 1000) if record else None
+
+    def has_run_out(self, who: Identity, openid: OpenIdConfig) -> bool:
+        ends_ms = self.ends_ms(who, openid)
+        return ends_ms is not None and ends_ms <= self._hubs.now()
+
+    def wait_for_tokens(self) -> bool:
+        """Tell whether a rollback could still save somebody, by making an old token usable."""
+        person = self._hubs.node.machine.tunnels.person
+        waiting = (each.identity for each in self.records() if not each.has_signed_in)
+        return any(not person(who).is_refused for who in waiting)
+
+    async def start(self, people: Iterable[Identity]) -> None:
+        """Those that run already go on."""
+        new = [who for who in people if self.are_stored and not self._of(who)]
+        for some in _batches(new):
+            await self._hubs.context.commit(MarkUnchecked(some), "")
+
+    async def renew(self, who: Identity) -> None:
+        """A sign-in is the provider's approval, even if it brings no token."""
+        if self.are_stored:
+            await self._hubs.context.commit(MarkUnchecked((who,), has_signed_in=True), "")
+
+    async def clear(self, people: Iterable[Identity]) -> None:
+        for some in _batches([who for who in people if self._of(who)]):
+            await self._hubs.context.commit(ClearUnchecked(some), "")
+
+
+def _batches(people: list[Identity]) -> Iterator[tuple[Identity, ...]]:
+    for first in range(0, len(people), MAX_APPROVALS_AT_ONCE):
+        yield tuple(people[first : first + MAX_APPROVALS_AT_ONCE])

@@ -1,0 +1,29 @@
+"""The page on which administrators see who is about to lose access, and confirm held losses."""
+
+from __future__ import annotations
+
+from starlette.responses import Response
+
+from nefia.api import rechecks as api
+from nefia.base.errors import Conflict
+from nefia.portal import words
+from nefia.portal.visit import PAGE_ROWS, Visit
+
+
+async def rechecks(visit: Visit) -> Response:
+    if visit.submitted:
+        return await _confirm(visit)
+    page = await visit.site.ask(api.PortalRechecks(visit.secret, PAGE_ROWS, visit.query("cursor")))
+    return visit.page(
+        "rechecks", listed=page, explained=api.explained, pages=visit.pages(page.cursor)
+    )
+
+
+async def _confirm(visit: Visit) -> Response:
+    try:
+        done = await visit.site.ask(api.PortalConfirmLosses(visit.secret, visit.form["digest"]))
+    except Conflict:
+        notice = "The list has changed, so nothing was confirmed. Check it again."
+        return visit.site.redirect("/rechecks", notice, "warn")
+    notice = f"Applied {words.count(done.confirmed, 'held change')}."
+    return visit.done("/rechecks", notice, in_effect=done.in_effect)

@@ -1,0 +1,98 @@
+"""Commands that keep the provider's approval from lasting forever (`state.tunnels.approvals`)."""
+
+from __future__ import annotations
+
+from nefia.base.errors import InvalidArgument
+from nefia.state import limits
+from nefia.state.commands.command import Command
+from nefia.state.records import Identity
+from nefia.state.tunnels import validation
+from nefia.state.validation import between, lasts, not_empty
+
+MAX_APPROVALS_AT_ONCE = 200
+"""The most people or devices that one of these commands names."""
+
+
+class MarkUnchecked(Command, frozen=True, tag=170):
+    """Start the time in which these people have to sign in. One that runs already goes on."""
+
+    action = "mark_unchecked"
+    level = 6
+
+    people: tuple[Identity, ...]
+    has_signed_in: bool = False
+    """They have just signed in without a token, which starts the time anew."""
+
+    def check(self) -> None:
+        _check_people(self.people)
+
+    @property
+    def weight(self) -> int:
+        return max(len(self.people), 1)
+
+
+class ClearUnchecked(Command, frozen=True, tag=171):
+    """End that time, because the provider has answered or the people have no access to lose."""
+
+    action = "clear_unchecked"
+    level = 6
+
+    people: tuple[Identity, ...]
+
+    def check(self) -> None:
+        _check_people(self.people)
+
+    @property
+    def weight(self) -> int:
+        return max(len(self.people), 1)
+
+
+class StartLifetimes(Command, frozen=True, tag=172):
+    """Give an expiry to those of these devices that a sign-in would renew, and that have none."""
+
+    action = "start_lifetimes"
+    level = 6
+
+    service: str
+    public_keys: tuple[str, ...]
+    lifetime_ms: int
+
+    def check(self) -> None:
+        not_empty("service", self.service)
+        between("public_keys", len(self.public_keys), 0, MAX_APPROVALS_AT_ONCE)
+        for key in self.public_keys:
+            validation.check_public_key(key)
+        lasts("lifetime", self.lifetime_ms, 1, limits.MAX_LIFETIME_MS)
+
+    @property
+    def weight(self) -> int:
+        return max(len(self.public_keys), 1)
+
+
+class MovePerson(Command, frozen=True, tag=173):
+    """Give a person's devices and restrictions to another identity (`state.tunnels.moves`)."""
+
+    action = "move_person"
+    level = 6
+    may_differ = frozenset({"name"})
+
+    old: Identity
+    new: Identity
+    name: str
+    """It is used if the person has no record yet."""
+
+    def check(self) -> None:
+        _check_people((self.old, self.new))
+        validation.check_person(self.name)
+        if self.old == self.new or self.old.is_local or self.new.is_local:
+            raise InvalidArgument("a move needs two different identities, both at a provider")
+
+    @property
+    def weight(self) -> int:
+        return limits.MAX_PAGE_RECORDS
+
+
+def _check_people(people: tuple[Identity, ...]) -> None:
+    between("people", len(people), 0, MAX_APPROVALS_AT_ONCE)
+    for each in people:
+        each.check()

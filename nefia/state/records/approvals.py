@@ -1,0 +1,33 @@
+"""The record of a person about whom the provider cannot be asked."""
+
+from __future__ import annotations
+
+from nefia.state import limits
+from nefia.state.records.record import Restore, Stored, TunnelRecord
+from nefia.state.records.tunnels import Identity
+from nefia.state.validation import between
+
+
+class UncheckedPerson(TunnelRecord, frozen=True):
+    """Somebody who has to sign in again. The leader derives the deadline from its configuration.
+
+    The record is apart from the person's token, which a new key of the tunnel makes unreadable.
+    """
+
+    stored = Stored(
+        "unchecked_person",
+        type_byte=110,
+        level=6,
+        key=("identity.issuer", "identity.subject"),
+        restore=Restore.KEEP,
+    )
+
+    identity: Identity
+    since_ms: int
+    """When the leader found that the provider cannot be asked, or the person's last sign-in."""
+    has_signed_in: bool = False
+    """`since_ms` is a sign-in that gave no token, so no earlier token is worth waiting for."""
+
+    def check(self) -> None:
+        self.identity.check()
+        between("since_ms", self.since_ms, 0, limits.MAX_TIME_MS)

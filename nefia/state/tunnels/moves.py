@@ -1,0 +1,92 @@
+"""Moves a person to another issuer or subject, with their devices and restrictions.
+
+The former identity stays behind as suspended. Otherwise a rollback of the issuer would admit
+somebody whom an administrator has suspended under the new one.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from nefia.state.commands import ChangePerson, MovePerson
+from nefia.state.records import Identity, Outcome, Person, Refusal, TimeOutcome
+from nefia.state.tunnels.peers import Tunnels
+from nefia.state.tunnels.people import People
+from nefia.state.tunnels.rule import earlier
+from nefia.state.tunnels.validation import MAX_ALL_KEYS, MAX_DEVICES
+
+
+def move_person(tunnels: Tunnels, command: MovePerson, now: int) -> Outcome:
+    old = tunnels.person(command.old)
+    old = replace(old, name=old.name or command.name)
+    there = tunnels.person(command.new)
+    if there.has_moved:  # The person comes back, and this record is only their former suspension.
+        there = Person(there.issuer, there.subject)
+    if refusal := _objection(tunnels, old, there):
+        return refusal
+    new = _merged(old, there)
+    tunnels.put_person(new)
+    tunnels.put_person(replace(old, is_suspended=True, has_moved=True))
+    _move_devices(tunnels, command)
+    _move_grants(tunnels, command)
+    if new.is_suspended:  # The person may have signed in under the new identity already.
+        People(tunnels).change(ChangePerson(command.new, new.name, is_suspended=True), now)
+    return TimeOutcome()
+
+
+def _objection(tunnels: Tunnels, old: Person, there: Person) -> Refusal | None:
+    people = People(tunnels)
+    if old.has_moved:
+        return Refusal("conflict", f"{old.name} ({old.id}) has moved already.")
+    if old.group and there.group and old.group != there.group:
+        return Refusal(
+            "conflict",
+            f"{old.id} has the group {old.group}, and {there.id} has {there.group}. Give both "
+            "the same with nefia person set.",
+        )
+    if len(people.devices(old.identity)) + len(people.devices(there.identity)) > MAX_DEVICES:
+        return Refusal("too_large", f"A person may have {MAX_DEVICES} devices.")
+    unstored = [each for each in (old, there) if not tunnels.person(each.identity).name]
+    if len(tunnels.people.records) + len(unstored) > MAX_ALL_KEYS:
+        return Refusal("too_large", f"The cluster knows {MAX_ALL_KEYS} people already.")
+    return None
+
+
+def _merged(old: Person, there: Person) -> Person:
+    """Keep the stricter of each restriction. The new provider's word replaces the former's."""
+    has_new_word = there.is_refused or there.claimed_group is not None
+    vouched = there if has_new_word else old
+    limits = [each.device_limit for each in (old, there) if each.device_limit is not None]
+    return replace(
+        vouched,
+        issuer=there.issuer,
+        subject=there.subject,
+        name=there.name or old.name,
+        group=there.group or old.group,
+        expires_ms=earlier(old.expires_ms, there.expires_ms),
+        device_limit=min(limits, default=None),
+        is_suspended=old.is_suspended or there.is_suspended,
+    )
+
+
+def _move_devices(tunnels: Tunnels, command: MovePerson) -> None:
+    for profile in tunnels.profiles.table.records.values():
+        if command.old in (profile.identity, profile.admitted_by):
+            identity = _moved(profile.identity, command)
+            admitted_by = _moved(profile.admitted_by, command)
+            tunnels.profiles.put(replace(profile, identity=identity, admitted_by=admitted_by))
+
+
+def _move_grants(tunnels: Tunnels, command: MovePerson) -> None:
+    """Invitations follow the person. Sign-ins end, since the former provider has made them."""
+    for grant in tunnels.grants.table.records.values():
+        if grant.identity == command.old:
+            tunnels.grants.remove(grant.hash)
+        elif command.old in (grant.invitee, grant.sponsor):
+            invitee = _moved(grant.invitee, command)
+            sponsor = _moved(grant.sponsor, command)
+            tunnels.grants.replace(replace(grant, invitee=invitee, sponsor=sponsor))
+
+
+def _moved(who: Identity | None, command: MovePerson) -> Identity | None:
+    return command.new if who == command.old else who
