@@ -177,6 +177,8 @@ def imported(tree: ast.AST) -> Iterator[str]:
                 yield from (name.name for name in names)
             case ast.ImportFrom(module=str(module), names=names, level=0):
                 yield from (f"{module}.{name.name}" for name in names)
+            case ast.Call(func=ast.Name(id="import_module"), args=[ast.Constant(value=str(name))]):
+                yield name
             case ast.ImportFrom():
                 pytest.fail("relative imports hide which layer they reach")
 

@@ -18,7 +18,7 @@ from nefia.config.schema.keys import values_of
 from nefia.config.validation.cluster import why_restart_needed
 from nefia.node.monitors.config_drift import DriftMonitor
 from nefia.node.settings import config_digests, file_digests
-from nefia.services.kinds import import_slow_modules
+from nefia.services.slow_imports import import_slow_modules
 
 RELOADABLE_KEYS = ("services", "priority", "state_limit", "ignore_warnings")
 """The keys that need no restart. Files that other keys name, such as certificates, are reloaded

@@ -6,9 +6,8 @@ its services.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from importlib import import_module
 from typing import assert_never
 
 import trio
@@ -146,15 +145,6 @@ def kind_of(config: Supervisable) -> Kind:
             )
         case _:
             assert_never(config)
-
-
-def import_slow_modules(services: Iterable[ServiceConfig]) -> None:
-    """Import what these services need. Call it in a thread, or it stalls a leader's heartbeats."""
-    for each in services:
-        if each.is_external:
-            import_module("nefia.services.guard_client.client")
-        if module := kind_of(each).slow_module:
-            import_module(module)
 
 
 def _reactor(config: ReactorConfig, parts: Parts) -> Service:
