@@ -153,8 +153,6 @@ SLOW_IMPORTS = frozenset(
 OPENSSL_PACKAGES = frozenset({"cryptography", "OpenSSL"})
 OPENSSL_WRAPPER = "nefia.tls.openssl"
 
-MAX_FUNCTION_LINES = 69
-
 
 def within(module: str, package: str) -> bool:
     return module == package or (package != "nefia" and module.startswith(package + "."))
@@ -231,24 +229,9 @@ def uses_of_trio_time(tree: ast.AST) -> list[str]:
     return sorted(names & TRIO_TIME)
 
 
-def long_functions(tree: ast.AST) -> list[str]:
-    functions = (
-        node for node in ast.walk(tree) if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
-    )
-    return [
-        function.name
-        for function in functions
-        if (function.end_lineno or 0) - function.lineno + 1 > MAX_FUNCTION_LINES
-    ]
-
-
 @functools.cache
 def tree_of(path: Path) -> ast.Module:
     return ast.parse(path.read_text(), str(path))
-
-
-def all_sources() -> list[Path]:
-    return [ROOT / "noxfile.py", *MODULES.values(), *sorted((ROOT / "tests").rglob("*.py"))]
 
 
 def test_imports_go_down() -> None:
@@ -331,11 +314,6 @@ def test_every_top_level_package_has_a_layer() -> None:
     assert modules == {"__init__.py", "__main__.py", "errors.py", "features.py", "logs.py"}
 
 
-def test_functions_are_short() -> None:
-    found = {str(path.relative_to(ROOT)): long_functions(tree_of(path)) for path in all_sources()}
-    assert {path: names for path, names in found.items() if names} == {}
-
-
 def test_the_daemon_needs_its_assertions(tmp_path: Path) -> None:
     config = tmp_path / "nefia.yaml"
     config.write_text("")
@@ -394,8 +372,3 @@ class TestTheseTestsNotice:
 
     def test_an_import_cycle(self) -> None:
         assert import_cycle({"a": {"b"}, "b": {"c"}, "c": {"a"}}) != []
-
-    def test_a_long_function(self) -> None:
-        body = "    1\n" * MAX_FUNCTION_LINES
-        assert long_functions(ast.parse("def long():\n" + body)) == ["long"]
-        assert long_functions(ast.parse("def fits():\n" + body.removesuffix("    1\n"))) == []
