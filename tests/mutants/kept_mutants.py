@@ -50,14 +50,14 @@ KEPT_MUTANTS = (
         "a resumed term needs no new acquired",
         TENURE,
         "        await self._commit(acquired)\n",
-        "        if not self._lapsed_term:\n            await self._commit(acquired)\n",
+        "        if not self._state.lapsed_term:\n            await self._commit(acquired)\n",
         OF_NODE + "test_with_stalled_disks_the_tunnel_goes_on_and_nothing_restarts",
     ),
     _mutant(
         "the lease of another term renews the kept services",
         TENURE,
-        "is_resumed = self._lapsed_term == self._replica.raft.term",
-        "is_resumed = self._lapsed_term",
+        "is_resumed = self._state.lapsed_term == self._replica.raft.term",
+        "is_resumed = self._state.lapsed_term",
         OF_NODE + "test_the_lease_of_another_term_does_not_keep_a_tunnel",
     ),
     _mutant(
@@ -70,8 +70,8 @@ KEPT_MUTANTS = (
     _mutant(
         "a later term does not fence the kept services",
         TENURE,
-        " and not keeps_any)",
-        ")",
+        " and not self._keeps_any:",
+        ":",
         OF_NODE + "test_a_later_term_fences_a_kept_tunnel",
     ),
     _mutant(

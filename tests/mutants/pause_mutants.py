@@ -36,7 +36,7 @@ PAUSE_MUTANTS = (
     _mutant(
         "a service in the daemon keeps half of the stop budget",
         TENURE,
-        "        self._stop_inner_by(now + UNWIND_SECONDS)\n",
+        "        self._deadlines.stop_inner_by(now + UNWIND_SECONDS)\n",
         "",
         f"{OF_NODE}::test_a_service_in_the_daemon_gets_no_half_of_the_stop_budget",
     ),

@@ -238,7 +238,7 @@ def _is_settled(world: World) -> bool:
     if leader is None or world.transfers or len(world.up) < len(world.names):
         return False
     raft, services = world.up[leader].raft, world.up[leader].node.services
-    if services._resigns_when_stopped:  # An operator's request was cancelled, and has yet to end.
+    if services.resigns_when_stopped:  # An operator's request was cancelled, and has yet to end.
         return False
     members = [
         world.up[m.id]
