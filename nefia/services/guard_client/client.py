@@ -2,7 +2,16 @@
 
 `open_guard` connects to a guard that listens in the state directory, as it does under systemd, or
 else starts one. A lost guard is replaced. The new one is available once it has made sure that
-nothing is left of the old one's services.
+nothing is left of the old one's services. `state` has those phases.
+
+A frozen guard would stop nothing, so the daemon always knows by when it must next hear from the
+guard, and kills a guard that is late (`_kill_if_frozen`):
+
+* In a tenure, the guard must say that it is ending the services (`Ending`) by half of the stop
+  budget after the lease. Each renewal that it acknowledges moves that time.
+* After `Ending` it must confirm the fence (`Fenced`), a quarter of the budget after that was due.
+* Kept services have such a time of their own, at the end of their longer lease.
+* Between tenures it must answer the question for its status within `IDLE_TIMEOUT_SECONDS`.
 """
 
 from __future__ import annotations
@@ -56,6 +65,7 @@ from nefia.services.guard_client.connection import (
     start_guard,
 )
 from nefia.services.guard_client.fallback_fencing import fence_without_guard, may_be_stuck
+from nefia.services.guard_client.state import GuardState, Phase
 from nefia.services.guarded.external_service import ExternalService
 from nefia.services.guarded.promotions import Promotions
 from nefia.services.interface import Remains
@@ -110,16 +120,7 @@ class GuardClient:
         self._connection: GuardConnection | None = None
         self._pid: int | None = None
         """The PID of the current guard, from its hello until it is lost."""
-        self._loss: GuardLost | None = GuardLost(_STARTING)
-        """The reason why there is no guard; None while there is one."""
-        self._lost = trio.Event()
-        self._lost.set()
-        self._is_available = False
-        self._availability_changed = trio.Event()
-        self._over = trio.Event()
-        """Set while there is a guard that runs nothing but kept services."""
-        self._over_seq = 0
-        """The `seq` that the awaited `Over` carries. An earlier one is out of date."""
+        self._state = GuardState(GuardLost(_STARTING))
         self.services: dict[str, ExternalService[ServiceConfig]] = {}
         """The service that was last started under each name, which gets the guard's messages."""
         self.started: dict[str, ServiceConfig] = {}
@@ -133,6 +134,7 @@ class GuardClient:
         self._commitment = ""
         self._fence_peers: Sequence[tuple[str, int]] = ()
         self._until_due: trio.CancelScope | None = None
+        """The scope in which `_kill_if_frozen` sleeps until the earlier of the next two times."""
         self._message_due = math.inf
         """A guard that has sent no expected message by this time is frozen."""
         self._kept_due = math.inf
@@ -147,7 +149,7 @@ class GuardClient:
         self._stop_budget = stop_budget
         try:
             error = await connection.ask(
-                lambda seq: Begin(self._expect_over(seq), term, lease_end, stop_budget)
+                lambda seq: Begin(self._state.requested(seq), term, lease_end, stop_budget)
             )
         except trio.Cancelled:
             self.lapse("the start of the tenure was cancelled")
@@ -174,35 +176,32 @@ class GuardClient:
         self._keep(())
 
     def _end(self, make: Callable[[int], End]) -> None:
-        self._set_available(False)
+        self._state.ended()
         if self.lease_end > -math.inf:
             now = self._clock.now()
             self._expect_message_by(min(self._message_due, now + FENCE_AT * self._stop_budget))
         self.lease_end = -math.inf
         if self._connection is not None:
-            self._connection.send(make(self._expect_over(self._connection.next_seq())))
+            self._connection.send(make(self._state.requested(self._connection.next_seq())))
 
     async def over(self) -> None:
-        await self._over.wait()
+        await self._state.wait_until_ready()
 
     async def available(self) -> None:
-        if not self._is_available:
-            await self._availability_changed.wait()
+        await self._state.wait_until_available()
 
     async def unavailable(self) -> None:
-        if self._is_available:
-            await self._availability_changed.wait()
+        await self._state.wait_until_unavailable()
 
     @property
     def why_missing(self) -> str:
-        if self._loss is None:
+        loss = self._state.loss
+        if loss is None:
             return ""
-        return "; ".join(filter(None, (self._loss.message, self._loss.hint)))
+        return "; ".join(filter(None, (loss.message, loss.hint)))
 
     async def lost(self) -> GuardLost:
-        await self._lost.wait()
-        assert self._loss is not None
-        return self._loss
+        return await self._state.wait_until_lost()
 
     def service(self, config: ServiceConfig) -> ExternalService[ServiceConfig]:
         make = kind_of(config).guarded
@@ -251,16 +250,19 @@ class GuardClient:
             try:
                 await self._run_one()
             except GuardLost as error:
-                had_one = self._loss is None
-                if self._loss is None or self._loss.message != error.message:
+                earlier_loss = self._state.loss
+                if earlier_loss is None or earlier_loss.message != error.message:
                     hint = {"hint": error.hint} if error.hint else {}
                     _log.warning("guard_lost", error=error.message, **hint)
                 self._lose(error)
-                self._until_due, self._message_due, self._is_fenced = None, math.inf, True
-                pid, self._pid = self._pid, None
+                self._until_due = None
+                self._message_due = math.inf
+                self._is_fenced = True
+                pid = self._pid
+                self._pid = None
                 if pid is not None and not still_runs(pid):
                     await self._fence_in_its_place()
-                if not had_one:
+                if earlier_loss is not None:  # A guard that has worked is replaced at once.
                     await sleep(self._clock, RETRY_SECONDS)
 
     async def doubt_inherited(self) -> None:
@@ -269,8 +271,8 @@ class GuardClient:
         if not self._inherited:
             return
         if await trio.to_thread.run_sync(may_be_stuck, self.state_dir, abandon_on_cancel=True):
-            if self._loss and self._loss.message == _STARTING:
-                self._loss = GuardLost("the guard does not answer", hint="see its log")
+            if self._state.loss and self._state.loss.message == _STARTING:
+                self._state.lost(GuardLost("the guard does not answer", hint="see its log"))
             self.remains |= dict.fromkeys(self._inherited, Remains.SERVICE)
             self.on_remains()
 
@@ -298,8 +300,9 @@ class GuardClient:
             hello = await connection.hello(self._clock)
             _log.info("guard_found" if process is None else "guard_started", pid=hello.pid)
             await self.promotions.connected(identity_of(connection.pid), self._configs)
-            self._connection, self._pid = connection, connection.pid
-            self._loss, self._lost = None, trio.Event()
+            self._connection = connection
+            self._pid = connection.pid
+            self._state.connected()
             connection.send(Recipients(list(self._fence_peers)))
             self._configure(connection)
             async with trio.open_nursery() as nursery:
@@ -378,45 +381,29 @@ class GuardClient:
             self._clock.move_deadline(self._until_due, self._due)
 
     def _keep(self, names: Iterable[str]) -> None:
-        before, self.kept = self.kept, frozenset(names)
+        before = self.kept
+        self.kept = frozenset(names)
         if self.kept != before:
             self._watch_due()
             self.on_remains()
 
     def _configure(self, connection: GuardConnection) -> None:
-        seq = self._expect_over(connection.next_seq())
+        seq = self._state.requested(connection.next_seq())
         try:
             connection.send(Configure(seq, _sections(self._configs), self.promotions.orphans()))
         except GuardMessageMalformed as error:
             connection.close(f"the services of nefia.yaml are too large: {error.message}")
 
-    def _expect_over(self, seq: int) -> int:
-        """Accept only an `Over` with this `seq` from here on, and return the `seq`."""
-        self._over_seq = seq
-        if self._over.is_set():
-            self._over = trio.Event()
-        return seq
-
     def _connected(self) -> GuardConnection:
         if self._connection is None:
-            loss = self._loss or GuardLost("it is ending")  # during `_await_exit`
+            loss = self._state.loss or GuardLost("it is ending")  # during `_await_exit`
             raise GuardLost(f"there is no guard: {loss.message}", hint=loss.hint)
         return self._connection
 
     def _lose(self, error: GuardLost) -> None:
         self.lease_end = -math.inf
-        self._loss = error
-        self._lost.set()
+        self._state.lost(error)
         self._keep(())
-        self._set_available(False)
-        if self._over.is_set():
-            self._over = trio.Event()
-
-    def _set_available(self, is_available: bool) -> None:
-        if is_available != self._is_available:
-            self._is_available = is_available
-            self._availability_changed.set()
-            self._availability_changed = trio.Event()
 
     # Messages from the guard.
 
@@ -425,7 +412,8 @@ class GuardClient:
             case LeaseHeld(lease_end):
                 self._handle_lease(lease_end)
             case Pledged(commitment):
-                self._commitment, self._is_fenced = commitment, False
+                self._commitment = commitment
+                self._is_fenced = False
             case Over(seq, kept):
                 self._handle_over(seq, kept)
             case Failed(name, detail):
@@ -459,14 +447,13 @@ class GuardClient:
             self.on_lease(lease_end)
 
     def _handle_over(self, seq: int, kept: Collection[str]) -> None:
-        self.promotions.guard_is_idle(has_demoted_orphans=seq == self._over_seq)
-        if seq == self._over_seq and self._loss is None:
+        self.promotions.guard_is_idle(has_demoted_orphans=seq == self._state.awaited_seq)
+        if self._state.is_awaited(seq):
             self.started = {name: each for name, each in self.started.items() if name in kept}
             self.services = {name: each for name, each in self.services.items() if name in kept}
             for name in {*self.remains, *self._inherited}.difference(kept):
                 self.forget(name)
-            self._over.set()
-            self._set_available(True)
+            self._state.over()
 
     def _handle_gone(self, name: str, is_cleaned_up: bool) -> None:
         if is_cleaned_up:
@@ -478,13 +465,13 @@ class GuardClient:
             self.remains[name] = Remains.CLEAN_UP
 
     def _handle_ending(self, ending: Ending) -> None:
-        now, budget = self._clock.now(), self._stop_budget
+        now = self._clock.now()
+        budget = self._stop_budget
         force_at = min(self._message_due, now + FENCE_AT * budget)
         self._expect_message_by(max(now, force_at) + FENCE_TAKES * budget)
         self.lease_end = -math.inf  # The guard does not repeat this `Ending` after `end`.
-        if self._over.is_set():  # The kept services end, so there will be another `Over`.
-            self._expect_over(self._over_seq)
-            self._set_available(False)
+        if self._state.phase is Phase.READY:  # It is the kept services that end.
+            self._state.ended()
         self._keep(ending.kept)
         kept = {"kept": [*ending.kept]} if ending.kept else {}
         _log.info("guard_ends_services", reason=ending.reason, **kept)
@@ -497,7 +484,8 @@ class GuardClient:
         self.no_nftables = statuses.no_nftables
         for name, section in statuses.services.items():
             if service := self.services.get(name):
-                config, detail = service.config, msgspec.convert(section, ServiceDetail)
+                config = service.config
+                detail = msgspec.convert(section, ServiceDetail)
                 service.detail = fencing_status.describe(
                     config.kind, kind_of(config).fences, detail, statuses.means, self._stop_budget
                 )
