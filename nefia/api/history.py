@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Any, ClassVar, Literal
 
 from msgspec import Struct, field
+from msgspec.structs import astuple
 
 from nefia.api.fields import derived_from
 from nefia.api.remarks import Coded
@@ -287,10 +288,14 @@ class StateFull(Happening, tag="state_full"):
     """1 at the limit."""
     limit_bytes: Size | None
     parts: str
-    """What takes the room, in words."""
+    """What takes the room, in words, with the largest part first."""
+    queue: str = ""
+    """The largest queue. Empty unless the tasks are the largest part."""
+    task_state: str = ""
+    """The state of most tasks in that queue."""
 
     def __str__(self) -> str:
-        return str(StateNearlyFull(self.ratio, self.limit_bytes, self.parts))
+        return str(StateNearlyFull(*astuple(self)))
 
 
 class CommandFailed(Happening, tag="command_failed"):

@@ -30,6 +30,8 @@ DEFAULT_QUEUE = "default"
 OWN_QUEUE_PREFIX = "_"
 """Marks nefia's internal queues. A request sees such a queue only if it names it."""
 DEFAULT_MAX_ATTEMPTS = 3
+OUTBOX_QUEUE = f"{OWN_QUEUE_PREFIX}reactor"
+"""Holds the Reactor's alerts and commands."""
 DEFAULT_LEASE = Duration("30s")
 AT_ONCE = Duration("0s")
 MAX_CLAIM_WAIT_MS = 3_600_000
@@ -390,6 +392,15 @@ class QueueRemove(Change[Done]):
     action = "queue_remove"
     ids: tuple[str, ...]
     """The ids of at most 1000 tasks."""
+
+
+class QueueRemoveAll(Sweep):
+    """Delete all tasks in a state, 1000 in each request (feature level 6). Their keys are free at
+    once."""
+
+    action = "queue_remove_all"
+    state: Literal["pending", "done", "dead", "cancelled"]
+    """The state of the tasks."""
 
 
 class QueueGet(Read[OneTask]):

@@ -267,10 +267,15 @@ def fail(setup: Setup, /, **params: Any) -> None:
 
 def _one_or_all(*states: api.State) -> Callable[[F], F]:
     """Add the parameters that select one task, or all tasks in one of `states`."""
+    task_id = click.argument(
+        "task_id", metavar="[ID]", required=False, shell_complete=task_ids(states[0])
+    )
+    return lambda function: task_id(_in_state(*states)(function))
+
+
+def _in_state(*states: api.State) -> Callable[[F], F]:
+    """Add the options that select all tasks in one of `states`."""
     parameters = (
-        click.argument(
-            "task_id", metavar="[ID]", required=False, shell_complete=task_ids(states[0])
-        ),
         click.option("--state", type=click.Choice(states), help="Select all tasks in this state."),
         click.option(
             "--queue", shell_complete=queue_names, help="With --state: only tasks in this queue."
@@ -301,6 +306,10 @@ def _change_one_or_all(
         return
     if task_id is not None or which["state"] is None:
         raise click.UsageError("Give either the ID of one task, or --state for all in that state.")
+    _change_all(setup, many, done, **which)
+
+
+def _change_all(setup: Setup, many: Callable[..., api.Sweep], done: str, **which: Any) -> None:
     if "" in which.values():  # The cause is often an unset shell variable.
         raise click.UsageError("--queue and --host must not be empty; for all, leave them out.")
     sweep = many(**given(which))
@@ -409,12 +418,19 @@ def stats(setup: Setup, /, **params: Any) -> None:
 
 
 @queue.command()
-@click.argument("ids", metavar="ID...", nargs=-1, required=True, shell_complete=task_ids())
+@click.argument("ids", metavar="[ID]...", nargs=-1, shell_complete=task_ids())
+@_in_state("pending", "done", "dead", "cancelled")
 @changing
 @pass_setup
-def remove(setup: Setup, /, ids: tuple[str, ...]) -> None:
-    """Delete tasks permanently.
+def remove(setup: Setup, /, ids: tuple[str, ...], **which: Any) -> None:
+    """Delete tasks permanently, by id or by state.
 
-    If one of them is leased, none is deleted.
+    If one of the named tasks is leased, none is deleted. The key of a deleted task no longer
+    prevents a duplicate. Without --queue, --state leaves out nefia's own queues.
     """
-    show(setup.answer(api.QueueRemove(ids)), "The tasks are removed.")
+    if ids and not any(which.values()):
+        show(setup.answer(api.QueueRemove(ids)), "The tasks are removed.")
+    elif ids or which["state"] is None:
+        raise click.UsageError("Give either the IDs of tasks, or --state for all in that state.")
+    else:
+        _change_all(setup, api.QueueRemoveAll, "removed", **which)

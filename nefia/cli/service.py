@@ -10,7 +10,7 @@ from nefia.base.text import format_duration
 from nefia.cli.completion import service_names
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.options import argument_or_option, changing, reading_state
-from nefia.cli.output import Cells, form, line, show, show_data, show_table
+from nefia.cli.output import Cells, form, line, note, show, show_data, show_table
 
 _NAME = argument_or_option("name", "The service's name.", complete=service_names)
 
@@ -26,7 +26,7 @@ def service() -> None:
 def list_(setup: Setup) -> None:
     """List the leader's services in start order.
 
-    -o wide adds the mechanisms that fence each service.
+    Their warnings follow the table. -o wide adds the mechanisms that fence each service.
     """
     if show_data(answer := setup.answer(ServiceList())):
         return
@@ -40,6 +40,9 @@ def list_(setup: Setup) -> None:
 
     headers = f"NAME KIND STATE NODE SINCE TERM FAILURES {'FENCING' * is_wide} ERROR"
     show_table(headers.split(), map(row, answer.result.services))
+    for each in answer.result.services:
+        if each.detail and each.detail.warning:
+            note(f"Warning about {each.name}: {each.detail.warning}.")
 
 
 def _fencing(service: ServiceStatus) -> str | None:

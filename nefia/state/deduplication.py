@@ -139,6 +139,10 @@ class RequestCache:
         self._count(request)
         self._numbers[request_id] = number
 
+    def holds_payload(self, number: int) -> bool:
+        """Return whether a remembered outcome holds the payload of this task."""
+        return number in self._references
+
     def task_removed(self, task: Task) -> None:
         """Count the task's payload here from now on, if an outcome still holds it."""
         if task.number in self._references and task.number not in self._orphans:
@@ -256,7 +260,7 @@ def _is_final(command: Command, outcome: Outcome) -> bool:
 
 
 # In a snapshot, an outcome omits the texts that the task itself holds. That is possible because a
-# payload never changes, and neither does the result of a task that is done.
+# payload never changes while an outcome holds it, and the result of a done task never does.
 
 
 def without_texts(request: Request, task_of: Callable[[int], Task | None]) -> Request:

@@ -138,6 +138,7 @@ class Machine:
     def _connect(self, limit: StateLimit | None) -> None:
         """Connect the parts of the state, at the start and whenever some were replaced."""
         self._queue.removed = self._requests.task_removed
+        self._queue.is_payload_remembered = self._requests.holds_payload
         self.budget = Budget(limit, self._sessions, self._queue, self._requests, self.tunnels)
         self._handlers = self._bound_handlers()
 
@@ -151,26 +152,12 @@ class Machine:
         self._connect(self.budget.limit)
 
     def _bound_handlers(self) -> dict[type[Command], Callable[..., Outcome]]:
-        queue = self._queue
         return {
             commands.OpenSession: self._sessions.open,
             commands.TouchSession: self._sessions.touch,
             commands.UpdateSession: self._sessions.update,
             commands.CloseSession: self._sessions.close,
-            PushTasks: queue.push,
-            commands.ClaimTasks: queue.claim,
-            commands.ClaimOldestTasks: queue.claim,
-            commands.ClaimTasksV4: queue.claim,
-            commands.ClaimOldestTasksV4: queue.claim,
-            commands.ExtendTask: queue.extend,
-            commands.AckTask: queue.ack,
-            commands.FailTask: queue.fail,
-            commands.ReleaseClaim: self._release_claim,
-            commands.ReleaseDelivery: self._release_claim,
-            commands.CancelTask: queue.cancel,
-            commands.RetryTask: queue.retry,
-            commands.SweepTasks: queue.sweep,
-            commands.RemoveTasks: queue.remove,
+            **self._task_handlers(),
             commands.AdvanceTime: self._advance_time,
             commands.RecordEvent: self._record_event,
             commands.SetRetention: self._set_retention,
@@ -228,6 +215,29 @@ class Machine:
             commands.ClearUnchecked: approvals.clear,
             commands.StartLifetimes: approvals.start_lifetimes,
             commands.MovePerson: lambda command, now: move_person(self.tunnels, command, now),
+        }
+
+    def _task_handlers(self) -> dict[type[Command], Callable[..., Outcome]]:
+        queue = self._queue
+        return {
+            PushTasks: queue.push,
+            commands.PushBeaconEvent: queue.push_beacon_event,
+            commands.PushClusterEvent: queue.push,
+            commands.ClaimTasks: queue.claim,
+            commands.ClaimOldestTasks: queue.claim,
+            commands.ClaimTasksV4: queue.claim,
+            commands.ClaimOldestTasksV4: queue.claim,
+            commands.ExtendTask: queue.extend,
+            commands.AckTask: queue.ack,
+            commands.AckAction: queue.ack_action,
+            commands.FailTask: queue.fail,
+            commands.ReleaseClaim: self._release_claim,
+            commands.ReleaseDelivery: self._release_claim,
+            commands.CancelTask: queue.cancel,
+            commands.RetryTask: queue.retry,
+            commands.SweepTasks: queue.sweep,
+            commands.RemoveTasks: queue.remove,
+            commands.RemoveMatchingTasks: queue.remove_matching,
         }
 
     # Changes.
@@ -540,6 +550,10 @@ class Machine:
         following = self._queue.index.queues.irange(cursor, inclusive=(False, True))
         names = [queue] if queue else islice(following, limit)
         return {name: self._queue.stats(name) for name in names}
+
+    def largest_queue(self) -> tuple[str, TaskState] | None:
+        """See `TaskIndex.largest_queue`."""
+        return self._queue.index.largest_queue()
 
     def queue_rates(self, queue: str) -> QueueRates:
         """Return the recent throughput of a queue."""

@@ -9,10 +9,16 @@ admitted if the state stays below the ceiling of the change's class:
 | ongoing work | claim, extend, ack, fail, touch                    | a quarter more             |
 | essential    | deletions, tunnel changes, cluster operations      | none; their request ids    |
 |              |                                                    | have a sixteenth more      |
+| own events   | the tasks of the cluster's own events              | another sixteenth          |
 
 A change that adds nothing is always admitted. A state can be larger than its limit, because the
 limit was lowered or the state was restored. The reserves then start above the state, so that it can
 be drained, and come down with it (`StateLimit.excess_bytes`).
+
+The events of beacons are new work, and have two more bounds, so that no sender can stop the queue.
+Their tasks together get half of the limit. A sender gets no more than what is left of that half: if
+the limit is 16 MiB, one noisy sender stops at 4 MiB, a second at 2 MiB, and a third at 1 MiB, so
+there is always room for a quiet one. An event is judged by the room before it, not by its size.
 
 Admission is part of applying. It depends only on the state and the command, never on the node.
 """
@@ -35,6 +41,8 @@ from nefia.state.tunnels.peers import Tunnels
 
 WORK_RESERVE_DIVISOR = 4
 ESSENTIAL_RESERVE_DIVISOR = 16
+OWN_EVENTS_RESERVE_DIVISOR = 16
+BEACONS_SHARE_DIVISOR = 2
 
 _ANSWER_BYTES = footprint.REQUEST_BYTES + footprint.ANSWERED_TASK_BYTES
 """The size of a request id whose outcome has one small task. The last one admitted may be
@@ -51,6 +59,7 @@ _ONGOING_WORK = frozenset(
         commands.ClaimOldestTasksV4,
         commands.ExtendTask,
         commands.AckTask,
+        commands.AckAction,
         commands.FailTask,
         commands.TouchSession,
     }
@@ -58,6 +67,8 @@ _ONGOING_WORK = frozenset(
 _NEW_WORK = frozenset(
     {
         PushTasks,
+        commands.PushBeaconEvent,
+        commands.PushClusterEvent,
         commands.RetryTask,
         commands.OpenSession,
         commands.UpdateSession,
@@ -178,6 +189,8 @@ class Budget:
         `has_id` says that the change has a new request id. This runs for every change, so the
         common ones do not measure a state that is far from full.
         """
+        if type(command) is commands.PushBeaconEvent and (over := self._over_share(command, now)):
+            return over
         limit = self.limit
         if limit is None:
             return self._requests.refusal() if has_id else None
@@ -217,14 +230,42 @@ class Budget:
         if requests.footprint_bytes > before_bytes:
             self.spare_bytes -= requests.footprint_bytes - before_bytes
 
+    def bytes_of_sender(self, sender: str) -> int:
+        """Return what the tasks of this host's events count."""
+        self._queue.flush()
+        return self._queue.index.senders.bytes_of(sender)
+
+    def has_share_left(self, sender: str) -> bool:
+        """Return whether a host holds less than what is left of the beacons' share."""
+        held_bytes = self.bytes_of_sender(sender)
+        return held_bytes < self._beacons_share_bytes - self._queue.index.senders.total_bytes
+
+    @property
+    def _beacons_share_bytes(self) -> int:
+        return (self.limit_bytes or limits.MAX_TASKS_BYTES) // BEACONS_SHARE_DIVISOR
+
+    def _over_share(self, event: commands.PushBeaconEvent, now: int) -> Refusal | None:
+        if self.has_share_left(event.sender):
+            return None
+        if not self._growth_bytes(event, has_id=False, now=now):
+            return None  # A repeated event has its tasks already.
+        held = format_size(self.bytes_of_sender(event.sender))
+        total = format_size(self._queue.index.senders.total_bytes)
+        return Refusal(
+            "overloaded",
+            f'The host "{event.sender}" has used up its share of the state. The tasks of its '
+            f"events take {held}, and those of all hosts {total} of at most "
+            f"{format_size(self._beacons_share_bytes)}. A task counts for at least a day after it "
+            "has finished. Run nefia cluster why on the leader to see how to make room.",
+        )
+
     def _exact_refusal(
         self, command: Command, limit: StateLimit, has_id: bool, now: int
     ) -> Refusal | None:
         used_bytes = self.used_bytes
         growth_bytes = max(0, self._growth_bytes(command, has_id, now))
         is_ongoing = type(command) in _ONGOING_WORK
-        ceiling_bytes = _work_ceiling(limit) if is_ongoing else limit.limit_bytes
-        fits = not growth_bytes or used_bytes + growth_bytes <= ceiling_bytes
+        fits = not growth_bytes or used_bytes + growth_bytes <= _ceiling(command, limit)
         if type(command) is PushTasks:
             self.was_full = not fits
         if is_ongoing or type(command) is PushTasks:  # Other commands may add more than estimated.
@@ -237,20 +278,25 @@ class Budget:
             "overloaded",
             f"The state has no room for this change: it counts {format_size(usage.used_bytes)} "
             f"({usage.parts}) with a state_limit of {format_size(limit.limit_bytes)}{more}. "
-            "Finished tasks count until task_retention ends, and request ids for an hour.",
+            "Finished tasks count until task_retention ends, and request ids for an hour. "
+            "To make room, find the large queues with nefia queue stats and run nefia queue "
+            "remove --queue NAME --state done, or raise state_limit.",
         )
 
     def _growth_bytes(self, command: Command, has_id: bool, now: int) -> int:
         """Return the bytes that a change adds. With a request id, the outcome repeats its texts."""
         id_bytes, copies = (_ANSWER_BYTES, 2) if has_id else (0, 1)
-        if type(command) is commands.AckTask:
+        if isinstance(command, commands.AckTask):
             result_bytes = copies * footprint.weighted(len(command.result))
             return id_bytes + result_bytes - footprint.UNFINISHED_BYTES
         if type(command) is commands.FailTask:
             return id_bytes + copies * footprint.weighted(footprint.of_text(command.error))
-        if type(command) is PushTasks:
-            id_bytes = footprint.of_pushed_outcome(command.tasks) if has_id else 0
-            return id_bytes + self._queue.growth_bytes(command.tasks, now)
+        if isinstance(command, PushTasks):
+            tasks = command.tasks
+            if type(command) is commands.PushBeaconEvent:
+                tasks = self._queue.tasks_of_event(command, now)
+            id_bytes = footprint.of_pushed_outcome(tasks) if has_id else 0
+            return id_bytes + self._queue.growth_bytes(tasks, now)
         if type(command) is commands.OpenSession:
             return id_bytes + copies * footprint.of_session(command)
         if type(command) is commands.UpdateSession:
@@ -280,6 +326,15 @@ def _is_essential(command: Command) -> bool:
 def _must_be_remembered(command: Command, outcome: Outcome) -> bool:
     """Return True if the change took effect and was admitted with room for its request id."""
     return not isinstance(outcome, Refusal) and not _is_essential(command)
+
+
+def _ceiling(command: Command, limit: StateLimit) -> int:
+    """Return the size up to which a command that is not essential may grow the state."""
+    if type(command) in _ONGOING_WORK:
+        return _work_ceiling(limit)
+    if type(command) is commands.PushClusterEvent:
+        return _essential_ceiling(limit) + limit.limit_bytes // OWN_EVENTS_RESERVE_DIVISOR
+    return limit.limit_bytes
 
 
 def _work_ceiling(limit: StateLimit) -> int:

@@ -148,8 +148,9 @@ def test_over_tls(tmp_path: Path, token_file: Path, one_round) -> None:
         options = ("--url", f"wss://{config.listen}", "--token-file", str(token_file))
         assert run(*SEND, *options, "--ca-file", str(files.ca)).exit_code == 0
         untrusted = run(*SEND, *options, "--timeout", "300ms")
-        assert untrusted.exit_code == 4
-        assert "certificate" in untrusted.stderr
+        assert untrusted.exit_code == 6
+        assert "certificate is not trusted" in untrusted.stderr
+        assert "--ca-file" in untrusted.stderr
         no_token = run(*SEND, "--url", f"wss://{config.listen}", "--ca-file", str(files.ca))
         assert no_token.exit_code == 6
     assert len(node.tasks("events")) == 1

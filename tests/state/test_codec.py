@@ -163,6 +163,10 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.StartLifetimes("wg0", ("k=",), 7),
     c.MovePerson(wire_records.IDENTITY, wire_records.Identity("https://new", "8"), "Anna"),
     c.RestoreRecords("r-1", 1, "person", b"\x90"),
+    c.PushBeaconEvent((TASK,), "web-1"),
+    c.PushClusterEvent((TASK,)),
+    c.AckAction("t-1", 7, b"null"),
+    c.RemoveMatchingTasks("done", "mail", "web-1", "17", dry_run=True),
 )
 
 CHANGE_EXAMPLES = tuple(Change(1_234_567, "r-1", command) for command in COMMAND_EXAMPLES)

@@ -63,13 +63,13 @@ RELEASED_EVENTS = [
         h.StateFull(0.85, 16 * MIB, "tasks 13MiB"),
         "state_full",
         "the state is at 85% of its state_limit of 16MiB (tasks 13MiB), and new work is refused at "
-        "100%: run nefia queue remove, shorten task_retention or raise state_limit",
+        "100%: delete tasks with nefia queue remove --state done, or raise state_limit",
     ),
     (
         h.StateFull(0.9, None, "tasks 1GiB"),
         "state_full",
         "the state is at 90% of a fixed bound (tasks 1GiB), and new work is refused at 100%: "
-        "remove tasks or sessions, or use fewer request ids",
+        "delete tasks with nefia queue remove --state done",
     ),
     (h.LogCorrupted(), "log_damaged", "it is being repaired from the other members"),
     (h.LogWasCorrupted(), "log_damaged", "it was repaired from the other members"),

@@ -37,6 +37,7 @@ from nefia.state.commands import (
     PushTasks,
     ReleaseClaim,
     ReleaseDelivery,
+    RemoveMatchingTasks,
     RemoveTasks,
     RetryTask,
     SweepTasks,
@@ -248,6 +249,12 @@ class QueueActions:
     @proposes(api.QueueRemove, lambda *_: Done())
     def remove(self, request: api.QueueRemove) -> Command:
         return RemoveTasks(request.ids)
+
+    @proposes(api.QueueRemoveAll, _swept)
+    def remove_all(self, request: api.QueueRemoveAll) -> Command:
+        return RemoveMatchingTasks(
+            request.state, request.queue, request.host, request.cursor, request.dry_run
+        )
 
     @performs(api.QueueGet)
     async def get(self, request: api.QueueGet) -> api.OneTask:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shlex
+
 from nefia.api.remarks.causes import AnyCause, PriorityLowered
 from nefia.api.remarks.remark import Coded, Notice, StatusWarning
 from nefia.api.remarks.worded import Worded
@@ -273,17 +275,40 @@ class StateNearlyFull(StatusWarning, tag="state_nearly_full"):
     """1 at the limit."""
     limit_bytes: int | None
     parts: str
-    """What takes the room, in words."""
+    """What takes the room, in words, with the largest part first."""
+    queue: str = ""
+    """The largest queue. Empty unless the tasks are the largest part."""
+    task_state: str = ""
+    """The state of most tasks in that queue."""
 
     def __str__(self) -> str:
-        bound, remedy = "a fixed bound", "remove tasks or sessions, or use fewer request ids"
+        bound = "a fixed bound"
+        remedy = self._remedy()
         if self.limit_bytes:
             bound = f"its state_limit of {format_size(self.limit_bytes)}"
-            remedy = "run nefia queue remove, shorten task_retention or raise state_limit"
+            remedy += ", or raise state_limit"
         return (
             f"the state is at {self.ratio:.0%} of {bound} ({self.parts}), and new work is refused "
             f"at 100%: {remedy}"
         )
+
+    def _remedy(self) -> str:
+        if self.parts.startswith("sessions"):
+            return "close sessions with nefia session close"
+        if self.parts.startswith("request ids"):
+            return "each request id is kept for an hour, so push and claim in batches"
+        if self.parts.startswith("tunnel peers"):
+            return "remove unused peers with nefia tunnel remove"
+        if not self.queue:
+            return "delete tasks with nefia queue remove --state done"
+        queue = shlex.quote(self.queue)
+        found = f"the largest queue is {queue}, and most of its tasks are {self.task_state}"
+        delete = f"delete them with nefia queue remove --queue {queue} --state {self.task_state}"
+        if self.task_state == "leased":
+            return f"{found}; let its workers finish them"
+        if self.task_state == "pending":
+            return f"{found}; find out why they are not worked off, or {delete}"
+        return f"{found}; {delete}"
 
 
 class TooLittleMemory(StatusWarning, tag="too_little_memory"):

@@ -36,6 +36,7 @@ PUBLIC = frozenset(
         *("address", "host", "mac", "interface", "links", "networks", "other_networks", "sysctls"),
         *("file", "directory", "keys", "subject", "expires_at", "own", "other", "how_to_join"),
         *("names", "first", "parts", "what", "record", "warning", "port_error"),
+        *("queue", "task_state", "target"),
     )
 )
 """The fields of warnings, causes and events that hold names, or only nefia's own words."""

@@ -11,6 +11,8 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Container, Iterator, Sequence
 
+from msgspec.structs import astuple
+
 from nefia.api import history as events
 from nefia.api.history import Happening
 from nefia.api.remarks import Remark, StatusWarning
@@ -146,7 +148,7 @@ class HealthEvents:
         raft = self._replica.raft
         limit = SILENT_TIMEOUTS * raft.options.heartbeat_timeout
         if full := self._limiter.fullness():
-            yield raft.node_id, events.StateFull(full.ratio, full.limit_bytes, full.parts)
+            yield raft.node_id, events.StateFull(*astuple(full))
         stalled = self._member_health.stalled
         silent = {*followers.silent(raft, now, limit)} - stalled
         for node_id in sorted(raft.log.configuration.ids):

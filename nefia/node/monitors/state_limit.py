@@ -193,7 +193,13 @@ class StateLimiter:
             return None
         limit = usage.limit_bytes
         is_at_limit = limit and usage.used_bytes >= WARNING_RATIO * limit
-        return StateNearlyFull(usage.ratio, limit if is_at_limit else None, usage.parts)
+        full = StateNearlyFull(usage.ratio, limit if is_at_limit else None, usage.parts)
+        others = usage.sessions_bytes, usage.request_ids_bytes, usage.tunnels_bytes
+        largest = self._replica.applier.machine.largest_queue()
+        if largest is not None and usage.tasks_bytes >= max(others):
+            full.queue = largest[0]
+            full.task_state = largest[1].value
+        return full
 
     def warnings(self) -> Iterator[StatusWarning | None]:
         yield self.fullness()

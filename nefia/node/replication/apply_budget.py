@@ -44,6 +44,8 @@ def _claim(command: Command, task_effort: int) -> int:
 
 _EFFORTS: dict[type[Command], Callable[[Any, int], int]] = {
     commands.PushTasks: _push,
+    commands.PushBeaconEvent: _push,
+    commands.PushClusterEvent: _push,
     commands.ClaimTasks: _claim,
     commands.ClaimOldestTasks: _claim,
     commands.ClaimTasksV4: _claim,

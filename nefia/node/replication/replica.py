@@ -56,7 +56,7 @@ from nefia.raft.entries import EMPTY_BASE
 from nefia.raft.messages import AppendEntries, InstallSnapshot, Message
 from nefia.raft.validation import CommitConflict, ProtocolViolation
 from nefia.state.cluster.clock import ClusterClock
-from nefia.state.commands import GROWN_COMMANDS, Command, PushTasks, validate
+from nefia.state.commands import GROWN_COMMANDS, Command, PushBeaconEvent, PushTasks, validate
 from nefia.state.machine import Machine
 from nefia.state.records import Outcome
 from nefia.storage.interface import LogStore
@@ -235,7 +235,7 @@ class Replica:
                 f"a member runs a version of nefia that does not know {command.action}",
                 hint="upgrade all members first; nefia cluster members -o json has their levels",
             )
-        if self.applier.machine.budget.was_full:
+        if self.applier.machine.budget.was_full or type(command) is PushBeaconEvent:
             self._require_room(command, request_id)
 
     def _require_room(self, command: Command, request_id: str) -> None:
@@ -244,7 +244,7 @@ class Replica:
         A producer that goes on pushing into a full state then causes no writes and no snapshots.
         """
         machine = self.applier.machine
-        if type(command) is not PushTasks or self.applier.failure is not None:
+        if not isinstance(command, PushTasks) or self.applier.failure is not None:
             return
         if refusal := machine.budget.early_refusal(command, request_id, machine.time_ms):
             raise refusal.to_error()

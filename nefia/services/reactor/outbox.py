@@ -17,15 +17,24 @@ from typing import Any
 import msgspec
 import structlog
 import trio
+from msgspec.structs import replace
 
 from nefia.base.clock import LogThrottle, NodeClock, sleep
 from nefia.base.errors import InvalidArgument, NefiaError
 from nefia.node.node import Node
 from nefia.services.reactor.events import RETRYABLE_CODES
 from nefia.services.reactor.rules import OUTBOX_QUEUE, ActionRequest, decode_request
-from nefia.state.commands import AckTask, CancelTask, ClaimTasks, Command, ExtendTask, FailTask
+from nefia.state.commands import (
+    AckAction,
+    AckTask,
+    CancelTask,
+    ClaimTasks,
+    Command,
+    ExtendTask,
+    FailTask,
+)
 from nefia.state.limits import MAX_ERROR_BYTES, MAX_PAGE_RECORDS
-from nefia.state.records import Outcome, Task, TasksOutcome, TaskState, unless_refused
+from nefia.state.records import Outcome, Refusal, Task, TasksOutcome, TaskState, unless_refused
 
 WORKERS = 4
 """How many actions of one target run at a time."""
@@ -41,6 +50,8 @@ RETRY_SECONDS = 0.5
 RELEASE_SECONDS = 0.1
 MAX_ERROR_CHARACTERS = MAX_ERROR_BYTES // 4
 MAX_LOGGED_CHARACTERS = 500
+DROPPED_RESULT = b'"the result was dropped, since the state was full"'
+CUT = " [cut]"
 
 _log = structlog.get_logger()
 
@@ -172,12 +183,15 @@ class Outbox:
             result = await self._perform(request, task)
         except NefiaError as error:
             return await self._failure(task, error)
-        return AckTask(task.id, task.token, msgspec.json.encode(result))
+        kind = AckAction if self._node.replica.feature_level >= AckAction.level else AckTask
+        return kind(task.id, task.token, msgspec.json.encode(result))
 
     async def _failure(self, task: Task, error: NefiaError) -> Command:
         """Return the command for a failure. An error in the event itself cancels the task."""
         about = {"target": task.host, "task": task.id, "attempt": task.attempt}
-        reason = error.message[:MAX_ERROR_CHARACTERS]
+        reason = error.message
+        if len(reason) > MAX_ERROR_CHARACTERS:
+            reason = reason[: MAX_ERROR_CHARACTERS - len(CUT)] + CUT
         is_last, is_permanent = (
             task.attempt >= task.max_attempts,
             isinstance(error, InvalidArgument),
@@ -227,7 +241,12 @@ class Outbox:
                 await self._change(answer)
 
     async def _change(self, command: Command) -> Outcome:
-        return unless_refused(await self._node.replica.change(command))
+        outcome = await self._node.replica.change(command)
+        is_full = isinstance(outcome, Refusal) and outcome.code == "overloaded"
+        if is_full and isinstance(command, AckTask):
+            # A short result always fits. Without an ack, the action would be performed again.
+            outcome = await self._node.replica.change(replace(command, result=DROPPED_RESULT))
+        return unless_refused(outcome)
 
 
 def _requeue_command(task: Task) -> FailTask:

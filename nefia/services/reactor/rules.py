@@ -22,6 +22,7 @@ import msgspec
 from attrs import frozen
 from msgspec import Raw, Struct
 
+from nefia.api.queue import OUTBOX_QUEUE as OUTBOX_QUEUE
 from nefia.base.errors import InvalidArgument, NotFound
 from nefia.config.schema.reactor import (
     SEVERITIES,
@@ -34,10 +35,11 @@ from nefia.config.schema.reactor import (
     Values,
 )
 from nefia.services.reactor.events import HostEvent
-from nefia.state.commands import OWN_QUEUE_PREFIX, NewTask
+from nefia.state.commands import NewTask
 
-OUTBOX_QUEUE = f"{OWN_QUEUE_PREFIX}reactor"
 KEY_DIGEST_BYTES = 16
+OWN_EVENT_PRIORITY = 1
+"""In the outbox, the cluster's own events overtake a backlog of the beacons' events."""
 
 Test = Callable[[Any], bool]
 
@@ -160,6 +162,7 @@ def _task(
             _encode(request),
             queue=OUTBOX_QUEUE,
             host=_target(rule, number),
+            priority=OWN_EVENT_PRIORITY if event.is_own else 0,
             key=key,
             max_attempts=action.max_attempts,
         )

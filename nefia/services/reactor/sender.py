@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
-from ssl import SSLContext
+from ssl import SSLCertVerificationError, SSLContext, SSLError
 from typing import Any, cast
 from urllib.parse import urlsplit
 
@@ -19,7 +19,15 @@ from trio_websocket import (
 )
 
 from nefia.base.clock import NodeClock, sleep
-from nefia.base.errors import NefiaError, NoLeader, OutcomeUnknown, Permission, first_of
+from nefia.base.errors import (
+    NefiaError,
+    NoLeader,
+    OutcomeUnknown,
+    Overloaded,
+    Permission,
+    TLSFailed,
+    first_of,
+)
 from nefia.base.streams import TcpNetwork
 from nefia.services.reactor.events import MAX_EVENT_BYTES, SEND_AGAIN, SERVICE_RESTART
 
@@ -81,6 +89,14 @@ class _TryNextNode(Exception):
     """This node cannot acknowledge the event now. The message says why."""
 
 
+class _TlsFails(_TryNextNode):
+    """Something listens there, but the TLS handshake with it fails."""
+
+
+class _NoRoom(_TryNextNode):
+    """The Reactor has no room for the event, and has not stored it."""
+
+
 @define
 class Sender:
     """Tries the Reactors at `urls` in turn until one acknowledges the event."""
@@ -90,14 +106,16 @@ class Sender:
     token: str = field(default="", repr=False)
     context: SSLContext | None = None
     is_sent: bool = False
-    """True once a Reactor may have received the event."""
-    last_failure: str = "none was tried"
+    """True once a Reactor may have accepted the event."""
+    _failures: dict[str, _TryNextNode] = field(factory=dict, init=False)
+    """The last failure of each URL. Only the leader listens, so most just say "refused"."""
 
     async def send(self, event: bytes, timeout_seconds: float) -> str:
         """Send the event, and return the URL that acknowledged it.
 
         Raises the Reactor's error for an invalid event, and Permission for a wrong token. At the
-        timeout it raises NoLeader, or OutcomeUnknown if a Reactor may have accepted the event.
+        timeout it raises OutcomeUnknown if a Reactor may have accepted the event, and otherwise
+        Overloaded, TLSFailed or NoLeader.
         """
         with self.clock.deadline_scope(self.clock.now() + timeout_seconds):
             while True:
@@ -106,23 +124,36 @@ class Sender:
                         await self._send_to(url, event.decode())
                         return url
                     except _TryNextNode as failure:
-                        self.last_failure = f"{url}: {failure}"
+                        self._failures[url] = failure
                 await sleep(self.clock, ROUND_SECONDS)
         raise self._timeout_error()
 
     def _timeout_error(self) -> NefiaError:
+        why = "; ".join(f"{url}: {failure}" for url, failure in self._failures.items())
+        why = why or "none has answered"
+        kinds = {type(failure) for failure in self._failures.values()}
         if self.is_sent:
             return OutcomeUnknown(
-                f"no Reactor has acknowledged the event in time ({self.last_failure})",
-                hint=SEND_AGAIN,
+                f"no Reactor has acknowledged the event in time ({why})", hint=SEND_AGAIN
+            )
+        if _NoRoom in kinds:
+            return Overloaded(
+                f"the Reactor has no room for the event ({why})", hint="send it again later"
+            )
+        if _TlsFails in kinds:
+            return TLSFailed(
+                f"the event was not sent, because TLS fails ({why})",
+                hint="give the CA of the Reactor's certificate as --ca-file, and use a name of "
+                "that certificate in the URL",
             )
         return NoLeader(
-            f"no Reactor accepts events ({self.last_failure})",
+            f"no Reactor accepts events ({why})",
             hint="run `nefia cluster status` to see the leader, and whether its Reactor runs",
         )
 
     async def _send_to(self, url: str, event: str) -> None:
         """Raises _TryNextNode, or NefiaError for an error that every node would report."""
+        was_sent = self.is_sent
         try:
             async with open_beacon(
                 url, self.clock, token=self.token, context=self.context
@@ -138,17 +169,23 @@ class Sender:
                 ) from None
             raise _TryNextNode(f"it answers with the status {rejected.status_code}") from None
         except (OSError, trio.BrokenResourceError) as error:
-            raise _TryNextNode(f"cannot be reached: {_cause(error)}") from None
+            raise _why_unreachable(error) from None
         except ConnectionClosed as closed:
             raise _TryNextNode(_why_closed(closed)) from None
         except (msgspec.MsgspecError, UnicodeDecodeError):
             raise _TryNextNode("its answer is not JSON") from None
-        self._check_answer(answer)
+        try:
+            self._check_answer(answer)
+        except _NoRoom:
+            self.is_sent = was_sent
+            raise
 
     def _check_answer(self, answer: Any) -> None:
         match answer:
             case {"ack": str()}:
                 return
+            case {"error": {"code": Overloaded.code, "message": str(why), "again": True}}:
+                raise _NoRoom(why)
             case {"error": {"code": str(), "message": str(why), "again": bool(again)}}:
                 if again:
                     raise _TryNextNode(why)
@@ -156,10 +193,14 @@ class Sender:
         raise _TryNextNode("its answer is not from a Reactor")
 
 
-def _cause(error: BaseException) -> str:
-    """Return the underlying cause, since trio's errors for broken streams have no text."""
+def _why_unreachable(error: BaseException) -> _TryNextNode:
+    """Name the underlying cause, since trio's errors for broken streams have no text."""
     cause = error.__cause__ if isinstance(error, trio.BrokenResourceError) else error
-    return str(cause or error)
+    if isinstance(cause, SSLCertVerificationError):
+        return _TlsFails(f"its certificate is not trusted: {cause.verify_message}")
+    if type(cause) is SSLError:  # Its other subclasses mean that the connection has ended.
+        return _TlsFails(f"the TLS handshake fails: {cause.reason}")
+    return _TryNextNode(f"cannot be reached: {cause or error}")
 
 
 def _why_closed(closed: ConnectionClosed) -> str:

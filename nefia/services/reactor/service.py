@@ -12,9 +12,10 @@ from attrs import fields_dict
 from trio.abc import Listener as StreamListener
 from trio.abc import Stream
 
+from nefia.api.remarks.reactor import SenderOverShare
 from nefia.api.services import ServiceDetail
 from nefia.base.clock import NodeClock
-from nefia.base.errors import InvalidArgument, NefiaError, ServiceFailed, TooLarge
+from nefia.base.errors import InvalidArgument, NefiaError, Overloaded, ServiceFailed, TooLarge
 from nefia.base.program_output import Mask
 from nefia.base.streams import Network
 from nefia.base.text import parse_address
@@ -22,6 +23,7 @@ from nefia.config import ServiceConfig
 from nefia.config.parsing.reactor_files import Hosts
 from nefia.config.schema.reactor import AlertConfig, ExecConfig, ReactorConfig
 from nefia.config.schema.service_base import ServiceBase
+from nefia.node.monitors.dead_actions import dead_actions
 from nefia.node.node import Node
 from nefia.services.interface import Tenure
 from nefia.services.reactor.actions import AlertSender, Commands, Secrets, read_secrets
@@ -39,7 +41,7 @@ from nefia.services.reactor.events import (
 from nefia.services.reactor.listener import Listener
 from nefia.services.reactor.outbox import Outbox
 from nefia.services.reactor.rules import ActionRequest, Rules
-from nefia.state.commands import NewTask, PushTasks
+from nefia.state.commands import PushBeaconEvent, PushClusterEvent, PushTasks
 from nefia.state.records import Task, TasksOutcome, unless_refused
 
 RESTART_KEYS = ("listen", *(key for key in fields_dict(ServiceBase) if key.startswith("check")))
@@ -144,7 +146,7 @@ class Reactor:
         """Return the connections, and the counts since the daemon started."""
         connections = self._running.listener.connections if self._running is not None else 0
         counts = self._counts
-        return ServiceDetail(
+        detail = ServiceDetail(
             listen=self.config.listen or None,
             connections=connections,
             accepted=counts["accepted"],
@@ -154,6 +156,11 @@ class Reactor:
             performed=counts["performed"],
             failed=counts["failed"],
         )
+        applier = self._node.replica.applier
+        if self._running is None or applier.failure is not None:
+            return detail
+        warnings = dead_actions(applier.machine), self._running.sender_over_share()
+        return detail.with_remarks(*filter(None, warnings))
 
     def _close_reason(self, tenure: Tenure) -> str:
         """Return the close reason, which names the new leader if it is known."""
@@ -217,6 +224,8 @@ class ReactorRun:
         self._everything = trio.CancelScope()
         self._performing = trio.CancelScope()
         self._fenced = False
+        self._refused_sender = ""
+        """The host whose event was last refused for lack of room."""
         self.configure(config, authenticator, secrets)
 
     def configure(
@@ -270,9 +279,16 @@ class ReactorRun:
 
     # Events.
 
+    def sender_over_share(self) -> SenderOverShare | None:
+        """Return a warning for as long as the host that was refused last has no share left."""
+        budget = self._node.replica.applier.machine.budget
+        if not self._refused_sender or budget.has_share_left(self._refused_sender):
+            return None
+        return SenderOverShare(self._refused_sender, budget.bytes_of_sender(self._refused_sender))
+
     async def _react(self, event: HostEvent, text: bytes) -> None:
         """See `cluster_events.React`."""
-        await self._push(self.rules.tasks(event, text))
+        await self._push(PushClusterEvent(self.rules.tasks(event, text)))
 
     async def _answer(self, hosts: Hosts, message: str | bytes) -> str:
         """Answer a beacon's message. An event is acknowledged once all its tasks are committed.
@@ -280,34 +296,42 @@ class ReactorRun:
         An event that matches no rule has no tasks, and is acknowledged at once.
         """
         try:
-            event_id, tasks = self._tasks_for(hosts, message)
-            self._counts[await self._push(tasks)] += 1
+            event_id, push = self._push_for(hosts, message)
+            self._counts[await self._push(push)] += 1
         except NefiaError as error:
             self._counts["refused"] += 1
             return refused(id_of(message), error)
         return acknowledged(event_id)
 
-    def _tasks_for(self, hosts: Hosts, message: str | bytes) -> tuple[str, tuple[NewTask, ...]]:
-        """Return the event's id and its tasks.
+    def _push_for(self, hosts: Hosts, message: str | bytes) -> tuple[str, PushBeaconEvent]:
+        """Return the event's id and the command that pushes its tasks.
 
         The parsed event is freed here. Otherwise the garbage collector would scan its many small
         objects while the commit is pending.
         """
         event, text = parse_event(message)
         authorize(event, hosts)
-        return event.id, self.rules.tasks(event, text)
+        return event.id, PushBeaconEvent(self.rules.tasks(event, text), event.host)
 
-    async def _push(self, tasks: tuple[NewTask, ...]) -> str:
+    async def _push(self, push: PushTasks) -> str:
         """Commit the tasks, and return the name of the count to increase."""
-        if not tasks:
+        if not push.tasks:
             return "unmatched"
+        replica = self._node.replica
+        # As nefia's own client, a cluster event does not queue behind those of the beacons.
+        client = self if isinstance(push, PushBeaconEvent) else None
+        if replica.feature_level < push.level:
+            push = PushTasks(push.tasks)
         try:
-            outcome = await self._node.replica.change(PushTasks(tasks), client=self)
+            outcome = unless_refused(await replica.change(push, client=client))
+        except Overloaded:
+            if isinstance(push, PushBeaconEvent):
+                self._refused_sender = push.sender
+            raise
         except (InvalidArgument, TooLarge) as error:
             raise type(error)(
                 f"a rule turns the event into an invalid task: {error.message}"
             ) from None
-        outcome = unless_refused(outcome)
         assert isinstance(outcome, TasksOutcome), outcome
         return "accepted" if any(outcome.changed) else "repeated"
 

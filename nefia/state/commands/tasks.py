@@ -25,6 +25,10 @@ from nefia.state.validation import (
 
 NO_HOST = "\0"
 """As a host filter, it selects the tasks that have no host. No real host can have this name."""
+MAX_SENDER_BYTES = 1024
+"""An event's host has at most 255 characters, of up to four bytes each."""
+SENDER_KEY_BYTES = 24
+"""The length of the prefix that `queue.senders.key_from` adds to a key."""
 
 
 class NewTask(CommandPart, frozen=True):
@@ -72,6 +76,32 @@ class PushTasks(Command, frozen=True, tag=5):
 
     def content(self) -> object:
         return [("NewTask", astuple(new)) for new in self.tasks]
+
+
+class PushBeaconEvent(PushTasks, frozen=True, tag=180):
+    """Pushes the tasks of a beacon's event, within the shares of `state.memory_limit`."""
+
+    action = "push_beacon_event"
+    level = 6
+
+    sender: str
+    """The event's host."""
+
+    def check(self) -> None:
+        super().check()
+        for task in self.tasks:
+            not_empty("key", task.key, limits.MAX_KEY_BYTES - SENDER_KEY_BYTES)
+        not_empty("sender", self.sender, MAX_SENDER_BYTES)
+
+    def content(self) -> object:
+        return super().content(), self.sender
+
+
+class PushClusterEvent(PushTasks, frozen=True, tag=181):
+    """Pushes the tasks of one of the cluster's own events, for which a full state has a reserve."""
+
+    action = "push_cluster_event"
+    level = 6
 
 
 class ClaimTasks(Command, frozen=True, tag=6):
@@ -178,6 +208,16 @@ class AckTask(Command, frozen=True, tag=8):
         json_text("result", self.result, limits.MAX_RESULT_BYTES)
 
 
+class AckAction(AckTask, frozen=True, tag=182):
+    """Acknowledges an action of the Reactor, and replaces its payload with `null`.
+
+    The task stays for a day, because its key recognizes a repeated event. That needs no payload.
+    """
+
+    action = "ack_action"
+    level = 6
+
+
 class FailTask(Command, frozen=True, tag=9):
     """Reports a failed attempt. If `retry_after_ms` is None, the default backoff applies."""
 
@@ -239,10 +279,24 @@ class SweepTasks(Command, frozen=True, tag=40):
     def check(self) -> None:
         printable("queue", self.queue)
         printable("host", self.host, limits.MAX_HOST_BYTES)
-        if self.state not in {*TaskState} - {TaskState.DONE}:
-            raise InvalidArgument("Tasks in that state can be neither retried nor cancelled.")
+        self._check_state()
         if self.cursor:
             task_id(self.cursor)
+
+    def _check_state(self) -> None:
+        if self.state not in {*TaskState} - {TaskState.DONE}:
+            raise InvalidArgument("Tasks in that state can be neither retried nor cancelled.")
+
+
+class RemoveMatchingTasks(SweepTasks, frozen=True, tag=183):
+    """A sweep that deletes the tasks."""
+
+    action = "queue_remove_all"
+    level = 6
+
+    def _check_state(self) -> None:
+        if self.state not in {*TaskState} - {TaskState.LEASED}:
+            raise InvalidArgument("Tasks in that state cannot be removed.")
 
 
 class ReleaseClaim(Command, frozen=True, tag=23):

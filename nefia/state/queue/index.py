@@ -11,6 +11,7 @@ adding and removing it.
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from heapq import merge
 from typing import TypeAlias
@@ -19,6 +20,7 @@ from sortedcontainers import SortedList
 
 from nefia.state import footprint
 from nefia.state.commands import DEFAULT_QUEUE, NO_HOST, OWN_QUEUE_PREFIX, NewTask
+from nefia.state.queue.senders import Senders
 from nefia.state.records import QueueRates, Task, TaskState
 
 ANY = ""
@@ -107,6 +109,9 @@ class TaskIndex:
         self.size_bytes = self.largest_bytes = self.content_bytes = 0
         """The sum of `Task.size_bytes`, its highest value so far, and the sum of
         `footprint.of_content`."""
+        self.queue_bytes: defaultdict[str, int] = defaultdict(int)
+        """The sum of `Task.size_bytes` for each queue that holds any task."""
+        self.senders = Senders()
         self._buckets: dict[tuple[str, str], Bucket] = {(ANY, ANY): self.everything}
         """The buckets by queue and host. Only `everything` stays when it is empty."""
         self.queues: SortedList[str] = SortedList()
@@ -166,10 +171,20 @@ class TaskIndex:
             buckets[0].counter.add(PUSHED, tasks[0].created_ms, bits.bit_count())
 
     def replace(self, old: Task, new: Task) -> None:
-        """Reindex a changed task. Its number, queue, host, priority and key must be unchanged."""
+        """Reindex a changed task. Its number, queue, host, priority and key must be unchanged.
+
+        Its payload may change only together with its result.
+        """
+        if old.key:
+            self.senders.remove(old)
+            self.senders.add(new)
         if new.result is not old.result or new.error is not old.error:
-            self.count(new.size_bytes, old.size_bytes)
+            size_bytes = new.size_bytes
+            former_bytes = old.size_bytes
+            self.count(size_bytes, former_bytes)
+            self.queue_bytes[old.queue] += size_bytes - former_bytes
             self.content_bytes += len(new.result) - len(old.result)
+            self.content_bytes += len(new.payload) - len(old.payload)
             if new.error or old.error:
                 self.content_bytes += footprint.of_text(new.error) - footprint.of_text(old.error)
         buckets = self._groups[old.queue, old.host]
@@ -191,6 +206,8 @@ class TaskIndex:
     def remove(self, task: Task) -> None:
         """Remove a task that is not leased."""
         self.size_bytes -= task.size_bytes
+        self.queue_bytes[task.queue] -= task.size_bytes
+        self.senders.remove(task)
         self.content_bytes -= footprint.of_content((task,))
         name = (task.queue, task.key)
         if task.key and self.by_key.get(name) == task.number:
@@ -206,6 +223,7 @@ class TaskIndex:
                 self._groups.pop((task.queue, task.host), None)
                 if queue != ANY and host == ANY:
                     self.queues.remove(queue)
+                    del self.queue_bytes[queue]
 
     def promote(self, task: Task) -> None:
         """Make `task`, the first of the delayed tasks, ready."""
@@ -220,6 +238,9 @@ class TaskIndex:
         groups: dict[Group, int] = {}
         ready_ms = self.ready_before[0]
         for task in tasks:
+            self.queue_bytes[task.queue] += task.size_bytes
+            if task.key:
+                self.senders.add(task)
             number, stage = task.number, _STAGE[task.state]
             if stage == READY and task.run_at_ms >= ready_ms:  # Earlier tasks are all ready.
                 stage = self.stage_of(task)
@@ -290,6 +311,13 @@ class TaskIndex:
     def buckets(self) -> int:
         """The number of buckets besides `everything`."""
         return len(self._buckets) - 1
+
+    def largest_queue(self) -> tuple[str, TaskState] | None:
+        """Return the queue that takes the most room, and the state of most of its tasks."""
+        if not self.queue_bytes:
+            return None
+        queue = max(self.queue_bytes, key=self.queue_bytes.__getitem__)
+        return queue, max(TaskState, key=self.bucket(queue, ANY).count)
 
     def new_buckets(self, tasks: Iterable[NewTask]) -> int:
         """Return how many buckets these tasks would add."""

@@ -55,6 +55,7 @@ from nefia.state.queue.index import (
     timer_ms,
     timer_number,
 )
+from nefia.state.queue.senders import key_from
 from nefia.state.records import (
     CANCELLED,
     DEAD,
@@ -122,6 +123,18 @@ def interned(task: Task) -> Task:
     )
 
 
+def _finished(task: Task, state: TaskState, now: int, result: bytes, error: str) -> Task:
+    return replace(
+        task,
+        state=state,
+        lease_expires_ms=0,
+        result=result,
+        error=error,
+        updated_ms=now,
+        finished_ms=now,
+    )
+
+
 class Queue:
     """All tasks and their index. `now` is always the time of the state.
 
@@ -141,6 +154,8 @@ class Queue:
         """True while an entry of the first release is applied (see `nefia.state.format3`)."""
         self.removed: Callable[[Task], None] = lambda task: None
         """Called with each task that is removed."""
+        self.is_payload_remembered: Callable[[int], bool] = lambda number: False
+        """Tells whether the stored answer to a request holds the payload of this task."""
 
     def insert(self, tasks: Sequence[Task]) -> None:
         """Add restored tasks whose numbers are not in use."""
@@ -176,10 +191,12 @@ class Queue:
             added_bytes += RECORD_OVERHEAD_BYTES + len(new.payload)
             if new.key:
                 has_keys = True
-        if self.index.size_bytes + added_bytes > MAX_TASKS_BYTES:
+        is_own = type(command) is commands.PushClusterEvent
+        most_bytes = MAX_GROWN_TASKS_BYTES if is_own else MAX_TASKS_BYTES
+        if self.index.size_bytes + added_bytes > most_bytes:
             return Refusal(
                 "overloaded",
-                f"All tasks, finished ones too, take {MAX_TASKS_BYTES} bytes, the most allowed.",
+                f"All tasks, finished ones too, take {most_bytes} bytes, the most allowed.",
             )
         if not has_keys:
             return TasksOutcome(tuple(self._add(tasks, now)), (True,) * len(tasks))
@@ -187,6 +204,21 @@ class Queue:
             return _NAMED_TASKS_TOO_LARGE
         pushed, changed = zip(*[self._push_one(new, now) for new in tasks], strict=True)
         return TasksOutcome(pushed, changed)
+
+    def push_beacon_event(self, command: commands.PushBeaconEvent, now: int) -> Outcome:
+        return self.push(commands.PushTasks(self.tasks_of_event(command, now)), now)
+
+    def tasks_of_event(self, command: commands.PushBeaconEvent, now: int) -> tuple[NewTask, ...]:
+        """Return the event's tasks with the keys that name their sender.
+
+        A key that a task holds as it is stays: that event was first sent below feature level 6.
+        """
+        return tuple(
+            new
+            if self._holder(new.queue or DEFAULT_QUEUE, new.key, now)
+            else replace(new, key=key_from(command.sender, new.key))
+            for new in command.tasks
+        )
 
     def _keyed_bytes(self, tasks: Sequence[NewTask], now: int) -> int:
         """Return the size of the tasks in the answer to those of `tasks` that have a key."""
@@ -305,6 +337,20 @@ class Queue:
             return _NO_ROOM_FOR_TEXT
         return self._finish(task, DONE, now, result=command.result, error="")
 
+    def ack_action(self, command: commands.AckAction, now: int) -> Outcome:
+        """Acknowledge a task and drop its payload.
+
+        The payload stays if a remembered answer holds it, such as that to `queue retry`. Snapshots
+        store it once for both, so the two must be equal (see `deduplication.without_texts`).
+        """
+        task = self._leased(command.id, command.token, now)
+        if isinstance(task, Refusal):
+            return task
+        if self.is_payload_remembered(task.number):
+            return self.ack(command, now)
+        done = replace(_finished(task, DONE, now, command.result, error=""), payload=b"null")
+        return self._change(task, done)
+
     def fail(self, command: commands.FailTask, now: int) -> Outcome:
         task = self._leased(command.id, command.token, now)
         if isinstance(task, Refusal):
@@ -386,14 +432,7 @@ class Queue:
 
     def sweep(self, command: commands.SweepTasks, now: int) -> Outcome:
         """Retry or cancel each matching task. A task whose key another task holds is skipped."""
-        after, state = task_number(command.cursor) or 0, TaskState(command.state)
-        numbers = self.index.numbers_after(after, command.queue, state, command.host)
-        tasks: list[Task] = []
-        left = MAX_SWEPT_TASKS
-        while left > 0 and (number := next(numbers, None)) is not None:
-            tasks.append(self.table[number])
-            left -= effort(tasks[-1].size_bytes)
-        cursor = None if next(numbers, None) is None else tasks[-1].id
+        tasks, cursor = self._matching(command)
         if command.dry_run:
             return SweepOutcome(len(tasks), 0, cursor)
         outcomes = [
@@ -404,6 +443,24 @@ class Queue:
         ]
         affected = sum(isinstance(outcome, TasksOutcome) for outcome in outcomes)
         return SweepOutcome(len(tasks), affected, cursor)
+
+    def remove_matching(self, command: commands.RemoveMatchingTasks, _: int) -> Outcome:
+        tasks, cursor = self._matching(command)
+        removed = [] if command.dry_run else [task for task in tasks if task.state is not LEASED]
+        for task in removed:
+            self._remove(task.number)
+        return SweepOutcome(len(tasks), len(removed), cursor)
+
+    def _matching(self, command: commands.SweepTasks) -> tuple[list[Task], str | None]:
+        """Return the tasks of one step of a sweep, and the cursor if more follow."""
+        after, state = task_number(command.cursor) or 0, TaskState(command.state)
+        numbers = self.index.numbers_after(after, command.queue, state, command.host)
+        tasks: list[Task] = []
+        left = MAX_SWEPT_TASKS
+        while left > 0 and (number := next(numbers, None)) is not None:
+            tasks.append(self.table[number])
+            left -= effort(tasks[-1].size_bytes)
+        return tasks, None if next(numbers, None) is None else tasks[-1].id
 
     def remove(self, command: commands.RemoveTasks, _: int) -> Outcome:
         """Remove the tasks that exist. If any of them is leased, none is removed."""
@@ -537,16 +594,7 @@ class Queue:
     def _finish(
         self, task: Task, state: TaskState, now: int, result: bytes, error: str
     ) -> TasksOutcome:
-        finished = replace(
-            task,
-            state=state,
-            lease_expires_ms=0,
-            result=result,
-            error=error,
-            updated_ms=now,
-            finished_ms=now,
-        )
-        return self._change(task, finished)
+        return self._change(task, _finished(task, state, now, result, error))
 
     def _remove(self, number: int) -> Task:
         task = self.table.remove(number)

@@ -27,6 +27,7 @@ from nefia.node.node import Node
 from nefia.services.interface import Tenure
 from nefia.services.reactor.sender import open_beacon
 from nefia.services.reactor.service import Reactor
+from nefia.state.codec import FEATURES
 from nefia.state.commands import AdvanceTime, Command, validate
 from nefia.state.machine import Machine
 from nefia.state.records import Outcome, Task
@@ -54,6 +55,8 @@ class FakeNode:
     gate: trio.Event | None = None
     commands: list[Command] = field(factory=list)
     attempts: int = 0
+    feature_level: int = FEATURES
+    failure: None = None
     leader: tuple[str | None, str | None] = ("n1", "10.0.0.1:9700")
     applied: trio.Event = field(factory=trio.Event)
     """This event is never set, because the fake has no history."""

@@ -11,7 +11,15 @@ import trio
 from trio_websocket import ConnectionClosed, WebSocketRequest, serve_websocket
 
 from nefia.base.clock import TrioNodeClock
-from nefia.base.errors import InvalidArgument, NoLeader, NoQuorum, OutcomeUnknown, Permission
+from nefia.base.errors import (
+    InvalidArgument,
+    NoLeader,
+    NoQuorum,
+    OutcomeUnknown,
+    Overloaded,
+    Permission,
+    TLSFailed,
+)
 from nefia.services.reactor.sender import Sender
 from tests.processes import free_ports
 from tests.services.reactor.certificates import certified
@@ -109,8 +117,35 @@ async def test_tls(tmp_path: Path, only_pauses_take_time) -> None:
     async with started(config) as stage:
         clock = TrioNodeClock()
         await Sender([stage.url], clock, context=files.context).send(TEXT, LIMIT_SECONDS)
-        with pytest.raises(NoLeader, match="certificate"):
-            await Sender([stage.url], clock, context=ssl.create_default_context()).send(TEXT, 1)
+
+
+@pytest.mark.parametrize("position", range(3))
+async def test_an_untrusted_certificate_is_named_among_followers(
+    tmp_path: Path, only_pauses_take_time, position: int
+) -> None:
+    files = certified(tmp_path)
+    async with started(reactor_config(tls_cert_file=files.cert, tls_key_file=files.key)) as stage:
+        urls = [f"wss://127.0.0.1:{port}" for port in free_ports(2)]
+        urls.insert(position, stage.url)
+        untrusting = Sender(urls, TrioNodeClock(), context=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
+        with pytest.raises(TLSFailed, match="certificate is not trusted") as caught:
+            await untrusting.send(TEXT, 0.1)
+    assert all(url in caught.value.message for url in urls)
+
+
+async def test_a_lack_of_room_is_no_unknown_outcome(only_pauses_take_time) -> None:
+    async with started(node=FakeNode(error=Overloaded("the state is full"))) as stage:
+        with pytest.raises(Overloaded, match="the state is full"):
+            await sender(stage.url, f"ws://127.0.0.1:{free_ports(1)[0]}").send(TEXT, 0.2)
+
+
+async def test_an_unknown_outcome_stays_unknown(only_pauses_take_time) -> None:
+    async with started(node=FakeNode(error=OutcomeUnknown("no answer"), loses=True)) as stage:
+        unsure = sender(stage.url)
+        for error in (stage.node.error, Overloaded("too many changes wait")):
+            stage.node.error = error
+            with pytest.raises(OutcomeUnknown):
+                await unsure.send(TEXT, 0.1)
 
 
 @pytest.mark.parametrize(

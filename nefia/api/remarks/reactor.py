@@ -1,0 +1,42 @@
+"""Warnings about the Reactor."""
+
+from __future__ import annotations
+
+from nefia.api.remarks.remark import StatusWarning
+from nefia.base.text import format_size
+
+
+class ActionsDead(StatusWarning, tag="reactor_actions_dead"):
+    """Alerts or commands of the Reactor have failed in all their attempts."""
+
+    count: int
+    target: str
+    """The action of the oldest, as `RULE:NUMBER`."""
+    error: str
+    """Why its last attempt has failed."""
+
+    def __str__(self) -> str:
+        what = "1 alert or command" if self.count == 1 else f"{self.count} alerts or commands"
+        return (
+            f"the Reactor has given up on {what}, first on {self.target} ({self.error}); fix that "
+            "and run nefia queue retry --queue _reactor --state dead, or delete them with nefia "
+            "queue remove --queue _reactor --state dead"
+        )
+
+
+class SenderOverShare(StatusWarning, tag="reactor_sender_over_share"):
+    """The Reactor refuses a host's events, because their tasks have used up its share of the
+    state."""
+
+    host: str
+    """The host that was refused last."""
+    held_bytes: int
+    """What its tasks count against `state_limit`."""
+
+    def __str__(self) -> str:
+        return (
+            f"the Reactor refuses the events of {self.host}, whose tasks take "
+            f"{format_size(self.held_bytes)} and so all of its share of the state; make that host "
+            "send less, and delete finished tasks with nefia queue remove --queue _reactor --state "
+            "done and likewise in the queues of your enqueue actions, or raise state_limit"
+        )
