@@ -1,6 +1,7 @@
 """The admin API: one JSON object a line over a Unix socket. See docs/reference/admin-api.md.
 
 - `server` and `socket_file` are the daemon's end, and `actions` performs the requests.
+- `worker_gate` decides which requests the workers' socket serves.
 - `client`, `typed_client` and `worker` are the clients.
 - `protocol`, `parser` and `parameters` check requests against `nefia.api`, and `views` builds
   results.
@@ -11,6 +12,10 @@ The constants that both ends share are here, since the client must import nothin
 
 SOCKET_NAME = "admin.sock"
 """The socket's name within the state directory."""
+WORKER_SOCKET_NAME = "workers.sock"
+"""The name of the workers' socket within `worker_socket.directory`."""
+SOCKET_VARIABLE = "NEFIA_SOCKET"
+"""The environment variable that makes clients use another socket than the state directory's."""
 
 MAX_LINE_BYTES = 1 << 20
 """The longest request (without its newline) and the longest answer (with it)."""

@@ -142,6 +142,23 @@ async def serve_portal(
         await trio.serve_listeners(serve, [listener], task_status=task_status)
 
 
+async def serve_workers(
+    listener: trio.SocketListener,
+    handler: Handler,
+    *,
+    unread: Requeue,
+    state_limit: Callable[[], int | None],
+) -> None:
+    """Serve the workers' socket until cancelled. `handler` decides what a worker may ask for.
+
+    The socket shares no limit with the admin socket. A connection has one request in flight: the
+    handler may have to look up a task first, and a later request must not overtake that one.
+    """
+    clients = _Clients(unread, state_limit)
+    clients.max_in_flight = 1
+    await trio.serve_listeners(partial(_admit, handler, None, clients), [listener])
+
+
 async def _admit(
     handler: Handler, propose: Proposer | None, clients: _Clients, stream: trio.SocketStream
 ) -> None:

@@ -1,4 +1,4 @@
-"""The file of the admin socket: creating it with the right permissions, and removing it."""
+"""The file of a listening socket: creating it with the right permissions, and removing it."""
 
 from __future__ import annotations
 
@@ -27,9 +27,11 @@ MAX_PATH_BYTES = 107
 
 @asynccontextmanager
 async def listening(
-    path: Path, group: str | None, *, owner: int | None = None
+    path: Path, group: str | int | None, *, owner: int | None = None, name: str = "admin socket"
 ) -> AsyncIterator[trio.SocketListener]:
     """Listen at `path`, and remove the socket file afterwards unless it has been replaced.
+
+    `group` is a name or an id. `name` is what errors call the socket.
 
     With `owner`, the socket is for that uid alone, and its directory is left as it is.
 
@@ -38,19 +40,18 @@ async def listening(
     """
     if len(os.fsencode(path)) > MAX_PATH_BYTES:
         raise InvalidConfiguration(
-            f"the path of the admin socket, {path}, is longer than the limit of "
-            f"{MAX_PATH_BYTES} bytes",
-            hint="choose a shorter state directory",
+            f"the path of the {name}, {path}, is longer than the limit of {MAX_PATH_BYTES} bytes",
+            hint="choose a shorter directory",
         )
-    group_id = _group_id(group)
+    group_id = group if isinstance(group, int) else group_id_of(group, "admin_group")
     try:
         remove_stale(path)
         listener, made = _listen(path, group_id, owner)
     except PermissionError as error:
-        raise Permission(f"cannot create the admin socket {path}: {error.strerror}") from None
+        raise Permission(f"cannot create the {name} {path}: {error.strerror}") from None
     except OSError as error:
         raise DiskFailed(
-            f"cannot create the admin socket {path}: {error.strerror}",
+            f"cannot create the {name} {path}: {error.strerror}",
             full=error.errno in (errno.ENOSPC, errno.EDQUOT),
         ) from None
     async with listener:
@@ -60,13 +61,14 @@ async def listening(
             _remove(path, made)
 
 
-def _group_id(group: str | None) -> int | None:
+def group_id_of(group: str | None, key: str) -> int | None:
+    """Look up the group that `key` of nefia.yaml names. Raises InvalidConfiguration."""
     if group is None:
         return None
     try:
         return grp.getgrnam(group).gr_gid
     except KeyError:
-        raise InvalidConfiguration(f'admin_group: there is no group "{group}"') from None
+        raise InvalidConfiguration(f'{key}: there is no group "{group}"') from None
 
 
 def remove_stale(path: Path) -> None:

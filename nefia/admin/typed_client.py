@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Literal, TypeVar
 
-from nefia.admin import SOCKET_NAME
+from nefia.admin import SOCKET_NAME, SOCKET_VARIABLE
 from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS, AdminClient
 from nefia.api import queue as api
 from nefia.api.action import Request
@@ -191,6 +191,8 @@ class Client:
 def _default_socket() -> Path:
     from nefia.config import state_dir_for_client
 
+    if named := os.environ.get(SOCKET_VARIABLE):
+        return Path(named)
     is_root = os.geteuid() == 0
     found = state_dir_for_client(state_dir=None, config=None, environ=os.environ, is_root=is_root)
     return found / SOCKET_NAME

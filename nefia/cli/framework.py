@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, Unpack
 
 import click
 
-from nefia.admin import SOCKET_NAME
+from nefia.admin import SOCKET_NAME, SOCKET_VARIABLE
 from nefia.admin.client import AdminClient, Answer, CallOptions
 from nefia.api.action import Access, Request
 from nefia.api.cluster import Init
@@ -95,6 +95,8 @@ class Setup:
         """Return the admin socket's path. Raises InvalidConfiguration and Permission."""
         from nefia.config import state_dir_for_client
 
+        if not (self.state_dir or self.config) and (named := os.environ.get(SOCKET_VARIABLE)):
+            return Path(named)
         directory = state_dir_for_client(
             state_dir=self.state_dir,
             config=self.config,

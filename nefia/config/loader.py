@@ -21,6 +21,7 @@ from nefia.config.schema.top_level import (
     HttpConfig,
     PeerConfig,
     RaftConfig,
+    WorkerSocketConfig,
 )
 
 if TYPE_CHECKING:
@@ -176,6 +177,7 @@ def _build(
         "state_dir": state_dir,
         "cluster": ClusterConfig(**cluster | arguments),
         "http": HttpConfig(**values.get("http", {})),
+        "worker_socket": WorkerSocketConfig(**values.get("worker_socket", {})),
         "services": tuple(_services(values.get("services", ()))),
     }
     return Config(**values | made)

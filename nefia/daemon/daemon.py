@@ -39,7 +39,8 @@ from nefia.admin.protocol import (
     encode_answer,
     encode_error,
 )
-from nefia.admin.server import serve_admin
+from nefia.admin.server import serve_admin, serve_workers
+from nefia.admin.worker_gate import WorkerGate
 from nefia.api.action import Request
 from nefia.api.cluster import AddPeer
 from nefia.api.status import Status
@@ -50,6 +51,7 @@ from nefia.base.errors import (
     DiskFailed,
     NefiaError,
     NoLeader,
+    NotFound,
     NotInitialized,
     ShuttingDown,
     unwrapped,
@@ -61,6 +63,7 @@ from nefia.base.streams import Network, TcpNetwork
 from nefia.base.text import format_address, parse_address
 from nefia.base.threads import in_thread
 from nefia.config import ClusterConfig, Config
+from nefia.config.schema.top_level import WorkerSocketConfig
 from nefia.daemon import ports
 from nefia.daemon.known_addresses import KnownAddresses, read_addresses
 from nefia.daemon.known_peers import KnownPeers, known_peers, read_members
@@ -73,6 +76,7 @@ from nefia.daemon.runtime import (
     tune_interpreter,
 )
 from nefia.daemon.startup import take_deferred_reload
+from nefia.daemon.worker_socket import WorkerSocket
 from nefia.features import daemon_parts
 from nefia.net.dialer import look
 from nefia.net.handshake import LocalIdentity
@@ -85,6 +89,7 @@ from nefia.node.cluster.bootstrap import (
     require_uninitialized,
 )
 from nefia.node.cluster.discovery import PeerProber
+from nefia.node.monitors.dead_actions import dead_actions
 from nefia.node.node import Node, open_node
 from nefia.node.settings import Settings
 from nefia.services.embedded import PROGRAM_STOP_SECONDS, EmbeddedService, Serve
@@ -215,6 +220,7 @@ class Daemon:
         self._http = self._make_http_listener(config.http.listen)
         self._dispatcher: Dispatcher | None = None
         self._requeuer = ClaimRequeuer(self.answer)
+        self._worker_socket = WorkerSocket(self._serve_workers)
         self._node: Node | None = None
         self._unavailable: NefiaError = NoLeader("the daemon is starting", hint="retry in a moment")
         self._lifetimes = SessionLifetimes(
@@ -292,6 +298,8 @@ class Daemon:
         )
         self._portal_socket = PortalSocket(self.handle, nursery)
         await self._portal_socket.follow(self._config)
+        self._sockets_nursery = nursery
+        await self._worker_socket.follow(self._config.worker_socket, nursery)
         nursery.start_soon(self._requeuer.run)
         if self._config.cluster.enabled:
             await nursery.start(self._known_addresses.run)
@@ -367,6 +375,23 @@ class Daemon:
             reply([(request, self._unavailable) for request in requests])
         else:
             self._dispatcher.propose(requests, reply)
+
+    async def _serve_workers(
+        self, listener: trio.SocketListener, config: WorkerSocketConfig
+    ) -> None:
+        gate = WorkerGate(self.handle, self.answer, self._queue_of, config.claim, config.push)
+        await serve_workers(
+            listener, gate, unread=self._requeuer.add, state_limit=self._state_limit
+        )
+
+    def _queue_of(self, task_id: str) -> str | None:
+        """See `worker_gate.LocalQueueOf`."""
+        if self._node is None or self._node.replica.applier.failure is not None:
+            return None
+        try:
+            return self._node.replica.applier.machine.get_task(task_id).queue
+        except NotFound:
+            return None
 
     def _dispatcher_for(self, request: AdminRequest) -> Dispatcher:
         if not self._config.cluster.enabled and request.params.needs_cluster:
@@ -591,6 +616,7 @@ class Daemon:
             self._node.limiter.configure(self._config.state_limit)
         await self._open_guard()
         await self._portal_socket.follow(self._config)
+        await self._worker_socket.follow(self._config.worker_socket, self._sockets_nursery)
 
         def on_replaced() -> None:
             """Failures count for one digest, so a late one would move the new services away."""
@@ -610,7 +636,9 @@ class Daemon:
         if self._provisioner is not None:
             self._provisioner.annotate(status)
         status.add(*self._known_addresses.notices())
-        status.add(self._reloader.warning)
+        status.add(self._reloader.warning, self._worker_socket.warning)
+        if self._node is not None and self._node.replica.applier.failure is None:
+            status.add(dead_actions(self._node.replica.applier.machine))
         if self._service_factory is not None:
             self._service_factory.annotate(status)
         status.ignore(self._config.ignore_warnings)

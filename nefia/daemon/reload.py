@@ -20,7 +20,7 @@ from nefia.node.monitors.config_drift import DriftMonitor
 from nefia.node.settings import config_digests, file_digests
 from nefia.services.slow_imports import import_slow_modules
 
-RELOADABLE_KEYS = ("services", "priority", "state_limit", "ignore_warnings")
+RELOADABLE_KEYS = ("services", "priority", "state_limit", "ignore_warnings", "worker_socket")
 """The keys that need no restart. Files that other keys name, such as certificates, are reloaded
 too."""
 FILES_SECONDS = 5.0

@@ -259,6 +259,14 @@ class RotationLeftOut(StatusWarning, tag="ca_rotation_left_out"):
         return f"the CA was replaced without {names}: remove and invite each again"
 
 
+class WorkerSocketFailed(StatusWarning, tag="worker_socket_failed"):
+    """This node could not open the workers' socket. It tries again at each reload."""
+
+    says = "workers cannot connect in {directory}: {error}; fix that, and reload nefia"
+    directory: str
+    error: str
+
+
 class StatementRefused(StatusWarning, tag="statement_refused"):
     """This node cannot verify or record the cluster's push (`config`) or CA rotation (`ca`)."""
 

@@ -229,7 +229,7 @@ def websocket_url(raw: Scalar) -> str:
     return match[0]
 
 
-def _queue(raw: Scalar) -> str:
+def queue_name(raw: Scalar) -> str:
     if not isinstance(raw, str) or not raw.isprintable() or not raw or raw.startswith("_"):
         raise InvalidValue(
             f"{shown(raw)} cannot be a queue here; write a name that does not begin with an "
@@ -283,7 +283,7 @@ class EnqueueConfig:
     """Pushes a task to a queue."""
 
     action: str = variant("enqueue", "The kind of action.")
-    queue: str = setting(Kind("text", _queue), "default", "The queue for the task.")
+    queue: str = setting(Kind("text", queue_name), "default", "The queue for the task.")
     host: Template = field(
         default=NOTHING, metadata=described(_TEMPLATE, "", "The host that the task is for.")
     )

@@ -35,6 +35,7 @@ from nefia.config.schema.keys import (
     size,
     whole_number,
 )
+from nefia.config.schema.reactor import queue_name
 from nefia.config.schema.services import KINDS as KINDS
 from nefia.config.schema.services import ServiceConfig as ServiceConfig
 from nefia.raft.leader_preference import DEFAULT_PRIORITY, MAX_PRIORITY, MIN_PRIORITY
@@ -43,6 +44,7 @@ from nefia.tls.keystore import TlsFiles
 MAX_SERVICES = 128
 MAX_PEERS = 100
 MAX_HOST_NAMES = 100
+MAX_GRANTED_QUEUES = 100
 SHORTEST = "10ms"
 """With shorter timeouts, an ordinary machine's scheduling delays would cause elections."""
 LONGEST_ELECTION = "1m"
@@ -268,6 +270,38 @@ class HttpConfig:
     )
 
 
+_QUEUES = Texts(Kind("queue name", queue_name), MAX_GRANTED_QUEUES)
+
+
+@frozen(kw_only=True)
+class WorkerSocketConfig:
+    """The `worker_socket:` section. The socket exists only while it grants a queue."""
+
+    claim: tuple[str, ...] = field(
+        default=(),
+        metadata=described(
+            _QUEUES, "", "The queues whose tasks a client may claim, extend, finish and read."
+        ),
+    )
+    push: tuple[str, ...] = field(
+        default=(),
+        metadata=described(
+            _QUEUES, "", "The queues to which a client may push, and whose tasks it may read."
+        ),
+    )
+    group: str | None = setting(
+        optional(TEXT, absent=None),
+        "",
+        "A Unix group that may use the socket (mode 0660). Empty: only the daemon's user may.",
+    )
+    directory: Path = setting(
+        PATH,
+        "/run/nefia-workers",
+        "The directory of `workers.sock`. The daemon creates it and never removes it, so a "
+        "container can mount it.",
+    )
+
+
 def _warning_code(raw: Scalar) -> str:
     codes = declared(StatusWarning)
     if raw not in codes:
@@ -312,6 +346,16 @@ class Config:
     http: HttpConfig = field(
         factory=HttpConfig,
         metadata=described(Section(HttpConfig), "", "The read-only HTTP server for monitoring."),
+    )
+    worker_socket: WorkerSocketConfig = field(
+        factory=WorkerSocketConfig,
+        metadata=described(
+            Section(WorkerSocketConfig),
+            "",
+            "A [second socket](../guides/worker-socket.md) that serves only some queues, for "
+            "workers in containers and on other machines. It is off unless `claim` or `push` names "
+            "a queue. A reload applies a change.",
+        ),
     )
     session_ttl_minutes: int = setting(
         _MINUTES, 1440, "A session expires this many minutes after it was opened."

@@ -43,18 +43,31 @@ def check(config: Config, report: Report, *, is_root: bool) -> None:
             report.add(finding.keys[0], finding.message)
 
 
-def check_admin_group(config: Config) -> Iterator[Finding]:
+def check_socket_groups(config: Config) -> Iterator[Finding]:
     import grp
 
-    if config.admin_group is not None:
+    groups = {"admin_group": config.admin_group, "worker_socket.group": config.worker_socket.group}
+    for key, group in groups.items():
+        if group is None:
+            continue
         try:
-            grp.getgrnam(config.admin_group)
+            grp.getgrnam(group)
         except KeyError:
             yield Finding(
-                ("admin_group",),
-                f'"{config.admin_group}" is not a group of this machine; create it, or leave the '
-                "key out",
+                (key,), f'"{group}" is not a group of this machine; create it, or leave the key out'
             )
+
+
+def check_worker_directory(config: Config) -> Iterator[Finding]:
+    socket = config.worker_socket
+    if not (socket.claim or socket.push):
+        return
+    if config.state_dir.resolve().is_relative_to(socket.directory.resolve()):
+        yield Finding(
+            ("worker_socket.directory",),
+            f"a container that mounts {socket.directory} would get the admin socket and the whole "
+            "state; choose a directory for the workers' socket alone",
+        )
 
 
 def check_ownership(config: Config) -> Iterator[Finding]:
@@ -81,7 +94,8 @@ CHECKS: tuple[Check, ...] = (
     check_names,
     check_peers,
     check_tls,
-    check_admin_group,
+    check_socket_groups,
+    check_worker_directory,
     check_eligibility,
     check_environments,
     check_validators,

@@ -1,0 +1,113 @@
+"""Decides what the workers' socket serves (docs/guides/worker-socket.md).
+
+Its clients run on other machines and in containers, and are not trusted. Only the actions in
+`SERVED` pass, and only for the granted queues, so a new action is refused until it is added here.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Awaitable, Callable, Collection
+from functools import partial
+
+from attrs import frozen
+
+from nefia.admin.parameters import json_bytes, shown
+from nefia.admin.protocol import AdminRequest, AnswerLine, Handler, Reply
+from nefia.api import queue as api
+from nefia.base.errors import NefiaError, Permission
+
+SERVED = frozenset(
+    each.action
+    for each in (
+        api.QueuePush,
+        api.QueueClaim,
+        api.QueueExtend,
+        api.QueueAck,
+        api.QueueFail,
+        api.QueueGet,
+    )
+)
+
+LocalQueueOf = Callable[[str], str | None]
+"""Returns the queue of the task with this id, or None if this node's own state lacks the task."""
+
+
+@frozen
+class WorkerGate:
+    """A `Handler` that passes the granted requests to `handler`, and refuses the others.
+
+    `answer` performs a request with all rights. No grant names one of nefia's own queues, because
+    the configuration refuses their names.
+    """
+
+    handler: Handler
+    answer: AnswerLine
+    local_queue_of: LocalQueueOf
+    claim: Collection[str]
+    push: Collection[str]
+
+    def __call__(self, request: AdminRequest, reply: Reply) -> Callable[[], Awaitable[None]]:
+        return partial(self._perform, request, reply)
+
+    async def _perform(self, request: AdminRequest, reply: Reply) -> None:
+        try:
+            await self._authorize(request)
+        except NefiaError as error:
+            reply(error)
+            return
+        if rest := self.handler(request, reply):
+            assert callable(rest), f"{request.action} is answered with a stream"
+            await rest()
+
+    async def _authorize(self, request: AdminRequest) -> None:
+        """Raise Permission unless the request is granted, or the error of looking up its task."""
+        if request.action not in SERVED:
+            raise Permission(
+                f"the workers' socket does not serve {request.action}",
+                hint="use the admin socket, on a member of the cluster",
+            )
+        match request.params:
+            case api.QueuePush(queue=queue):
+                _require(queue, self.push, "push")
+            case api.QueuePushMany(tasks=tasks):
+                for task in tasks:
+                    _require(task.queue, self.push, "push")
+            case api.QueueClaim(queue=""):
+                raise Permission(
+                    "a claim on the workers' socket must name its queue", hint=_granted(self.claim)
+                )
+            case api.QueueClaim(queue=queue):
+                _require(queue, self.claim, "claim")
+            case api.QueueGet(id=task_id):  # Whoever has pushed a task may wait for its result.
+                await self._require_task(task_id, {*self.claim, *self.push})
+            case extend_ack_or_fail:
+                await self._require_task(extend_ack_or_fail.id, self.claim)
+
+    async def _require_task(self, task_id: str, granted: Collection[str]) -> None:
+        queue = self.local_queue_of(task_id) or await self._queue_on_leader(task_id)
+        if queue not in granted:
+            raise Permission(
+                f"the workers' socket does not grant this for the queue of task {task_id}",
+                hint=_granted(granted),
+            )
+
+    async def _queue_on_leader(self, task_id: str) -> str:
+        """A follower may pass on a claimed task before it has applied the push of that task."""
+        get = {"action": api.QueueGet.action, "id": task_id, "forward": True}
+        answer = json.loads(await self.answer(json_bytes(get)))
+        if not answer["ok"]:
+            raise NefiaError.from_json(answer["error"])
+        return str(answer["result"]["task"]["queue"])
+
+
+def _require(queue: str, granted: Collection[str], right: str) -> None:
+    if queue not in granted:
+        raise Permission(
+            f"the workers' socket does not grant {right} for the queue {shown(queue)}",
+            hint=f"{_granted(granted)}; see worker_socket.{right} in nefia.yaml",
+        )
+
+
+def _granted(queues: Collection[str]) -> str:
+    return f"it is granted for {', '.join(sorted(queues)) or 'no queue'}"

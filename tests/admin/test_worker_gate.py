@@ -1,0 +1,146 @@
+"""Every action is either served on the workers' socket, or refused there."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from nefia.admin.parser import parse_request
+from nefia.admin.protocol import AdminRequest
+from nefia.admin.worker_gate import SERVED, WorkerGate
+from nefia.api.action import declarations
+from nefia.base.errors import NoLeader, Permission
+
+REFUSED_MODULES = {
+    "access",
+    "acme",
+    "audit",
+    "certificates",
+    "cluster",
+    "grants",
+    "passkeys",
+    "people",
+    "portal",
+    "pushes",
+    "rechecks",
+    "sessions",
+    "tunnels",
+}
+"""The modules of `nefia.api` that have no action for a worker."""
+REFUSED_ACTIONS = {
+    "queue_cancel",
+    "queue_cancel_all",
+    "queue_list",
+    "queue_release",  # It names a request id, whose queue the gate cannot tell.
+    "queue_remove",
+    "queue_remove_all",
+    "queue_retry",
+    "queue_retry_all",
+    "queue_stats",
+}
+QUEUES = {"1": "build", "2": "reports", "3": "payroll", "4": "_reactor"}
+"""The queue of each task. The gate grants claims for the first, and pushes for the second."""
+
+
+def module_of(declared):
+    return declared.__module__.removeprefix("nefia.api.")
+
+
+REFUSED = sorted(
+    name
+    for name, declared in declarations().items()
+    if name in REFUSED_ACTIONS or module_of(declared) in REFUSED_MODULES
+)
+
+
+async def through_gate(request, *, local=QUEUES, leader_error=None):
+    """Return "passed" if the request reaches the daemon's handler, and else the gate's error."""
+    results = []
+
+    async def ask_leader(line):
+        if leader_error is not None:
+            return json.dumps({"ok": False, "error": leader_error.to_json()}).encode()
+        task = {"queue": QUEUES[json.loads(line)["id"]]}
+        return json.dumps({"ok": True, "result": {"task": task}}).encode()
+
+    gate = WorkerGate(
+        lambda _, reply: reply("passed"), ask_leader, local.get, ["build"], ["reports"]
+    )
+    await gate(request, results.append)()
+    [result] = results
+    return result
+
+
+def parsed(action, **params):
+    request = parse_request(json.dumps({"action": action, **params}).encode())
+    assert isinstance(request, AdminRequest), request
+    return request
+
+
+def test_every_action_is_classified():
+    unclassified = {
+        name: module_of(declared)
+        for name, declared in declarations().items()
+        if name not in SERVED and name not in REFUSED
+    }
+    assert unclassified == {}, "add each to REFUSED_ACTIONS, or its module to REFUSED_MODULES"
+    assert not SERVED.intersection(REFUSED)
+    assert declarations().keys() >= REFUSED_ACTIONS
+
+
+async def test_every_other_action_is_refused():
+    """Each carries the parameters of a granted request, so only its name can be the reason."""
+    granted = parsed("queue_get", id="1").params
+    for action in declarations().keys() - SERVED:
+        request = AdminRequest(action, 1, granted, "", False, "linearizable", b"")
+        assert isinstance(await through_gate(request), Permission), action
+
+
+@pytest.mark.parametrize("local", [QUEUES, {}], ids=["applied here", "known only to the leader"])
+@pytest.mark.parametrize(
+    ("action", "params", "granted"),
+    [
+        ("queue_extend", {"token": 1}, {"1"}),
+        ("queue_ack", {"token": 1}, {"1"}),
+        ("queue_fail", {"token": 1}, {"1"}),
+        ("queue_get", {}, {"1", "2"}),
+    ],
+)
+async def test_a_task_is_served_by_its_queue(action, params, granted, local):
+    for task_id, queue in QUEUES.items():
+        result = await through_gate(parsed(action, id=task_id, **params), local=local)
+        if task_id in granted:
+            assert result == "passed"
+        else:
+            assert isinstance(result, Permission)
+            assert queue not in str(result.to_json())
+
+
+async def test_a_task_of_an_unknown_queue_is_not_served():
+    ack = parsed("queue_ack", id="1", token=1)
+    result = await through_gate(ack, local={}, leader_error=NoLeader("an election"))
+    assert isinstance(result, NoLeader)
+    assert result.changed is False
+
+
+def to(queue):
+    return {"payload": 1, "queue": queue}
+
+
+@pytest.mark.parametrize(
+    ("action", "params", "passes"),
+    [
+        ("queue_claim", {"worker": "w", "queue": "build"}, True),
+        ("queue_claim", {"worker": "w", "queue": "reports"}, False),
+        ("queue_claim", {"worker": "w"}, False),
+        ("queue_push", to("reports"), True),
+        ("queue_push", to("build"), False),
+        ("queue_push", {"payload": 1}, False),
+        ("queue_push", {"tasks": [to("reports"), to("reports")]}, True),
+        ("queue_push", {"tasks": [to("reports"), to("payroll")]}, False),
+    ],
+)
+async def test_claims_and_pushes_are_granted_by_queue(action, params, passes):
+    result = await through_gate(parsed(action, **params))
+    assert result == "passed" if passes else isinstance(result, Permission)
