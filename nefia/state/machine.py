@@ -157,7 +157,7 @@ class Machine:
             commands.TouchSession: self._sessions.touch,
             commands.UpdateSession: self._sessions.update,
             commands.CloseSession: self._sessions.close,
-            **self._task_handlers(),
+            **self._handlers_of_tasks(),
             commands.AdvanceTime: self._advance_time,
             commands.RecordEvent: self._record_event,
             commands.SetRetention: self._set_retention,
@@ -217,7 +217,7 @@ class Machine:
             commands.MovePerson: lambda command, now: move_person(self.tunnels, command, now),
         }
 
-    def _task_handlers(self) -> dict[type[Command], Callable[..., Outcome]]:
+    def _handlers_of_tasks(self) -> dict[type[Command], Callable[..., Outcome]]:
         queue = self._queue
         return {
             PushTasks: queue.push,
