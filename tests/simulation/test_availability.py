@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from itertools import permutations
+
 import pytest
 import trio
 
 from tests.simulation.availability.faults import Fault, Kind
 from tests.simulation.availability.oracle import Oracle
 from tests.simulation.availability.schedule import Availability
+from tests.simulation.availability.truth import Truth
 from tests.simulation.availability.world import FaultyWorld
 from tests.simulation.daemon_simulator import simulate
 from tests.simulation.jobs import Job, perform
@@ -30,6 +33,16 @@ def test_services_move_only_when_another_node_would_do_better(seed: int) -> None
 
 async def move_for_nothing(world: FaultyWorld) -> None:
     await world.order("n1", "transfer_leader")
+
+
+def delay_of(name: str, seconds: float, jitter: float = 0.0) -> Fault:
+    pairs = tuple(pair for pair in permutations(["n1", "n2", "n3"], 2) if name in pair)
+    return Fault(Kind.DELAY, pairs=pairs, seconds=seconds, jitter=jitter)
+
+
+async def move_for_a_delay_within_the_limit(world: FaultyWorld) -> None:
+    world.inflict(delay_of("n1", 0.38), world.nursery)
+    await move_for_nothing(world)
 
 
 async def commit_nothing(world: FaultyWorld) -> None:
@@ -62,6 +75,7 @@ async def interrupt(world: FaultyWorld) -> None:
     ("harm", "complaint"),
     [
         (move_for_nothing, "the services of n1 stop for no reason"),
+        (move_for_a_delay_within_the_limit, "the services of n1 stop for no reason"),
         (commit_nothing, "nothing commits for 5.0 s"),
         (start_late, "no services for 2.0 s"),
         (bounce, "the lead bounces back to n1"),
@@ -78,3 +92,25 @@ def test_the_oracle_notices(harm, complaint: str) -> None:
                 await Oracle(world).run()
 
     assert complaint in simulate(PLAIN_SEED, SECONDS, of=Harmed).violation
+
+
+def test_a_majority_is_connected_only_within_the_limit_of_the_round_trip() -> None:
+    able = []
+
+    class Delayed(Availability):
+        async def _phases(self, world) -> None:
+            await self._form(world)
+            await self._settle()
+            for faults in [
+                [delay_of("n3", 0.38)],
+                [delay_of("n3", 0.40)],
+                [delay_of("n3", 0.30, jitter=0.10)],
+                [delay_of("n2", 0.25), delay_of("n3", 0.25), Fault(Kind.CRASH, ("n1",))],
+            ]:
+                await world.end_faults()
+                for fault in faults:
+                    world.inflict(fault, world.nursery)
+                able.append(sorted(Truth(world).able))
+
+    assert not simulate(PLAIN_SEED, SECONDS, of=Delayed).violation
+    assert able == [["n1", "n2", "n3"], ["n1", "n2"], ["n1", "n2"], []]

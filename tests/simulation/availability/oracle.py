@@ -19,7 +19,7 @@ WRITE_SECONDS = 0.5
 STAY_SECONDS = 6.0
 """How long all must go well before the oracle is satisfied."""
 RELAPSE_SECONDS = FIRST_SUSPICION_MS / 1000 + STAY_SECONDS
-"""The same after a move away from a flapping link, whose node is soon trusted again."""
+"""The same after a move away from an unsteady link, whose node is soon trusted again."""
 
 
 class Oracle:
@@ -79,7 +79,7 @@ class Oracle:
         seconds = trio.current_time() - self._changed_at
         if not self._can_work:
             return seconds >= STAY_SECONDS + (0 if self._may_move else truth.bounds.services)
-        stay = RELAPSE_SECONDS if truth.flaps and self._has_stopped else STAY_SECONDS
+        stay = RELAPSE_SECONDS if truth.is_unsteady and self._has_stopped else STAY_SECONDS
         is_calm = self._written_at >= self._stopped_at + stay
         return is_calm and self._owner in truth.eligible and seconds >= flapping
 
@@ -121,7 +121,7 @@ class Oracle:
                 continue
             self._require(self._may_move or new == self._owner, f"{new} ousts {old} for no reason")
             # If every node keeps losing its majority, Raft elects whichever comes first.
-            if self._can_work or not self._truth.flaps:
+            if self._can_work or not self._truth.is_unsteady:
                 self._turns[new] += 1
                 self._require(self._turns[new] <= MAX_TURNS, f"the lead bounces back to {new}")
 

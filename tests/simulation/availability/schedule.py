@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from functools import partial
 from random import Random
 from unittest.mock import patch
 
@@ -14,7 +15,8 @@ from nefia.base.errors import NefiaError
 from nefia.net.transfer import BLOCK_BYTES
 from nefia.raft.timing import Options
 from tests.simulation.availability.bounds import HARMLESS_CUT_SECONDS
-from tests.simulation.availability.faults import draw_fault
+from tests.simulation.availability.draws import draw_fault, draw_kind
+from tests.simulation.availability.faults import Kind
 from tests.simulation.availability.oracle import WRITE_SECONDS, Oracle
 from tests.simulation.availability.world import LARGE_BYTES, MTU_BYTES, FaultyWorld
 from tests.simulation.checkers import require
@@ -27,10 +29,13 @@ from tests.simulation.report import Report
 REST_SECONDS = 2.0
 SETTLE_SECONDS = 60.0
 STAGGER_SECONDS = 4.0
-"""The longest time from a fault to the second one, or to a change of membership."""
+"""The longest time from a fault to the next one, to a restart or to a change of membership."""
 
 BRIEF_CHANCE = 0.3
-SECOND_FAULT_CHANCE = 0.7
+FAULT_COUNTS = (1, 2, 2, 3, 3, 3)
+FAR_CHANCE = 0.3
+"""The chance that the first fault is a delay, as if a node stood on another continent."""
+RESTART_CHANCE = 0.6
 CHANGE_CHANCE = 0.3
 UNEQUAL_CHANCE = 0.25
 TLS_CHANCE = 0.3
@@ -61,6 +66,8 @@ class Availability(Simulation):
             stall_chance=0.0,
             backs_off=True,
         )
+        self._victims: list[str] = []
+        """The nodes at which the present faults were aimed."""
         super().__init__(calm, report, journal)
 
     def _new_world(self, nursery: trio.Nursery) -> World:
@@ -167,27 +174,58 @@ class Availability(Simulation):
 
     async def _lasting(self) -> None:
         world, random = self.world, self.random
-        steps = [self._add_fault]
-        if random.random() < SECOND_FAULT_CHANCE:
-            steps.append(self._add_fault)
+        kinds = [draw_kind(random) for _ in range(random.choice(FAULT_COUNTS))]
+        if random.random() < FAR_CHANCE:
+            kinds[0] = Kind.DELAY
+        steps: list[Callable[[trio.Nursery], None]] = [partial(self._add_fault, k) for k in kinds]
         if random.random() < CHANGE_CHANCE:
             steps.insert(random.randint(0, len(steps)), self._add_change)
+        self._victims.clear()
         oracle = Oracle(world)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(oracle.run)
             for number, step in enumerate(steps):
                 if number:
-                    await trio.sleep(random.choice([0, random.uniform(0, STAGGER_SECONDS)]))
+                    await self._stagger()
                 step(nursery)
+            killed = sorted(world.nodes_with(Kind.CRASH))
+            if killed and random.random() < RESTART_CHANCE:
+                await trio.sleep(random.uniform(0, STAGGER_SECONDS))
+                await world.start_again(random.choice(killed))
             await oracle.satisfied()
             nursery.cancel_scope.cancel()
 
-    def _add_fault(self, nursery: trio.Nursery) -> None:
+    async def _stagger(self) -> None:
+        """Wait not at all, for a while, or until the next leader has been elected."""
+        leaders = self.world.checkers.leaders
+        term = max(leaders)
+        match self.random.choice(["no time", "a while", "an election"]):
+            case "a while":
+                await trio.sleep(self.random.uniform(0, STAGGER_SECONDS))
+            case "an election":
+                await self.world.wait_for(lambda: max(leaders) > term, STAGGER_SECONDS)
+
+    def _add_fault(self, kind: Kind, nursery: trio.Nursery) -> None:
         world = self.world
-        anyone = self.random.choice(sorted(world.named()))
-        is_leader = self.random.random() < (0.3 if world.faults else 0.8)
-        victim = (world.leader if is_leader else None) or anyone
-        world.inflict(draw_fault(self.random, victim, world.names), nursery)
+        victim = self._draw_victim(kind)
+        fault = draw_fault(self.random, kind, victim, world.names, world.options_of(victim))
+        self._victims.append(victim)
+        world.inflict(fault, nursery)
+
+    def _draw_victim(self, kind: Kind) -> str:
+        """Faults mostly hit a leader, and switchovers mostly make a leader of a node with one."""
+        leader = self.world.leader
+        members = sorted(self.world.named())
+        if kind is Kind.SWITCHOVER:
+            followers = [name for name in members if name != leader]
+            faulty = [name for name in followers if name in self._victims]
+            return self.random.choice(faulty or followers or members)
+        chance = 0.3 if leader in self._victims else 0.8
+        if kind is Kind.DELAY and not self._victims:
+            chance = 0.2  # A far follower matters once the next fault has made it the leader.
+        if leader and self.random.random() < chance:
+            return leader
+        return self.random.choice(members)
 
     def _add_change(self, nursery: trio.Nursery) -> None:
         """Add a node, or remove a member that is not the last server."""

@@ -1,19 +1,27 @@
 """Works out which nodes could work, from the faults and from what Raft permits.
 
-Some links neither work nor fail for certain, such as one that flaps. A promise never relies on
-them: a node is *able* if it can do without them, and nobody would do better only if that also holds
-with them.
+Some links neither work nor fail for certain, such as one that flaps, or whose round trip is above
+the documented limit. A promise never relies on them: a node is *able* if it can do without them,
+and nobody would do better only if that also holds with them.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable, Collection
+from itertools import permutations
 
 from nefia.raft.quorum import majority
-from tests.simulation.availability.bounds import HARMLESS_CUT_SECONDS, RESUMED_CUT_SECONDS, Bounds
+from tests.simulation.availability.bounds import (
+    HARMLESS_CUT_SECONDS,
+    RESUMED_CUT_SECONDS,
+    SINGLE_CUT_PAUSE_SECONDS,
+    Bounds,
+    round_trip_limit,
+)
 from tests.simulation.availability.faults import Fault, Kind
 from tests.simulation.availability.world import FaultyWorld
+from tests.simulation.daemon_world import Pair
 
 SEVERING = frozenset({Kind.CUT, Kind.TCP, Kind.PORT})
 
@@ -23,7 +31,7 @@ Link = Callable[[str, str], bool]
 def conditions_of(world: FaultyWorld) -> object:
     """Return a value that changes whenever a new `Truth` is needed."""
     voters = {each.voters for each in world.checkers.undecided_configurations()}
-    return tuple(world.faults), voters, world.leaving
+    return tuple(world.faults), voters, world.leaving, world.switchovers
 
 
 class Truth:
@@ -34,17 +42,23 @@ class Truth:
         self._faults = tuple(world.faults)
         self._electorates = [each.voters for each in world.checkers.undecided_configurations()]
         self._voters = frozenset[str]().union(*self._electorates)
-        self._running = self._voters - self._with(Kind.CRASH) - self._with(Kind.FREEZE)
-        self._storing = self._running - self._with(Kind.STALLED)
+        self._running = self._voters - world.nodes_with(Kind.CRASH) - world.nodes_with(Kind.FREEZE)
+        self._storing = self._running - world.nodes_with(Kind.STALLED)
         self._committing = {name for name in self._storing if self._commit_seconds(name) < math.inf}
-        self.eligible = self._running - world.witnesses - self._with(Kind.UNFIT)
+        self.eligible = self._running - world.witnesses - world.nodes_with(Kind.UNFIT)
         self.able = self.eligible & self._committing - {world.leaving}
         """The eligible servers that exchange large messages with a majority whose disks work."""
         self.bounds = Bounds(
             timeout=max(world.options_of(name).election_timeout for name in self._voters),
             sync=max(map(world.sync_seconds, self._storing), default=0.0),
+            round_trip=self._longest_round_trip(),
+            start=max((each.seconds for each in self._of(Kind.SLOW_START)), default=0.0),
         )
-        self.flaps = [each for each in self._faults if each.kind is Kind.FLAP]
+        self.flaps = self._of(Kind.FLAP, Kind.PAUSES)
+        """The faults that recur."""
+        has_far_link = any(self._is_too_far(*pair) for pair in self._slow_links())
+        self.is_unsteady = bool(self.flaps) or has_far_link
+        """True if some leader could lose its lease again and again."""
         self.is_kill = [f.kind for f in self._faults if f.kind is not Kind.SLOW] == [Kind.CRASH]
         """True if one node was killed, and nothing else is wrong but slow disks."""
 
@@ -55,8 +69,8 @@ class Truth:
             f"witnesses: {sorted(self._world.witnesses)}"
         )
 
-    def _with(self, kind: Kind) -> set[str]:
-        return {name for each in self._faults if each.kind is kind for name in each.nodes}
+    def _of(self, *kinds: Kind) -> list[Fault]:
+        return [each for each in self._faults if each.kind in kinds]
 
     # Links.
 
@@ -70,13 +84,37 @@ class Truth:
         is_lost = any(each.kind is Kind.MTU and (one, other) in each.pairs for each in self._faults)
         return self._may_carry_small(one, other) and not is_lost
 
-    def _carries_heartbeats(self, one: str, other: str) -> bool:
-        faults = [each for each in self._between(one, other) if each.kind is not Kind.MTU]
+    def _slow_links(self) -> list[Pair]:
+        """Return the links between running voters that have a delay, from both of their ends."""
+        delays = self._of(Kind.DELAY)
+        pairs = permutations(sorted(self._running), 2)
+        return [pair for pair in pairs if any(each.touches(*pair) for each in delays)]
+
+    def _limit(self, leader: str) -> float:
+        return round_trip_limit(self._world.options_of(leader))
+
+    def _is_too_far(self, leader: str, other: str) -> bool:
+        return self._world.network.longest_round_trip(leader, other) >= self._limit(leader)
+
+    def _longest_round_trip(self) -> float:
+        """No promise relies on a link above the limit, so such a link adds no more time."""
+        round_trip = self._world.network.longest_round_trip
+        limited = (min(round_trip(a, b), self._limit(a)) for a, b in self._slow_links())
+        return max(limited, default=0.0)
+
+    def _outlasts(self, fault: Fault, cut_seconds: float) -> bool:
+        """Return whether a promise about cuts of up to this length holds for a recurring fault."""
+        is_single = fault.pause >= SINGLE_CUT_PAUSE_SECONDS
+        return fault.seconds <= cut_seconds and is_single and not self._world.network.blocks_udp
+
+    def _carries_heartbeats(self, leader: str, other: str) -> bool:
+        faults = [each for each in self._between(leader, other) if each.kind is not Kind.MTU]
         match faults:
-            case [Fault(kind=Kind.FLAP, seconds=seconds)]:
-                return seconds <= HARMLESS_CUT_SECONDS and not self._world.network.blocks_udp
+            case [Fault(kind=Kind.FLAP | Kind.PAUSES) as fault]:
+                return self._outlasts(fault, HARMLESS_CUT_SECONDS)
             case _:
-                return all(each.kind is Kind.UDP for each in faults)
+                is_steady = all(each.kind in (Kind.UDP, Kind.DELAY) for each in faults)
+                return is_steady and not self._is_too_far(leader, other)
 
     def _carries_all(self, one: str, other: str) -> bool:
         kinds = {each.kind for each in self._between(one, other)}
@@ -129,6 +167,8 @@ class Truth:
 
     def must_go_on(self, owner: str) -> bool:
         """Return whether the owner keeps its lease, and no other node would do better."""
+        if self._world.switchovers:
+            return False
         # A voter may not renew a lease before it has stored the term.
         terms = {name: disk.hard_state.term for name, disk in self._world.disks.items()}
         following = [name for name in self._running if terms[name] >= terms[owner]]
@@ -144,11 +184,10 @@ class Truth:
     def must_resume(self, owner: str) -> bool:
         """Return whether the only fault is a cut that all links share, and a leader outlasts."""
         match self._faults:
-            case [Fault(kind=Kind.FLAP, seconds=seconds, pairs=pairs)]:
+            case [Fault(kind=Kind.FLAP) as fault]:
                 return (
-                    seconds <= RESUMED_CUT_SECONDS
-                    and set(pairs) == set(self._world.pairs())
-                    and not self._world.network.blocks_udp
+                    self._outlasts(fault, RESUMED_CUT_SECONDS)
+                    and set(fault.pairs) == set(self._world.pairs())
                     and owner in self.eligible - {self._world.leaving}
                 )
             case _:

@@ -8,6 +8,7 @@ from itertools import count
 import trio
 from attrs import evolve
 
+from nefia.base.errors import NefiaError
 from nefia.raft.timing import Options
 from tests.node.cluster import SETTINGS
 from tests.node.service_stubs import Life
@@ -16,7 +17,12 @@ from tests.simulation.daemon_journal import Journal
 from tests.simulation.daemon_scenario import Scenario
 from tests.simulation.daemon_world import SERVICES, World
 
-MTU_BYTES, LARGE_BYTES = 1400, 3000
+MTU_BYTES = 1400
+LARGE_BYTES = 3000
+START_SECONDS = 0.01
+"""How long a service takes to start, without a fault."""
+NOTICE_SECONDS = 0.1
+"""The oracle gets this long to notice that a switchover is about to stop the services."""
 
 
 class FaultyWorld(World):
@@ -29,8 +35,10 @@ class FaultyWorld(World):
         self.faults: list[Fault] = []
         self.leaving: str | None = None
         """The member whose removal an operator is waiting for."""
+        self.switchovers = 0
+        """How many switchovers an operator is waiting for."""
         self.cuts = 0
-        """How often a flapping link has dropped."""
+        """How often a flapping link has dropped, or a daemon has paused."""
         self._pushes = count()
 
     def options_of(self, name: str) -> Options:
@@ -39,6 +47,9 @@ class FaultyWorld(World):
     def sync_seconds(self, name: str) -> float:
         """Return how long a sync takes on a slow disk, and 0 for any other."""
         return self.disks[name].sync_seconds
+
+    def nodes_with(self, kind: Kind) -> set[str]:
+        return {name for each in self.faults if each.kind is kind for name in each.nodes}
 
     # Results.
 
@@ -62,7 +73,7 @@ class FaultyWorld(World):
     # Faults.
 
     def inflict(self, fault: Fault, nursery: trio.Nursery) -> None:
-        """Begin a fault. A link flaps until `nursery` is cancelled."""
+        """Begin a fault. One that recurs does so until `nursery` is cancelled."""
         self.journal.count(f"fault lasting {fault.kind}")
         self.journal.record("-", f"fault: {fault}")
         self.faults.append(fault)
@@ -73,6 +84,12 @@ class FaultyWorld(World):
                 self.block(fault.pairs)
             case Kind.FLAP:
                 nursery.start_soon(self._flap, fault)
+            case Kind.SWITCHOVER:
+                nursery.start_soon(self._switch_over, *fault.nodes)
+            case Kind.PAUSES:
+                nursery.start_soon(self._keep_pausing, fault)
+            case Kind.DELAY:
+                self._delay(fault)
             case Kind.MTU:
                 for pair in fault.pairs:
                     self.network.set_mtu(*pair, MTU_BYTES, both=False)
@@ -95,6 +112,27 @@ class FaultyWorld(World):
                 self.disks[name].stall()
             case Kind.SLOW:
                 self.disks[name].sync_seconds = max(fault.seconds, self.sync_seconds(name))
+            case Kind.SLOW_START:
+                service = self.services.guards[name].services[0]
+                service.start_seconds = max(fault.seconds, service.start_seconds)
+
+    def _delay(self, fault: Fault) -> None:
+        for source, target in fault.pairs:
+            directions = 2 if (target, source) in fault.pairs else 1
+            seconds = fault.seconds / directions
+            self.network.add_delay(source, target, seconds, fault.jitter / directions)
+
+    async def _switch_over(self, target: str) -> None:
+        self.switchovers += 1
+        try:
+            await trio.sleep(NOTICE_SECONDS)
+            if self.leader:
+                await self.order(self.leader, "transfer_leader", to=target)
+                self.journal.count("switchovers")
+        except NefiaError as error:
+            self.journal.record("op", f"no switchover to {target}: {error}")
+        finally:
+            self.switchovers -= 1
 
     async def _flap(self, fault: Fault) -> None:
         while True:
@@ -105,12 +143,41 @@ class FaultyWorld(World):
             self.unblock(block)
             await trio.sleep(fault.pause)
 
+    async def _keep_pausing(self, fault: Fault) -> None:
+        (name,) = fault.nodes
+        while True:
+            if name in self.up and name not in self.paused:
+                self.cuts += 1
+                self.journal.record(name, f"pause {self.cuts}, for {fault.seconds:.2f} s")
+                self.pause(name)
+            await trio.sleep(fault.seconds)
+            if name in self.paused and name not in self.nodes_with(Kind.FREEZE):
+                self.resume(name)
+                self._break_again(name)
+            await trio.sleep(fault.pause)
+
+    async def start_again(self, name: str) -> None:
+        """Start a node that was killed. Its other faults go on."""
+        await self.bring_up(name)
+        self.journal.count("fault restart")
+        crash = Fault(Kind.CRASH, (name,))
+        self.faults = [each for each in self.faults if each != crash]
+        self.faults.append(Fault(Kind.RESTARTED, (name,)))
+        self._break_again(name)
+
+    def _break_again(self, name: str) -> None:
+        """Restore the faults that a start or the end of a pause has undone."""
+        for fault in self.faults:
+            if name in fault.nodes:
+                self._break_node(fault, name)
+
     async def end_faults(self) -> None:
         self.journal.record("-", "all is healed")
         self.faults.clear()
         self.blocks.clear()
         self.apply_blocks()
         self.network.open_firewalls()
+        self.network.delays.clear()
         for pair in list(self.network.mtus):
             self.network.set_mtu(*pair, math.inf)
         for name in self.names:
@@ -119,4 +186,5 @@ class FaultyWorld(World):
             self.disks[name].release()
             self.disks[name].sync_seconds = 0.0
             self.services.links_down[name].set(False)
+            self.services.guards[name].services[0].start_seconds = START_SECONDS
             await self.bring_up(name)
