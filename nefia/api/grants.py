@@ -6,8 +6,17 @@ from typing import Annotated, Literal, Self, TypeAlias
 
 from msgspec import Meta, Struct
 
+from nefia.api.access import Rule
 from nefia.api.action import Change, Params, Read, ReadResult
-from nefia.api.tunnels import Client, ClientParams, GroupName, Owner, TunnelName, check_change
+from nefia.api.tunnels import (
+    Client,
+    ClientParams,
+    GroupName,
+    NameOrKey,
+    Owner,
+    TunnelName,
+    check_change,
+)
 from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, Duration, Name, NextCursor, PageLimit
 
 INVITATION_PATH, LOGIN_PATH = "/invite/", "/login/"
@@ -40,6 +49,14 @@ class Invitation(Struct, kw_only=True):
     """When the link stops working."""
     invited_by: str
     """Who has made it."""
+    person: str | None = None
+    """The id of the person whose device it is for."""
+    person_name: str | None = None
+    """That person's name."""
+    group_in_force: str | None = None
+    """The group that the peer would have now, be it its own or its person's."""
+    replaces: str | None = None
+    """If the link gives an existing peer a new key and file, that peer's present key."""
 
 
 class Invited(Struct):
@@ -55,6 +72,12 @@ class Invited(Struct):
     """The portal is running. Otherwise the link cannot be opened yet."""
     warnings: tuple[str, ...] = ()
     """Why the file that it leads to may not work as expected."""
+    excesses: tuple[str, ...] = ()
+    """A sentence for each way in which the peer gets more than its person's other devices."""
+    may_reach: tuple[Rule, ...] | None = None
+    """What the access rules would open to the peer now. Null if the tunnel has none."""
+    in_effect: bool = True
+    """If false, the key of a `lost` peer is revoked, but the hub has not applied that yet."""
 
 
 class NewInvitation(Params):
@@ -92,6 +115,31 @@ class TunnelInvite(NewInvitation, Change[Invited]):
     def check(self) -> Self:
         check_change(self.client, self.unset, expires=self.expires)
         return super().check()
+
+
+def check_valid(valid: Duration | None) -> None:
+    check_change(None, (), valid=valid)
+    if valid:
+        valid.at_most("valid", MAX_VALID_MS)
+
+
+class TunnelReissue(Change[Invited]):
+    """Make a link with which a peer's owner replaces its key and file in the portal. It ends when
+    the peer gets another key, another person or another link. A peer with routed networks, or one
+    that another tunnel has too, is a `conflict`. A retry makes another link."""
+
+    action = "tunnel_reissue"
+
+    name: NameOrKey
+    service: TunnelName = ""
+    valid: Duration | None = None
+    """How long the link works: a day by default, and 30 days at most."""
+    lost: bool = False
+    """Revoke the peer's key now. Otherwise it works until the link is used."""
+
+    def check(self) -> Self:
+        check_valid(self.valid)
+        return self
 
 
 class InvitationPage(ReadResult):
@@ -175,9 +223,7 @@ class SignInLink(Change[LoginLink]):
     """The link can also enrol a passkey. The portal's `url` must have a host name."""
 
     def check(self) -> Self:
-        check_change(None, (), valid=self.valid)
-        if self.valid:
-            self.valid.at_most("valid", MAX_VALID_MS)
+        check_valid(self.valid)
         return self
 
 

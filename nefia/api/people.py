@@ -9,9 +9,18 @@ from msgspec import Meta, Struct
 from nefia.api.access import Rule
 from nefia.api.action import Change, Params, Read, ReadResult
 from nefia.api.grants import MAX_PERSON_CHARACTERS, PersonName
-from nefia.api.portal import Changed, OnDevice, PortalRequest, Secret, SmallPageLimit, WithSecret
+from nefia.api.portal import (
+    Changed,
+    OnDevice,
+    PortalInvite,
+    PortalRequest,
+    Secret,
+    SmallPageLimit,
+    WithSecret,
+)
 from nefia.api.tunnels import OnPeer, check_change
 from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, Duration, NextCursor
+from nefia.base.errors import InvalidArgument
 
 MAX_LISTED_NAMES = 1_000
 LOST = "(lost)"
@@ -92,6 +101,9 @@ class PersonDetail(ReadResult, kw_only=True):
     """The request has changed something."""
     in_effect: bool = True
     """If false, the change is committed, but a hub is down or has not applied it yet."""
+    same_owner: tuple[str, ...] = ()
+    """The first 1000 peers that are not the person's, but whose `owner` is the person's name or the
+    owner of one of their devices, ignoring case. They do not end with the person."""
 
 
 class PersonPage(ReadResult):
@@ -203,6 +215,30 @@ class PortalAddPerson(WithSecret[PersonDetail]):
 
     name: PersonName
     """The person's name."""
+
+
+class PortalInvitePerson(PortalInvite, kw_only=True):
+    """Like `portal_invite`, and first add or change the person. The peer's `owner` is the person's
+    name. For administrators. Internal."""
+
+    action = "portal_invite_person"
+
+    new_person: ShortText = ""
+    """Instead of `person`, the subject of a guest who has no device yet."""
+    person_name: ShortText = ""
+    """That guest's name. By default the subject."""
+    person_group: str = ""
+    """The group of all of the person's devices."""
+    person_expires: Duration | None = None
+    """How long from now until all of the person's access ends."""
+    person_unset: tuple[Literal["group", "expires"], ...] = ()
+    """Settings of the person to delete."""
+
+    def check(self) -> Self:
+        if bool(self.person) == bool(self.new_person):
+            raise InvalidArgument('give either "person" or "new_person"')
+        check_change(None, self.person_unset, group=self.person_group, expires=self.person_expires)
+        return super().check()
 
 
 class PortalOnPerson(Who, PortalRequest[PersonDetail], kw_only=True):

@@ -24,6 +24,7 @@ from nefia.api.grants import (
     Revoked,
     SignIn,
     SignInPage,
+    check_valid,
 )
 from nefia.api.history import LastFailover
 from nefia.api.tunnels import GroupName, NameOrKey, Order, Owner, Peer, StateName, check_change
@@ -100,6 +101,8 @@ Reason: TypeAlias = Literal[
     "bound",
     "no_room",
     "person_exists",
+    "known_person",
+    "bad_device_group",
 ]
 
 _NAMED = "begins with a letter or digit, and has only letters, digits and ._@-"
@@ -135,6 +138,8 @@ REFUSALS: dict[Reason, tuple[type[errors.NefiaError], str]] = {
     "bound": (errors.Conflict, "The person's group applies to all their devices. Change that one."),
     "no_room": (errors.Conflict, "This person has as many devices as they may. Remove one first."),
     "person_exists": (errors.Conflict, "A person with a group has this name already."),
+    "known_person": (errors.Conflict, "A person has this name already. Invite from their page."),
+    "bad_device_group": (errors.InvalidArgument, f"A group's name is short, {_NAMED}."),
 }
 
 
@@ -193,6 +198,8 @@ class InvitationStatus(Struct):
     """While it is open, the name that the peer will have."""
     expires_at: str | None = None
     """While it is open, when the link stops working."""
+    replaces: bool = False
+    """While it is open, that it gives an existing peer a new key and file."""
 
 
 class PortalInvitation(WithSecret[InvitationStatus]):
@@ -203,8 +210,9 @@ class PortalInvitation(WithSecret[InvitationStatus]):
 
 
 class PortalUseInvitation(WithSecret[Handout]):
-    """Use an invitation, which adds its peer. A refusal leaves it open. A retry with the same key
-    gets the same answer. One with another key gets `not_found`, except as `retry_secret` says."""
+    """Use an invitation, which adds its peer or replaces its key. A refusal leaves it open. A retry
+    with the same key gets the same answer. One with another key gets `not_found`, except as
+    `retry_secret` says."""
 
     action = "portal_use_invitation"
 
@@ -569,6 +577,23 @@ class PortalInvite(NewInvitation, PortalRequest[Invited], kw_only=True):
     def check(self) -> Self:
         _check_secret(self.new_secret)
         return super().check()
+
+
+class PortalReissue(OnDevice[Invited]):
+    """Like `tunnel_reissue`. For administrators. Internal."""
+
+    action = "portal_reissue"
+
+    valid: Duration | None = None
+    """How long the link works."""
+    lost: bool = False
+    """Revoke the peer's key now."""
+    new_secret: NewSecret = ""
+
+    def check(self) -> Self:
+        _check_secret(self.new_secret)
+        check_valid(self.valid)
+        return self
 
 
 class PortalInvitations(WithSecret[InvitationPage]):

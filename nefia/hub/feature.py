@@ -14,11 +14,13 @@ from nefia.config.tunnel.references import tunnel_names
 from nefia.hub.access.enforcer import Enforcers
 from nefia.hub.access.member_ports import member_ports
 from nefia.hub.actions.acme import AcmeActions
+from nefia.hub.actions.assigning import Assigning
 from nefia.hub.actions.audit import Audit
 from nefia.hub.actions.connection_log import ConnectionLogActions
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.grants import GrantActions
 from nefia.hub.actions.help_desk import HelpDesk
+from nefia.hub.actions.inviting import Inviting
 from nefia.hub.actions.passkeys import PasskeyActions
 from nefia.hub.actions.peer_admin import PeerAdmin
 from nefia.hub.actions.peer_import import PeerImport
@@ -28,6 +30,7 @@ from nefia.hub.actions.portal import PortalActions
 from nefia.hub.actions.provider_change import ProviderChange
 from nefia.hub.actions.recheck_admin import RecheckAdmin
 from nefia.hub.actions.rechecks import Rechecks
+from nefia.hub.actions.reissuing import Reissuing
 from nefia.hub.actions.restore import RestoreActions
 from nefia.hub.actions.rule_admin import RuleAdmin
 from nefia.hub.gateway.keeper import Gateways
@@ -59,7 +62,10 @@ def owners(context: Context) -> list[object]:
         ConnectionLogActions(gate),
         RestoreActions(hubs),
         grants,
-        PersonAdmin(gate),
+        people := PersonAdmin(gate),
+        Inviting(gate, people),
+        Reissuing(gate),
+        Assigning(gate),
         PortalActions(gate, rechecks),
         rechecks,
         RecheckAdmin(gate, rechecks),

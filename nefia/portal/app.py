@@ -16,16 +16,19 @@ from nefia.admin.typed_client import TRANSIENT
 from nefia.api.grants import INVITATION_PATH, LOGIN_PATH
 from nefia.base.errors import InvalidArgument, NefiaError, NewerFormat, Overloaded
 from nefia.portal import (
+    assign_many,
     audit,
     connection_log,
     devices,
     downloads,
     grants,
+    invite,
     invite_many,
     links,
     passkeys,
     people,
     recheck_page,
+    reissue,
     words,
 )
 from nefia.portal.daemon import Daemon, over_socket
@@ -64,11 +67,13 @@ ROUTES = (
     ("/device/disable", signed(devices.disable), CHANGE),
     ("/device/enable", signed(devices.enable), CHANGE),
     ("/device/rotate", signed(devices.rotate), FORM),
+    ("/device/reissue", signed(reissue.reissue), FORM),
     ("/device/remove", signed(devices.remove), FORM),
     ("/device/rename", signed(devices.rename), FORM),
     ("/device/assign", signed(devices.assign), FORM),
     ("/people", signed(people.people), READ),
     ("/people/add", signed(people.add), FORM),
+    ("/people/assign", signed(assign_many.assign_many), FORM),
     ("/person", signed(people.person), FORM),
     ("/person/suspend", signed(people.suspend), CHANGE),
     ("/person/resume", signed(people.resume), CHANGE),
@@ -79,7 +84,8 @@ ROUTES = (
     ("/invitations/many", signed(invite_many.invite_many), FORM),
     ("/invitations", signed(grants.invitations), READ),
     ("/invitations/revoke", signed(grants.revoke), FORM),
-    ("/invitations/new", signed(grants.invite), FORM),
+    ("/invitations/new", signed(invite.invite), FORM),
+    ("/invitations/outdated", signed(reissue.outdated), FORM),
     ("/sign-ins", signed(grants.sign_ins), FORM),
     ("/passkey", passkeys.ceremony, CHANGE),
     ("/passkeys", signed(passkeys.passkeys), FORM),

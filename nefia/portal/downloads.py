@@ -6,8 +6,11 @@ a file, because a form has to come from the portal's origin.
 
 from __future__ import annotations
 
+import csv
+import io
 import re
 from base64 import b64decode, urlsafe_b64encode
+from collections.abc import Iterable
 
 from starlette.requests import Request
 from starlette.responses import Response
@@ -16,11 +19,21 @@ from nefia.base.errors import InvalidArgument
 from nefia.portal.site import Site
 
 _NAME = re.compile(r"[A-Za-z0-9_-]{1,15}\.(conf|csv)")
+_FORMULA = re.compile(r"""(?:^|(?<=[;,|\t\r\n]))(?=[\s"]*[=+@-])""")
+"""The places at which a spreadsheet may begin a cell that it runs as a formula. In many countries
+it splits a line at semicolons, and then ignores the quotes around a cell."""
 
 
 def offer(name: str, text: str) -> dict[str, str]:
     """Return the form's fields. In plain text, a browser would change the line endings."""
     return {"file_name": name, "content": urlsafe_b64encode(text.encode()).decode()}
+
+
+def offer_table(name: str, rows: Iterable[Iterable[str]]) -> dict[str, str]:
+    """Offer a CSV file. Excel needs the byte order mark."""
+    text = io.StringIO()
+    csv.writer(text).writerows([_FORMULA.sub("'", cell) for cell in row] for row in rows)
+    return offer(name, "\ufeff" + text.getvalue())
 
 
 async def download(site: Site, request: Request) -> Response:

@@ -1,13 +1,16 @@
-"""The pages on which administrators make and revoke invitations, and end sign-ins."""
+"""The pages on which administrators list and revoke invitations, and end sign-ins."""
 
 from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import TypeVar
 
 from starlette.responses import Response
 
 from nefia.api import portal as api
-from nefia.api.people import PortalPerson
+from nefia.api.grants import Invited
 from nefia.api.values import Duration
-from nefia.base.text import MAX_PEER_NAME_CHARACTERS
+from nefia.base.errors import NefiaError
 from nefia.portal import words
 from nefia.portal.site import SEED, SIGN_IN, token
 from nefia.portal.visit import PAGE_ROWS, Visit
@@ -15,53 +18,46 @@ from nefia.portal.visit import PAGE_ROWS, Visit
 VALID_DAYS = ("1", "3", "7", "30")
 ACCESS_DAYS = ("1", "7", "30", "90", "180", "365")
 
+T = TypeVar("T")
 
-def _days(visit: Visit, field: str, choices: tuple[str, ...]) -> Duration | None:
-    days = visit.form[field]
-    if days and days not in choices:
+
+def days(visit: Visit, field: str, choices: tuple[str, ...]) -> Duration | None:
+    """Return the duration that is chosen in a list of days. Raises Invalid."""
+    chosen = visit.form[field]
+    if chosen and chosen not in choices:
         raise words.Invalid(field, "Choose from the list.")
-    return Duration(f"{int(days) * 24}h") if days else None
+    return Duration(f"{int(chosen) * 24}h") if chosen else None
 
 
-def invitation(visit: Visit, name: str, owner: str, group: str) -> api.PortalInvite:
-    """Return the request with the form's durations. Raises Invalid."""
-    return api.PortalInvite(
-        name=name,
-        valid=_days(visit, "valid", VALID_DAYS),
-        expires=_days(visit, "lasts", ACCESS_DAYS),
-        owner=owner,
-        group=group,
-        person=visit.query("person"),
-        secret=visit.secret,
-        new_secret=token(visit.site.new_secret(visit.request, visit.form, name)),
-    )
+def link_secret(visit: Visit, device: str) -> str:
+    """Return the secret for a device's link. A repeated form gives the same. Raises Invalid."""
+    return token(visit.site.new_secret(visit.request, visit.form, device))
 
 
-async def invite(visit: Visit) -> Response:
-    person = None
-    if who := visit.query("person"):
-        person = (await visit.site.ask(PortalPerson(who, secret=visit.secret))).person
-    with words.mistakes() as wrong:
-        if visit.submitted:
-            name = visit.name(MAX_PEER_NAME_CHARACTERS)
-            request = invitation(visit, name, visit.owner(), visit.form["group"])
-            with_access = (await visit.site.ask(api.PortalGroups(visit.secret))).with_access
-            invited = await visit.site.ask(request)
-            group = invited.invitation.group or ""
-            if person:
-                group = person.group or group or person.claimed_group or ""
-            reaches_nothing = with_access is not None and group not in with_access
-            return visit.page("invited", invited=invited, reaches_nothing=reaches_nothing)
-    groups = await visit.groups()
-    return visit.seeded_page(
-        "invite",
-        wrong,
-        warnings=await visit.warnings(),
-        person=person,
-        groups=groups,
-        valid=VALID_DAYS,
-        lasts=ACCESS_DAYS,
-    )
+async def make_links(
+    visit: Visit, items: Iterable[T], request_for: Callable[[T], api.PortalRequest[Invited]]
+) -> tuple[dict[T, Invited], dict[T, str]]:
+    """Return the links, and why the other items have none. Raises Invalid.
+
+    A refusal concerns one item. After any other error, a retry makes the same links again.
+    """
+    links: dict[T, Invited] = {}
+    refused = {}
+    for each in items:
+        request = request_for(each)
+        try:
+            with words.mistakes() as wrong:
+                links[each] = await visit.site.ask(request)
+        except NefiaError as error:
+            if (reason := words.reason_of(error)) in ("no_such_peer", "not_allowed"):
+                refused[each] = words.refusal(reason)
+                continue
+            if links:
+                error.changed = "unknown"
+            raise
+        if wrong:
+            refused[each] = " ".join(wrong.values())
+    return links, refused
 
 
 async def invitations(visit: Visit) -> Response:

@@ -35,7 +35,7 @@ _INVISIBLE = re.compile("[\ufeff\u200b\u200e\u200f\u202a-\u202e]")
 @frozen
 class Guest:
     name: str
-    """That of the invitation, which the device and the person get too."""
+    """That of the device. It also identifies the person."""
     full_name: str
     email: str
     group: str
@@ -65,6 +65,8 @@ def _table(text: str) -> tuple[list[str], list[tuple[int, list[str]]], list[str]
             columns = [*map(_column, cells)]
             if {*columns} <= {"", "group"}:
                 continue
+            if len(cells) == 1 and separator != "\t":
+                break  # Below a single heading, a comma is part of a name.
             if any(columns.count(each) > 1 for each in HEADINGS):
                 raise _wrong(line, "has two headings that mean the same")
             ignored = [" ".join(above).strip() for _, above in rows[:at]]
@@ -89,7 +91,8 @@ def _rows(text: str, separator: str) -> Iterator[tuple[int, list[str]]]:
 
 
 def _column(heading: str) -> str:
-    word = re.sub(r"[\s_:*-]", "", heading.casefold())
+    """Google Workspace ends some headings with a remark, such as "[Required]"."""
+    word = re.sub(r"\[[^\[\]]*\]$|[\s_:*-]", "", heading.casefold())
     return next((column for column, words in HEADINGS.items() if word in words), "")
 
 

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import csv
-import io
+from functools import partial
 
 from attrs import evolve
 from starlette.responses import Response
 
+from nefia.api.people import PortalInvitePerson
 from nefia.api.portal import PortalGroups
-from nefia.base.errors import NefiaError
 from nefia.portal import downloads, grants, guest_list, words
 from nefia.portal.guest_list import Guest
 from nefia.portal.visit import Visit
@@ -21,6 +20,7 @@ async def invite_many(visit: Visit) -> Response:
         if step := visit.form["step"]:
             guests, ignored = guest_list.read(visit.form["list"])
             guests = [evolve(each, group=each.group or visit.form["group"]) for each in guests]
+            visit.expires()  # A wrong day is shown before the preview.
             if step == "invite":
                 return await _invite(visit, guests)
             return visit.seeded_page("guests", {}, guests=guests, ignored=ignored, known=known)
@@ -30,32 +30,29 @@ async def invite_many(visit: Visit) -> Response:
         warnings=await visit.warnings(),
         groups=known.groups,
         valid=grants.VALID_DAYS,
-        lasts=grants.ACCESS_DAYS,
         most=guest_list.MAX_GUESTS,
     )
 
 
 async def _invite(visit: Visit, guests: list[Guest]) -> Response:
-    """A refusal concerns one guest. After any other error, a retry makes the same links again."""
-    links, refused = {}, {}
-    for each in guests:
-        request = grants.invitation(visit, each.name, each.full_name or each.email, each.group)
-        try:
-            with words.mistakes() as wrong:
-                links[each] = await visit.site.ask(request)
-        except NefiaError as error:
-            if links:
-                error.changed = "unknown"
-            raise
-        if wrong:
-            refused[each] = " ".join(wrong.values())
+    links, refused = await grants.make_links(visit, guests, partial(_request, visit))
     rows = [(each.full_name, each.email, made.url) for each, made in links.items()]
-    file = downloads.offer("invitations.csv", _csv([("Name", "Email", "Link"), *rows]))
-    return visit.page("invited_many", links=links, refused=refused, file=file)
+    return visit.page(
+        "invited_many",
+        links=[(each.full_name or each.email, made) for each, made in links.items()],
+        refused=[f"{each.name} was not invited. {why}" for each, why in refused.items()],
+        file=downloads.offer_table("invitations.csv", [("Name", "Email", "Link"), *rows]),
+    )
 
 
-def _csv(rows: list[tuple[str, str, str]]) -> str:
-    """Excel needs the byte order mark, and would run a cell that begins like a formula."""
-    text, formula = io.StringIO(), ("=", "+", "-", "@")
-    csv.writer(text).writerows(["'" * it.startswith(formula) + it for it in row] for row in rows)
-    return "\ufeff" + text.getvalue()
+def _request(visit: Visit, guest: Guest) -> PortalInvitePerson:
+    return PortalInvitePerson(
+        name=guest.name,
+        valid=grants.days(visit, "valid", grants.VALID_DAYS),
+        new_person=guest.name,
+        person_name=guest.full_name or guest.email,
+        person_group=guest.group,
+        person_expires=visit.expires(),
+        secret=visit.secret,
+        new_secret=grants.link_secret(visit, guest.name),
+    )

@@ -46,6 +46,7 @@ async def person(visit: Visit) -> Response:
     return visit.page(
         "person",
         detail=detail,
+        is_me=visit.is_me(it),
         default=(await visit.site.ask(PortalAccess(visit.secret))).default,
         form=visit.editor(group=it.group, expires=(it.expires_at or "")[:10], device_limit=limit),
         groups=await visit.groups(),
@@ -81,7 +82,8 @@ async def resume(visit: Visit) -> Response:
 
 async def remove(visit: Visit) -> Response:
     if not visit.submitted:
-        return visit.page("remove_person", person=(await _detail(visit)).person)
+        detail = await _detail(visit)
+        return visit.page("remove_person", person=detail.person, detail=detail)
     detail = await visit.site.ask(api.PortalRemovePerson(_who(visit), secret=visit.secret))
     return _done(visit, detail, "is suspended, and has no devices left")
 

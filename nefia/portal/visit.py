@@ -12,6 +12,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from nefia.api import portal as api
+from nefia.api.people import Person
 from nefia.api.tunnels import MAX_OWNER_CHARACTERS
 from nefia.api.values import Duration
 from nefia.portal.site import SIGN_IN, Form, Site, is_secret
@@ -41,6 +42,11 @@ class Visit:
     @property
     def search(self) -> str:
         return self.query("search")[:MAX_SEARCH_CHARACTERS]
+
+    def is_me(self, person: Person) -> bool:
+        if self.me.person:
+            return person.id == self.me.person
+        return person.issuer is None and person.subject == self.me.name
 
     def done(self, to: str, notice: str, *, in_effect: bool) -> Response:
         if in_effect:

@@ -44,6 +44,7 @@ _OF_FIELDS = {
     "key_known": ("public_key", "This key is or was in use. Make a new one."),
     "bad_owner": ("owner", "Use one line of ordinary text."),
     "bad_group": ("group", f"Use up to 40 {_NAME_RULE}"),
+    "bad_device_group": ("device_group", f"Use up to 40 {_NAME_RULE}"),
 }
 _OF_FORMS = {
     "no_address": "The VPN has no free address left. Whoever runs it needs to make room.",
@@ -71,8 +72,8 @@ STANDINGS = {
     "expired": "Expired",
 }
 BARRED = {
-    "suspended": "An administrator has ended this person's access. No device connects, and no "
-    "sign-in or invitation works.",
+    "suspended": "An administrator has ended this person's access. None of their devices, "
+    "sign-ins or invitations works.",
     "refused": "The company account is no longer admitted. Access returns once it is.",
     "expired": "This person's last day has passed. A later day brings their access back.",
 }
@@ -129,6 +130,10 @@ def state(device: Device) -> tuple[str, str]:
 
 def reach(rules: tuple[access.Rule, ...] | None) -> str:
     return "everything" if rules is None else access.described(rules)
+
+
+def sentence(clause: str) -> str:
+    return clause if clause.endswith(".") else f"{clause}."
 
 
 def by_default(default: str) -> str:

@@ -86,3 +86,46 @@ def test_everybody_is_signed_out_only_on_request(tmp_path):
         assert run("portal", "sign-out", "").exit_code == EXIT_USAGE
         assert run("portal", "sign-out", "--all").exit_code == 0
     assert sent(fake) == {"who": "*"}
+
+
+def test_invite_warns_of_a_device_that_gets_more(tmp_path):
+    invited = {"url": URL, "invitation": INVITATION | {"person": "k3xq7m2a"}, "replaced": False}
+    invited |= {"portal_runs": True, "excesses": ["anna may reach more."]}
+    with FakeDaemon(tmp_path, tunnel_invite=invited):
+        result = run("tunnel", "invite", "anna")
+    assert "warning: anna may reach more." in result.stderr
+    assert "nefia person set k3xq7m2a" in result.stderr
+
+
+def test_reissue_says_what_becomes_of_the_old_key(tmp_path):
+    invited = {"url": URL, "invitation": INVITATION, "replaced": False, "portal_runs": True}
+    with FakeDaemon(tmp_path, tunnel_reissue=invited) as fake:
+        assert "works until then" in run("tunnel", "reissue", "anna").stderr
+        lost = run("tunnel", "reissue", "anna", "--lost")
+        for wrong in ((), ("anna", "--outdated"), ("--outdated", "--lost")):
+            assert run("tunnel", "reissue", *wrong).exit_code == EXIT_USAGE
+    assert [each.params.lost for each in fake.requests] == [False, True]
+    assert (lost.stdout, "is revoked" in lost.stderr) == (URL + "\n", True)
+
+
+def test_reissue_skips_the_outdated_devices_that_need_no_link(tmp_path):
+    def peer(name, state="active"):
+        known = {"name": name, "public_key": name, "allowed_ips": [], "state": state}
+        return known | {"source": "cluster", "has_preshared_key": False, "expires_at": None}
+
+    hub = {"service": "wg0", "public_key": None, "endpoint": None, "networks": []}
+    peers = [peer("anna"), peer("linked"), peer("off", "disabled")]
+    answers = {
+        "tunnel_list": {"peers": peers, "cursor": None, "hub": hub},
+        "tunnel_invitations": {
+            "invitations": [INVITATION | {"replaces": "linked"}],
+            "cursor": None,
+        },
+        "tunnel_reissue": {"url": URL, "invitation": INVITATION, "replaced": False},
+    }
+    answers["tunnel_reissue"]["portal_runs"] = True
+    with FakeDaemon(tmp_path, **answers):
+        result = run("tunnel", "reissue", "--outdated")
+        [made] = json.loads(run("tunnel", "reissue", "--outdated", "-o", "json").stdout)["invited"]
+    assert (result.stdout, made["url"]) == (f"anna {URL} -\n", URL)
+    assert "1 of 3 devices" in result.stderr

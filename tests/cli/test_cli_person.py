@@ -10,13 +10,19 @@ from tests.cli.fake_daemon import FakeDaemon, run
 PERSON = {"id": "k3xq7m2a", "name": "Bob", "subject": "7", "state": "suspended", "devices": 0}
 PERSON |= dict.fromkeys(("issuer", "group", "claimed_group", "expires_at", "device_limit"))
 DETAIL = {"person": PERSON, "devices": [], "sign_ins": 0, "invitations": []}
-DETAIL |= {"admitted": ["auditor"], "admitted_count": 3, "in_effect": False}
+DETAIL |= {
+    "admitted": ["auditor"],
+    "admitted_count": 3,
+    "in_effect": False,
+    "same_owner": ["tablet"],
+}
 
 
 def test_a_removal_names_what_it_leaves(tmp_path):
     with FakeDaemon(tmp_path, person_remove=DETAIL):
         result = run("person", "remove", "Bob")
     assert "do not end with them: auditor and 2 more." in result.stdout
+    assert "same owner, but do not end with them: tablet." in result.stdout
     assert "has not applied this yet" in result.stderr
     assert "never assigned to them stays" in result.stderr
 
@@ -40,3 +46,37 @@ def test_a_wrong_expiry_is_quoted_as_typed_beside_an_example_in_days(typed):
     result = run("person", "set", "Bob", "--expires", typed)
     assert result.exit_code == EXIT_USAGE
     assert f'"30d" or "12h", not "{typed}"' in result.stderr
+
+
+RIGHTS = {"person": None, "state": "active", "group": "sales"}
+ASSIGNED = {"device": "laptop", "person_id": "k3xq7m2a", "is_new_person": True, "changes": True}
+ASSIGNED |= {"before": RIGHTS, "after": RIGHTS | {"person": "Roe, Zoe", "group": "(lost)"}}
+
+
+@pytest.mark.parametrize(("options", "dry_runs"), [((), [True, False]), (("--dry-run",), [True])])
+def test_a_list_is_checked_before_it_is_assigned(tmp_path, options, dry_runs):
+    (file := tmp_path / "list.csv").write_text('Device,Person\nlaptop,"Roe, Zoe"\nspare,\n')
+    with FakeDaemon(tmp_path, person_assign_many={"results": [ASSIGNED]}) as fake:
+        result = run("person", "assign-many", str(file), *options)
+    assert [each.params.dry_run for each in fake.requests] == dry_runs
+    [asked] = fake.requests[0].params.assignments
+    assert (asked.device, asked.person) == ("laptop", "Roe, Zoe")
+    assert "sales -> (lost)" in result.stdout
+
+
+def test_a_list_with_a_problem_is_not_assigned(tmp_path):
+    (file := tmp_path / "list.csv").write_text("laptop,Zoe\ntypo,Zoe\n")
+    results = [ASSIGNED, {"device": "typo", "problem": "wg0 has no such peer"}]
+    with FakeDaemon(tmp_path, person_assign_many={"results": results}) as fake:
+        result = run("person", "assign-many", str(file))
+    assert result.exit_code
+    assert len(fake.requests) == 1
+    assert "typo: wg0 has no such peer" in result.stderr
+
+
+def test_the_unassigned_peers_are_printed_as_a_list(tmp_path):
+    waiting = {"suggestions": [{"device": "laptop", "person": "Roe, Zoe"}], "count": 3}
+    with FakeDaemon(tmp_path, person_unassigned=waiting):
+        result = run("person", "unassigned")
+    assert result.stdout == 'Device, Person\nlaptop, "Roe, Zoe"\n'
+    assert "2 more" in result.stderr

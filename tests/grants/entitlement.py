@@ -12,6 +12,7 @@ from itertools import count
 from math import inf
 from random import Random
 
+import pytest
 import trio
 from attrs import define, field
 
@@ -207,8 +208,13 @@ class Company:
             for key, each in self.devices.items()
             if self.is_active(each.owner) and self.now < each.end and key not in self.disabled
         }
-        reached = {key: to for key, (to, _) in access(self.office).items() if key != BRANCH}
+        admitted = {key: it for key, it in access(self.office).items() if key != BRANCH}
+        reached = {key: to for key, (to, _) in admitted.items()}
         assert reached == granted, (self.now, reached, self.devices, self.people)
+        for key, (_, end_ms) in admitted.items():
+            assert end_ms / 1000 == pytest.approx(self.devices[key].end, abs=STEP_SECONDS), (
+                self.devices[key]
+            )
         listed = (await self.office.tunnel("list", state="active", limit=1000))["peers"]
         shown = {it["public_key"]: it["group"] or "" for it in listed if it["public_key"] != BRANCH}
         assert shown == {key: self.group_of(self.devices[key]) for key in granted}

@@ -41,7 +41,12 @@ async def test_a_link_adds_its_peer_once_and_then_tells_only_whether_it_has_conn
     peer = await three.peer("anna")
     assert (peer["owner"], peer["group"], peer["public_key"]) == ("Anna", "guests", public_key)
     assert peer["expires_at"] == handout["expires_at"] is not None
-    assert await anna("invitation") == {"state": "used", "name": None, "expires_at": None}
+    assert await anna("invitation") == {
+        "state": "used",
+        "name": None,
+        "expires_at": None,
+        "replaces": False,
+    }
     three.connect(public_key)
     assert (await anna("invitation"))["state"] == "connected"
     with refused("used"):

@@ -64,7 +64,7 @@ PEOPLE_MUTANTS = (
         "return ()",
     ),
     _mutant("a guest is nobody", VISITORS, "identity=grant.holder", "identity=None"),
-    _mutant("one lifts one's own limits", ADMIN, "person.identity == grant.holder"),
+    _mutant("one lifts one's own limits", ADMIN, "person.identity == visit.grant.holder"),
     _mutant(
         "no match gets the default",
         CLAIMS,

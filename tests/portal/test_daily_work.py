@@ -196,7 +196,7 @@ async def test_a_pasted_list_is_previewed_and_invited_once_despite_a_lost_answer
     assert (await admin.press(preview, "Edit the list")).one("textarea").text == pasted
     assert not (await web.office.tunnel("invitations"))["invitations"]
 
-    web.loses.add("portal_invite")
+    web.loses.add("portal_invite_person")
     page = await admin.press(await admin.press(preview, "Create links"), "Try again")
     assert "printer was not invited. A device has this name" in page.text
     assert "earlier link" not in page.text
@@ -207,7 +207,7 @@ async def test_a_pasted_list_is_previewed_and_invited_once_despite_a_lost_answer
         guest = web.browser()
         await guest.press(await guest.open(row["Link"]), "Set up this device")
     assert (await web.office.peer("zoe@example.com"))["group"] == "sales"
-    assert (await web.office.peer("Tom-Roe"))["group"] == "guests"
+    assert (await web.office.ask("person_show", who="Tom Roe"))["person"]["group"] == "guests"
 
 
 async def test_a_download_is_an_uncached_attachment_that_the_daemon_never_sees(web):

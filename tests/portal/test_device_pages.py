@@ -220,14 +220,14 @@ async def test_peers_that_the_portal_may_not_change_say_why(web):
 
 async def test_inviting_and_revoking(web):
     admin = await web.admin()
-    form = await admin.follow(await admin.open("/"), "Invite")
+    form = await admin.open("/invitations/new?search=Gina")
     form = await admin.press(form, "Create link", name="guest", valid="31")
     assert "valid" in form.wrong
     typed = {"name": "guest", "group": "guests", "lasts": "7", "valid": "3"}
     link = (await admin.press(form, "Create link", **typed)).one(id="link").text
     assert (await admin.press(form, "Create link", **typed)).one(id="link").text == link
     [made] = (await web.office.tunnel("invitations"))["invitations"]
-    assert (made["group"], made["lifetime_ms"]) == ("guests", 7 * 24 * HOUR * 1000)
+    assert (made["group_in_force"], made["lifetime_ms"]) == ("guests", 7 * 24 * HOUR * 1000)
 
     question = await admin.follow(await admin.open("/invitations"), "Revoke guest")
     assert (await web.browser().open(link)).status == 200
@@ -241,7 +241,8 @@ async def test_the_pages_say_what_a_device_may_reach(web):
 
     async def warned(name: str, group: str) -> set[bool]:
         typed = {"name": name, "group": group}
-        invited = await admin.press(await admin.open("/invitations/new"), "Create link", **typed)
+        form = await admin.open(f"/invitations/new?new={name}")
+        invited = await admin.press(form, "Create link", **typed)
         assert re.fullmatch(".*/[0-9a-f]{32}", invited.one(id="link").text)
         added = await admin.press(await admin.open("/add"), "Add device", **typed)
         pages = invited, added, await admin.open(f"/device?name={name}")

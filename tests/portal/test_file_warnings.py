@@ -13,7 +13,7 @@ from tests.portal.web import *  # noqa: F403
 
 async def test_they_are_warned_before_a_file_is_handed_out(web):
     browser = await web.admin()
-    for path in ("/add", "/invitations/new"):
+    for path in ("/add", "/invitations/new?new=Gina"):
         text = (await browser.open(path)).text
         assert "cannot connect from outside" in text
         assert "no route beyond" in text

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import csv
 import io
+from base64 import urlsafe_b64decode
 from random import Random
 
 import pytest
+from attrs import evolve
 
+from nefia.portal.downloads import offer_table
 from nefia.portal.guest_list import MAX_GUESTS, SEPARATORS, Guest, read
 from nefia.portal.words import Invalid
 from nefia.state.tunnels import validation
@@ -27,6 +30,29 @@ ZOE = Guest("zoe@example.com", "Zoë Roe", "Zoe@example.com", "sales")
 )
 def test_a_header_says_what_each_column_is(text, ignored):
     assert read(text) == ([ZOE], ignored)
+
+
+def test_the_export_of_google_workspace_is_read():
+    headings = "First Name [Required],Last Name [Required],Email Address [Required]"
+    ignored = ["Password [Required]", "Status [READ ONLY]", "New Primary Email [UPLOAD ONLY]"]
+    text = f"{headings},{','.join(ignored)}\nZoë,Roe,Zoe@example.com,****,Active,\n"
+    assert read(text) == ([evolve(ZOE, group="")], ignored)
+
+
+@pytest.mark.parametrize("row", ["Roe, Zoe", '"Roe, Zoe"'])
+def test_below_a_single_heading_a_comma_is_part_of_the_name(row):
+    assert read(f"Name\r\n{row}\r\n") == ([Guest("Roe-Zoe", "Roe, Zoe", "", "")], [])
+
+
+def test_no_spreadsheet_finds_a_formula_in_the_links():
+    for random in map(Random, range(300)):
+        cells = ["".join(random.choices('x;,\t" =+-@', k=5)) for _ in range(3)]
+        text = urlsafe_b64decode(offer_table("a.csv", [cells])["content"]).decode("utf-8-sig")
+        for separator in ",;\t":
+            for quoting in (csv.QUOTE_MINIMAL, csv.QUOTE_NONE):
+                [split] = csv.reader([text], delimiter=separator, quoting=quoting)
+                assert not [it for it in split if it.lstrip('" \t').startswith((*"=+-@",))], text
+        assert [it.replace("'", "") for it in next(csv.reader([text]))] == cells
 
 
 def test_a_single_column_needs_no_header():

@@ -62,7 +62,8 @@ def invite_laptop(company: Company, link: str) -> str:
         page = await browser.open(link)
         assert "passkey" in page.text
         home = await browser.press(page, "Sign in without a passkey")
-        form = await browser.follow(home, "Invite")
+        chooser = await browser.follow(home, "Invite")
+        form = await browser.open(f"{chooser.url}?search=Anna")
         assert not form.all("p", **{"class": "notice warn"}), form.text
         return (await browser.press(form, "Create link", name="laptop")).one(id="link").text
 

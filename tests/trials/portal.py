@@ -134,8 +134,9 @@ def assert_nowhere(company: Company, secrets: Sequence[str], keys: Sequence[str]
 def invitation(company: Company, _: argparse.Namespace) -> None:
     admin, login = administrator(company)
     click(admin, "Invite", "link")
+    admin.get_by_label("Person").fill("Anna <b>Keller</b>")
+    click(admin, "Continue")
     admin.get_by_label("Device name").fill("anna-phone")
-    admin.get_by_label("Owner").fill("Anna <b>Keller</b>")
     click(admin, "Create link")
     link = admin.locator("#link").inner_text().strip()
     company.browser.person().goto(link)

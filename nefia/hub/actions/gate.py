@@ -28,7 +28,9 @@ NAME_BYTES_IN_HISTORY = 38
 
 INVITATIONS = GrantKind.INVITATION, GrantKind.USED_INVITATION
 
-Asked: TypeAlias = api.WithSecret[Any] | PortalPeople | PortalOnPerson | PortalSetPerson
+Asked: TypeAlias = (
+    api.WithSecret[Any] | PortalPeople | PortalOnPerson | PortalSetPerson | api.PortalInvite
+)
 """A request with a secret. A struct can take its fields from only one base."""
 
 

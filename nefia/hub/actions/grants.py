@@ -15,6 +15,7 @@ from nefia.api import grants as api
 from nefia.api.history import InvitationChanged, SignInLinkChanged, SignInsEnded
 from nefia.api.portal import refusal
 from nefia.api.tunnels import Client
+from nefia.api.values import Duration
 from nefia.base.caller import describe_caller
 from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError, TooLarge
 from nefia.base.text import format_instant, ip_of
@@ -23,6 +24,7 @@ from nefia.config.tunnel.client_file import ClientFile, require_reachable
 from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.hub.hubs import Hubs, hub_of
 from nefia.hub.peers import claims, peer_settings
+from nefia.hub.people import comparison
 from nefia.hub.people.roster import find_person
 from nefia.state.commands import AddGrant, Command, RevokeGrants
 from nefia.state.limits import DAY_MS
@@ -137,12 +139,25 @@ class GrantActions:
         portal = self.configured()
         return portal.tunnel if portal else ""
 
+    def served(self, service: str) -> str:
+        """Return the portal's tunnel, which `service` has to be unless it is empty."""
+        _, served = self.portal()
+        if service not in ("", served):
+            hint = "use nefia tunnel add or nefia tunnel rotate"
+            raise Conflict(f"the portal serves {served}, and no other tunnel", hint=hint)
+        return served
+
     async def invite(self, request: api.TunnelInvite, secret: str, by: str = "") -> api.Invited:
         await self._node.replica.read()
-        portal, service = self.portal()
-        if request.service not in ("", service):
-            hint = "add the peer with nefia tunnel add"
-            raise Conflict(f"the portal serves {service}, and no other tunnel", hint=hint)
+        grant, warnings = await self.prepare_invitation(request, secret)
+        grant = await self._with_invitee(grant, request.person)
+        return await self.store_invitation(grant, secret, request.valid, by, warnings)
+
+    async def prepare_invitation(
+        self, request: api.TunnelInvite, secret: str
+    ) -> tuple[Grant, tuple[str, ...]]:
+        """Check all but the person. Return the invitation, and the warnings about its file."""
+        service = self.served(request.service)
         self._hubs.require_level()
         tunnel, directory = await self._hubs.find(service)
         lifetime_ms = peer_settings.duration_ms("expires", request.expires)
@@ -164,18 +179,34 @@ class GrantActions:
             )
 
         warnings, grant = await self._hubs.in_thread(prepare)
-        grant = replace(grant, invited_by=describe_caller(self._node.node_id))
-        grant = await self._with_people(grant, request.person, by)
-        opened = self._node.machine.tunnels.grants.invitations(service, self._hubs.now())
-        before = [each.hash for each in opened if each.name == grant.name]
-        grant = await self.add(grant, request.valid.ms if request.valid else INVITATION_MS, by)
+        return replace(grant, invited_by=describe_caller(self._node.node_id)), warnings
+
+    async def store_invitation(
+        self, grant: Grant, secret: str, valid: Duration | None, by: str, warnings: tuple[str, ...]
+    ) -> api.Invited:
+        portal, service = self.portal()
+        tunnels = self._node.machine.tunnels
+        if self._hubs.has_people and (sponsor := tunnels.grants.table.records.get(by)):
+            grant = replace(grant, sponsor=sponsor.holder)
+        opened = tunnels.grants.invitations(service, self._hubs.now())
+        before = [each.hash for each in opened if _displaces(grant, each)]
+        grant = await self.add(grant, valid.ms if valid else INVITATION_MS, by)
         if grant.hash not in before:  # A retry adds no event.
             await self._hubs.record(InvitationChanged(service, grant.name, "made"))
-        url = portal.url + api.INVITATION_PATH + secret
-        replaced = before not in ([], [grant.hash])
-        return api.Invited(url, self._invitation(grant), replaced, self._runs(portal), warnings)
+        shown = self._invitation(grant)
+        access = tunnels.access.table.records.get(service)
+        excesses = () if grant.replaces else comparison.excesses(grant, tunnels, self._hubs.now())
+        return api.Invited(
+            url=portal.url + api.INVITATION_PATH + secret,
+            invitation=shown,
+            replaced=before not in ([], [grant.hash]),
+            portal_runs=self._runs(portal),
+            warnings=warnings,
+            excesses=tuple(excesses),
+            may_reach=access.shown_for(shown.group_in_force or "") if access else None,
+        )
 
-    async def _with_people(self, invitation: Grant, who: str, by: str) -> Grant:
+    async def _with_invitee(self, invitation: Grant, who: str) -> Grant:
         if who:
             self._hubs.require_people()
             invitation = replace(invitation, invitee=(await find_person(self._hubs, who)).identity)
@@ -188,8 +219,7 @@ class GrantActions:
                 reason="person_exists",
             )
         peer_settings.require_unbound(person, invitation.group)
-        sponsor = tunnels.grants.table.records.get(by) if self._hubs.has_people else None
-        return replace(invitation, sponsor=sponsor.holder) if sponsor else invitation
+        return invitation
 
     async def add(self, grant: Grant, valid_ms: int, by: str = "") -> Grant:
         """Store a grant, and return it with its times."""
@@ -245,6 +275,15 @@ class GrantActions:
         )
 
     def _invitation(self, grant: Grant) -> api.Invitation:
+        tunnels = self._node.machine.tunnels
+        person = tunnels.person(grant.holder)
+        has_person = grant.invitee is not None or not grant.replaces
+        group = comparison.group_of(grant, person)
+        if grant.replaces:
+            place = grant.service, grant.replaces
+            peer = tunnels.table.records.get(place)
+            profile = tunnels.profiles.of(*place)
+            group = rule.terms(peer, profile, tunnels.people.records, now=0).group if peer else ""
         return api.Invitation(
             name=grant.name,
             owner=grant.owner or None,
@@ -253,17 +292,25 @@ class GrantActions:
             lifetime_ms=0 if grant.never_expires else grant.lifetime_ms or None,
             expires_at=self.instant(grant.expires_ms),
             invited_by=grant.invited_by,
+            person=person.id if has_person else None,
+            person_name=person.name or person.subject if has_person else None,
+            group_in_force=group or None,
+            replaces=grant.replaces or None,
         )
 
     def instant(self, cluster_ms: int) -> str:
         return format_instant(cluster_ms + self._node.wall_offset_ms())
 
 
+def _displaces(new: Grant, old: Grant) -> bool:
+    return new.name == old.name or (bool(new.replaces) and new.replaces == old.replaces)
+
+
 def _for_operator(error: NefiaError, name: str) -> NefiaError:
     """Reword a refusal that was written for the portal's visitors."""
     match error.details.get("reason"):
         case "name_taken":
-            hint = f"choose another name, or give it a new key with nefia tunnel rotate {name}"
+            hint = f"choose another name, or give it a new key with nefia tunnel reissue {name}"
             return Conflict(f"there is a peer {name} already", hint=hint)
         case "full":
             hint = "revoke some with nefia tunnel uninvite"

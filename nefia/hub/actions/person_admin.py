@@ -14,7 +14,7 @@ from nefia.api.tunnels import PeerResult
 from nefia.base.errors import InvalidConfiguration
 from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.hub.actions.gate import Gate
-from nefia.hub.actions.visit import check_settings
+from nefia.hub.actions.visit import Visit, check_settings
 from nefia.hub.peers.peer_settings import SOURCES_LEVEL, duration_ms, require_in_cluster
 from nefia.hub.people.roster import Roster, find_person
 from nefia.state.commands import AssignDevice, ChangePerson
@@ -50,7 +50,7 @@ class PersonAdmin:
                 hint = "leave out the subject, or add openid to the portal"
                 raise InvalidConfiguration("the portal has no provider", hint=hint)
             identity = Identity(openid.issuer, request.subject)
-        return await self._change(ChangePerson(identity, name), "added", request.request_id)
+        return await self.change(ChangePerson(identity, name), "added", request.request_id)
 
     @performs(api.PersonSet)
     async def person_set(self, request: api.PersonSet) -> api.PersonDetail:
@@ -88,7 +88,7 @@ class PersonAdmin:
         async with self._gate.visit(request, admin=True) as visit:
             name = composed(request.name)
             command = ChangePerson(Identity.local(name), name, by=visit.grant.hash)
-            return _within(visit.grant.service, await self._change(command, "added"))
+            return _within(visit.grant.service, await self.change(command, "added"))
 
     @performs(api.PortalSetPerson)
     async def portal_set_person(self, request: api.PortalSetPerson) -> api.PersonDetail:
@@ -111,39 +111,41 @@ class PersonAdmin:
     async def portal_assign(self, request: api.PortalAssign) -> Changed:
         async with self._gate.visit(request, admin=True) as visit:
             peer = await visit.find(request.name)
-            if reason := visit.lock_of(peer):
-                raise refusal(reason)
-            if peer.identity == visit.grant.holder:
-                raise refusal("not_allowed")
+            visit.require_assignable(peer)
             asked = api.PersonAssign(peer.public_key, visit.grant.service, who=request.who)
             return visit.changed(await self._assign(asked, visit.grant.hash))
 
     async def _for_operator(self, asked: api.Who, verb: Verb, request_id: str) -> api.PersonDetail:
         await self._node.replica.read()
         person = await find_person(self._hubs, asked.who)
-        return await self._change(_command(person, asked, verb), verb, request_id)
+        return await self.change(_command(person, asked, verb), verb, request_id)
 
     async def _for_visitor(
         self, asked: api.PortalOnPerson | api.PortalSetPerson, verb: Verb
     ) -> api.PersonDetail:
         async with self._gate.visit(asked, admin=True) as visit:
             person, grant = await find_person(self._hubs, asked.who), visit.grant
-            if person.identity == grant.holder:
-                raise refusal("not_allowed")  # Nobody lifts their own limits.
             # A suspension opens nothing and destroys nothing, so it may reach locked peers too.
-            for peer in self._people.devices(person.identity) if verb != "suspended" else ():
-                if peer.service != grant.service:
-                    raise refusal("shared")
-                if reason := visit.lock_of(visit.directory.of_record(peer)):
-                    raise refusal(reason)
+            if verb != "suspended" or person.identity == grant.holder:
+                self.require_changeable(visit, person)
             command = replace(_command(person, asked, verb), by=grant.hash)
-            return _within(grant.service, await self._change(command, verb))
+            return _within(grant.service, await self.change(command, verb))
+
+    def require_changeable(self, visit: Visit, person: Person) -> None:
+        """Refuse a change that an administrator must not make in the portal."""
+        if person.identity == visit.grant.holder:
+            raise refusal("not_allowed")  # Nobody lifts their own limits.
+        for peer in self._people.devices(person.identity):
+            if peer.service != visit.grant.service:
+                raise refusal("shared")
+            if reason := visit.lock_of(visit.directory.of_record(peer)):
+                raise refusal(reason)
 
     @property
     def _people(self) -> People:
         return People(self._node.machine.tunnels)
 
-    async def _change(
+    async def change(
         self, command: ChangePerson, verb: Verb, request_id: str = ""
     ) -> api.PersonDetail:
         def stored() -> tuple[Person, list[TunnelPeer]]:
@@ -189,6 +191,7 @@ class PersonAdmin:
         devices = [self._device(each, roster) for each in self._people.devices(who)]
         grants = self._people.grants(who, roster.now)
         admitted = await self._hubs.in_thread(lambda: roster.admitted_by(who))
+        same_owner = await self._hubs.in_thread(lambda: roster.with_same_owner(person))
         return api.PersonDetail(
             person=roster.shown(person, len(devices)),
             devices=devices,
@@ -196,6 +199,7 @@ class PersonAdmin:
             invitations=sorted(each.name for each in grants if each.kind is GrantKind.INVITATION),
             admitted=admitted[: api.MAX_LISTED_NAMES],
             admitted_count=len(admitted),
+            same_owner=tuple(same_owner[: api.MAX_LISTED_NAMES]),
         )
 
     def _device(self, peer: TunnelPeer, roster: Roster) -> api.PersonDevice:

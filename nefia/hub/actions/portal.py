@@ -40,7 +40,8 @@ class PortalActions:
     async def portal_invitation(self, request: api.PortalInvitation) -> api.InvitationStatus:
         grant, _ = await self._gate.holder(request.secret, *INVITATIONS)
         if grant.kind is GrantKind.INVITATION:
-            return api.InvitationStatus("open", grant.name, self._grants.instant(grant.expires_ms))
+            expires_at = self._grants.instant(grant.expires_ms)
+            return api.InvitationStatus("open", grant.name, expires_at, bool(grant.replaces))
         key = await self._invited_key(grant)
         heard = self._hubs.heard(self._hubs.tunnel(grant.service), grant.name, key)
         return api.InvitationStatus("connected" if heard.latest_handshake else "used")
@@ -58,6 +59,8 @@ class PortalActions:
     @performs(api.PortalUseInvitation)
     async def portal_use_invitation(self, request: api.PortalUseInvitation) -> api.Handout:
         async with self._gate.visit(request, *INVITATIONS) as visit:
+            if visit.grant.replaces:
+                return await visit.replace_file(request.public_key, request.retry_secret)
             asked = with_lifetime(_invited(visit.grant, request.public_key), visit)
             return await visit.add(asked, request.retry_secret)
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 import hmac
 from base64 import b64decode, b64encode
 from collections.abc import Callable
-from typing import Literal
 
 from attrs import frozen
 from msgspec.structs import replace
@@ -24,7 +23,7 @@ from nefia.hub.actions.grants import GrantActions, is_admin
 from nefia.hub.actions.peer_admin import PeerAdmin
 from nefia.hub.actions.receipts import Receipts
 from nefia.hub.hubs import Hubs, hub_of, is_connected
-from nefia.hub.peers import peer_settings
+from nefia.hub.peers import locks, peer_settings
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.hub.service import Tunnel
@@ -87,23 +86,14 @@ class Visit:
             raise refusal("no_such_peer")
         return peer
 
-    def lock_of(self, peer: Peer | KnownPeer) -> Literal["routed", "shared"] | None:
-        """Return why the portal must leave a peer alone, whoever asks."""
-        key, directory = peer.public_key, self.directory
-        record = directory.registry.peers.get((directory.service, key))
-        in_file = directory.file.by_key.get(key)
-        networks = {*peer.allowed_ips, *(record.allowed_ips if record else ())}
-        networks.update([str(ip.network) for ip in in_file.allowed_ips] if in_file else ())
-        if not all(map(self._is_tunnel_address, networks)):
-            return "routed"
-        # Disabling or removing a key keeps it out of all tunnels.
-        elsewhere = self.rules.tunnels.tunnels_with(key)
-        is_shared = any(o.service in elsewhere or key in o.file.by_key for o in self.others)
-        return "shared" if is_shared else None
+    def lock_of(self, peer: Peer | KnownPeer) -> locks.Lock | None:
+        return locks.lock_of(peer, self.directory, self.others)
 
-    def _is_tunnel_address(self, network: str) -> bool:
-        own = self.directory.file.networks
-        return validation.is_host(network) and any(validation.overlap(network, n) for n in own)
+    def require_assignable(self, peer: KnownPeer) -> None:
+        if reason := self.lock_of(peer):
+            raise refusal(reason)
+        if peer.identity == self.grant.holder:
+            raise refusal("not_allowed")  # Nobody takes a device out of their own limits.
 
     def device(self, peer: Peer | KnownPeer) -> Device:
         shown = self.hubs.view(self.tunnel, peer) if isinstance(peer, KnownPeer) else peer
@@ -174,6 +164,19 @@ class Visit:
             replace(asked, service=self.directory.service)
         )
         return _handout(added.peer, file(added.peer, ""), in_effect=added.in_effect)
+
+    async def replace_file(self, key: str, retry_secret: str) -> Handout:
+        """Use a link for a new file, which gives its peer this key."""
+        link = self.grant
+        if first := self.rules.added_before(link, link.name, key, is_own=False):
+            return await self._again(self.directory.of_record(first))
+        receipts = Receipts(link, link.name, retry_secret) if retry_secret else None
+        if link.kind is GrantKind.INVITATION:
+            peer = await self.find(link.replaces)
+            return await self._rotate(peer, key, receipts.first(key) if receipts else None)
+        if receipts and (replaced := await self._replace_lost(receipts, key)):
+            return replaced
+        raise refusal("used")
 
     async def _replace_lost(self, receipts: Receipts, key: str) -> Handout | None:
         """Give `key` to the peer that this browser has just added, if that has never connected."""

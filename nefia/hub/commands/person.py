@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
-from typing import Any, get_args
+from typing import Any, TextIO, get_args
 
 import click
 
 from nefia.admin.client import Answer
+from nefia.api import assignments
 from nefia.api import people as api
 from nefia.api.access import described
+from nefia.base.errors import Conflict, InvalidArgument
 from nefia.cli.completion import peer_names
 from nefia.cli.framework import Group, NefiaCommand, Setup, pass_setup
-from nefia.cli.options import changing, reading_state
-from nefia.cli.output import line, note, show, show_data, show_records
+from nefia.cli.options import changing, reading_state, timeout_option
+from nefia.cli.output import line, note, show, show_data, show_records, write_data
 from nefia.cli.paging import all_pages
 from nefia.hub.commands.person_move import move
 from nefia.hub.commands.tunnel.options import NEVER, period_option, service_option
-from nefia.hub.commands.tunnel.requests import NOT_IN_EFFECT, note_obstacles
+from nefia.hub.commands.tunnel.requests import NOT_IN_EFFECT, note_obstacles, send
+
+MAX_LIST_CHARACTERS = 1 << 20
 
 _who = click.argument("who")
 _device = click.argument("device", shell_complete=peer_names)
@@ -113,7 +117,7 @@ def resume(setup: Setup, who: str) -> None:
 def remove(setup: Setup, who: str) -> None:
     """Suspend a person, and revoke the keys of all their devices permanently.
 
-    The peers that they have admitted for others are listed, and stay.
+    The peers that they have admitted for others, or that have the same owner, are listed and stay.
     """
     _report(setup.answer(api.PersonRemove(who)))
     note("Their keys are revoked. A peer that was never assigned to them stays, whatever its name.")
@@ -132,6 +136,76 @@ def assign(setup: Setup, who: str, device: str, service: str) -> None:
     answer = setup.answer(api.PersonAssign(device, service, who=who))
     show(answer, f"{answer.result.peer.name} belongs to {who}.")
     note_obstacles(answer.result)
+
+
+@person.command(cls=NefiaCommand)
+@service_option
+@reading_state
+@pass_setup
+def unassigned(setup: Setup, service: str) -> None:
+    """Print the peers that need a person, each with its owner, as a list for assign-many.
+
+    These belong to nobody, or to a guest who is named after the device.
+    """
+    from nefia.config.tunnel import assignment_list
+
+    answer = setup.answer(assignments.PersonUnassigned(service))
+    if not show_data(answer):
+        write_data(assignment_list.write(answer.result.suggestions), end="")
+        if more := answer.result.count - len(answer.result.suggestions):
+            note(f"There are {more} more. Assign these, and run the command again.")
+
+
+@person.command("assign-many", cls=NefiaCommand)
+@click.argument("file", type=click.File(encoding="utf-8"))
+@service_option
+@click.option("--dry-run", is_flag=True, help="Only show what would change.")
+@timeout_option
+@pass_setup
+def assign_many(setup: Setup, file: TextIO, service: str, dry_run: bool) -> None:
+    """Give up to 200 peers to people, and add the people who are missing.
+
+    Each line of FILE has a device and a person, with a comma, a semicolon or a tab between them.
+    A line without a person is skipped. If any other cannot be assigned, nothing changes.
+    """
+    from nefia.config.tunnel import assignment_list
+
+    try:
+        text = file.read(MAX_LIST_CHARACTERS + 1)
+    except UnicodeDecodeError:
+        raise InvalidArgument("the list is not in UTF-8", hint="save it as CSV UTF-8") from None
+    if len(text) > MAX_LIST_CHARACTERS:
+        raise InvalidArgument("this file is too large to be a list of devices")
+    listed = assignment_list.read(text)
+    answer = setup.answer(assignments.PersonAssignMany(listed, service, dry_run=True))
+    wrong = [each for each in answer.result.results if each.problem]
+    if not wrong and not dry_run:
+        answer = send(setup, assignments.PersonAssignMany(listed, service))
+    if not show_data(answer):
+        rows = (_row_of(each) for each in answer.result.results if not each.problem)
+        show_records("DEVICE PERSON ID FROM STATE GROUP", "ISSUER", rows)
+    for each in wrong:
+        note(f"{each.device}: {each.problem}")
+    if wrong:
+        raise Conflict(f"{len(wrong)} of the devices cannot be assigned", changed=False)
+    if not answer.result.changed:
+        note("Nothing was changed.")
+    if not answer.result.in_effect:
+        note(NOT_IN_EFFECT)
+
+
+def _row_of(result: assignments.AssignmentResult) -> tuple[tuple[str | None, ...], tuple[Any]]:
+    before = result.before
+    after = result.after
+    assert before is not None
+    assert after is not None
+
+    def change(old: str | None, new: str | None) -> str | None:
+        return new if old == new else f"{old or 'none'} -> {new or 'none'}"
+
+    who = "new" if result.is_new_person else result.person_id
+    rights = change(before.state, after.state), change(before.group, after.group)
+    return (result.device, after.person, who, before.person, *rights), (result.issuer,)
 
 
 @person.command(cls=NefiaCommand)
@@ -169,6 +243,9 @@ def _report(answer: Answer[api.PersonDetail]) -> None:
             more = detail.admitted_count - len(detail.admitted)
             names = ", ".join(detail.admitted) + f" and {more} more" * bool(more)
             line(f"They have admitted these peers, which do not end with them: {names}.")
+        if detail.same_owner:
+            names = ", ".join(detail.same_owner)
+            line(f"These peers have the same owner, but do not end with them: {names}.")
     if not detail.in_effect:
         note(NOT_IN_EFFECT)
 

@@ -76,6 +76,22 @@ class Roster:
             raise Conflict(f"{len(found)} people are called {who}", hint=hint, reason="namesakes")
         return found[0]
 
+    @cached_property
+    def _by_identity(self) -> dict[Identity, Person]:
+        return {each.identity: each for each in self.everybody}
+
+    def named(self, who: Identity) -> Person:
+        """Return a person with a name to show, even if they have no record."""
+        known = self._by_identity.get(who)
+        return known or replace(rule.person_of(who, self.records), name=who.subject)
+
+    def alike(self, name: str) -> list[Person]:
+        """Return the people whose name or subject is this one, ignoring case."""
+        folded = name.casefold()
+        return [
+            it for it in self.everybody if folded in (it.name.casefold(), it.subject.casefold())
+        ]
+
     def page(self, asked: api.PersonFilter) -> api.PersonPage:
         text = composed(asked.search).casefold()
         found = [
@@ -86,9 +102,24 @@ class Roster:
             and any(text in it.casefold() for it in (each.name, each.subject, each.id))
         ]
         page = sorted(found, key=_cursor)[: asked.limit]
-        counts = Counter(profile.identity for _, profile in self._live())
+        counts = self.device_counts()
         shown = [self.shown(each, counts[each.identity]) for each in page]
         return api.PersonPage(shown, _cursor(page[-1]) if len(found) > len(page) else None)
+
+    def device_counts(self) -> Counter[Identity | None]:
+        return Counter(profile.identity for _, profile in self._live())
+
+    def with_same_owner(self, person: Person) -> list[str]:
+        """Return the peers that a label gives to this person, and that are not theirs."""
+        who = person.identity
+        # Removed devices count, since the list matters most after a removal.
+        labels = {each.owner for each in self.profiles.values() if each.identity == who}
+        labels.add(person.name)
+        if who.is_local:
+            labels.add(who.subject)
+        folded = {each.casefold() for each in labels if each}
+        others = (pair for pair in self._live() if pair[1].identity != who)
+        return sorted(peer.name for peer, profile in others if profile.owner.casefold() in folded)
 
     def admitted_by(self, who: Identity) -> list[str]:
         return sorted(

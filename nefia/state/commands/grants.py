@@ -81,7 +81,10 @@ class AddPeerByGrant(Command, frozen=True, tag=92):
 
 
 class ChangePeerByGrant(Command, frozen=True, tag=93):
-    """Change a peer for the holder of a sign-in, if what the leader has checked still holds."""
+    """Change a peer for the holder of a sign-in, if what the leader has checked still holds.
+
+    It also uses up an invitation that `replaces` a key. There are none below feature level 6.
+    """
 
     action = "change_peer_by_grant"
     level = 4

@@ -80,6 +80,8 @@ class AssignDevice(Command, frozen=True, tag=102):
     by: str = ""
     copies_nothing: Annotated[bool, Since(6)] = False
     """The device does not keep a group that it had from its former person."""
+    is_same_human: Annotated[bool, Since(6)] = False
+    """The former person was only a name for the new one, and so has not kept a copy of the key."""
 
     def check(self) -> None:
         not_empty("service", self.service)

@@ -17,6 +17,9 @@ from nefia.state.records.tunnels import ClientSettings, Identity
 from nefia.state.tunnels import validation as tunnel_validation
 from nefia.state.validation import between
 
+PERSON_ANSWER_BYTES = 1_536
+"""What an invitation's person, the group in force and a replaced key may add to an answer."""
+
 
 class GrantKind(StrEnum):
     INVITATION = "invitation"
@@ -60,6 +63,9 @@ class Grant(TunnelRecord, frozen=True):
     """The holder of this link may enrol a passkey."""
     passkey: Annotated[str, Since(5)] = ""
     """The id of the passkey that has made this sign-in."""
+    replaces: Annotated[str, Since(6)] = ""
+    """The key of the peer to which this invitation gives a new key, instead of adding a peer.
+    `invitee` is then that peer's person, if it has one."""
 
     def check(self) -> None:
         validation.printable("passkey", self.passkey)
@@ -71,8 +77,8 @@ class Grant(TunnelRecord, frozen=True):
             between(label, getattr(self, label), 0, limits.MAX_TIME_MS)
         for identity in filter(None, (self.identity, self.invitee, self.sponsor)):
             identity.check()
-        if self.public_key:
-            tunnel_validation.check_public_key(self.public_key)
+        for key in filter(None, (self.public_key, self.replaces)):
+            tunnel_validation.check_public_key(key)
         validation.printable("invited_by", self.invited_by)
         tunnel_validation.check_owner_and_group(self.owner, self.group)
         self.client.check()
@@ -91,7 +97,8 @@ class Grant(TunnelRecord, frozen=True):
         """Those with whom it ends. A receipt has none: it counts only beside another grant."""
         if self.kind is GrantKind.USED_INVITATION and not self.public_key:
             return ()
-        return (self.holder, self.sponsor) if self.sponsor else (self.holder,)
+        holder = self.invitee if self.replaces else self.holder
+        return tuple(filter(None, (holder, self.sponsor)))
 
     @property
     def person(self) -> str | None:
@@ -99,6 +106,5 @@ class Grant(TunnelRecord, frozen=True):
 
     @property
     def answer_bytes(self) -> int:
-        return size_in_answer(
-            self.name, self.invited_by, self.owner, self.group, *self.client.texts
-        )
+        texts = self.name, self.invited_by, self.owner, self.group, *self.client.texts
+        return size_in_answer(*texts) + PERSON_ANSWER_BYTES

@@ -44,7 +44,8 @@ def _pools(grant: Grant) -> list[tuple[Hashable, int]]:
     """
     kind = grant.kind
     if kind is GrantKind.INVITATION:
-        return [((kind, grant.service, grant.name), 1), (kind, MAX_INVITATIONS)]
+        of_key = [(("replaces", grant.service, grant.replaces), 1)] if grant.replaces else []
+        return [((kind, grant.service, grant.name), 1), *of_key, (kind, MAX_INVITATIONS)]
     if kind is GrantKind.USED_INVITATION:
         return [(kind, MAX_INVITATIONS)]
     if grant.identity:
@@ -98,8 +99,8 @@ class Grants:
         if command.by and by is None:
             return Denial("bad_link")
         if is_invitation:
-            namesakes, everyone = (self._pools.get(pool, ()) for pool, _ in _pools(grant))
-            if not namesakes and len(everyone) >= MAX_INVITATIONS:
+            *displaced, everyone = (self._pools.get(pool, ()) for pool, _ in _pools(grant))
+            if not any(displaced) and len(everyone) >= MAX_INVITATIONS:
                 return Denial("full")
         elif by:
             self.remove(by.hash)
@@ -116,6 +117,11 @@ class Grants:
             if len(hashes := self._pools.get(pool, ())) >= most:
                 self.remove(min((self.table.records[h].created_ms, h) for h in hashes)[1])
         self.put(grant)
+
+    def end_replacement(self, service: str, public_key: str) -> None:
+        """Delete the open invitation that would replace this key, if there is one."""
+        for hashed in tuple(self._pools.get(("replaces", service, public_key), ())):
+            self.remove(hashed)
 
     def revoke(self, command: RevokeGrants, now: int) -> Outcome:
         if command.by and self.get(command.by, now, GrantKind.SIGN_IN) is None:

@@ -297,6 +297,7 @@ class Tunnels:
             self.profiles.put(replace(self.profiles.of(service, old_key), public_key=key))
         self.profiles.retire(service, old_key, now)
         self.connection_log.pass_on(service, old_key, key)
+        self.grants.end_replacement(service, old_key)
         self._put(TunnelPeer(service, old.name, old_key, (), is_removed=True))
         self._put(peer)
         return TunnelOutcome(peer, changed=True)
@@ -323,6 +324,7 @@ class Tunnels:
             return Refusal(error.code, error.message)
         if command.level >= 4 and peer != former:
             self.profiles.retire(peer.service, peer.public_key, now)
+        self.grants.end_replacement(peer.service, peer.public_key)
         self._put(peer)
         return TunnelOutcome(peer, peer != former)
 

@@ -67,14 +67,23 @@ class People:
         return len(self.devices(identity)) < limit
 
     def add_grant(self, command: AddGrant, now: int) -> Outcome:
+        if command.grant.replaces and not self.has_device_of(command.grant):
+            return Denial("no_such_peer")
         if rule.counts(command.grant, self.tunnels.people.records, now):
             return self.tunnels.grants.add(command, now)
         return Denial("suspended")
 
+    def has_device_of(self, link: Grant) -> bool:
+        """Tell whether the peer that a link replaces still has that key and that person."""
+        place = link.service, link.replaces
+        peer = self.tunnels.table.records.get(place)  # Only the tunnel's file may have it.
+        is_removed = peer is not None and peer.is_removed
+        return not is_removed and self.tunnels.profiles.of(*place).identity == link.invitee
+
     def change(self, command: ChangePerson, now: int) -> Outcome:
         if command.by and not self.tunnels.grants.get(command.by, now, GrantKind.SIGN_IN):
             return Denial("signed_out")
-        if refusal := self._store(_changed(self.tunnels.person(command.identity), command, now)):
+        if refusal := self._store(changed(self.tunnels.person(command.identity), command, now)):
             return refusal
         if command.is_suspended:
             self._end_grants(command.identity, now)
@@ -122,8 +131,11 @@ class People:
             return Denial("no_room")
         hand_over = handed_over if command.copies_nothing else handed_over_with_copy
         new = hand_over(peer, old, identity, tunnels.people.records)
-        admitted_by = old.admitted_by or old.identity or (by.holder if by else None)
+        admitted_by = old.admitted_by
+        if not command.is_same_human:
+            admitted_by = admitted_by or old.identity or (by.holder if by else None)
         tunnels.profiles.put(replace(new, admitted_by=admitted_by))
+        tunnels.grants.end_replacement(peer.service, peer.public_key)
         return TimeOutcome()
 
 
@@ -134,7 +146,7 @@ def vouched(old: Person, command: VouchForPerson) -> Person:
     return replace(admitted, claimed_group=command.group, is_unmapped=command.is_unmapped)
 
 
-def _changed(old: Person, command: ChangePerson, now: int) -> Person:
+def changed(old: Person, command: ChangePerson, now: int) -> Person:
     expires_ms = now + command.lifetime_ms if command.lifetime_ms else old.expires_ms
     limit = old.device_limit if command.device_limit is None else command.device_limit
     return replace(

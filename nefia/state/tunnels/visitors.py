@@ -84,7 +84,7 @@ class Visitors:
         tunnels, addition, limit = self.tunnels, command.addition, command.device_limit
         kinds = GrantKind.INVITATION, GrantKind.USED_INVITATION, GrantKind.SIGN_IN
         grant, key = tunnels.grants.get(command.by, now, *kinds), addition.public_key
-        if grant is None or grant.service != addition.service:
+        if grant is None or grant.service != addition.service or grant.replaces:
             return Denial("signed_out")
         if peer := self.added_before(grant, addition.name, key, is_own=bool(limit)):
             return TunnelOutcome(peer, changed=False)
@@ -108,13 +108,44 @@ class Visitors:
         elif command.names_people:
             tunnels.profiles.put(_admitted(profile, grant))
         if is_invited:
-            end_ms = now + USED_INVITATION_MS
-            used = Grant(grant.hash, GrantKind.USED_INVITATION, grant.service, grant.name)
-            used = replace(used, invitee=grant.invitee, sponsor=grant.sponsor)
-            tunnels.grants.replace(replace(used, created_ms=now, expires_ms=end_ms, public_key=key))
+            self._use_up(grant, key, now)
         return outcome
 
+    def _use_up(self, invitation: Grant, key: str, now: int) -> None:
+        used = Grant(
+            *(invitation.hash, GrantKind.USED_INVITATION, invitation.service, invitation.name),
+            created_ms=now,
+            expires_ms=now + USED_INVITATION_MS,
+            public_key=key,
+            invitee=invitation.invitee,
+            sponsor=invitation.sponsor,
+            replaces=invitation.replaces,
+        )
+        self.tunnels.grants.replace(used)
+
+    def _replace_key(self, link: Grant, command: ChangePeerByGrant, now: int) -> Outcome:
+        """Use up a link for a new file. It allows nothing but a new key for its one peer."""
+        change = command.change
+        if not isinstance(change, RotateTunnelKey):
+            return Denial("not_allowed")
+        if (change.service, change.old_key) != (link.service, link.replaces):
+            return Denial("not_allowed")
+        if not People(self.tunnels).has_device_of(link):
+            return Denial("bad_link")
+        if reason := self._objection(link, command, now):
+            return Denial(reason)
+        outcome = self.tunnels.rotate(change, now)
+        if isinstance(outcome, TunnelOutcome):
+            self._use_up(link, change.public_key, now)
+            if link.sponsor:  # They have seen the link, and may have used it themselves.
+                profile = self.tunnels.profiles.of(change.service, change.public_key)
+                self.tunnels.profiles.put(replace(profile, admitted_by=link.sponsor))
+        return _explained(outcome, "name_taken")
+
     def change(self, command: ChangePeerByGrant, now: int) -> Outcome:
+        link = self.tunnels.grants.get(command.by, now, GrantKind.INVITATION)
+        if link and link.replaces:
+            return self._replace_key(link, command, now)
         grant, change = self.tunnels.grants.get(command.by, now, GrantKind.SIGN_IN), command.change
         if grant is None:
             return Denial("signed_out")

@@ -6,7 +6,17 @@ import click
 
 from nefia.cli.framework import Group
 from nefia.hub.commands import tunnel_init
-from nefia.hub.commands.tunnel import access, add, gateway, importing, invite, log, peers, settings
+from nefia.hub.commands.tunnel import (
+    access,
+    add,
+    gateway,
+    importing,
+    invite,
+    log,
+    peers,
+    reissue,
+    settings,
+)
 
 COMMANDS = (
     access.access,
@@ -23,6 +33,7 @@ COMMANDS = (
     peers.list_peers,
     peers.remove,
     peers.rename,
+    reissue.reissue,
     settings.defaults,
     settings.set_peer,
     settings.show_peer,

@@ -43,6 +43,11 @@ def invite(setup: Setup, /, unset: tuple[str, ...], **asked: Any) -> None:
     invited = answer.result
     for warning in invited.warnings:
         note(f"warning: {warning}")
+    for excess in invited.excesses:
+        note(f"warning: {excess}")
+    if invited.excesses:
+        who = invited.invitation.person
+        note(f"To bind all of this person's devices, run nefia person set {who}.")
     show(answer, invited.url)
     until = invited.invitation.expires_at
     note(f"Until {until}, whoever opens this link first can add {invited.invitation.name}.")
@@ -61,10 +66,13 @@ def invitations(setup: Setup, service: str) -> None:
     answer = all_pages(setup, api.TunnelInvitations(service, MAX_PAGE_RECORDS))
     if not show_data(answer):
         rows = (
-            ((each.name, each.owner, each.group, each.expires_at, each.invited_by), ())
+            (
+                (each.name, each.owner, each.group, each.expires_at, each.invited_by),
+                (each.person_name, each.replaces),
+            )
             for each in answer.result.invitations
         )
-        show_records("NAME OWNER GROUP EXPIRES-AT INVITED-BY", "", rows)
+        show_records("NAME OWNER GROUP EXPIRES-AT INVITED-BY", "PERSON REPLACES", rows)
 
 
 @click.command(cls=NefiaCommand)

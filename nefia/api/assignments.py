@@ -1,0 +1,124 @@
+"""The actions that give many peers to people at once."""
+
+from __future__ import annotations
+
+from typing import Annotated, TypeAlias
+
+from msgspec import Meta, Struct
+
+from nefia.api.action import Change, Params, Read, ReadResult
+from nefia.api.grants import PersonName
+from nefia.api.portal import WithSecret
+from nefia.api.tunnels import NameOrKey, TunnelName
+
+MAX_ASSIGNMENTS = 200
+
+
+class Assignment(Params):
+    """A peer, and the person who is to have it."""
+
+    device: NameOrKey
+    person: PersonName
+    """As in `person_show`. A name that nobody has adds a person without a provider."""
+
+
+AssignmentList: TypeAlias = Annotated[
+    tuple[Assignment, ...],
+    Meta(min_length=1, max_length=MAX_ASSIGNMENTS, description="The peers and their people."),
+]
+
+
+class Rights(Struct):
+    """What is in force for a peer."""
+
+    person: str | None
+    """The name of its person."""
+    state: str
+    """`active`, `disabled` or `expired`."""
+    group: str | None
+    """Its group, or `(lost)` if it reaches nothing until it gets one."""
+
+
+class AssignmentResult(Struct, kw_only=True):
+    """What one assignment does."""
+
+    device: str
+    """The peer's name, or what was given if there is no such peer."""
+    problem: str | None = None
+    """Why it cannot be made. The other fields are then unset."""
+    person_id: str | None = None
+    """The id of the person who gets the peer."""
+    issuer: str | None = None
+    """That person's provider."""
+    is_new_person: bool = False
+    """That person is added."""
+    changes: bool = False
+    """The peer does not belong to that person yet."""
+    before: Rights | None = None
+    """The peer before."""
+    after: Rights | None = None
+    """The peer afterwards."""
+
+
+class Assigned(Struct):
+    """The result of many assignments."""
+
+    results: list[AssignmentResult]
+    """One for each assignment, in the same order."""
+    changed: bool = False
+    """The request has changed something."""
+    in_effect: bool = True
+    """If false, the change is committed, but a hub is down or has not applied it yet."""
+
+
+class PersonAssignMany(Change[Assigned]):
+    """Give peers to people, and add the people who are missing. If one assignment has a `problem`,
+    none is made. A request that was interrupted can be repeated."""
+
+    action = "person_assign_many"
+
+    assignments: AssignmentList
+    service: TunnelName = ""
+    dry_run: bool = False
+    """Change nothing, and answer also if there are problems."""
+
+
+class Suggestion(Struct):
+    """A peer that belongs to nobody, or to a guest who is named after it."""
+
+    device: str
+    """The peer's name."""
+    person: str
+    """Its `owner`, in the spelling of an existing person if there is one. It may be empty."""
+
+
+class Suggestions(ReadResult):
+    suggestions: list[Suggestion]
+    """The first 200, those with an owner first."""
+    count: int
+    """The number of all of them."""
+
+
+class PersonUnassigned(Read[Suggestions]):
+    """List the peers that still need a person."""
+
+    action = "person_unassigned"
+
+    service: TunnelName = ""
+
+
+class PortalAssignMany(WithSecret[Assigned]):
+    """Like `person_assign_many`. For administrators. Internal."""
+
+    action = "portal_assign_many"
+
+    assignments: AssignmentList
+    dry_run: bool = False
+    """Change nothing, and answer also if there are problems."""
+
+
+class PortalUnassigned(WithSecret[Suggestions]):
+    """Like `person_unassigned`, without `locked` peers. For administrators. Internal."""
+
+    action = "portal_unassigned"
+    reads_only = True

@@ -1,0 +1,65 @@
+"""Reads and writes a list of devices with their people, as a spreadsheet has it."""
+
+from __future__ import annotations
+
+import csv
+import re
+from collections.abc import Iterable
+
+from nefia.api.assignments import MAX_ASSIGNMENTS, Assignment, Suggestion
+from nefia.api.grants import MAX_PERSON_CHARACTERS
+from nefia.base.errors import InvalidArgument
+
+HEADER = "Device, Person"
+_ROW = re.compile(r"([^\t;,]*)(?:([\t;,])(.*))?")
+"""A device's name or key has none of the separators, so the first one ends it."""
+
+
+def read(text: str) -> tuple[Assignment, ...]:
+    """Return the rows that name a person. Raises InvalidArgument."""
+    found: list[Assignment] = []
+    for number, line in enumerate(text.removeprefix("\ufeff").splitlines(), 1):
+        device, person = _cells(number, line)
+        is_header = not found and f"{device}, {person}".casefold() == HEADER.casefold()
+        if person and not is_header:
+            found.append(Assignment(device, person))
+    if not 0 < len(found) <= MAX_ASSIGNMENTS:
+        raise InvalidArgument(
+            f"A list gives 1 to {MAX_ASSIGNMENTS} devices to people. This one gives {len(found)}."
+        )
+    return tuple(found)
+
+
+def _cells(number: int, line: str) -> tuple[str, str]:
+    if not line.strip():
+        return "", ""
+    row = _ROW.fullmatch(line)
+    if row is None or row[2] is None:
+        raise _wrong(number, "needs a device and a person, with a comma between them")
+    if len(line) > 4 * MAX_PERSON_CHARACTERS:
+        raise _wrong(number, "is too long")
+    try:
+        [cells] = csv.reader([row[3].strip()], delimiter=row[2], strict=True)
+    except csv.Error:
+        raise _wrong(number, "has a misplaced quote") from None
+    if any(each.strip() for each in cells[1:]):
+        raise _wrong(number, 'has more than two cells. Put a name like "Surname, Name" in quotes')
+    device = row[1].strip().strip('"')
+    person = " ".join("".join(cells).split())
+    if person and not device:
+        raise _wrong(number, "has no device")
+    if not (device + person).isprintable() or max(len(device), len(person)) > MAX_PERSON_CHARACTERS:
+        raise _wrong(number, "has a hidden character, or a name that is too long")
+    return device, person
+
+
+def _wrong(number: int, what: str) -> InvalidArgument:
+    return InvalidArgument(f"Line {number} {what}.")
+
+
+def write(suggestions: Iterable[Suggestion]) -> str:
+    return "".join([f"{HEADER}\n", *(f"{it.device}, {_cell(it.person)}\n" for it in suggestions)])
+
+
+def _cell(text: str) -> str:
+    return '"' + text.replace('"', '""') + '"' if {*text} & {*',"'} else text

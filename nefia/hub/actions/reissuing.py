@@ -1,0 +1,120 @@
+"""The actions that make a link with which a device's owner replaces its key and its file."""
+
+from __future__ import annotations
+
+import secrets
+from base64 import b64encode
+
+from nefia.admin.actions.action import performs
+from nefia.api import grants as api
+from nefia.api.portal import PortalReissue, refusal
+from nefia.api.tunnels import TunnelRotate
+from nefia.base.caller import describe_caller
+from nefia.base.errors import Conflict, NefiaError
+from nefia.config.tunnel.client_file import ClientFile, require_reachable
+from nefia.hub.actions.gate import Gate
+from nefia.hub.actions.grants import hash_of, new_secret
+from nefia.hub.actions.peer_admin import PeerAdmin
+from nefia.hub.hubs import hub_of
+from nefia.hub.peers import locks, peer_settings
+from nefia.hub.peers.known_peer import KnownPeer
+from nefia.state.records import Grant, GrantKind
+from nefia.state.tunnels import rule
+from nefia.state.tunnels.grants import MAX_INVITATIONS
+
+KEY_BYTES = 32
+_LOCKS = {"routed": "networks are routed to it", "shared": "another tunnel has it too"}
+
+
+class Reissuing:
+    def __init__(self, gate: Gate) -> None:
+        self._gate = gate
+        self._hubs = gate.hubs
+        self._grants = gate.grants
+
+    @performs(api.TunnelReissue)
+    async def tunnel_reissue(self, request: api.TunnelReissue) -> api.Invited:
+        hubs = self._hubs
+        await hubs.node.replica.read()
+        tunnel, directory = await hubs.find(self._grants.served(request.service))
+        peer = await hubs.in_thread(lambda: directory.require(request.name))
+        others = await hubs.other_directories(tunnel, strict=True)
+        if lock := locks.lock_of(peer, directory, others):
+            raise Conflict(
+                f"the portal makes no file for {peer.name}, since {_LOCKS[lock]}",
+                hint=f"run nefia tunnel rotate {peer.name}",
+                reason=lock,
+            )
+        changer = PeerAdmin(hubs, hubs.context.commit)
+        return await self._reissue(request, peer, changer, new_secret(), by="")
+
+    @performs(PortalReissue)
+    async def portal_reissue(self, request: PortalReissue) -> api.Invited:
+        async with self._gate.visit(request, admin=True) as visit:
+            peer = await visit.find(request.name)
+            secret = request.new_secret or new_secret()
+            return await self._reissue(request, peer, visit.changer(peer), secret, visit.grant.hash)
+
+    async def _reissue(
+        self,
+        request: api.TunnelReissue | PortalReissue,
+        peer: KnownPeer,
+        changer: PeerAdmin,
+        secret: str,
+        by: str,
+    ) -> api.Invited:
+        hubs = self._hubs
+        service = self._grants.served("")
+        self._require_possible(peer, service)
+        tunnel, directory = await hubs.find(service)
+        hub = await hubs.in_thread(lambda: hub_of(tunnel, directory, peer_settings.LEVEL))
+        require_reachable(hub)
+        warnings = tuple(ClientFile.of(hub, peer.client).warnings())
+        is_retry = hash_of(secret) in hubs.node.machine.tunnels.grants.table.records
+        key = peer.public_key
+        in_effect = True
+        if request.lost and not is_retry:
+            key = _key_of_nobody()
+            preshared_key = _key_of_nobody() if peer.has_preshared_key else ""
+            rotation = TunnelRotate(
+                peer.public_key, service, public_key=key, preshared_key=preshared_key
+            )
+            in_effect = (await changer.rotate(rotation)).in_effect
+        elif request.lost:
+            in_effect = await tunnel.sync_peers()
+        link = Grant(
+            *(hash_of(secret), GrantKind.INVITATION, service, peer.name),
+            invited_by=describe_caller(hubs.node.node_id),
+            owner=peer.owner,
+            invitee=peer.identity,
+            replaces=key,
+        )
+        try:
+            invited = await self._grants.store_invitation(link, secret, request.valid, by, warnings)
+        except NefiaError as error:
+            if key == peer.public_key:
+                raise
+            # The old key is revoked. A copy, since other clients may have the same error.
+            raise NefiaError.from_json(error.to_json() | {"changed": "unknown"}) from None
+        invited.in_effect = in_effect
+        return invited
+
+    def _require_possible(self, peer: KnownPeer, service: str) -> None:
+        """Refuse a link that the state would deny, before a lost device's key is revoked."""
+        if self._hubs.node.replica.feature_level < peer_settings.SOURCES_LEVEL:
+            meanwhile = "use nefia tunnel rotate"
+            raise peer_settings.needs_newer_members("store a link for a new file", meanwhile)
+        tunnels = self._hubs.node.machine.tunnels
+        now = self._hubs.now()
+        if peer.identity and rule.standing(tunnels.person(peer.identity), now) != "active":
+            raise refusal("suspended")
+        names = {each.name for each in tunnels.grants.invitations(service, now)}
+        if len(names - {peer.name}) >= MAX_INVITATIONS:
+            raise refusal("full")
+
+
+def _key_of_nobody() -> str:
+    """Return a random key. As a public key, it keeps a peer's place until the link is used."""
+    key = bytearray(secrets.token_bytes(KEY_BYTES))
+    key[-1] &= 127  # A public key has 255 bits (RFC 7748).
+    return b64encode(key).decode()

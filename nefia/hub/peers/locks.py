@@ -1,0 +1,35 @@
+"""Decides which peers the portal must leave alone, whoever asks."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Literal, TypeAlias
+
+from nefia.api.tunnels import Peer
+from nefia.hub.peers.known_peer import KnownPeer
+from nefia.hub.peers.peer_directory import PeerDirectory
+from nefia.state.tunnels import validation
+
+Lock: TypeAlias = Literal["routed", "shared"]
+
+
+def lock_of(
+    peer: Peer | KnownPeer, directory: PeerDirectory, others: Iterable[PeerDirectory]
+) -> Lock | None:
+    """`others` are the directories of the other tunnels."""
+    key = peer.public_key
+    records = directory.registry.peers
+    record = records.get((directory.service, key))
+    in_file = directory.file.by_key.get(key)
+    networks = {*peer.allowed_ips, *(record.allowed_ips if record else ())}
+    networks.update([str(ip.network) for ip in in_file.allowed_ips] if in_file else ())
+    if not all(_is_tunnel_address(each, directory) for each in networks):
+        return "routed"
+    # Disabling or removing a key keeps it out of all tunnels.
+    is_shared = any((it.service, key) in records or key in it.file.by_key for it in others)
+    return "shared" if is_shared else None
+
+
+def _is_tunnel_address(network: str, directory: PeerDirectory) -> bool:
+    own = directory.file.networks
+    return validation.is_host(network) and any(validation.overlap(network, it) for it in own)

@@ -1,0 +1,146 @@
+"""Works out what a list of assignments would do, and which peers still need a person.
+
+Call it in a thread, since it goes through all peers and people.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable
+
+from attrs import define, field, frozen
+from msgspec.structs import replace
+
+from nefia.api import assignments as api
+from nefia.api.portal import refusal
+from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NotFound, Permission
+from nefia.config.tunnel.peer_names import composed
+from nefia.hub.peers.known_peer import FILE, KnownPeer
+from nefia.hub.peers.peer_directory import PeerDirectory
+from nefia.hub.peers.peer_settings import require_in_cluster
+from nefia.hub.people.roster import Roster
+from nefia.state.records import Identity, PeerProfile, PeerState, Person
+from nefia.state.tunnels import group_sources, rule, validation
+
+
+@frozen
+class Step:
+    result: api.AssignmentResult
+    public_key: str = ""
+    person: Person | None = None
+    is_same_human: bool = False
+    """A guest who is named after the device hands it to the person whom its owner label names."""
+
+
+@define
+class Planner:
+    directory: PeerDirectory
+    roster: Roster
+    require_allowed: Callable[[KnownPeer], None]
+    """Raises a refusal for a peer that the asker may not give away."""
+    _keys: set[str] = field(init=False, factory=set)
+    _added: dict[str, Person] = field(init=False, factory=dict)
+    """The people whom earlier rows add, by their names without case."""
+    _counts: Counter[Identity | None] = field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._counts = self.roster.device_counts()
+
+    def plan(self, assignments: Iterable[api.Assignment]) -> list[Step]:
+        steps = []
+        for each in assignments:
+            try:
+                steps.append(self._step(each))
+            except (Conflict, InvalidArgument, NotFound, Permission) as error:
+                steps.append(Step(api.AssignmentResult(device=each.device, problem=_text(error))))
+        return steps
+
+    def _step(self, asked: api.Assignment) -> Step:
+        peer = require_in_cluster(self.directory, asked.device)
+        if peer.public_key in self._keys:
+            raise Conflict("it is in the list twice")
+        self._keys.add(peer.public_key)
+        person, is_new = self._person(asked.person)
+        changes = peer.identity != person.identity
+        if changes:
+            self.require_allowed(peer)
+            if self._counts[person.identity] >= rule.device_limit(person, validation.MAX_DEVICES):
+                raise refusal("no_room")
+            self._counts[person.identity] += 1
+            self._counts[peer.identity] -= 1
+        former = self.roster.named(peer.identity).name if peer.identity else None
+        before = api.Rights(former, peer.state.value, peer.group or None)
+        result = api.AssignmentResult(
+            device=peer.name,
+            person_id=person.id,
+            issuer=None if person.identity.is_local else person.issuer,
+            is_new_person=is_new,
+            changes=changes,
+            before=before,
+            after=self._after(peer, person) if changes else before,
+        )
+        is_owner = peer.owner.casefold() == person.name.casefold()
+        is_same_human = is_owner and peer.identity == Identity.local(peer.name)
+        return Step(result, peer.public_key, person, is_same_human)
+
+    def _person(self, who: str) -> tuple[Person, bool]:
+        """Return a person, and whether they have to be added."""
+        try:
+            return self.roster.find(who), False
+        except NotFound:
+            name = composed(who)
+        validation.check_person(name)
+        person = replace(rule.person_of(Identity.local(name), {}), name=name)
+        similar = [*self.roster.alike(name), self._added.setdefault(name.casefold(), person)]
+        if similar[0] != person:
+            raise Conflict(
+                f"{name} differs from the person {similar[0].name} only in case",
+                hint="use one spelling",
+            )
+        return person, True
+
+    def _after(self, peer: KnownPeer, person: Person) -> api.Rights:
+        registry = self.directory.registry
+        place = self.directory.service, peer.public_key
+        record = registry.peers[place]
+        profile = registry.profiles.get(place) or PeerProfile(*place)
+        profile = group_sources.handed_over(record, profile, person.identity, registry.people)
+        terms = rule.terms(record, profile, registry.people, self.roster.now)
+        state = PeerState.DISABLED if peer.public_key in registry.disabled else terms.state
+        return api.Rights(person.name, state.value, terms.group or None)
+
+
+def _text(error: NefiaError) -> str:
+    # The refusals with a reason are whole sentences, and their hints are for the command line.
+    if error.message.endswith("."):
+        return error.message
+    return "; ".join(filter(None, (error.message, error.hint)))
+
+
+def suggest(peers: Iterable[KnownPeer], roster: Roster) -> api.Suggestions:
+    """Pair each peer that needs a person with its owner label. It is for somebody to check."""
+    spellings: defaultdict[str, set[str]] = defaultdict(set)
+    for person in roster.everybody:
+        spellings[person.name.casefold()].add(person.name)
+    found = []
+    for peer in peers:
+        if _needs_person(peer, roster):
+            known = spellings[peer.owner.casefold()]
+            if not known:
+                known.add(peer.owner)
+            found.append(api.Suggestion(peer.name, min(known) if len(known) == 1 else peer.owner))
+    found.sort(key=lambda each: (not each.person, each.person.casefold(), each.device))
+    return api.Suggestions(found[: api.MAX_ASSIGNMENTS], len(found))
+
+
+def _needs_person(peer: KnownPeer, roster: Roster) -> bool:
+    if peer.source == FILE or peer.state is PeerState.REMOVED:
+        return False
+    if peer.identity is None:
+        return True
+    if peer.identity != Identity.local(peer.name):
+        return False
+    # An invitation without a person has named a guest after the device.
+    guest = roster.named(peer.identity)
+    has_other_owner = peer.owner.casefold() not in ("", guest.name.casefold())
+    return has_other_owner and rule.standing(guest, roster.now) == "active"

@@ -1,0 +1,77 @@
+"""Compares what an invitation gives with what its person's other devices have.
+
+A group or an expiry that was given to one device binds no later one, which is easy to forget.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from attrs import frozen
+
+from nefia.api.access import ANY, Rule, described
+from nefia.base.text import listed
+from nefia.state.records import Grant, GrantKind, Person, TunnelAccess, TunnelPeer
+from nefia.state.tunnels import rule
+from nefia.state.tunnels.peers import Tunnels
+from nefia.state.tunnels.people import People
+
+
+@frozen
+class _Device:
+    name: str
+    group: str
+    has_own_expiry: bool
+
+
+def group_of(invitation: Grant, person: Person) -> str:
+    """Return the group that an invited device would have now."""
+    return person.group or invitation.group or person.claimed_group or ""
+
+
+def excesses(invitation: Grant, tunnels: Tunnels, now: int) -> Iterator[str]:
+    """Yield a sentence for each way in which the new device gets more than all the others."""
+    person = tunnels.person(invitation.holder)
+    new = _invited(invitation, person)
+    others = _others(invitation, person, tunnels, now)
+    if not others:
+        return
+    names = listed(sorted(each.name for each in others))
+    access = tunnels.access.table.records.get(invitation.service)
+    if access and not any(_covers(access, each.group, new.group) for each in others):
+        reach = described(access.shown_for(new.group))
+        yield f"{new.name} may reach more than the person's other devices ({names}): {reach}."
+    has_expiry = new.has_own_expiry or person.expires_ms
+    if not has_expiry and all(each.has_own_expiry for each in others):
+        yield f"The expiry of the person's other devices ({names}) does not bind {new.name}."
+
+
+def _others(invitation: Grant, person: Person, tunnels: Tunnels, now: int) -> list[_Device]:
+    """Return the person's devices in this tunnel, and those to which they are invited."""
+
+    def device(peer: TunnelPeer) -> _Device:
+        profile = tunnels.profiles.of(peer.service, peer.public_key)
+        group = rule.terms(peer, profile, tunnels.people.records, now).group
+        return _Device(peer.name, group, profile.is_expiry_fixed and bool(peer.expires_ms))
+
+    people = People(tunnels)
+    peers = [it for it in people.devices(person.identity) if it.service == invitation.service]
+    invited = [
+        _invited(each, person)
+        for each in people.grants(person.identity, now)
+        if each.kind is GrantKind.INVITATION
+        and each.holder == person.identity
+        and each.name != invitation.name
+        and not each.replaces
+    ]
+    return [*map(device, peers), *invited]
+
+
+def _invited(invitation: Grant, person: Person) -> _Device:
+    return _Device(invitation.name, group_of(invitation, person), bool(invitation.lifetime_ms))
+
+
+def _covers(access: TunnelAccess, group: str, other: str) -> bool:
+    """Tell whether `group` has each rule of `other`. Networks are not compared with each other."""
+    rules = {*access.shown_for(group)}
+    return Rule(ANY) in rules or rules >= {*access.shown_for(other)}

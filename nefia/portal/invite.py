@@ -1,0 +1,101 @@
+"""The pages that invite somebody: first who it is, and then their device."""
+
+from __future__ import annotations
+
+from urllib.parse import urlencode
+
+from starlette.responses import RedirectResponse, Response
+
+from nefia.api import people as api
+from nefia.base.text import MAX_PEER_NAME_CHARACTERS
+from nefia.portal import grants, words
+from nefia.portal.visit import PAGE_ROWS, Visit
+
+MAX_NAME_CHARACTERS = 100
+
+
+async def invite(visit: Visit) -> Response:
+    if who := visit.query("person"):
+        return await _device(
+            visit, await visit.site.ask(api.PortalPerson(who, secret=visit.secret))
+        )
+    if visit.query("new"):
+        return await _device(visit, None)
+    return await _choose_person(visit)
+
+
+def _typed_name(text: str) -> str:
+    return " ".join(text.split())[:MAX_NAME_CHARACTERS]
+
+
+async def _choose_person(visit: Visit) -> Response:
+    """Offer the people whose name has the typed text. If there are none, it is a new person."""
+    name = _typed_name(visit.search)
+    asked = api.PortalPeople(name, None, PAGE_ROWS, visit.query("cursor"), secret=visit.secret)
+    page = await visit.site.ask(asked)
+    new_url = f"/invitations/new?{urlencode({'new': name})}"
+    if name and not page.people:
+        return RedirectResponse(new_url, 303)
+    guests = {each.subject.casefold() for each in page.people if each.issuer is None}
+    return visit.page(
+        "invite_whom",
+        people=page.people,
+        pages=visit.pages(page.cursor),
+        new_person="" if name.casefold() in guests else name,
+        new_url=new_url,
+    )
+
+
+async def _device(visit: Visit, detail: api.PersonDetail | None) -> Response:
+    """`detail` is None for a new person."""
+    person = detail.person if detail else None
+    with words.mistakes() as wrong:
+        if visit.submitted:
+            return visit.page("invited", invited=await visit.site.ask(_request(visit, person)))
+    form = visit.editor(
+        group=person.group if person else "",
+        expires=(person.expires_at or "")[:10] if person else "",
+    )
+    is_me = person is not None and visit.is_me(person)
+    if detail and not (visit.form or is_me):
+        form["group"] = form["group"] or _shared_group(detail)
+    return visit.seeded_page(
+        "invite",
+        wrong,
+        form=form,
+        warnings=await visit.warnings(),
+        person=person,
+        new_person=_typed_name(visit.query("new")),
+        is_me=is_me,
+        groups=await visit.groups(),
+        valid=grants.VALID_DAYS,
+        lasts=grants.ACCESS_DAYS,
+    )
+
+
+def _shared_group(detail: api.PersonDetail) -> str:
+    """Return the group that each device of a guest has for itself, to propose it for the person."""
+    groups = {each.own_group or "" for each in detail.devices}
+    return groups.pop() if len(groups) == 1 and detail.person.issuer is None else ""
+
+
+def _request(visit: Visit, person: api.Person | None) -> api.PortalInvitePerson:
+    """Raises Invalid."""
+    name = visit.name(MAX_PEER_NAME_CHARACTERS)
+    new_person = "" if person else _typed_name(visit.query("new"))
+    if not new_person.isprintable():
+        raise words.Invalid("", "The person's name has a hidden character. Go back, and type it.")
+    given, unset = visit.edits("group", "expires")
+    return api.PortalInvitePerson(
+        name=name,
+        valid=grants.days(visit, "valid", grants.VALID_DAYS),
+        expires=grants.days(visit, "lasts", grants.ACCESS_DAYS),
+        group=visit.form["device_group"],
+        person=person.id if person else "",
+        new_person=new_person,
+        person_group=given["group"],
+        person_expires=visit.expires() if given["expires"] else None,
+        person_unset=unset,
+        secret=visit.secret,
+        new_secret=grants.link_secret(visit, name),
+    )

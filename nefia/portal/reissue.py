@@ -1,0 +1,113 @@
+"""The pages that make links for new files: for one device, or for all whose file is outdated."""
+
+from __future__ import annotations
+
+from starlette.responses import Response
+
+from nefia.api import portal as api
+from nefia.api.grants import Invited
+from nefia.portal import downloads, grants, words
+from nefia.portal.visit import Visit
+
+MAX_AT_ONCE = 100
+PAGE_RECORDS = 200
+MAX_PAGES = 25
+"""The most pages of devices or invitations that one request goes through."""
+
+
+async def reissue(visit: Visit) -> Response:
+    if not visit.me.is_admin:
+        raise api.refusal("not_allowed")
+    if not visit.query("name"):
+        raise api.refusal("no_such_peer")
+    device = (await visit.site.ask(api.PortalShow(visit.secret, visit.query("name")))).device
+    lost = bool(visit.query("lost"))
+    with words.mistakes() as wrong:
+        if visit.submitted:
+            # By its name, since a retry would not find the key of a lost device.
+            invited = await visit.site.ask(_request(visit, device.peer.name, lost=lost))
+            return visit.page("invited", invited=invited, lost=lost)
+    return visit.seeded_page("reissue", wrong, device=device, lost=lost, valid=grants.VALID_DAYS)
+
+
+def _request(visit: Visit, device: str, *, lost: bool = False) -> api.PortalReissue:
+    valid = grants.days(visit, "valid", grants.VALID_DAYS)
+    return api.PortalReissue(visit.secret, device, valid, lost, grants.link_secret(visit, device))
+
+
+async def outdated(visit: Visit) -> Response:
+    with words.mistakes() as wrong:
+        if visit.submitted:
+            return await _reissue_all(visit)
+    linked = await _linked_keys(visit)
+    due: list[api.Device] = []
+    skipped: list[tuple[api.Device, str]] = []
+    for device in await _outdated_devices(visit):
+        if why := _why_skipped(device, linked):
+            skipped.append((device, why))
+        else:
+            due.append(device)
+    return visit.seeded_page(
+        "outdated",
+        wrong,
+        devices=due[:MAX_AT_ONCE],
+        more=len(due[MAX_AT_ONCE:]),
+        skipped=skipped[:MAX_AT_ONCE],
+        warnings=await visit.warnings(),
+        valid=grants.VALID_DAYS,
+    )
+
+
+def _why_skipped(device: api.Device, linked: set[str | None]) -> str:
+    if device.peer.public_key in linked:
+        return "It has an open link already."
+    if device.locked:
+        return words.refusal(device.locked)
+    if device.peer.state in ("disabled", "expired"):
+        return f"It is {device.peer.state}."
+    return ""
+
+
+async def _outdated_devices(visit: Visit) -> list[api.Device]:
+    devices = []
+    cursor = ""
+    for _ in range(MAX_PAGES):
+        asked = api.PortalList(visit.secret, PAGE_RECORDS, cursor, order="name", outdated=True)
+        page = await visit.site.ask(asked)
+        devices += page.devices
+        if page.cursor is None:
+            break
+        cursor = page.cursor
+    return devices
+
+
+async def _linked_keys(visit: Visit) -> set[str | None]:
+    keys: set[str | None] = set()
+    cursor = ""
+    for _ in range(MAX_PAGES):
+        page = await visit.site.ask(api.PortalInvitations(visit.secret, PAGE_RECORDS, cursor))
+        keys.update(each.replaces for each in page.invitations)
+        if page.cursor is None:
+            break
+        cursor = page.cursor
+    return keys
+
+
+async def _reissue_all(visit: Visit) -> Response:
+    """The form names the devices, so that a retry does not skip those that have got a link."""
+    if not visit.me.is_admin:
+        raise api.refusal("not_allowed")
+    pairs = (each.partition(":") for each in visit.form["devices"].split()[:MAX_AT_ONCE])
+    names = {key: name for key, _, name in pairs}
+    links, refused = await grants.make_links(visit, names, lambda key: _request(visit, key))
+    rows = [(made.invitation.name, _whose(made), made.url) for made in links.values()]
+    return visit.page(
+        "invited_many",
+        links=[(_whose(made) or made.invitation.name, made) for made in links.values()],
+        refused=[f"{names[key]} got no link. {why}" for key, why in refused.items()],
+        file=downloads.offer_table("new-files.csv", [("Device", "Person", "Link"), *rows]),
+    )
+
+
+def _whose(made: Invited) -> str:
+    return made.invitation.person_name or made.invitation.owner or ""

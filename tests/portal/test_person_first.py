@@ -1,0 +1,145 @@
+"""The help desk invites people, assigns lists of devices, and sends links for new files."""
+
+from __future__ import annotations
+
+import csv
+
+from tests.grants.test_assignments import split_person
+from tests.grants.test_groups import restrict
+from tests.grants.test_people import states
+from tests.grants.test_restore import access
+from tests.portal.test_daily_work import _without_nftables, person_page  # noqa: F401
+from tests.portal.test_device_pages import add, in_days
+from tests.portal.web import *  # noqa: F403
+
+
+async def use(web, page_or_url):
+    url = page_or_url if isinstance(page_or_url, str) else page_or_url.one(id="link").text
+    guest = web.browser()
+    return await guest.press(await guest.open(url), "Set up this device")
+
+
+async def invite(admin, search, **typed):
+    return await admin.press(await admin.open(f"/invitations/new?{search}"), "Create link", **typed)
+
+
+async def test_a_contractors_two_devices_share_one_person_a_group_and_a_last_day(web):
+    admin, office = await web.admin(), web.office
+    await restrict(office)
+    typed = {"name": "laptop", "group": "contractors", "expires": in_days(3)}
+    await use(web, await invite(admin, "search=Gina+Roe", **typed))
+
+    chooser = await admin.open("/invitations/new?search=gina+ROE")
+    assert "new person" not in chooser.text
+    form = await admin.follow(chooser, "Invite Gina Roe")
+    await use(web, await admin.press(form, "Create link", name="phone"))
+    laptop, phone = await office.peer("laptop"), await office.peer("phone")
+    for setting in ("person", "group", "expires_at", "owner"):
+        assert phone[setting] == laptop[setting] is not None
+    await admin.press(await person_page(admin, "Gina Roe"), "End all access")
+    assert not access(office).keys() & {laptop["public_key"], phone["public_key"]}
+
+
+async def test_a_refused_invitation_changes_nobody(web):
+    admin, office = await web.admin(), web.office
+    await use(web, await invite(admin, "new=Gina", name="laptop", group="contractors"))
+    before = await office.ask("person_list")
+    for search, typed, text in (
+        ("new=Tom", {"name": "laptop"}, "A device has this name"),
+        ("person=Gina", {"name": "laptop", "group": "office"}, "A device has this name"),
+        ("person=Gina", {"name": "pad", "group": "a", "device_group": "b"}, "person's group"),
+        ("new=Tom", {"name": "pad", "device_group": "a b"}, "Use up to 40"),
+        ("new=Gina", {"name": "pad", "group": "office"}, "A person has this name"),
+        ("new=GINA", {"name": "pad"}, "A person has this name"),
+    ):
+        assert text in (await invite(admin, search, **typed)).text
+    assert await office.ask("person_list") == before
+
+
+async def test_the_group_of_an_earlier_device_is_proposed_for_the_person(web):
+    admin, office = await web.admin(), web.office
+    await restrict(office)
+    await (await office.invite("gina", group="contractors")).use()
+    assert "may reach more" in (await invite(admin, "person=gina", name="pad", group="")).text
+    await use(web, await invite(admin, "person=gina", name="pad"))
+    assert (await office.peer("pad"))["group"] == "contractors"
+
+
+async def test_an_administrator_invites_a_device_of_their_own_but_lifts_no_limit(web):
+    admin = await web.admin()
+    await web.office.ask("person_set", who="desk", group="office")
+    form = await admin.open("/invitations/new?person=desk")
+    assert not form.all(name="group")
+    fields = form.named("button", "Create link")[0].form.fields | {"name": "pad"}
+    assert (await admin.post(form.url, fields | {"old_group": "office"})).status == 403
+    await use(web, await admin.press(form, "Create link", name="pad"))
+    assert (await web.office.peer("pad"))["group"] == "office"
+
+
+async def test_emptied_fields_of_a_device_are_as_if_never_set(web):
+    admin, office = await web.admin(), web.office
+    name = (await (await office.sign_in("bob", "contractor")).add_device("laptop"))["name"]
+    page = await admin.open(f"/device?name={name}")
+    page = await admin.press(page, "Save", group="quarantine", expires=in_days(300))
+    page = await admin.press(page, "Save", group="", expires="")
+    assert "Groupcontractors" in page.text
+    assert "Extended whenever its owner signs in" in page.text
+    assert (await office.peer(name))["expires_at"][:10] == "2026-09-22"
+
+
+async def test_a_split_person_is_noticed_and_repaired(web):
+    admin = await web.admin()
+    await split_person(web.office)
+    person = await person_page(admin, "laptop")
+    assert "phone" in person.one(id="same-owner").text
+    form = await admin.follow(person, "assign them")
+    assert "list" in (await admin.press(form, "Preview", list="laptop")).wrong
+    wrong = await admin.press(form, "Preview", list="typo, Tom\nphone\t<script>x</script>")
+    assert "typo: wg0 has no such peer" in wrong.text
+    assert (len(wrong.all("script")), wrong.named("button", "Assign devices")) == (1, [])
+    preview = await admin.press(form, "Preview", list=form.one("textarea").text)
+    assert preview.rows == ["laptop", "phone"]
+    await admin.press(preview, "Assign devices")
+    assert await states(web.office) == {"desk": ("active", 0), "Gina Roe": ("active", 2)}
+
+
+async def test_a_lost_phone_is_replaced_once_despite_a_lost_answer(web):
+    admin, old = await web.admin(), await add(web)
+    form = await admin.follow(await admin.open("/device?name=tablet"), "It is lost")
+    web.loses.add("portal_reissue")
+    page = await admin.press(await admin.press(form, "Revoke key and create link"), "Try again")
+    assert "The old key is revoked." in page.text
+    assert old not in access(web.office)
+    assert (await use(web, page)).private_key
+    assert sum("new key" in what for what, _ in await web.office.history()) == 2
+
+
+async def test_all_outdated_files_are_replaced_through_links(web):
+    admin, office = await web.admin(), web.office
+    for name in ("a", "b", "off"):
+        await add(web, name, owner="x;=2+2")
+    await add(web, "router", allowed_ips=["10.9.0.0/24"])
+    await office.tunnel("disable", name="off")
+    await office.tunnel("defaults", client={"dns": ["10.1.0.53"]})
+    form = await admin.follow(await admin.open("/?show=outdated"), "Replace outdated files")
+    web.loses.add("portal_reissue")
+    page = await admin.press(await admin.press(form, "Create 2 links"), "Try again")
+    assert (await admin.open(form.url)).text.count("has an open link") == 2
+    file = (await admin.press(page, "Download the links")).response.content.decode("utf-8-sig")
+    for row in csv.DictReader(file.splitlines()):
+        assert row["Person"] == "x;'=2+2"
+        assert "10.1.0.53" in (await use(web, row["Link"])).file
+    assert (await admin.open(form.url)).rows == ["off", "router"]
+
+
+async def test_staff_see_none_of_these_pages(web):
+    staff = await web.staff("anna")
+    await add(web)
+    paths = (
+        "people/assign",
+        "invitations/outdated",
+        "invitations/new?new=x",
+        "device/reissue?name=x",
+    )
+    for path in paths:
+        assert (await staff.open(f"/{path}")).status == 403
