@@ -6,6 +6,7 @@ from tests.mutants.mistakes import Mutant
 
 ACTIONS = "nefia/hub/actions/portal.py"
 GATE = "nefia/hub/actions/gate.py"
+LOCKS = "nefia/hub/peers/locks.py"
 VISIT = "nefia/hub/actions/visit.py"
 SERVER = "nefia/admin/server.py"
 GRANTS = "nefia/state/tunnels/grants.py"
@@ -114,11 +115,11 @@ PORTAL_MUTANTS = (
     _without("a file's key is taken", VISIT, "d.file_has(key)", "invitations"),
     _without(
         "routed networks are changed",
-        VISIT,
-        "not all(map(self._is_tunnel_address, networks))",
+        LOCKS,
+        "not all(_is_tunnel_address(each, directory) for each in networks)",
         "sign_ins",
     ),
-    _without("another file's peer is changed", VISIT, "key in o.file.by_key", "sign_ins"),
+    _without("another file's peer is changed", LOCKS, "key in it.file.by_key", "sign_ins"),
     _without(
         "the socket serves all actions",
         SERVER,

@@ -26,7 +26,7 @@ from tests.trials.portal import (
     click,
     private_key_in,
 )
-from tests.trials.portal_company import SERVER, URL, WEB, Company
+from tests.trials.portal_company import SERVER, SSH, URL, WEB, Company
 from tests.waiting import until
 
 VIEWPORTS = {"desktop": {"width": 1280, "height": 800}, "phone": PHONE["viewport"]}
@@ -35,7 +35,7 @@ PASTED = f"Name\tE-mail\tGroup\tRoom\nA Guest\t{GUEST}\tsales\t7\nAnother\t{OTHE
 
 
 class Desk:
-    """Only the rules and the first sign-in link come from a shell."""
+    """Only the rules, the name server and the first sign-in link come from a shell."""
 
     def __init__(self, company: Company, width: str, screenshots: Path) -> None:
         self.company, self.width, self.screenshots = company, width, screenshots
@@ -116,20 +116,20 @@ class Desk:
         expect(page.locator("tbody th a")).to_have_text(["kiosk"])
         self.follow("kiosk", "Give to a person")
         self.sees("Whose device", "assign")
-        click(page, f"Give it to {GUEST}")
+        click(page, "Give it to A Guest")
 
     def manage_a_person(self, file: str) -> None:
         self.follow("Access")
         self.sees(f"{WEB}/tcp", "access")
         self.submit("Search", {"Search": "example"})
         self.sees("2 devices", "people")
-        self.follow(GUEST)
-        self.sees("Its group sales is set for the device", "person")
+        self.follow("A Guest")
+        self.sees("Its group sales is set for the person", "person")
         day = f"{datetime.now(UTC) + timedelta(3):%Y-%m-%d}"
         self.submit("Save", {"Group": "interns", "Access ends": day, "Most devices": "2"})
         self.sees("Its group interns is set for the person, and has no rules", "bound")
         assert not self.company.phone_reaches()
-        self.submit("Save", {"Group": ""})
+        self.submit("Save", {"Group": "sales"})
         self.reconnect(file)
         click(self.page, "End all access")
         self.sees("The person is suspended", "suspended")
@@ -144,6 +144,77 @@ class Desk:
         self.follow("History")
         self.sees("group: interns", "history")
         expect(self.page.locator("tr", has_text="is renamed")).to_contain_text("helpdesk")
+
+    def link(self) -> str:
+        return self.page.locator("#link").inner_text().strip()
+
+    def set_up(self, link: str) -> str:
+        """Use a link, without connecting the device, and return its file."""
+        page = self.company.browser.person(viewport=VIEWPORTS[self.width])
+        page.goto(link)
+        click(page, "Set up this device")
+        return page.locator("#file").text_content()
+
+    def invite_a_contractor_with_two_devices(self) -> None:
+        day = f"{datetime.now(UTC) + timedelta(30):%Y-%m-%d}"
+        self.follow("Devices", "Invite")
+        self.sees("Who is it for?", "whom")
+        self.submit("Continue", {"Person": "Gina Roe"})
+        self.sees("This is a new person", "invite")
+        self.submit("Create link", {"Device name": "laptop", "Group": "sales", "Access ends": day})
+        self.sees("to Gina Roe", "invited")
+        self.set_up(self.link())
+        self.follow("Devices", "Invite")
+        self.submit("Continue", {"Person": "gina roe"})
+        self.sees("1 device", "whom-known")
+        self.follow("Invite Gina Roe")
+        self.submit("Create link", {"Device name": "phone"})
+        accept(self.company, self.link())
+        assert not self.company.phone_reaches(SSH)
+        laptop, phone = (self.company.peers()[name] for name in ("laptop", "phone"))
+        assert phone["expires_at"][:10] == laptop["expires_at"][:10] == day
+
+    def replace_a_lost_phone(self) -> None:
+        self.follow("Devices", "phone", "It is lost")
+        self.sees("Its key stops working now", "lost")
+        click(self.page, "Revoke key and create link")
+        self.sees("The old key is revoked", "lost-link")
+        assert not self.company.phone_reaches()
+        accept(self.company, self.link())
+
+    def hand_out_a_new_name_server(self) -> None:
+        self.company.nefia("tunnel", "defaults", "--dns", SERVER)
+        self.follow("Invitations", "Replace outdated files")
+        self.sees("DNS", "outdated")
+        click(self.page, "Create 2 links")
+        self.sees("Gina Roe", "new-files")
+        assert self.company.phone_reaches()
+        laptop, phone = self.page.locator("code.link").all_inner_texts()
+        assert f"DNS = {SERVER}" in self.set_up(laptop)
+        self.company.revive(self.company.kill_leader())
+        self.company.hub()
+        file = self.set_up(phone)
+        assert not self.company.phone_reaches()
+        self.reconnect(file.replace(f"DNS = {SERVER}\n", ""))  # The phone has no resolvconf.
+        self.follow("Invitations", "Replace outdated files")
+        self.sees("No device has an outdated file", "up-to-date")
+
+    def dismiss_a_leaver_with_an_overlooked_device(self) -> None:
+        self.follow("Devices", "Add device")
+        self.submit("Add device", {"Device name": "tablet", "Owner": "gina roe"})
+        self.sees("Download the file", "handout")
+        self.page.goto(URL)
+        self.follow("People", "Gina Roe")
+        click(self.page, "End all access")
+        self.sees("do not end with them", "same-owner")
+        assert not self.company.phone_reaches()
+        self.follow("assign them")
+        self.sees("tablet, Gina Roe", "assign-many")
+        click(self.page, "Preview")
+        self.sees("Becomes disabled", "assignments")
+        click(self.page, "Assign devices")
+        self.sees("3 devices", "assigned")
+        assert {each["state"] for each in self.company.peers().values()} == {"disabled"}
 
 
 def freeze(company: Company) -> None:
@@ -169,6 +240,10 @@ def main() -> None:
             file = desk.download_across_a_failover(desk.invite())
             desk.tidy_devices()
             desk.manage_a_person(file)
+            desk.invite_a_contractor_with_two_devices()
+            desk.replace_a_lost_phone()
+            desk.hand_out_a_new_name_server()
+            desk.dismiss_a_leaver_with_an_overlooked_device()
             freeze(company)
             assert_nowhere(company, [], [private_key_in(file)])
             assert not company.browser.complaints, company.browser.complaints
