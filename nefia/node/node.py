@@ -322,7 +322,7 @@ class Node:
         self._transfers = LeadershipTransfer(
             replica, clock, self.history, lambda: self.services, self._resignations.note, survey
         )
-        detours = Detours(self.member_health, clock, mesh.calls)
+        detours = Detours(self.member_health, clock, mesh.calls, self.options)
         records = PlacementRecords(replica, self.member_health, clock, lambda: self.services)
         self.placement = LeaderPlacement(self._transfers, records, detours)
         self.placement_requests = PlacementRequests(self.placement, self._transfers)
@@ -404,7 +404,8 @@ class Node:
             if not (is_resumed and await self.history.has_election(term)):
                 await self.history.record_election()
             self._recorded_term = term
-            await self._resignations.record(term)
+            if resigned := await self._resignations.record(term):
+                nursery.start_soon(self.placement.records.note_resignation, *resigned)
         if is_resumed and (cause := self._raft.campaign_cause):
             nursery.start_soon(self.history.record_with_retry, Resumed(cause))
         nursery.start_soon(self.failovers.record, term)

@@ -112,6 +112,11 @@ class Options:
         return self.leader_lease / HEARTBEATS_PER_LEASE
 
     @property
+    def round_trip_limit(self) -> float:
+        """With a longer round trip, a lease ends before the next heartbeat is answered."""
+        return self.leader_lease - self.heartbeat_interval
+
+    @property
     def repeat_interval(self) -> float:
         return self.heartbeat_interval / REPEATS_PER_HEARTBEAT
 

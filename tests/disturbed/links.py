@@ -11,10 +11,11 @@ from __future__ import annotations
 
 import select
 import socket
+import threading
 import time
 from collections import deque
-from collections.abc import Iterable, Sequence
-from contextlib import ExitStack
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 
 from tests.end_to_end.traffic import socket_on
 from tests.hosts import Switch
@@ -23,12 +24,15 @@ from tests.opened import Opened
 LOSS_PERCENT = 5
 ETH_P_ALL, SOL_PACKET, PACKET_VNET_HDR = 3, 263, 15
 MAX_FRAME_BYTES = 1 << 17
+MAX_FAR_SECONDS = 600
+IDLE_SECONDS = 0.01
 
 RULES = """
 table bridge faults {{
     set cut {{ type ifname; flags timeout; }}
     set lossy {{ type ifname; flags timeout; }}
     set slow {{ type ifname; flags timeout; }}
+    set far {{ type ifname; flags timeout; }}
     chain forward {{
         type filter hook forward priority 0;
         iifname != {{ {ports} }} accept
@@ -37,6 +41,8 @@ table bridge faults {{
         oifname @cut drop
         iifname @lossy numgen random mod 100 < {loss} drop
         iifname @slow meta mark set 1
+        iifname @far meta mark set 1
+        oifname @far meta mark set 1
     }}
 }}
 """
@@ -53,7 +59,7 @@ table netdev faults {{
 class Links(Opened):
     """The links between the nodes at `ports`, which are numbered from 0.
 
-    Each fault's method returns when the fault is over.
+    `cut` and `degrade` return when their fault is over.
     """
 
     def __init__(self, switch: Switch, ports: Sequence[str]) -> None:
@@ -85,17 +91,34 @@ class Links(Opened):
     def degrade(self, seconds: float, round_trip: float = 0.0) -> None:
         """Lose `LOSS_PERCENT` of the frames in each direction, and delay the others."""
         self._begin(["lossy", "slow"] if round_trip else ["lossy"], self._ports, seconds)
-        self._relay(time.monotonic() + seconds + round_trip, round_trip / 2)
+        end = time.monotonic() + seconds + round_trip
+        self._relay(lambda: time.monotonic() >= end, round_trip / 2)
+
+    @contextmanager
+    def far_away(self, node: int, round_trip: float) -> Iterator[None]:
+        """Delay the frames between `node` and any other node for the block, and lose none."""
+        is_over = threading.Event()
+        relay = threading.Thread(target=self._relay, args=(is_over.is_set, round_trip / 2))
+        relay.start()
+        try:
+            self._begin(["far"], [self._ports[node]], MAX_FAR_SECONDS)
+            yield
+        finally:
+            try:
+                self._switch.run("nft", "flush set bridge faults far")
+            finally:
+                is_over.set()
+                relay.join()
 
     def _begin(self, faults: Iterable[str], ports: Iterable[str], seconds: float) -> None:
         elements = ", ".join(f"{port} timeout {round(seconds * 1000)}ms" for port in ports)
         commands = (f"add element bridge faults {fault} {{ {elements} }}" for fault in faults)
         self._switch.run("nft", "\n".join(commands))
 
-    def _relay(self, end: float, delay: float) -> None:
+    def _relay(self, is_over: Callable[[], bool], delay: float) -> None:
         waiting: deque[tuple[float, socket.socket, bytes]] = deque()
-        while waiting or time.monotonic() < end:
-            pause = max(0.0, (waiting[0][0] if waiting else end) - time.monotonic())
+        while waiting or not is_over():
+            pause = max(0.0, waiting[0][0] - time.monotonic()) if waiting else IDLE_SECONDS
             for frames in select.select(self._diverted, [], [], pause)[0]:
                 waiting.append((time.monotonic() + delay, frames, frames.recv(MAX_FRAME_BYTES)))
             while waiting and waiting[0][0] <= time.monotonic():

@@ -65,6 +65,21 @@ def caught_up(raft: Raft, now: float, enough: int | None = None) -> frozenset[st
     )
 
 
+def late(raft: Raft, answers: int = 1) -> frozenset[str]:
+    """Return the members whose recent answers have all come too late to renew a lease.
+
+    A member counts only once the leader has timed that many `answers`.
+    """
+    if raft.leader is None:
+        return frozenset()
+    return frozenset(
+        node_id
+        for node_id, progress in raft.leader.progress.items()
+        if len(progress.answer_seconds) >= answers
+        and min(progress.answer_seconds) > raft.options.round_trip_limit
+    )
+
+
 def eligible(raft: Raft, now: float, enough: int | None = None) -> set[str]:
     """Return the eligible nodes among the leader and the voters that have caught up."""
     voters = caught_up(raft, now, enough) | {raft.node_id}

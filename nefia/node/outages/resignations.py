@@ -71,24 +71,26 @@ class Resignations:
         limit = None if level >= CODED_LEVEL else MAX_REASON_CHARACTERS
         return Resignation(encode_detail(Resigned(self._cause), level, limit))
 
-    async def record(self, term: int) -> None:
+    async def record(self, term: int) -> tuple[str, Cause] | None:
         """Record why this node was told to campaign, unless the history says it already.
 
-        Call it on the leader of `term`, once an entry of that term is applied.
+        Call it on the leader of `term`, once an entry of that term is applied. Returns the node
+        that has resigned and its reason, if there is one.
         """
         told, level = self._replica.raft.campaign_cause, self._replica.feature_level
         if not isinstance(told, causes.ToldToCampaign) or level < WHY_RESIGNED.level:
-            return
+            return None
         kinds = Elected.kind(), Switchover.kind()
         earlier = [e for e in self._replica.applier.machine.history_after(0) if e.term < term]
         if [each.kind for each in earlier if each.kind in kinds][-1:] == [Switchover.kind()]:
-            return
+            return None
         if told.leader not in self._replica.raft.log.configuration.ids:
-            return
+            return None
         finding = self._why_no_commit(told.leader)
         guess = causes.CannotCommit(finding) if finding else causes.NotTold()
         cause = await self._ask(told.leader) or guess
         await self._history.record_with_retry(Resigned(cause), told.leader)
+        return told.leader, cause
 
     async def _ask(self, old: str) -> Cause | None:
         detail, clock = "", self._history.clock

@@ -22,6 +22,7 @@ from nefia.net.call import Call
 from nefia.net.calls import Calls
 from nefia.node.placement.member_health import MAX_REPORT_BYTES, HealthReport, MemberHealth
 from nefia.node.placement.picture import Voter
+from nefia.raft.timing import Options
 from nefia.state.cluster.placement import Faults
 
 HOP_SECONDS = 1.0
@@ -50,8 +51,11 @@ FETCH_REPORT = Call(29, ReportWanted, FetchedReport, level=4, max_answer_bytes=M
 class Detours:
     """One node's side of it, as the leader and as a member that is asked."""
 
-    def __init__(self, member_health: MemberHealth, clock: NodeClock, calls: Calls) -> None:
+    def __init__(
+        self, member_health: MemberHealth, clock: NodeClock, calls: Calls, options: Options
+    ) -> None:
         self._member_health = member_health
+        self._options = options
         self._clock = clock
         self._calls = calls
         self._next_search_at = -math.inf
@@ -89,10 +93,14 @@ class Detours:
         """A request is passed only to the node it names, so it cannot loop."""
         node_id = request.node_id
         health = self._member_health
-        report = health.own if node_id == health.node_id else None
-        if node_id in health.connected(FETCH_REPORT.level):
-            report = await self._fetch(node_id, node_id, HOP_SECONDS)
-        return FetchedReport(report)
+        if node_id == health.node_id:
+            return FetchedReport(health.own)
+        if node_id not in health.connected(FETCH_REPORT.level):
+            return FetchedReport()
+        if await self._fetch(node_id, node_id, HOP_SECONDS) is None:
+            return FetchedReport()
+        # The second request needs no handshake, so it shows whether the link could keep up a lease.
+        return FetchedReport(await self._fetch(node_id, node_id, self._options.round_trip_limit))
 
     async def _fetch(self, peer: str, node_id: str, seconds: float) -> HealthReport | None:
         request = ReportWanted(node_id)

@@ -17,6 +17,8 @@ RECHECK_SECONDS = 5.0
 """The longest that a transfer waits for this node and its successor to run `can_run` again."""
 CATCH_UP_SECONDS = 5.0
 """How long the voter in the middle of a detour waits for its target to catch up."""
+TOO_FAR_ANSWERS = 3
+"""A voter is too far away after this many late answers. The first may have waited for its disk."""
 
 
 class Evidence:
@@ -48,7 +50,8 @@ class Evidence:
         failure = self._failures.find(leader)
         offers = self._failures.offers(leader, failure)
         heard = self._heard(leader)
-        caught_up = (heard & followers.caught_up(raft, now)) - self._survey.lagging
+        behind = self._survey.lagging | followers.late(raft)
+        caught_up = (heard & followers.caught_up(raft, now)) - behind
         own = self._records.own
 
         def voter(node_id: str) -> Voter:
@@ -87,7 +90,7 @@ class Evidence:
         )
 
     def _heard(self, leader: Leader) -> frozenset[str]:
-        """Return the members that this leader could send its log to."""
+        """Return the members to which this leader has a link that is good enough to lead with."""
         now = self._clock.now()
         heard = frozenset(self._health.connected())
         # Just after an election, the first answers may still be on their way.
@@ -95,7 +98,8 @@ class Evidence:
             heard &= followers.counting(self._raft, now)
         # A slow disk is worth waiting for, but a stalled one is not.
         heard |= self.results.storing_the_term().difference(self._survey.own.stalled)
-        return heard.difference(self._survey.own.black_holes)
+        too_far = followers.late(self._raft, TOO_FAR_ANSWERS)
+        return heard.difference(self._survey.own.black_holes, too_far)
 
     def _steady_seconds(self, leader: Leader, node_id: str, *, is_steady: bool) -> float:
         """A cut between two pictures changes `heard_since`, and so restarts the stopwatch too."""

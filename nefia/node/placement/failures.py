@@ -17,6 +17,11 @@ from nefia.node.placement.results import Results
 from nefia.raft.core import Raft
 from nefia.raft.leader import Leader
 
+IDLE_TIMEOUTS = 5
+IDLE_SYNCS = 10
+"""A leader may be idle for this many heartbeat timeouts and syncs while another could lead."""
+MAX_DOUBLINGS = 7
+
 
 @frozen
 class Failure:
@@ -40,7 +45,12 @@ class Failures:
 
     def find(self, leader: Leader) -> Failure | None:
         """Return the first failure that applies."""
-        return self._bad_disk() or self._no_commits() or self._too_many_setbacks(leader)
+        return (
+            self._bad_disk()
+            or self._no_commits()
+            or self._too_many_setbacks(leader)
+            or self._idle_for_too_long()
+        )
 
     def _bad_disk(self) -> Failure | None:
         """A write to the leader's own disk has taken a heartbeat timeout."""
@@ -82,16 +92,29 @@ class Failures:
         silent_seconds = round(leader.began_at - leader.lapse.contact_at, 2)
         return Failure(causes.MajoritySilent(silent_seconds), unaffected)
 
+    def _idle_for_too_long(self) -> Failure | None:
+        """The lease holds and no test fails, and yet no tenure begins.
+
+        The cause is unknown, so all nodes may share it, or it may only take long. A member has to
+        show for a good while that it could lead, and for twice as long in each further such term.
+        """
+        if not self._results.is_idle:
+            return None
+        seconds = IDLE_TIMEOUTS * self._raft.options.heartbeat_timeout
+        seconds += IDLE_SYNCS * self._survey.sync_seconds
+        seconds *= 2 ** min(self._results.idle_terms, MAX_DOUBLINGS)
+        return Failure(causes.ServiceNotWorking(), self._offerers_for(seconds))
+
     def _steady_offerers(self) -> list[str]:
         """Return the members that could have led for a heartbeat timeout, while this one was stuck.
 
         A single survey is not enough: on shared storage, their disks stall just after the leader's.
         """
-        return [
-            peer
-            for peer, heard in self._survey.heard.items()
-            if heard.at - self._offers_since(peer) >= self._patience
-        ]
+        return self._offerers_for(self._patience)
+
+    def _offerers_for(self, seconds: float) -> list[str]:
+        heard = self._survey.heard
+        return [peer for peer in heard if heard[peer].at - self._offers_since(peer) >= seconds]
 
     def _offers_since(self, peer: str) -> float:
         return max(self._survey.heard[peer].offers_since, self._survey.stuck_since)

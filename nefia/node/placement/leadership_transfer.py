@@ -182,9 +182,13 @@ class LeadershipTransfer:
         return f"{to} has not caught up" if to in answering else f"{to} does not answer"
 
     def _successor(self, enough: int) -> str | None:
-        """Return the preferred voter among those that have reached `enough`."""
-        voters = dict.fromkeys(self._able_to_lead(enough), 0)
-        return successor_among(voters, self.replica.raft.eligibility)
+        """Return the preferred voter among those that have reached `enough`.
+
+        A voter that is too far away to keep a lease is the last resort.
+        """
+        voters = set(self._able_to_lead(enough))
+        near = voters - followers.late(self.replica.raft)
+        return successor_among(dict.fromkeys(near or voters, 0), self.replica.raft.eligibility)
 
     async def _run_transfer(
         self, target: str, seconds: float, extra_seconds: float

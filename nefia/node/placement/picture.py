@@ -26,7 +26,10 @@ class Voter:
     # Its link and its log.
 
     is_heard: bool = True
-    """True if it answers the leader, or the voter `via`. The rule ignores any other voter."""
+    """True if it answers the leader, or the voter `via`. The rule ignores any other voter.
+
+    A link that loses large messages, or is too slow to keep up a lease, counts as none.
+    """
     via: str = ""
     """The voter that reaches it although the leader does not (`detours`), or ""."""
     is_caught_up: bool = True

@@ -32,6 +32,7 @@ from nefia.net.call import UnknownCall
 from nefia.net.mesh import Mesh
 from nefia.node.placement.lease_trial import LeaseTrial
 from nefia.node.placement.member_health import MemberHealth
+from nefia.node.placement.round_trips import RoundTrips
 from nefia.node.placement.survey_messages import (
     FEATURE_LEVEL,
     MAX_NAMED,
@@ -53,6 +54,8 @@ PROBE_TIMEOUTS = 1.5
 """A probe may take this many heartbeat timeouts."""
 MIN_PROBE_SECONDS = 1.5
 """It may always take this long, which is more than the interval of pings."""
+PROBE_ROUND_TRIPS = 4
+"""It gets this many round trips on top: for TCP, TLS, nefia's handshake and the request."""
 URGENT_TIMEOUTS = 0.5
 """The interval of surveys, in heartbeat timeouts, while the leader is stuck or a loss is unsure."""
 PAUSE_SECONDS = 2.0
@@ -111,7 +114,10 @@ class ReachSurvey:
         self._probing: set[str] = set()
         """The members whose answer to a probe is outstanding."""
         self._wake = trio.Event()
-        self._lease_trial = LeaseTrial(raft, mesh, clock, self._newest_setback, self._on_outlasted)
+        self._round_trips = RoundTrips(mesh, clock)
+        self._lease_trial = LeaseTrial(
+            raft, mesh, self._round_trips, clock, self._newest_setback, self._on_outlasted
+        )
         self._write_wanted = trio.Event()
         self._writing_since = math.inf
         """When the pending test write began."""
@@ -142,8 +148,14 @@ class ReachSurvey:
         self._has_failed_connect = True
 
     def receive(self, peer: str, note: bytes) -> None:
-        """Store the result of `peer`. Raises Malformed."""
-        reach = Reach(**asdict(NOTES.decode(note), recurse=False))
+        """Take a note of `peer`. Raises Malformed."""
+        decoded = NOTES.decode(note)
+        if isinstance(decoded, Level4Reach):
+            self._store_result(peer, Reach(**asdict(decoded, recurse=False)))
+        elif peer in self._health.members:
+            self._round_trips.receive(peer, decoded)
+
+    def _store_result(self, peer: str, reach: Reach) -> None:
         was_needed = self._is_needed
         was_urgent = self._is_urgent
         if peer in self._health.members:
@@ -160,7 +172,8 @@ class ReachSurvey:
         if not reach.offers:
             return math.inf
         last = self._heard.get(peer)
-        if last is None or now - last.at > self._probe_seconds:
+        longest_pause = self._probe_seconds + self._allowance_for(peer, now - self._valid_seconds)
+        if last is None or now - last.at > longest_pause:
             return now
         return min(last.offers_since, now)
 
@@ -286,20 +299,38 @@ class ReachSurvey:
 
     async def _probe(self, peer: str) -> None:
         request = Probe(bytes(PADDING_BYTES))
-        seconds = self._probe_seconds + self._sync_seconds
-        timeout = self._clock.deadline_scope(self._clock.now() + seconds)
-        with timeout, suppress(NefiaError):
-            state = VoterState()
-            with suppress(UnknownCall):
-                state = await self._mesh.calls.ask(peer, PROBE, request, 2 * seconds)
-            self._states[peer] = state
-            del self._lost[peer]
+        seconds = self._probe_seconds + self.sync_seconds
+        longest = seconds + PROBE_ROUND_TRIPS * self._raft.options.heartbeat_timeout
+        began_at = self._clock.now()
+        is_overdue = False
+
+        async def ask() -> None:
+            with suppress(NefiaError):
+                state = VoterState()
+                with suppress(UnknownCall):
+                    state = await self._mesh.calls.ask(peer, PROBE, request, 2 * longest)
+                self._states[peer] = state
+                del self._lost[peer]
+            nursery.cancel_scope.cancel()
+
+        self._round_trips.ping(peer)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(ask)
+            await sleep(self._clock, seconds)
+            await sleep(self._clock, self._allowance_for(peer, began_at))
+            is_overdue = True
+            nursery.cancel_scope.cancel()
         if not self.hears(peer):
             del self._lost[peer]  # Small messages are lost too, so this is no black hole.
-        elif timeout.cancelled_caught:  # A quick refusal says nothing about large messages.
+        elif is_overdue:  # A quick refusal says nothing about large messages.
             self._lost[peer] += 1
             self._wake.set()
         self._probing.remove(peer)
+
+    def _allowance_for(self, peer: str, since: float) -> float:
+        """Return the extra time that a probe needs on a slow link, by a ping from `since` on."""
+        round_trip = self._round_trips.seconds_to(peer, since) or 0.0
+        return PROBE_ROUND_TRIPS * min(round_trip, self._raft.options.heartbeat_timeout)
 
     def hears(self, peer: str) -> bool:
         """Return whether the member answers pings, which are small and need no disk."""
@@ -355,7 +386,7 @@ class ReachSurvey:
     # This node's disk.
 
     @property
-    def _sync_seconds(self) -> float:
+    def sync_seconds(self) -> float:
         """The slowest recent sync that counts as working. All members thus judge alike."""
         syncs = (it.sync_ms / 1000 for it in self._results.values())
         return max((it for it in syncs if 0 < it <= MAX_SYNC_SECONDS), default=0.0)
@@ -366,7 +397,7 @@ class ReachSurvey:
         limit = TEST_WRITE_TIMEOUTS * self._raft.options.heartbeat_timeout
         # A write to the log is larger than the test write, and gets twice the limit.
         since = min(self._writing_since, self._raft.writing_since + limit)
-        return self._clock.now() - since >= limit + SYNCS_PER_WRITE * self._sync_seconds
+        return self._clock.now() - since >= limit + SYNCS_PER_WRITE * self.sync_seconds
 
     def _own_state(self, asker: str = "") -> VoterState:
         """Describe this node, and begin a test write, since a disk that gets no entry may hang too.

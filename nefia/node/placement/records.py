@@ -7,6 +7,7 @@ recur at once also makes the node *suspect* for a while.
     the node                                         recorded by                suspect
     crashed or was cut off while it served           `_blame_predecessor`       no
     resigned while it served                         `_blame_predecessor`       yes
+    resigned because it never got to serve           `note_resignation`         yes
     did not win the election of a switchover         `_blame_predecessor`       yes
     fails a check that another node passes           `blame`                    yes
     lost the first place through a weighted check    `_record_weight`           no
@@ -26,7 +27,7 @@ from functools import partial
 import trio
 from attrs import evolve
 
-from nefia.api.remarks import causes
+from nefia.api.remarks import Cause, causes
 from nefia.base.clock import NodeClock
 from nefia.base.errors import NefiaError
 from nefia.node.leader_services import LeaderServices
@@ -92,6 +93,7 @@ class PlacementRecords:
         self.overtakers: set[str] = set()
         """The voters for which `Voter.has_overtaken` holds."""
         self._term = term
+        self._blamed_predecessor = ""
         self._was_eligible: dict[str, bool] = {}
         """For each member, whether it was eligible at the last `update`."""
         self._unblamed: set[str] = set()
@@ -187,11 +189,21 @@ class PlacementRecords:
         is the node to which the previous leader was switching over.
         """
         if unreleased:
+            self._blamed_predecessor = unreleased
             # A crash is over once the node is back, but the reason for a resignation may last.
             has_resigned = isinstance(self.raft.campaign_cause, causes.ToldToCampaign)
             nursery.start_soon(partial(self.note_fault, unreleased, is_suspect=has_resigned))
         elif called not in ("", self.raft.node_id):
             nursery.start_soon(partial(self.note_fault, called, is_suspect=True))
+
+    async def note_resignation(self, node_id: str, cause: Cause) -> None:
+        """Record a fault for a predecessor that has resigned without ever holding a tenure.
+
+        `begin` finds no trace of that, and a priority would soon bring the lead back to it.
+        """
+        is_for_results = isinstance(cause, causes.MajoritySilent | causes.ServiceNotWorking)
+        if is_for_results and node_id != self._blamed_predecessor:
+            await self.note_fault(node_id, is_suspect=True)
 
     # While it lasts.
 

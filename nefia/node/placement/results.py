@@ -30,6 +30,7 @@ from nefia.node.placement.reach import ReachSurvey
 from nefia.node.placement.records import PlacementRecords
 from nefia.raft.leader import Leader
 from nefia.raft.leader_preference import UNKNOWN
+from nefia.raft.progress import Mode
 from nefia.raft.quorum import majority
 
 TOO_MANY_SETBACKS = WARN_AFTER
@@ -38,6 +39,8 @@ PATIENCE_TIMEOUTS = 0.9
 """A wait is too long after a heartbeat timeout. This is less, since a look may come a bit late."""
 LASTING_TIMEOUTS = 4
 """After this many heartbeat timeouts, a stuck leader is reported even if no cause is found."""
+SUSPICIOUS_OUTAGE_TIMEOUTS = 3
+"""An outage of this many heartbeat timeouts begins a survey, whatever its cause."""
 
 
 class Results:
@@ -46,6 +49,10 @@ class Results:
     def __init__(self, records: PlacementRecords, survey: ReachSurvey, clock: NodeClock) -> None:
         self.patience = PATIENCE_TIMEOUTS * records.raft.options.heartbeat_timeout
         """The seconds after which a wait for a commit or for an answer is too long."""
+        self.is_idle = False
+        """True if an outage has gone on for a while, with no lapse or other known reason."""
+        self.idle_terms = 0
+        """How many terms in a row have ended while this node was idle."""
         self._records = records
         self._raft = records.raft
         self._survey = survey
@@ -64,6 +71,7 @@ class Results:
         """
         raft = self._raft
         self._observe_services(leader)
+        self.is_idle = self._has_long_unexplained_outage(leader)
         if self._clock.now() - raft.writing_since >= raft.options.heartbeat_timeout:
             self._disk_stalled_at = self._clock.now()
         without_commit = self._seconds_stuck_at(raft.node_id, raft.commit_index)
@@ -76,6 +84,9 @@ class Results:
 
     def forget(self) -> None:
         """Note that the term is over."""
+        if self.is_idle:
+            self.idle_terms += 1
+        self.is_idle = False
         self._timers = Stopwatches(self._clock)
         self._end_outage()
         self._survey.set_symptoms(frozenset(), is_stuck=False, has_lasted=False, lapse=0)
@@ -88,10 +99,10 @@ class Results:
         return self._timers.held(node_id, [index] if is_behind else None)
 
     def _is_stuck(self, leader: Leader, seconds_without_commit: float) -> bool:
-        """Return whether changes wait for too long, or would if there were any."""
+        """Return whether changes or the services wait for too long, or a change would."""
         if seconds_without_commit >= self.patience:
             return True
-        if self._needs_mute_voters(leader):
+        if self._needs_mute_voters(leader) or self.is_idle:
             return True
         if self._clock.now() - self._disk_stalled_at <= 1.5 * self.patience:
             return True  # The write may have ended, but the next one may be as slow.
@@ -139,7 +150,11 @@ class Results:
     # Services.
 
     def _observe_services(self, leader: Leader) -> None:
-        if self._is_at_work(leader) or self._waits_for_predecessor(leader):
+        if self._is_at_work(leader):
+            self.idle_terms = 0
+            self._end_outage()
+            return
+        if self._waits_for_predecessor(leader):
             self._end_outage()
             return
         has_lapsed_in_outage = leader.lapse is not None and self._outage_since < leader.began_at
@@ -150,6 +165,14 @@ class Results:
     def _end_outage(self) -> None:
         self._outage_since = math.inf
         self._lapses_in_outage.clear()
+
+    def _has_long_unexplained_outage(self, leader: Leader) -> bool:
+        if not self._records.own.ability.is_eligible or leader.transferring:
+            return False  # The rule deals with an ineligible leader, and a transfer ends by itself.
+        if any(progress.mode is Mode.SNAPSHOT for progress in leader.progress.values()):
+            return False  # A commit may need that follower, and a new leader would start over.
+        seconds = self._clock.now() - max(self._outage_since, leader.began_at)
+        return seconds >= SUSPICIOUS_OUTAGE_TIMEOUTS * self._raft.options.heartbeat_timeout
 
     def _is_at_work(self, leader: Leader) -> bool:
         services = self._records.services()

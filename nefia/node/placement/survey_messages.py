@@ -8,6 +8,8 @@ from nefia.net.call import Call
 from nefia.state.codec import Codec
 
 FEATURE_LEVEL = 4
+PING_LEVEL = 6
+"""A member below this feature level knows neither `Ping` nor `Pong`."""
 PADDING_BYTES = 10_000
 """This fills a packet even on a link with jumbo frames."""
 MAX_NAMED = 7
@@ -38,7 +40,7 @@ class Level4Reach:
     """The result of one node's survey, as members of feature level 4 read and send it."""
 
     is_stuck: bool = False
-    """True if the node leads, and changes have been waiting for a while."""
+    """True if the node leads, and changes or its services have been waiting for a while."""
     has_lasted: bool = False
     """True if it has committed nothing for `results.LASTING_TIMEOUTS`."""
     can_commit: bool = True
@@ -76,6 +78,18 @@ class Reach(Level4Reach):
         return self.is_stuck or not self.can_commit or bool(self.black_holes or self.lapse)
 
 
+@frozen
+class Ping:
+    """A note that asks for a `Pong`. Unlike a lane's ping, it says when it was sent."""
+
+    sent_ms: int
+
+
+@frozen
+class Pong:
+    sent_ms: int
+
+
 PROBE = Call(
     14,
     Probe,
@@ -85,4 +99,6 @@ PROBE = Call(
     max_answer_bytes=MAX_MESSAGE_BYTES,
     alone=True,
 )
-NOTES: Codec[Level4Reach] = Codec({1: Level4Reach, 2: Reach}, MAX_MESSAGE_BYTES)
+NOTES: Codec[Level4Reach | Ping | Pong] = Codec(
+    {1: Level4Reach, 2: Reach, 3: Ping, 4: Pong}, MAX_MESSAGE_BYTES
+)

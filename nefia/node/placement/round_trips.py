@@ -1,0 +1,55 @@
+"""Measures the round trip to other members, during a survey or a lease trial.
+
+A leader times its heartbeats, but a follower has nothing to time. The pings here travel as
+heartbeats do, on a lane and by datagram, and several may be on their way at once.
+"""
+
+from __future__ import annotations
+
+import math
+
+from attrs import frozen
+
+from nefia.base.clock import NodeClock
+from nefia.net.mesh import Mesh
+from nefia.node.placement.survey_messages import NOTES, PING_LEVEL, Ping, Pong
+
+
+@frozen
+class _Measurement:
+    sent_ms: int
+    seconds: float
+
+
+class RoundTrips:
+    def __init__(self, mesh: Mesh, clock: NodeClock) -> None:
+        self._mesh = mesh
+        self._clock = clock
+        self._newest: dict[str, _Measurement] = {}
+
+    def can_measure(self, peer: str) -> bool:
+        return self._mesh.shared_level(peer) >= PING_LEVEL
+
+    def ping(self, peer: str) -> None:
+        if self.can_measure(peer):
+            self._mesh.send_note(peer, NOTES.encode(Ping(self._now_ms())))
+
+    def receive(self, peer: str, note: Ping | Pong) -> None:
+        if isinstance(note, Ping):
+            if self.can_measure(peer):
+                self._mesh.send_note(peer, NOTES.encode(Pong(note.sent_ms)))
+            return
+        # Each answer comes more than once, and only the first copy says how quick the link is.
+        known_ms = self._newest[peer].sent_ms if peer in self._newest else -math.inf
+        if known_ms < note.sent_ms <= self._now_ms():
+            self._newest[peer] = _Measurement(note.sent_ms, (self._now_ms() - note.sent_ms) / 1000)
+
+    def seconds_to(self, peer: str, since: float) -> float | None:
+        """Return the newest round trip, or None if no ping from `since` on has been answered."""
+        newest = self._newest.get(peer)
+        if newest is None or newest.sent_ms < math.floor(since * 1000):
+            return None
+        return newest.seconds
+
+    def _now_ms(self) -> int:
+        return math.floor(self._clock.now() * 1000)

@@ -1,0 +1,55 @@
+"""Real daemons, one of which is near or beyond the longest round trip that keeps up a lease."""
+
+from __future__ import annotations
+
+import time
+
+import pytest
+
+from tests.disturbed.site import NefiaSite
+from tests.hosts import needs_hosts
+from tests.waiting import until
+
+pytestmark = [pytest.mark.release, pytest.mark.netns]
+
+BOUND_SECONDS = 15
+STEADY_SECONDS = 5
+LIMIT_MS = 400
+
+
+def wait_for_steady_services(site: NefiaSite):
+    """Return the node whose services have run for a while, and when they were first seen to."""
+    began = time.monotonic()
+    while time.monotonic() < began + BOUND_SECONDS:
+        for daemon in site.daemons:
+            services = (daemon.ask("status") or {}).get("services", ())
+            if services and all(each["state"] == "running" for each in services):
+                seen = time.monotonic()
+                time.sleep(STEADY_SECONDS)
+                services = daemon.status()["services"]
+                if all(
+                    each["state"] == "running" and each["since_ms"] >= STEADY_SECONDS * 1000
+                    for each in services
+                ):
+                    return daemon, seen - began
+        time.sleep(0.1)
+    pytest.fail(f"no node runs the services {BOUND_SECONDS} s after the leader's return")
+
+
+@needs_hosts
+@pytest.mark.parametrize("round_trip_ms", [380, 420, 460])
+def test_the_services_run_again_after_the_leaders_restart(tmp_path, round_trip_ms):
+    with NefiaSite(tmp_path) as site:
+        old, far, _ = site.daemons
+        site.cluster.lead_with(old)
+        site.wait_ready()
+        with site.links.far_away(1, round_trip_ms / 1000):
+            old.stop()
+            until(lambda: "leadership_begins" in far.log_text, "the far node leads")
+            old.start()
+            old.wait_ready()
+            owner, seconds = wait_for_steady_services(site)
+        print(f"{round_trip_ms} ms: services after {seconds:.1f} s")
+        assert owner is not far or round_trip_ms < LIMIT_MS
+        site.settle()
+        assert not site.observe().has_two_owners
