@@ -9,7 +9,15 @@ from math import inf
 import trio
 
 from tests.grants.directory import Directory
-from tests.grants.entitlement import LIFETIME_SECONDS, STAFF, STEP_SECONDS, Company, Device
+from tests.grants.entitlement import (
+    LIFETIME_SECONDS,
+    STAFF,
+    STEP_SECONDS,
+    Company,
+    Device,
+    Secret,
+    outcome,
+)
 from tests.grants.office import Office
 
 GRACE_SECONDS = 6.0
@@ -26,9 +34,41 @@ class RecheckedCompany(Company):
         office.sign_in = lambda who, *it: sign_in(who, *it, refresh_token=self.directory.issue(who))
         self.grace_ends: dict[str, float] = {}
         self.unanswered, self.without_token = set(), set()
+        self.held: dict[str, tuple[int, str]] = {}
+        """The kind of each held loss, with the term of the leader that holds it."""
+
+    @property
+    def term(self) -> int:
+        return self.office.cluster.up[self.office.cluster.leader].node.term
+
+    def kind_of_loss(self, name: str) -> str:
+        if not self.is_admitted(self.people[name].at_provider):
+            return "not admitted"
+        return "lesser group" if self.would_lose(name) else ""
+
+    def hear_claims_only(self, name: str) -> None:
+        who = self.people[name]
+        openid = self.openid
+        who.claims = who.at_provider & {*openid.staff, *openid.admins, *dict(openid.groups)}
+
+    async def sign_in(self, name: str) -> None:
+        if name not in STAFF or self.held.get(name) != (self.term, self.kind_of_loss(name)):
+            await super().sign_in(name)
+            return
+        self.hear_claims_only(name)
+        self.unanswered.discard(name)
+        who = self.people[name]
+        request = self.office.sign_in(name, "other", *sorted(who.at_provider))
+        may = self.is_active(name) and self.is_admitted(who.claims)
+        if visitor := await outcome(request, is_allowed=may):
+            self.sign_ins.append(Secret(visitor, (name,)))
+            for device in self.devices_of(name).values():
+                if not (device.has_own_end or device.is_routed):
+                    device.end = self.now + LIFETIME_SECONDS
 
     def hear_provider(self, name: str) -> None:
         super().hear_provider(name)
+        self.held.pop(name, None)
         self.grace_ends.pop(name, None)
         self.unanswered.discard(name)
         self.without_token.discard(name)
@@ -82,6 +122,7 @@ class RecheckedCompany(Company):
 
     def hear(self, name: str, said: str | None, *, are_many: bool) -> str:
         """Note one answer, and return the warning that must name the person."""
+        self.held.pop(name, None)
         if said is None:
             assert name in self.without_token or not self.has_device(name), "somebody is not asked"
             self.without_token.add(name)
@@ -97,8 +138,8 @@ class RecheckedCompany(Company):
         end = self.grace_ends.setdefault(name, self.now + GRACE_SECONDS)
         if self.now < end and (are_many or name in self.unanswered) and not who.is_refused:
             if said == "less":
-                openid = self.openid
-                who.claims = who.at_provider & {*openid.staff, *openid.admins, *dict(openid.groups)}
+                self.hear_claims_only(name)
+                self.held[name] = self.term, self.kind_of_loss(name)
             return "grace"
         if said == "less":
             super().hear_provider(name)

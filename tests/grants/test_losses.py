@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+
 import pytest
 import trio
 from structlog.testing import capture_logs
@@ -65,6 +67,22 @@ async def test_renamed_claims_are_shown_and_a_push_ends_the_doubt(office):
     await directory.round()
     assert not await losers(office)
     assert not await directory.warnings()
+
+
+@pytest.mark.parametrize("risk", ["not_admitted", "lesser_group"])
+async def test_a_sign_in_with_the_same_claims_neither_ends_nor_extends_the_grace(office, risk):
+    directory = await ruled(office)
+    directory.claims = dict.fromkeys(STAFF, LOSSES[risk])
+    await directory.round()
+    await trio.sleep(GRACE / 2)
+    for name in STAFF:
+        with refused(risk) if risk == "not_admitted" else nullcontext():
+            await directory.sign_in(name, *LOSSES[risk])
+    await directory.round()
+    assert await risks(office) == dict.fromkeys(STAFF, risk)
+    await trio.sleep(GRACE / 2)
+    await directory.round()
+    assert await losers(office) == {*STAFF}
 
 
 async def test_a_gain_for_everybody_is_not_held(office):

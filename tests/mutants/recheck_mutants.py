@@ -53,7 +53,7 @@ RECHECK_MUTANTS = (
         "a refusal outlasts a sign-in",
         ROUNDS,
         "round:\n            round_.forget(who)",
-        "round:",
+        "round:\n            pass",
     ),
     _mutant("an answer outlasts a sign-in", ROUNDS, "round_.waiting[0] == who", "False"),
     _mutant("an answer counts twice", ROUNDS, "request.answer.number == self._questions", "True"),
@@ -95,10 +95,12 @@ RECHECK_MUTANTS = (
     _mutant(
         "a held loss keeps the role",
         ROUNDS,
-        "await self._provider.apply_to_sign_ins(who, loss)",
-        "",
+        "await self._provider.apply_to_sign_ins(who, loss)\n            round_",
+        "round_",
         LOSS_CASES,
     ),
+    _mutant("a sign-in ends a grace", ROUNDS, "loss.risk == held.loss.risk", "False", LOSS_CASES),
+    _mutant("a sign-in extends a grace", ROUNDS, ", refused_ms=old.refused_ms", "", LOSS_CASES),
     _mutant("a move lifts a suspension", MOVES, "old.is_suspended or there", "there", MOVE_CASES),
     _mutant(
         "a rollback undoes a move", MOVES, "is_suspended=True, has_moved", "has_moved", MOVE_CASES

@@ -6,7 +6,9 @@ python -m tests.trials.leavers [--recheck 30] [--keep DIRECTORY] [STEP ...]
 from __future__ import annotations
 
 import argparse
+import os
 import re
+import signal
 import tempfile
 import time
 from collections.abc import Callable
@@ -21,8 +23,8 @@ from tests import ROOT
 from tests.end_to_end.vpn import Hub
 from tests.hosts import Host
 from tests.trials.lemonldap import PASSWORD, LemonLdap, start_nginx
-from tests.trials.portal import assert_nowhere, click, private_key_in, scan
-from tests.trials.portal_company import CLIENT_SECRET, SERVER, URL, Company
+from tests.trials.portal import administrator, assert_nowhere, click, private_key_in, scan
+from tests.trials.portal_company import CLIENT_SECRET, ISSUER, SERVER, URL, Company
 from tests.waiting import at_leisure
 
 
@@ -37,7 +39,8 @@ class ProxiedCompany(Company):
         *others, portal = super()._services()
         del portal["tls_cert_file"], portal["tls_key_file"]
         portal["openid"]["recheck"] = f"{self.recheck}s"
-        return [*others, portal | {"listen": PROXY_SOCKET}]
+        self._first_services = [*others, portal | {"listen": PROXY_SOCKET}]
+        return self._first_services
 
     def _install(self, hub: Hub, host: Host, stack: ExitStack) -> None:
         super()._install(hub, host, stack)
@@ -66,6 +69,20 @@ class ProxiedCompany(Company):
         file = scan(page)
         page.context.close()
         return file
+
+    def reconfigure(self, **openid: Any) -> None:
+        """Give all hubs the first `openid` settings with these changes."""
+        for hub in self.hubs:
+            *others, portal = self._first_services
+            hub.configure([*others, portal | {"openid": portal["openid"] | openid}])
+            os.kill(hub.pid, signal.SIGHUP)
+
+    def on_follower(self, *arguments: str) -> str:
+        leader = self.hub()
+        done = next(hub for hub in self.hubs if hub is not leader).cli(*arguments)
+        assert done.returncode == 0, done.stderr
+        print(done.stdout, end="")
+        return done.stdout
 
     def kept_out(self) -> set[str]:
         return {each["owner"] for each in self.peers().values() if each["state"] != "active"}
@@ -143,7 +160,51 @@ def directory(company: ProxiedCompany, _: dict[str, str]) -> None:
     _recovers(company)
 
 
-STEPS = {each.__name__: each for each in (blocked, group, failover, outage, directory)}
+def client(company: ProxiedCompany, files: dict[str, str]) -> None:
+    """A mistyped client that is rolled back costs no token."""
+    company.reconfigure(client_id="nefai")
+    at_leisure(lambda: "recheck_sign_in_due" in company.warnings(), "status warns")
+    assert company.on_follower("portal", "rechecks").count("unchecked") == len(files)
+    company.reconfigure()
+    _recovers(company)
+    blocked(company, files)
+
+
+def claims(company: ProxiedCompany, files: dict[str, str]) -> None:
+    """Renamed groups cut nobody off until an administrator confirms it, in the portal."""
+    for account in files:
+        company.provider.admit(account, "/everybody", "/interns")
+    at_leisure(lambda: company.warnings() == {"recheck_grace"}, "status warns", 2 * company.recheck)
+    assert "/everybody" in company.on_follower("portal", "rechecks")
+    assert company.phone_reaches()
+    page, _ = administrator(company)
+    click(page, "See who, and why", "link")
+    click(page, "Apply 2 held changes")
+    assert company.kept_out() == files.keys()
+    assert not company.phone_reaches()
+    page.context.close()
+    for account in files:
+        company.provider.admit(account, "everybody", "interns")
+    at_leisure(lambda: not company.kept_out(), "the next round admits them", company.recheck)
+
+
+def move(company: ProxiedCompany, files: dict[str, str]) -> None:
+    """A suspension follows to another issuer and back, and the others' devices keep working."""
+    company.on_follower("person", "suspend", "bob")
+    for issuers in ((ISSUER, f"{ISSUER}/new"), (f"{ISSUER}/new", ISSUER)):
+        company.on_follower("person", "move", *issuers, "--yes")
+        assert company.kept_out() == {"bob"}
+        assert company.phone_reaches()
+    company.on_follower("person", "resume", "bob")
+    for account in files:
+        company.sign_in(account).context.close()
+    _recovers(company)
+
+
+STEPS = {
+    each.__name__: each
+    for each in (blocked, group, failover, outage, directory, client, claims, move)
+}
 
 
 def main() -> None:

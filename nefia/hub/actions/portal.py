@@ -93,8 +93,7 @@ class PortalActions:
             name = name_of(request.name) or name_of(request.subject) or who.id
             grant = Grant(hash_of(secret), GrantKind.SIGN_IN, service, name, identity=who)
             act_as(grant)
-            said = await self._gate.provider.vouch(who, name, request.claims, request.admin_claims)
-            await self._rechecks.signed_in(who, request.refresh_token, portal.openid)
+            said = await self._rechecks.sign_in(who, name, request)
             grant = replace(grant, claims=said)
             if portal.openid is None or not self._grants.counts(grant):
                 raise refusal("not_admitted")

@@ -107,18 +107,22 @@ class Provider:
         else:
             await self.refuse(who)
 
-    async def apply_to_sign_ins(self, who: Identity, loss: Loss) -> None:
-        """Only the devices wait for a loss to be judged. An administrator's role does not."""
+    async def apply_to_sign_ins(self, who: Identity, loss: Loss) -> tuple[str, ...]:
+        """Only the devices wait for a loss to be judged. An administrator's role does not.
+
+        Return the values that the configuration names.
+        """
         openid = self._grants.portal()[0].openid
         person = self._node.machine.tunnels.person(who)
         if loss.answer is None or openid is None or person.claimed_group is None:
-            return
+            return ()
         claims = loss.answer.claims
         admin_claims = loss.answer.admin_claims
         values = by_claims.named(claims, admin_claims, openid)
         self._log_lost_role(who, values, admin_claims if openid.admins_claim else claims, openid)
         group = person.claimed_group
         await self._store(VouchForPerson(who, person.name, group, values, person.is_unmapped))
+        return values
 
     async def apply(
         self, who: Identity, claims: tuple[str, ...], openid: OpenIdConfig, name: str = ""

@@ -17,7 +17,7 @@ from attrs import Factory, define
 from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
-from nefia.api.portal import refusal
+from nefia.api.portal import PortalSignIn, refusal
 from nefia.api.rechecks import NextQuestion, PortalRecheck, ProviderAnswer, Question, Risk
 from nefia.base.caller import set_caller
 from nefia.base.errors import Conflict
@@ -126,15 +126,44 @@ class Rechecks:
 
     # Sign-ins.
 
-    async def signed_in(self, who: Identity, secret: str, openid: OpenIdConfig | None) -> None:
-        """Keep the token of a sign-in, which outdates all earlier answers. Call it in a turn."""
+    async def sign_in(self, who: Identity, name: str, said: PortalSignIn) -> tuple[str, ...]:
+        """Apply a sign-in, and return its claim values as `Provider.vouch`. Call it in a turn."""
+        if (openid := self.openid) and (loss := self._repeated_loss(who, said)):
+            # Otherwise an administrator who looks into the fault would lose the tunnel by it.
+            await self._replace_held_token(who, said.refresh_token, openid)
+            return await self._provider.apply_to_sign_ins(who, loss)
+        values = await self._provider.vouch(who, name, said.claims, said.admin_claims)
         # A stranger has no record, and neither has anybody below feature level 5.
-        if not (openid and openid.recheck and self._node.machine.tunnels.person(who).name):
-            return
+        if (openid := self.openid) and self._node.machine.tunnels.person(who).name:
+            await self._start_afresh(who, said.refresh_token, openid)
+        return values
+
+    def _repeated_loss(self, who: Identity, said: PortalSignIn) -> Loss | None:
+        """Return the loss in a sign-in's claims, if one of that kind is held for the person."""
+        answer = ProviderAnswer(0, "vouched", "", said.claims, said.admin_claims)
+        held = self.found.held.get(who)
+        loss = self._provider.loss_in(answer, who) if held else None
+        return loss if held and loss and loss.risk == held.loss.risk else None
+
+    async def _replace_held_token(self, who: Identity, secret: str, openid: OpenIdConfig) -> None:
+        """The new token inherits the start of the grace, so that no sign-in extends that."""
+        with suppress(Conflict):
+            tokens = await self.tokens(openid.issuer, openid.client_id)
+            if secret and (old := tokens.get(who)):
+                self._drop_open_question(who)
+                await tokens.put(who, Token(secret, refused_ms=old.refused_ms))
+
+    def _drop_open_question(self, who: Identity) -> None:
+        """Its answer would be about a token that the person no longer has."""
+        round_ = self.found.round
+        if round_ and round_.waiting and round_.waiting[0] == who:
+            round_.handed_out = None
+
+    async def _start_afresh(self, who: Identity, secret: str, openid: OpenIdConfig) -> None:
+        """Keep the token of a sign-in, which outdates all earlier answers."""
         if round_ := self.found.round:
             round_.forget(who)
-            if round_.waiting and round_.waiting[0] == who:
-                round_.handed_out = None
+        self._drop_open_question(who)
         self.found.forget(who)
         if await self._keep_token(who, secret, openid):
             await self._leases.clear([who])
