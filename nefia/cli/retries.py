@@ -3,7 +3,7 @@ because of either."""
 
 from __future__ import annotations
 
-from functools import partial
+import sys
 from typing import TypeVar
 
 from nefia.admin.client import Answer
@@ -11,13 +11,26 @@ from nefia.admin.typed_client import TRANSIENT
 from nefia.api.action import Change
 from nefia.base.errors import OutcomeUnknown
 from nefia.cli.framework import Setup, new_request_id, with_retries
+from nefia.cli.output import note
 
 T = TypeVar("T")
 
 
 def through_failover(setup: Setup, request: Change[T]) -> Answer[T]:
     """Repeat a change for `--timeout`, or 30 s. It keeps its request id, so it happens once."""
-    attempt = partial(setup.answer, request, request_id=setup.request_id or new_request_id())
+    request_id = setup.request_id or new_request_id()
+    must_explain = sys.stderr.isatty()
+
+    def attempt() -> Answer[T]:
+        nonlocal must_explain
+        try:
+            return setup.answer(request, request_id=request_id)
+        except TRANSIENT as error:
+            if must_explain:
+                note(f"Retrying after {error.code}: {error.message}")
+            must_explain = False
+            raise
+
     try:
         return with_retries(attempt, setup.timeout, transient=TRANSIENT)
     except OutcomeUnknown as error:

@@ -12,6 +12,10 @@ import nefia
 from nefia.admin.worker import AttemptFailed
 from nefia.cli.tasks import task_command
 from nefia.cli.tasks.task_command import MAX_OUTPUT_BYTES, TaskCommand, mask_for
+from nefia.config.schema.services import CommandConfig
+from nefia.guard.ipc import Start
+from nefia.guard.kinds.factory import plan_of
+from nefia.node.settings import script_digests
 from tests.cli.fake_daemon import TASK, FakeDaemon, run
 from tests.waiting import until
 
@@ -130,3 +134,27 @@ def test_a_permanent_error_ends_the_worker_after_its_tasks(tmp_path):
 )
 def test_mistakes_claim_nothing(words):
     assert run("queue", "work", *words.split()).exit_code == 2
+
+
+@pytest.mark.parametrize(
+    ("words", "is_worker"),
+    [
+        ("/usr/bin/nefia --state-dir /x queue work --queue q -- true", True),
+        ("python3 -m nefia queue work --queue q -- true", True),
+        ("timeout 1h nefia queue work --queue q -- true", False),
+        ("nefia watch", False),
+    ],
+)
+def test_the_guard_leaves_only_the_worker_itself_to_stop_its_commands(words, is_worker):
+    service = CommandConfig(name="w", run=tuple(words.split()), stop_timeout=90, env=(("A", "b"),))
+    plan = plan_of(service, Start(0, {}, {}))
+    told = {"NEFIA_STOP_TIMEOUT": "1m30s"} if is_worker else {}
+    assert (plan.stops_its_children, plan.environment) == (is_worker, {"A": "b"} | told)
+
+
+def test_the_launcher_of_nefia_is_no_configuration_drift(tmp_path):
+    launcher, job = str(tmp_path / "nefia"), str(tmp_path / "job")
+    for path in (launcher, job):
+        Path(path).touch(0o755)
+    service = CommandConfig(name="w", run=(launcher, "queue", "work", "--queue=q", "--", job))
+    assert list(script_digests(service)) == [job]

@@ -7,10 +7,8 @@ from tests.manual.pages import Block, commands
 FILES = {
     "worker.py": "tests/trials/workers.py",
     "async_worker.py": "tests/admin/test_worker.py",
-    "worker.sh": "tests/trials/workers.py",
-    "tick.sh": "tests/trials/workers.py",
-    "report.service": "tests/trials/workers.py",
-    "report.timer": "tests/trials/workers.py",
+    "docs/start/fleet.md": "tests/trials/fleet.py",
+    "docs/guides/scheduled-jobs.md": "tests/trials/scheduled_jobs.py",
     "beacon.py": "tests/end_to_end/test_reactor.py",
     "signature.py": "tests/services/reactor/test_reactor_actions.py",
     "counter.py": "tests/end_to_end/test_embedding.py",

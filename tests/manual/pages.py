@@ -125,8 +125,9 @@ def misuse(command: str) -> str:
     Values are ignored, because they may be placeholders.
     """
     words = shlex.split(command.replace("[--", "--"), comments=True)
-    # The words before `--` belong to another program.
-    words = words[words.index("--") :] if "--" in words else words
+    if "--" in words:  # One side of it belongs to another program.
+        end = words.index("--")
+        words = words[:end] if words[0] == "nefia" else words[end:]
     current: click.Command = root
     for word in words[words.index("nefia") + 1 :] if "nefia" in words else ():
         if word in _ENDS:

@@ -415,13 +415,11 @@ def operator_key(reader: Reader, site: Site) -> None:
 def sessions(reader: Reader, site: Site) -> None:
     """The managed host is played by an `ssh` that runs the command in a local shell."""
     for node in site.nodes:
-        node.install("/usr/local/bin/ssh", '#!/bin/sh\ncd && exec sh -c "$2"\n')
-    reader.follow(2)
-    crash_leader(site)
+        node.install("/usr/local/bin/ssh", '#!/bin/sh\nfor line; do :; done; exec sh -c "$line"\n')
+    session_id = reader.type(reader.take()).strip()
+    reader.replacements = {" ID ": f" {session_id} "}
     reader.follow()
-    printed = site.serving().type("""on.sh web-1 'mkdir "a b"; cd "a b"; exit 7'; echo $?""")
-    assert printed == "7\n"
-    assert site.serving().type("on.sh web-1 pwd") == "/var/log/a b\n"
+    crash_leader(site)
 
 
 @scenario

@@ -1,4 +1,4 @@
-"""The workers and the timer of docs/guides/queue.md, on real daemons."""
+"""The workers of docs/guides/queue.md, on real daemons."""
 
 from __future__ import annotations
 
@@ -12,12 +12,11 @@ from shutil import which
 import pytest
 
 from tests.end_to_end.cluster import PATIENT, Daemon, new_cluster
-from tests.hosts import TOOLS, needs
-from tests.trials.workers import at_work, finished, ticks, workers
+from tests.trials.workers import at_work, finished, workers
 from tests.waiting import until
 
 pytestmark = pytest.mark.end_to_end
-needs_jq = pytest.mark.skipif(which("jq") is None, reason="the worker in shell needs jq")
+needs_jq = pytest.mark.skipif(which("jq") is None, reason="the tasks' command needs jq")
 
 
 @pytest.fixture(scope="module")
@@ -41,7 +40,7 @@ def test_failures_are_reported_and_retried_in_bulk(daemon: Daemon, tmp_path: Pat
         until(lambda: len(finished(daemon)) == 2, "both tasks are over")
     python, shell = finished(daemon)
     assert (python["state"], python["error"][:12]) == ("dead", "KeyError('xx")
-    assert (shell["state"], shell["error"]) == ("dead", "deliver ended with 3")
+    assert (shell["state"], shell["error"]) == ("dead", "exit code 3")
     daemon.call("queue_push", tasks=[{"payload": 0}] * 1000)
     for command, said in {
         "retry --state dead --dry-run": "Dead tasks: 2 would be retried.\n",
@@ -51,13 +50,6 @@ def test_failures_are_reported_and_retried_in_bulk(daemon: Daemon, tmp_path: Pat
         "cancel --state pending": "Pending tasks: 1001 cancelled.\n",
     }.items():
         assert daemon.cli("queue", *command.split()).stdout == said
-
-
-@pytest.mark.netns
-@needs(*TOOLS, "systemctl", "dbus-daemon")
-def test_one_task_a_tick(tmp_path: Path) -> None:
-    with new_cluster(tmp_path, raft=PATIENT) as cluster:
-        ticks(cluster.form(), tmp_path, count=1, seconds=4)
 
 
 def test_watching_from_the_command_line(daemon: Daemon) -> None:

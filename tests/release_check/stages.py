@@ -160,9 +160,9 @@ DAEMONS = (
         "queue",
         [
             "tests.trials.crowd {--workers 20 --tasks 200 --failovers 1|}",
-            "tests.trials.workers workers {||ticks}",
+            "tests.trials.workers",
         ],
-        (*NETWORK, debian("jq"), debian("systemd", "systemctl"), debian("dbus", "dbus-daemon")),
+        (*NETWORK, debian("jq")),
     ),
     Stage(
         "reactor",
@@ -233,6 +233,8 @@ DEBIAN = (
         "machines-services", [f"{SCENARIOS} {{services.reload|services tunnel units}}"], CONTAINERS
     ),
     Stage("firewalls", ["tests.trials.firewalls {ufw|}"], CONTAINERS),
+    Stage("fleet", ["tests.trials.fleet"], CONTAINERS),
+    Stage("schedule", ["tests.trials.scheduled_jobs --rounds {1|2|10}"], CONTAINERS),
     *shards(
         "kernel",
         4,

@@ -1,21 +1,17 @@
-"""Runs the programs of docs/guides/queue.md unchanged, on real daemons whose leaders are killed.
+"""Runs the workers of docs/guides/queue.md on real daemons whose leaders are killed.
 
-    python -m tests.trials.workers [workers] [ticks]
+    python -m tests.trials.workers
 
-`workers` runs both workers on every node, with results of every kind, through five failovers.
-`ticks` runs the timer on every node for ten minutes, and kills the leader at each tick. It needs
-root.
+Both workers run on every node, with results of every kind, through five failovers.
 """
 
 from __future__ import annotations
 
 import os
-import random
 import signal
 import subprocess
 import sys
 import tempfile
-import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -23,7 +19,6 @@ from pathlib import Path
 from typing import Any
 
 from tests.end_to_end.cluster import Cluster, Daemon, all_tasks, new_cluster
-from tests.end_to_end.systemd import Systemd
 from tests.manual.pages import program
 from tests.waiting import until
 
@@ -51,17 +46,15 @@ WORK: dict[str, dict[str, Any]] = {
         "[[]] * 60_000": "[[], [], ",
     },
     "shell": {
-        """echo '{"a": "b  c"}'""": {"a": "b  c"},
-        "true": None,
-        "echo sent": "sent\n",
-        "echo 1e999": "1e999",
+        """echo '{"a": "b  c"}'""": '{"a": "b  c"}\n',
+        "true": "",
+        "echo sent >&2": "sent\n",
         r"printf '\377\0'": "\N{REPLACEMENT CHARACTER}\0",
-        "jq -n '[range(60000)]' -c": "[0,1,2",
         "head -c 2000000 /dev/zero": "\0\0\0",
     },
 }
-"""Each worker's queue, with the work to do and its result. A string result is given by its
-prefix.
+"""Each worker's queue, with the work to do and its result. A string result, and a command's
+output, are given by their prefix.
 """
 
 
@@ -93,7 +86,7 @@ def at_work(daemons: list[Daemon], workdir: Path) -> Iterator[Path]:
     """Run both workers on each node. Yield the file in which they record each task that they
     begin.
     """
-    path = install(workdir, worker=program(DOCUMENT, "worker.sh"), deliver=DELIVER)
+    path = install(workdir, deliver=DELIVER)
     in_python = program(DOCUMENT, "worker.py").replace(SQUARE, EVALUATE)
     begun = workdir / "begun"
     begun.touch()
@@ -102,7 +95,7 @@ def at_work(daemons: list[Daemon], workdir: Path) -> Iterator[Path]:
         for daemon in daemons:
             given["NEFIA_STATE_DIR"] = str(daemon.state_dir)
             python = (sys.executable, "-c", in_python, str(daemon.socket), "python")
-            for argv in (python, ("worker", "shell")):
+            for argv in (python, ("nefia", "queue", "work", "--queue=shell", "--", "deliver")):
                 stack.enter_context(running(*argv, **given))
         yield begun
 
@@ -142,44 +135,13 @@ def workers(cluster: Cluster, workdir: Path, failovers: int = 5, copies: int = 3
     assert set(Counter(begun.read_text().split()).values()) == {1}
     for task in done:
         wanted, got = WORK[task["queue"]][task["payload"]["work"]], task["result"]
+        if task["queue"] == "shell":
+            got = got["output"]
         assert task["state"] == "done", task
         assert (got[: len(wanted)] if isinstance(wanted, str) else got) == wanted, task["payload"]
     return f"{len(done)} tasks through {failovers} failovers: each begun once, and done"
 
 
-def ticks(cluster: Cluster, workdir: Path, count: int = 10, seconds: int = 60) -> str:
-    """Raises AssertionError unless there is one task for each tick. `seconds` divides a minute."""
-    path = install(workdir, tick=program(DOCUMENT, "tick.sh"))
-    service = program(DOCUMENT, "report.service").replace("/etc/nefia/tick.sh", f"{workdir}/tick")
-    timer = program(DOCUMENT, "report.timer")
-    if seconds != 60:
-        service = service.replace("report 60", f"report {seconds}")
-        timer = timer.replace("minutely", f"*:*:0/{seconds}")
-    units = workdir / "units"
-    units.mkdir()
-    for daemon in cluster.daemons:
-        environment = f"Environment=PATH={path} NEFIA_STATE_DIR={daemon.state_dir}\n"
-        (units / f"{daemon.node_id}.service").write_text(service + environment)
-        (units / f"{daemon.node_id}.timer").write_text(timer)
-
-    def pushed() -> list[int]:
-        return sorted(task["payload"]["tick"] for task in all_tasks(cluster.wait_leader()))
-
-    with Systemd(units) as systemd:
-        systemd.systemctl("start", *[f"{daemon.node_id}.timer" for daemon in cluster.daemons])
-        first = (int(time.time()) // seconds + 1) * seconds
-        wanted = range(first, first + count * seconds, seconds)
-        for tick in wanted:
-            # The timers fire at about this time.
-            time.sleep(max(tick + random.random() - time.time(), 0))
-            fail_over(cluster)
-        until(lambda: pushed() and pushed()[-1] >= wanted[-1], "the last tick has its task")
-    assert [tick for tick in pushed() if tick in wanted] == list(wanted)
-    return f"{count} ticks, the leader killed at each: one task a tick"
-
-
 if __name__ == "__main__":
-    trials = {"workers": workers, "ticks": ticks}
-    for trial in [trials[each] for each in sys.argv[1:] or trials]:
-        with tempfile.TemporaryDirectory() as name, new_cluster(Path(name)) as three:
-            print(trial(three.form(), Path(name)))
+    with tempfile.TemporaryDirectory() as name, new_cluster(Path(name)) as three:
+        print(workers(three.form(), Path(name)))

@@ -40,6 +40,8 @@ OUTPUT_SECONDS = 0.1
 TIME_LIMIT_GRACE_SECONDS = 5.0
 SHUTDOWN_GRACE_SECONDS = 0.3
 
+_SET_BY_INTERPRETERS = ("LC_CTYPE", "PWD", "OLDPWD", "SHLVL", "_")
+"""Python and a wrapping shell add these to a service's environment."""
 _SECRET_NAME = re.compile(r"SECRET|TOKEN|PASSWORD|PASSWD|PASSPHRASE|CREDENTIAL|KEY$", re.IGNORECASE)
 
 
@@ -53,8 +55,7 @@ def mask_for(environment: Mapping[str, str], named: Collection[str]) -> Mask:
         raise InvalidArgument(f"--mask names {unset[0]}, but no such environment variable is set")
     names = {*named, *filter(_SECRET_NAME.search, environment)}
     if MARK in environment:
-        # Python sets LC_CTYPE for itself if there is no locale.
-        inherited = {*environment_for(None), *SET_BY_NEFIA, STOP_TIMEOUT, "LC_CTYPE"}
+        inherited = {*environment_for(None), *SET_BY_NEFIA, STOP_TIMEOUT, *_SET_BY_INTERPRETERS}
         names |= environment.keys() - inherited
     return Mask((name, environment[name]) for name in names)
 

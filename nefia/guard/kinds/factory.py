@@ -6,8 +6,6 @@ No other part of the guard tells the kinds apart.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from itertools import pairwise
-from os.path import basename
 from typing import Any, assert_never
 
 import msgspec
@@ -15,6 +13,7 @@ from attrs import evolve, fields, frozen
 
 from nefia.base.text import format_duration
 from nefia.config import ServiceConfig
+from nefia.config.queue_worker import is_queue_worker
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.reactor import ReactorConfig
 from nefia.config.schema.services import (
@@ -83,17 +82,11 @@ def kind_of(config: ServiceConfig) -> GuardKind:
 
 def _command_plan(config: CommandConfig, start: Start) -> Plan:
     plan = Plan(main=config.run, account=start.account)
-    if not _is_queue_worker(config.run):
+    if not is_queue_worker(config.run):
         return plan
     # SIGTERM for the worker's commands would make a switchover repeat each of them.
     environment = {STOP_TIMEOUT: format_duration(config.stop_timeout)}
     return evolve(plan, stops_its_children=True, environment=environment)
-
-
-def _is_queue_worker(argv: tuple[str, ...]) -> bool:
-    """Return whether this is `nefia queue work` itself. A wrapper may not pass SIGTERM on."""
-    is_nefia = basename(argv[0]) == "nefia" or argv[1:3] == ("-m", "nefia")
-    return is_nefia and ("queue", "work") in pairwise(argv)
 
 
 def plan_of(config: ServiceConfig, start: Start) -> Plan:
