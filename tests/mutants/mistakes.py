@@ -38,6 +38,7 @@ MISTAKES = {
     27: "services stop although no other node would do better, or stay although one would",
     28: "a push, a CA rotation or an invitation leaves the wrong files or members",
     29: "a peer reaches more than the access rules allow",
+    30: "a worker loses work, repeats it needlessly, or goes on without its lease",
 }
 
 

@@ -25,6 +25,7 @@ from tests.mutants.restart_mutants import RESTART_MUTANTS
 from tests.mutants.state_mutants import STATE_MUTANTS
 from tests.mutants.storage_mutants import STORAGE_MUTANTS
 from tests.mutants.stuck_mutants import STUCK_MUTANTS
+from tests.mutants.worker_mutants import WORKER_MUTANTS
 
 CORE = "nefia/raft/core.py"
 DURABILITY = "nefia/raft/durability.py"
@@ -546,6 +547,7 @@ MUTANTS = (
     *STATE_MUTANTS,
     *HOSTILE_MUTANTS,
     *FAIRNESS_MUTANTS,
+    *WORKER_MUTANTS,
     *PROVISIONING_MUTANTS,
     *RENEWAL_MUTANTS,
     *PORTAL_MUTANTS,

@@ -47,8 +47,9 @@ PATIENT_CONFIG = CONFIG.replace("cluster:\n", f"cluster:\n  raft: {json.dumps(PA
 class Hub(Opened):
     """A switch with a remote host on it. `add` boots machines of `image`."""
 
-    def __init__(self, directory: Path, image: Path) -> None:
+    def __init__(self, directory: Path, image: Path, *, has_virtual_ip: bool = True) -> None:
         self.directory, self._image = directory, image
+        self._has_virtual_ip = has_virtual_ip
         self.machines: list[Machine] = []
         """The machines that are switched on."""
         self._hosts: dict[str, Host] = {}
@@ -60,7 +61,8 @@ class Hub(Opened):
         self.remote = self.add_host(stack, "10.99.0.100")
         self._stack = stack.enter_context(ExitStack())
         stack.enter_context(self._journals_on_failure())
-        stack.enter_context(on_one_host(self._hosts, VIRTUAL_IP))
+        if self._has_virtual_ip:
+            stack.enter_context(on_one_host(self._hosts, VIRTUAL_IP))
 
     @contextmanager
     def _journals_on_failure(self) -> Iterator[None]:

@@ -36,7 +36,7 @@ def formed(options: argparse.Namespace) -> Iterator[Hub]:
     with scratch() as directory:
         ssh = with_packages(options.release, "ssh", INSTALL)
         image = Path(f"{ssh}:{image_of_checkout(options.release, directory)}")
-        with Hub(directory, image) as hub:
+        with Hub(directory, image, has_virtual_ip=False) as hub:
             first, *others = [hub.add(f"node-{number}") for number in (1, 2, 3)]
             raft = f"  raft: {json.dumps(PATIENT)}\n" if options.patient else ""
             (first.root / CONFIG).write_text(config.text + raft)

@@ -1,0 +1,45 @@
+"""Each removes one safeguard of `nefia.Worker` or `nefia queue work`."""
+
+from __future__ import annotations
+
+from tests.mutants.mistakes import Mutant
+
+WORKER = "nefia/admin/worker.py"
+COMMAND = "nefia/cli/tasks/task_command.py"
+PROCESS_TESTS = "tests/end_to_end/test_queue_work.py"
+
+
+def _mutant(name: str, file: str, old: str, new: str, test: str) -> Mutant:
+    return Mutant(30, f"worker: {name}", file, old, new, (test,), simulated=False)
+
+
+WORKER_MUTANTS = (
+    _mutant(
+        "an awaitable is acknowledged",
+        WORKER,
+        "self._refuse_deferred_work(task, result, lease)",
+        "pass",
+        "tests/admin/test_worker.py::test_work_that_a_wrapper_has_deferred_is_not_acknowledged",
+    ),
+    _mutant(
+        "work is acknowledged after its time limit",
+        WORKER,
+        "if lease._is_timed_out:",
+        "if False:",
+        "tests/admin/test_worker.py::TestTheTimeLimit",
+    ),
+    _mutant(
+        "a command goes on without its lease",
+        COMMAND,
+        "if not lease.held:",
+        "if False:",
+        f"{PROCESS_TESTS}::test_a_lost_lease_stops_the_command",
+    ),
+    _mutant(
+        "a switchover terminates the commands",
+        "nefia/guard/kinds/factory.py",
+        "stops_its_children=True",
+        "stops_its_children=False",
+        f"{PROCESS_TESTS}::test_as_a_service_it_finishes_its_commands_in_a_switchover",
+    ),
+)
