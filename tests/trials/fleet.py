@@ -100,9 +100,9 @@ def run_through(
     repeated = [number for number in numbers if counts[number] != 1]
     assert all(counts[number] == 2 for number in repeated), counts
     assert len(repeated) <= (CONCURRENCY if fault in CRASHES else 0), repeated
-    for task in tasks_of(healthy(hub), "fleet"):
-        if task["id"] in done and task["payload"].startswith("echo"):
-            assert int(task["payload"].split()[1]) not in repeated, task
+    for task in tasks_of(healthy(hub), "fleet")[-len(numbers) :]:
+        if task["id"] in done or fault in PLANNED:
+            assert task["attempt"] == 1, task
     return f"| {fault.__name__} | {len(numbers)} | 0 | {len(repeated)} | {seconds:.0f} s |"
 
 
