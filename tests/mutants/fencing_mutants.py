@@ -14,6 +14,7 @@ KERNEL = "tests/guard/test_kernel_lease.py::"
 LOCKS = "tests/guard/test_kernel_locks.py::"
 WATCHDOG = "tests/guard/test_watchdog.py::"
 FENCING = "tests/guard/test_address_fencing.py::"
+GATES = "tests/services/test_unit_gates.py::"
 
 _mutant = partial(split_brain, "fencing")
 
@@ -207,6 +208,27 @@ FENCING_MUTANTS = (
         "if not unit.has_guard():",
         "if True:",
         "tests/services/test_systemd_units.py::test_a_guard_leaves_alone_the_unit_that_another_runs",
+    ),
+    _mutant(
+        "systemd is reloaded only when a drop-in is written",
+        "nefia/services/systemd_units.py",
+        "if rewritten or self._unread(wanted, shown) - self._reloaded_in_vain:",
+        "if rewritten:",
+        GATES + "test_a_gate_that_systemd_has_not_read_is_put_in_force",
+    ),
+    _mutant(
+        "a unit that was started without its gate goes on",
+        "nefia/services/systemd_units.py",
+        "                await self._stop_stray(unit)\n",
+        "                pass\n",
+        GATES + "test_a_gate_that_systemd_has_not_read_is_put_in_force",
+    ),
+    _mutant(
+        "an old message shows that the guard runs nothing",
+        "nefia/services/guard_client/state.py",
+        "return seq == self.awaited_seq and ",
+        "return ",
+        "tests/services/test_guard_state.py",
     ),
     _mutant(
         "one failure of can_run makes a node ineligible",
