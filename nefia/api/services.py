@@ -201,6 +201,20 @@ class UnitPartsUnlisted(StatusWarning, tag="unit_parts_unlisted"):
     )
 
 
+class UnitHasTimer(StatusWarning, tag="unit_has_timer"):
+    """A timer triggers a unit that stays active, so the job does not run on its schedule."""
+
+    unit: str
+    units: tuple[str, ...]
+    """The timers."""
+
+    says = (
+        "{unit} does not run on the schedule of {units}, because nefia starts it once and keeps it "
+        "active. To run a job on one machine only, take it out of services: and follow "
+        "docs/guides/scheduled-jobs.md. If it needs no schedule, stop and disable {units}"
+    )
+
+
 class UnitUngated(Notice, tag="unit_ungated"):
     """An enabled unit has left `services:`, so nothing keeps it from starting on every node."""
 

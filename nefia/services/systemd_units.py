@@ -23,14 +23,14 @@ from typing import TypeAlias
 import structlog
 import trio
 
-from nefia.api.services import UnitPartsUnlisted, UnitUngated
+from nefia.api.services import UnitHasTimer, UnitPartsUnlisted, UnitUngated
 from nefia.base.atomic_files import write_atomically
 from nefia.base.clock import NodeClock
 from nefia.base.errors import ServiceFailed
 from nefia.base.execute import execute
 from nefia.base.program_output import Mask, cause_of_failure
 from nefia.config.schema.service_base import ServiceBase
-from nefia.config.schema.systemd import DROP_IN_NAME, ungated_warning
+from nefia.config.schema.systemd import DROP_IN_NAME, SCHEDULED_JOBS, ungated_warning
 from nefia.guard.kinds.systemd import GATES, SYSTEM_PATH
 
 DROP_INS = Path("/etc/systemd/system")
@@ -41,7 +41,9 @@ POLL_SECONDS = 1.0
 """The pause between checks of the drop-ins and of the running units."""
 
 _OWNER = "# Written, and removed with the service, by the nefia whose state directory is "
-_USABILITY = ("Id", "LoadState", "Type", "RemainAfterExit", "DropInPaths", "ExecCondition")
+_SCHEDULE = ("Type", "RemainAfterExit", "TriggeredBy")
+"""The properties that `_idle_timers` reads."""
+_USABILITY = ("Id", "LoadState", "DropInPaths", "ExecCondition", *_SCHEDULE)
 """The properties that `_why_unusable` reads."""
 _ENDING = ("ActiveState", "Result", "Job")
 _PULLED_IN = ("Wants", "Requires", "BindsTo", "Upholds")
@@ -59,6 +61,8 @@ _SCRIPT = (
 
 _Shown: TypeAlias = dict[str, str]
 """The properties of one unit, by name, as `systemctl show` prints them."""
+_Mistake: TypeAlias = UnitPartsUnlisted | UnitHasTimer
+"""A unit that nefia can run, but probably not with the effect that the operator wants."""
 
 _log = structlog.get_logger("nefia.services")
 
@@ -158,7 +162,7 @@ class Units:
         because a file of the same name hides it. Reloading every second would not help them."""
         self._ungated: set[str] = set()
         """The units that have left the services, until they are disabled and their gate is gone."""
-        self._unlisted: list[UnitPartsUnlisted] = []
+        self._mistakes: list[_Mistake] = []
         self._threads = trio.CapacityLimiter(1)
         self._reconfigured = trio.Event()
         self._watched: dict[trio.MemorySendChannel[str], str] = {}
@@ -170,8 +174,8 @@ class Units:
     def reconfigured(self) -> None:
         self._reconfigured.set()
 
-    def remarks(self) -> list[UnitUngated | UnitPartsUnlisted]:
-        return [*map(UnitUngated, sorted(self._ungated)), *self._unlisted]
+    def remarks(self) -> list[UnitUngated | _Mistake]:
+        return [*map(UnitUngated, sorted(self._ungated)), *self._mistakes]
 
     async def run(self, clock: NodeClock) -> None:
         """Keep the drop-ins and watch the units that run, until cancelled."""
@@ -215,7 +219,7 @@ class Units:
                 self._reloaded_in_vain &= self._unread(wanted, shown)
         if shown is not None:
             with suppress(ServiceFailed):
-                self._unlisted = await _unlisted_parts({unit: shown[unit] for unit in wanted})
+                self._mistakes = await _mistakes({unit: shown[unit] for unit in wanted})
 
     async def _poll(self, wanted: set[str]) -> dict[str, _Shown] | None:
         """Ask systemd about the units, report those that have ended, and stop the strays.
@@ -296,7 +300,7 @@ class Units:
                 f"{unit} belongs to the nefia of {owner}; if that is no longer used, delete "
                 f"{_path_of(unit)}"
             )
-        names = (*_USABILITY, "Requires", "TriggeredBy")
+        names = (*_USABILITY, "Requires")
         async with self._lock:  # `update` may be about to stop it, if a reload has just added it.
             [shown] = await show([unit], *names)
         if not _is_in_force(shown):
@@ -337,9 +341,22 @@ def _parts_of(shown: _Shown) -> set[str]:
     return stopped_with & pulled_in
 
 
-async def _unlisted_parts(listed: dict[str, _Shown]) -> list[UnitPartsUnlisted]:
-    found = []
-    for unit, shown in listed.items():
+def _idle_timers(shown: _Shown) -> tuple[str, ...]:
+    """Return the timers that are meant to run this unit as a job.
+
+    A timer does nothing while its unit is active. That is harmless for a server, whose timer can
+    only be meant to delay its start.
+    """
+    if shown["Type"] != "oneshot" and shown["RemainAfterExit"] != "yes":
+        return ()
+    return tuple(sorted(unit for unit in _words(shown["TriggeredBy"]) if unit.endswith(".timer")))
+
+
+async def _mistakes(listed: dict[str, _Shown]) -> list[_Mistake]:
+    found: list[_Mistake] = []
+    for unit, shown in sorted(listed.items()):
+        if timers := _idle_timers(shown):
+            found.append(UnitHasTimer(unit, timers))
         parts = await show(sorted(_parts_of(shown) - listed.keys()), "Id", "LoadState")
         if installed := tuple(each["Id"] for each in parts if each["LoadState"] == "loaded"):
             found.append(UnitPartsUnlisted(unit, installed))
@@ -347,11 +364,11 @@ async def _unlisted_parts(listed: dict[str, _Shown]) -> list[UnitPartsUnlisted]:
 
 
 async def advice(services: Iterable[ServiceBase], clock: NodeClock) -> list[str]:
-    """Return a warning for each unit whose work is done by others that are no services."""
+    """Return a warning for each unit that has a timer, or leaves its work to unlisted units."""
     units = [unit for each in services for unit in each.units]
     with suppress(ServiceFailed), clock.deadline_scope(clock.now() + ASK_SECONDS):
-        shown = await _show_by_unit(units, *_PARTS)
-        return [*map(str, await _unlisted_parts(shown))]
+        shown = await _show_by_unit(units, *_PARTS, *_SCHEDULE)
+        return [*map(str, await _mistakes(shown))]
     return []  # This machine may not be the one that is to run them.
 
 
@@ -363,8 +380,21 @@ def _why_unusable(unit: str, shown: _Shown) -> str:
     if shown["Id"] != unit:
         return f"{unit} is an alias; write unit: {shown['Id']}"
     if shown["Type"] == "oneshot" and shown["RemainAfterExit"] != "yes":
-        return f"{unit} has Type=oneshot, and so needs RemainAfterExit=yes"
+        return _ends_by_itself(unit, _idle_timers(shown))
     return _no_gate(unit) if _is_reset(shown) else ""
+
+
+def _ends_by_itself(unit: str, timers: Sequence[str]) -> str:
+    """Return the advice for a oneshot unit. RemainAfterExit= would stop its timer for good."""
+    if timers:
+        return (
+            f"{unit} is the job of {timers[0]}, and cannot be a service; to run it on one machine "
+            f"only, follow {SCHEDULED_JOBS}"
+        )
+    return (
+        f"{unit} has Type=oneshot. To run once on each new leader, it needs RemainAfterExit=yes; "
+        f"to run on a schedule, follow {SCHEDULED_JOBS}"
+    )
 
 
 def _is_reset(shown: _Shown) -> bool:

@@ -50,6 +50,7 @@ def test_unit_names(tmp_path: Path, written: str, unit: str) -> None:
         ([{"unit": "--all"}], "is not a unit's name"),
         ([{"unit": "ssh*"}], "is not a unit's name"),
         ([{"unit": "ssh.socket"}], "is not a service unit"),
+        ([{"unit": "report.timer"}], "is a timer, .* follow docs/guides/scheduled-jobs.md"),
         ([{"unit": "getty@.service"}], "is a template"),
         ([{"unit": "nefia-guard"}], "nefia's own unit"),
         ([{"unit": "a"}, {"unit": "a.service"}], "is already used by services"),
@@ -164,6 +165,7 @@ def test_a_daemon_removes_only_its_own_drop_ins(tmp_path: Path) -> None:
         ("Id=a.service\nLoadState=not-found", "is not installed"),
         ("Id=b.service\nLoadState=loaded", "is an alias; write unit: b.service"),
         ("Id=a.service\nLoadState=loaded\nType=oneshot", "needs RemainAfterExit=yes"),
+        ("Id=a.service\nLoadState=loaded\nType=oneshot\nTriggeredBy=a.timer", "job of a.timer"),
         ("Id=a.service\nLoadState=loaded", "a drop-in resets ExecCondition="),
     ],
 )

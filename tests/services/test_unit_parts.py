@@ -1,4 +1,4 @@
-"""Units that leave their work to others. tests/trials/scenarios/units.py has Debian's real one."""
+"""Units that leave their work to others, or that a timer triggers. tests/trials/ has real ones."""
 
 import pytest
 
@@ -45,3 +45,28 @@ async def test_the_real_units_are_named_until_they_are_listed(
     listed.add(PART)
     nursery.start_soon(units.run, clock)
     await eventually(lambda: not units.remarks())
+
+
+@pytest.mark.parametrize(
+    ("shown", "is_named"),
+    [
+        ("Type=oneshot\nRemainAfterExit=yes\nTriggeredBy=a.socket b.timer", True),
+        ("Type=oneshot\nTriggeredBy=b.timer", True),
+        ("Type=simple\nRemainAfterExit=yes\nTriggeredBy=b.timer", True),
+        ("Type=simple\nTriggeredBy=b.timer", False),
+        ("Type=oneshot\nRemainAfterExit=yes\nTriggeredBy=a.socket", False),
+    ],
+    ids=["remains", "job", "simple job", "delayed server", "no timer"],
+)
+async def test_a_timer_that_cannot_run_its_job_is_named(
+    shown, is_named, tmp_path, drop_ins, monkeypatch
+):
+    async def systemctl(*arguments):
+        return f"Id=a.service\nLoadState=loaded\n{shown}"
+
+    monkeypatch.setattr(systemd_units, "systemctl", systemctl)
+    units = systemd_units.Units(tmp_path, lambda: {"a.service"}, set)
+    await units.update()
+    assert [each.units for each in units.remarks()] == [("b.timer",)] * is_named
+    notes = await systemd_units.advice([SystemdConfig(name="a", unit="a.service")], TrioNodeClock())
+    assert notes == [*map(str, units.remarks())]

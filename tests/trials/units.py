@@ -541,6 +541,28 @@ def killed_at_daemon_reload(site: Site, _count: int) -> None:
     assert not is_active(follower, "nginx")
 
 
+def timer(site: Site, _count: int) -> None:
+    """A unit that stays active is named for as long as a timer is meant to run it."""
+    _, follower = site.settled()
+    units = follower.root / "etc/systemd/system"
+    (units / "echo.timer").write_text("[Timer]\nOnCalendar=yearly\n")
+    remains = units / "echo.service.d/remains.conf"
+    remains.write_text("[Service]\nRemainAfterExit=yes\n")
+    follower.run("sh", "-c", "systemctl daemon-reload && systemctl start echo.timer")
+    warning = "echo.service does not run on the schedule of echo.timer"
+
+    def warns() -> bool:
+        checked = follower.run("sh", "-c", "nefia cluster status --check 2>&1", check=False)
+        return checked.returncode != 0 and warning in " ".join(checked.stdout.split())
+
+    at_leisure(warns, "the status warns")
+    assert warning in follower.run("sh", "-c", "nefia config check 2>&1").stdout
+    follower.run("systemctl", "stop", "echo.timer")
+    at_leisure(lambda: not warns(), "the warning ends")
+    remains.unlink()
+    follower.run("systemctl", "daemon-reload")
+
+
 def reboot(site: Site, _count: int) -> None:
     """The leader switches over at shutdown, and comes back without its enabled nginx."""
     leader, _ = site.settled()
@@ -674,6 +696,7 @@ TRIALS = {
         *(
             revert,
             killed_at_daemon_reload,
+            timer,
             broken,
             reboot,
             reconfigure,

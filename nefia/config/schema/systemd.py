@@ -12,12 +12,13 @@ from nefia.config.schema.service_base import ServiceBase, kind_of
 
 DROP_IN_NAME = "zz-nefia.conf"
 """Drop-ins apply in the order of their names, and a later one could reset ExecCondition=."""
+SCHEDULED_JOBS = "docs/guides/scheduled-jobs.md"
 MAX_UNIT_CHARACTERS = 200
 """systemd allows 255, but the name also becomes part of the name of the fencing unit."""
 
 # systemd.unit(5), "Description".
 _NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9:_.\\-]*(@[A-Za-z0-9:_.\\-]+)?")
-_OTHER_TYPES = re.compile(r".*\.(socket|target|timer|path|mount|automount|swap|device|slice|scope)")
+_OTHER_TYPES = re.compile(r".*\.(socket|target|path|mount|automount|swap|device|slice|scope)")
 _OWN = re.compile(r"nefia(-guard|-fence-.*)?\.service")
 
 
@@ -30,6 +31,11 @@ def _unit(raw: Scalar) -> str:
     """Return the unit's full name."""
     if not isinstance(raw, str) or len(raw) > MAX_UNIT_CHARACTERS or not _NAME.fullmatch(raw):
         raise InvalidValue(f'{shown(raw)} is not a unit\'s name; write one such as "nginx.service"')
+    if raw.endswith(".timer"):
+        raise InvalidValue(
+            f"{shown(raw)} is a timer, and neither it nor its job can be a service; to run a job "
+            f"on one machine only, follow {SCHEDULED_JOBS}"
+        )
     if _OTHER_TYPES.fullmatch(raw):
         raise InvalidValue(f"{shown(raw)} is not a service unit; write the .service that it starts")
     name = full_unit_name(raw)
