@@ -27,7 +27,7 @@ _EFFECTS = {
 
 def openid_in(services: Iterable[Any]) -> dict[str, Any]:
     """Return the portal's `openid` block among services as plain values, or an empty one."""
-    blocks = (each.get("openid") for each in services if each.get("kind") == "portal")
+    blocks = (each.get("openid") for each in services)
     return next((each for each in blocks if isinstance(each, dict)), {})
 
 
