@@ -1,4 +1,4 @@
-"""The architecture as a test: layers, purity, injected time, cheap imports, short functions."""
+"""The architecture as a test: layers, purity, injected time and cheap imports."""
 
 from __future__ import annotations
 
