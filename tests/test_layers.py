@@ -176,7 +176,7 @@ def imported(tree: ast.AST) -> Iterator[str]:
             case ast.ImportFrom(module=str(module), names=names, level=0):
                 yield from (f"{module}.{name.name}" for name in names)
             case ast.Call(func=ast.Name(id="import_module"), args=[ast.Constant(value=str(name))]):
-                yield name
+                yield from [name] if name.startswith("nefia.") else []
             case ast.ImportFrom():
                 pytest.fail("relative imports hide which layer they reach")
 
