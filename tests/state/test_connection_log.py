@@ -74,6 +74,15 @@ def test_an_entry_keeps_the_person_and_address_of_its_time(hub):
     ]
 
 
+def test_the_entries_follow_a_person_to_a_new_issuer(hub):
+    moved = Identity("https://new.example.com", "7")
+    hub.do(commands.ChangePerson(ANNA, "Anna"))
+    hub.do(commands.AssignDevice("wg0", LAPTOP, ANNA))
+    hub.sight()
+    hub.do(commands.MovePerson(ANNA, moved, "Anna"))
+    assert [it.identity for it in hub.entries()] == [moved]
+
+
 def test_a_new_key_takes_over_the_entries(hub):
     hub.sight()
     hub.do(commands.RotateTunnelKey("wg0", key("new"), LAPTOP))

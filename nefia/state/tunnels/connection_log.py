@@ -23,6 +23,7 @@ from nefia.base.errors import InvalidArgument
 from nefia.state import footprint
 from nefia.state.commands import SetLogRetention
 from nefia.state.records import (
+    Identity,
     LoggedConnection,
     LogRetention,
     Outcome,
@@ -118,6 +119,12 @@ class ConnectionLog:
         for entry in self._newest_entries(service, old_key, ENTRIES_OF_A_DEVICE):
             self._remove((service, old_key, entry.number))
             self.put(replace(entry, public_key=new_key))
+
+    def move_person(self, old: Identity, new: Identity) -> None:
+        """Give a person's entries to their new identity, under which alone they are listed."""
+        for entry in self.table.records.values():
+            if entry.identity == old:
+                self.put(replace(entry, identity=new))
 
     @property
     def next_expiry_ms(self) -> int | None:

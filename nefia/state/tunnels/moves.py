@@ -29,6 +29,7 @@ def move_person(tunnels: Tunnels, command: MovePerson, now: int) -> Outcome:
     tunnels.put_person(replace(old, is_suspended=True, has_moved=True))
     _move_devices(tunnels, command)
     _move_grants(tunnels, command)
+    tunnels.connection_log.move_person(command.old, command.new)
     if new.is_suspended:  # The person may have signed in under the new identity already.
         People(tunnels).change(ChangePerson(command.new, new.name, is_suspended=True), now)
     return TimeOutcome()
