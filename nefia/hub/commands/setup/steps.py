@@ -39,6 +39,7 @@ from nefia.hub.commands.tunnel.requests import describe_hub
 from nefia.tls.keystore import replace_file, write_file
 
 USUAL_NODES = ("node-1", "node-2", "node-3")
+LOG_RETENTION = "30d"
 BY_PUSH = "leave the option out; to change a hub, edit nefia.yaml and run nefia config push"
 
 S = TypeVar("S")
@@ -116,11 +117,15 @@ def _bring_up(setup: Setup, config: Config, answers: Answers) -> None:
     tunnel, portal = _service(config, WireguardConfig), _service(config, PortalConfig)
     assert tunnel is not None
     assert portal is not None
-    if not _is_member(config):
+    is_new = not _is_member(config)
+    if is_new:
         _run(setup, "cluster init", "--tls")
         note("Created the cluster and its CA.")
     units.start(setup, _obstacles)
     note("nefia runs.")
+    if is_new:  # On any other hub, somebody may have decided against the log.
+        _run(setup, "tunnel log keep", LOG_RETENTION)
+        note(f"The hub logs who connects, for {LOG_RETENTION}. nefia tunnel log off ends that.")
     _set_up_devices(setup, tunnel, answers)
     members = {each.id for each in setup.call(GetMembers()).members}
     further = further_nodes(members, answers.invite)
