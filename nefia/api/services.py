@@ -44,6 +44,19 @@ class Traffic(Struct, kw_only=True):
     """The bytes to it since then."""
 
 
+class StandbyCopy(Struct):
+    """One standby's copy of a gateway's open connections, as the leader knows it."""
+
+    node_id: str
+    """The standby's id."""
+    connections: int
+    """How many connections it holds."""
+    behind_ms: int | None
+    """How long the oldest change that it lacks has waited, or 0. Null without a whole copy."""
+    error: str | None
+    """Why the leader cannot bring it up to date."""
+
+
 class ServiceDetail(Struct, kw_only=True, omit_defaults=True, frozen=True):
     """What a running service reports. Each kind has only its own keys."""
 
@@ -76,6 +89,10 @@ class ServiceDetail(Struct, kw_only=True, omit_defaults=True, frozen=True):
     """`wireguard`: those with a handshake in the last 3 minutes."""
     peers: tuple[Traffic, ...] | None = None
     """`wireguard`: the 100 with the newest handshakes."""
+    open_connections: int | None = None
+    """`wireguard`: the connections through the gateway that the standbys should have."""
+    copies: tuple[StandbyCopy, ...] | None = None
+    """`wireguard`: each standby's copy of those, if they are replicated."""
 
     listen: str | UnsetType | None = UNSET
     """`reactor`: the address at which it accepts events."""
@@ -579,11 +596,11 @@ class ForwardingOff(_TunnelWarning, tag="tunnel_forwarding_off"):
 
 
 class GatewayWithoutNat(StatusWarning, tag="gateway_without_nat"):
-    """The kernel refuses the table that masquerades for a gateway."""
+    """The kernel refuses the table that translates addresses for a gateway."""
 
     says = (
         "{service}: what its peers send is not masqueraded, since nftables says: {error}; "
-        "run modprobe -a nft_chain_nat nft_masq nft_ct"
+        "run modprobe -a nft_chain_nat nft_nat nft_masq nft_ct"
     )
     service: str
     error: str

@@ -8,7 +8,8 @@ actions/    the admin actions, and those of the portal's socket
 hubs        finds a node's tunnels and their peers, for the actions
 service     the `Service` that starts a tunnel and keeps its peers in sync
 peers/      who is a peer, by the tunnel's file and the replicated state
-gateway/    masquerades, and admits the peers through firewalls
+connections/  copies a gateway's open connections to the standbys
+gateway/    translates addresses, and admits the peers through firewalls
 access/     restricts what each group of peers may reach
 link/       configures the link that the guard has created
 """

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import partial
+from itertools import dropwhile
 
 import trio
 
@@ -33,6 +35,8 @@ from nefia.hub.actions.rechecks import Rechecks
 from nefia.hub.actions.reissuing import Reissuing
 from nefia.hub.actions.restore import RestoreActions
 from nefia.hub.actions.rule_admin import RuleAdmin
+from nefia.hub.connections.replication import Replication
+from nefia.hub.gateway import notices
 from nefia.hub.gateway.keeper import Gateways
 from nefia.hub.gateway.uplinks import Uplinks
 from nefia.hub.hubs import Hubs, tunnels_of
@@ -42,6 +46,7 @@ from nefia.hub.standby import stay_prepared
 from nefia.services.checks.eligibility import Condition
 from nefia.services.factory import Site
 from nefia.services.kinds import Parts
+from nefia.services.tenure import TenureManager
 
 RECALL_PAUSES_SECONDS = (0.1, 1.0)
 """The pauses before each packet that calls a tunnel's peers back. The first lets the returning
@@ -87,11 +92,13 @@ class HubServices:
             site.nursery,
             lambda: member_ports(site.raft_addresses(), site.node.resolver),
         )
+        self._replication = Replication(site.node, site.clock, site.nursery)
         self._recall_wanted = trio.Event()
         site.node.returning_members.observers.append(self._reclaim_peers)
         self._uplinks: dict[str, Uplinks] = {}
         site.nursery.start_soon(self._close_uplinks)
         site.nursery.start_soon(self._gateways.run)
+        site.nursery.start_soon(self._replication.run)
         site.nursery.start_soon(self._recall_peers)
         if site.has_guard:
             site.nursery.start_soon(self._enforcers.adopt_leftovers)
@@ -103,7 +110,28 @@ class HubServices:
         replica, gateways = parts.node.replica, self._gateways
         store = ReplicaTunnelStore(replica, config.name, parts.configured, parts.is_started)
         enforcer = self._enforcers.of(config.interface)
-        return Tunnel(parts.guarded(), store, parts.clock, gateways=gateways, enforcer=enforcer)
+        return Tunnel(
+            parts.guarded(),
+            store,
+            parts.clock,
+            gateways=gateways,
+            enforcer=enforcer,
+            connections=self._replication.of(config.name),
+            await_later_services=partial(self._await_services_after, config.name),
+        )
+
+    async def _await_services_after(self, name: str) -> None:
+        """Return once the vital services after this one are ready. Without any, never return."""
+        services = self._site.node.services
+        vital = services.supervisor.vital if isinstance(services, TenureManager) else []
+        later = [*dropwhile(lambda each: each.name != name, vital)][1:]
+        if not later:
+            await trio.sleep_forever()
+        for each in later:
+            await each.unblocks_next.wait()
+
+    def configure(self, services: Sequence[ServiceConfig]) -> None:
+        self._replication.configure(services)
 
     def conditions(self, services: Sequence[ServiceConfig]) -> Iterator[Condition]:
         names = tunnel_names(services)
@@ -121,7 +149,16 @@ class HubServices:
                 each.close()
 
     def annotate(self, status: Status) -> None:
-        status.add(*self._enforcers.remarks())
+        status.add(*self._enforcers.remarks(), *self._replication.remarks())
+        for name, tunnel in tunnels_of(self._site.node).items():
+            config = tunnel.config
+            status.add(*notices.of_settings(config, tunnel.store.configured()))
+            if tunnel.is_up and (survey := self._gateways.survey_of(config.interface)):
+                routed = self._uplinks[name].exits if name in self._uplinks else set()
+                used = {each for each in routed if each.version in tunnel.ip_versions}
+                own = self._replication.of(name).own_sources & survey.exits.keys()
+                used |= {survey.exits[ip] for ip in own}
+                status.add(*notices.of_exits(config, tunnel.store.configured(), survey, used))
 
     def _reclaim_peers(self) -> None:
         """Take back the peers that a returning member may have captured as a stale leader."""

@@ -28,13 +28,16 @@ from nefia.config.schema.portal import UNMATCHED
 from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer, read_tunnel_file, without_keys
 from nefia.hub.access.enforcer import Enforcer
+from nefia.hub.connections.succession import Connections
 from nefia.hub.gateway.keeper import Gateways
+from nefia.hub.gateway.nat import Nat, portal_ports
 from nefia.hub.link import quarantine
 from nefia.hub.link.corrections import Corrections
 from nefia.hub.link.device import USUAL_MTU, Device, PeerStatus
 from nefia.hub.link.endpoints import (
     CONNECTED_SECONDS,
     EndpointRecorder,
+    are_most_unanswered,
     last_endpoints,
     missing_source,
 )
@@ -64,6 +67,12 @@ HUNG_SECONDS = 15.0
 """The service fails if wg hangs for this long, since such a link forwards nothing either."""
 LAST_ENDPOINT_SECONDS = 10.0
 """Time for two handshakes at a peer's last endpoint. Then its configured endpoint is used."""
+ANSWER_SECONDS = 1.0
+"""The peers get at least this long to answer a new hub, before it may call them again."""
+RECORD_SECONDS = 0.5
+"""How long a tunnel goes on serving so that its newest endpoints are committed before it stops."""
+HAND_OVER_SHARE = 0.25
+"""The most of `stop_timeout` that each of the two steps of a hand-over may take."""
 MAX_READS = 2
 """The most threads that wait for the tunnel's file at a time."""
 MAX_SHOWN_PEERS = 100
@@ -71,6 +80,8 @@ ROUTE_EXISTS = "File exists"
 """What ip says about a route that is there already. Hooks run in the C locale."""
 NEARLY_FULL = 0.8
 """Status warns when this fraction of a limit on peers is used."""
+LIVE_KEYS = ("endpoint", "gateway", "nat", "nat_source", "replicate_connections")
+"""The keys that a reload changes while the tunnel runs."""
 
 T = TypeVar("T")
 _Inputs: TypeAlias = tuple[TunnelFile, PeerRegistry, Mapping[str, str], HookOverrides]
@@ -99,7 +110,10 @@ class Tunnel:
         run: Execute = execute,
         gateways: Gateways | None = None,
         enforcer: Enforcer | None = None,
+        connections: Connections | None = None,
+        await_later_services: Callable[[], Awaitable[None]] = trio.sleep_forever,
     ) -> None:
+        """`await_later_services` returns once those after this one are ready, if there are any."""
         assert isinstance(inner.config, WireguardConfig)
         self.config: WireguardConfig = inner.config
         self._inner = inner
@@ -108,6 +122,10 @@ class Tunnel:
         self._run = run
         self._gateways = gateways or Gateways(clock, run)
         self._enforcer = enforcer or Enforcer(self.config.interface, clock)
+        self._connections = connections or Connections()
+        self._await_later_services = await_later_services
+        self._may_call_again_at = math.inf
+        """The earliest time for the one second call of each start. Infinity once it is done."""
         self._reads = trio.CapacityLimiter(MAX_READS)
         self._device_lock, self._sync_lock = trio.Lock(), trio.Lock()
         self.peer_status: Mapping[str, PeerStatus] = {}
@@ -155,6 +173,7 @@ class Tunnel:
 
     async def _start(self, tenure: Tenure, *, routes_first: bool) -> None:
         config, self.peer_status, self._term = self.config, {}, 0
+        self._connections.end()
         self._error, self._forwarding_off = "", []
         self._needs_restart = self._has_routes_for_post_up = False
         self._unanswered_since = math.inf
@@ -175,7 +194,9 @@ class Tunnel:
                 self._term = tenure.term
                 await self._apply_peers(self._hub, present)
                 self._last_endpoints_deadline = self._clock.now() + LAST_ENDPOINT_SECONDS
+                self._may_call_again_at = self._clock.now() + ANSWER_SECONDS
             self._enforcer.check_soon()
+            self._replicate_connections()
         except (OSError, ValueError) as error:
             raise self._failure("did not start", error) from None
 
@@ -187,11 +208,24 @@ class Tunnel:
         await self._enforcer.apply(self._admission.restriction if has_rules else None)
 
     async def _apply_gateway(self) -> None:
-        if self.config.gateway:
-            versions = {each.version for each in self._file.addresses}
-            await self._gateways.open(self.config.interface, versions or {4})
-        else:
-            self._gateways.close(self.config.interface)
+        config = self.config
+        if not config.gateway:
+            self._gateways.close(config.interface)
+            return
+        ports = {*portal_ports(self.store.configured()), self._hub.listen_port or 0} - {0}
+        nat = Nat(config.nat_sources, frozenset(ports)) if config.nat else None
+        await self._gateways.open(config.interface, self.ip_versions, nat)
+
+    def _replicate_connections(self) -> None:
+        if self.config.keeps_connections and self._term:
+            virtual_ips = (ip for each in self.store.configured() for ip in each.ips)
+            moving = [*virtual_ips, *(str(each.ip) for each in self._file.addresses)]
+            self._connections.serve(self._term, moving, lambda: self.is_up)
+
+    @property
+    def ip_versions(self) -> set[int]:
+        """The IP versions inside a tunnel that has been started."""
+        return {each.version for each in self._file.addresses} or {4}
 
     async def _bring_up(self, *, routes_first: bool) -> Mapping[str, PeerStatus]:
         """Configure the link and run PostUp. Return the peers that the link has afterwards."""
@@ -209,6 +243,7 @@ class Tunnel:
         await self._admit(file)
         admitted = self._admission
         await self._enforcer.apply(admitted.restriction)
+        await self._connections.admit(admitted.peers, are_all=False)
         dormant = admitted.known - admitted.peers.keys() - admitted.left_out
         # A hook that turns a keepalive off leaves a trace only if the keepalive was on.
         sets_keepalives = any("keepalive" in hook.lower() for hook in file.post_up)
@@ -272,7 +307,31 @@ class Tunnel:
                 nursery.start_soon(self._follow_state)
                 nursery.start_soon(self._resolve)
                 nursery.start_soon(self._follow_names)
+                nursery.start_soon(self._call_again_when_reachable)
         return failures[0]
+
+    async def _call_again_when_reachable(self) -> None:
+        """A later service may be what brings the hub's address here, as in a cloud or by BGP.
+
+        The answers to the first calls have then gone to the old leader.
+        """
+        await self._await_later_services()
+        await self._clock.sleep_until(self._may_call_again_at)
+        self._may_call_again_at = math.inf
+        await self._try(self._call_again)
+
+    async def _call_again(self) -> None:
+        async with self._device_lock:
+            peers, key = await self._device.read_peers(), self._hub.private_key
+            if not (key and are_most_unanswered(self.store, peers, time.time())):
+                return
+            try:
+                await self._with_timeout(partial(self._device.expire_sessions, key), shield=True)
+            except OSError:
+                self.fence()  # With a wrong key, it would run and serve nobody.
+                raise
+            await self._device.call(peers)
+            _log.info("peers_called_again", service=self.config.name)
 
     async def _monitor(self, watch: RouteWatch) -> ServiceFailed:
         """Correct the peers and record their endpoints, until the link hangs or lacks its rules.
@@ -457,24 +516,42 @@ class Tunnel:
             )
 
     async def stop(self, reason: str) -> None:
+        """Hand the newest connections and endpoints to the standbys, and stop."""
+        was_up = bool(self._term)
         self._term = 0
-        await self._inner.stop(reason)
+        try:
+            if was_up:
+                seconds = HAND_OVER_SHARE * self.config.stop_timeout
+                await self._connections.prepare_stop(seconds)
+                await self._record_endpoints(min(seconds, RECORD_SECONDS))
+            await self._inner.stop(reason)
+            await self._connections.finish_stop()
+        finally:
+            self._connections.end()
+
+    async def _record_endpoints(self, seconds: float) -> None:
+        """A client that the next hub cannot call waits for 15 s before it calls by itself."""
+        with self._clock.deadline_scope(self._clock.now() + seconds), suppress(OSError):
+            heard = (await self._device.read_peers()).values()
+            await self._recorder.update(heard, self._admission.known, self._clock.now())
 
     def fence(self) -> None:
         self._term = 0
         self._inner.fence()
+        self._connections.end()
 
     def adopt(self, config: ServiceConfig) -> bool:
-        """A change of `endpoint`, which is only for clients, or of `gateway` needs no restart."""
+        """A change of `endpoint`, which is only for clients, or of the gateway needs no restart."""
         if not isinstance(config, WireguardConfig):
             return False
-        if config != evolve(self.config, endpoint=config.endpoint, gateway=config.gateway):
+        if config != evolve(self.config, **{key: getattr(config, key) for key in LIVE_KEYS}):
             return False
         self.config = config
         return True
 
     async def refresh(self) -> bool:
         await self._apply_gateway()
+        self._replicate_connections()
         await self.reload()
         self._enforcer.check_soon()
         return not self._needs_restart and await self._inner.refresh()
@@ -517,6 +594,7 @@ class Tunnel:
         wanted, restriction = self._admission.peers, self._admission.restriction
         await self._device.remove(present.keys() - wanted.keys())
         await self._routes.route(self._admission.routes)
+        await self._connections.admit(wanted)
         async with self._enforcer.changing_peers(restriction, wanted, present):
             await self._device.set_peers(wanted, present, last_endpoints(self.store))
 
@@ -544,9 +622,10 @@ class Tunnel:
             raise ValueError("is empty")
         return hub
 
-    async def _with_timeout(self, do: Callable[[], Awaitable[T]]) -> T:
+    async def _with_timeout(self, do: Callable[[], Awaitable[T]], *, shield: bool = False) -> T:
         """Await `do` with a time limit. Raises TimeoutError, which is an OSError."""
-        with self._clock.deadline_scope(self._clock.now() + COMMAND_TIMEOUT_SECONDS):
+        with self._clock.deadline_scope(self._clock.now() + COMMAND_TIMEOUT_SECONDS) as scope:
+            scope.shield = shield
             return await do()
         raise TimeoutError(f"wg or the disk has not answered for {COMMAND_TIMEOUT_SECONDS:g} s")
 
@@ -577,6 +656,7 @@ class Tunnel:
             remark = shown.ForwardingOff if is_meant else shown.OnlyHubReachesPeers
             yield remark(name, self._forwarding_off)
         yield from self._gateways.remarks(name, self.config.interface)
+        yield from self._connections.remarks()
         if self._hook_nat.is_gone and not self.config.gateway:
             yield shown.HookNatGone(name)
         yield from self._corrections.notices()
@@ -607,8 +687,11 @@ class Tunnel:
         peers = [each for key, each in self.peer_status.items() if key in admitted]
         newest = nlargest(MAX_SHOWN_PEERS, peers, attrgetter("latest_handshake"))
         since = time.time() - CONNECTED_SECONDS
+        open_connections, copies = self._connections.status() or (None, None)
         return replace(
             self._inner.status(),
+            open_connections=open_connections,
+            copies=copies,
             peer_count=len(admitted),
             connected_count=sum([each.latest_handshake > since for each in peers]),
             peers=tuple([each.traffic(admitted[each.public_key].name) for each in newest]),

@@ -49,6 +49,9 @@ class Extension(Protocol):
     def make(self, config: ServiceConfig, parts: Parts) -> Service | None:
         """Return the service if it is of this feature's kind."""
 
+    def configure(self, services: Sequence[ServiceConfig]) -> None:
+        """Take the services that this node may run: at its start, and at each reload."""
+
     def conditions(self, services: Sequence[ServiceConfig]) -> Iterable[Condition]:
         """Return what a node needs in order to run these services well."""
 
@@ -94,6 +97,8 @@ class ServiceFactory:
         self.flows = ConntrackSync(node, clock, self._configs)
         site = Site(node, clock, nursery, raft_addresses, has_guard=guard is not None)
         self._extensions = [make(site) for make in extensions]
+        for each in self._extensions:
+            each.configure(self._configs)
         self._tenures = node.services = TenureManager(
             node,
             clock,
@@ -162,6 +167,8 @@ class ServiceFactory:
             self._publish_service_names()
             self._eligibility.configure(services, self._guard)
             self.flows.take(services)
+            for each in self._extensions:
+                each.configure(services)
             self._tenures.reconfigure(services, self._make)
         on_replaced()
         await self._tenures.supervisor.refresh()

@@ -89,3 +89,76 @@ def test_a_refused_push_undoes_the_edits(files, tmp_path, monkeypatch, error, st
     with FakeDaemon(tmp_path, status={"feature_level": 4}):
         assert files.run("gateway", "--yes").exit_code == error.exit_code
     assert (files.read() != before) == stays
+
+
+@pytest.fixture
+def plain(files: Files) -> Files:
+    """A hub behind a virtual IP that is no gateway."""
+    files.config.write_text(CLUSTER)
+    files.tunnel.unlink()
+    assert files.run(*files.init, "--virtual-ip", "192.0.2.10/24").exit_code == 0
+    return files
+
+
+def nat_of(files: Files) -> tuple[bool, str | None]:
+    tunnel = load(files.config, state_dir="/s", environ={}, is_root=False).services[-1]
+    return tunnel.nat, tunnel.nat_source
+
+
+def test_a_new_gateway_sends_from_the_virtual_ip_and_an_old_one_as_before(plain: Files) -> None:
+    before = plain.config.read_bytes()
+    for options, expected in [
+        ((), (True, "192.0.2.10")),
+        (("--nat-source", ""), (True, None)),
+        ((), (True, None)),
+        (("--nat",), (True, None)),
+        (("--nat-source", "192.0.2.10"), (True, "192.0.2.10")),
+        (("--no-nat",), (False, None)),
+        ((), (False, None)),
+        (("--nat",), (True, "192.0.2.10")),
+    ]:
+        result = plain.run("gateway", *options)
+        assert result.exit_code == 0, result.stderr
+        assert nat_of(plain) == expected, options
+        assert ("/24 via 192.0.2.10" in result.stderr) == (not expected[0])
+    assert plain.run("gateway", "--off").exit_code == 0
+    assert plain.config.read_bytes() == before
+
+
+def test_a_hub_whose_hooks_masquerade_keeps_its_source_address(plain: Files) -> None:
+    plain.tunnel.write_bytes(plain.tunnel.read_bytes() + FORMER_HOOKS)
+    assert plain.run("gateway").exit_code == 0
+    assert nat_of(plain) == (True, None)
+
+
+@pytest.mark.parametrize(
+    ("options", "why"),
+    [
+        (("--nat-source", "192.0.2.11"), "not a virtual IP of an earlier address service"),
+        (("--nat-source", "eth0"), "does not appear to be an IPv4 or IPv6 address"),
+        (("--no-nat", "--nat-source", "192.0.2.10"), "takes no --nat-source"),
+        (("--off", "--no-nat"), "takes no option about NAT"),
+    ],
+)
+def test_wrong_options_about_nat_change_nothing(plain: Files, options, why) -> None:
+    before = plain.read()
+    assert why in plain.run("gateway", *options).stderr
+    assert plain.read() == before
+
+
+def test_no_key_is_written_that_a_member_of_0_4_cannot_load(plain: Files, tmp_path: Path) -> None:
+    with FakeDaemon(tmp_path, status={"feature_level": 5}):
+        for options in (["--no-nat"], ["--nat-source", "192.0.2.10"]):
+            assert "upgrade all members first" in plain.run("gateway", *options).stderr.lower()
+        assert plain.run("gateway").exit_code == 0
+        assert plain.run(*plain.init, "wg1", "--nat").exit_code == 0
+    assert b"nat" not in plain.config.read_bytes()
+
+
+@pytest.mark.parametrize(
+    ("option", "expected"), [("--nat", (True, "192.0.2.10")), ("--no-nat", (False, None))]
+)
+def test_a_new_hub_keeps_its_connections(plain: Files, option, expected) -> None:
+    result = plain.run(*plain.init, "wg1", option)
+    assert nat_of(plain) == expected
+    assert ("/24 via 192.0.2.10" in result.stderr) == (option == "--no-nat")

@@ -134,3 +134,12 @@ def test_the_readme_has_the_commands_that_the_trial_runs() -> None:
     install = ["scripts/install"]  # The installer's trial runs it in place of the page's package.
     shown = [each for each in readme if each[0] in ("apt-get", "nefia", *install)]
     assert shown == [install, *page[1:3]]
+
+
+@pytest.mark.parametrize("nat", [True, False])
+def test_the_hub_keeps_its_connections_with_nat_and_without(machine: Machine, nat: bool) -> None:
+    assert STOPPED in machine.set_up(OPTIONS, "--acme", *([] if nat else ["--no-nat"]))
+    tunnel = load(machine.config, state_dir="/s", environ={}, is_root=False).services[1]
+    assert (tunnel.nat, tunnel.keeps_connections) == (nat, True)
+    again = machine.set_up(OPTIONS, "--acme", "--no-nat")
+    assert ("is set up with NAT" in again) == nat

@@ -1,5 +1,7 @@
 """`nefia tunnel init --from` beside a hub that exists."""
 
+import pytest
+
 from nefia.config.tunnel.wg_quick import read_tunnel_file
 from tests.cli.conftest import environment as environment
 from tests.cli.fake_daemon import run
@@ -22,3 +24,20 @@ def test_it_needs_the_endpoint_and_replaces_no_key(hub, tmp_path):
     file = read_tunnel_file(new.config)
     assert (file.private_key, file.listen_port, file.hooks) == (HUB_KEY, 443, ())
     assert (new.endpoint, new.gateway) == ("b.example:443", True)
+
+
+@pytest.mark.parametrize(
+    ("post_up", "has_nat"),
+    [
+        ("", True),
+        ("iptables -A FORWARD -i wg0 -j ACCEPT; iptables -A FORWARD -o wg0 -j ACCEPT;", False),
+        ("true", False),
+        ("iptables -t nat -A POSTROUTING -o eth0 -j MASQUERADE", True),
+        ("echo up && /etc/wireguard/up.sh", True),
+    ],
+)
+def test_a_wg_easy_without_nat_stays_without(hub, tmp_path, post_up, has_nat):
+    where = f"--config={hub}", f"--directory={hub.parent}", f"--from={write_14(tmp_path, [])}"
+    variables = "--var=WG_HOST=b.example", "--var=WG_PORT=443", f"--var=WG_POST_UP={post_up}"
+    result = run("tunnel", "init", "wg1", *where, *variables)
+    assert (loaded(hub).services[1].nat, "has no NAT" in result.stderr) == (has_nat, not has_nat)

@@ -65,13 +65,17 @@ def with_services(text: str, services: Sequence[Mapping[str, object]]) -> str:
     return comments + dump(yaml, document)
 
 
-def with_service_key(text: str, name: str, key: str, value: bool | str) -> str:
-    """Return `text` with a service's key set, or without that key if `value` is false."""
+def with_service_keys(text: str, name: str, values: Mapping[str, object]) -> str:
+    """Return `text` with a service's keys set, and without those whose value is None."""
     yaml, document = load_document(text)
     service = next(each for each in document["services"] if str(each.get("name")) == name)
-    service.pop(key, None)
-    if value:  # Not at the end, where a comment about the next service may follow the last key.
-        service.insert(len(service) - 1, key, value)
+    for key, value in values.items():
+        if value is None:
+            service.pop(key, None)
+        elif key in service:
+            service[key] = value
+        else:  # Not at the end, where a comment about the next service may follow the last key.
+            service.insert(len(service) - 1, key, value)
     return dump(yaml, document)
 
 

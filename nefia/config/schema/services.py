@@ -38,6 +38,7 @@ MAX_INTERFACE_CHARACTERS = 127
 """The kernel's limit for an altname. An interface's main name has at most 15."""
 MAX_ADDRESSES = 1000
 MAX_ROUTES = 100
+MAX_NAT_SOURCES = 16
 MAX_ROUTE_NUMBER = 2**32 - 1
 """The largest metric, and the largest number of a routing table."""
 MAIN_TABLE = 254
@@ -145,8 +146,28 @@ class WireguardConfig(ServiceBase):
     gateway: bool = setting(
         BOOLEAN,
         False,
-        "Let the peers reach other networks: forward and masquerade what they send, and admit it "
-        "through [firewalls](../guides/firewalls.md).",
+        "Let the peers reach other networks: forward what they send, and admit it through "
+        "[firewalls](../guides/firewalls.md).",
+    )
+    nat: bool = setting(
+        BOOLEAN,
+        True,
+        "Whether a gateway replaces the peers' addresses with one of the hub. Without NAT, other "
+        "networks see each peer's own address, and need a route to it by a virtual IP.",
+    )
+    nat_source: str | tuple[str, ...] | None = setting(
+        evolve(_IP, most=MAX_NAT_SOURCES),
+        "",
+        "The address from which a gateway with NAT sends: a virtual IP of an `address` service "
+        "earlier in the list, or a list with one for each link and IP version. Each applies to "
+        "all that leaves by its link. Elsewhere, and if this is empty, the gateway sends from the "
+        "leader's own address, and those connections end at a failover.",
+    )
+    replicate_connections: bool = setting(
+        BOOLEAN,
+        True,
+        "Copy a gateway's [open connections](../guides/open-connections.md) to the standbys, so "
+        "that they survive a failover. With NAT, this needs `nat_source`.",
     )
 
     @property
@@ -159,7 +180,25 @@ class WireguardConfig(ServiceBase):
 
     @property
     def sources(self) -> tuple[str, ...]:
-        return (self.source,) if isinstance(self.source, str) else self.source or ()
+        return _as_tuple(self.source)
+
+    @property
+    def nat_sources(self) -> tuple[str, ...]:
+        return _as_tuple(self.nat_source)
+
+    @property
+    def sends_from_node(self) -> bool:
+        """True for a gateway that masquerades everything as the leader."""
+        return self.gateway and self.nat and not self.nat_source
+
+    @property
+    def keeps_connections(self) -> bool:
+        """True for a gateway whose open connections are copied to the standbys."""
+        return self.gateway and self.replicate_connections and not self.sends_from_node
+
+
+def _as_tuple(value: str | tuple[str, ...] | None) -> tuple[str, ...]:
+    return (value,) if isinstance(value, str) else value or ()
 
 
 @frozen(kw_only=True)

@@ -6,7 +6,7 @@ import os
 import re
 import shutil
 import stat
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from glob import escape, glob
 from ipaddress import IPv4Address, IPv6Address, ip_address
@@ -65,6 +65,7 @@ def check_tunnels(config: Config) -> Iterator[Finding]:
             yield Finding((key,), f"names the same interface as services[{repeats[number]}]")
         yield from (Finding((key,), message) for message in _check_tunnel_file(config, service))
         yield from _source(config, number, service)
+        yield from _nat_source(config, number, service)
 
 
 def _check_tunnel_file(config: Config, service: WireguardConfig) -> Messages:
@@ -265,11 +266,24 @@ def _source(config: Config, number: int, service: WireguardConfig) -> Iterator[F
     key = f"services[{number}].source"
     if len({":" in each for each in service.sources}) < len(service.sources):
         yield Finding((key,), "has two addresses of one IP version; write at most one of each")
+    yield from _unless_virtual(config, number, key, service.sources)
+
+
+def _nat_source(config: Config, number: int, service: WireguardConfig) -> Iterator[Finding]:
+    key = f"services[{number}].nat_source"
+    if service.nat_source and not service.nat:
+        yield Finding((key,), "is for NAT, but nat is false; remove one of the two keys")
+    elif service.nat_source and not service.gateway:
+        yield Finding((key,), "is for a gateway; add gateway: true, or remove this key")
+    yield from _unless_virtual(config, number, key, service.nat_sources)
+
+
+def _unless_virtual(config: Config, number: int, key: str, ips: Sequence[str]) -> Iterator[Finding]:
     before = config.services[:number]
     if any(type(each) is ServiceBase for each in before):
         return  # An earlier service is invalid, and it may be the one with this address.
     virtual_ips = [ip for each in before for ip in each.ips]
-    for source in service.sources:
+    for source in ips:
         if source not in virtual_ips:
             yield Finding(
                 (key,),

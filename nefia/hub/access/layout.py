@@ -7,13 +7,19 @@
         meta sdifname "wg0" goto from_peer      in a VRF, iifname is the VRF's
     }
     chain from_peer {
-        ct direction reply ct label ! 127 accept
-        ct state related meta l4proto icmp accept
         ip saddr vmap @from/v4/32
         ip saddr & 255.255.255.0 vmap @from/v4/24
         counter drop
     }
-    chain group/guests { ip daddr 10.1.0.0/16 jump unless/member_port/link_local; counter drop }
+    chain group/guests {
+        jump replies
+        ip daddr 10.1.0.0/16 jump unless/member_port/link_local
+        counter drop
+    }
+    chain replies {
+        ct direction reply ct label ! 127 accept
+        ct state related meta l4proto icmp accept
+    }
     chain unless/member_port/link_local {
         ip daddr 10.1.0.2 tcp dport 9700 return
         udp dport 53 accept
@@ -32,9 +38,10 @@ link-local services trust. So a rule accepts through a chain that leaves out whi
 does not name. A tunnel without rules has only such a chain, and needs no conntrack.
 
 Every packet of a connection that a peer has opened goes through the rules, so a change applies to
-open connections. Only replies pass freely. But if conntrack lacks a connection, as after a failover
-or a reset that only the hub has seen, it takes the first sender for the opener. A server's packet
-would then turn all that the peer sends into replies. The label marks such connections.
+open connections. Only the replies of an admitted peer pass freely. But if conntrack lacks a
+connection, as after a failover without a copy or a reset that only the hub has seen, it takes the
+first sender for the opener. A server's packet would then turn all that the peer sends into replies.
+The label marks such connections.
 
 libnftables could load the text above, but is less safe inside a daemon (tried with 1.0.6). It ends
 the process if it gets no socket, and the socket that owns the table is not closed on exec. It would
@@ -45,8 +52,6 @@ from __future__ import annotations
 
 import re
 import socket
-import struct
-import sys
 from collections import defaultdict
 from collections.abc import Iterator
 from hashlib import blake2b
@@ -63,6 +68,7 @@ from nefia.guard.linux.netlink import attribute, packed
 from nefia.guard.linux.nftables import REGISTER, UNEQUAL, nest, number
 from nefia.hub.access.member_ports import MemberPorts
 from nefia.hub.access.restriction import Restriction
+from nefia.hub.link import matches
 from nefia.state.records import AccessRule
 
 HOOKS = {"input": nft.INPUT, "forward": nft.FORWARD, "postrouting": nft.POSTROUTING}
@@ -78,13 +84,9 @@ LINK_LOCAL = "169.254.0.0/16"
 """That of IPv6 needs no rule, since the kernel does not forward to it."""
 DNS_PORT = 53
 
-_FROM_PEER, _UNGROUPED = "from_peer", "ungrouped"
-_META_INPUT_NAME, _META_OUTPUT_NAME, _META_VRF_MEMBER_NAME, _NAME_BYTES = 6, 7, 34, 16
-_CT_STATE, _CT_DIRECTION, _CT_LABELS = 0, 1, 13
-_RELATED, _NEW = (struct.pack("=I", bit) for bit in (0b100, 0b1000))
+_FROM_PEER, _REPLIES, _UNGROUPED = "from_peer", "replies", "ungrouped"
 _REPLY = b"\1"
-_OPENER_UNKNOWN = (1 << 127).to_bytes(16, sys.byteorder)
-_TCP_FLAGS, _SYN, _SYN_AND_ACK = 13, b"\x02", b"\x12"
+_OPENER_UNKNOWN = 127
 _AT_MOST = 3
 _DROP, _JUMP, _GOTO, _RETURN = 0, -3, -4, -5
 _UNLESS_MEMBER_PORT, _UNLESS_LINK_LOCAL = "unless/member_port", "unless/link_local"
@@ -142,11 +144,11 @@ def layout_of(
     interface: str, restriction: Restriction | None, ports: MemberPorts = frozenset()
 ) -> Layout:
     """Call it in a thread, since there may be thousands of peers."""
-    link = interface.encode().ljust(_NAME_BYTES, b"\0")
-    members, link_local = [*_except_member_ports(ports, link)], [*_except_link_local(link)]
+    members = [*_except_member_ports(ports, interface)]
+    link_local = [*_except_link_local(interface)]
     enter = [
-        nft.load_meta(key) + nft.equals(link) + _decide(_GOTO, _FROM_PEER)
-        for key in (_META_INPUT_NAME, _META_VRF_MEMBER_NAME)
+        comes_from(interface) + _decide(_GOTO, _FROM_PEER)
+        for comes_from in (matches.comes_from, matches.comes_from_vrf_member)
     ]
     chains = {"input": enter, "forward": enter}
     chains[_UNLESS_EITHER] = [*members, *link_local, nft.accept()]
@@ -154,14 +156,15 @@ def layout_of(
         return Layout(chains | {_FROM_PEER: [_decide(_JUMP, _UNLESS_EITHER), _COUNTED_DROP]}, {})
     chains[_UNLESS_MEMBER_PORT] = [*members, nft.accept()]
     chains[_UNLESS_LINK_LOCAL] = [*link_local, nft.accept()]
-    groups = _layout_of_groups(restriction, link)
+    groups = _layout_of_groups(restriction, interface)
     return Layout(chains | groups.chains, groups.sets)
 
 
-def _layout_of_groups(restriction: Restriction, link: bytes) -> Layout:
+def _layout_of_groups(restriction: Restriction, link: str) -> Layout:
     access = restriction.access
     chains = {
         _chain_of(group): [
+            _decide(_JUMP, _REPLIES),
             *(each for rule in access.rules_of(group) for each in _accepting(rule, link)),
             _COUNTED_DROP,
         ]
@@ -189,7 +192,8 @@ def _layout_of_groups(restriction: Restriction, link: bytes) -> Layout:
         sets[AddressSet(name, version, is_map=True)] = sources[length, version]
         source = nft.is_family(version.family) + version.source() + version.mask(length)
         lookups.append(source + _by_verdict_map(name))
-    chains[_FROM_PEER] = [*_replies(), *lookups, _COUNTED_DROP]
+    chains[_REPLIES] = [*_replies()]
+    chains[_FROM_PEER] = [*lookups, _COUNTED_DROP]
     chains["postrouting"] = [_label_unknown_opener(link)]
     return Layout(chains, sets)
 
@@ -207,30 +211,26 @@ def _addresses_of(target: str, version: Version) -> AddressSet:
 
 
 def _replies() -> Iterator[bytes]:
-    is_reply = _load_ct(_CT_DIRECTION) + nft.equals(_REPLY)
-    is_certain = _load_ct(_CT_LABELS) + nft.mask(_OPENER_UNKNOWN) + nft.equals(bytes(16))
-    yield is_reply + is_certain + nft.accept()
+    is_reply = matches.load_ct(matches.CT_DIRECTION) + nft.equals(_REPLY)
+    yield is_reply + matches.lacks_label(_OPENER_UNKNOWN) + nft.accept()
     for version in (IPV4, IPV6):
-        yield _has_state(_RELATED) + _is_protocol(version.icmp) + nft.accept()
+        yield matches.IS_RELATED + matches.is_protocol(version.icmp) + nft.accept()
 
 
-def _label_unknown_opener(link: bytes) -> bytes:
+def _label_unknown_opener(link: str) -> bytes:
     """A packet from a client's port gets no label, so connections to peers survive a failover."""
-    flags = nft.load_payload(nft.TRANSPORT_HEADER, _TCP_FLAGS, 1) + nft.mask(_SYN_AND_ACK)
     source_port = nft.load_payload(nft.TRANSPORT_HEADER, 0, 2)
     return b"".join(
         (
-            nft.load_meta(_META_OUTPUT_NAME) + nft.equals(link),
-            _has_state(_NEW) + _is_protocol(socket.IPPROTO_TCP),
-            flags + nft.compare(UNEQUAL, _SYN),
+            matches.goes_to(link) + matches.IS_NEW,
+            matches.has_tcp_flags(matches.SYN, among=matches.SYN | matches.ACK, relation=UNEQUAL),
             source_port + nft.compare(nft.LESS, FIRST_CLIENT_PORT.to_bytes(2)),
-            nft.load_value(_OPENER_UNKNOWN),
-            nft.expression("ct", number(2, _CT_LABELS), number(4, REGISTER)),
+            matches.add_label(_OPENER_UNKNOWN),
         )
     )
 
 
-def _accepting(rule: AccessRule, link: bytes) -> Iterator[bytes]:
+def _accepting(rule: AccessRule, link: str) -> Iterator[bytes]:
     """Yield the kernel's rules for an access rule, one for each IP version that it covers."""
     for version in (IPV4, IPV6):
         if (target := _is_target(rule.to, version, link)) is not None:
@@ -246,14 +246,14 @@ def _accept_unless_unnamed(rule: AccessRule) -> bytes:
     return _decide(_JUMP, _UNLESS_LINK_LOCAL if first == last else _UNLESS_EITHER)
 
 
-def _except_member_ports(ports: MemberPorts, link: bytes) -> Iterator[bytes]:
+def _except_member_ports(ports: MemberPorts, link: str) -> Iterator[bytes]:
     for (ip, port), version, protocol in product(sorted(ports), (IPV4, IPV6), _PROTOCOLS):
         if target := _is_target(api.HUB if ip in WILDCARDS else ip, version, link):
             is_port = _has_ports(f"{port}/{protocol}", version)
             yield nft.is_family(version.family) + target + is_port + _decide(_RETURN)
 
 
-def _except_link_local(link: bytes) -> Iterator[bytes]:
+def _except_link_local(link: str) -> Iterator[bytes]:
     """A peer whose own address is link-local, as for BGP, still reaches the hub and other peers."""
     network = ip_network(LINK_LOCAL)
     is_target = nft.is_family(IPV4.family) + _is_within(LINK_LOCAL, IPV4)
@@ -264,16 +264,16 @@ def _except_link_local(link: bytes) -> Iterator[bytes]:
         yield is_target + is_closed + _decide(_RETURN)
 
 
-def _leaves(link: bytes) -> bytes:
+def _leaves(link: str) -> bytes:
     """Match a packet that is for neither the hub nor a peer."""
     is_forwarded = nft.load_meta(nft.META_OUTGOING_LINK) + nft.compare(UNEQUAL, bytes(4))
-    return is_forwarded + nft.load_meta(_META_OUTPUT_NAME) + nft.compare(UNEQUAL, link)
+    return is_forwarded + matches.goes_to(link, UNEQUAL)
 
 
-def _is_target(to: str, version: Version, link: bytes) -> bytes | None:
+def _is_target(to: str, version: Version, link: str) -> bytes | None:
     """Return None for a network of the other IP version."""
     # A packet for the hub itself has no outgoing link.
-    outgoing, name = nft.load_meta(nft.META_OUTGOING_LINK), nft.load_meta(_META_OUTPUT_NAME)
+    outgoing = nft.load_meta(nft.META_OUTGOING_LINK)
     if to == api.ANY:
         return b""
     if to == api.HUB:
@@ -285,7 +285,7 @@ def _is_target(to: str, version: Version, link: bytes) -> bytes | None:
         return leaves + b"".join([_is_within(each, version, UNEQUAL) for each in NOT_INTERNET])
     if to == api.PEERS or api.named_group(to):
         is_peer = version.destination() + nft.in_set(_addresses_of(to, version).name)
-        return name + nft.equals(link) + is_peer
+        return matches.goes_to(link) + is_peer
     return _is_within(to, version) if (":" in to) == (version is IPV6) else None
 
 
@@ -297,7 +297,7 @@ def _is_within(text: str, version: Version, relation: int = nft.EQUAL) -> bytes:
 
 def _has_ports(ports: str, version: Version) -> bytes:
     protocol, first, last = api.parse_ports(ports)
-    match = _is_protocol(_PROTOCOLS.get(protocol, version.icmp))
+    match = matches.is_protocol(_PROTOCOLS.get(protocol, version.icmp))
     if (first, last) == api.ALL_PORTS:
         return match
     match += nft.load_payload(nft.TRANSPORT_HEADER, 2, 2)
@@ -305,18 +305,6 @@ def _has_ports(ports: str, version: Version) -> bytes:
         return match + nft.equals(first.to_bytes(2))
     at_least = nft.compare(nft.AT_LEAST, first.to_bytes(2))
     return match + at_least + nft.compare(_AT_MOST, last.to_bytes(2))
-
-
-def _is_protocol(protocol: int) -> bytes:
-    return nft.load_meta(nft.META_PROTOCOL) + nft.equals(bytes([protocol]))
-
-
-def _load_ct(key: int) -> bytes:
-    return nft.expression("ct", number(1, REGISTER), number(2, key))
-
-
-def _has_state(state: bytes) -> bytes:
-    return _load_ct(_CT_STATE) + nft.mask(state) + nft.compare(UNEQUAL, bytes(len(state)))
 
 
 def _by_verdict_map(name: str) -> bytes:

@@ -18,6 +18,7 @@ from nefia.base.errors import Conflict, InvalidArgument, InvalidConfiguration
 from nefia.base.text import listed, parse_address
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.output import note, show
+from nefia.hub.commands.gateway_settings import new_gateway, route_lines
 from nefia.hub.commands.wg_easy_options import env_option, variables_option
 
 if TYPE_CHECKING:
@@ -86,6 +87,9 @@ def _parsed(parse: Callable[[str], Interface]) -> Callable[..., list[Interface]]
     "--nat", is_flag=True, help="Make the hub a gateway from its peers to other networks."
 )
 @click.option(
+    "--no-nat", is_flag=True, help="Make it a gateway that leaves the peers' addresses as they are."
+)
+@click.option(
     "--directory",
     type=click.Path(path_type=Path),
     default=DIRECTORY,
@@ -112,6 +116,7 @@ def init(
     addresses: list[Interface],
     port: int | None,
     nat: bool,
+    no_nat: bool,
     directory: Path,
     source: Path | None,
     **reach: Any,
@@ -128,18 +133,22 @@ def init(
 
     if not FILE_NAME.fullmatch(f"{name}.conf") or not name[0].isalnum():
         raise InvalidArgument("NAME names an interface: at most 15 letters, digits and _.-")
+    if nat and no_nat:
+        raise click.UsageError("--nat and --no-nat contradict each other.")
     key, mtu, then = new_private_key(), None, "add NAME"
     env, variables, replace = map(reach.pop, ("env", "variables", "replace"))
     if source:
         if addresses:
             raise click.UsageError("--from takes no --network: the clients keep their addresses.")
         old = _read_wg_easy(source, env, variables, reach["endpoint"])
-        key, mtu, addresses, nat = old.private_key, old.mtu, old.addresses, True
+        key, mtu, addresses = old.private_key, old.mtu, old.addresses
+        no_nat = no_nat or not (nat or old.has_nat)
+        nat = not no_nat
         port, reach["endpoint"] = port or old.port, reach["endpoint"] or old.endpoint
         more = [f"--env={env}"] * bool(env) + [f"--var={each}" for each in variables]
         then = shlex.join(["import", str(source), *more, "--service", name])
         if replace:
-            _replace(setup, name, old, port, **reach)
+            _replace(setup, name, old, port, no_nat, **reach)
             note(f"Next: run nefia config push, and nefia tunnel {then}.")
             return
     elif env or variables or replace:
@@ -148,22 +157,36 @@ def init(
     path = found or place_of_config(setup.config, os.environ, is_root=os.geteuid() == 0)
     services = setup.load_from(path).services if found else ()
     file = directory.absolute() / f"{name}.conf"
-    _require_new(file, services, is_import=bool(source), nat=nat)
+    _require_new(file, services, is_import=bool(source), is_gateway=nat or no_nat)
     hubs = _hubs(services)
     port = _free_port(port, hubs)
     addresses = _free_addresses(
         addresses, hubs, reach["virtual_ip"], STOP_WG_EASY if source else ""
     )
     new = _services(name, file, services, **reach)
-    if nat:
-        new[-1]["gateway"] = True
+    if nat or no_nat:
+        new[-1] |= new_gateway(setup, new[-1].get("source"), has_nat=nat, has_config=bool(found))
     add_services(setup, path, new, {file: tunnel_text(key, addresses, port, mtu).encode()})
+    _report(path, file, new, addresses, port, then)
+
+
+def _report(
+    path: Path,
+    file: Path,
+    new: list[dict[str, Any]],
+    addresses: list[Interface],
+    port: int,
+    then: str,
+) -> None:
     names, own = [each["name"] for each in new], [*map(str, addresses)]
     show(
         {"file": file, "addresses": own, "port": port, "config": path, "services": names},
         f"Wrote {file} ({', '.join(own)}, UDP port {port}).",
         f"Added {' and '.join(names)} to {path}.",
     )
+    if new[-1].get("nat") is False:
+        sources = [new[-1]["source"]] if "source" in new[-1] else []
+        note("\n".join(route_lines([each.network for each in addresses], sources)))
     note(
         f"Next: open UDP port {port}, start or reload nefia, and run nefia tunnel {then}. Nodes "
         "that join later get both files. For existing members, run nefia config push."
@@ -171,7 +194,7 @@ def init(
 
 
 def _require_new(
-    file: Path, services: Sequence[ServiceConfig], *, is_import: bool, nat: bool
+    file: Path, services: Sequence[ServiceConfig], *, is_import: bool, is_gateway: bool
 ) -> None:
     name = file.stem
     if os.path.lexists(file) or any(each.name == name for each in services):
@@ -179,18 +202,18 @@ def _require_new(
         hint = "choose another NAME, such as wg1"
         if is_import and name in _hubs(services):
             hint += ", or add --replace if it has no peers"
-        elif nat and name in _hubs(services):
+        elif is_gateway and name in _hubs(services):
             hint = f"to make it a gateway, run nefia tunnel gateway {name}"
         raise Conflict(f"{what} exists already", hint=hint)
 
 
 def _replace(
-    setup: Setup, name: str, server: Server, port: int, endpoint: str, **place: object
+    setup: Setup, name: str, server: Server, port: int, no_nat: bool, endpoint: str, **place: object
 ) -> None:
     """Give wg-easy's identity to a hub on which no device depends. Its old file is kept."""
     from nefia.cli.paging import all_peers
     from nefia.config.parsing.reader import yaml_text
-    from nefia.config.parsing.writer import with_service_key
+    from nefia.config.parsing.writer import with_service_keys
     from nefia.config.tunnel.template import tunnel_text
     from nefia.hub.commands.tunnel.gateway import find_tunnel
     from nefia.tls.keystore import replace_file, write_file
@@ -209,13 +232,14 @@ def _replace(
         raise Conflict(f"{kept} exists already", hint="move it away to replace the hub again")
     addresses = _free_addresses(server.addresses, others, None, STOP_WG_EASY, but=tunnel.interface)
     assert config.path is not None
+    keys: dict[str, object] = {"endpoint": endpoint or None}
+    if no_nat:
+        keys |= {"nat_source": None, **new_gateway(setup, None, has_nat=False, has_config=True)}
     texts = {
         tunnel.config: tunnel_text(
             server.private_key, addresses, _free_port(port, others), server.mtu
         ),
-        config.path: with_service_key(
-            yaml_text(config.path.read_bytes()), name, "endpoint", endpoint
-        ),
+        config.path: with_service_keys(yaml_text(config.path.read_bytes()), name, keys),
     }
     with ExitStack() as undo:
         write_file(kept, tunnel.config.read_bytes(), 0o600)
@@ -229,6 +253,8 @@ def _replace(
         {"file": tunnel.config, "addresses": [*map(str, addresses)], "port": port, "kept": kept},
         f"Wrote {tunnel.config} (UDP port {port}). The old file, with any hooks, is {kept}.",
     )
+    if no_nat:
+        note("\n".join(route_lines([each.network for each in addresses], tunnel.sources)))
 
 
 def _read_wg_easy(

@@ -1,11 +1,13 @@
-"""A hub with `gateway: true`: what its peers send is forwarded, masqueraded and admitted.
+"""A hub with `gateway: true`: what its peers send is forwarded, translated and admitted.
 
-A packet has to pass every base chain at a hook, so a table of nefia's own can masquerade it, but
+A packet has to pass every base chain at a hook, so a table of nefia's own can translate it, but
 cannot accept it. Each firewall is therefore asked in its own way.
 
 keeper       keeps all of it in force while a tunnel's link exists, and removes it afterwards
-table        nefia's own table, which masquerades and counts what the firewalls let through
-watch        waits for changes of the ruleset
+table        nefia's own table: NAT, the MSS clamp, and counters of what the firewalls let through
+nat          finds the links of `nat_source`, and the ports that no peer may get
+notices      says which connections end at a failover, since they have the leader's own address
+uplinks      finds out whether this node has lost the way to the peers' networks
 firewalls    goes through the three below
 iptables     admits the tunnel in FORWARD, where ufw and Docker drop
 firewalld    admits the tunnel by a zone and a policy

@@ -18,12 +18,15 @@ import trio
 
 from nefia.api import services as shown
 from nefia.api.remarks import Remark
+from nefia.api.remarks.gateways import GatewayUnclamped
 from nefia.base.clock import NodeClock, next_tick, sleep
 from nefia.base.execute import Execute, execute
 from nefia.guard.linux import nftables as nft
 from nefia.hub.access import tables as access
+from nefia.hub.connections.table import NAME as CONNECTIONS_TABLE
 from nefia.hub.gateway import firewalls, iptables
 from nefia.hub.gateway.firewalls import Findings
+from nefia.hub.gateway.nat import Nat, Survey, survey
 from nefia.hub.gateway.table import PREFIX, GatewayTable
 from nefia.hub.link.device import link_exists
 from nefia.hub.link.forwarding import turn_on
@@ -37,7 +40,7 @@ PASS_PAUSE_SECONDS = 0.5
 RESTORE_PAUSE_SECONDS = 0.05
 """The shortest pause between looks at the table. Open connections may be reset without it."""
 RECHECK_SECONDS = 60.0
-"""The longest pause between passes."""
+"""The longest pause between passes, and between surveys of the addresses and sockets for NAT."""
 LEGACY_SECONDS = 1.5
 """The pause between passes with iptables-legacy, which does not announce its changes."""
 QUIET_SECONDS = 1.0
@@ -60,8 +63,15 @@ _log = structlog.get_logger("nefia.services")
 class _Gateway:
     """The state of one tunnel's gateway."""
 
-    def __init__(self, interface: str, versions: Collection[int]) -> None:
-        self.interface, self.versions = interface, versions
+    def __init__(self, interface: str) -> None:
+        self.interface = interface
+        self.versions: Collection[int] = ()
+        self.nat: Nat | None = None
+        self.survey: Survey | None = None
+        """None without NAT."""
+        self.survey_due = -math.inf
+        self.survey_pause = POLL_SECONDS
+        """It starts short, since the services after the tunnel open their ports soon."""
         self.table = GatewayTable(interface)
         self.table_error = ""
         self.findings = Findings()
@@ -77,9 +87,27 @@ class _Gateway:
         may_poll = now >= self.last_pass + LEGACY_SECONDS
         return now >= self.due or (may_poll and any(iptables.legacy_programs(self.versions)))
 
+    def look_around(self, now: float) -> None:
+        """Renew `survey`. Blocks. Raises OSError."""
+        nat = self.nat
+        self.survey = survey(nat) if nat else None
+        if nat is not self.nat:
+            return  # A reload has come meanwhile, and another survey is due.
+        if self.survey and not self.survey.is_complete:
+            self.survey_pause = POLL_SECONDS
+        self.survey_due = now + self.survey_pause if nat else math.inf
+        self.survey_pause = min(2 * self.survey_pause, RECHECK_SECONDS)
+
+    @property
+    def has_table(self) -> bool:
+        """Raises OSError."""
+        return self.table.has(self.survey.translation if self.survey else None)
+
     def remarks(self, service: str) -> Iterator[Remark]:
-        if self.table_error:
+        if self.table_error and self.nat:
             yield shown.GatewayWithoutNat(service, self.table_error)
+        elif why_unclamped := self.table_error or self.table.why_unclamped:
+            yield GatewayUnclamped(service, why_unclamped)
         arrived, passed = (now - then for now, then in zip(self.counts, self.baseline, strict=True))
         closed = [each for each in self.findings.closed if self.failures > 1 or not each.error]
         for each in closed:
@@ -102,13 +130,16 @@ class Gateways:
         self._commits = trio.CapacityLimiter(1)
         """Keeps the commits in order, even those that nobody waits for any more."""
 
-    async def open(self, interface: str, versions: Collection[int]) -> None:
-        """Make an existing link a gateway for these IP versions.
+    async def open(self, interface: str, versions: Collection[int], nat: Nat | None) -> None:
+        """Make an existing link a gateway for these IP versions, with NAT or without.
 
         The table is there on return, since a connection that begins without it is never translated.
         """
-        gateway = self._open.setdefault(interface, _Gateway(interface, versions))
-        gateway.versions, gateway.due = versions, -math.inf
+        gateway = self._open.setdefault(interface, _Gateway(interface))
+        gateway.versions = versions
+        gateway.nat = nat
+        gateway.due = gateway.survey_due = -math.inf
+        gateway.survey_pause = POLL_SECONDS
         self._left.pop(interface, None)
         self._woken.set()
         _write_record(interface)
@@ -125,6 +156,11 @@ class Gateways:
     def remarks(self, service: str, interface: str) -> Iterator[Remark]:
         if gateway := self._open.get(interface):
             yield from gateway.remarks(service)
+
+    def survey_of(self, interface: str) -> Survey | None:
+        """Return what a gateway with NAT has last found on this machine."""
+        gateway = self._open.get(interface)
+        return gateway.survey if gateway else None
 
     async def run(self) -> None:
         """Keep the gateways until cancelled, and then remove them."""
@@ -189,19 +225,22 @@ class Gateways:
 
     async def _restore(self, gateway: _Gateway) -> None:
         """Put the table and the sysctls in force, and read the counters."""
+        now = self._clock.now()
 
         def make() -> None:
-            if self._open.get(gateway.interface) is gateway and not gateway.table.is_intact():
-                gateway.table.make()
+            if now >= gateway.survey_due:
+                gateway.look_around(now)
+            if self._open.get(gateway.interface) is gateway and not gateway.has_table:
+                gateway.table.make(gateway.survey.translation if gateway.survey else None)
+                gateway.baseline = (0, 0)
                 _log.info("gateway_set", interface=gateway.interface)
 
         try:
             # A commit that fails delays all others, so it is repeated only with each pass.
-            may_try = not gateway.table_error or gateway.due <= self._clock.now()
+            may_try = not gateway.table_error or gateway.due <= now
             if may_try:
-                if not gateway.table.is_intact():
+                if now >= gateway.survey_due or not gateway.has_table:
                     await self._in_order(make)
-                    gateway.baseline = (0, 0)
                 gateway.table_error = ""
             gateway.counts = gateway.table.counts()
         except OSError as error:
@@ -262,7 +301,8 @@ class Gateways:
 async def _forward_chains() -> list[nft.Chain]:
     """List the forward chains of other programs. A large ruleset takes a while."""
     chains = await trio.to_thread.run_sync(nft.base_chains, nft.FORWARD, abandon_on_cancel=True)
-    return [each for each in chains if not each.table.startswith((PREFIX, access.PREFIX))]
+    own = (PREFIX, access.PREFIX, CONNECTIONS_TABLE)
+    return [each for each in chains if not each.table.startswith(own)]
 
 
 def _record(interface: str) -> Path:

@@ -1,36 +1,63 @@
-"""A gateway's own table. In nft's words, for `wg0`:
+"""A gateway's own table. In nft's words, for `wg0` with the `nat_source` 192.0.2.10 on `eth0`.
+LEAVES is `iifname "wg0" oifname != "wg0"`, and each rule with `udp` has a twin for TCP:
 
     table inet nefia_gateway/wg0 {
+        set hub_ports { type inet_service; elements = { 22, 80, 443, 51820 } }
         chain arrived {
             type filter hook forward priority -10000; policy accept;
-            iifname "wg0" oifname != "wg0" ct state new meta l4proto != icmp ... counter
+            LEAVES ct state new meta l4proto != icmp ... counter
         }
         chain passed { the same, with priority 10000 }
+        chain clamp {
+            type filter hook forward priority mangle; policy accept;
+            iifname "wg0" tcp flags & syn == syn tcp option maxseg size set rt mtu
+            oifname "wg0" tcp flags & syn == syn tcp option maxseg size set rt mtu
+        }
         chain translation {
             type nat hook postrouting priority srcnat + 10; policy accept;
-            iifname "wg0" oifname != "wg0" masquerade
+            LEAVES oifname "eth0" udp sport @hub_ports snat ip to 192.0.2.10:1024-65535 fully-random
+            LEAVES oifname "eth0" snat ip to 192.0.2.10
+            LEAVES udp sport @hub_ports masquerade to :1024-65535 fully-random
+            LEAVES masquerade
+        }
+        chain translated {
+            type filter hook postrouting priority srcnat + 20; policy accept;
+            LEAVES ct state new ct status snat udp sport @hub_ports drop
         }
     }
 
 The firewalls run between the two counters. ICMP is not counted, since ufw lets it pass anyway. Only
-a connection's first translation counts, so an operator's own rule at `srcnat` wins.
+a connection's first translation counts, so an operator's own rule at `srcnat` wins. A gateway
+without NAT lacks the set and the last two chains.
+
+NAT keeps a connection's source port if it can. A peer that sent from port 51820 to another peer's
+endpoint would thus get that peer's handshakes as replies (CVE-2021-3773). So a connection from a
+port of the hub gets a random one. If that, or the kernel's choice after a collision, is a port of
+the hub too, the packet is dropped, and the next packet draws again.
 """
 
 from __future__ import annotations
 
 import socket
 import struct
+from collections.abc import Iterator
 
 from nefia.guard.linux import nftables as nft
-from nefia.guard.linux.netlink import attributes_in
+from nefia.guard.linux.netlink import IPV4_BYTES, attribute, attributes_in
 from nefia.guard.linux.nftables import REGISTER, UNEQUAL, Table, number, table_name
+from nefia.hub.gateway.nat import Translation
+from nefia.hub.link import matches
 
 PREFIX = "nefia_gateway/"
 _COUNTING = {"arrived": -10_000, "passed": 10_000}
-_TRANSLATION, _AFTER_SOURCE_NAT = "translation", 110
-_META_INPUT_NAME, _META_OUTPUT_NAME, _NAME_BYTES = 6, 7, 16
-_NEW = struct.pack("=I", 0b1000)
+_MANGLE, _AFTER_SOURCE_NAT, _AFTER_ALL_NAT = -150, 110, 120
+_HUB_PORTS, _PORT_TYPE = "hub_ports", 13
+_FIRST_PORT, _LAST_PORT = 1024, 65_535
+_FIRST_PORT_REGISTER, _LAST_PORT_REGISTER = 2, 3
+_SOURCE_NAT, _FULLY_RANDOM = 0, 0x10
+_ROUTE_MSS, _TO_NETWORK_ORDER, _TCP_OPTION, _MSS_OPTION = 3, 1, 1, b"\2"
 _HANDLE, _EXPRESSIONS = 3, 4
+_PORT = struct.Struct(">H")
 
 
 class GatewayTable:
@@ -38,36 +65,30 @@ class GatewayTable:
 
     def __init__(self, interface: str) -> None:
         self._table = Table(PREFIX + table_name(interface).removeprefix(table_name("")))
-        self._name = interface.encode().ljust(_NAME_BYTES, b"\0")
-        self._made: list[bytes] | None = None
+        self._interface = interface
+        self._leaves = matches.comes_from(interface) + matches.goes_to(interface, UNEQUAL)
+        self._made: tuple[Translation | None, list[bytes]] | None = None
+        self.why_unclamped = ""
+        """Why the kernel has refused to clamp the MSS, or ""."""
 
-    def is_intact(self) -> bool:
-        return self._made == self._identity()
+    def has(self, translation: Translation | None) -> bool:
+        """Tell whether the kernel still has the table that `make` made for this translation."""
+        return self._made == (translation, self._identity())
 
-    def make(self) -> None:
-        table = self._table
-        leaves = (
-            *(nft.load_meta(_META_INPUT_NAME), nft.equals(self._name)),
-            *(nft.load_meta(_META_OUTPUT_NAME), nft.compare(UNEQUAL, self._name)),
-        )
-        counts = (
-            nft.expression("ct", number(1, REGISTER), number(2, 0)),
-            *(nft.mask(_NEW), nft.compare(UNEQUAL, bytes(len(_NEW)))),
-            *map(_is_not, (socket.IPPROTO_ICMP, socket.IPPROTO_ICMPV6)),
-            nft.expression("counter"),
-        )
-        messages = [table.replace()]
-        for chain, priority in _COUNTING.items():
-            messages += (
-                table.add_chain(chain, nft.FORWARD, priority),
-                table.add_rule(chain, *leaves, *counts),
-            )
-        messages.append(table.add_chain(_TRANSLATION, nft.POSTROUTING, _AFTER_SOURCE_NAT, "nat"))
-        messages.append(table.add_rule(_TRANSLATION, *leaves, nft.expression("masq")))
-        nft.commit(*messages)
+    def make(self, translation: Translation | None) -> None:
+        """`translation` is None for a gateway without NAT."""
+        messages = [self._table.replace(), *self._counters()]
+        if translation is not None:
+            messages += self._translation(translation)
+        try:
+            nft.commit(*messages, *(() if self.why_unclamped else self._clamp()))
+        except OSError as error:
+            # From Linux 7.1, an unprivileged container may not write into packets.
+            nft.commit(*messages)
+            self.why_unclamped = error.strerror or str(error)
         found = self._identity()
         # Another flush may have come at once, and its result must not be taken for the table.
-        self._made = found if len(found) > len(_COUNTING) + 1 else None
+        self._made = (translation, found) if len(found) > len(_COUNTING) else None
 
     def remove(self) -> None:
         nft.delete_table(self._table)
@@ -82,9 +103,74 @@ class GatewayTable:
         rules = map(attributes_in, self._table.rules())
         return [self._table.describe(), *(rule[_HANDLE] for rule in rules)]
 
+    def _counters(self) -> Iterator[bytes]:
+        is_not_icmp = (
+            matches.is_protocol(each, UNEQUAL)
+            for each in (socket.IPPROTO_ICMP, socket.IPPROTO_ICMPV6)
+        )
+        rule = (self._leaves, matches.IS_NEW, *is_not_icmp, nft.expression("counter"))
+        for chain, priority in _COUNTING.items():
+            yield self._table.add_chain(chain, nft.FORWARD, priority)
+            yield self._table.add_rule(chain, *rule)
 
-def _is_not(protocol: int) -> bytes:
-    return nft.load_meta(nft.META_PROTOCOL) + nft.compare(UNEQUAL, bytes([protocol]))
+    def _clamp(self) -> Iterator[bytes]:
+        """The kernel takes the smaller MTU of both directions, and never raises an MSS."""
+        is_syn = matches.has_tcp_flags(matches.SYN, among=matches.SYN)
+        load = nft.expression("rt", number(1, REGISTER), number(2, _ROUTE_MSS))
+        in_place = number(1, REGISTER) + number(2, REGISTER)
+        swap = nft.expression(
+            "byteorder", in_place, number(3, _TO_NETWORK_ORDER), number(4, 2), number(5, 2)
+        )
+        field = attribute(2, _MSS_OPTION) + number(3, 2) + number(4, 2)
+        write = nft.expression("exthdr", number(7, REGISTER), number(6, _TCP_OPTION), field)
+        yield self._table.add_chain("clamp", nft.FORWARD, _MANGLE)
+        for passes in (matches.comes_from, matches.goes_to):
+            yield self._table.add_rule("clamp", passes(self._interface), is_syn, load, swap, write)
+
+    def _translation(self, translation: Translation) -> Iterator[bytes]:
+        table = self._table
+        yield table.add_set(_HUB_PORTS, _PORT_TYPE, _PORT.size)
+        yield table.fill_set(_HUB_PORTS, map(_PORT.pack, sorted(translation.hub_ports)))
+        yield table.add_chain("translation", nft.POSTROUTING, _AFTER_SOURCE_NAT, "nat")
+        for link, ip in translation.sources:
+            family = socket.AF_INET if len(ip) == IPV4_BYTES else socket.AF_INET6
+            applies = self._leaves + matches.goes_to(link) + nft.is_family(family)
+            for from_hub_port in _from_hub_port():
+                to_any_port = _snat(family, ip, randomly=True)
+                yield table.add_rule("translation", applies, from_hub_port, to_any_port)
+            yield table.add_rule("translation", applies, _snat(family, ip, randomly=False))
+        for from_hub_port in _from_hub_port():
+            yield table.add_rule("translation", self._leaves, from_hub_port, _masquerade_randomly())
+        yield table.add_rule("translation", self._leaves, nft.expression("masq"))
+        yield table.add_chain("translated", nft.POSTROUTING, _AFTER_ALL_NAT)
+        is_translated = matches.IS_NEW + self._leaves + matches.HAS_SOURCE_NAT
+        for from_hub_port in _from_hub_port():
+            yield table.add_rule("translated", is_translated, from_hub_port, nft.drop())
+
+
+def _from_hub_port() -> Iterator[bytes]:
+    source_port = nft.load_payload(nft.TRANSPORT_HEADER, 0, _PORT.size)
+    for protocol in (socket.IPPROTO_TCP, socket.IPPROTO_UDP):
+        yield matches.is_protocol(protocol) + source_port + nft.in_set(_HUB_PORTS)
+
+
+def _load_ports() -> bytes:
+    first = nft.load_value(_PORT.pack(_FIRST_PORT), _FIRST_PORT_REGISTER)
+    return first + nft.load_value(_PORT.pack(_LAST_PORT), _LAST_PORT_REGISTER)
+
+
+def _snat(family: int, ip: bytes, *, randomly: bool) -> bytes:
+    to = number(1, _SOURCE_NAT) + number(2, family) + number(3, REGISTER)
+    if not randomly:
+        return nft.load_value(ip) + nft.expression("nat", to)
+    ports = number(5, _FIRST_PORT_REGISTER) + number(6, _LAST_PORT_REGISTER)
+    translate = nft.expression("nat", to, ports, number(7, _FULLY_RANDOM))
+    return nft.load_value(ip) + _load_ports() + translate
+
+
+def _masquerade_randomly() -> bytes:
+    ports = number(2, _FIRST_PORT_REGISTER) + number(3, _LAST_PORT_REGISTER)
+    return _load_ports() + nft.expression("masq", number(1, _FULLY_RANDOM), ports)
 
 
 def _packets(rule: bytes) -> int:

@@ -19,6 +19,7 @@ from nefia.base.clock import NodeClock
 from nefia.config.schema.services import MAIN_TABLE, ServiceConfig
 from nefia.config.tunnel.client_routes import PRIVATE_NETWORKS, is_within
 from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink
+from nefia.hub.gateway.nat import Exit
 from nefia.hub.link.route_lookup import Way, link_state, way_to
 from nefia.hub.link.route_watch import RouteWatch
 from nefia.node.replication.replica import Replica
@@ -78,6 +79,10 @@ class Ways:
                     found.append(f"{network}, since {why}")
             return found
 
+    def exits(self) -> set[Exit]:
+        """Return the ways out of this machine that `losses` has found."""
+        return {Exit(way.link, network.version) for network, way in self._known.items()}
+
     def _why_lost(self, netlink: Netlink, network: Network, now: Way | None, moves: bool) -> str:
         before = self._known.get(network)
         if before and (link := link_state(netlink, before.link)):
@@ -105,6 +110,8 @@ class Uplinks:
         self._seen: tuple[object, object] = (None, None)
         self._given: list[Network] = []
         self._lost: list[str] = []
+        self.exits: set[Exit] = set()
+        """The ways by which the networks that the clients are given were last reached."""
 
     def condition(self, services: Sequence[ServiceConfig]) -> Condition:
         moving = [it for each in services for it in each.destinations(str(MAIN_TABLE), but="lo")]
@@ -119,16 +126,16 @@ class Uplinks:
         profiles = self._replica.applier.machine.tunnels.profiles
         tables = profiles.defaults.records, profiles.table.records
 
-        def look() -> tuple[list[Network], list[str]]:
+        def look() -> tuple[list[Network], list[str], set[Exit]]:
             own = (
                 it.client for each in tables for it in each.values() if it.service == self._service
             )
             given = given_networks(own)
-            return given, self._ways.losses(given, of_leader)
+            return given, self._ways.losses(given, of_leader), self._ways.exits()
 
         has_changed = bool(self._given) and self._watch.take_change()
         if not any(tables):
-            self._given, self._lost = [], []
+            self._given, self._lost, self.exits = [], [], set()
         elif has_changed or self._lost or any(map(operator.is_not, tables, self._seen)):
             self._seen = (None, None)
             # If the kernel does not answer, the last result stands.
@@ -136,7 +143,7 @@ class Uplinks:
                 suppress(OSError),
                 self._clock.deadline_scope(self._clock.now() + INTERVAL_SECONDS),
             ):
-                self._given, self._lost = await trio.to_thread.run_sync(
+                self._given, self._lost, self.exits = await trio.to_thread.run_sync(
                     look, abandon_on_cancel=True, limiter=self._thread
                 )
                 self._seen = tables

@@ -271,8 +271,24 @@ class Device:
         WireGuard sends a keepalive at once only when its interval changes from off to on. That
         needs `wg set`, since each [Peer] of `wg addconf` first takes the peer's networks away.
         """
-        heard = [each for each in present.values() if each.latest_handshake and each.endpoint]
-        intervals = {each.public_key: each.keepalive or self._keepalive for each in heard}
+        await self._send_keepalives(each for each in present.values() if each.latest_handshake)
+
+    async def expire_sessions(self, private_key: str) -> None:
+        """End all sessions, and let each peer be called at once. An error may leave a wrong key.
+
+        WireGuard waits 5 s before it repeats a handshake. Only a change of the link's key ends that
+        wait without removing the peer, which takes the kernel about 20 ms for each.
+        """
+        await self.set_key(b64encode(os.urandom(_KEY_BYTES)).decode())
+        await self.set_key(private_key)
+
+    async def call(self, present: Mapping[str, PeerStatus]) -> None:
+        """Send a packet to each peer that has been connected, or that the hub has called before."""
+        peers = present.values()
+        await self._send_keepalives(it for it in peers if it.latest_handshake or it.keepalive)
+
+    async def _send_keepalives(self, peers: Iterable[PeerStatus]) -> None:
+        intervals = {it.public_key: it.keepalive or self._keepalive for it in peers if it.endpoint}
         self._staged |= intervals.keys()  # If wg fails, `set_peers` turns them on again.
         await self._set(dict.fromkeys(intervals, ("persistent-keepalive", "off")))
         await self._set({key: ("persistent-keepalive", it) for key, it in intervals.items()})

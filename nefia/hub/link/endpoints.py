@@ -68,6 +68,16 @@ def last_endpoints(memory: EndpointStore) -> dict[str, str]:
     return {**memory.remembered(), **sighted}
 
 
+def are_most_unanswered(
+    memory: EndpointStore, peers: Mapping[str, PeerStatus], unix_time: float
+) -> bool:
+    """Tell whether a new hub has not heard most of the peers that were connected to the last."""
+    since = unix_time - CONNECTED_SECONDS - HANDSHAKE_SECONDS
+    sightings = memory.sightings()
+    expected = [peers[key] for key in peers.keys() & sightings if sightings[key].handshake > since]
+    return 2 * sum(not each.latest_handshake for each in expected) > len(expected)
+
+
 def missing_source(
     config: WireguardConfig, heard: Mapping[str, PeerStatus], peers: Mapping[str, WireguardPeer]
 ) -> Iterator[SourceMissing]:

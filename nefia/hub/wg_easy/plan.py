@@ -114,6 +114,8 @@ def _differences(server: Server, hub: api.Hub) -> Iterator[str]:
             yield f"{hub.service} lacks wg-easy's address {address}."
     if not hub.gateway:
         yield f"Unlike wg-easy, {hub.service} is no gateway; see nefia tunnel gateway."
+    elif not server.has_nat:
+        yield f"wg-easy ran without NAT. So does {hub.service}, if nefia.yaml gives it nat: false."
 
 
 def _lacks(old: api.Peer, client: Client, access: AccessRules) -> str:

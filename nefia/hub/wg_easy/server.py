@@ -66,6 +66,7 @@ class Server:
     port: int
     """The port that they dial. The hub listens there, since no Docker maps it to another."""
     mtu: int | None = None
+    has_nat: bool = True
     defaults: api.ClientParams
     clients: list[Client] = field(repr=False)
     notes: list[str]

@@ -13,6 +13,7 @@ from msgspec import Struct
 
 from nefia.api import tunnels as api
 from nefia.base.errors import InvalidArgument
+from nefia.hub.wg_easy.nat import translates
 from nefia.hub.wg_easy.server import Client, Keepalive, Key, Mtu, Port, Server, hook_notes, settings
 
 HOOKS = ("WG_PRE_UP", "WG_POST_UP", "WG_PRE_DOWN", "WG_POST_DOWN")
@@ -69,7 +70,8 @@ def read(text: str, environment: Mapping[str, str]) -> Server:
     except ValueError as error:
         hint = "give the values that wg-easy runs with: docker exec wg-easy env"
         raise InvalidArgument(f"a WG_ variable is wrong: {error}", hint=hint) from None
-    notes = [*hook_notes({name: environment.get(name, "") for name in HOOKS})]
+    hooks = {name: environment.get(name, "") for name in HOOKS}
+    notes = [*hook_notes(hooks)]
     if not any(name.startswith("WG_") for name in environment):
         defaults = api.ClientParams()
         notes.append("Routes, DNS and hooks are unknown without the WG_ variables; see --env.")
@@ -83,6 +85,8 @@ def read(text: str, environment: Mapping[str, str]) -> Server:
         host=env.host,
         port=env.config_port or env.port,
         defaults=defaults,
+        # Without WG_POST_UP, wg-easy runs a hook of its own, which masquerades.
+        has_nat=not hooks["WG_POST_UP"] or translates((hooks["WG_PRE_UP"], hooks["WG_POST_UP"])),
         clients=clients,
         notes=notes,
     )

@@ -17,7 +17,7 @@ from nefia.api import tunnels as api
 from nefia.api.access import ALL_PORTS, Rule
 from nefia.base.text import quoted
 from nefia.config.tunnel.client_routes import EVERYTHING
-from nefia.hub.wg_easy import server
+from nefia.hub.wg_easy import nat, server
 from nefia.hub.wg_easy.server import Client, Keepalive, Key, Mtu, Port, Server
 from nefia.state.tunnels.validation import is_endpoint
 
@@ -104,6 +104,7 @@ def read(path: Path, environment: Mapping[str, str]) -> Server:
         addresses=[ip_interface(f"{net.network_address + 1}/{net.prefixlen}") for net in nets],
         host=usual.host,
         port=usual.port,
+        has_nat=nat.translates((hooks.pre_up, hooks.post_up)),
         mtu=hub.mtu,
         defaults=server.settings(
             routes, dns, usual.default_mtu, usual.default_persistent_keepalive

@@ -38,6 +38,11 @@ def _routes(_: click.Context, __: click.Option, texts: tuple[str, ...]) -> tuple
 )
 @list_option("--dns", "LIST", server_or_domain, "The devices' name servers and search domains.")
 @click.option(
+    "--no-nat",
+    is_flag=True,
+    help="Let your network see each device's own address. Its router then needs a route.",
+)
+@click.option(
     "--acme", is_flag=True, help="Get the certificate by ACME, and accept the CA's terms."
 )
 @click.option("--acme-directory", metavar="URL", help="The CA, if it is not Let's Encrypt.")

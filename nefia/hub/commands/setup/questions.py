@@ -35,6 +35,7 @@ class Answers:
     name: str | None
     route: tuple[str, ...] | None
     dns: tuple[str, ...] | None
+    no_nat: bool
     acme: bool
     acme_directory: str | None
     acme_email: str | None
@@ -65,7 +66,11 @@ class Answers:
     def tunnel_options(self) -> list[str]:
         question = "The virtual IP, a free address in the same network"
         virtual_ip = self._get("virtual_ip", question, network.parse_virtual_ip)
-        words = [f"--virtual-ip={virtual_ip}", "--nat", *self.wg_easy_options()]
+        words = [f"--virtual-ip={virtual_ip}", *self.wg_easy_options()]
+        if self.no_nat:
+            words.append("--no-nat")
+        elif not self.source:  # An import has NAT if wg-easy had.
+            words.append("--nat")
         if self.source:
             from nefia.hub import wg_easy
 

@@ -77,6 +77,9 @@ def _require_fit(old: Config, answers: Answers) -> None:
         _require_same("--address", answers.address, parse_address(old.cluster.advertise_addr)[0])
     if tunnel and answers.virtual_ip:
         _require_same("--virtual-ip", answers.virtual_ip.partition("/")[0], *tunnel.sources)
+    if tunnel and answers.no_nat and tunnel.nat:
+        hint = f"leave the option out, or run nefia tunnel gateway {tunnel.name} --no-nat first"
+        raise Conflict("--no-nat is given, but this machine is set up with NAT", hint=hint)
     if portal:
         _require_same("--name", answers.name and answers.name.lower().rstrip("."), portal.host)
         if (answers.acme and not portal.acme) or (answers.cert and portal.acme):

@@ -16,6 +16,7 @@ from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.client_file import ClientFile
 from nefia.config.tunnel.wg_quick import read_tunnel_file
+from nefia.hub.commands.gateway_settings import route_lines
 from nefia.hub.commands.tunnel.requests import describe_hub
 
 CERTIFICATE_SECONDS, POLL_SECONDS = 45.0, 0.3
@@ -40,13 +41,16 @@ def show_summary(
         poll_until(has_answer_of_ca, CERTIFICATE_SECONDS, POLL_SECONDS)
     hub = describe_hub(setup, tunnel.name)
     warnings = [*degradations(setup.call(GetStatus())), *ClientFile.of(hub).warnings()]
-    listens = read_tunnel_file(tunnel.config).listen_port or 0
+    file = read_tunnel_file(tunnel.config)
+    listens = file.listen_port or 0
     ports = {f"{parse_address(hub.endpoint)[1] if hub.endpoint else listens}/udp": listens}
     ports |= {f"{port}/tcp": port for port in (portal.port, *[CHALLENGE_PORT] * bool(portal.acme))}
     own, raft_port = parse_address(config.cluster.advertise_addr)
     forward = {at: format_address((*tunnel.sources, own)[0], port) for at, port in ports.items()}
     lines = [f"\nLet {portal.host} point at your router, and forward these ports there:"]
     lines += [f"  {outer:<9} to {inner}" for outer, inner in forward.items()]
+    if tunnel.gateway and not tunnel.nat:
+        lines += route_lines([each.network for each in file.addresses], tunnel.sources)
     if joining := {f"{parse_address(each['address'])[1]}/tcp" for each in invitations.values()}:
         between = ", ".join([f"{raft_port}/tcp", f"{raft_port}/udp", *sorted(joining)])
         lines.append(f"Between the machines, admit {between}.")

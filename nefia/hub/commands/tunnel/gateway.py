@@ -1,25 +1,26 @@
-"""`nefia tunnel gateway`: turns the setting `gateway` of an existing hub on or off."""
+"""`nefia tunnel gateway`: turns the gateway of an existing hub on or off, and sets its NAT."""
 
 from __future__ import annotations
 
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
+from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
 import click
 
-from nefia.api.cluster import GetStatus
 from nefia.base.errors import (
     InvalidArgument,
     InvalidConfiguration,
     NefiaError,
-    NewerFormat,
-    NoDaemon,
     NotFound,
 )
 from nefia.cli.completion import service_names
 from nefia.cli.config import push
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.output import note, show
+from nefia.hub.commands import gateway_settings
+from nefia.hub.commands.gateway_settings import NAT_LEVEL, require_level
+from nefia.hub.commands.tunnel.options import list_option
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -27,34 +28,69 @@ if TYPE_CHECKING:
     from nefia.config import Config
     from nefia.config.schema.services import WireguardConfig
 
-FEATURE_LEVEL = 4
-"""Members below it do not know the key, and could not load their configuration."""
+GATEWAY_LEVEL = 4
+"""Members below it do not know the key `gateway`, and could not load their configuration."""
 
 
 @click.command(cls=NefiaCommand)
 @click.argument("name", default="", shell_complete=service_names)
-@click.option("--off", is_flag=True, help="Stop masquerading, and admitting through firewalls.")
+@click.option("--off", is_flag=True, help="Stop translating, and admitting through firewalls.")
+@click.option(
+    "--nat/--no-nat",
+    default=None,
+    help="Whether other networks see an address of the hub instead of each peer's own.",
+)
+@list_option(
+    "--nat-source",
+    "IPS",
+    lambda text: str(ip_address(text)),
+    "The virtual IPs to send from, one for each link. With '', the leader's own address.",
+)
 @click.option("--yes", is_flag=True, help="Do not ask before the push.")
 @click.option("--no-push", is_flag=True, help="Only edit this node's files.")
 @pass_setup
-def gateway(setup: Setup, name: str, off: bool, yes: bool, no_push: bool) -> None:
+def gateway(
+    setup: Setup,
+    name: str,
+    off: bool,
+    nat: bool | None,
+    nat_source: tuple[str, ...] | None,
+    yes: bool,
+    no_push: bool,
+) -> None:
     """Let the peers of an existing hub reach other networks, and push that to all members.
 
     This sets `gateway` in nefia.yaml, and removes the hooks that `tunnel init --nat` used to write,
     which restarts the tunnel once. NAME is the tunnel, if there are several.
+
+    A new gateway sends from the tunnel's virtual IP, so that open connections survive a failover.
+    A hub that is a gateway already keeps its source address, unless an option changes it.
     """
+    from nefia.config.tunnel.wg_quick import read_tunnel_file
     from nefia.tls.keystore import replace_file
 
+    if off and (nat is not None or nat_source is not None):
+        raise click.UsageError("--off takes no option about NAT.")
+    if nat is False and nat_source is not None:
+        raise click.UsageError("--no-nat takes no --nat-source.")
     config = setup.load()
     tunnel = find_tunnel(config, name)
-    is_running = _check_members(setup, config, needs_key=not off)
+    level = gateway_settings.feature_level(setup)
+    is_running = level is not None
+    if not config.cluster.enabled:
+        level = None
+    if not off:
+        require_level(level, GATEWAY_LEVEL, "gateway")
+    keys = _keys(tunnel, level, off=off, nat=nat, nat_source=nat_source)
     with ExitStack() as undo:
-        edits = _edits(config, tunnel, is_on=not off)
+        edits = _edits(config, tunnel, keys)
         for path, (before, after) in edits.items():
             replace_file(path, after)
             undo.callback(replace_file, path, before)
-        setup.load()
+        edited = find_tunnel(setup.load(), tunnel.name)
         what = f"{tunnel.name} is {'no' if off else 'a'} gateway in {config.path}."
+        if edited.nat_source:
+            what += f" It sends from {', '.join(edited.nat_sources)}."
         if tunnel.config in edits:
             what += f" Removed the hooks that did that work from {tunnel.config}."
         if is_running and config.cluster.tls_enabled and not no_push:
@@ -65,6 +101,9 @@ def gateway(setup: Setup, name: str, off: bool, yes: bool, no_push: bool) -> Non
             everywhere = "on each node, run this command and systemctl reload nefia"
             note(f"Next: {'run nefia config push' if config.cluster.tls_enabled else everywhere}.")
         undo.pop_all()
+    if not edited.nat:
+        networks = [each.network for each in read_tunnel_file(edited.config).addresses]
+        note("\n".join(gateway_settings.route_lines(networks, edited.sources)))
 
 
 def find_tunnel(config: Config, name: str) -> WireguardConfig:
@@ -80,32 +119,55 @@ def find_tunnel(config: Config, name: str) -> WireguardConfig:
     return tunnels[name or next(iter(tunnels))]
 
 
-def _check_members(setup: Setup, config: Config, *, needs_key: bool) -> bool:
-    """Return whether this node's daemon runs. Raises NewerFormat."""
-    with suppress(NoDaemon):
-        status = setup.call(GetStatus())
-        if needs_key and config.cluster.enabled and status.feature_level < FEATURE_LEVEL:
-            raise NewerFormat(
-                "a member runs a version of nefia that does not know the setting gateway",
-                hint="upgrade all members first; nefia cluster members -o wide has their versions",
-            )
-        return True
-    return False
+def _keys(
+    tunnel: WireguardConfig,
+    level: int | None,
+    *,
+    off: bool,
+    nat: bool | None,
+    nat_source: tuple[str, ...] | None,
+) -> dict[str, object]:
+    """Return the keys of the service that change. None removes one. Raises NewerFormat."""
+    if off:
+        return dict.fromkeys(("gateway", "nat", "nat_source")) if tunnel.gateway else {}
+    keys: dict[str, object] = {} if tunnel.gateway else {"gateway": True}
+    if nat is False:
+        require_level(level, NAT_LEVEL, "nat")
+        return keys | ({"nat": False, "nat_source": None} if tunnel.nat else {})
+    if not tunnel.nat:
+        if nat is None and nat_source is None:
+            return keys
+        keys["nat"] = None
+    if nat_source:
+        require_level(level, NAT_LEVEL, "nat_source")
+    elif nat_source is None and not _has_nat_already(tunnel):
+        nat_source = tunnel.sources if gateway_settings.allows(level, NAT_LEVEL) else ()
+    if nat_source is not None and nat_source != tunnel.nat_sources:
+        keys["nat_source"] = nat_source[0] if len(nat_source) == 1 else [*nat_source] or None
+    return keys
+
+
+def _has_nat_already(tunnel: WireguardConfig) -> bool:
+    """Then an office's firewall may depend on the address that the hub sends from."""
+    from nefia.config.tunnel.wg_quick import read_tunnel_file
+
+    hooks = "\n".join(read_tunnel_file(tunnel.config).hooks).lower()
+    return (tunnel.gateway and tunnel.nat) or "masquerade" in hooks or "snat" in hooks
 
 
 def _edits(
-    config: Config, tunnel: WireguardConfig, *, is_on: bool
+    config: Config, tunnel: WireguardConfig, keys: dict[str, object]
 ) -> dict[Path, tuple[bytes, bytes]]:
     """Return the old and the new content of each file that changes."""
     from nefia.config.parsing.reader import yaml_text
-    from nefia.config.parsing.writer import with_service_key
+    from nefia.config.parsing.writer import with_service_keys
     from nefia.config.tunnel.former_hooks import without_former_hooks
 
     assert config.path is not None
     edits = {}
-    if tunnel.gateway != is_on:
+    if keys:
         before = config.path.read_bytes()
-        text = with_service_key(yaml_text(before), tunnel.name, "gateway", is_on)
+        text = with_service_keys(yaml_text(before), tunnel.name, keys)
         edits[config.path] = before, text.encode()
     before = tunnel.config.read_bytes()
     try:

@@ -1,0 +1,104 @@
+"""The warnings and notices about a gateway's source address, and about its open connections."""
+
+from __future__ import annotations
+
+from nefia.api.remarks.remark import Notice, StatusWarning
+
+
+class GatewaySendsFromNode(Notice, tag="gateway_sends_from_node"):
+    """A gateway with NAT has no `nat_source`, so its connections end at every failover."""
+
+    service: str
+    virtual_ips: list[str]
+    """The addresses that `nat_source` could name. Empty if no service has one."""
+
+    def __str__(self) -> str:
+        first = "" if self.virtual_ips else "add an address service before it, and "
+        ips = ",".join(self.virtual_ips) or "VIRTUAL_IP"
+        return (
+            f"{self.service}: open connections end at every failover, since the gateway sends from "
+            f"the leader's own address. To keep them, {first}let your firewalls admit {ips} as "
+            f"they admit the nodes. Then run nefia tunnel gateway {self.service} --nat-source {ips}"
+        )
+
+
+class GatewayLinkWithoutSource(Notice, tag="gateway_link_without_source"):
+    """A gateway sends by a link on which its `nat_source` has no virtual IP."""
+
+    service: str
+    interface: str
+    network: str
+    """The node's network on that interface."""
+    sources: list[str]
+    """The present `nat_source`."""
+
+    def __str__(self) -> str:
+        ips = ",".join([*self.sources, "ADDRESS"])
+        return (
+            f"{self.service}: connections that leave by {self.interface} end at every failover, "
+            f"since nat_source has no virtual IP in {self.network}. Add an address service with a "
+            f"free ADDRESS of that network before {self.service}, and run nefia tunnel gateway "
+            f"{self.service} --nat-source {ips}"
+        )
+
+
+class GatewayUnclamped(Notice, tag="gateway_mss_not_clamped"):
+    """The kernel does not let a gateway clamp TCP's MSS, as in an unprivileged container."""
+
+    says = (
+        "{service}: TCP's MSS is not clamped, since nftables says: {error}. Downloads to a network "
+        "behind a peer can hang if the server drops ICMP; clamp it on that peer"
+    )
+    service: str
+    error: str
+
+
+class ConnectionsAtRisk(StatusWarning, tag="connections_at_risk"):
+    """This node cannot read a gateway's open connections, or could not take them over."""
+
+    says = "{service}: open connections may not survive a failover, since {error}"
+    service: str
+    error: str
+
+
+class ConnectionCopyBehind(StatusWarning, tag="connection_copy_behind"):
+    """A standby is connected, but its copy of the open connections has been behind for 10 s."""
+
+    says = (
+        "{service}: open connections may not survive a failover to {node}, whose copy is not "
+        "current: {cause}"
+    )
+    service: str
+    node: str
+    cause: str
+
+
+class ConnectionsOverCap(Notice, tag="connections_over_cap"):
+    """Some open connections are not copied, since a device or the tunnel has too many."""
+
+    service: str
+    count: int
+    """The connections that a standby lacks for that reason."""
+    devices: str
+    """The first names of the devices that are at their own cap, in words, or ""."""
+
+    def __str__(self) -> str:
+        who = (
+            f"{self.devices} reached the cap for one device" if self.devices else "a cap is reached"
+        )
+        return (
+            f"{self.service}: {self.count} connections would not survive a failover, since {who}; "
+            "the caps grow with net.netfilter.nf_conntrack_max, so raise that on all nodes"
+        )
+
+
+class ConnectionsRefused(StatusWarning, tag="connections_refused"):
+    """The leader's conntrack table is nearly full, so the gateway refuses some new connections."""
+
+    says = (
+        "{service}: the conntrack table is nearly full, so new connections of {devices} are "
+        "refused; find out what opens them, or raise net.netfilter.nf_conntrack_max on all nodes"
+    )
+    service: str
+    devices: str
+    """The first of their names in words, or `all devices`."""

@@ -1,0 +1,181 @@
+"""Sends a tunnel's connections to one standby.
+
+Only one batch is under way at a time, on the connection for calls, which heartbeats do not use. A
+connection that changes several times before its turn is sent once, as it is then.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable, Iterator
+from itertools import islice
+from typing import Protocol, TypeAlias
+
+import trio
+
+from nefia.api.services import StandbyCopy
+from nefia.base.clock import NodeClock, next_tick
+from nefia.base.errors import NefiaError
+from nefia.hub.connections.connection import Path
+from nefia.hub.connections.copy import BATCH_SIZE, Batch, Receipt
+from nefia.hub.connections.ledger import Ledger
+
+PROBE_SECONDS, IDLE_PROBE_SECONDS = 1.0, 10.0
+"""The longest pause between batches, with connections and without. Only an answer shows that a
+standby has restarted, and has lost its copy."""
+RETRY_SECONDS = 0.5
+STUCK_SECONDS = 0.25
+"""A hand-over does not wait for a standby that has owed its answer for this long."""
+
+Send: TypeAlias = Callable[[Batch], Awaitable[Receipt]]
+"""Raises NefiaError."""
+
+
+class Source(Protocol):
+    """What a feed sends. `tracker.Tracker` is one."""
+
+    @property
+    def ledger(self) -> Ledger: ...
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether the ledger has all that the kernel has reported."""
+
+
+class Feed:
+    """`streams` numbers the streams of this node. Call `note` for each change, and then `wake`."""
+
+    def __init__(
+        self,
+        service: str,
+        term: int,
+        streams: Iterator[int],
+        source: Source,
+        send: Send,
+        clock: NodeClock,
+    ) -> None:
+        self._service = service
+        self._term = term
+        self._streams = streams
+        self._source = source
+        self._send = send
+        self._clock = clock
+        self._stream: int | None = None
+        """None if the next batch has to begin a stream."""
+        self._number = 0
+        self._pending: dict[Path, None] = {}
+        """The connections that have changed since they were last sent, oldest first."""
+        self._has_all = False
+        """The present stream has been complete once."""
+        self._asked_at = math.inf
+        self._woken = trio.Event()
+        self._settled = trio.Event()
+        """Set and replaced when the copy is current, or a batch has failed."""
+        self.behind_since = clock.now()
+        """Since when the copy has lacked a change. Infinity while it is current."""
+        self.held = 0
+        self.lacking = 0
+        """The connections for which the standby had no room when it was last current."""
+        self.error = ""
+
+    def note(self, path: Path) -> None:
+        self.behind_since = min(self.behind_since, self._clock.now())
+        if self._stream is not None:
+            self._pending[path] = None
+            if len(self._pending) > 2 * self._source.ledger.caps.total:
+                self._begin_again()
+
+    def wake(self) -> None:
+        """Send what is pending. After an error, the next attempt comes in its own time."""
+        if self._is_behind:
+            self._woken.set()
+
+    @property
+    def _is_behind(self) -> bool:
+        """True if a batch would help."""
+        return math.isfinite(self.behind_since) and not self.error
+
+    async def flush(self, *, probe: bool) -> None:
+        """Wait until the standby has everything, unless it is failing.
+
+        With `probe` it is asked in any case, since it may have restarted a moment ago.
+        """
+        is_stuck = self._clock.now() > self._asked_at + STUCK_SECONDS
+        if (probe or self._is_behind) and not is_stuck:
+            self._woken.set()
+            await self._settled.wait()
+
+    def status(self, node_id: str) -> StandbyCopy:
+        behind_ms = round(1000 * max(self._clock.now() - self.behind_since, 0))
+        return StandbyCopy(
+            node_id, self.held, behind_ms if self._has_all else None, self.error or None
+        )
+
+    async def run(self) -> None:
+        while True:
+            self._woken = trio.Event()
+            await self._send_batch()
+            if self.error:
+                due = self._clock.now() + RETRY_SECONDS
+            elif self._pending or self._stream is None:
+                continue
+            else:
+                has_any = bool(self._source.ledger.copied)
+                due = next_tick(self._clock, PROBE_SECONDS if has_any else IDLE_PROBE_SECONDS)
+            with self._clock.deadline_scope(due):
+                await self._woken.wait()
+
+    async def _send_batch(self) -> None:
+        copied = self._source.ledger.copied
+        if self._stream is None:
+            self._stream = next(self._streams)
+            self._number = 0
+            self._pending = dict.fromkeys(copied)
+        paths = [*islice(self._pending, BATCH_SIZE)]
+        for path in paths:
+            del self._pending[path]
+        batch = Batch(
+            self._service,
+            self._term,
+            self._stream,
+            self._number,
+            connections=[copied[path] for path in paths if path in copied],
+            ended=[path for path in paths if path not in copied],
+            is_complete=self._source.is_whole and not self._pending,
+        )
+        self._number += 1
+        if not batch.is_complete:
+            self.behind_since = min(self.behind_since, self._clock.now())
+        count = len(copied)
+        began = self._asked_at = self._clock.now()
+        try:
+            receipt = await self._send(batch)
+        except NefiaError as error:
+            self.error = error.message.rstrip(".")
+            self.behind_since = min(self.behind_since, began)
+            for path in paths:
+                self.note(path)
+            self._settle()
+            return
+        finally:
+            self._asked_at = math.inf
+        self.error = ""
+        self.held = receipt.held
+        if not receipt.is_taken:
+            self._begin_again()
+        elif batch.is_complete and batch.stream == self._stream:
+            self._has_all = True
+            self.lacking = max(count - receipt.held, 0)
+            self.behind_since = began if self._pending else math.inf
+            if not self._pending:
+                self._settle()
+
+    def _begin_again(self) -> None:
+        self._stream = None
+        self._pending = {}
+        self._has_all = False
+        self.behind_since = min(self.behind_since, self._clock.now())
+
+    def _settle(self) -> None:
+        self._settled.set()
+        self._settled = trio.Event()

@@ -1,0 +1,51 @@
+"""One node's use of its conntrack table. The changes are made in a thread, one after the other."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import closing
+from typing import TypeVar
+
+import trio
+
+from nefia.hub.connections.connection import Connection, Path
+from nefia.hub.connections.conntrack import Conntrack, changes_in
+
+GATEWAY_LABEL = 126
+"""The label of each connection that enters or leaves a replicated tunnel through the hub."""
+
+T = TypeVar("T")
+
+
+class Kernel:
+    """Its methods raise OSError. A change that has begun goes on if its caller is cancelled."""
+
+    def __init__(self) -> None:
+        self._changes = trio.CapacityLimiter(1)
+
+    async def insert(self, insertions: Callable[[], Sequence[bytes]]) -> list[int]:
+        """Return an error number for each that has failed. `insertions` is called in the thread."""
+        return await self._change(lambda conntrack: conntrack.insert(insertions()))
+
+    async def delete(self, paths: Sequence[Path]) -> None:
+        if paths:
+            await self._change(lambda conntrack: conntrack.delete(paths))
+
+    async def read_all(self, take: Callable[[list[Connection]], Awaitable[None]]) -> None:
+        """Pass the labelled entries to `take`, a hundred or so at a time."""
+        with closing(await trio.to_thread.run_sync(Conntrack)) as conntrack:
+            datagrams = conntrack.dump()
+            while data := await trio.to_thread.run_sync(next, datagrams, b""):
+                await take([it for it, _ in changes_in(data) if is_labelled(it)])
+
+    async def _change(self, change: Callable[[Conntrack], T]) -> T:
+        def work() -> T:
+            with closing(Conntrack()) as conntrack:
+                return change(conntrack)
+
+        return await trio.to_thread.run_sync(work, abandon_on_cancel=True, limiter=self._changes)
+
+
+def is_labelled(connection: Connection) -> bool:
+    return bool(int.from_bytes(connection.labels, sys.byteorder) >> GATEWAY_LABEL & 1)

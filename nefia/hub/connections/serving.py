@@ -1,0 +1,162 @@
+"""What a leader does for a tunnel's connections while the tunnel runs."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
+from typing import Protocol
+
+import trio
+
+from nefia.api.remarks import Remark, gateways
+from nefia.api.services import StandbyCopy
+from nefia.base.clock import NodeClock, tick
+from nefia.base.text import listed
+from nefia.config.tunnel.wg_quick import WireguardPeer
+from nefia.hub.connections import conntrack
+from nefia.hub.connections.connection import Path
+from nefia.hub.connections.copy import Batch, Receipt
+from nefia.hub.connections.feed import Feed
+from nefia.hub.connections.kernel import Kernel
+from nefia.hub.connections.ledger import Caps, Ledger, Refusal
+from nefia.hub.connections.tracker import Tracker
+
+POLL_SECONDS = 1.0
+"""How often the members and the caps are looked at."""
+BEHIND_SECONDS = 10.0
+"""Status warns of a copy that has not been current for this long."""
+REFUSAL_SECONDS = 5.0
+"""A refusal is lifted at most this often, since each change is a commit to nftables."""
+MAX_REFUSED_NETWORKS = 256
+_EVERYTHING = ("0.0.0.0/0", "::/0")
+
+
+class Surroundings(Protocol):
+    """What a tunnel's connections need of their node. `replication.Replication` provides it."""
+
+    clock: NodeClock
+    kernel: Kernel
+    streams: Iterator[int]
+
+    def caps(self) -> Caps: ...
+
+    def standbys(self) -> set[str]:
+        """Return the other members that may lead."""
+
+    def can_receive(self, node_id: str) -> bool:
+        """Tell whether a member is connected, and runs a version that takes copies."""
+
+    async def send(self, node_id: str, batch: Batch) -> Receipt:
+        """Raises NefiaError."""
+
+    def update_table(self) -> trio.Event:
+        """Have the nftables table brought up to date. The event is set when that was tried."""
+
+
+class Serving:
+    """Lasts from a tunnel's start to its end, or until replication is turned off."""
+
+    def __init__(self, service: str, term: int, node: Surroundings) -> None:
+        self.term = term
+        self.ledger = Ledger(node.caps(), self._note)
+        self.tracker = Tracker(self.ledger, node.kernel, node.clock, self._after_round)
+        self.scope = trio.CancelScope()
+        """Cancel it to end `run`."""
+        self.is_stopping = False
+        self._service = service
+        self._node = node
+        self._clock = node.clock
+        self._feeds: dict[str, Feed] = {}
+        self._feed_scopes: dict[str, trio.CancelScope] = {}
+        self._refusal = Refusal()
+        self._refused_at = -math.inf
+
+    async def run(self, goes_on: Callable[[], bool]) -> None:
+        """Return once `goes_on` is false, since the guard may end a tunnel without a call."""
+        with self.scope:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self.tracker.run)
+                while self.is_stopping or goes_on():
+                    self._follow_members(nursery)
+                    if self.ledger.tracked or self._refusal != Refusal():
+                        self.ledger.caps = self._node.caps()
+                        await self.tracker.read_events()
+                    await tick(self._clock, POLL_SECONDS)
+                nursery.cancel_scope.cancel()
+
+    async def flush(self, *, probe: bool) -> None:
+        """Wait until each standby that works has all that the kernel has reported."""
+        await self.tracker.read_events()
+        async with trio.open_nursery() as nursery:
+            for feed in self._feeds.values():
+                nursery.start_soon(partial(feed.flush, probe=probe))
+
+    def refused_networks(self, peers: Mapping[str, WireguardPeer]) -> list[str]:
+        if self._refusal.of_all:
+            return [*_EVERYTHING]
+        networks = (
+            it for key in self._refusal.devices & peers.keys() for it in peers[key].networks
+        )
+        return sorted(networks)[:MAX_REFUSED_NETWORKS]
+
+    def copies(self) -> tuple[StandbyCopy, ...]:
+        return tuple(feed.status(node_id) for node_id, feed in sorted(self._feeds.items()))
+
+    def remarks(self, peers: Mapping[str, WireguardPeer]) -> Iterator[Remark]:
+        def names(keys: frozenset[str] | list[str]) -> str:
+            return listed(sorted(peers[key].name for key in keys if key in peers))
+
+        service, ledger = self._service, self.ledger
+        if self.tracker.error:
+            yield gateways.ConnectionsAtRisk(service, self.tracker.error)
+            return
+        for node_id, feed in sorted(self._feeds.items()):
+            is_late = self._clock.now() > feed.behind_since + BEHIND_SECONDS
+            if is_late and self._node.can_receive(node_id):  # Status has other words for the rest.
+                cause = feed.error or "the connections change faster than they can be copied"
+                yield gateways.ConnectionCopyBehind(service, node_id, cause)
+        lacking = max((feed.lacking for feed in self._feeds.values()), default=0)
+        if count := ledger.waiting_count + lacking:
+            yield gateways.ConnectionsOverCap(service, count, names(ledger.devices_at_cap))
+        if self._refusal != Refusal():
+            who = "all devices" if self._refusal.of_all else names(self._refusal.devices)
+            yield gateways.ConnectionsRefused(service, who)
+
+    def _follow_members(self, nursery: trio.Nursery) -> None:
+        standbys = self._node.standbys()
+        for gone in self._feeds.keys() - standbys:
+            del self._feeds[gone]
+            self._feed_scopes.pop(gone).cancel()
+        for node_id in sorted(standbys - self._feeds.keys()):
+            send = partial(self._node.send, node_id)
+            feed = Feed(
+                self._service, self.term, self._node.streams, self.tracker, send, self._clock
+            )
+            self._feeds[node_id] = feed
+            self._feed_scopes[node_id] = trio.CancelScope()
+            nursery.start_soon(_run_in, self._feed_scopes[node_id], feed)
+
+    def _note(self, path: Path) -> None:
+        for feed in self._feeds.values():
+            feed.note(path)
+
+    def _after_round(self) -> None:
+        for feed in self._feeds.values():
+            feed.wake()
+        if len(self.ledger.tracked) > self.ledger.caps.device or self._refusal != Refusal():
+            self._refuse(self.ledger.refusal(conntrack.entry_count(), conntrack.capacity()))
+
+    def _refuse(self, wanted: Refusal) -> None:
+        present, now = self._refusal, self._clock.now()
+        if now < self._refused_at + REFUSAL_SECONDS:
+            wanted = Refusal(wanted.devices | present.devices, wanted.of_all or present.of_all)
+        if wanted != present:
+            self._refusal = wanted
+            self._refused_at = now
+            self._node.update_table()
+
+
+async def _run_in(scope: trio.CancelScope, feed: Feed) -> None:
+    with scope:
+        await feed.run()

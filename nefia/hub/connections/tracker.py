@@ -1,0 +1,138 @@
+"""Keeps a ledger in step with the kernel: by one dump of its table, and then by its events.
+
+The work is cut into slices of about 2 ms, between which the node handles its heartbeats. A flood of
+connections makes more events than are read. The kernel then drops some, and the ledger is behind
+until the next dump. Dumps are spaced so that they take a tenth of the time.
+"""
+
+from __future__ import annotations
+
+import errno
+import math
+from collections.abc import Callable
+from contextlib import closing
+from functools import partial
+
+import trio
+
+from nefia.base.clock import NodeClock, sleep
+from nefia.hub.connections.connection import Connection
+from nefia.hub.connections.conntrack import Conntrack, changes_in
+from nefia.hub.connections.kernel import Kernel, is_labelled
+from nefia.hub.connections.ledger import Ledger
+
+ROUND_SECONDS = 0.2
+"""The pause between reads of the events, in which the changes of a batch gather."""
+EVENTS_PER_SLICE, SLICES_PER_ROUND = 200, 20
+MAX_DISCARDED_SLICES = 200
+"""More than the socket's buffer holds."""
+DUMP_SHARE = 0.1
+RETRY_SECONDS = 5.0
+
+
+class Tracker:
+    """`on_round` is called whenever the ledger may have changed."""
+
+    def __init__(
+        self, ledger: Ledger, kernel: Kernel, clock: NodeClock, on_round: Callable[[], None]
+    ) -> None:
+        self.ledger = ledger
+        self.is_whole = False
+        """False until the first dump, and from the loss of an event until the next."""
+        self.error = ""
+        self._kernel = kernel
+        self._clock = clock
+        self._on_round = on_round
+        self._events: Conntrack | None = None
+        self._dump_due = -math.inf
+        self._idle = trio.CancelScope()
+
+    async def run(self) -> None:
+        while True:
+            try:
+                subscribe = partial(Conntrack, with_events=True)
+                with closing(await trio.to_thread.run_sync(subscribe)) as self._events:
+                    await self._follow(self._events)
+            except OSError as error:
+                self.error = f"the kernel does not list its connections: {error.strerror or error}"
+            finally:
+                self._events = None
+                self.is_whole = False
+            await sleep(self._clock, RETRY_SECONDS)
+
+    def read_again(self) -> None:
+        """Have the whole table read soon."""
+        self.is_whole = False
+        self._idle.cancel()
+
+    async def read_events(self) -> None:
+        """Apply the events that have come, up to the limit of a round. Any task may call this."""
+        for _ in range(SLICES_PER_ROUND):
+            if not (self._events and self.is_whole and self._read_slice(self._events)):
+                break
+            await trio.lowlevel.checkpoint()
+        self.ledger.fill_room()
+        self._on_round()
+
+    async def _follow(self, events: Conntrack) -> None:
+        while True:
+            if not self.is_whole:
+                await self._clock.sleep_until(self._dump_due)
+                await self._dump(events)
+            await self.read_events()
+            await sleep(self._clock, ROUND_SECONDS)
+            if self.is_whole:
+                with trio.CancelScope() as self._idle:
+                    await trio.lowlevel.wait_readable(events)
+
+    def _read_slice(self, events: Conntrack) -> bool:
+        """Return whether more events may be waiting."""
+        ledger = self.ledger
+        for _ in range(EVENTS_PER_SLICE):
+            try:
+                data = events.next_event()
+            except OSError:
+                self.read_again()
+                return False
+            if not data:
+                return False
+            for connection, has_ended in changes_in(data):
+                if has_ended:
+                    ledger.remove(connection.original)
+                elif connection.original in ledger.tracked:
+                    ledger.update(connection)
+                elif is_labelled(connection):  # Only the first event of an entry has its labels.
+                    ledger.add(connection)
+        return True
+
+    async def _dump(self, events: Conntrack) -> None:
+        """The events that come meanwhile are applied afterwards, and end in the newest state."""
+        began = self._clock.now()
+        await _discard(events)
+        gone = set(self.ledger.tracked)
+
+        async def take(found: list[Connection]) -> None:
+            for each in found:
+                gone.discard(each.original)
+                self.ledger.add(each)
+
+        await self._kernel.read_all(take)
+        for count, path in enumerate(gone, 1):
+            self.ledger.remove(path)
+            if count % EVENTS_PER_SLICE == 0:
+                await trio.lowlevel.checkpoint()
+        self.is_whole = True
+        self.error = ""
+        self._dump_due = began + (self._clock.now() - began) / DUMP_SHARE
+
+
+async def _discard(events: Conntrack) -> None:
+    """An event from before a lost one could bring back a connection that has ended."""
+    for _ in range(MAX_DISCARDED_SLICES):
+        try:
+            if not all(events.next_event() for _ in range(EVENTS_PER_SLICE)):
+                return
+        except OSError as error:
+            if error.errno != errno.ENOBUFS:
+                raise
+        await trio.lowlevel.checkpoint()

@@ -1,0 +1,139 @@
+"""Connections between two hosts that keep talking, or stay idle, and note when each byte arrives.
+
+Both ends are sockets of this process, each made in its host's network namespace.
+"""
+
+from __future__ import annotations
+
+import socket
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from itertools import pairwise
+from typing import Any
+
+from tests.hosts import Host
+from tests.waiting import IN_GUEST, LIMIT_SECONDS
+
+PACE_SECONDS = 0.2 if IN_GUEST else 0.02
+BULK_BYTES = 2000 if IN_GUEST else 16_000
+POLL_SECONDS = 0.2
+
+
+def socket_on(host: Host, ip: str, kind: int = socket.SOCK_STREAM, port: int = 0) -> socket.socket:
+    """Return a socket of that host, which is bound to `ip`."""
+
+    def make() -> socket.socket:
+        host.move_thread_here()
+        return socket.socket(socket.AF_INET6 if ":" in ip else socket.AF_INET, kind)
+
+    with ThreadPoolExecutor(1) as thread:
+        made = thread.submit(make).result()
+    made.settimeout(LIMIT_SECONDS)
+    made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    made.bind((ip, port))
+    return made
+
+
+def tcp_pair(opener: socket.socket, listener: socket.socket) -> tuple[socket.socket, socket.socket]:
+    opener.connect(listener.getsockname()[:2])
+    accepted, _ = listener.accept()
+    for each in (opener, accepted):
+        each.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    return opener, accepted
+
+
+def udp_pair(opener: socket.socket, other: socket.socket) -> tuple[socket.socket, socket.socket]:
+    """Both are connected, so that an ICMP error ends them as it would end a call."""
+    opener.connect(other.getsockname()[:2])
+    opener.send(b"?")
+    other.connect(other.recvfrom(1)[1])
+    return opener, other
+
+
+class Conversation:
+    """`speaker` sends `size` bytes at a time to `listener`, which may echo them.
+
+    An idle conversation is silent until `check`. The ends need `sendall`, `recv`, `settimeout` and
+    `close`.
+    """
+
+    def __init__(
+        self, speaker: Any, listener: Any, *, size: int = 1, echo: bool = False, idle: bool = False
+    ) -> None:
+        self.error: OSError | None = None
+        self._ends = speaker, listener
+        self._size = size
+        self._is_idle = idle
+        self._arrivals: list[float] = []
+        self._has_heard_end = threading.Event()
+        self._is_checked = threading.Event()
+        self._is_closed = threading.Event()
+        for each in self._ends:
+            each.settimeout(POLL_SECONDS)
+        jobs = [self._speak, lambda: self._listen(speaker if echo else listener)]
+        if echo and listener is not speaker:
+            jobs.append(lambda: listener.sendall(_received(listener)))
+        self._threads = [threading.Thread(target=self._repeat, args=[job]) for job in jobs]
+        for each in self._threads:
+            each.start()
+
+    @property
+    def is_under_way(self) -> bool:
+        return self._is_idle or bool(self._arrivals)
+
+    def check(self) -> None:
+        """Send a mark from now on. The conversation has survived if that arrives."""
+        if self._is_idle:
+            self._arrivals.append(time.monotonic())
+        self._is_checked.set()
+
+    @property
+    def is_decided(self) -> bool:
+        return self.survived or self.error is not None
+
+    @property
+    def survived(self) -> bool:
+        return self._has_heard_end.is_set() and self.error is None
+
+    @property
+    def pause(self) -> float:
+        """The longest time in which nothing arrived although something was sent, in seconds."""
+        return max((after - before for before, after in pairwise(self._arrivals)), default=0.0)
+
+    def close(self) -> None:
+        self._is_closed.set()
+        for each in self._threads:
+            each.join()
+        for each in self._ends:
+            each.close()
+
+    def _repeat(self, job: Callable[[], None]) -> None:
+        try:
+            while not self._is_closed.is_set():
+                with suppress(TimeoutError):
+                    job()
+        except OSError as error:
+            self.error = error
+
+    def _speak(self) -> None:
+        if self._is_checked.is_set():
+            self._ends[0].sendall(b"!")
+        elif not self._is_idle:
+            self._ends[0].sendall(b"." * self._size)
+        self._is_closed.wait(PACE_SECONDS)
+
+    def _listen(self, end: Any) -> None:
+        data = _received(end)
+        if not self._has_heard_end.is_set():
+            self._arrivals.append(time.monotonic())
+        if b"!" in data:
+            self._has_heard_end.set()
+
+
+def _received(end: Any) -> bytes:
+    if data := end.recv(1 << 20):
+        return data
+    raise ConnectionResetError("the other side has closed the connection")

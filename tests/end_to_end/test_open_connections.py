@@ -1,0 +1,243 @@
+"""Open connections through a gateway survive a failover, on real daemons and a real kernel.
+
+`benchmarks.connections` measures their pauses.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from nefia.hub.connections import conntrack
+from nefia.hub.connections.ledger import Caps
+from tests.end_to_end.cluster import PATIENT
+from tests.end_to_end.conversations import Conversation, socket_on, tcp_pair, udp_pair
+from tests.end_to_end.office import FAMILIES, IPV4, NefiaOffice, lost_among
+from tests.end_to_end.tunnels import PORT, new_pair
+from tests.hosts import TOOLS, needs
+from tests.waiting import SLOWDOWN, at_leisure
+
+pytestmark = [
+    pytest.mark.end_to_end,
+    pytest.mark.netns,
+    pytest.mark.timeout(400 * SLOWDOWN),
+    needs(*TOOLS, "wg", "wg-quick", "conntrack"),
+]
+
+UDP = socket.SOCK_DGRAM
+SILENT_SECONDS = 3.0 * SLOWDOWN
+"""A conversation that a test expects to be cut gets this long to prove otherwise."""
+
+
+@contextmanager
+def working(directory: Path, **settings) -> Iterator[NefiaOffice]:
+    with NefiaOffice(directory, raft=PATIENT, **settings) as office:
+        office.connect(0)
+        office.connect(1)
+        yield office
+
+
+def allow_server(office: NefiaOffice) -> None:
+    for family in FAMILIES:
+        office.tunnel("access", "allow", "staff", family.server, "--default", "group:staff")
+
+
+def entries_of(office: NefiaOffice, number: int, ip: str) -> list[str]:
+    return office.hosts[number].run("conntrack", "-L", "--orig-src", ip).splitlines()
+
+
+@pytest.mark.parametrize(("nat", "rules"), [(True, False), (True, True), (False, True)])
+def test_all_connections_survive_each_kind_of_failover(tmp_path, nat, rules):
+    with working(tmp_path, nat=nat) as office:
+        if rules:
+            allow_server(office)
+        for event in ("switchover", "kill", "away and back", "power loss"):
+            with office.traffic() as traffic:
+                if event in ("kill", "power loss"):  # A switchover hands over the newest itself.
+                    office.await_endpoints()
+                    office.await_copies(len(traffic))
+                office.cause(event)
+                assert lost_among(traffic) == {}, event
+            assert not [code for code in office.remarks() if code.startswith("connection")]
+            if event != "power loss":
+                office.repair()
+
+
+def test_connections_outlast_a_rolling_upgrade_and_a_restart_of_the_tunnel(tmp_path):
+    with working(tmp_path) as office, office.traffic() as traffic:
+        office.cause("upgrade")
+        office.leader.call("service_restart", name="wg0")
+        at_leisure(lambda: office.reaches_server(0), "the tunnel is back")
+        assert lost_among(traffic) == {}
+
+
+def test_without_copies_the_server_cannot_speak_first(tmp_path):
+    with working(tmp_path, replicate_connections=False) as office, office.traffic(IPV4) as traffic:
+        assert "copies" not in office.detail()
+        office.cause("switchover")
+        lost = lost_among(traffic, SILENT_SECONDS)
+    assert lost.keys() >= {"idle, server first, IPv4", "UDP stream, IPv4"}
+
+
+def test_an_inherited_connection_is_subject_to_the_present_rules(tmp_path):
+    """The server speaks first, so a hub that lacked the direction would take it for the opener."""
+    with working(tmp_path, nat=False) as office:
+        allow_server(office)
+        laptop, server = udp_pair(
+            socket_on(office.laptops[0], IPV4.laptop(0), UDP),
+            socket_on(office.server, IPV4.server, UDP),
+        )
+        call = Conversation(server, laptop, echo=True, idle=True)
+        try:
+            office.cause("switchover")
+            server.send(b".")
+            office.tunnel("access", "revoke", "staff", IPV4.server)
+            assert lost_among({"call": call}, SILENT_SECONDS) == {"call": "silent"}
+            office.tunnel("access", "allow", "staff", IPV4.server)
+            assert lost_among({"call": call}) == {}
+        finally:
+            call.close()
+
+
+def test_a_copy_goes_with_its_device(tmp_path):
+    with working(tmp_path) as office, office.traffic(IPV4) as traffic:
+        office.await_copies(len(traffic))
+        first = office.active()
+        # Only the next leader reads the file, in which another device has the second address.
+        office.laptop_keys[1] = new_pair()
+        office.write_hub_file()
+        office.cause("switchover")
+        second = office.active()
+        assert not entries_of(office, second, IPV4.laptop(1))
+        assert len(entries_of(office, second, IPV4.laptop(0))) >= len(traffic) - 1
+        at_leisure(lambda: not entries_of(office, first, IPV4.laptop(0)), "the old ones are purged")
+
+        [name] = [
+            each["name"]
+            for each in office.tunnel("list")["peers"]
+            if each["public_key"] == office.laptop_keys[0].public
+        ]
+        office.tunnel("remove", name)
+        assert not entries_of(office, second, IPV4.laptop(0))
+        at_leisure(
+            lambda: [each["connections"] for each in office.detail()["copies"]] == [0, 0],
+            "the standbys drop them",
+        )
+
+
+def test_a_client_beyond_its_cap_harms_nobody_else(tmp_path):
+    cap = Caps.of(conntrack.capacity(), 1).device
+    with working(tmp_path) as office, socket_on(office.laptops[1], IPV4.laptop(1), UDP) as greedy:
+        ports = iter(range(1024, 65_536))
+
+        def is_beyond_cap() -> bool:
+            for _ in range(500):
+                greedy.sendto(b"", (IPV4.server, next(ports)))
+            return "connections_over_cap" in office.remarks()
+
+        at_leisure(is_beyond_cap, "status tells of the cap")
+        assert office.remarks()["connections_over_cap"]["devices"]
+        with office.traffic(IPV4) as traffic:
+            traffic.pop("shared port 2, IPv4").close()
+            office.await_endpoints()
+            office.await_copies(cap + len(traffic))
+            office.cause("kill")
+            assert len(entries_of(office, office.active(), IPV4.laptop(1))) <= cap
+            assert lost_among(traffic) == {}
+
+
+@pytest.mark.parametrize("nat_source", [IPV4.virtual_ip, None])
+def test_no_client_gets_a_port_of_the_hub(tmp_path, nat_source):
+    with working(tmp_path, nat_source=nat_source) as office:
+        hub = office.active()
+        expected = nat_source or f"{IPV4.office}{hub + 1}"
+        assert ("gateway_sends_from_node" in office.remarks()) == (nat_source is None)
+
+        def seen_as(kind: int, port: int) -> tuple[str, int]:
+            with (
+                socket_on(office.laptops[0], IPV4.laptop(0), kind, port) as laptop,
+                socket_on(office.server, IPV4.server, kind) as server,
+            ):
+                if kind == UDP:
+                    return udp_pair(laptop, server)[1].getpeername()
+                server.listen()
+                with tcp_pair(laptop, server)[1] as accepted:
+                    return accepted.getpeername()
+
+        assert seen_as(UDP, 500) == (expected, 500)
+        for kind, port in ((UDP, PORT), (socket.SOCK_STREAM, 9700)):
+            ip, translated = seen_as(kind, port)
+            assert ip == expected
+            assert translated != port
+        with socket_on(office.hosts[hub], "0.0.0.0", port=443) as later:
+            later.listen()
+            office.leader.run(["kill", "-HUP", str(office.leader.pid)])
+            at_leisure(lambda: seen_as(socket.SOCK_STREAM, 443)[1] != 443, "a new port is found")
+        assert office.reaches_server(1)
+
+
+def test_a_gateway_clamps_the_mss_of_a_pc_behind_a_peer(tmp_path):
+    """Such a PC announces the MSS of its Ethernet, which the laptop's route imitates."""
+    with working(tmp_path) as office, socket_on(office.server, IPV4.server) as listener:
+        laptop = office.laptops[0]
+        laptop.run("ip", "route", "replace", IPV4.server, "dev", "wg0", "advmss", "1460")
+        office.server.run("nft", "add rule inet router in meta l4proto icmp drop")
+        listener.listen()
+        pc, server = tcp_pair(socket_on(laptop, IPV4.laptop(0)), listener)
+        with pc, server:
+            assert server.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG) <= 1380
+            server.sendall(bytes(20_000))
+            with pc.makefile("rb") as stream:
+                assert len(stream.read(20_000)) == 20_000
+
+
+def test_status_names_a_link_without_a_virtual_ip(tmp_path):
+    with working(tmp_path, nat_source=IPV4.virtual_ip) as office, office.traffic() as traffic:
+        notice = at_leisure(lambda: office.remarks().get("gateway_link_without_source"), "it")
+        assert (notice["interface"], notice["network"]) == ("eth0", "2001:db8::/64")
+        office.await_copies(len(traffic) // 2)
+        assert office.detail()["open_connections"] < len(traffic)
+
+
+def test_a_switchover_hands_over_the_newest_endpoint(tmp_path):
+    with NefiaOffice(tmp_path, raft=PATIENT) as office:
+        first = office.active()
+        office.connect(0)
+        office.transfer(first, (first + 1) % 3)
+        page = office.nodes[(first + 1) % 3].call("tunnel_list", consistency="local")
+        assert [each for each in page["peers"] if each["endpoint"]]
+
+
+def test_clients_are_called_again_once_a_provider_has_moved_the_address(tmp_path):
+    """The answers to the new hub's first calls are lost, until a later service becomes ready."""
+    moved = tmp_path / "moved"
+    moved.touch()
+    office = NefiaOffice(tmp_path, raft=PATIENT)
+    provider = {"name": "provider", "kind": "command", "run": ["sleep", "infinity"]}
+    office.configure(provider | {"ready": ["test", "-e", str(moved)]}, nat_source=IPV4.virtual_ip)
+    with office:
+        office.connect(0)
+        office.await_endpoints(1)
+        first = office.active()
+        new = office.nodes[(first + 1) % 3]
+        new.host.run(
+            "nft",
+            "table ip cloud { chain in { type filter hook input priority 0; "
+            f"udp dport {PORT} counter drop; }}; }}",
+        )
+        moved.unlink()
+        office.nodes[first].ask("transfer_leader", to=new.node_id)
+
+        def answers() -> int:
+            listing = new.host.run("nft", "list", "table", "ip", "cloud")
+            return int(listing.split("packets ")[1].split()[0])
+
+        at_leisure(answers, "the laptop answers the first call")
+        moved.touch()
+        at_leisure(lambda: "peers_called_again" in new.log_text, "the hub calls again")
+        new.host.run("nft", "delete", "table", "ip", "cloud")
+        at_leisure(lambda: office.reaches_server(0), "the hub has its own key again")
