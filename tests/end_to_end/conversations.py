@@ -66,7 +66,7 @@ class Conversation:
         self.error: OSError | None = None
         self._ends = speaker, listener
         self._size = size
-        self._is_idle = idle
+        self.is_idle = idle
         self._arrivals: list[float] = []
         self._has_heard_end = threading.Event()
         self._is_checked = threading.Event()
@@ -82,11 +82,11 @@ class Conversation:
 
     @property
     def is_under_way(self) -> bool:
-        return self._is_idle or bool(self._arrivals)
+        return self.is_idle or bool(self._arrivals)
 
     def check(self) -> None:
         """Send a mark from now on. The conversation has survived if that arrives."""
-        if self._is_idle:
+        if self.is_idle:
             self._arrivals.append(time.monotonic())
         self._is_checked.set()
 
@@ -121,7 +121,7 @@ class Conversation:
     def _speak(self) -> None:
         if self._is_checked.is_set():
             self._ends[0].sendall(b"!")
-        elif not self._is_idle:
+        elif not self.is_idle:
             self._ends[0].sendall(b"." * self._size)
         self._is_closed.wait(PACE_SECONDS)
 

@@ -14,11 +14,17 @@ import json
 import socket
 import time
 from abc import abstractmethod
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from nefia.guard.linux.netlink import packed
+from nefia.hub.connections import conntrack
+from nefia.hub.connections.connection import ASSURED, ESTABLISHED, SEEN_REPLY, Connection
+from nefia.hub.connections.kernel import GATEWAY_LABEL
+from nefia.hub.link.matches import label
 from tests.end_to_end.cluster import Cluster
 from tests.end_to_end.conversations import BULK_BYTES, Conversation, socket_on, tcp_pair, udp_pair
 from tests.end_to_end.tunnels import PORT, new_pair, write_tunnel
@@ -265,16 +271,24 @@ class NefiaOffice(Office):
         for node in self.nodes:
             node.release = release
         gateway = {"nat_source": [it.virtual_ip for it in FAMILIES]} if nat else {"nat": False}
-        self.configure(**({} if release else gateway) | settings)
+        self.settings = ({} if release else gateway) | settings
+        self.configure()
 
-    def configure(self, *later: dict[str, Any], **settings: Any) -> None:
+    def configure(
+        self,
+        *,
+        before: Sequence[dict[str, Any]] = (),
+        after: Sequence[dict[str, Any]] = (),
+        flows: bool = False,
+    ) -> None:
+        """Write the nodes' services, with others directly before and after the tunnel."""
         addresses = [f"{it.virtual_ip}/{it.prefix}" for it in FAMILIES]
-        address = address_service("address", "") | {"addresses": addresses}
+        address = address_service("address", "") | {"addresses": addresses, "flows": flows}
         tunnel = {"name": "wg0", "kind": "wireguard", "config": str(self.hub_file)}
-        tunnel |= {"source": IPV4.virtual_ip, "gateway": True} | settings
+        tunnel |= {"source": IPV4.virtual_ip, "gateway": True} | self.settings
         tunnel = {key: value for key, value in tunnel.items() if value is not None}
         for node in self.nodes:
-            node.configure([address, tunnel, *later])
+            node.configure([address, *before, tunnel, *after])
 
     def open(self, stack: ExitStack) -> None:
         super().open(stack)
@@ -303,8 +317,12 @@ class NefiaOffice(Office):
 
     def await_endpoints(self, count: int = 2) -> None:
         def are_known() -> bool:
-            pages = [node.call("tunnel_list", consistency="local") for node in self.nodes]
-            return all(sum(bool(it["endpoint"]) for it in p["peers"]) >= count for p in pages)
+            pages = [
+                node.call("tunnel_list", consistency="local", search=keys.public)
+                for node in self.nodes
+                for keys in self.laptop_keys[:count]
+            ]
+            return all(page["peers"][0]["endpoint"] for page in pages)
 
         at_leisure(are_known, "all nodes know where the laptops are")
 
@@ -315,6 +333,28 @@ class NefiaOffice(Office):
             return len(good) == 2
 
         at_leisure(are_current, "both standbys have the connections")
+
+    def plant_connections(self, sources: Sequence[str], count: int) -> None:
+        """Put idle TCP connections from these addresses straight into the leader's kernel."""
+        virtual_ip, https = packed(IPV4.virtual_ip), (443).to_bytes(2)
+        ips, timeouts = [*map(packed, sources)], conntrack.Timeouts()
+
+        def insertion(number: int) -> bytes:
+            server = bytes([198, 51, 100, 1 + number // 50_000])
+            port = (1024 + number % 50_000).to_bytes(2)
+            original = b"\6" + ips[number % len(ips)] + server + port + https
+            reply = b"\6" + server + virtual_ip + https + port
+            connection = Connection(original, reply, SEEN_REPLY | ASSURED, ESTABLISHED)
+            connection.labels = label(GATEWAY_LABEL)
+            return conntrack.insertion(connection, timeouts)
+
+        def insert(host: Host) -> None:
+            host.move_thread_here()
+            with closing(conntrack.Conntrack()) as kernel:
+                assert not kernel.insert([*map(insertion, range(count))])
+
+        with ThreadPoolExecutor(1) as thread:
+            thread.submit(insert, self.hosts[self.active()]).result()
 
     def serves(self, number: int) -> bool:
         return self.nodes[number] in self.cluster.running and self.nodes[number].runs_services()

@@ -16,10 +16,12 @@ from nefia.hub.connections import conntrack
 from nefia.hub.connections.ledger import Caps
 from tests.end_to_end.cluster import PATIENT
 from tests.end_to_end.conversations import Conversation, socket_on, tcp_pair, udp_pair
+from tests.end_to_end.gateways import UNIT
 from tests.end_to_end.office import FAMILIES, IPV4, NefiaOffice, lost_among
 from tests.end_to_end.tunnels import PORT, new_pair
 from tests.hosts import TOOLS, needs
-from tests.waiting import SLOWDOWN, at_leisure
+from tests.releases import RELEASES
+from tests.waiting import IN_GUEST, SLOWDOWN, at_leisure
 
 pytestmark = [
     pytest.mark.end_to_end,
@@ -73,6 +75,80 @@ def test_connections_outlast_a_rolling_upgrade_and_a_restart_of_the_tunnel(tmp_p
         office.leader.call("service_restart", name="wg0")
         at_leisure(lambda: office.reaches_server(0), "the tunnel is back")
         assert lost_among(traffic) == {}
+
+
+@pytest.mark.parametrize("nat", [True, False])
+def test_no_node_resets_a_connection_while_it_has_the_address_but_no_tunnel(tmp_path, nat):
+    """A slow service in between keeps both leaders so, until the gateway's table is gone."""
+    office = NefiaOffice(tmp_path, raft=PATIENT, nat=nat)
+    slow = {"on_promote": ["sleep", "1"], "on_demote": ["sleep", "2.5"]}
+    office.configure(before=[{"name": "slow", "kind": "hook", **slow}])
+    with office:
+        office.connect(0)
+        office.connect(1)
+        for host in office.hosts:
+            host.run("nft", "flush", "ruleset")
+            at_leisure(lambda h=host: "nefia_connections" in h.run("nft", "list", "tables"), "back")
+        at_leisure(lambda: office.reaches_server(0), "the gateway is back")
+        with office.traffic() as traffic:
+            office.cause("switchover")
+            assert lost_among(traffic) == {}
+
+
+@needs("conntrackd")
+def test_conntrackd_may_replicate_the_same_connections(tmp_path):
+    office = NefiaOffice(tmp_path, raft=PATIENT)
+    office.configure(flows=True)
+    with office:
+        for host in office.hosts:
+            host.keep("sh", "-c", UNIT)
+        office.connect(0)
+        office.connect(1)
+        with office.traffic() as traffic:
+            standbys = [node for node in office.nodes if node is not office.leader]
+            at_leisure(
+                lambda: all(node.status()["flows"]["received"] for node in standbys),
+                "conntrackd has them too",
+            )
+            office.cause("away and back")
+            assert lost_among(traffic) == {}
+
+
+@pytest.mark.skipif(IN_GUEST, reason="the guest has no history to install a release from")
+def test_a_hub_of_the_last_release_is_upgraded_and_then_keeps_its_connections(tmp_path):
+    with working(tmp_path, release=RELEASES[4]) as office:
+        first = office.active()
+        upgraded, *rest = [(first + step) % 3 for step in (1, 2, 0)]
+        office.nodes[upgraded].release = None
+        office.restart(upgraded)
+        office.transfer(first, upgraded)
+        at_leisure(lambda: office.serves(upgraded) and office.reaches_server(0), "it serves")
+        assert "gateway_sends_from_node" in office.remarks()
+        assert "config_drift" not in office.remarks()
+        command = ("tunnel", "gateway", "--nat-source", IPV4.virtual_ip)
+        assert "upgrade all members first" in office.leader.cli(*command).stderr.lower()
+
+        # An operator who edits one file by hand gets no copies, but a hub that works.
+        others = {number: office.nodes[number].config.read_text() for number in rest}
+        office.settings["nat_source"] = IPV4.virtual_ip
+        office.configure()
+        for number, text in others.items():
+            office.nodes[number].config.write_text(text)
+        office.leader.run(["kill", "-HUP", str(office.leader.pid)])
+        at_leisure(
+            lambda: (
+                ["0.4" in (it["error"] or "") for it in office.detail().get("copies", ())]
+                == [True, True]
+            ),
+            "status says why there are no copies",
+        )
+        with office.traffic(IPV4) as traffic:
+            office.configure()
+            for number in rest:
+                office.nodes[number].release = None
+                office.restart(number)
+            office.cause("switchover")
+            assert lost_among(traffic) == {}
 
 
 def test_without_copies_the_server_cannot_speak_first(tmp_path):
@@ -150,6 +226,18 @@ def test_a_client_beyond_its_cap_harms_nobody_else(tmp_path):
             assert lost_among(traffic) == {}
 
 
+def test_a_client_that_fills_the_table_is_refused_and_nobody_else(tmp_path):
+    with working(tmp_path) as office:
+        term = office.leader.status()["term"]
+        office.plant_connections([IPV4.laptop(1)], conntrack.capacity() * 3 // 4)
+        at_leisure(lambda: "connections_refused" in office.remarks(), "status warns")
+        at_leisure(lambda: not office.reaches_server(1), "its new connections are dropped")
+        at_leisure(lambda: office.reaches_server(0), "another's pass")
+        assert office.leader.status()["term"] == term
+        office.hosts[office.active()].run("conntrack", "--flush")
+        at_leisure(lambda: office.reaches_server(1), "the refusal ends", 120 * SLOWDOWN)
+
+
 @pytest.mark.parametrize("nat_source", [IPV4.virtual_ip, None])
 def test_no_client_gets_a_port_of_the_hub(tmp_path, nat_source):
     with working(tmp_path, nat_source=nat_source) as office:
@@ -218,7 +306,7 @@ def test_clients_are_called_again_once_a_provider_has_moved_the_address(tmp_path
     moved.touch()
     office = NefiaOffice(tmp_path, raft=PATIENT)
     provider = {"name": "provider", "kind": "command", "run": ["sleep", "infinity"]}
-    office.configure(provider | {"ready": ["test", "-e", str(moved)]}, nat_source=IPV4.virtual_ip)
+    office.configure(after=[provider | {"ready": ["test", "-e", str(moved)]}])
     with office:
         office.connect(0)
         office.await_endpoints(1)

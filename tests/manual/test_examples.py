@@ -259,6 +259,8 @@ def cloud_and_bgp(reader: Reader, site: Site) -> None:
     until(lambda: holds(leader), "the floating IP is corrected")
     successor = crash_leader(site)
     until(lambda: holds(successor) and is_routed_to(successor), "both lead to its successor")
+    site.serve(parse(reader.take().text))
+    until(lambda: holds(site.serving()), "the floating IP leads to the hub")
     site.serve(IDLE)
 
 

@@ -9,6 +9,7 @@ from nefia.hub.commands import tunnel_init
 from nefia.hub.commands.tunnel import (
     access,
     add,
+    connections,
     gateway,
     importing,
     invite,
@@ -22,6 +23,7 @@ COMMANDS = (
     access.access,
     add.add,
     add.rotate,
+    connections.connections,
     gateway.gateway,
     importing.import_peers,
     invite.invitations,

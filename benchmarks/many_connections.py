@@ -1,0 +1,177 @@
+"""Measure what 50,000 open connections cost a hub with 1,000 peers, and its throughput.
+
+    python -m benchmarks.many_connections [--trials 3] [--seconds 10] [--connections 50000]
+
+It needs root, iperf3 and wireguard-go. The network is that of `tests.end_to_end.office`. The idle
+connections are put into the leader's kernel directly, spread over the peers. Beside them, a laptop
+opens and closes 250 real TCP connections a second, which makes 500 changes. A takeover is the pause
+of a UDP stream, which has a packet every 20 ms. CPU is that of the daemons alone.
+
+Throughput is that of one upload through the hub, and then through the same tunnel as plain wg-quick
+runs it with a masquerade rule. The exit status is 1 if the load has caused a failover, or a
+takeover has lost the connections.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import signal
+import socket
+import statistics
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager, suppress
+from ipaddress import IPv4Address
+from itertools import cycle
+from pathlib import Path
+
+from benchmarks.measure import cpu_of, machine, memory_mib, positive, table
+from nefia.tls.tunnel_keys import new_private_key, public_key_of
+from tests.end_to_end.conversations import Conversation, socket_on, udp_pair
+from tests.end_to_end.office import IPV4, NefiaOffice, lost_among
+from tests.end_to_end.tunnels import MASQUERADE
+from tests.waiting import at_leisure, until
+
+PEERS = 1000
+FIRST_PEER = IPv4Address("10.77.1.0")
+OPENED_PER_SECOND = 250
+LISTENERS = 8
+"""A laptop's ports would not last for a single one, since each waits for a minute after its use."""
+EVENTS = ("switchover", "kill")
+SETTLE_SECONDS = 3.0
+
+
+def add_peers(office: NefiaOffice) -> None:
+    with office.hub_file.open("a") as file:
+        for number in range(PEERS - len(office.laptop_keys)):
+            key = public_key_of(new_private_key())
+            file.write(f"[Peer]\nPublicKey = {key}\nAllowedIPs = {FIRST_PEER + number}\n")
+
+
+@contextmanager
+def churn(office: NefiaOffice) -> Iterator[None]:
+    is_over = threading.Event()
+
+    def run(listeners: list[socket.socket]) -> None:
+        office.laptops[1].move_thread_here()
+        due = time.monotonic()
+        for listener in cycle(listeners):
+            due = max(due + 1 / OPENED_PER_SECOND, time.monotonic() - 1)
+            if is_over.wait(due - time.monotonic()):
+                return
+            with suppress(OSError), socket.create_connection(listener.getsockname(), 0.2):
+                listener.accept()[0].close()
+
+    with ExitStack() as stack:
+        listeners = [
+            stack.enter_context(socket_on(office.server, IPV4.server)) for _ in range(LISTENERS)
+        ]
+        for each in listeners:
+            each.listen()
+            each.settimeout(0.2)
+        stack.enter_context(ThreadPoolExecutor(1)).submit(run, listeners)
+        stack.callback(is_over.set)
+        yield
+
+
+def takeover(office: NefiaOffice, event: str, connections: int) -> float:
+    await_copies(office, connections)
+    laptop, server = udp_pair(
+        socket_on(office.laptops[0], IPV4.laptop(0), socket.SOCK_DGRAM),
+        socket_on(office.server, IPV4.server, socket.SOCK_DGRAM),
+    )
+    with closing(Conversation(server, laptop)) as stream:
+        time.sleep(SETTLE_SECONDS)
+        office.cause(event)
+        assert not lost_among({"the stream": stream})
+    office.repair()
+    return stream.pause
+
+
+def await_copies(office: NefiaOffice, count: int) -> None:
+    """Under churn, a copy is hardly ever without a change to come."""
+
+    def are_whole() -> bool:
+        copies = office.detail().get("copies", ())
+        return sum(it["behind_ms"] is not None and it["connections"] >= count for it in copies) == 2
+
+    at_leisure(are_whole, "both standbys have the connections")
+
+
+def figures(office: NefiaOffice, connections: int, trials: int, seconds: int) -> list[object]:
+    await_copies(office, connections)
+    time.sleep(SETTLE_SECONDS)
+    number = office.active()
+    nodes = office.nodes[number], office.nodes[(number + 1) % 3]
+    term = nodes[0].status()["term"]
+    before = [cpu_of([each.pid]) for each in nodes]
+    time.sleep(seconds)
+    used = [cpu_of([each.pid]) - then for each, then in zip(nodes, before, strict=True)]
+    assert nodes[0].status()["term"] == term, "the load has caused a failover"
+    found: list[object] = [f"{100 * each / seconds:.1f} %" for each in used]
+    found += [f"{memory_mib(each.pid):.0f} MiB" for each in nodes]
+    for event in EVENTS:
+        pauses = [takeover(office, event, connections) for _ in range(trials)]
+        found.append(f"{statistics.median(pauses):.2f} / {max(pauses):.2f} s")
+    await_copies(office, connections)
+    return found
+
+
+def megabits(office: NefiaOffice, seconds: int) -> float:
+    until(lambda: office.reaches_server(0), "the laptop reaches the server")
+    said = office.laptops[0].run("iperf3", "--json", "-c", IPV4.server, "-t", str(min(seconds, 15)))
+    return json.loads(said)["end"]["sum_received"]["bits_per_second"] / 1e6
+
+
+def replace_by_wg_quick(office: NefiaOffice) -> None:
+    for node in office.nodes:
+        node.stop()
+    hub = office.hosts[0]
+    hub.run("sysctl", "-qw", "net.ipv4.ip_forward=1")
+    hub.run("nft", f"flush ruleset\n{MASQUERADE.replace('outside', 'eth0')}")
+    hub.run("ip", "address", "replace", f"{IPV4.virtual_ip}/24", "dev", "eth0")
+    hub.run("wg-quick", "up", str(office.hub_file))
+    office.laptops[0].run("ip", "link", "delete", "wg0")
+    office.laptops[0].run("ip", "neighbour", "flush", "all")
+    office.connect(0)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("--trials", type=positive, default=3)
+    parser.add_argument("--seconds", type=positive, default=10)
+    parser.add_argument("--connections", type=positive, default=50_000)
+    options = parser.parse_args()
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("told to end"))  # Clean up on SIGTERM.
+    print(f"{machine()}\n", flush=True)
+    with tempfile.TemporaryDirectory() as directory:
+        office = NefiaOffice(Path(directory))
+        add_peers(office)
+        with office:
+            office.connect(0)
+            office.connect(1)
+            office.await_endpoints()
+            office.server.keep("iperf3", "-s", "-B", IPV4.server)
+            rows = [["none", *figures(office, 0, options.trials, options.seconds)]]
+            crowd = [str(FIRST_PEER + each) for each in range(PEERS - len(office.laptop_keys))]
+            office.plant_connections(crowd, options.connections)
+            with churn(office):
+                found = figures(office, options.connections, options.trials, options.seconds)
+            rows.append([f"{options.connections:,}", *found])
+            costs = ("leader's CPU", "standby's CPU", "leader's memory", "standby's memory")
+            print(table(["connections", *costs, *EVENTS], rows), flush=True)
+            speeds = [["nefia", megabits(office, options.seconds)]]
+            replace_by_wg_quick(office)
+            speeds.append(["wg-quick", megabits(office, options.seconds)])
+            print(table(["hub", "Mbit/s"], speeds))
+
+
+if __name__ == "__main__":
+    main()
