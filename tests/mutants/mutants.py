@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from tests.mutants.access_mutants import ACCESS_MUTANTS
+from tests.mutants.connection_mutants import CONNECTION_MUTANTS
 from tests.mutants.corruption_mutants import CORRUPTION_MUTANTS
 from tests.mutants.datagram_mutants import DATAGRAM_MUTANTS
 from tests.mutants.fairness_mutants import FAIRNESS_MUTANTS
@@ -553,5 +554,6 @@ MUTANTS = (
     *PORTAL_MUTANTS,
     *RECHECK_MUTANTS,
     *ACCESS_MUTANTS,
+    *CONNECTION_MUTANTS,
     *PEOPLE_MUTANTS,
 )
