@@ -47,7 +47,7 @@ MESSAGES = {
     "leadership_begins": "This node now acts as the leader.",
     "leadership_ends": "This node no longer acts as the leader.",
     "leader_makes_way": "Transferring leadership to a better node.",
-    "leader_cannot_commit": "Resigning, because this node cannot commit and another could.",
+    "leader_cannot_commit": "Resigning, because this node fails and another would do better.",
     "large_messages_lost": "Only small messages reach a member; suspect the MTU.",
     "handed_over": "Leadership was handed to another node.",
     "hand_over_failed": "The switchover failed.",

@@ -9,7 +9,7 @@ from attrs import evolve
 
 from nefia.api.remarks import causes
 from nefia.node.placement.picture import Move, Picture, Stay, Voter
-from nefia.node.placement.rule import decide
+from nefia.node.placement.rule import NEVER, decide, seconds_until_switchover
 from nefia.raft.leader_preference import Ability, Eligibility, FailedChecks
 from nefia.state.cluster.placement import Faults
 
@@ -127,3 +127,50 @@ def test_a_failing_leader_resigns_only_if_the_services_can_follow(ability):
     assert resigns == ability.is_eligible
     assert isinstance(decision(FIT, witness), Stay)
     assert isinstance(decision(FIT, Voter("b", FIT), failure=STALLED), Stay)
+
+
+# The waits, in the order of docs/design/leadership.md.
+
+SUSPECT = Eligibility(Ability.SUSPECT)
+CLOCK_BEHIND = Eligibility(Ability.SUSPECT, cause=causes.ClockWrong(-90))
+LOWERED = Eligibility(priority=30, failed=FailedChecks(weight=50))
+LACKS_A_FILE = Eligibility(Ability.UNFIT, failed=FailedChecks(obstacles=1))
+ONE_FAULT, TWO_FAULTS, MANY_FAULTS = (Faults(count, NOW_MS) for count in (1, 2, 9))
+
+
+@pytest.mark.parametrize(
+    ("own", "voter", "seconds"),
+    [
+        (FIT, Voter("b", evolve(SUSPECT, priority=90)), NEVER),
+        (LACKS_A_FILE, Voter("b", UNFIT, faults=ONE_FAULT), 0),
+        (LACKS_A_FILE, Voter("b", UNFIT, faults=TWO_FAULTS), 4),
+        (LACKS_A_FILE, Voter("b", UNFIT, faults=MANY_FAULTS), 30),
+        (CLOCK_BEHIND, Voter("b", FIT), 0),
+        (CLOCK_BEHIND, Voter("b", FIT, faults=ONE_FAULT), 15),
+        (CLOCK_BEHIND, Voter("b", FIT, is_passed_over=True), NEVER),
+        (UNFIT, Voter("b", SUSPECT, faults=MANY_FAULTS, is_passed_over=True), 0),
+        (Eligibility(Ability.DRAINED), Voter("b", Eligibility(Ability.DRAINED, 90)), NEVER),
+        (SUSPECT, Voter("b", evolve(SUSPECT, priority=90)), NEVER),
+        (LOWERED, Voter("b", FIT, has_overtaken=True, is_passed_over=True), NEVER),
+        (LOWERED, Voter("b", FIT, has_overtaken=True, faults=ONE_FAULT), 0),
+        (LOWERED, Voter("b", FIT, has_overtaken=True, faults=TWO_FAULTS), 60),
+        (LOWERED, Voter("b", FIT), 15),
+        (LOWERED, Voter("b", FIT, faults=MANY_FAULTS), 600),
+        (UNFIT, Voter("b", evolve(UNFIT, priority=90)), NEVER),
+        (FIT, Voter("b", Eligibility(priority=90), steady_seconds=5), 10),
+    ],
+)
+def test_how_long_a_voter_waits(own, voter, seconds):
+    assert seconds_until_switchover(Picture(Voter("a", own), (voter,), NOW_MS), voter) == seconds
+
+
+def test_a_slow_leader_resigns_only_for_a_fit_server_that_has_recovered():
+    def resigns(voter):
+        move = decision(FIT, voter, now_ms=NOW_MS, failure=STALLED, is_only_slow=True)
+        return isinstance(move, Move)
+
+    flapping = Voter("b", FIT, offers=FIT.fitness, faults=ONE_FAULT, steady_seconds=14)
+    assert not resigns(flapping)
+    assert resigns(evolve(flapping, steady_seconds=15))
+    assert not resigns(Voter("b", SUSPECT, offers=SUSPECT.fitness))
+    assert decision(FIT, flapping, now_ms=NOW_MS, failure=STALLED).is_forced
