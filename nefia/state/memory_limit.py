@@ -235,10 +235,15 @@ class Budget:
         self._queue.flush()
         return self._queue.index.senders.bytes_of(sender)
 
+    @property
+    def bytes_of_senders(self) -> int:
+        """What the tasks of all hosts' events count."""
+        self._queue.flush()
+        return self._queue.index.senders.total_bytes
+
     def has_share_left(self, sender: str) -> bool:
         """Return whether a host holds less than what is left of the beacons' share."""
-        held_bytes = self.bytes_of_sender(sender)
-        return held_bytes < self._beacons_share_bytes - self._queue.index.senders.total_bytes
+        return self.bytes_of_sender(sender) < self._beacons_share_bytes - self.bytes_of_senders
 
     @property
     def _beacons_share_bytes(self) -> int:
@@ -250,7 +255,7 @@ class Budget:
         if not self._growth_bytes(event, has_id=False, now=now):
             return None  # A repeated event has its tasks already.
         held = format_size(self.bytes_of_sender(event.sender))
-        total = format_size(self._queue.index.senders.total_bytes)
+        total = format_size(self.bytes_of_senders)
         return Refusal(
             "overloaded",
             f'The host "{event.sender}" has used up its share of the state. The tasks of its '

@@ -16,6 +16,11 @@ CLAIMS = "nefia/admin/actions/queue.py"
 SERVER = "nefia/admin/server.py"
 WAITING = "nefia/node/claim_waiters.py"
 LISTENER = "nefia/services/reactor/listener.py"
+LIMIT = "nefia/state/memory_limit.py"
+GATE = "nefia/admin/worker_gate.py"
+SHARES = "tests/state/test_event_shares.py"
+FULL_STATE = "tests/services/reactor/test_reactor_full_state.py"
+WORKERS = "tests/admin/test_worker_gate.py"
 
 
 def _mutant(name: str, file: str, old: str, new: str, tests: tuple[str, ...]) -> Mutant:
@@ -161,5 +166,54 @@ FAIRNESS_MUTANTS = (
             "tests/admin/test_admin_server.py"
             "::test_a_batch_of_answers_does_not_overtake_one_that_is_being_sent",
         ),
+    ),
+    _mutant(
+        "events: one host may take the share of all",
+        LIMIT,
+        "return self.bytes_of_sender(sender) < self._beacons_share_bytes",
+        "return 0 < self._beacons_share_bytes",
+        (f"{SHARES}::test_a_noisy_sender_gets_a_quarter_and_stops_nobody_else",),
+    ),
+    _mutant(
+        "events: the index of new hosts is no part of a share",
+        "nefia/state/queue/senders.py",
+        "size_bytes += HOST_BYTES",
+        "pass",
+        (f"{SHARES}::test_all_senders_together_get_half",),
+    ),
+    _mutant(
+        "events: the cluster's own have no reserve",
+        LIMIT,
+        " + limit.limit_bytes // OWN_EVENTS_RESERVE_DIVISOR",
+        "",
+        (f"{SHARES}::test_the_clusters_events_have_room_when_all_other_reserves_are_used_up",),
+    ),
+    _mutant(
+        "events: a payload is dropped while an answer holds it",
+        "nefia/state/queue/tasks.py",
+        "if self.is_payload_remembered(task.number):",
+        "if False:",
+        (f"{SHARES}::test_a_node_that_loads_a_snapshot_counts_and_decides_alike",),
+    ),
+    _mutant(
+        "events: an action is repeated because its result does not fit",
+        "nefia/services/reactor/outbox.py",
+        "if is_full and isinstance(command, AckTask):",
+        "if False:",
+        (f"{FULL_STATE}::test_an_action_whose_result_does_not_fit_is_not_repeated",),
+    ),
+    _mutant(
+        "workers' socket: any action passes",
+        GATE,
+        "if request.action not in SERVED:",
+        "if False:",
+        (f"{WORKERS}::test_every_other_action_is_refused",),
+    ),
+    _mutant(
+        "workers' socket: a grant to push lets a client finish tasks",
+        GATE,
+        "extend_ack_or_fail.id, self.claim)",
+        "extend_ack_or_fail.id, {*self.claim, *self.push})",
+        (f"{WORKERS}::test_a_task_is_served_by_its_queue",),
     ),
 )

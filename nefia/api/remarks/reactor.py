@@ -32,11 +32,14 @@ class SenderOverShare(StatusWarning, tag="reactor_sender_over_share"):
     """The host that was refused last."""
     held_bytes: int
     """What its tasks count against `state_limit`."""
+    total_bytes: int
+    """The same for the tasks of all hosts."""
 
     def __str__(self) -> str:
         return (
-            f"the Reactor refuses the events of {self.host}, whose tasks take "
-            f"{format_size(self.held_bytes)} and so all of its share of the state; make that host "
-            "send less, and delete finished tasks with nefia queue remove --queue _reactor --state "
-            "done and likewise in the queues of your enqueue actions, or raise state_limit"
+            f"the Reactor refuses the events of {self.host}, which has no share of the state left: "
+            f"its tasks take {format_size(self.held_bytes)}, and those of all hosts "
+            f"{format_size(self.total_bytes)}. Quieten the noisy host and run nefia queue remove "
+            "--queue _reactor --state done, and likewise for the queues of your enqueue actions; "
+            "or raise state_limit"
         )

@@ -282,9 +282,10 @@ class ReactorRun:
     def sender_over_share(self) -> SenderOverShare | None:
         """Return a warning for as long as the host that was refused last has no share left."""
         budget = self._node.replica.applier.machine.budget
-        if not self._refused_sender or budget.has_share_left(self._refused_sender):
+        host = self._refused_sender
+        if not host or budget.has_share_left(host):
             return None
-        return SenderOverShare(self._refused_sender, budget.bytes_of_sender(self._refused_sender))
+        return SenderOverShare(host, budget.bytes_of_sender(host), budget.bytes_of_senders)
 
     async def _react(self, event: HostEvent, text: bytes) -> None:
         """See `cluster_events.React`."""

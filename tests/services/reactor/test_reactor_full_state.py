@@ -8,11 +8,13 @@ import pytest
 import trio
 
 from nefia.api.remarks.node import StateNearlyFull
+from nefia.base.errors import Overloaded
 from nefia.config.schema.reactor import AlertConfig
 from nefia.services.reactor.events import parse_event
 from nefia.services.reactor.rules import OUTBOX_QUEUE, Rules
 from nefia.state import commands as c
 from nefia.state.records import TaskState
+from tests.daemon.test_worker_socket import alone
 from tests.services.reactor.driving import (
     EVENT,
     FakeNode,
@@ -23,7 +25,10 @@ from tests.services.reactor.driving import (
     started,
 )
 from tests.services.reactor.test_reactor_outbox import Performer, begun, only, ordered
+from tests.state.test_event_shares import LARGE as LARGE_PAYLOAD
+from tests.state.test_event_shares import event
 from tests.state.test_memory_limit import MIB, fill, limited, push
+from tests.tls.cluster import tls_cluster
 from tests.waiting import eventually
 
 LARGE = EVENT | {"data": {"padding": "x" * 50_000}}
@@ -50,6 +55,20 @@ async def test_a_noisy_host_is_refused_and_named_until_there_is_room():
         assert "refuses the events of web-1" in stage.reactor.status().warning
         node.driver.do(c.RemoveMatchingTasks("pending", "events"))
         assert stage.reactor.status().warning == ""
+
+
+@pytest.mark.simulated
+async def test_a_refused_event_costs_no_entry_of_the_log():
+    async with tls_cluster(formed=False) as cluster:
+        replica = (await alone(cluster)).node.replica
+        await trio.sleep(5)  # The leader sets its own limit first.
+        await replica.change(c.SetStateLimit(MIB))
+        for _ in range(4):
+            await replica.change(event(payload=LARGE_PAYLOAD))
+        last_index = replica.raft.log.last_index
+        with pytest.raises(Overloaded, match="its share"):
+            await replica.change(event())
+        assert replica.raft.log.last_index == last_index
 
 
 def test_the_clusters_events_overtake_a_backlog():
