@@ -64,6 +64,14 @@ The manual.
 .BR NEFIA_CONFIG ", " NEFIA_STATE_DIR
 See above.
 .TP
+.B NEFIA_SOCKET
+A socket to use instead of
+.IR admin.sock ,
+such as the workers' socket. It is ignored with
+.B \\-\\-state\\-dir
+or
+.BR \\-\\-config .
+.TP
 .B NO_COLOR
 Turns off colours.
 .SH EXIT STATUS

@@ -17,7 +17,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, Generic, Self, TypedDict, TypeVar, Unpack
 
-from nefia.admin import MAX_LINE_BYTES
+from nefia.admin import MAX_LINE_BYTES, WORKER_SOCKET_NAME
 from nefia.api.action import Request, declarations
 from nefia.api.legacy.requests import needing_upgrade
 from nefia.base.errors import (
@@ -228,6 +228,12 @@ class AdminClient:
 
 
 def _not_connected(path: str, error: OSError) -> NefiaError:
+    if isinstance(error, PermissionError) and os.path.basename(path) == WORKER_SOCKET_NAME:
+        return Permission(
+            f"you may not use the workers' socket {path}",
+            hint="run the command as the socket's owner, or in the group of worker_socket.group",
+            socket=path,
+        )
     if isinstance(error, PermissionError):
         return Permission(
             f"you may not use the admin socket {path}",

@@ -15,6 +15,7 @@ from nefia.base.errors import NoLeader, Permission
 REFUSED_MODULES = {
     "access",
     "acme",
+    "assignments",
     "audit",
     "certificates",
     "cluster",

@@ -8,6 +8,7 @@ FILES = {
     "worker.py": "tests/trials/workers.py",
     "async_worker.py": "tests/admin/test_worker.py",
     "docs/start/fleet.md": "tests/trials/fleet.py",
+    "docs/guides/worker-socket.md": "tests/trials/worker_socket.py",
     "docs/guides/scheduled-jobs.md": "tests/trials/scheduled_jobs.py",
     "beacon.py": "tests/end_to_end/test_reactor.py",
     "signature.py": "tests/services/reactor/test_reactor_actions.py",

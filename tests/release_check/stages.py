@@ -170,6 +170,7 @@ DAEMONS = (
             "tests.trials.reactor_load {--events 500 --failovers 1|}",
             "tests.trials.webhooks outage --seconds {3|60|600} --events {10|100|300}",
             "tests.trials.webhooks failovers --rounds {1|3|10}",
+            "tests.trials.noisy_sender {--seconds 20 --failovers 1 --state-limit 2MiB|}",
         ],
     ),
     Stage(
@@ -234,6 +235,7 @@ DEBIAN = (
     ),
     Stage("firewalls", ["tests.trials.firewalls {ufw|}"], CONTAINERS),
     Stage("fleet", ["tests.trials.fleet"], CONTAINERS),
+    Stage("socket", ["tests.trials.worker_socket"], CONTAINERS),
     Stage("schedule", ["tests.trials.scheduled_jobs --rounds {1|2|10}"], CONTAINERS),
     *shards(
         "kernel",
