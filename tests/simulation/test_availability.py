@@ -114,3 +114,33 @@ def test_a_majority_is_connected_only_within_the_limit_of_the_round_trip() -> No
 
     assert not simulate(PLAIN_SEED, SECONDS, of=Delayed).violation
     assert able == [["n1", "n2", "n3"], ["n1", "n2"], ["n1", "n2"], []]
+
+
+SWITCHOVER = Fault(Kind.SWITCHOVER, ("n2",))
+BRIEF_PAUSES = Fault(Kind.PAUSES, ("n2",), seconds=0.25, pause=0.4)
+
+
+@pytest.mark.release
+@pytest.mark.parametrize(
+    "faults",
+    [
+        pytest.param([delay_of("n2", 0.433), SWITCHOVER], id="far"),
+        # The round trip and the pause are each harmless, but their sum is above the limit.
+        pytest.param([delay_of("n2", 0.3), SWITCHOVER, BRIEF_PAUSES], id="far and pausing"),
+    ],
+)
+def test_a_new_leader_that_never_starts_its_services_gives_way(faults: list[Fault]) -> None:
+    class Played(Availability):
+        async def _phases(self, world) -> None:
+            await self._form(world)
+            await self._settle()
+            oracle = Oracle(world)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(oracle.run)
+                for fault in faults:
+                    world.inflict(fault, nursery)
+                await oracle.satisfied()
+                nursery.cancel_scope.cancel()
+            assert "n2" in world.checkers.leaders.values()
+
+    assert not simulate(PLAIN_SEED, SECONDS, of=Played).violation
