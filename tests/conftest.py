@@ -40,7 +40,7 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         own = {marker.name for marker in item.iter_markers()}
-        for name in tiers.markers_of(item.nodeid.removeprefix("tests/"), own):
+        for name in tiers.implied_markers(own):
             item.add_marker(name)
         if "simulated" in own and inspect.iscoroutinefunction(item.obj):
             item.add_marker(pytest.mark.trio(run=run_simulated), append=False)

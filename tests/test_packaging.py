@@ -22,6 +22,8 @@ from nefia import __version__
 from tests import PLAIN_FILES, ROOT
 from tools import manual
 
+pytestmark = pytest.mark.release
+
 PACKAGING = ROOT / "packaging"
 LOCK = PACKAGING / "requirements.txt"
 DEVELOPMENT_LOCK = PACKAGING / "development.txt"

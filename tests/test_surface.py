@@ -18,6 +18,8 @@ from tests import ROOT
 from tests.manual.pages import blocks, commands, misuse
 from tools import surface
 
+pytestmark = pytest.mark.smoke
+
 FIXTURES = ROOT / "fixtures" / "surface"
 DIGESTS = {
     "e82f0cb": "3cfdaeed909ea22662d099fa31af8ae222781dc776f4662c909981cd3b124edf",

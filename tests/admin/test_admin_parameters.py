@@ -118,6 +118,7 @@ def told(parsed: AdminRequest | BadLine) -> str:
     return repr(parsed)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("name", ACTIONS)
 def test_both_decoders_agree_on_each_value(name: str) -> None:
     for line in alone(name):

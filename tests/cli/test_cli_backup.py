@@ -42,6 +42,8 @@ from tests.cli.fake_daemon import FakeDaemon, follower, run
 from tests.processes import free_ports
 from tests.state.state_driver import DAY_MS, Driver
 
+pytestmark = pytest.mark.release
+
 CONFIG = """\
 # The hub in rack 7.
 state_dir: {root}/state

@@ -27,6 +27,8 @@ from tests.cli.test_cli_backup import Machine
 from tests.cli.test_cli_backup import machine as machine
 from tests.cli.test_cli_backup import open_directory as open_directory
 
+pytestmark = pytest.mark.release
+
 MIB = 1024 * 1024
 CHUNK = 64 * 1024
 WORD, OTHER_WORD = "\u0441\u0435\u043a\u0440\u0435\u0442", "\u0434\u0440\u0443\u0433\u043e\u0439"

@@ -35,6 +35,8 @@ from tests.end_to_end.cluster import Daemon
 from tests.processes import free_ports
 from tests.waiting import until
 
+pytestmark = pytest.mark.realtime
+
 LEADER = {"id": "node-1", "address": "192.0.2.1:9700", "state": "Leader", "local": False}
 LEADER |= {"voter": True, "reachable": True}
 MEMBERS = {"members": [LEADER]}

@@ -64,6 +64,7 @@ def test_without_a_daemon_there_are_none(tmp_path: Path) -> None:
     assert completed(tmp_path, "service", "restart", "h") == []
 
 
+@pytest.mark.realtime
 @pytest.mark.skipif(which("fish") is None, reason="needs fish")
 def test_fish_shows_whole_descriptions(tmp_path: Path) -> None:
     """Some have commas."""
@@ -82,6 +83,7 @@ def test_fish_shows_whole_descriptions(tmp_path: Path) -> None:
     assert shown.stdout.startswith("history\tShow failovers, switchovers and other events.")
 
 
+@pytest.mark.realtime
 @pytest.mark.skipif(which("zsh") is None, reason="needs zsh")
 def test_zsh_completes_at_the_second_tab_too(tmp_path: Path) -> None:
     """The script is in `fpath`, where an installation puts it."""

@@ -226,6 +226,7 @@ def test_a_port_that_is_taken_is_reported_at_once(start: Start, tmp_path: Path) 
         assert dev.process.wait(LIMIT_SECONDS) == 1
 
 
+@pytest.mark.realtime
 def test_a_daemon_that_cannot_start_is_shown_with_its_log(start: Start, tmp_path: Path) -> None:
     _, second = nodes.lay_out(tmp_path, 2)
     (second.directory / "admin.sock").mkdir()

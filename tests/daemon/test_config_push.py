@@ -31,6 +31,7 @@ from tests.tls.cluster import Cluster, new_ca, soon, tls_cluster
 pytestmark = [
     pytest.mark.simulated,
     pytest.mark.skipif(os.geteuid() != 0, reason="only root may push"),
+    pytest.mark.slow,
 ]
 TOKEN = "t" * 40
 
@@ -87,6 +88,7 @@ async def roll_back(config, member):
     assert "it has 0, 1, 2, 2.1, 3" in (await config("diff", "9")).stderr
 
 
+@pytest.mark.release
 async def test_a_push_and_the_nodes_that_join_afterwards(monkeypatch):
     async with tls_cluster() as cluster:
         first, second, without_key = cluster.members

@@ -33,6 +33,8 @@ from tests import ROOT
 from tests.processes import free_ports
 from tests.state.words import Words
 
+pytestmark = pytest.mark.realtime
+
 
 @pytest.fixture
 def workdir() -> Iterator[Path]:

@@ -50,7 +50,7 @@ from tests.simulation.blocking import run_blocking
 from tests.tls.cluster import new_ca, write_credentials
 from tests.waiting import eventually
 
-pytestmark = pytest.mark.simulated
+pytestmark = [pytest.mark.simulated, pytest.mark.slow]
 
 CLUSTER = "c0ffee"
 Key = ec.EllipticCurvePrivateKey

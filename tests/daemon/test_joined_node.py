@@ -33,6 +33,7 @@ from tests.tls.cluster import soon, tls_cluster
 pytestmark = [
     pytest.mark.simulated,
     pytest.mark.skipif(os.geteuid() != 0, reason="only root may push and give files away"),
+    pytest.mark.slow,
 ]
 USER, GROUP = pwd.getpwuid(1).pw_name, grp.getgrgid(1).gr_name
 

@@ -21,6 +21,8 @@ from tests.disturbed.probes import (
 from tests.hosts import TOOLS, Host, Switch, needs, needs_hosts
 from tests.waiting import until
 
+pytestmark = pytest.mark.realtime
+
 NODE_0, NODE_1, CLIENT, SHARED = (f"10.231.8.{number}" for number in (1, 2, 3, 10))
 
 

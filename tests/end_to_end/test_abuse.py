@@ -32,7 +32,7 @@ ENTRIES = b"\xdd" + (900_000).to_bytes(4, "big") + b"\x93\x01\x01\xc0" * 900_000
 MAX_GROWTH_KIB = 48 * 1024
 """Bad input may cost memory for buffers in flight, but not for all that was sent."""
 
-pytestmark = pytest.mark.executes  # A forked daemon's resident memory grows by itself.
+pytestmark = [pytest.mark.executes, pytest.mark.realtime]
 
 
 @pytest.fixture(scope="module")

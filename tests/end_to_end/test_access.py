@@ -66,6 +66,7 @@ def tables(host: Host) -> int:
     return host.run("nft", "list tables").count("nefia_access")
 
 
+@pytest.mark.smoke
 def test_a_contractor_reaches_only_his_ports(tmp_path: Path) -> None:
     with Office(tmp_path) as office, ExitStack() as stack:
         laptop, (server, other, _) = office.laptop, office.network.remotes

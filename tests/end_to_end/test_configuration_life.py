@@ -6,6 +6,8 @@ import json
 import shutil
 from pathlib import Path
 
+import pytest
+
 from nefia.tls.keystore import STATEMENTS
 from tests.config.test_files import as_root, with_namespaces
 from tests.end_to_end.cluster import Cluster
@@ -13,7 +15,7 @@ from tests.end_to_end.own_disks import Machine, machines
 from tests.processes import free_ports
 from tests.waiting import at_leisure
 
-pytestmark = [as_root, with_namespaces]
+pytestmark = [as_root, with_namespaces, pytest.mark.realtime]
 
 
 def found_with_site(machine: Machine) -> None:

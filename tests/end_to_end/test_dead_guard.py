@@ -13,6 +13,8 @@ from tests.end_to_end.cluster import PATIENT, Cluster, Daemon
 from tests.hosts import Host, needs_hosts
 from tests.waiting import until
 
+pytestmark = pytest.mark.realtime
+
 VIRTUAL_IP = {"name": "ip", "kind": "address", "address": "192.0.2.10/32", "interface": "lo"}
 
 

@@ -8,6 +8,8 @@ import pytest
 
 from tests.trials import disasters
 
+pytestmark = pytest.mark.realtime
+
 
 @pytest.mark.parametrize("disaster", ["damage", "kill"])
 def test_nothing_that_was_acknowledged_is_lost(

@@ -18,6 +18,8 @@ from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, all_tasks, new_cl
 from tests.trials.failover_time import next_change
 from tests.waiting import until
 
+pytestmark = pytest.mark.realtime
+
 FILE_SYSTEM_MIB = 40
 PAYLOAD = "x" * 100_000
 MAX_PUSHES = 2000

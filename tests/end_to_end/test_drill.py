@@ -22,6 +22,8 @@ from tests.end_to_end.cluster import Cluster, Daemon, all_tasks, new_cluster
 from tests.processes import state_of
 from tests.waiting import until
 
+pytestmark = pytest.mark.realtime
+
 TIMEOUT_SECONDS = 60
 
 

@@ -19,6 +19,8 @@ from tests.end_to_end.test_joining import Machine, votes
 from tests.processes import free_ports
 from tests.waiting import until
 
+pytestmark = pytest.mark.realtime
+
 
 @pytest.fixture
 def machines(workdir: Path) -> Iterator[list[Machine]]:

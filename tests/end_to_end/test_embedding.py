@@ -16,6 +16,8 @@ from tests.end_to_end.embedded import COUNTER
 from tests.manual.pages import program
 from tests.waiting import until
 
+pytestmark = pytest.mark.realtime
+
 
 class Counting(Daemon):
     """The example, unchanged."""

@@ -32,6 +32,8 @@ from tests.trials.failovers import (
 )
 from tests.waiting import until
 
+pytestmark = pytest.mark.realtime
+
 TRIALS = 1
 """Trials of each kind. The stage `failovers` runs many more."""
 SYNC_SECONDS = 2

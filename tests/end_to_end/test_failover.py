@@ -17,6 +17,8 @@ from tests.hosts import Hosts, needs_hosts
 from tests.trials.failover_time import form_on_hosts, next_change
 from tests.waiting import until
 
+pytestmark = pytest.mark.realtime
+
 TASKS = 1000
 KILLS = 5
 
@@ -104,6 +106,7 @@ def test_all_killed_at_once_and_started_again(cluster: Cluster) -> None:
     assert [task["id"] for task in all_tasks(cluster.daemons[1], queue="q")] == pushed
 
 
+@pytest.mark.quick
 @pytest.mark.executes
 def test_a_killed_leader_is_replaced(cluster: Cluster) -> None:
     leader = cluster.wait_leader()

@@ -42,7 +42,7 @@ UPGRADE = (
 TEXT, CONTINUATION = b"\x01\x80mask", b"\x00\x80mask"
 """Empty WebSocket frames."""
 
-pytestmark = pytest.mark.executes  # A forked daemon's resident memory grows by itself.
+pytestmark = [pytest.mark.executes, pytest.mark.realtime]
 
 
 @pytest.fixture(scope="module")

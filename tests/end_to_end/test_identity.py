@@ -11,6 +11,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
 from attrs import frozen
 
 from nefia.base.errors import NefiaError
@@ -23,6 +24,8 @@ from tests.end_to_end.cluster import PATIENT, Daemon, certified, new_cluster
 from tests.tls.certificates import Recipe, signer
 from tests.trials.tls_matrix import SECONDS, one_handshake, send
 from tests.waiting import until
+
+pytestmark = pytest.mark.realtime
 
 BACK, LEARNS = "it is a follower again", "it learns that it was removed"
 OLD = "the certificates of node-2 that began before"

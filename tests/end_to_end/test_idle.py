@@ -12,6 +12,8 @@ from nefia.cli.processes import cpu_seconds
 from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, new_cluster
 from tests.processes import memory_kib
 
+pytestmark = pytest.mark.realtime
+
 IDLE_SECONDS = 6.0
 MAX_WAKEUPS_PER_SECOND = 60
 """Heartbeats, their replies and housekeeping wake the leader about 30 times on any machine."""

@@ -6,8 +6,12 @@ import json
 import os
 import signal
 
+import pytest
+
 from nefia.base.errors import EXIT_DEGRADED
 from tests.waiting import until
+
+pytestmark = pytest.mark.realtime
 
 
 def test_an_ignored_warning_stays_visible_but_passes_the_check(cluster):

@@ -17,6 +17,8 @@ from tests.end_to_end.cluster import Cluster, Daemon
 from tests.processes import free_ports
 from tests.waiting import until
 
+pytestmark = pytest.mark.realtime
+
 SECRET_MODE = 0o600
 
 

@@ -21,6 +21,8 @@ from tests.processes import free_ports
 from tests.tls.certificates import bake
 from tests.waiting import until
 
+pytestmark = pytest.mark.realtime
+
 NOBODY = 65534
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="gives files to another user")
 

@@ -8,7 +8,11 @@ from collections import Counter
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.end_to_end.cluster import Cluster, Daemon, paused
+
+pytestmark = pytest.mark.realtime
 
 CONNECTIONS = 5
 PER_CONNECTION = 4096

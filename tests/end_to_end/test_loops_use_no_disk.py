@@ -15,6 +15,8 @@ from tests.end_to_end.test_disk import needs_strace
 from tests.processes import free_ports
 from tests.waiting import until
 
+pytestmark = pytest.mark.realtime
+
 CALLS = "%file,%fstat,%fstatfs,read,pread64,write,pwrite64,fsync,fdatasync,close,connect,io_submit"
 IN_MEMORY = r"(?:proc|sys|dev|run)\b|memfd:"
 ON_DISK = re.compile(rf'io_submit|(?:\(|AT_FDCWD, |path=)(?:\d+<|")/(?!{IN_MEMORY})')

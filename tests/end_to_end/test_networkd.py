@@ -13,7 +13,10 @@ from tests.end_to_end.cluster import new_cluster
 from tests.end_to_end.lan import SERVICE, V4, V6, Lan
 from tests.waiting import IN_GUEST, until
 
-pytestmark = pytest.mark.skipif(not IN_GUEST, reason="needs a systemd-networkd of its own")
+pytestmark = [
+    pytest.mark.skipif(not IN_GUEST, reason="needs a systemd-networkd of its own"),
+    pytest.mark.realtime,
+]
 
 GET_ADDRESS, CACHE_INFO = 22, struct.pack("=HH", 20, 6)
 FILE = Path("/run/systemd/network/10-lan7.network")

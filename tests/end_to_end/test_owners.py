@@ -12,7 +12,10 @@ from attrs import frozen
 
 from tests.end_to_end.cluster import Daemon
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="a daemon of another user may run less")
+pytestmark = [
+    pytest.mark.skipif(os.geteuid() != 0, reason="a daemon of another user may run less"),
+    pytest.mark.realtime,
+]
 
 NOBODY = 65534
 

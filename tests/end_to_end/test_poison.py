@@ -15,6 +15,8 @@ from tests.end_to_end.patched import Patch, patched_tree
 from tests.state.crafted import CRAFTED, SOUND
 from tests.waiting import until
 
+pytestmark = pytest.mark.realtime
+
 
 def use(daemon: Daemon) -> None:
     """Send the requests that touch whatever a snapshot has restored."""

@@ -16,6 +16,8 @@ from tests.processes import lives
 from tests.services.test_guard_client import guard_of
 from tests.waiting import until
 
+pytestmark = pytest.mark.realtime
+
 
 def configure(daemon: Daemon, *services: dict[str, object]) -> None:
     config = json.loads(daemon.config.read_text()) | {"services": services}

@@ -14,7 +14,7 @@ from tests.processes import pid_in, rollup_kib
 from tests.trials.failovers import guard_of
 from tests.waiting import until
 
-pytestmark = [needs("choom", "setpriv"), pytest.mark.executes]
+pytestmark = [needs("choom", "setpriv"), pytest.mark.executes, pytest.mark.realtime]
 
 REPORT = "echo $(nice) $(cat /proc/self/oom_score_adj) $(id -un) >"
 UNPRIVILEGED = ("setpriv", "--bounding-set=-sys_nice,-sys_resource,-ipc_lock")

@@ -36,6 +36,8 @@ from tests.trials.reactor_load import Beacons, check, go_through, with_reactors
 from tests.trials.webhooks import Receiver, assert_no_secret_is_kept, kill_leader
 from tests.waiting import until
 
+pytestmark = pytest.mark.realtime
+
 TOKEN = "0123456789abcdef0123456789abcdef"
 EVENTS = 1000
 BEACONS = 20

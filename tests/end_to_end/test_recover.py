@@ -6,6 +6,7 @@ import shutil
 from functools import partial
 from pathlib import Path
 
+import pytest
 import trio
 
 from nefia.raft.effects import Write
@@ -15,6 +16,8 @@ from nefia.storage.file_store import open_store
 from nefia.storage.wal.log_files import DIRECTORY
 from tests.end_to_end.cluster import PATIENT, Daemon, all_tasks, new_cluster
 from tests.waiting import until
+
+pytestmark = pytest.mark.realtime
 
 LOST = ("--lost", "node-3", "--lost", "node-4")
 

@@ -21,6 +21,8 @@ from tests.releases import RELEASES
 from tests.trials.workers import install, running
 from tests.waiting import until
 
+pytestmark = pytest.mark.realtime
+
 EXAMPLES = {
     path.parent.name: str(path.relative_to(ROOT))
     for path in sorted(ROOT.glob("fixtures/surface/*/examples.txt"))

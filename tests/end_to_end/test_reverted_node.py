@@ -14,6 +14,8 @@ from nefia.storage.loss_file import FILE_NAME
 from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, all_tasks, new_cluster, paused
 from tests.waiting import until
 
+pytestmark = pytest.mark.realtime
+
 
 @pytest.fixture
 def cluster(workdir: Path) -> Iterator[Cluster]:

@@ -15,6 +15,8 @@ from tests.end_to_end.cluster import PATIENT, Cluster, new_cluster
 from tests.processes import free_ports
 from tests.waiting import until
 
+pytestmark = pytest.mark.realtime
+
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:

@@ -6,6 +6,8 @@ from tests.end_to_end.cluster import PATIENT, all_tasks
 from tests.hosts import needs_hosts
 from tests.trials.failovers import KINDS, staged
 
+pytestmark = [pytest.mark.realtime, pytest.mark.smoke]
+
 
 @pytest.mark.parametrize("name", ["kill", "freeze", pytest.param("cut", marks=needs_hosts)])
 def test_the_service_moves_without_an_overlap_and_no_change_is_lost(name):

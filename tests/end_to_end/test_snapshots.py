@@ -9,9 +9,13 @@ from contextlib import contextmanager
 from pathlib import Path
 from random import Random
 
+import pytest
+
 from nefia.base.errors import NefiaError
 from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, all_tasks, new_cluster, paused
 from tests.waiting import as_soon_as, until
+
+pytestmark = pytest.mark.realtime
 
 OFTEN = {"snapshot_threshold": 50, "snapshot_interval": "500ms", "trailing_logs": 20}
 BY_HAND = {

@@ -7,9 +7,13 @@ import time
 from contextlib import contextmanager
 from functools import partial
 
+import pytest
+
 from tests.end_to_end.cluster import PATIENT, new_cluster
 from tests.end_to_end.test_disk import needs_mount, small_disk
 from tests.waiting import SLOWDOWN, until
+
+pytestmark = pytest.mark.realtime
 
 ANSWER_SECONDS = 1.5 * SLOWDOWN
 CHANGE_SECONDS = 0.5

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
+
 from nefia.base.errors import EXIT_DEGRADED
 from tests.end_to_end.lan import V4, Lan
 from tests.hosts import needs_hosts
 from tests.waiting import until
 
-pytestmark = needs_hosts
+pytestmark = [needs_hosts, pytest.mark.realtime]
 
 SERVICES = [
     {"name": "named", "kind": "address", "address": f"{V4}/24", "interface": "eth0"},

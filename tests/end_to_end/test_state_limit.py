@@ -15,6 +15,8 @@ from tests.processes import free_ports
 from tests.trials.memory import MIB, configure
 from tests.waiting import until
 
+pytestmark = pytest.mark.realtime
+
 
 @needs("prlimit")
 def test_the_limit_is_derived_from_an_rlimit_and_lowered_by_a_reload(tmp_path):

@@ -24,6 +24,8 @@ from tests.end_to_end.cluster import Daemon
 from tests.processes import free_ports
 from tests.waiting import until
 
+pytestmark = pytest.mark.realtime
+
 UNIT = ROOT / "packaging/nefia.service"
 WATCHDOG_SECONDS = 0.6
 LIMIT_SECONDS = 20.0

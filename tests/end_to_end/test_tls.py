@@ -22,6 +22,8 @@ from tests.tls.certificates import RECIPES, bake, signer, write
 from tests.trials import tls_matrix
 from tests.waiting import until
 
+pytestmark = pytest.mark.realtime
+
 HALF_OPEN = 500
 
 

@@ -8,6 +8,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
 from attrs import frozen
 
 from nefia.provisioning.invitations import FILE_NAME
@@ -16,6 +17,8 @@ from tests.end_to_end.cluster import Cluster
 from tests.end_to_end.test_joining import Machine, votes
 from tests.processes import free_ports
 from tests.waiting import until
+
+pytestmark = pytest.mark.realtime
 
 IN = "This machine is node-2"
 

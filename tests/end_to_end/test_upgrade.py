@@ -7,6 +7,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import pytest
+
 from nefia.base.errors import EXIT_CODES, NewerFormat
 from nefia.cli.drill.observers import Pusher
 from nefia.cli.node_client import NodeClient
@@ -14,6 +16,8 @@ from nefia.state.codec import FEATURES
 from tests.end_to_end.cluster import CALL_SECONDS, PATIENT, Cluster, Daemon, all_tasks, new_cluster
 from tests.end_to_end.patched import Patch, patched_tree
 from tests.waiting import until
+
+pytestmark = pytest.mark.realtime
 
 QUEUE = "upgrade"
 MIN_CHANGES = 50

@@ -6,7 +6,7 @@ from tests.end_to_end.virtual_ip_watch import on_one_host
 from tests.hosts import Hosts, needs_hosts
 from tests.waiting import until
 
-pytestmark = needs_hosts
+pytestmark = [needs_hosts, pytest.mark.realtime]
 ADDRESS = "10.231.7.10"
 ADD = f"ip address add {ADDRESS}/24 dev eth0"
 

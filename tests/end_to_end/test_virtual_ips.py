@@ -9,7 +9,7 @@ from tests.guard.test_address import known_mac, mac_of
 from tests.hosts import Host, needs_hosts
 from tests.waiting import until
 
-pytestmark = needs_hosts
+pytestmark = [needs_hosts, pytest.mark.realtime]
 
 
 def warns(node, words):

@@ -12,6 +12,8 @@ from tests.end_to_end.cluster import PATIENT, Cluster, new_cluster, paused
 from tests.end_to_end.test_disk import needs_mount, small_disk
 from tests.waiting import until
 
+pytestmark = pytest.mark.realtime
+
 
 def why(cluster: Cluster, number: int) -> str:
     done = cluster.daemons[number].cli("cluster", "why")

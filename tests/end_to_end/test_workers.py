@@ -20,6 +20,8 @@ from nefia.base.errors import NefiaError, OutcomeUnknown
 from tests.end_to_end.cluster import Cluster, Daemon, all_tasks, paused
 from tests.waiting import until
 
+pytestmark = pytest.mark.realtime
+
 TASKS = 90
 GAP_MS = 100
 """Tasks become ready this far apart, so that there is work throughout."""

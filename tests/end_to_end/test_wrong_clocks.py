@@ -15,7 +15,10 @@ from tests.end_to_end.cluster import PATIENT, Cluster, Daemon
 from tests.processes import free_ports
 from tests.waiting import until
 
-pytestmark = pytest.mark.skipif(not faked_time.LIBRARY, reason="needs libfaketime")
+pytestmark = [
+    pytest.mark.skipif(not faked_time.LIBRARY, reason="needs libfaketime"),
+    pytest.mark.realtime,
+]
 
 
 def new_cluster(workdir: Path) -> Cluster:

@@ -15,6 +15,8 @@ from tests.fuzz.mutation import mutated
 from tests.fuzz.run import attack, input_of
 from tests.fuzz.targets import TARGETS, Target
 
+pytestmark = pytest.mark.release
+
 EXAMPLES = 150
 INPUTS = 1500
 

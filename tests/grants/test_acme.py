@@ -22,6 +22,8 @@ from nefia.services.portal import PortalService
 from tests.grants.office import HOUR, PORTAL
 from tests.node.simulated import at_once
 
+pytestmark = pytest.mark.slow
+
 DAY = 24 * HOUR
 CONFIG = evolve(PORTAL, acme=AcmeConfig(directory="https://ca.invalid/dir"))
 

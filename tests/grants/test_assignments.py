@@ -13,6 +13,8 @@ from tests.grants.office import new_key, refused
 from tests.grants.test_groups import restrict
 from tests.grants.test_people import states
 
+pytestmark = pytest.mark.slow
+
 
 def listed(*pairs):
     return [{"device": device, "person": person} for device, person in pairs]

@@ -8,6 +8,8 @@ import trio
 from nefia.state.tunnels.visitors import MAX_RETIRED_PER_DAY
 from tests.grants.office import HOUR, new_key, refused
 
+pytestmark = pytest.mark.slow
+
 
 async def states_of(visitor):
     devices = (await visitor("devices"))["devices"]

@@ -8,6 +8,8 @@ from tests.grants.entitlement import Company
 from tests.grants.rechecked import RecheckedCompany
 from tests.grants.test_lifecycle import without_kernel  # noqa: F401
 
+pytestmark = pytest.mark.slow
+
 STEPS = 150
 SEEDS = [0, 1, 2, *(pytest.param(seed, marks=pytest.mark.release) for seed in range(3, 40))]
 

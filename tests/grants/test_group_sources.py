@@ -13,6 +13,8 @@ from tests.grants.office import new_key
 from tests.grants.test_groups import restrict
 from tests.grants.test_restore import access, restore, save
 
+pytestmark = pytest.mark.slow
+
 ROUTED = ["192.168.9.0/24"]
 
 

@@ -10,6 +10,8 @@ from nefia.state.commands import VouchForPerson
 from nefia.state.records import Identity
 from tests.grants.office import ISSUER, OPENID, refused
 
+pytestmark = pytest.mark.slow
+
 STAFF = (*OPENID.staff, "intern")
 EVERYTHING = ["any"]
 

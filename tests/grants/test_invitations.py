@@ -26,6 +26,8 @@ from tests.grants.office import (
 )
 from tests.state.test_state_tunnels import key
 
+pytestmark = pytest.mark.slow
+
 
 async def test_a_link_adds_its_peer_once_and_then_tells_only_whether_it_has_connected(three):
     settings = {"owner": "Anna", "group": "guests", "expires": "8h", "client": {"mtu": 1300}}

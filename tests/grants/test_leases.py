@@ -16,6 +16,8 @@ from tests.grants.office import HOUR, HUB_KEY, ISSUER, WG0, Office, new_key
 from tests.grants.test_rechecks import STAFF, kept_out
 from tests.grants.test_restore import restore, save
 
+pytestmark = pytest.mark.slow
+
 LEASE = 12.0
 ON = {"recheck": 600.0, "recheck_grace": 4.0, "recheck_sign_in": LEASE}
 CHANGES = ["client", "issuer", "key"]

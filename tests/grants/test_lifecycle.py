@@ -14,6 +14,8 @@ from tests.grants.office import ISSUER, refused
 from tests.node.test_node_from_backup import restore_n1
 from tests.node.test_node_split_brain import recover_alone
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def without_kernel(monkeypatch: pytest.MonkeyPatch) -> None:

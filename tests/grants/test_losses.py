@@ -13,6 +13,8 @@ from tests.grants.directory import Directory
 from tests.grants.office import Office, refused
 from tests.grants.test_rechecks import GRACE, ON, STAFF, devices, staffed
 
+pytestmark = pytest.mark.slow
+
 LOSSES = {"refused": (), "not_admitted": ("/staff",), "lesser_group": ("contractor",)}
 
 

@@ -12,7 +12,7 @@ from tests.grants.office import new_key, refused
 BROWSER, OTHER_BROWSER = "a" * 32, "b" * 32
 WAYS = ["use_invitation", "add_device", "add"]
 
-pytestmark = pytest.mark.parametrize("action", WAYS)
+pytestmark = [pytest.mark.parametrize("action", WAYS), pytest.mark.slow]
 
 
 async def form_for(office, action):

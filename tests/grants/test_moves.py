@@ -10,6 +10,8 @@ from tests.grants.office import ISSUER, Office, Visitor, refused, secret_in
 from tests.grants.test_rechecks import ON, kept_out, staffed
 from tests.grants.test_restore import restore, save
 
+pytestmark = pytest.mark.slow
+
 NEW = "https://login.example.com"
 
 

@@ -19,6 +19,8 @@ from tests.grants.authenticator import PRESENT, VERIFIED, Authenticator
 from tests.grants.office import PORTAL, refused
 from tests.grants.test_restore import restore, save
 
+pytestmark = pytest.mark.slow
+
 WRONG = [
     {"origin": "https://vpn.example.com:8443"},
     {"origin": "https://other.vpn.example.com"},

@@ -26,6 +26,8 @@ from nefia.state.tunnels.rights import decode_rights
 from tests.grants.office import ELSEWHERE, Visitor, new_key, refused, secret_in
 from tests.grants.test_restore import access, save
 
+pytestmark = pytest.mark.slow
+
 
 async def states(office):
     people = (await office.ask("person_list"))["people"]

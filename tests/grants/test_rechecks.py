@@ -19,6 +19,8 @@ from tests.grants.directory import Directory
 from tests.grants.office import HUB_KEY, ISSUER, WG0, Office, new_key, refused
 from tests.grants.test_restore import restore, save
 
+pytestmark = pytest.mark.slow
+
 INTERVAL, GRACE = 10.0, 8.0
 ON = {"recheck": INTERVAL, "recheck_grace": GRACE}
 STAFF = ("anna", "bob", "carl")

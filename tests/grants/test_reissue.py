@@ -12,6 +12,8 @@ from nefia.state.tunnels.visitors import Visitors
 from tests.grants.office import ELSEWHERE, PRINTER, Visitor, new_key, refused, secret_in
 from tests.grants.test_restore import access
 
+pytestmark = pytest.mark.slow
+
 RETRY = {"retry_secret": "r" * 22}
 
 

@@ -21,6 +21,8 @@ from nefia.state.tunnels.rights import decode_rights
 from tests.grants.office import PRINTER, Office, new_key
 from tests.state.test_state_tunnels import key as key_of
 
+pytestmark = pytest.mark.slow
+
 GROUPS, TARGETS = ("office", "contractors", "guests"), ("hub", "internet", "10.1.0.0/16")
 _restores = count()
 

@@ -23,6 +23,8 @@ from tests.grants.office import (
 )
 from tests.state.test_state_tunnels import key
 
+pytestmark = pytest.mark.slow
+
 WITHOUT_SECRET = {
     "portal_recheck",
     "portal_load_acme",

@@ -14,6 +14,8 @@ import trio.testing
 from nefia.admin.server import PORTAL_LINE_BYTES, serve_portal
 from nefia.api.portal import MAX_CONNECTIONS
 
+pytestmark = pytest.mark.slow
+
 ME = b'{"action": "portal_me", "secret": "s"}\n'
 
 

@@ -13,6 +13,8 @@ from tests.state.state_driver import HOUR_MS, Driver
 from tests.state.test_peer_profiles import restore, v4
 from tests.state.test_state_tunnels import key
 
+pytestmark = pytest.mark.slow
+
 BOB = Grant("b" * 64, GrantKind.SIGN_IN, "wg0", "Bob", identity=Identity("https://id", "bob"))
 EVE = replace(BOB, hash="e" * 64, identity=Identity("https://id", "eve"))
 INVITATION = Grant("1" * 64, GrantKind.INVITATION, "wg0", "anna")

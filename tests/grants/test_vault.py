@@ -18,6 +18,8 @@ from tests.grants.test_lifecycle import recover_alone, restore_alone
 from tests.grants.test_rechecks import STAFF, staffed
 from tests.grants.test_restore import restore
 
+pytestmark = pytest.mark.slow
+
 
 def leader_of(office: Office):
     return office.cluster.up[office.cluster.leader].node

@@ -12,6 +12,8 @@ from nefia.hub import wg_easy
 from nefia.hub.wg_easy.plan import plan_import
 from tests.wg_easy.data import DAY, HUB_KEY, Client, company, write_14, write_15
 
+pytestmark = pytest.mark.slow
+
 NOW = 1_790_000_000
 OPEN = AccessRules("wg0", None, 0, [])
 EVERYTHING = ["0.0.0.0/0", "::/0"]

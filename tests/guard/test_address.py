@@ -19,6 +19,8 @@ from nefia.guard.plan import Do
 from tests.guard.plan_runner import Runner
 from tests.hosts import Host, Switch, needs_hosts
 
+pytestmark = pytest.mark.realtime
+
 MAC = bytes.fromhex("02aabbccddee")
 VIRTUAL_IP = "10.231.8.10/24"
 VIRTUAL_IP_6 = "2001:db8:8::10/64"

@@ -14,7 +14,7 @@ from tests.guard.test_address import known_mac, mac_of
 from tests.hosts import Host, Switch, needs_hosts
 from tests.waiting import until
 
-pytestmark = needs_hosts
+pytestmark = [needs_hosts, pytest.mark.realtime]
 V4, V6 = "192.0.2.10", "2001:db8::10"
 BOTH = [f"{V4}/24", f"{V6}/64"]
 

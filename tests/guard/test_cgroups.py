@@ -30,7 +30,7 @@ def why_no_cgroups() -> str:
 
 
 needs_cgroups = pytest.mark.skipif(bool(why_no_cgroups()), reason="needs a writable cgroup v2")
-pytestmark = needs_cgroups
+pytestmark = [needs_cgroups, pytest.mark.realtime]
 
 
 @pytest.fixture(params=[True, False], ids=["with", "without"])

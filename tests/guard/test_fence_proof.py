@@ -17,6 +17,8 @@ from nefia.guard.ipc import SOCKET_NAME, Ask, Over, Pledged, Recipients, Statuse
 from tests.guard.guard_driver import GuardProcess, guard, hook
 from tests.waiting import LIMIT_SECONDS, until
 
+pytestmark = pytest.mark.realtime
+
 CONNECT = """
 import socket, sys
 with socket.socket(fileno=int(sys.argv[1])) as connection:

@@ -27,6 +27,8 @@ from tests.services.remarks import warning_of
 from tests.services.test_guard_client import CLOCK, TENURE, begin, guard_of, lost, over
 from tests.waiting import until
 
+pytestmark = pytest.mark.realtime
+
 STUBBORN = "trap '' TERM; echo $$ > {}/pid; exec sleep 100"
 
 

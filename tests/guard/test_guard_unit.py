@@ -37,6 +37,8 @@ from tests import ROOT
 from tests.hosts import Host, needs_hosts
 from tests.waiting import LIMIT_SECONDS, until
 
+pytestmark = pytest.mark.realtime
+
 PACKAGING = ROOT / "packaging"
 
 

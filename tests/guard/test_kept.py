@@ -32,7 +32,7 @@ from tests.hosts import needs_hosts
 from tests.processes import lives, pid_in
 from tests.waiting import SLOWDOWN, until
 
-pytestmark = needs_hosts
+pytestmark = [needs_hosts, pytest.mark.realtime]
 ADDRESS = AddressConfig(name="ip", address=f"{V4}/24", interface="eth0")
 LONG = 30.0
 """A lease, in seconds, that no test waits for."""

@@ -12,6 +12,8 @@ from nefia.guard.linux.nftables import table_name
 from tests import ROOT
 from tests.hosts import Host, needs_hosts
 
+pytestmark = pytest.mark.realtime
+
 PORT = 51820
 HEAD = f"""
 import os, re, socket, subprocess, time

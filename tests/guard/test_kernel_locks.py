@@ -25,7 +25,7 @@ from tests.hosts import needs_hosts
 from tests.processes import lives, pid_in
 from tests.waiting import SLOWDOWN, until
 
-pytestmark = needs_hosts
+pytestmark = [needs_hosts, pytest.mark.realtime]
 LEASE = 1.0 * SLOWDOWN
 ADDRESS = AddressConfig(name="ip", addresses=tuple(BOTH), interface="eth0")
 WITH_LOCKS = f"""

@@ -8,6 +8,8 @@ import sys
 
 import pytest
 
+pytestmark = pytest.mark.realtime
+
 DO = (
     "import math, os, signal, time; from nefia.guard.linux.syscalls import KillTimer, boottime; "
     "timer = KillTimer(); timer.set(boottime() + 0.2); {}"

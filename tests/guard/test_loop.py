@@ -34,6 +34,8 @@ from tests.guard.guard_driver import GuardProcess, guard, hook, shell
 from tests.processes import lives, obeys_a_stop, pid_in
 from tests.waiting import until
 
+pytestmark = pytest.mark.realtime
+
 DETACH = """
 import os, sys, time
 if os.fork():

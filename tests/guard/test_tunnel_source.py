@@ -10,7 +10,7 @@ import pytest
 from tests import ROOT
 from tests.hosts import needs_hosts
 
-pytestmark = needs_hosts
+pytestmark = [needs_hosts, pytest.mark.realtime]
 
 HEAD = """
 import socket, subprocess, time

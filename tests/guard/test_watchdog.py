@@ -29,6 +29,8 @@ from tests.processes import lives, pid_in
 from tests.services.test_guard_client import CLOCK, TENURE, begin, guard_of, lost, over
 from tests.waiting import SLOWDOWN, eventually, until
 
+pytestmark = pytest.mark.realtime
+
 needs_freezer = pytest.mark.skipif(not has_freezer(), reason="needs the freezer of cgroup v1")
 LEASE, BUDGET = 1.0 * SLOWDOWN, 1.0 * SLOWDOWN
 

@@ -37,6 +37,8 @@ from tests.guard.plan_runner import Runner
 from tests.hosts import Host, needs_hosts
 from tests.waiting import at_leisure
 
+pytestmark = pytest.mark.realtime
+
 NOWHERE = "10.231.8.99"
 LEASE_SECONDS = 0.5
 LONG_LEASE = "60"

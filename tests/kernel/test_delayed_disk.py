@@ -15,7 +15,7 @@ from tests.kernel.unit_hub import needs_guest
 from tests.storage.logs import marked
 from tests.waiting import eventually
 
-pytestmark = needs_guest
+pytestmark = [needs_guest, pytest.mark.realtime]
 
 SECTORS = 256 * 2048
 STALL_SECONDS = 15

@@ -4,6 +4,7 @@ import socket
 import subprocess
 from pathlib import Path
 
+import pytest
 import trio
 
 from nefia.config.schema.services import WireguardConfig
@@ -12,7 +13,7 @@ from nefia.hub.standby import load_module
 from nefia.services.guarded.hook_script import build_hook_script
 from tests.kernel.unit_hub import needs_guest
 
-pytestmark = needs_guest
+pytestmark = [needs_guest, pytest.mark.realtime]
 
 
 def stages(**settings):

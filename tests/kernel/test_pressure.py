@@ -17,7 +17,7 @@ from tests.kernel.unit_hub import DAEMON, GUARD, needs_guest
 from tests.processes import lives, memory_kib
 from tests.waiting import at_leisure
 
-pytestmark = needs_guest
+pytestmark = [needs_guest, pytest.mark.realtime]
 
 UNITS, SLICE = Path("/run/systemd/system"), Path("/sys/fs/cgroup/small.slice")
 CONFIG, STATE, ORDERS = Path("/etc/nefia/nefia.yaml"), Path("/var/lib/nefia"), Path("/run/hogs")

@@ -17,7 +17,7 @@ from tests.kernel.unit_hub import UnitHub, needs_guest
 from tests.trials import ruleset
 from tests.waiting import as_soon_as
 
-pytestmark = needs_guest
+pytestmark = [needs_guest, pytest.mark.realtime]
 
 PROFILES = Path(__file__).with_name("wireguard.apparmor")
 SECOND_IP = "192.0.2.20"

@@ -13,6 +13,8 @@ from tests.model import run, spin
 from tests.model.configurations import CONFIGURATIONS, FEATURES, SOURCES, names_given_to
 from tests.model.spin import Result, Verdict
 
+pytestmark = pytest.mark.slow
+
 PAGE = (ROOT / "docs/design/model.md").read_text()
 ACTION_ROWS = re.findall(r"(?m)^\| (`.*`) \|.*\| (`nefia\..*`) \|$", PAGE)
 MODEL = {path.stem: path.read_text() for path in SOURCES}
@@ -64,6 +66,7 @@ def test_the_verifiers_output_is_judged(output, verdict):
     assert spin.verdict_of(output) is verdict
 
 
+@pytest.mark.release
 @pytest.mark.skipif(not all(map(shutil.which, spin.PROGRAMS)), reason="needs spin and gcc")
 def test_a_search_that_is_cut_off_fails(monkeypatch, capsys):
     monkeypatch.setattr(spin, "MAX_DEPTH", 5)

@@ -15,6 +15,8 @@ from tests.mutants.run import Result
 from tests.mutants.tree import Tree, Verdict
 from tests.simulation.checkers import Violation
 
+pytestmark = pytest.mark.release
+
 
 @pytest.mark.parametrize(
     "error",

@@ -16,6 +16,8 @@ from tests.mutants.mutants import MUTANTS
 from tests.mutants.run import KILLED, SURVIVED, Result, judge, parse
 from tests.mutants.tree import NotApplicable, Verdict, copied_tree, planted
 
+pytestmark = pytest.mark.slow
+
 CORE = ("nefia/raft/", "nefia/storage/", "nefia/guard/state_machine.py")
 
 

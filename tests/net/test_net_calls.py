@@ -33,6 +33,8 @@ from nefia.net.trust import Trust
 from tests.net.net_driver import ECHO, LANES, LONE, POLL, TIMEOUT_SECONDS, connect, small
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.slow
+
 MTU = 1400
 both_ways = pytest.mark.parametrize("features", [3, 4], ids=["old", "standing"])
 

@@ -239,6 +239,7 @@ async def test_a_peer_that_dials_us_is_dialled_at_once(
     assert trio.current_time() - began < MAX_BACKOFF_SECONDS / 10
 
 
+@pytest.mark.release
 @pytest.mark.slow
 async def test_a_peer_that_ends_every_connection_is_not_dialled_without_pause(
     autojump_clock: MockClock,
@@ -344,6 +345,7 @@ async def test_status_tells_since_when(autojump_clock: MockClock, meshes: Meshes
     assert status.since == pytest.approx(connected_at + 7, abs=0.1)
 
 
+@pytest.mark.release
 @pytest.mark.slow
 async def test_two_nodes_that_reject_each_other_do_not_spin(
     autojump_clock: MockClock, meshes: Meshes

@@ -176,6 +176,7 @@ async def one_and_victim(
             await process.wait()
 
 
+@pytest.mark.realtime
 async def test_kill_9_is_a_loss(one_and_victim: tuple[Node, trio.Process]) -> None:
     one, victim = one_and_victim
     await trio.sleep(2 * STABLE_SECONDS)
@@ -187,6 +188,7 @@ async def test_kill_9_is_a_loss(one_and_victim: tuple[Node, trio.Process]) -> No
         await one.mesh.probe(one.mesh.status()["victim"].address, None, 5.0)
 
 
+@pytest.mark.realtime
 async def test_a_stopped_process_is_no_loss_until_it_is_killed(
     one_and_victim: tuple[Node, trio.Process],
 ) -> None:

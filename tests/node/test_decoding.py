@@ -11,6 +11,8 @@ from nefia.raft.configuration import Configuration, Member
 from nefia.state.codec import batch_of, encode_change
 from nefia.state.commands import AdvanceTime, Change
 
+pytestmark = pytest.mark.slow
+
 
 def payload(time_ms: int) -> bytes:
     return batch_of([encode_change(Change(time_ms, "", AdvanceTime()))])

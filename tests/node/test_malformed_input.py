@@ -26,6 +26,8 @@ from nefia.state.commands import AdvanceTime, Change, NewTask, PushTasks, Rememb
 from tests.node.cluster import Cluster
 from tests.state.state_driver import Driver
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_view_that_yields_no_valid_claim_is_refused() -> None:
     """A node that waits to join, or is alone, receives views even without TLS."""

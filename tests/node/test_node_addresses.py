@@ -15,6 +15,8 @@ from nefia.node.node import Node, open_node
 from tests.node.cluster import SETTINGS, Cluster, PausableClock
 from tests.storage.memory_store import Disk, open_memory
 
+pytestmark = pytest.mark.release
+
 NAMES = ("n1", "n2", "n3")
 
 

@@ -23,6 +23,8 @@ from tests.node.simulated import run_simulated
 from tests.node.snapshots import BY_HAND, base_index, held
 from tests.state.words import Words
 
+pytestmark = pytest.mark.release
+
 TENURE_SECONDS = 1.0
 """The lease plus the stop budget, with the default settings."""
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 import trio
 
 from nefia.node.replication.apply_budget import MAX_EFFORT, ApplyBudget
@@ -10,6 +11,8 @@ from nefia.state.machine import Machine
 from tests.node.cluster import Cluster
 from tests.rounds import counted_rounds
 from tests.state.state_driver import Driver
+
+pytestmark = pytest.mark.slow
 
 LARGE = b"1" * 250_000
 

@@ -11,6 +11,8 @@ from tests.node.cluster import Cluster
 from tests.node.service_stubs import ServiceCluster
 from tests.storage.memory_store import Disk
 
+pytestmark = pytest.mark.slow
+
 ROUND_SECONDS = 8.0
 """Longer than the interval at which a node probes its peers."""
 

@@ -13,6 +13,8 @@ from nefia.base.errors import Conflict, NoLeader, NoQuorum, NotLeader, OutcomeUn
 from nefia.state.commands import NewTask, PushTasks
 from tests.node.cluster import Cluster
 
+pytestmark = pytest.mark.slow
+
 
 async def test_a_change_is_applied_everywhere(cluster: Cluster) -> None:
     task = (await cluster.push("n1", {"a": 1}))["task"]

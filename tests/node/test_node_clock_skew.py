@@ -11,6 +11,8 @@ from attrs import evolve
 from nefia.net.link import REFRESH_SECONDS
 from tests.node.cluster import Cluster
 
+pytestmark = pytest.mark.release
+
 NOW_MS = 1_800_000_000_000
 NOTICED_SECONDS = 2 * REFRESH_SECONDS + 5
 

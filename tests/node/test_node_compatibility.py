@@ -9,6 +9,8 @@ from nefia.admin.parameters import MAX_CONTAINERS
 from nefia.admin.parser import parse_request
 from nefia.base.errors import NotLeader
 
+pytestmark = pytest.mark.release
+
 
 async def push_to_queues(cluster, names):
     for start in range(0, len(names), 1000):

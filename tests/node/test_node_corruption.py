@@ -12,6 +12,8 @@ from tests.admin.statuses import received
 from tests.node.cluster import Cluster, Process
 from tests.node.snapshots import BY_HAND, fill, tasks, with_snapshots
 
+pytestmark = pytest.mark.slow
+
 
 async def formed(nursery: trio.Nursery, *names: str, changes: int = 20) -> Cluster:
     cluster = Cluster(nursery)

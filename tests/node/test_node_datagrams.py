@@ -9,6 +9,8 @@ import trio
 
 from tests.node.cluster import Cluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 async def cluster(cluster: Cluster) -> Cluster:

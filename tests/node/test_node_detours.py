@@ -8,6 +8,8 @@ from tests.node.service_stubs import ServiceCluster
 from tests.node.test_node_auto import break_on, leaders
 from tests.node.test_node_placement import known, run_on
 
+pytestmark = pytest.mark.release
+
 
 async def form(nodes, nursery):
     nodes.witnesses = {"witness"}

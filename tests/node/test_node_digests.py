@@ -17,6 +17,8 @@ from nefia.node.monitors.state_digest import (
 from nefia.node.replication.applier import MAX_DIGESTS
 from tests.node.cluster import Cluster, Process
 
+pytestmark = pytest.mark.slow
+
 OFTEN_SECONDS = 2.0
 
 

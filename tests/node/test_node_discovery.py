@@ -23,6 +23,8 @@ from nefia.raft.entries import SnapshotMeta
 from nefia.raft.messages import InstallSnapshot
 from tests.node.cluster import Cluster
 
+pytestmark = pytest.mark.release
+
 MAX_SECONDS_UNTIL_TOLD = REFRESH_SECONDS + config_drift.CHECK_SECONDS + 1
 
 

@@ -12,6 +12,8 @@ from tests.admin.statuses import received
 from tests.node.service_stubs import ServiceCluster
 from tests.node.test_node_placement import run_on
 
+pytestmark = pytest.mark.release
+
 OLD = {"cluster.raft.max_pool": "3", "services[0].address": "old"}
 NEW = OLD | {"services[0].address": "new"}
 

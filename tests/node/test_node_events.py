@@ -27,6 +27,8 @@ from tests.node.cluster import Cluster, Process
 from tests.node.service_stubs import ServiceCluster
 from tests.services.reactor.driving import rule
 
+pytestmark = pytest.mark.release
+
 CONFIG = ReactorConfig(name="reactor", rules=(rule(EnqueueConfig(queue="own"), type="nefia.*"),))
 
 

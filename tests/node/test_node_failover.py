@@ -12,6 +12,8 @@ from nefia.base.errors import NefiaError, OutcomeUnknown, PeerUnreachable
 from tests.node.cluster import Cluster
 from tests.waiting import TRIO_POLL_SECONDS
 
+pytestmark = pytest.mark.slow
+
 LEASE_SECONDS = 0.5
 HEARTBEAT_TIMEOUT_SECONDS = 1.0
 CRASH_SECONDS = 0.3
@@ -94,6 +96,7 @@ async def test_a_follower_that_hears_no_leader_disturbs_nobody(cluster: Cluster)
     assert cluster.is_calm()
 
 
+@pytest.mark.release
 async def test_a_leader_whose_disk_hangs_transfers_leadership(cluster: Cluster) -> None:
     cluster.disks["n1"].stall()
     await cluster.push("n1", "two others store it, so it is committed none the less")
@@ -225,6 +228,7 @@ async def _delay_campaign(cluster: Cluster, name: str) -> None:
     cluster.up[name].raft.election.due += 5
 
 
+@pytest.mark.release
 async def test_a_leader_that_leaves_costs_less_than_200_ms(cluster: Cluster) -> None:
     """It transfers leadership and says goodbye, so that no peer takes it for crashed."""
     acknowledged: list[float] = []

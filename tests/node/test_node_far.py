@@ -7,6 +7,8 @@ from nefia.api.remarks import causes
 from tests.node.test_node_auto import leaders
 from tests.node.test_node_stuck import THREE, form, nothing_moves, serving, stall, warning
 
+pytestmark = pytest.mark.slow
+
 FAR = "n2"
 """It campaigns before n3, since its name comes first."""
 IN_THE_LANDING_CHECK = (420,)

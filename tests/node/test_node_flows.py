@@ -22,6 +22,8 @@ from tests.node.cluster import Cluster
 from tests.node.simulated import at_once
 from tests.services.remarks import warning_of
 
+pytestmark = pytest.mark.realtime
+
 ADDRESS = AddressConfig(
     name="a", address="192.0.2.10/24", interface="eth0", flows=True, flows_interface="eth0"
 )

@@ -14,6 +14,8 @@ from nefia.base.errors import InvalidArgument, NoLeader, NotLeader, OutcomeUnkno
 from nefia.net import callee
 from nefia.node.replication.forwarding import CHANGES, MAX_BATCH_LINES, Forwarded
 
+pytestmark = pytest.mark.slow
+
 
 def send(process, *requests):
     """Propose as the admin server does, and return the list that gets the answers."""

@@ -19,6 +19,8 @@ from tests.node.cluster import Cluster, PausableClock
 from tests.node.service_stubs import ServiceCluster
 from tests.storage.memory_store import Disk, open_memory
 
+pytestmark = pytest.mark.slow
+
 
 async def restore_n1(cluster: Cluster) -> None:
     """Stop all nodes, and restore n1 from its snapshot on a new disk."""

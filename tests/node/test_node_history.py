@@ -26,6 +26,8 @@ from nefia.state.limits import CODED_PREFIX
 from tests.node.cluster import SETTINGS, Cluster
 from tests.node.snapshots import FEW, base_index, fill, held
 
+pytestmark = pytest.mark.release
+
 DEAD_AFTER_SECONDS = 12.0
 TOO_NEW = f"this cluster has the feature level {FEATURES} and this version of nefia knows 0"
 

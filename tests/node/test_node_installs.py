@@ -23,6 +23,8 @@ from tests.node.snapshots import (
     with_snapshots,
 )
 
+pytestmark = pytest.mark.release
+
 BLOCK_BYTES = 4_096
 
 

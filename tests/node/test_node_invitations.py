@@ -10,6 +10,8 @@ from nefia.base.errors import Conflict, NoLeader, NotMember, Permission
 from nefia.node.cluster.invitations import InvitationStep, Use
 from nefia.node.cluster.revocation import first_unused_second
 
+pytestmark = pytest.mark.slow
+
 INVITE = InvitationStep("n4", "uid 1000", witness=False)
 
 

@@ -15,6 +15,8 @@ from nefia.raft.messages import HeartbeatReply
 from tests.node.cluster import Cluster
 from tests.node.service_stubs import TUNNEL, Life, ServiceCluster
 
+pytestmark = pytest.mark.slow
+
 KEPT_SECONDS = 0.3
 STOP_SECONDS = 0.1
 """The time that a stub guard takes to remove a kept tunnel."""

@@ -8,6 +8,8 @@ from nefia.api.remarks import causes
 from tests.node.test_node_stuck import form, serving
 from tests.simulation.availability.bounds import HARMLESS_CUT_SECONDS, MAX_CUTS, Bounds
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 async def services(nodes, nursery):
@@ -15,6 +17,7 @@ async def services(nodes, nursery):
     return await form(nodes, nursery)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("slow", "sync"), [("n2 n3", 0.35), ("n2", 0.65), ("n3", 2.0), ("n2 n3", 2.0)]
 )
@@ -48,6 +51,7 @@ async def flap(nodes, times, writes=0):
             await trio.sleep(2.3 / (writes or 1))
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("sync", "writes"), [(1.2, 3), (2.0, 0)])
 async def test_a_slow_standby_replaces_a_flapping_leader_for_good(
     slow_standby, nodes, sync, writes
@@ -61,6 +65,7 @@ async def test_a_slow_standby_replaces_a_flapping_leader_for_good(
     assert not slow_standby.lives.overlaps()
 
 
+@pytest.mark.release
 async def test_a_slow_leader_gives_the_lead_back_once_the_link_is_steady(slow_standby, nodes):
     await flap(nodes, MAX_CUTS + 2)
     assert serving(slow_standby) == {"n2"}
@@ -70,6 +75,7 @@ async def test_a_slow_leader_gives_the_lead_back_once_the_link_is_steady(slow_st
     assert serving(slow_standby) == {"n1"}
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("is_stalled", "heir", "limit"), [(False, "n2", 27), (True, "n1", 5)])
 async def test_a_witness_waits_for_a_slow_server_but_not_for_a_stalled_one(
     slow_standby, nodes, is_stalled, heir, limit
@@ -95,6 +101,7 @@ async def test_a_successor_that_missed_its_call_is_still_helped(services, nodes)
     await nodes.until(lambda: serving(services) == {"n2"}, 3)
 
 
+@pytest.mark.release
 async def test_a_slow_leader_does_not_wait_long_for_a_quick_successor(services, nodes):
     for name in ("n2", "n3"):
         services.links_down[name].set(True)

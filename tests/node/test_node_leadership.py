@@ -13,6 +13,8 @@ from nefia.base.errors import CannotServe, NefiaError
 from tests.node.cluster import Cluster, Leadership, overlapping
 from tests.node.simulated import run_seed
 
+pytestmark = pytest.mark.slow
+
 LEASE_SECONDS = 0.5
 
 
@@ -125,6 +127,7 @@ async def _fault_mix(seed: int) -> None:
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("seed", range(5))
 def test_leadership_scopes_never_overlap(seed: int) -> None:
     run_seed(_fault_mix, seed)

@@ -17,6 +17,8 @@ from nefia.node.monitors.lease_monitor import (
 from nefia.raft.timing import Options
 from tests.node.cluster import SETTINGS, Cluster
 
+pytestmark = pytest.mark.slow
+
 FAST = Options(heartbeat_timeout=0.35, election_timeout=0.35, leader_lease=0.15)
 
 

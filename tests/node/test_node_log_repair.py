@@ -22,6 +22,8 @@ from nefia.raft.timing import Options
 from nefia.storage.startup import log_of
 from tests.storage.memory_store import Disk, MemoryStore, open_memory
 
+pytestmark = pytest.mark.slow
+
 VOTERS = Configuration((Member("n1", "a:1", voter=True), Member("n2", "b:1", voter=True)))
 OLD = (Entry(1, 1, VOTERS), *[Entry(index, 1, b"old") for index in range(2, 10)])
 NEW = tuple(Entry(index, 3, b"new") for index in range(4, 10))

@@ -13,6 +13,8 @@ from nefia.raft.entries import Loss
 from nefia.storage.interface import NO_MARK
 from tests.node.cluster import SETTINGS, Cluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 async def cluster(nursery: trio.Nursery) -> Cluster:
@@ -67,6 +69,7 @@ async def lose(cluster: Cluster, count: int, *, later: int, compacts: bool) -> L
     return Loss(first, last)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("compacts", [False, True])
 @pytest.mark.parametrize(("count", "later"), [(1, 20), (20, 0)])

@@ -27,6 +27,8 @@ from nefia.base.errors import (
 from nefia.node.cluster.membership import PREFLIGHT_AGAIN_SECONDS, PREFLIGHT_PATIENCE_SECONDS
 from tests.node.cluster import Cluster
 
+pytestmark = pytest.mark.release
+
 
 async def test_init_while_the_node_runs_and_only_once(nodes: Cluster) -> None:
     await nodes.start("n1")

@@ -7,6 +7,8 @@ import pytest
 from nefia.base.errors import InvalidArgument, NefiaError, UnknownAction
 from tests.node.cluster import Cluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize(
     ("request_", "kind", "lacking"),

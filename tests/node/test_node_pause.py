@@ -12,6 +12,8 @@ from nefia.raft.messages import PreVote, RequestVote
 from tests.node.cluster import Cluster, PausableClock
 from tests.node.service_stubs import INNER, ServiceCluster, StubGuard
 
+pytestmark = pytest.mark.release
+
 HEARTBEAT_SECONDS = 0.1
 MOMENT_SECONDS = 0.02
 ROUNDING_SECONDS = 1e-9

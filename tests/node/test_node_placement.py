@@ -19,6 +19,8 @@ from tests.node.cluster import Cluster
 from tests.node.service_stubs import ServiceCluster
 from tests.node.test_node_services import moved
 
+pytestmark = pytest.mark.release
+
 
 @pytest.fixture
 async def services(nodes: Cluster, nursery: trio.Nursery) -> ServiceCluster:

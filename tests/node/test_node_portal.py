@@ -6,6 +6,8 @@ import trio
 from tests.node.service_stubs import PORTAL, ServiceCluster
 from tests.node.test_node_auto import break_on, leaders, stub
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 async def services(nodes, nursery):

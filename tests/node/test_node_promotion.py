@@ -14,6 +14,8 @@ from tests.node.cluster import Cluster, Process
 from tests.node.service_stubs import ServiceCluster
 from tests.node.test_node_placement import known
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 async def services(nodes: Cluster, nursery: trio.Nursery) -> ServiceCluster:

@@ -17,6 +17,8 @@ from nefia.node.fence_proofs import (
 from nefia.state.commands import PledgeTenure
 from tests.node.cluster import Cluster
 
+pytestmark = pytest.mark.release
+
 SECRET = b"s" * SECRET_BYTES
 COMMITMENT = commitment_of(SECRET)
 

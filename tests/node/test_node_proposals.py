@@ -5,6 +5,8 @@ from __future__ import annotations
 import math
 from functools import partial
 
+import pytest
+
 from nefia.base.errors import NoLeader, NoQuorum, OutcomeUnknown, Overloaded
 from nefia.node.replication.proposals import (
     MAX_BATCH_BYTES,
@@ -17,6 +19,8 @@ from nefia.node.replication.proposals import (
 from nefia.state.codec import decode_batch
 from nefia.state.commands import AdvanceTime, Batch, Change, ClaimTasks, NewTask, PushTasks
 from nefia.state.records import TimeOutcome
+
+pytestmark = pytest.mark.slow
 
 
 def add(proposals, ends, command=None, *, ids=("",), deadline=math.inf, client=None):

@@ -23,6 +23,8 @@ from nefia.state.limits import DAY_MS
 from nefia.state.records import RECORD_OVERHEAD_BYTES
 from tests.node.cluster import SETTINGS, Call, Cluster
 
+pytestmark = pytest.mark.release
+
 SOON_SECONDS = 0.1
 
 

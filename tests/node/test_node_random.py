@@ -15,6 +15,8 @@ from tests.node.cluster import SETTINGS, Cluster, overlapping
 from tests.node.simulated import run_seed, run_simulated
 from tests.node.test_node_leadership import faults
 
+pytestmark = pytest.mark.release
+
 FAULT_SECONDS = 20.0
 CLIENTS = 3
 RECOVERY_SECONDS = 30.0

@@ -13,6 +13,8 @@ from nefia.base.errors import NewerFormat
 from tests.node.cluster import SETTINGS, Cluster
 from tests.node.connections import Connection
 
+pytestmark = pytest.mark.release
+
 CLAIM = {"worker": "w", "lease": "5m", "wait": "1m", "forward": True, "request_id": "r"}
 SETTLE_SECONDS = 30.0
 """Every release has arrived or was given up after this long."""

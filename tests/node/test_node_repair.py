@@ -28,6 +28,8 @@ from tests.node.snapshots import fill, held, tasks, with_snapshots
 from tests.simulation.copies import failing_allocations
 from tests.state.crafted import BEGIN
 
+pytestmark = pytest.mark.slow
+
 SETTINGS = SnapshotSettings(threshold=1_000_000, trailing_logs=1, retain=1)
 ALL = ("n1", "n2", "n3")
 

@@ -13,6 +13,8 @@ from tests.node.test_node_auto import break_on, leaders
 from tests.node.test_node_lapse import formed
 from tests.node.test_node_stuck import THREE, form, nothing_moves, serving, stall, warning
 
+pytestmark = pytest.mark.release
+
 
 @pytest.fixture
 async def services(nodes, nursery):

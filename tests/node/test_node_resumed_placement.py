@@ -1,11 +1,14 @@
 """A leader that resumes its term has had no predecessor, so it blames nobody."""
 
+import pytest
 import trio
 
 from nefia.state.cluster.placement import CALLED, FIRST_FAILBACK_MS, SERVED
 from nefia.state.commands import Remember
 from tests.node.test_node_lapse import formed, lapse, resume
 from tests.node.test_node_placement import run_on
+
+pytestmark = pytest.mark.slow
 
 
 async def test_a_lapse_does_not_undo_a_switchover(nodes, nursery):

@@ -15,6 +15,8 @@ from nefia.state.commands import BeginRestore, EndRestore
 from tests.node.cluster import Cluster
 from tests.node.service_stubs import ServiceCluster
 
+pytestmark = pytest.mark.slow
+
 TENURE_SECONDS = 1.0
 """The lease plus the stop budget, with the default settings."""
 

@@ -36,6 +36,8 @@ from tests.node.snapshots import (
 )
 from tests.state.words import Words
 
+pytestmark = pytest.mark.slow
+
 # Taking snapshots.
 
 
@@ -369,6 +371,7 @@ DAYS = 3
 RARELY = SnapshotSettings(threshold=500, interval=120.0, trailing_logs=200)
 
 
+@pytest.mark.release
 @pytest.mark.slow
 async def test_days_of_rare_writes_leaves_little_behind(
     nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
@@ -406,6 +409,7 @@ async def test_days_of_rare_writes_leaves_little_behind(
     assert len(tasks(cluster, "n1")) < 30  # Only the last day's tasks remain.
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("snapshots", [FEW, BY_HAND], ids=["by a snapshot", "by the log"])
 @pytest.mark.slow
 async def test_a_node_that_missed_many_restores_rejoins(

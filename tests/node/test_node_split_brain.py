@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 import trio
 from attrs import evolve
 
@@ -12,6 +13,8 @@ from nefia.raft.effects import Write
 from nefia.raft.entries import Entry, HardState
 from nefia.raft.timing import first_of_next_epoch
 from tests.node.cluster import Cluster
+
+pytestmark = pytest.mark.slow
 
 
 async def recover_alone(cluster: Cluster, *peers: str) -> None:

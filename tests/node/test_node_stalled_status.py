@@ -10,6 +10,8 @@ from nefia.node.monitors.standbys import CHECK_SECONDS, LASTING_SECONDS
 from tests.admin.statuses import received
 from tests.node.cluster import SETTINGS, Cluster
 
+pytestmark = pytest.mark.release
+
 
 async def stall(cluster, *names):
     for name in names:

@@ -16,6 +16,8 @@ from nefia.state.codec import FEATURES
 from tests.node.cluster import SETTINGS
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.release
+
 MIB = 2**20
 PAYLOAD = "x" * 100_000
 

@@ -9,6 +9,8 @@ from nefia.state.queue.index import TaskIndex
 from nefia.state.records import Task
 from tests.node.cluster import Cluster
 
+pytestmark = pytest.mark.slow
+
 POISON = "poison"
 
 

@@ -25,6 +25,8 @@ from tests.node.test_node_auto import break_on, leaders
 from tests.node.test_node_failover_record import history_of
 from tests.node.test_node_placement import known, run_on
 
+pytestmark = pytest.mark.release
+
 THREE, FIVE = ("n1", "n2", "n3"), ("n1", "n2", "n3", "n4", "n5")
 MTU, LARGE = 1400, "x" * 3000
 

@@ -13,6 +13,8 @@ from nefia.state.codec import decode_batch
 from nefia.state.commands import AdvanceTime
 from tests.node.cluster import Cluster
 
+pytestmark = pytest.mark.release
+
 IDLE_TIMEOUT_SECONDS = 60.0
 FAILOVER_SECONDS = 2.0
 TOLERANCE_SECONDS = 0.1

@@ -11,6 +11,8 @@ from nefia.services.tenure import TenureManager
 from tests.node import service_stubs
 from tests.node.service_stubs import InnerService, Lives
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("frozen_seconds", [0.0, 0.6])
 async def test_a_lapse_just_before_the_wait_does_not_skip_it(

@@ -12,6 +12,8 @@ from tests.node.test_node_auto import leaders
 from tests.node.test_node_checks import NODES
 from tests.node.test_node_placement import run_on
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("seed", range(3))
 async def test_only_a_loss_of_its_own_costs_the_lead(nodes, nursery, monkeypatch, seed):

@@ -16,6 +16,8 @@ from nefia.state.records import RECORD_OVERHEAD_BYTES
 from tests.node.cluster import Cluster
 from tests.rounds import counted_rounds
 
+pytestmark = pytest.mark.slow
+
 MANY = 200
 WATCH = parse_request(b'{"action":"watch","events":["queue"]}')
 SOON_SECONDS = 0.1

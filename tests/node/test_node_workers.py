@@ -16,6 +16,8 @@ from tests.node.simulated import run_seed
 from tests.node.test_node_leadership import faults
 from tests.node.test_node_random import RECOVERY_SECONDS, _end_faults
 
+pytestmark = pytest.mark.release
+
 FAULT_SECONDS = 20.0
 TASKS = 40
 BEHAVIOURS = ("good", "good", "dies", "late", "stubborn")

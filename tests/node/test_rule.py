@@ -13,6 +13,8 @@ from nefia.node.placement.rule import NEVER, decide, seconds_until_switchover
 from nefia.raft.leader_preference import Ability, Eligibility, FailedChecks
 from nefia.state.cluster.placement import Faults
 
+pytestmark = pytest.mark.slow
+
 FIT, UNFIT = Eligibility(), Eligibility(Ability.UNFIT)
 STALLED = causes.WriteStalled()
 NOW_MS = 1_000_000

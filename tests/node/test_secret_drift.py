@@ -17,6 +17,8 @@ from tests.node.service_stubs import ServiceCluster
 from tests.node.test_node_drift import configure
 from tests.node.test_node_placement import run_on
 
+pytestmark = pytest.mark.slow
+
 OWN = {
     "enabled": True,
     "node_id": "n1",

@@ -9,6 +9,8 @@ from tests.node.cluster import Cluster
 from tests.node.snapshots import BY_HAND, fill, tasks, with_snapshots
 from tests.storage.memory_store import MemoryStore
 
+pytestmark = pytest.mark.slow
+
 
 async def stopped_with_one_copy(nursery):
     """n1 and n2 acknowledged the last of six tasks. n2 has lost it, and n3 never had it."""

@@ -8,6 +8,8 @@ import pytest
 
 from tests import ROOT
 
+pytestmark = pytest.mark.slow
+
 LACKS, ELSEWHERE = "pytest.skip('needs wg')", "pytest.skip('needs the guest')"
 
 

@@ -4,6 +4,8 @@ import pytest
 
 from benchmarks.regression import Cost
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize(
     ("ratios", "is_loss"),

@@ -13,6 +13,8 @@ from tests.release_check import commands, run
 from tests.release_check.needs import Need
 from tests.release_check.stage import Stage
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = """\
 import sys
 print(*sys.argv[1:], file=open(".nox/calls", "a"), flush=True)

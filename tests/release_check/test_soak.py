@@ -2,7 +2,11 @@
 
 from collections import Counter
 
+import pytest
+
 from tests.trials.soak import Size, judge
+
+pytestmark = pytest.mark.slow
 
 
 def verdict(counts):

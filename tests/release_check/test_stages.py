@@ -17,6 +17,8 @@ from tests.release_check.stages import SCENARIOS, STAGES
 from tests.simulation.run import SIMULATORS
 from tests.trials import failover_mutants, machines
 
+pytestmark = pytest.mark.slow
+
 COMMANDS = [command for stage in STAGES for command in stage.commands(NORMAL)]
 MEASUREMENTS = {"failover_time", "pause", "tls_matrix", "tunnel_outage"}
 """These only print a table. Tests in tests/end_to_end/ assert the same behaviour."""

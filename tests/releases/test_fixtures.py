@@ -15,6 +15,8 @@ from nefia.storage.snapshot.backup import newest_in
 from tests.releases import FIXTURES, RELEASES, data
 from tests.releases.record import NODES
 
+pytestmark = pytest.mark.slow
+
 CHECKSUMS = {
     "e82f0cb": "d7722bc6b702a0dc806bb0f7582bffe89b1c37a2090331ea48e8159c3d7fadd5",
     "c22b662": "610eadad50888663b4de8aae31b0a94ab89ec2f470709e72913271ea6958b251",

@@ -17,6 +17,7 @@ pytestmark = [
     pytest.mark.parametrize("release", RELEASES[3:]),
     needs_wireguard,
     needs("curl"),
+    pytest.mark.smoke,
 ]
 
 

@@ -19,6 +19,8 @@ from nefia.storage.format3.migration import migrate_if_needed
 from tests.releases import data
 from tests.releases.crashing import crash_at
 
+pytestmark = pytest.mark.slow
+
 OLD_FILES = ("raft.db", "raft.journal")
 FLIPS = 10
 NODE = "node-3"

@@ -2,8 +2,12 @@
 
 import sys
 
+import pytest
+
 from nefia.services.conntrack.conntrackd import CONFIGURATION
 from tests.hosts import TOOLS, Host, needs
+
+pytestmark = pytest.mark.realtime
 
 CONFIGURE = """
 import socket, subprocess, sys, trio

@@ -5,11 +5,15 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
+import pytest
+
 from nefia.config import ServiceConfig
 from nefia.config.schema.services import AddressConfig, CommandConfig, WireguardConfig
 from nefia.services.factory import strays
 from nefia.services.guarded.external_service import TunnelLink
 from tests.hosts import Host, needs_hosts
+
+pytestmark = pytest.mark.realtime
 
 FOUND = """
 from pathlib import Path

@@ -39,6 +39,8 @@ from tests.guard.guard_driver import guard as guard_process
 from tests.processes import lives, pid_in
 from tests.waiting import LIMIT_SECONDS, eventually, until
 
+pytestmark = pytest.mark.realtime
+
 LEASE_SECONDS = 60.0
 STOP_BUDGET = 0.5
 TENURE = Tenure("node-1", "cluster", 1, "it was elected")

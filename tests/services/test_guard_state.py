@@ -1,10 +1,13 @@
 """The phases of the guard, as its daemon follows them. test_guard_client.py has real guards."""
 
+import pytest
 import trio
 import trio.testing
 
 from nefia.base.errors import GuardLost
 from nefia.services.guard_client.state import GuardState
+
+pytestmark = pytest.mark.realtime
 
 
 def test_only_the_answer_to_the_newest_request_of_a_living_guard_counts():

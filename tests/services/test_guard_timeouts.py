@@ -27,6 +27,8 @@ from tests.processes import lives
 from tests.services.test_guard_client import CLOCK, STOP_BUDGET, TENURE, begin, guard_of, over
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.realtime
+
 
 def freeze(seconds: float) -> None:
     time.sleep(seconds)

@@ -23,6 +23,8 @@ from tests.guard.test_loop import without
 from tests.services.test_guard_client import CLOCK, TENURE, lost, over
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.realtime
+
 BUDGET = 2.0
 TUNNEL = WireguardConfig(name="tunnel", config=Path("/nowhere/wg0.conf"))
 KEEPS_TUNNELS = (

@@ -29,6 +29,8 @@ from tests.services.remarks import warning_of
 from tests.services.test_guard_client import CLOCK, TENURE, begin, guard_of, over
 from tests.waiting import LIMIT_SECONDS, eventually
 
+pytestmark = pytest.mark.realtime
+
 FORMAT_1 = (
     b"nefia-promoted-hooks 1 9909ef8b\n"
     b'[{"guard":"g","name":"dhcp","on_demote":["off"],"stop_timeout":7.0,"account":{"name":"n",'

@@ -15,6 +15,8 @@ from tests.simulation.availability.world import FaultyWorld
 from tests.simulation.daemon_simulator import simulate
 from tests.simulation.jobs import Job, perform
 
+pytestmark = pytest.mark.slow
+
 SECONDS = 10.0
 PLAIN_SEED = 7
 """It has three servers with the default timeouts."""

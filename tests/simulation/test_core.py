@@ -7,11 +7,14 @@ import pytest
 from tests.simulation.core_simulator import simulate
 from tests.simulation.jobs import unequal_under_hash_seeds
 from tests.simulation.report import Report
+from tests.tiers import mostly_for_release
+
+pytestmark = pytest.mark.slow
 
 BATCHES, SEEDS_PER_BATCH, SECONDS = 4, 10, 30.0
 
 
-@pytest.mark.parametrize("batch", range(BATCHES))
+@pytest.mark.parametrize("batch", mostly_for_release(range(BATCHES), landing=2))
 def test_all_properties_hold(batch: int) -> None:
     first = batch * SEEDS_PER_BATCH
     reports: list[Report] = []
@@ -28,6 +31,7 @@ def test_all_properties_hold(batch: int) -> None:
     assert sum(report.counts["linearizability checks"] for report in reports) > 10
 
 
+@pytest.mark.release
 def test_a_seed_is_deterministic_under_any_hash_seed() -> None:
     assert unequal_under_hash_seeds("core", [3, 8, 13]) == []
 

@@ -4,7 +4,11 @@ from __future__ import annotations
 
 from collections import Counter
 
+import pytest
+
 from tests.simulation.corruptions import simulate
+
+pytestmark = pytest.mark.release
 
 
 def checked(seed: int) -> Counter[str]:

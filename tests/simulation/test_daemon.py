@@ -12,12 +12,15 @@ from nefia.state.commands import RecordEvent
 from tests.simulation.daemon_scenario import draw
 from tests.simulation.daemon_simulator import simulate
 from tests.simulation.jobs import unequal_under_hash_seeds
+from tests.tiers import mostly_for_release
+
+pytestmark = pytest.mark.slow
 
 BATCHES, SEEDS_PER_BATCH, SECONDS = 4, 3, 20.0
 WORKER_SEEDS = 3
 
 
-@pytest.mark.parametrize("batch", range(BATCHES))
+@pytest.mark.parametrize("batch", mostly_for_release(range(BATCHES), landing=1))
 def test_all_properties_hold(batch: int) -> None:
     counts: Counter[str] = Counter()
     seeds = (seed for seed in count(batch, BATCHES) if not draw(seed, SECONDS).workers)
@@ -38,6 +41,7 @@ def test_all_properties_hold(batch: int) -> None:
     assert counts["histories linearizable"] > SEEDS_PER_BATCH
 
 
+@pytest.mark.release
 def test_workers_keep_the_tasks_that_they_have_read() -> None:
     counts: Counter[str] = Counter()
     with_workers = (seed for seed in count() if draw(seed, SECONDS).workers)
@@ -49,10 +53,12 @@ def test_workers_keep_the_tasks_that_they_have_read() -> None:
     assert counts["leases checked"] > 20
 
 
+@pytest.mark.release
 def test_a_seed_is_deterministic_under_any_hash_seed() -> None:
     assert unequal_under_hash_seeds("daemon", [1, 8]) == []
 
 
+@pytest.mark.release
 def test_the_state_does_not_depend_on_wall_clocks(monkeypatch: pytest.MonkeyPatch) -> None:
     """The trace includes the state's digest after each entry.
 
@@ -71,5 +77,6 @@ def test_the_state_does_not_depend_on_wall_clocks(monkeypatch: pytest.MonkeyPatc
     assert simulate(seed, seconds, wall_jumps=False).trace_hash == jumping.trace_hash
 
 
+@pytest.mark.release
 def test_another_seed_is_another_history() -> None:
     assert simulate(1, 3.0).trace_hash != simulate(2, 3.0).trace_hash

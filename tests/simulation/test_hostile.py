@@ -4,7 +4,11 @@ from __future__ import annotations
 
 from collections import Counter
 
+import pytest
+
 from tests.simulation.hostile import simulate_hostile
+
+pytestmark = pytest.mark.release
 
 SEEDS, SECONDS = 100, 10.0
 

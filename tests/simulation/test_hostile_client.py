@@ -4,7 +4,11 @@ from __future__ import annotations
 
 from collections import Counter
 
+import pytest
+
 from tests.simulation.jobs import SIMULATORS
+
+pytestmark = pytest.mark.release
 
 SEEDS, SECONDS = 5, 4.0
 

@@ -33,6 +33,8 @@ from nefia.tls.openssl import SSL
 from tests.net.net_memory import NodeNetwork
 from tests.simulation.scripted import ALL, Script, play
 
+pytestmark = pytest.mark.release
+
 LONG_ENOUGH_SECONDS = 20
 """A renewal that is granted takes about 12 s from a daemon's start."""
 

@@ -8,6 +8,8 @@ from tests.simulation.history import Json, Operation, Recorder, from_lines, to_l
 from tests.simulation.linearizability import Linearizable, Undecided, Violation, check
 from tests.simulation.models import QueueModel, SessionModel
 
+pytestmark = pytest.mark.slow
+
 S1 = "00000000000000a1"
 
 

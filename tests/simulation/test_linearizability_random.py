@@ -31,6 +31,8 @@ from tests.simulation.history import Json, Operation
 from tests.simulation.linearizability import Linearizable, Violation, check
 from tests.simulation.models import QueueModel, SessionModel
 
+pytestmark = pytest.mark.slow
+
 DAY_MS = 86_400_000
 CLIENTS = 8
 UNKNOWN_SESSION = "f" * 16

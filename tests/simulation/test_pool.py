@@ -11,6 +11,8 @@ import pytest
 
 from tests.simulation.pool import Aborted, outcomes
 
+pytestmark = pytest.mark.realtime
+
 LIMIT_SECONDS = 3.0
 NEVER_SECONDS = 3600.0
 

@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import os
 
+import pytest
+
 from tests.simulation.proof_simulator import simulate
+
+pytestmark = pytest.mark.slow
 
 SEEDS = int(os.environ.get("NEFIA_TEST_PROOF_SEEDS", "6"))
 

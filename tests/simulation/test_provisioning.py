@@ -4,7 +4,11 @@ from __future__ import annotations
 
 from collections import Counter
 
+import pytest
+
 from tests.simulation.provisioning import simulate
+
+pytestmark = pytest.mark.slow
 
 SEEDS, SECONDS = (1, 3), 30.0
 
@@ -15,6 +19,7 @@ def test_a_short_run_violates_nothing() -> None:
     assert report.counts["pushes installed"]
 
 
+@pytest.mark.release
 def test_all_properties_hold() -> None:
     counts: Counter[str] = Counter()
     for seed in SEEDS:

@@ -15,6 +15,8 @@ from tests.simulation.linearizability import Linearizable, Violation, check
 from tests.simulation.models import QueueModel, SessionModel
 from tests.simulation.report import Report, Totals, table
 
+pytestmark = pytest.mark.realtime
+
 
 def test_both_simulators_share_the_seeds_and_one_has_all() -> None:
     assert plans(None, 7, 5000, 120.0) == (

@@ -13,6 +13,8 @@ from nefia.tls import own_ca
 from nefia.tls.certificates import NODE_LIFETIME
 from tests.simulation.scripted import ALL, Script, play
 
+pytestmark = pytest.mark.release
+
 
 @pytest.mark.parametrize("days", [200, 400, -200])
 def test_two_seconds_of_a_wrong_date_replace_no_certificate(days: int) -> None:

@@ -17,6 +17,8 @@ from nefia.state.records import ClientSettings, Refusal
 from tests.state.state_driver import DAY_MS, NEW_SESSION
 from tests.state.test_memory_limit import CLAIM, LARGE, limited, push, reloaded
 
+pytestmark = pytest.mark.release
+
 COUNT = 150
 EMPTY_BYTES = 16 * 1024
 

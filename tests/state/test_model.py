@@ -393,6 +393,7 @@ def test_behaviour() -> None:
     run_state_machine_as_test(Behaviour, settings=SETTINGS)
 
 
+@pytest.mark.release
 def test_behaviour_with_one_expiry_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (queue, deduplication, sessions):
         monkeypatch.setattr(module, "MAX_EXPIRIES_PER_APPLY", 1)

@@ -5,6 +5,8 @@ The file is never written again.
 
 from __future__ import annotations
 
+import pytest
+
 from nefia.state.commands import AckTask, AddTunnelPeer, ApplicationCommand, RecordEvent, Remember
 from nefia.state.records import Record
 from nefia.storage.snapshot.backup import opened, summarize
@@ -12,6 +14,8 @@ from tests import ROOT
 from tests.state.state_driver import Driver
 from tests.state.words import Words
 from tests.storage.sample_snapshots import FORMAT_1_KINDS, described
+
+pytestmark = pytest.mark.slow
 
 
 def state() -> tuple[Record, ...]:

@@ -34,6 +34,8 @@ from tests.storage.corruption import (
 )
 from tests.storage.logs import ALL_BYTES, marked
 
+pytestmark = pytest.mark.slow
+
 SHARE = 400
 Kinds: TypeAlias = Callable[[Case, Random], Iterator[tuple[str, FileFault]]]
 

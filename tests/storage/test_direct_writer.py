@@ -32,6 +32,8 @@ from nefia.storage.wal.stable_store import StableState, StableStore
 from tests.storage.corruption import small_segments
 from tests.storage.logs import ALL_BYTES, marked
 
+pytestmark = pytest.mark.slow
+
 FILE_BYTES = 16 * BLOCK_BYTES
 needs_mount = pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to mount a file system")
 TIMEOUT_SECONDS = 30

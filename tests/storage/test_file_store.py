@@ -45,6 +45,8 @@ from tests.storage.logs import (
 )
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.slow
+
 # Files.
 
 
@@ -531,6 +533,7 @@ async def test_a_failed_opening_can_be_retried_at_once(tmp_path: Path) -> None:
 CALLS = ("open", "write", "pwrite", "preadv", "fsync", "fdatasync", "ftruncate", "fstat", "statvfs")
 
 
+@pytest.mark.release
 async def test_any_failure_at_opening_leaves_nothing_open(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -24,6 +24,8 @@ from nefia.storage.wal.stable_store import name_of
 from tests.storage.corruption import VOTERS, small_segments
 from tests.storage.logs import ALL_BYTES
 
+pytestmark = pytest.mark.slow
+
 ROUNDS = 40
 
 

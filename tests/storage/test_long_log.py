@@ -14,6 +14,8 @@ from nefia.storage.wal import log_files
 from nefia.storage.wal.direct_writer import File
 from nefia.storage.wal.log_files import LogFiles
 
+pytestmark = pytest.mark.slow
+
 ENTRIES = 2_500
 PAYLOAD = b"x" * 400
 

@@ -18,7 +18,7 @@ from tests.storage.logs import filled, marked
 from tests.storage.sample_snapshots import MEMBERS
 from tests.waiting import eventually
 
-pytestmark = pytest.mark.usefixtures("small_files")
+pytestmark = [pytest.mark.usefixtures("small_files"), pytest.mark.slow]
 
 IDENTITY = Identity("node-1", "instance", "cluster")
 

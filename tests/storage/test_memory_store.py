@@ -14,6 +14,8 @@ from nefia.raft.effects import Write
 from nefia.raft.entries import Entry, Gap, HardState
 from tests.storage.memory_store import Disk, MemoryStore, open_memory
 
+pytestmark = pytest.mark.slow
+
 ALL_BYTES = 1 << 30
 
 

@@ -40,7 +40,7 @@ LAST = 30
 ALONE = act.RecoveryRequest(lost=("node-2",))
 
 
-pytestmark = pytest.mark.usefixtures("small_files")
+pytestmark = [pytest.mark.usefixtures("small_files"), pytest.mark.slow]
 
 
 async def node(directory: Path, *snapshots: int, name: str = "node-1", last: int = LAST) -> Path:

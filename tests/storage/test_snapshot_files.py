@@ -36,6 +36,8 @@ from tests.storage.memory_store import Disk, open_memory
 from tests.storage.sample_snapshots import contents, described, make, state
 from tests.waiting import LIMIT_SECONDS
 
+pytestmark = pytest.mark.slow
+
 STEPS = (
     "make_directory",
     "open_new",

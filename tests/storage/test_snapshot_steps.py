@@ -13,6 +13,8 @@ from nefia.raft.entries import Entry, SnapshotMeta
 from nefia.storage.file_store import open_store
 from tests.storage.logs import filled, loaded, marked
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("entries", [(), (marked(501),)], ids=["alone", "with entries"])
 async def test_a_snapshot_that_is_cut_short_leaves_the_old_log(

@@ -17,6 +17,8 @@ from nefia.storage.snapshot.interface import SnapshotStore
 from tests.storage.memory_store import Disk, open_memory
 from tests.storage.sample_snapshots import contents, described, make, state
 
+pytestmark = pytest.mark.slow
+
 MANY = 3_000
 """Tasks that fill several chunks."""
 

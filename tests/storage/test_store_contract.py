@@ -32,6 +32,8 @@ from nefia.storage.wal.stable_store import name_of
 from tests.storage.memory_store import Disk, MemoryStore, open_memory
 from tests.waiting import LIMIT_SECONDS
 
+pytestmark = pytest.mark.slow
+
 AnyStore: TypeAlias = FileStore | MemoryStore
 
 ALL_BYTES = 1 << 30

@@ -23,6 +23,8 @@ from tests.storage.test_store_contract import (
     reopened,
 )
 
+pytestmark = pytest.mark.release
+
 
 def random_writes(random: Random, count: int) -> Iterator[Write]:
     """Generate plausible writes: appends, conflicts above the commit index, compactions, a

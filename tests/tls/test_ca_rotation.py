@@ -19,7 +19,7 @@ from nefia.tls.own_ca import key_of, parse_certificate
 from tests.tls.certificates import bake, signer, write
 from tests.tls.cluster import LIFETIME, ago, error_of, new_ca, soon, tls_cluster, write_credentials
 
-pytestmark = pytest.mark.simulated
+pytestmark = [pytest.mark.simulated, pytest.mark.slow]
 
 NOW = timedelta()
 IDS = ("a", "b", "c")
@@ -154,6 +154,7 @@ async def test_a_lost_ca_is_replaced_from_a_follower_without_an_election(capsys)
         assert (await follower.ask("invite", id="node-4"))["token"]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("step", Step)
 async def test_the_rotation_finishes_when_the_leader_is_killed_at_a_step(step, monkeypatch):
     async with tls_cluster() as cluster:

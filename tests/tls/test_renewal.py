@@ -25,7 +25,7 @@ from tests.tls.cluster import (
     write_credentials,
 )
 
-pytestmark = pytest.mark.simulated
+pytestmark = [pytest.mark.simulated, pytest.mark.slow]
 
 NOW = timedelta()
 

@@ -32,6 +32,8 @@ from tests.admin.statuses import (
     status,
 )
 
+pytestmark = pytest.mark.realtime
+
 PROMTOOL = shutil.which("promtool")
 RULES = ROOT / "packaging/prometheus-alerts.yaml"
 

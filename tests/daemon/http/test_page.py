@@ -33,7 +33,7 @@ from tests.admin.statuses import (
 from tests.cli.fake_daemon import EVENT
 from tests.daemon.http.browser import BROWSER, browse
 
-pytestmark = pytest.mark.skipif(BROWSER is None, reason="needs chromium")
+pytestmark = [pytest.mark.skipif(BROWSER is None, reason="needs chromium"), pytest.mark.realtime]
 
 LONG = "a-queue-with-a-name-as-long-as-a-name-may-be-" * 3
 ORDER = """[...document.querySelectorAll("section:not([hidden])")]

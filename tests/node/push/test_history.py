@@ -31,6 +31,8 @@ from nefia.tls.keystore import write_files
 from tests.config.test_push_files import open_directory  # noqa: F401
 from tests.node.push.test_push import machines, three  # noqa: F401
 
+pytestmark = pytest.mark.release
+
 # ruff: noqa: F811 - the fixtures are imported
 
 

@@ -27,6 +27,8 @@ from nefia.tls.keystore import OPERATOR_PIN, write_files
 from tests.config.test_push_files import open_directory  # noqa: F401
 from tests.node.push.machines import Machines
 
+pytestmark = pytest.mark.release
+
 
 @pytest.fixture
 async def machines(nursery, open_directory, monkeypatch):  # noqa: F811

@@ -41,6 +41,8 @@ from nefia.storage.snapshot.format import Encoder, SnapshotOrigin
 from nefia.storage.startup import restore
 from nefia.storage.wal.log_files import DIRECTORY, LogFiles
 
+pytestmark = pytest.mark.slow
+
 KILLED = 9
 STEPS = ("storage/files.py", "storage/wal/direct_writer.py")
 MAX_STEPS = 200
@@ -322,6 +324,7 @@ def die_at(step: int) -> None:
     sys.settrace(count)
 
 
+@pytest.mark.release
 def test_a_crash_at_any_step_leaves_the_old_or_the_new(tmp_path: Path) -> None:
     """All steps before `LogFiles.recover` only read, and none follows it."""
     config = trio.run(survivor, tmp_path, "a", 3)

@@ -21,6 +21,8 @@ from nefia.storage.recovery.plan import (
     to_json,
 )
 
+pytestmark = pytest.mark.slow
+
 UTC_MS = 1_700_000_000_000
 
 FIVE = Configuration(

@@ -17,7 +17,7 @@ from tests.storage.recovery.test_execute import config_of
 from tests.storage.sample_snapshots import MEMBERS, described, make
 from tests.storage.test_nothing_erased import LAST, flip, names, node, raising, start
 
-pytestmark = pytest.mark.usefixtures("small_files")
+pytestmark = [pytest.mark.usefixtures("small_files"), pytest.mark.slow]
 
 
 async def written(data_dir, *writes):
