@@ -146,7 +146,7 @@ def operate(run) -> None:
         run(command)
 
 
-def give_access(run) -> None:
+def give_access(run, machine: Machine) -> None:
     for command in ("allow staff any --default any", "default none", "show", "revoke staff any"):
         run(f"tunnel access {command}")
     run("tunnel access off --yes")
@@ -158,6 +158,11 @@ def give_access(run) -> None:
     for command in ("login desk", "sign-ins", "sign-out desk", "passkeys", "renew"):
         run(f"portal {command}")
     run("tunnel rename anna laptop")
+    assert run("tunnel reissue laptop --lost")["invitation"]["replaces"]
+    assert run("tunnel reissue --outdated")["invited"] == []
+    assert run("person unassigned")["count"]
+    machine.install("/run/home/list.csv", "laptop, Tom\n", 0o600)
+    assert run("person assign-many list.csv")["changed"]
     for command in ("add Ann", "assign Ann laptop", "set Ann --group a", "unassign laptop", "list"):
         run(f"person {command}")
     for verb in ("show", "suspend", "resume", "remove"):
@@ -191,7 +196,7 @@ def test_every_command_prints_only_json(tmp_path) -> None:
         add_clients(script, first, second)
         use_the_state(partial(script.run, first))
         operate(partial(script.run, first))
-        give_access(partial(script.run, first))
+        give_access(partial(script.run, first), first)
         back_up(partial(script.run, first), first)
         change_members(script, first, second)
         second.kill()

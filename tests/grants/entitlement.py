@@ -102,6 +102,7 @@ class Company:
             ),
             **dict.fromkeys((self.dismiss, self.accept, self.push, self.route), 2),
             self.assign: 4,
+            self.delete_expiry: 2,
             self.save: 3,
             self.restore: 1.5,
             **dict.fromkeys((self.rotate, self.remove_device, self.switch, self.change_rule), 1),
@@ -355,21 +356,23 @@ class Company:
         group = self.random.choice((*GROUPS, "", ""))
         seconds = self.random.choice(PERIODS_SECONDS)
         for key, device in self.one_device():
-            kind = self.random.random()
-            if kind < 0.25:
+            if self.random.random() < 0.35:
                 await self.office.tunnel("set", name=key, expires=f"{seconds}s")
                 device.end = self.now + seconds
                 device.has_own_end = True
-            elif kind < 0.4 and device.owner in STAFF:
-                await self.office.tunnel("set", name=key, renews=True)
-                if device.has_own_end or device.end == inf:
-                    device.end = self.now + LIFETIME_SECONDS
-                device.has_own_end = False
             else:
                 setting = {"group": group} if group else {"unset": ["group"]}
                 request = self.office.tunnel("set", name=key, **setting)
                 if await outcome(request, is_allowed=not self.is_bound(device.owner, group)):
                     device.group = group
+
+    async def delete_expiry(self, name: str) -> None:
+        for key, device in self.devices_of(name).items() if name in STAFF else ():
+            await self.office.tunnel("set", name=key, renews=True)
+            if device.has_own_end or device.end == inf:
+                device.end = self.now + LIFETIME_SECONDS
+            device.has_own_end = False
+        await trio.sleep(2 * STEP_SECONDS)  # So the next sign-in gives another expiry.
 
     async def route(self, _: str) -> None:
         """Route a network to a device, or take it away again."""

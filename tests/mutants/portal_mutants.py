@@ -261,4 +261,16 @@ PORTAL_MUTANTS = (
         "groups",
         "(*claims, *admin_claims) if",
     ),
+    _without(
+        "a link for a new file outlasts a hand-over",
+        "nefia/state/tunnels/people.py",
+        "tunnels.grants.end_replacement(peer.service, peer.public_key)",
+        "reissue",
+    ),
+    _without(
+        "a lost device keeps its key",
+        "nefia/hub/actions/reissuing.py",
+        "request.lost and not is_retry",
+        "reissue",
+    ),
 )
