@@ -76,7 +76,7 @@ PEOPLE_MUTANTS = (
     _mutant("a restore brings back groups", RIGHTS, '("group", "identity",', '("identity",'),
     _mutant("a restore brings back owners", RIGHTS, '("group", "identity",', '("group",'),
     _mutant("a restore forgets a lost group", RIGHTS, ', "has_lost_group"', ""),
-    _mutant("a restore frees a group", RIGHTS, '"is_group_fixed", ', ""),
+    _mutant("a restore frees a group", RIGHTS, '"is_group_fixed"', '"group"'),
     _mutant("a restore extends an expiry", RIGHTS, "replace(then, expires_ms=earlier_ms)", "then"),
     _mutant("a restore frees a peer of the file", RIGHTS, ", self.profile.identity)", ")"),
 )
