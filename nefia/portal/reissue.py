@@ -32,7 +32,9 @@ async def reissue(visit: Visit) -> Response:
 
 def _request(visit: Visit, device: str, *, lost: bool = False) -> api.PortalReissue:
     valid = grants.days(visit, "valid", grants.VALID_DAYS)
-    return api.PortalReissue(visit.secret, device, valid, lost, grants.link_secret(visit, device))
+    # With the secret of an ordinary link, the daemon would take it for a retry, and revoke nothing.
+    secret = grants.link_secret(visit, f"lost {device}" if lost else device)
+    return api.PortalReissue(visit.secret, device, valid, lost, secret)
 
 
 async def outdated(visit: Visit) -> Response:
