@@ -16,6 +16,7 @@ import pytest
 from nefia.guard.linux import nftables as nft
 from nefia.guard.linux.netlink import ACK, NETLINK_NETFILTER, Netlink, message
 from nefia.hub.access import layout, tables
+from nefia.hub.link import matches
 from tests.hosts import Host, needs_hosts
 from tests.services.access_network import HUB, SERVER, WITNESS, AccessNetwork, restriction
 from tests.waiting import LIMIT_SECONDS, until
@@ -156,7 +157,9 @@ def forget_connections(network: AccessNetwork) -> None:
 @also_without
 def test_a_change_cuts_open_connections(network, monkeypatch, is_removed: bool) -> None:
     if is_removed:
-        established = layout._has_state((0b10).to_bytes(4, "little")) + nft.accept()
+        established = (
+            matches._has_any(matches.CT_STATE, (0b10).to_bytes(4, "little")) + nft.accept()
+        )
         monkeypatch.setattr(layout, "_replies", lambda: [established])
     network.put(SSH)
     with ExitStack() as stack:
@@ -180,6 +183,15 @@ def test_a_server_that_speaks_first_after_a_failover_is_not_the_opener(
         assert arrives(guest, server)
         network.put(NOTHING)
         assert arrives(guest, server) == is_removed
+
+
+def test_only_an_admitted_peer_answers(network: AccessNetwork) -> None:
+    network.put(NOTHING)
+    with ExitStack() as stack:
+        admin, guest = connected(network, stack, network.server, network.peers, GUEST)
+        assert arrives(guest, admin)
+        network.put(restriction({f"{STAFF}/32": "staff"}, "staff any"))
+        assert not arrives(guest, admin)
 
 
 def test_a_peer_without_rules_answers_others(network: AccessNetwork) -> None:

@@ -85,6 +85,8 @@ LINK_LOCAL = "169.254.0.0/16"
 DNS_PORT = 53
 
 _FROM_PEER, _REPLIES, _UNGROUPED = "from_peer", "replies", "ungrouped"
+_WITHOUT_RULES = "without_rules"
+"""The chain for the peers of a group that no rule mentions. They may still answer."""
 _REPLY = b"\1"
 _OPENER_UNKNOWN = 127
 _AT_MOST = 3
@@ -173,16 +175,17 @@ def _layout_of_groups(restriction: Restriction, link: str) -> Layout:
     verdicts: dict[str | None, bytes] = {
         group: _verdict(_GOTO, _chain_of(group)) for group in ("", *access.groups)
     }
+    verdicts[None] = _verdict(_DROP)
     targets = {rule.to for rule in access.rules if rule.to == api.PEERS or api.named_group(rule.to)}
     sets: dict[AddressSet, dict[bytes, bytes]] = {
         _addresses_of(to, version): {} for to in targets for version in (IPV4, IPV6)
     }
     sources: defaultdict[tuple[int, Version], dict[bytes, bytes]] = defaultdict(dict)
-    dropped = _verdict(_DROP)
+    only_answers = _verdict(_GOTO, _WITHOUT_RULES)
     for network, group in restriction.groups.items():
         text, _, prefix = network.partition("/")
         address, version = packed(text), IPV6 if ":" in text else IPV4
-        sources[int(prefix), version][address] = verdicts.get(group, dropped)
+        sources[int(prefix), version][address] = verdicts.get(group, only_answers)
         if targets and group is not None and int(prefix) == 8 * version.size:
             for to in targets & {api.PEERS, api.OF_GROUP + group}:
                 sets[_addresses_of(to, version)][address] = b""
@@ -192,6 +195,7 @@ def _layout_of_groups(restriction: Restriction, link: str) -> Layout:
         sets[AddressSet(name, version, is_map=True)] = sources[length, version]
         source = nft.is_family(version.family) + version.source() + version.mask(length)
         lookups.append(source + _by_verdict_map(name))
+    chains[_WITHOUT_RULES] = [_decide(_JUMP, _REPLIES), _COUNTED_DROP]
     chains[_REPLIES] = [*_replies()]
     chains[_FROM_PEER] = [*lookups, _COUNTED_DROP]
     chains["postrouting"] = [_label_unknown_opener(link)]
