@@ -135,7 +135,7 @@ def replace_by_wg_quick(office: NefiaOffice) -> None:
     hub.run("sysctl", "-qw", "net.ipv4.ip_forward=1")
     hub.run("nft", f"flush ruleset\n{MASQUERADE.replace('outside', 'eth0')}")
     hub.run("ip", "address", "replace", f"{IPV4.virtual_ip}/24", "dev", "eth0")
-    hub.run("wg-quick", "up", str(office.hub_file))
+    hub.run("wg-quick", "up", str(office.write_hub_file()))  # It would take long for 1,000 peers.
     office.laptops[0].run("ip", "link", "delete", "wg0")
     office.laptops[0].run("ip", "neighbour", "flush", "all")
     office.connect(0)

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+import trio
+
 from nefia.base.clock import NodeClock, tick
+from nefia.hub.gateway.nat import listening_ports
 from nefia.hub.hubs import tunnels_of
 from nefia.hub.link.device import Device
 from nefia.hub.service import COMMAND_TIMEOUT_SECONDS
@@ -24,6 +27,8 @@ async def stay_prepared(node: Node, clock: NodeClock) -> None:
                 has_asked_kernel = True
                 with clock.deadline_scope(clock.now() + COMMAND_TIMEOUT_SECONDS):
                     await load_module(tunnel.config.interface)
+                    if tunnel.config.gateway:  # The first question loads the modules of sock_diag.
+                        await trio.to_thread.run_sync(listening_ports, abandon_on_cancel=True)
         await tick(clock, PREPARE_SECONDS)
 
 

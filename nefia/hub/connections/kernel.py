@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing
+from itertools import islice
 from typing import TypeVar
 
 import trio
@@ -14,6 +15,8 @@ from nefia.hub.connections.conntrack import Conntrack, changes_in
 
 GATEWAY_LABEL = 126
 """The label of each connection that enters or leaves a replicated tunnel through the hub."""
+DATAGRAMS_AT_ONCE = 16
+"""Each change to a thread and back may wait for a core."""
 
 T = TypeVar("T")
 
@@ -36,8 +39,10 @@ class Kernel:
         """Pass the labelled entries to `take`, a hundred or so at a time."""
         with closing(await trio.to_thread.run_sync(Conntrack)) as conntrack:
             datagrams = conntrack.dump()
-            while data := await trio.to_thread.run_sync(next, datagrams, b""):
-                await take([it for it, _ in changes_in(data) if is_labelled(it)])
+            while some := await trio.to_thread.run_sync(list, islice(datagrams, DATAGRAMS_AT_ONCE)):
+                for data in some:
+                    await take([it for it, _ in changes_in(data) if is_labelled(it)])
+                    await trio.lowlevel.checkpoint()
 
     async def _change(self, change: Callable[[Conntrack], T]) -> T:
         def work() -> T:

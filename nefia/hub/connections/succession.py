@@ -20,6 +20,7 @@ import trio
 from nefia.api.remarks import Remark
 from nefia.api.remarks.gateways import ConnectionsAtRisk
 from nefia.api.services import StandbyCopy
+from nefia.base.clock import sleep
 from nefia.config.tunnel.wg_quick import WireguardPeer
 from nefia.guard.linux.netlink import packed
 from nefia.hub.connections import conntrack
@@ -33,6 +34,8 @@ PREPARE_SECONDS = 1.0
 """How long a tunnel goes on serving so that the standbys can catch up."""
 FINISH_SECONDS = 0.1
 """How long a switchover waits for the last changes to arrive. Nothing is forwarded meanwhile."""
+DELAY_PER_ENTRY, MAX_DELAY_SECONDS = 10e-6, 0.5
+"""A new leader with a large table leaves the CPU to the peers' handshakes before it reads that."""
 SHOWN_ERROR_SECONDS = 3600.0
 
 _log = structlog.get_logger("nefia.services")
@@ -210,6 +213,7 @@ class Succession(Connections):
         devices = await trio.to_thread.run_sync(Devices.of, peers, abandon_on_cancel=True)
         if peers is self._peers:  # Otherwise `admit` has newer ones.
             serving.ledger.devices = self._devices = devices
+        await sleep(self._clock, min(conntrack.entry_count() * DELAY_PER_ENTRY, MAX_DELAY_SECONDS))
         await serving.run(goes_on)
         if self._serving is serving:
             self.end()

@@ -2,7 +2,7 @@
 
 The work is cut into slices of about 2 ms, between which the node handles its heartbeats. A flood of
 connections makes more events than are read. The kernel then drops some, and the ledger is behind
-until the next dump. Dumps are spaced so that they take a tenth of the time.
+until the next dump. Dumps are spaced so that they take about a tenth of a core.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import trio
 
 from nefia.base.clock import NodeClock, sleep
 from nefia.hub.connections.connection import Connection
-from nefia.hub.connections.conntrack import Conntrack, changes_in
+from nefia.hub.connections.conntrack import Conntrack, changes_in, entry_count
 from nefia.hub.connections.kernel import Kernel, is_labelled
 from nefia.hub.connections.ledger import Ledger
 
@@ -26,7 +26,8 @@ ROUND_SECONDS = 0.2
 EVENTS_PER_SLICE, SLICES_PER_ROUND = 200, 20
 MAX_DISCARDED_SLICES = 200
 """More than the socket's buffer holds."""
-DUMP_SHARE = 0.1
+MIN_DUMP_PAUSE_SECONDS, DUMP_PAUSE_PER_ENTRY = 1.0, 100e-6
+"""An entry takes about 10 µs. The dump's own duration would be too long on a busy machine."""
 RETRY_SECONDS = 5.0
 
 
@@ -107,7 +108,6 @@ class Tracker:
 
     async def _dump(self, events: Conntrack) -> None:
         """The events that come meanwhile are applied afterwards, and end in the newest state."""
-        began = self._clock.now()
         await _discard(events)
         gone = set(self.ledger.tracked)
 
@@ -123,7 +123,8 @@ class Tracker:
                 await trio.lowlevel.checkpoint()
         self.is_whole = True
         self.error = ""
-        self._dump_due = began + (self._clock.now() - began) / DUMP_SHARE
+        pause = max(entry_count() * DUMP_PAUSE_PER_ENTRY, MIN_DUMP_PAUSE_SECONDS)
+        self._dump_due = self._clock.now() + pause
 
 
 async def _discard(events: Conntrack) -> None:

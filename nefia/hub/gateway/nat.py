@@ -3,25 +3,32 @@
 from __future__ import annotations
 
 import socket
-import sys
+import struct
 from collections.abc import Iterable, Iterator
 from contextlib import closing, suppress
-from itertools import islice, takewhile
-from pathlib import Path
+from itertools import product
 from typing import NamedTuple
 
 from attrs import frozen
 
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.services import ServiceConfig
-from nefia.guard.linux.netlink import IPV4_BYTES, NETLINK_ROUTE, Netlink, packed, unpacked
+from nefia.guard.linux.netlink import (
+    DUMP,
+    IPV4_BYTES,
+    NETLINK_ROUTE,
+    Netlink,
+    message,
+    packed,
+    unpacked,
+)
 
-SOCKETS = Path("/proc/net")
-MAX_SOCKETS_READ = 4096
-"""The limit for each of the four lists of sockets."""
 CHALLENGE_PORT = 80
-_LISTENING, _UNCONNECTED = "0A", "07"
-_IPV6_LOOPBACK = f"{0:024X}{int.from_bytes((1).to_bytes(4), sys.byteorder):08X}"
+_NETLINK_SOCK_DIAG, _BY_FAMILY = 4, 20
+_DIAG_REQUEST, _DIAG_ANSWER = struct.Struct("=BB2xI48x"), struct.Struct(">4xH2x16s")
+_LISTENING = {socket.IPPROTO_TCP: 10, socket.IPPROTO_UDP: 7}
+"""The state of a socket that takes packets from anybody: LISTEN, and for UDP, CLOSE."""
+_LOOPBACK = {socket.AF_INET: b"\x7f", socket.AF_INET6: packed("::1")}
 _LINK_LOCAL = b"\xfe\x80"
 
 
@@ -91,24 +98,16 @@ def survey(nat: Nat) -> Survey:
 
 
 def listening_ports() -> frozenset[int]:
-    """Return the ports on which other machines can reach a TCP or UDP socket of this one."""
-    rows: list[list[str]] = []
-    for name in ("tcp", "tcp6"):
-        # The kernel lists the listening sockets first, and may have a million others.
-        rows += takewhile(lambda row: row[3] == _LISTENING, _sockets(name))
-    for name in ("udp", "udp6"):
-        rows += (row for row in _sockets(name) if row[3] == _UNCONNECTED)
-    bound = (row[1].partition(":") for row in rows)
-    return frozenset(int(port, 16) for ip, _, port in bound if not _is_loopback(ip))
+    """Return the ports on which other machines can reach a TCP or UDP socket of this one.
 
-
-def _sockets(name: str) -> Iterator[list[str]]:
-    with suppress(OSError), (SOCKETS / name).open() as table:  # A kernel may lack IPv6.
-        yield from map(str.split, islice(table, 1, MAX_SOCKETS_READ))
-
-
-def _is_loopback(ip: str) -> bool:
-    """The kernel prints an address as hexadecimal numbers of 32 bits, in its own byte order."""
-    if len(ip) > 2 * IPV4_BYTES:
-        return ip == _IPV6_LOOPBACK
-    return int(ip, 16).to_bytes(IPV4_BYTES, sys.byteorder).startswith(b"\x7f")
+    This asks sock_diag(7), as ss does. /proc/net/tcp would prolong a takeover by 10 ms or more.
+    """
+    ports = set()
+    for family, (protocol, state) in product(_LOOPBACK, _LISTENING.items()):
+        request = message(_BY_FAMILY, DUMP, _DIAG_REQUEST.pack(family, protocol, 1 << state))
+        # A kernel may lack IPv6, or one of the modules tcp_diag and udp_diag.
+        with suppress(OSError), closing(Netlink(_NETLINK_SOCK_DIAG)) as netlink:
+            for port, ip in map(_DIAG_ANSWER.unpack_from, netlink.request(request)):
+                if not ip.startswith(_LOOPBACK[family]):
+                    ports.add(port)
+    return frozenset(ports)
