@@ -31,6 +31,8 @@ TESTED_ELSEWHERE = {"bench", "drill", "dev", "watch", "daemon", "guard", "mcp se
 """These take long, do not end, or are only for systemd."""
 TESTED_ELSEWHERE.add("portal revoke-passkey")  # Only a browser makes one.
 TESTED_ELSEWHERE.add("setup")  # It needs systemd, as in tests/trials/first_hub.py.
+TESTED_ELSEWHERE |= {"queue work", "session exec"}  # They print what their commands print.
+TESTED_ELSEWHERE |= {"person move", "portal confirm-losses"}  # They need a provider.
 
 
 class Script:
@@ -150,6 +152,8 @@ def give_access(run, machine: Machine) -> None:
     for command in ("allow staff any --default any", "default none", "show", "revoke staff any"):
         run(f"tunnel access {command}")
     run("tunnel access off --yes")
+    for command in ("keep 30d", "show", "off --yes"):
+        run(f"tunnel log {command}")
     acme = "--acme --acme-directory https://127.0.0.1:1/directory"
     run(f"portal init https://vpn.example.com {acme} --user nobody")
     run("config push --yes")

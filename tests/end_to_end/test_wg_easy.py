@@ -14,6 +14,7 @@ from tests.end_to_end.test_portal_files import CLUSTER
 from tests.hosts import TOOLS, needs
 from tests.manual.machines import ROUTER, Site
 from tests.manual.pages import blocks
+from tests.waiting import until
 from tests.wg_easy.data import HOST, HUB_KEY, OFFICE, PORT, WRITERS, Client, company
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, needs(*TOOLS, "wg-quick", "wireguard-go")]
@@ -32,6 +33,8 @@ def connected(laptop, file: str):
     laptop.host.run("wg-quick", "up", "/run/old.conf")
     yield
     laptop.host.run("ip", "link", "delete", "old")
+    # wireguard-go removes its socket a moment later, and the next one would find it in use.
+    until(lambda: not laptop.path("/run/wireguard/old.sock").exists(), "wireguard-go has ended")
 
 
 def assert_reach(laptop, client, version, ports):

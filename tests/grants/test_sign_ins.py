@@ -49,6 +49,7 @@ def requests():
     """Yield every action that takes a secret, with plausible parameters."""
     values = {"new_name": "other", "name": "printer", "who": "ada", "public_key": new_key()}
     values["digest"] = "0"
+    values["assignments"] = [{"device": "printer", "person": "ada"}]
     for name, action in sorted(declarations().items()):
         if action.access is not Access.PORTAL:
             continue
