@@ -19,6 +19,7 @@ from nefia.hub.actions.acme import AcmeActions
 from nefia.hub.actions.assigning import Assigning
 from nefia.hub.actions.audit import Audit
 from nefia.hub.actions.connection_log import ConnectionLogActions
+from nefia.hub.actions.default_dns import DefaultDns
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.grants import GrantActions
 from nefia.hub.actions.help_desk import HelpDesk
@@ -65,6 +66,7 @@ def owners(context: Context) -> list[object]:
         rules := RuleAdmin(hubs),
         Audit(gate, rules),
         ConnectionLogActions(gate),
+        DefaultDns(gate),
         RestoreActions(hubs),
         grants,
         people := PersonAdmin(gate),

@@ -21,6 +21,7 @@ REFUSED_MODULES = {
     "cluster",
     "connection_log",
     "grants",
+    "name_servers",
     "passkeys",
     "people",
     "portal",

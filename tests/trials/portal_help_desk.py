@@ -35,11 +35,12 @@ PASTED = f"Name\tE-mail\tGroup\tRoom\nA Guest\t{GUEST}\tsales\t7\nAnother\t{OTHE
 
 
 class Desk:
-    """Only the rules, the name server and the first sign-in link come from a shell."""
+    """Only the rules, the switch of the connection log and the first sign-in link come from a shell."""
 
     def __init__(self, company: Company, width: str, screenshots: Path) -> None:
         self.company, self.width, self.screenshots = company, width, screenshots
         company.nefia("tunnel", "access", "allow", "sales", SERVER, "--port", f"{WEB}/TCP")
+        company.nefia("tunnel", "log", "keep", "30d")
         self.page, _ = administrator(company)
         self.page.set_viewport_size(VIEWPORTS[width])
 
@@ -183,8 +184,8 @@ class Desk:
         accept(self.company, self.link())
 
     def hand_out_a_new_name_server(self) -> None:
-        self.company.nefia("tunnel", "defaults", "--dns", SERVER)
-        self.follow("Invitations", "Replace outdated files")
+        self.follow("Access", "Name servers")
+        self.submit("Save", {"Name servers and search domains": SERVER})
         self.sees("DNS", "outdated")
         click(self.page, "Create 2 links")
         self.sees("Gina Roe", "new-files")
@@ -216,6 +217,17 @@ class Desk:
         self.sees("3 devices", "assigned")
         assert {each["state"] for each in self.company.peers().values()} == {"disabled"}
 
+    def answer_an_auditor(self) -> None:
+        """The leaver's phone has had new keys, and the hub several leaders."""
+        today = datetime.now(UTC).date()
+        self.follow("People", "Gina Roe", "When this person was connected")
+        self.submit("Search", {"From": str(today - timedelta(days=1)), "To": str(today)})
+        self.sees("Gina Roe", "connections")
+        expect(self.page.locator("tbody")).to_contain_text("phone")
+        last_week = str(today - timedelta(days=7))
+        self.submit("Search", {"From": last_week, "To": last_week})
+        self.sees("No connection matches", "no-connections")
+
 
 def freeze(company: Company) -> None:
     hub = company.hub()
@@ -244,6 +256,7 @@ def main() -> None:
             desk.replace_a_lost_phone()
             desk.hand_out_a_new_name_server()
             desk.dismiss_a_leaver_with_an_overlooked_device()
+            desk.answer_an_auditor()
             freeze(company)
             assert_nowhere(company, [], [private_key_in(file)])
             assert not company.browser.complaints, company.browser.complaints

@@ -1,0 +1,30 @@
+"""Lets the portal's administrators see and change the name servers in new files."""
+
+from __future__ import annotations
+
+from nefia.admin.actions.action import performs
+from nefia.api import name_servers as api
+from nefia.api.tunnels import ClientParams, TunnelSetDefaults
+from nefia.hub.actions.gate import Gate
+from nefia.hub.actions.peer_admin import PeerAdmin
+
+
+class DefaultDns:
+    def __init__(self, gate: Gate) -> None:
+        self._gate = gate
+
+    @performs(api.PortalNameServers)
+    async def show(self, request: api.PortalNameServers) -> api.NameServers:
+        async with self._gate.visit(request, admin=True) as visit:
+            return api.NameServers(visit.directory.defaults.client.dns or ())
+
+    @performs(api.PortalSetNameServers)
+    async def change(self, request: api.PortalSetNameServers) -> api.NameServers:
+        async with self._gate.visit(request, admin=True) as visit:
+            service = visit.grant.service
+            if request.dns:
+                asked = TunnelSetDefaults(service, ClientParams(dns=request.dns).check())
+            else:
+                asked = TunnelSetDefaults(service, unset=("dns",))
+            result = await PeerAdmin(visit.hubs, visit.hubs.context.commit).set_defaults(asked)
+            return api.NameServers(result.defaults.client.dns or ())

@@ -1,0 +1,32 @@
+"""An administrator changes the name server, and is led to the files that this has outdated."""
+
+from tests.portal.test_device_pages import add
+from tests.portal.web import *  # noqa: F403
+
+
+async def dns_of(web):
+    return (await web.office.tunnel("list"))["hub"]["defaults"]["client"]["dns"]
+
+
+async def test_a_new_name_server_leads_to_the_outdated_files(web):
+    admin = await web.admin()
+    await add(web, "laptop")
+    form = await admin.follow(await admin.open("/access"), "Name servers")
+    page = await admin.press(form, "Save", dns="10.77.0.1, office.example.com")
+    assert page.rows == ["laptop"]
+    assert await dns_of(web) == ["10.77.0.1", "office.example.com"]
+    assert (await web.office.history())[-1][1].startswith("desk (portal")
+
+    form = await admin.open("/name-servers")
+    assert form.one(id="dns").attrs["value"] == "10.77.0.1, office.example.com"
+    assert "No device has an outdated file" in (await admin.press(form, "Save", dns="")).text
+    assert await dns_of(web) is None
+
+
+async def test_a_mistake_shows_the_form_again_and_changes_nothing(web):
+    admin = await web.admin()
+    form = await admin.open("/name-servers")
+    for typed in ("10.1.0.53:53", "$(reboot)", "10.1.0.300", "10.1.0.1 " * 40):
+        page = await admin.press(form, "Save", dns=typed)
+        assert (page.status, page.one(id="dns").attrs["value"]) == (422, typed.strip())
+    assert await dns_of(web) is None
