@@ -35,7 +35,7 @@ PASTED = f"Name\tE-mail\tGroup\tRoom\nA Guest\t{GUEST}\tsales\t7\nAnother\t{OTHE
 
 
 class Desk:
-    """Only the rules, the switch of the connection log and the first sign-in link come from a shell."""
+    """Only the rules, the log's retention and the first sign-in link come from a shell."""
 
     def __init__(self, company: Company, width: str, screenshots: Path) -> None:
         self.company, self.width, self.screenshots = company, width, screenshots
