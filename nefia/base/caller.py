@@ -21,6 +21,8 @@ class Caller:
     """The user, as named by the node that received the request."""
     node_id: str = ""
     """The member that forwarded the request. It is empty for a local request."""
+    origin: str | None = None
+    """For a visitor of the portal, the member on which their secret was made, or "" if unknown."""
 
 
 _CALLER: ContextVar[Caller] = ContextVar("caller", default=Caller())  # noqa: B039 - it is frozen
@@ -28,9 +30,9 @@ FROM_PORTAL = ContextVar("from_portal", default=False)
 """Whether the request came through the portal's socket."""
 
 
-def set_caller(user: str, node_id: str = "") -> None:
+def set_caller(user: str, node_id: str = "", origin: str | None = None) -> None:
     """Set the caller for the current task and for the tasks that it starts afterwards."""
-    _CALLER.set(Caller(printable(user[:MAX_USER_CHARACTERS]), node_id))
+    _CALLER.set(Caller(printable(user[:MAX_USER_CHARACTERS]), node_id, origin))
 
 
 def caller_key() -> Caller | str:
@@ -41,6 +43,14 @@ def caller_key() -> Caller | str:
 
 def caller_user() -> str:
     return _CALLER.get().user
+
+
+def caller_origin(here: str) -> str:
+    """Return the member from which the caller has their authority, or "" if that is unknown."""
+    caller = _CALLER.get()
+    if caller.origin is not None:
+        return caller.origin
+    return caller.node_id or here
 
 
 def calling_daemon() -> str:

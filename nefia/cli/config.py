@@ -101,8 +101,17 @@ def push(setup: Setup, yes: bool, dry_run: bool, force: bool) -> None:
     Every reachable member checks them first. The changes apply without a failover, and a member
     that is down catches up when it returns. It needs root, mTLS and the operator key.
     """
-    from nefia.config.push.bundle import pack
+    config = config_to_push(setup)
+    signed = push_of(setup, config, force=force)
+    checked = signed.check()
+    if left_out := ", ".join(_left_out(config)):
+        note(f"Not copied: {left_out}. To copy a file, name it in its service's files:.")
+    if signed.is_wanted(checked, yes=yes, dry_run=dry_run):
+        signed.commit(checked.result.version, f", without {left_out}" if left_out else "")
 
+
+def config_to_push(setup: Setup) -> Config:
+    """Load nefia.yaml. Raises NefiaError if this user or this node cannot push."""
     _require_root()
     config = setup.load_cluster()
     if not config.cluster.tls_enabled:
@@ -111,12 +120,14 @@ def push(setup: Setup, yes: bool, dry_run: bool, force: bool) -> None:
             hint="enable TLS (docs/operate/certificates.md), or edit and reload each node",
         )
     _require_key(config)
-    signed = _Push(setup, config, setup.call(GetStatus()), partial(pack, config), force=force)
-    checked = signed.check()
-    if left_out := ", ".join(_left_out(config)):
-        note(f"Not copied: {left_out}. To copy a file, name it in its service's files:.")
-    if signed.is_wanted(checked, yes=yes, dry_run=dry_run):
-        signed.commit(checked.result.version, f", without {left_out}" if left_out else "")
+    return config
+
+
+def push_of(setup: Setup, config: Config, *, force: bool = False) -> SignedPush:
+    """Prepare a push of this node's files as they are now."""
+    from nefia.config.push.bundle import pack
+
+    return SignedPush(setup, config, setup.call(GetStatus()), partial(pack, config), force=force)
 
 
 @config.command()
@@ -132,6 +143,7 @@ def rollback(setup: Setup, version: str | None, yes: bool, dry_run: bool, force:
     """
     from nefia.config.push.bundle import repack
     from nefia.config.push.history import History
+    from nefia.config.push.replaced_keys import with_present_keys
 
     _require_root()
     config = config_history.load_leniently(setup)
@@ -141,12 +153,15 @@ def rollback(setup: Setup, version: str | None, yes: bool, dry_run: bool, force:
     history = History(config.path, status.cluster_id or "")
     name = _previous(status) if version is None else version
     kept = history.find(name)
-    bundle = history.bundle(kept)
+    as_kept = history.bundle(kept)
+    bundle = with_present_keys(config, as_kept)
+    if bundle != as_kept:
+        note(f"The hub's key of version {name} has been replaced, so the present key stays.")
     if why := history.why_unverified(kept):
         # Even a check is signed, and runs the version's validators as root.
         _review(config, name, bundle, why)
         _accept_unverified(name, yes=yes, force=force)
-    signed = _Push(setup, config, status, partial(repack, bundle), rollback_of=name)
+    signed = SignedPush(setup, config, status, partial(repack, bundle), rollback_of=name)
     checked = signed.check()
     if signed.is_wanted(checked, yes=yes, dry_run=dry_run):
         signed.commit(checked.result.version, f", with the files of version {name}")
@@ -186,7 +201,7 @@ def _accept_unverified(name: str, *, yes: bool, force: bool) -> None:
         raise Conflict("the rollback was not confirmed")
 
 
-class _Push:
+class SignedPush:
     """Signs one bundle, and takes it through the daemon. `pack` gets its salt and origin."""
 
     def __init__(

@@ -24,6 +24,7 @@ from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.grants import GrantActions
 from nefia.hub.actions.help_desk import HelpDesk
 from nefia.hub.actions.inviting import Inviting
+from nefia.hub.actions.lost_machine import LostMachine
 from nefia.hub.actions.passkeys import PasskeyActions
 from nefia.hub.actions.peer_admin import PeerAdmin
 from nefia.hub.actions.peer_import import PeerImport
@@ -79,6 +80,7 @@ def owners(context: Context) -> list[object]:
         ProviderChange(gate, rechecks),
         PasskeyActions(gate),
         AcmeActions(gate),
+        LostMachine(hubs, grants),
         HelpDesk(gate, lookup),
     ]
 

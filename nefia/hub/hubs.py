@@ -15,7 +15,7 @@ from nefia.admin.actions.context import Context
 from nefia.api.history import Happening
 from nefia.api.services import Traffic
 from nefia.api.tunnels import Hub, Peer, needs_upgrade
-from nefia.base.caller import describe_caller
+from nefia.base.caller import caller_origin, describe_caller
 from nefia.base.errors import InvalidArgument, NewerFormat, NotFound, Overloaded, ServiceFailed
 from nefia.base.text import format_address, format_second
 from nefia.config.schema.portal import PortalConfig
@@ -38,6 +38,7 @@ from nefia.state.records import IssuedFile, Person
 THREAD_SECONDS = 10.0
 FILES_AT_ONCE = 500
 MAX_THREADS = 2
+ORIGINS_LEVEL = 6
 
 T = TypeVar("T")
 
@@ -144,18 +145,25 @@ class Hubs:
         return IssuedFiles(directory, _endpoint_of(tunnel, directory), records)
 
     async def record_files(
-        self, tunnel: Tunnel, directory: PeerDirectory, *keys: str, again: bool = False
+        self,
+        tunnel: Tunnel,
+        directory: PeerDirectory,
+        *keys: str,
+        again: bool = False,
+        is_new: bool = False,
     ) -> None:
         """Record the present settings as those of the files of these peers, or else of all.
 
         This follows a new key. It also precedes a change of settings, for the peers that an older
-        version has added. Only `again` replaces a record.
+        version has added. Only `again` replaces a record. `is_new` says that the caller has just
+        added these keys, and so is their origin.
         """
         if self.node.replica.feature_level < RecordFiles.level:
             return
         now = evolve(directory, registry=tunnel.store.registry())
         files = self.files(tunnel, now)
-        new = await self.in_thread(lambda: files.unknown(keys or now.records, again=again))
+        origin = caller_origin(self.node.node_id) if is_new and self.records_origins else ""
+        new = await self.in_thread(lambda: files.unknown(keys or now.records, origin, again=again))
         for first in range(0, len(new), FILES_AT_ONCE):
             await self.node.replica.change(RecordFiles(tuple(new[first : first + FILES_AT_ONCE])))
 
@@ -181,6 +189,11 @@ class Hubs:
     @property
     def has_people(self) -> bool:
         return self.node.replica.feature_level >= Person.stored.level
+
+    @property
+    def records_origins(self) -> bool:
+        """Tell whether the state can store on which member something was made."""
+        return self.node.replica.feature_level >= ORIGINS_LEVEL
 
     def require_people(self) -> None:
         if not self.has_people:

@@ -569,7 +569,7 @@ class Tunnel:
             raise ValueError(mistake)
         has_new_key = file.private_key not in ("", self._file.private_key)
         key = file.private_key if has_new_key else self._hub.private_key
-        hub = evolve(self._hub, peers=file.peers, reserved=file.reserved, private_key=key)
+        hub = evolve(_with_reloaded(self._hub, file), private_key=key)
         names = {*named_endpoints(file).values()}
         with self._clock.deadline_scope(self._clock.now() + RESOLVE_SECONDS):
             async with trio.open_nursery() as nursery:
@@ -580,7 +580,7 @@ class Tunnel:
             if has_new_key:
                 await self._device.set_key(key)
                 self._file = evolve(self._file, private_key=key)
-            self._file = evolve(self._file, peers=file.peers, reserved=file.reserved)
+            self._file = _with_reloaded(self._file, file)
             self._hub, self._needs_restart = hub, self._file != file
             self._resolver.keep(names)
 
@@ -701,6 +701,11 @@ class Tunnel:
 def tunnels_among(services: Iterable[Service]) -> dict[str, Tunnel]:
     """Return the tunnels by name."""
     return {each.config.name: each for each in services if isinstance(each, Tunnel)}
+
+
+def _with_reloaded(in_force: TunnelFile, file: TunnelFile) -> TunnelFile:
+    """Return `in_force` with what a reload takes from `file`, apart from the private key."""
+    return evolve(in_force, peers=file.peers, reserved=file.reserved, former_keys=file.former_keys)
 
 
 def _changed_peers(

@@ -1,8 +1,9 @@
 """Replicates secrets so that only the servers can read them.
 
 They are sealed as preshared keys are, by a tunnel's private key. A push and `join` bring that key
-to every server but to no witness, no snapshot has it, and a CA rotation leaves it alone. When it is
-replaced, all secrets count as missing, so keep here only what can be had again.
+to every server but to no witness, no snapshot has it, and a CA rotation leaves it alone. `nefia
+tunnel replace-key` keeps the secrets. If the key is just overwritten, they all count as missing, so
+keep here only what can be had again.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from __future__ import annotations
 from typing import Self
 
 from nefia.base.errors import Conflict
+from nefia.config.tunnel.wg_quick import TunnelFile
 from nefia.hub.hubs import Hubs
 from nefia.state.commands import StoreSecret
 from nefia.state.records import SealedSecret
@@ -18,10 +20,11 @@ from nefia.state.records import SealedSecret
 class Vault:
     """The leader's access to the secrets. Their names are not secret."""
 
-    def __init__(self, hubs: Hubs, hub_key: str) -> None:
+    def __init__(self, hubs: Hubs, hub: TunnelFile) -> None:
         from nefia.tls.tunnel_keys import SECRETS, Seal  # The import is slow and needs memory.
 
-        self._hubs, self._seal = hubs, Seal(hub_key, SECRETS)
+        self._hubs = hubs
+        self._seal = Seal(hub.private_key, SECRETS, hub.former_keys)
 
     @classmethod
     async def open(cls, hubs: Hubs, service: str) -> Self:
@@ -33,7 +36,7 @@ class Vault:
                 f"secrets are encrypted with the private key of {service}, which is not known",
                 hint="write the PrivateKey into its file; if a hook sets it, start the tunnel",
             )
-        return cls(hubs, directory.hub.private_key)
+        return cls(hubs, directory.hub)
 
     def names(self, prefix: str) -> list[str]:
         names = self._hubs.node.machine.tunnels.of(SealedSecret).records

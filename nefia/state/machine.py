@@ -20,7 +20,7 @@ from itertools import chain, islice
 from typing import Any
 
 from nefia.base.errors import InvalidArgument, OtherMachine
-from nefia.raft.configuration import RECOVERED, Configuration
+from nefia.raft.configuration import RECOVERED, REMOVED, Configuration
 from nefia.raft.timing import MAX_EPOCHS_AHEAD, epoch_of, first_of_epoch
 from nefia.state import commands
 from nefia.state.application import Application, Host, hosted, other_machine
@@ -66,7 +66,7 @@ from nefia.state.tunnels.moves import move_person
 from nefia.state.tunnels.passkeys import Passkeys
 from nefia.state.tunnels.peers import Tunnels, find_conflict
 from nefia.state.tunnels.people import People
-from nefia.state.tunnels.secrets import store_secret
+from nefia.state.tunnels.secrets import reseal, store_secret
 from nefia.state.tunnels.visitors import Visitors
 from nefia.state.validation import task_number
 from nefia.state.watch_events import WatchEvent, session_event, task_event
@@ -197,6 +197,7 @@ class Machine:
             commands.EndAccess: self.tunnels.access.change,
             commands.SetKeyDisabled: self.tunnels.set_disabled,
             commands.StoreSecret: lambda command, _: store_secret(self.tunnels, command),
+            commands.Reseal: lambda command, _: reseal(self.tunnels, command),
             commands.RecordFiles: self.tunnels.record_files,
             commands.RecordSightings: self._record_sightings,
             commands.SetLogRetention: self.tunnels.connection_log.set_retention,
@@ -347,6 +348,11 @@ class Machine:
         self._history.configured(index, term, self.time_ms, configuration)
         if configuration.note.kind == RECOVERED:  # A restore from a backup begins like this too.
             self.tunnels.void_after_recovery()
+        for revoked in configuration.revoked_names:
+            # An invited node's addition revokes certificates too. Nothing has an origin below
+            # feature level 6, so older entries apply as before.
+            if revoked.index == index and configuration.note.kind == REMOVED:
+                self.tunnels.end_access_from(revoked.node_id)
 
     def _set_retention(self, command: commands.SetRetention, _: int) -> Outcome:
         self._queue.retention_ms = max(command.task_retention_ms, 1)

@@ -10,6 +10,8 @@ from __future__ import annotations
 
 import secrets
 from base64 import b64decode, b64encode
+from collections.abc import Iterable
+from contextlib import suppress
 
 from nefia.tls.openssl import AESSIV, HKDF, InvalidTag, hashes, x25519
 
@@ -36,25 +38,29 @@ def seal(preshared_key: str, *, hub_key: str, peer_key: str) -> bytes:
     return Seal(hub_key, PRESHARED_KEYS).encrypt(b64decode(preshared_key), peer_key)
 
 
-def unseal(sealed: bytes, *, hub_key: str, peer_key: str) -> str | None:
+def unseal(
+    sealed: bytes, *, hub_key: str, peer_key: str, former_keys: Iterable[str] = ()
+) -> str | None:
     """Decrypt a preshared key. Return None if it was sealed with other keys."""
-    key = Seal(hub_key, PRESHARED_KEYS).decrypt(sealed, peer_key)
+    key = Seal(hub_key, PRESHARED_KEYS, former_keys).decrypt(sealed, peer_key)
     return None if key is None else b64encode(key).decode()
 
 
 class Seal:
-    """The cipher of one tunnel for one purpose."""
+    """The cipher of one tunnel for one purpose. The tunnel's `former_keys` only decrypt."""
 
-    def __init__(self, hub_key: str, purpose: bytes) -> None:
-        key = HKDF(hashes.SHA256(), 2 * KEY_BYTES, None, purpose).derive(b64decode(hub_key))
-        self._cipher = AESSIV(key)
+    def __init__(self, hub_key: str, purpose: bytes, former_keys: Iterable[str] = ()) -> None:
+        self._ciphers = [
+            AESSIV(HKDF(hashes.SHA256(), 2 * KEY_BYTES, None, purpose).derive(b64decode(key)))
+            for key in (hub_key, *former_keys)
+        ]
 
     def encrypt(self, secret: bytes, name: str) -> bytes:
-        return self._cipher.encrypt(secret, [name.encode()])
+        return self._ciphers[0].encrypt(secret, [name.encode()])
 
     def decrypt(self, sealed: bytes, name: str) -> bytes | None:
         """Return None if it was sealed with another key, or under another name."""
-        try:
-            return self._cipher.decrypt(sealed, [name.encode()])
-        except InvalidTag:
-            return None
+        for cipher in self._ciphers:
+            with suppress(InvalidTag):
+                return cipher.decrypt(sealed, [name.encode()])
+        return None

@@ -22,6 +22,7 @@ REFUSED_MODULES = {
     "connection_log",
     "grants",
     "name_servers",
+    "lost_machine",
     "passkeys",
     "people",
     "portal",

@@ -152,6 +152,7 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.RecordFiles((wire_records.ISSUED_FILE,)),
     c.SetLogRetention(3_600_000),
     c.StoreSecret("acme/account", b"s"),
+    c.Reseal("wg0", (c.NewSeal("k=", b"a", b"b"),)),
     c.ChangePerson(wire_records.IDENTITY, "Anna", "staff", 7, 2, ("group",), True, True, "1f"),
     c.VouchForPerson(wire_records.IDENTITY, "Anna", "staff", ("it",)),
     c.AssignDevice("wg0", "k=", wire_records.IDENTITY, "1f"),

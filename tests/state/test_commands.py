@@ -100,6 +100,7 @@ GOOD: list[Command] = [
     commands.ChangePeerByGrant(GRANT.hash, commands.SetKeyDisabled("A" * 43 + "=", True), (), True),
     commands.SetLogRetention(3_600_000),
     commands.StoreSecret("a", b""),
+    commands.Reseal("", (commands.NewSeal("a", b"1", b"2"),)),
     commands.MarkUnchecked((GRANT.holder,)),
     commands.ClearUnchecked((GRANT.holder,)),
     commands.StartLifetimes("wg0", ("A" * 43 + "=",), 1),

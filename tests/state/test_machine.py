@@ -314,6 +314,7 @@ STRANGE: list[Command] = [
     commands.RecordFiles((IssuedFile(NO_TEXT, NO_TEXT, b""),)),
     commands.SetLogRetention(HUGE),
     commands.StoreSecret(NO_TEXT, b"s"),
+    commands.Reseal(NO_TEXT, (commands.NewSeal(NO_TEXT, b"", b"s"),)),
     commands.MarkUnchecked((GRANT.holder,)),
     commands.ClearUnchecked((GRANT.holder,)),
     commands.StartLifetimes(NO_TEXT, (NO_TEXT,), HUGE),

@@ -16,6 +16,7 @@ from nefia.api.cluster import AddPeer, GetMembers, GetStatus, RemovePeer
 from nefia.api.members import MembershipChanged, PeerRemoved
 from nefia.api.remarks.daemon import CaKeyMissing
 from nefia.base.errors import ChangeInProgress, NefiaError
+from nefia.cli.cluster import lost_member
 from nefia.cli.completion import node_ids
 from nefia.cli.framework import BETWEEN_LEADERS, NefiaCommand, Setup, pass_setup, with_retries
 from nefia.cli.options import argument_or_option, changing, if_needed_option
@@ -115,8 +116,9 @@ def _show_preview(result: MembershipChanged) -> bool:
 @click.option(
     "--revoke",
     is_flag=True,
-    help="Also revoke its keys permanently, for a lost or stolen machine. It also takes a node "
-    "that was only invited.",
+    help="For a lost or stolen machine: also revoke its keys permanently, end the links, "
+    "invitations and passkeys that were made on it, and list its peers and secrets. It also takes "
+    "a node that was only invited.",
 )
 @if_needed_option
 @dry_run_option
@@ -137,6 +139,7 @@ def remove_peer(setup: Setup, /, node_id: str, **params: Any) -> None:
             return
     with suppress(NefiaError):  # The removal reports whatever stands in its way.
         _warn_of_ca_key(setup, node_id)
+    made_before = lost_member.access_made_on(setup, node_id) if request.revoke else None
     answer = _change(setup, request, if_needed=request.if_needed)
     if _show_preview(answer.result):
         show(answer)
@@ -144,6 +147,9 @@ def remove_peer(setup: Setup, /, node_id: str, **params: Any) -> None:
     show(answer, f"{node_id} is removed." if answer.result.changed else unchanged)
     if request.revoke and answer.result.changed:
         _show_revocation(node_id, answer.result)
+    if request.revoke:
+        lost_member.show_access(node_id, made_before, lost_member.access_made_on(setup, node_id))
+        lost_member.show_secrets(setup, node_id)
 
 
 def _warn_of_ca_key(setup: Setup, node_id: str) -> None:
@@ -173,11 +179,6 @@ def _show_revocation(node_id: str, result: PeerRemoved) -> None:
     if locked or not shared:
         what = "key is" if locked else "certificates and invitations are"
         note(f"Its {what} revoked. To rejoin, {node_id} needs a new key.")
-        note(
-            "If it was stolen, replace the services' keys and tokens, and the operator key (nefia "
-            "cert operator-key --replace). If cluster-ca-key.pem was on it, also run nefia cert "
-            "rotate-ca."
-        )
     if shared:
         note(
             f"A key that {node_id} has used is not revoked, because other members share it. Give "

@@ -20,6 +20,7 @@ from attrs import define, evolve, field, frozen
 
 from nefia.base.encodings import GARBLED, ZERO_WIDTH, NotText, decode_text
 from nefia.base.secret_files import OversizedFile, read_file
+from nefia.config.tunnel.hub_key import HubKeys
 from nefia.config.tunnel.peer_names import former_name_in, name_in
 
 MAX_FILE_BYTES = 8 * 1024 * 1024
@@ -119,6 +120,8 @@ class TunnelFile:
     """The settings in a tunnel's file. Hooks are lines of bash in which `%i` is the interface."""
 
     private_key: str = field(default="", repr=False)
+    former_keys: tuple[str, ...] = field(default=(), repr=False)
+    """The private keys that `private_key` has replaced (`hub_key`)."""
     listen_port: int | None = None
     fwmark: str = ""
     addresses: tuple[Interface, ...] = ()
@@ -177,6 +180,7 @@ def parse_tunnel_file(text: str) -> TunnelFile:
         raise ValueError(f"has more than {MAX_HOOK_BYTES} bytes of hooks; move them into a script")
     return TunnelFile(
         private_key=own.last("privatekey"),
+        former_keys=HubKeys.of(text.encode(errors="replace")).former,
         listen_port=int(own.last("listenport") or 0) or None,
         fwmark=own.last("fwmark"),
         addresses=tuple(own.networks),

@@ -93,6 +93,6 @@ def act_as(grant: Grant) -> None:
     """Name the holder in the history. People choose their names, so an id follows."""
     name = grant.name.encode()[:NAME_BYTES_IN_HISTORY].decode(errors="ignore")
     if grant.kind in INVITATIONS:
-        set_caller(f"{name} (invited)")
+        set_caller(f"{name} (invited)", origin=grant.origin)
     else:
-        set_caller(f"{name} (portal {grant.person or grant.id})")
+        set_caller(f"{name} (portal {grant.person or grant.id})", origin=grant.origin)

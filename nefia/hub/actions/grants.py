@@ -16,7 +16,7 @@ from nefia.api.history import InvitationChanged, SignInLinkChanged, SignInsEnded
 from nefia.api.portal import refusal
 from nefia.api.tunnels import Client
 from nefia.api.values import Duration
-from nefia.base.caller import describe_caller
+from nefia.base.caller import caller_origin, describe_caller
 from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError, TooLarge
 from nefia.base.text import format_instant, ip_of
 from nefia.config.schema.portal import OpenIdConfig, PortalConfig
@@ -223,6 +223,10 @@ class GrantActions:
 
     async def add(self, grant: Grant, valid_ms: int, by: str = "") -> Grant:
         """Store a grant, and return it with its times."""
+        if self._hubs.records_origins:
+            # The daemon believes a provider's claims from whoever is root on this node.
+            here = self._node.node_id
+            grant = replace(grant, origin=here if grant.identity else caller_origin(here))
         await self.commit(AddGrant(grant, valid_ms, by))
         # An entry after this one may have revoked it already.
         return self._node.machine.tunnels.grants.table.records.get(grant.hash) or grant

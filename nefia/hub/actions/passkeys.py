@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeVar
 
 import trio
+from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
 from nefia.api import passkeys as api
@@ -54,6 +55,7 @@ class PasskeyActions:
         command: AddPasskey | UsePasskey
         if link:
             passkey = await self._as_party(lambda it: it.enrolled(answer, link))
+            passkey = replace(passkey, origin=link.origin)
             command = AddPasskey(passkey, self._sign_in(passkey, secret, by=link.hash))
         else:
             known = self._node.machine.tunnels.of(Passkey).records
@@ -93,7 +95,7 @@ class PasskeyActions:
     def _sign_in(self, passkey: Passkey, secret: str, by: str = "") -> AddGrant:
         (_, service), name = self._grants.portal(), passkey.holder.subject
         grant = Grant(hash_of(secret), GrantKind.SIGN_IN, service, name, passkey=passkey.id)
-        return AddGrant(grant, SIGN_IN_MS, by)
+        return AddGrant(replace(grant, origin=passkey.origin), SIGN_IN_MS, by)
 
     @performs(api.PasskeyList)
     async def passkey_list(self, request: api.PasskeyList) -> api.Passkeys:

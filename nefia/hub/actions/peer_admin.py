@@ -257,7 +257,8 @@ class PeerAdmin:
                 await self._hubs.record(event)
         if not peer.is_removed:
             with suppress(NefiaError):  # The change is made, and its answer must not be lost.
-                await self._hubs.record_files(tunnel, directory, peer.public_key)
+                is_new = was[0] is None
+                await self._hubs.record_files(tunnel, directory, peer.public_key, is_new=is_new)
         view = self._hubs.view(tunnel, known)
         rules = UNSET if peer.is_removed else after.may_reach(peer.service, view.group or "")
         return PeerResult(view, outcome.changed, in_effect, may_reach=rules)

@@ -77,7 +77,7 @@ class PeerImport:
                 await self._hubs.record(PeersImported(directory.service, len(names), listed(names)))
                 keys = [each.public_key for each in commands]
                 with suppress(NefiaError):  # The change is made, and its answer must not be lost.
-                    await self._hubs.record_files(tunnel, directory, *keys)
+                    await self._hubs.record_files(tunnel, directory, *keys, is_new=True)
             in_effect = await tunnel.sync_peers() if request.wait else False
         return Imported(len(names), refused, in_effect)
 

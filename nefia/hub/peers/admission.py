@@ -184,7 +184,7 @@ def _of_records(
             problems.append(
                 f"{record.name} is not admitted: its networks include the member {member}"
             )
-        elif opened := _unsealed_peer(record, hub.private_key):
+        elif opened := _unsealed_peer(record, hub.private_key, hub.former_keys):
             peers[record.public_key] = opened
         else:
             problems.append(
@@ -237,13 +237,17 @@ def _overlapped_member(allowed_ips: tuple[str, ...], members: tuple[tuple[str, s
 
 
 @lru_cache(maxsize=MAX_LIVE_NETWORKS)
-def _unsealed_peer(peer: TunnelPeer, hub_key: str) -> WireguardPeer | None:
+def _unsealed_peer(
+    peer: TunnelPeer, hub_key: str, former_keys: tuple[str, ...]
+) -> WireguardPeer | None:
     """Convert a record for wg. Return None if its preshared key was sealed with another key."""
     preshared_key: str | None = ""
     if peer.sealed_key:
         from nefia.tls.tunnel_keys import unseal  # The import is slow and needs memory.
 
-        preshared_key = unseal(peer.sealed_key, hub_key=hub_key, peer_key=peer.public_key)
+        preshared_key = unseal(
+            peer.sealed_key, hub_key=hub_key, peer_key=peer.public_key, former_keys=former_keys
+        )
     if preshared_key is None:
         return None
     return WireguardPeer(

@@ -35,16 +35,24 @@ class IssuedFiles:
         now, then = enumerate(self._checksums(peer).items()), issued.checksums
         return tuple([line for n, (line, it) in now if not then.startswith(it, n * CHECKSUM_BYTES)])
 
-    def unknown(self, keys: Iterable[str], *, again: bool = False) -> list[IssuedFile]:
+    def unknown(
+        self, keys: Iterable[str], origin: str = "", *, again: bool = False
+    ) -> list[IssuedFile]:
         """Return present records for those of the cluster's peers that have none, or `again`."""
         directory, service = self.directory, self.directory.service
         wanted = [(service, key) for key in keys if again or (service, key) not in self.records]
         peers = filter(None, map(directory.registry.peers.get, wanted))
         return [
-            IssuedFile(service, peer.public_key, b"".join(self._checksums(peer).values()))
+            self._record(peer, origin)
             for peer in map(directory.of_record, peers)
             if peer.state is not PeerState.REMOVED and directory.public_key
         ]
+
+    def _record(self, peer: KnownPeer, origin: str) -> IssuedFile:
+        place = self.directory.service, peer.public_key
+        if place in self.records:
+            origin = self.records[place].origin
+        return IssuedFile(*place, b"".join(self._checksums(peer).values()), origin)
 
     def _checksums(self, peer: KnownPeer) -> dict[str, bytes]:
         """The order and the values are stored, so they must not change."""

@@ -459,8 +459,13 @@ class PeerDirectory:
 
         if not peer.sealed_key:
             return ""
-        hub_key = self.hub.private_key
-        if hub_key and (key := unseal(peer.sealed_key, hub_key=hub_key, peer_key=peer.public_key)):
+        key = self.hub.private_key and unseal(
+            peer.sealed_key,
+            hub_key=self.hub.private_key,
+            peer_key=peer.public_key,
+            former_keys=self.hub.former_keys,
+        )
+        if key:
             return key
         raise Conflict(
             f"the preshared key of {peer.name} was encrypted with another PrivateKey of the tunnel",

@@ -66,8 +66,12 @@ class Grant(TunnelRecord, frozen=True):
     replaces: Annotated[str, Since(6)] = ""
     """The key of the peer to which this invitation gives a new key, instead of adding a peer.
     `invitee` is then that peer's person, if it has one."""
+    origin: Annotated[str, Since(6)] = ""
+    """The member on which it was made, or "" if that is unknown. What a link, a passkey or a
+    sign-in makes has the origin of that. All of it ends when the member is revoked."""
 
     def check(self) -> None:
+        validation.printable("origin", self.origin)
         validation.printable("passkey", self.passkey)
         validation.not_empty("service", self.service)
         tunnel_validation.check_grant(self.hash, self.name, self.claims)

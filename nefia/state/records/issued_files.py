@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
+from nefia.state.levels import Since
 from nefia.state.records.record import Restore, Stored, TunnelRecord
 from nefia.state.tunnels.validation import check_public_key
-from nefia.state.validation import between, not_empty
+from nefia.state.validation import between, not_empty, printable
 
 MAX_CHECKSUMS_BYTES = 64
 
@@ -20,8 +23,11 @@ class IssuedFile(TunnelRecord, frozen=True):
     public_key: str
     checksums: bytes
     """One for each setting (`hub.peers.issued_files`)."""
+    origin: Annotated[str, Since(6)] = ""
+    """The member on which the key was added, as in `Grant`."""
 
     def check(self) -> None:
+        printable("origin", self.origin)
         not_empty("service", self.service)
         check_public_key(self.public_key)
         between("checksums", len(self.checksums), 0, MAX_CHECKSUMS_BYTES)

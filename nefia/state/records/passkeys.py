@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from nefia.state import limits
+from nefia.state.levels import Since
 from nefia.state.records.record import Restore, Stored, TunnelRecord
 from nefia.state.records.tunnels import Identity
-from nefia.state.validation import at_most, between, not_empty
+from nefia.state.validation import at_most, between, not_empty, printable
 
 MAX_CREDENTIAL_BYTES = 4096
 MAX_SIGN_COUNT = 2**32 - 1
@@ -27,8 +30,11 @@ class Passkey(TunnelRecord, frozen=True):
     """The authenticator's signature counter. It stays 0 in a passkey that is synced."""
     created_ms: int = 0
     used_ms: int = 0
+    origin: Annotated[str, Since(6)] = ""
+    """That of the link which has enrolled it."""
 
     def check(self) -> None:
+        printable("origin", self.origin)
         not_empty("id", self.id)
         self.holder.check()
         not_empty("host", self.host, limits.MAX_HOST_BYTES)

@@ -38,6 +38,7 @@ from nefia.state.records import (
     IssuedFile,
     LoggedConnection,
     Outcome,
+    Passkey,
     PeerProfile,
     PeerSighting,
     PeerState,
@@ -176,6 +177,17 @@ class Tunnels:
         for record in self._under(*(rule for rule in Restore if not rule.outlives_cluster)):
             owner = self.grants if type(record) is Grant else self.of(type(record))
             owner.remove(record.stored.key_of(record))
+
+    def end_access_from(self, node_id: str) -> None:
+        """Delete the grants and passkeys whose origin is this member. Its peers stay."""
+        for grant in [it for it in self.grants.table.records.values() if it.origin == node_id]:
+            self.grants.remove(grant.hash)
+        passkeys = self.of(Passkey)
+        for passkey in [it for it in passkeys.records.values() if it.origin == node_id]:
+            passkeys.remove(passkey.id)
+
+    def set_sealed_key(self, peer: TunnelPeer, sealed_key: bytes) -> None:
+        self._put(replace(peer, sealed_key=sealed_key))
 
     def add(self, command: AddTunnelPeer, now: int) -> Outcome:
         try:

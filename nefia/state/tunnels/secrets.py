@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from nefia.base.errors import InvalidArgument, TooLarge
 from nefia.base.text import format_size
-from nefia.state.commands import StoreSecret
-from nefia.state.records import Outcome, Refusal, SealedSecret, TimeOutcome
+from nefia.state.commands import Reseal, StoreSecret
+from nefia.state.records import Outcome, Refusal, SealedSecret, SweepOutcome, TimeOutcome
 from nefia.state.tunnels.peers import Tunnels
 
 MAX_SECRETS = 20_000
@@ -29,3 +29,22 @@ def store_secret(tunnels: Tunnels, command: StoreSecret) -> Outcome:
     elif old:
         table.remove(command.name)
     return TimeOutcome()
+
+
+def reseal(tunnels: Tunnels, command: Reseal) -> Outcome:
+    try:
+        command.check()
+    except (InvalidArgument, TooLarge) as error:
+        return Refusal(error.code, error.message)
+    secrets = tunnels.of(SealedSecret)
+    count = 0
+    for seal in command.seals:
+        if command.service:
+            peer = tunnels.table.records.get((command.service, seal.name))
+            if peer is not None and peer.sealed_key == seal.old:
+                tunnels.set_sealed_key(peer, seal.new)
+                count += 1
+        elif secrets.records.get(seal.name) == SealedSecret(seal.name, seal.old):
+            secrets.store(SealedSecret(seal.name, seal.new))
+            count += 1
+    return SweepOutcome(count, len(command.seals), None)

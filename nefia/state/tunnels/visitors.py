@@ -120,6 +120,7 @@ class Visitors:
             invitee=invitation.invitee,
             sponsor=invitation.sponsor,
             replaces=invitation.replaces,
+            origin=invitation.origin,
         )
         self.tunnels.grants.replace(used)
 

@@ -16,6 +16,7 @@ from nefia.hub.commands.tunnel import (
     log,
     peers,
     reissue,
+    replace_key,
     settings,
 )
 
@@ -36,6 +37,7 @@ COMMANDS = (
     peers.remove,
     peers.rename,
     reissue.reissue,
+    replace_key.replace_key,
     settings.defaults,
     settings.set_peer,
     settings.show_peer,

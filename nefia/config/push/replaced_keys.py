@@ -1,0 +1,52 @@
+"""Keeps a hub's replaced key, which a thief may have, from coming back with older files."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from pathlib import Path
+
+from attrs import evolve
+from msgspec.structs import replace
+
+from nefia.base.errors import InvalidConfiguration
+from nefia.config.push.bundle import Bundle
+from nefia.config.schema.top_level import Config
+from nefia.config.service_files import File, directory_of, files_in_keys
+from nefia.config.tunnel.hub_key import HubKeys
+
+
+def with_present_keys(config: Config, kept: Bundle) -> Bundle:
+    """Return a kept version in which each replaced key is the one that this node has now."""
+    files = dict(kept.files)
+    for name, file in kept.files.items():
+        path = Path(name)
+        if path.is_relative_to(kept.directory):
+            path = directory_of(config) / path.relative_to(kept.directory)
+        here = _keys_at(path)
+        if here.present and HubKeys.of(file.content).present in here.former:
+            files[name] = evolve(file, content=here.written_into(file.content))
+    return replace(kept, files=files)
+
+
+def require_no_replaced_key(config: Config, arriving: Mapping[Path, File]) -> None:
+    """Raise InvalidConfiguration if a file brings a key that this node knows to be replaced."""
+    own = {*files_in_keys(config.services), *arriving}
+    replaced = {key for path in own for key in _keys_at(path).former}
+    if not replaced:
+        return
+    for path, file in arriving.items():
+        if HubKeys.of(file.content).present in replaced:
+            raise InvalidConfiguration(
+                f"{path} would get a PrivateKey that nefia tunnel replace-key has replaced; push "
+                "from a node that has the new key"
+            )
+
+
+def _keys_at(path: Path) -> HubKeys:
+    if path.suffix != ".conf" or not os.path.isfile(path):
+        return HubKeys("")
+    try:
+        return HubKeys.of(File.read(path, as_is=True).content)
+    except OSError:  # Whoever needs the file reports that.
+        return HubKeys("")

@@ -1,0 +1,40 @@
+"""Reads and replaces the private key in the bytes of a tunnel's file.
+
+A replaced key stays in the file as a comment, which wg-quick ignores. The hub uses it only to open
+what it has sealed. A node thus gets the new key and the means to read older secrets in one step,
+and no failover can come between the two. The comment also marks the key as one that must never be
+in force again.
+"""
+
+from __future__ import annotations
+
+import re
+
+from attrs import frozen
+
+_KEY = rb"([A-Za-z0-9+/]{43}=)"
+_PRESENT = re.compile(rb"(?im)^[ \t]*PrivateKey[ \t]*=[ \t]*" + _KEY)
+_FORMER = re.compile(rb"(?im)^#[ \t]*FormerPrivateKey[ \t]*=[ \t]*" + _KEY + rb"[ \t]*\r?$\n?")
+
+
+@frozen(repr=False)
+class HubKeys:
+    present: str
+    """The `PrivateKey`, or "" if the file has none."""
+    former: tuple[str, ...] = ()
+    """The keys that it has replaced, newest first."""
+
+    @classmethod
+    def of(cls, content: bytes) -> HubKeys:
+        present = [b"", *_PRESENT.findall(content)][-1]  # As in wg, the last one counts.
+        return cls(present.decode(), tuple([key.decode() for key in _FORMER.findall(content)]))
+
+    def replaced_by(self, key: str) -> HubKeys:
+        return HubKeys(key, (self.present, *self.former))
+
+    def written_into(self, content: bytes) -> bytes:
+        """Return a file that has a `PrivateKey` with these keys instead of its own."""
+        newline = "\r\n" if b"\r\n" in content else "\n"
+        lines = [f"# FormerPrivateKey = {key}" for key in self.former]
+        lines.append(f"PrivateKey = {self.present}")
+        return _PRESENT.sub(lambda _: newline.join(lines).encode(), _FORMER.sub(b"", content))
