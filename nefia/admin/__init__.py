@@ -5,6 +5,7 @@
 - `client`, `typed_client` and `worker` are the clients.
 - `protocol`, `parser` and `parameters` check requests against `nefia.api`, and `views` builds
   results.
+- `redaction` removes what programs have printed from a result.
 - `why` explains a status in plain words.
 
 The constants that both ends share are here, since the client must import nothing heavy.

@@ -11,6 +11,7 @@ from msgspec.structs import asdict
 
 from nefia.admin.parameters import json_bytes
 from nefia.admin.protocol import AnswerLine
+from nefia.admin.redaction import redacted
 from nefia.admin.why import Sentence, degradations, explanation, services_in
 from nefia.api.action import Read, Request
 from nefia.api.cluster import GetHistory, GetMembers, GetStatus
@@ -20,7 +21,6 @@ from nefia.api.queue import MAX_PAGE_QUEUES, QueueCounts, QueueStats
 from nefia.api.services import ServiceStatus
 from nefia.api.status import Status
 from nefia.base.errors import NefiaError, OutcomeUnknown
-from nefia.daemon.http.redaction import redacted
 
 R = TypeVar("R")
 

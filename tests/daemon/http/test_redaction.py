@@ -7,6 +7,7 @@ import json
 import pytest
 from msgspec.structs import replace
 
+from nefia.admin.redaction import HIDDEN, redacted
 from nefia.api import history
 from nefia.api.cluster import History
 from nefia.api.history import Happening, HistoryEvent, LastFailover
@@ -14,7 +15,6 @@ from nefia.api.legacy.history import released_detail
 from nefia.api.members import Members
 from nefia.api.remarks import Coded, causes, node
 from nefia.api.services import DemotionFailed, Flows, FlowsAtRisk, PeersNotSet, ServiceDetail
-from nefia.daemon.http.redaction import HIDDEN, redacted
 from tests.admin.statuses import (
     BOTH,
     LEADING,
