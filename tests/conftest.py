@@ -15,6 +15,7 @@ from hypothesis import HealthCheck, settings
 from nefia.guard.ipc import LOCK_NAME
 from nefia.guard.linux import cgroups
 from nefia.guard.linux.processes import recorded_cgroup
+from nefia.hub.commands.probe import client
 from tests import fork_server, tiers
 from tests.node.simulated import run_simulated
 
@@ -64,6 +65,18 @@ def _remove_cgroups_of_killed_guards(tmp_path_factory: pytest.TempPathFactory) -
 @pytest.fixture(scope="session", autouse=True)
 def _fork_server() -> Iterator[None]:
     with fork_server.serving():
+        yield
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _no_client_in_this_process() -> Iterator[None]:
+    """Commands that end with `nefia tunnel test` would dial a made-up hub on the real network."""
+
+    def refuse(_: object) -> None:
+        raise client.CannotTest("The tests make no client in their own process.")
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(client, "require_namespaces", refuse)
         yield
 
 

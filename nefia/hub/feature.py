@@ -31,6 +31,7 @@ from nefia.hub.actions.peer_import import PeerImport
 from nefia.hub.actions.peer_lookup import PeerLookup
 from nefia.hub.actions.person_admin import PersonAdmin
 from nefia.hub.actions.portal import PortalActions
+from nefia.hub.actions.probing import Probing
 from nefia.hub.actions.provider_change import ProviderChange
 from nefia.hub.actions.recheck_admin import RecheckAdmin
 from nefia.hub.actions.rechecks import Rechecks
@@ -63,6 +64,7 @@ def owners(context: Context) -> list[object]:
     return [
         PeerAdmin(hubs, context.commit),
         PeerImport(hubs),
+        Probing(hubs),
         lookup,
         rules := RuleAdmin(hubs),
         Audit(gate, rules),

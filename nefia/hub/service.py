@@ -48,6 +48,7 @@ from nefia.hub.link.route_watch import RouteWatch
 from nefia.hub.link.routes import Routes, routed_networks
 from nefia.hub.peers import claims
 from nefia.hub.peers.admission import Admission, PeerRegistry, admit, named_endpoints
+from nefia.hub.peers.probes import Probes
 from nefia.hub.peers.replicated_state import TunnelStore
 from nefia.services.interface import GuardedService, Service, Tenure
 
@@ -129,7 +130,8 @@ class Tunnel:
         self._reads = trio.CapacityLimiter(MAX_READS)
         self._device_lock, self._sync_lock = trio.Lock(), trio.Lock()
         self.peer_status: Mapping[str, PeerStatus] = {}
-        """The link's peers by public key, as last read."""
+        """The link's peers by public key, as last read. The probes are not among them."""
+        self.probes = Probes(clock)
         self._term = 0
         """The term in which the tunnel was started, or 0 if it is stopped."""
         self._admission = Admission()
@@ -178,6 +180,7 @@ class Tunnel:
         self._needs_restart = self._has_routes_for_post_up = False
         self._unanswered_since = math.inf
         self._resolver.keep(())
+        self.probes.clear()
         self.overrides = HookOverrides()
         self._corrections = Corrections(config.name, self._clock)
         try:
@@ -453,7 +456,8 @@ class Tunnel:
 
     async def _sync_peers(self) -> None:
         async with self._device_lock:
-            self.peer_status = found = await self._read_peers()
+            found = await self._read_peers()
+            self.peer_status = self.probes.hidden_in(found)
             changed = await self._device.changed_by_others(found)
             if self._corrections.expects_edit(changed):
                 await self._follow_file(found)
@@ -591,9 +595,11 @@ class Tunnel:
         peers are contacted at their last endpoint.
         """
         await self._admit(hub)
-        wanted, restriction = self._admission.peers, self._admission.restriction
+        admission = await self.probes.beside(self._admission, hub)
+        wanted = admission.peers
+        restriction = admission.restriction
         await self._device.remove(present.keys() - wanted.keys())
-        await self._routes.route(self._admission.routes)
+        await self._routes.route(admission.routes)
         await self._connections.admit(wanted)
         async with self._enforcer.changing_peers(restriction, wanted, present):
             await self._device.set_peers(wanted, present, last_endpoints(self.store))

@@ -26,6 +26,7 @@ REFUSED_MODULES = {
     "passkeys",
     "people",
     "portal",
+    "probes",
     "provider_change",
     "pushes",
     "rechecks",

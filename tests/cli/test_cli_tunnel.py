@@ -156,10 +156,11 @@ def test_an_import_takes_a_request_for_each_thousand(tmp_path: Path) -> None:
     imported = {"refused": {key("5"): "It is in the way."}, "in_effect": True}
     with FakeDaemon(tmp_path, tunnel_list=NO_PEERS, tunnel_import=imported) as fake:
         result = run("tunnel", "import", file)
-    first, second = (each.params for each in fake.requests[1:])
+    first, second = (each.params for each in fake.requests if each.action == "tunnel_import")
     assert [(len(each.peers), each.wait) for each in (first, second)] == [(1000, False), (3, True)]
     assert [each.name for each in first.peers[:3]] == ["twin", "twin-2", "twin-3"]
     assert "p2 is not imported: It is in the way." in result.stderr
+    assert "A client's path through wg0 was not tested." in result.stderr
     assert result.stdout.endswith("1002 imported, 0 known already, 1 refused.\n")
     assert result.exit_code == EXIT_FAILED
 
@@ -183,7 +184,8 @@ def test_a_daemon_of_the_last_release_gets_the_peers_one_by_one(tmp_path: Path) 
         tmp_path, tunnel_list=NO_PEERS, tunnel_import=unknown, tunnel_add=ADDED
     ) as fake:
         assert run("tunnel", "import", peers_file(tmp_path, "ab")).exit_code == 0
-    assert [each.params.name for each in fake.requests[2:]] == ["a", "b"]
+    added = [each.params.name for each in fake.requests if each.action == "tunnel_add"]
+    assert added == ["a", "b"]
 
 
 @pytest.fixture

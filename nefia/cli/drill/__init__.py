@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING
 import click
 
 from nefia.admin.client import connect
-from nefia.base.errors import EXIT_FAILED, DrillRefused, InvalidArgument
+from nefia.api.cluster import GetMembers
+from nefia.base.errors import EXIT_FAILED, DrillRefused, InvalidArgument, NefiaError
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import duration, yes_option
 from nefia.cli.output import cell, line, note, show_data, show_fields
@@ -22,6 +23,7 @@ from nefia.cli.trial_tasks import note_leftovers
 if TYPE_CHECKING:
     from nefia.cli.drill.runner import Drill
     from nefia.cli.drill.verdict import DrillReport
+    from nefia.hub.commands.probe.report import Report
 
 KINDS = ("transfer", "kill", "freeze")
 MAX_PATIENCE_SECONDS = 600.0
@@ -62,6 +64,8 @@ def drill(setup: Setup, /, kind: str, yes: bool, patience: float) -> int:
 
     Meanwhile the drill pushes tasks that no worker can claim, and removes them afterwards. It exits
     with 1 if a guarantee was broken, and with 5 if it was refused and did nothing.
+
+    After the move it runs nefia tunnel test for each tunnel, which does not change the exit code.
     """
     if not 0 < patience <= MAX_PATIENCE_SECONDS:
         raise InvalidArgument("--patience must be greater than zero and at most 10m")
@@ -77,9 +81,33 @@ def drill(setup: Setup, /, kind: str, yes: bool, patience: float) -> int:
     evidence, left = runner.run()
     report = judge(evidence)
     note_leftovers(left, runner.queue)
-    if not show_data(report.to_json()):
+    tests = _test_tunnels(setup) if plan.services and report.after else []
+    if not show_data(report.to_json() | {"tunnel_tests": tests}):
         _show(report)
+        for test in tests:
+            _show_test(test)
     return 0 if report.passed else EXIT_FAILED
+
+
+def _test_tunnels(setup: Setup) -> list[Report]:
+    """Be a client of each tunnel on the new leader."""
+    from nefia.hub.commands.probe import try_test
+
+    try:
+        services = setup.call(GetMembers()).services
+    except NefiaError as error:
+        note(f"A client's path was not tested: {error.message}")
+        return []
+    tunnels = (
+        it for it in services if it.wanted and it.detail and it.detail.peer_count is not None
+    )
+    return [try_test(setup, each.name) for each in tunnels]
+
+
+def _show_test(test: Report) -> None:
+    line("")
+    for text in test.summary():
+        line(text)
 
 
 def _confirm(plan: Drill, yes: bool) -> None:

@@ -66,6 +66,10 @@ class ClientFile:
     def is_full_tunnel(self) -> bool:
         return self.routes == EVERYTHING
 
+    def tunnelled_name_servers(self) -> list[str]:
+        """Return the name servers that the client asks through the hub."""
+        return [each for each in self.dns if is_within(each, self.routes)]
+
     def check(self) -> None:
         """Raise InvalidArgument if a client could not start with these settings."""
         ipv6 = next((network for network in self.routes if ":" in network), None)

@@ -22,6 +22,7 @@ from nefia.base.text import format_instant, ip_of
 from nefia.config.schema.portal import OpenIdConfig, PortalConfig
 from nefia.config.tunnel.client_file import ClientFile, require_reachable
 from nefia.config.tunnel.peer_names import as_stored, composed
+from nefia.hub.actions import name_servers
 from nefia.hub.hubs import Hubs, hub_of
 from nefia.hub.peers import claims, peer_settings
 from nefia.hub.people import comparison
@@ -194,6 +195,7 @@ class GrantActions:
         if grant.hash not in before:  # A retry adds no event.
             await self._hubs.record(InvitationChanged(service, grant.name, "made"))
         shown = self._invitation(grant)
+        dropped = await name_servers.of_invitation(self._hubs, grant, shown.group_in_force or "")
         access = tunnels.access.table.records.get(service)
         excesses = () if grant.replaces else comparison.excesses(grant, tunnels, self._hubs.now())
         return api.Invited(
@@ -201,7 +203,7 @@ class GrantActions:
             invitation=shown,
             replaced=before not in ([], [grant.hash]),
             portal_runs=self._runs(portal),
-            warnings=warnings,
+            warnings=warnings + dropped,
             excesses=tuple(excesses),
             may_reach=access.shown_for(shown.group_in_force or "") if access else None,
         )

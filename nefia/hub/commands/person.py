@@ -17,6 +17,7 @@ from nefia.cli.options import changing, reading_state, timeout_option
 from nefia.cli.output import line, note, show, show_data, show_records, write_data
 from nefia.cli.paging import all_pages
 from nefia.hub.commands.person_move import move
+from nefia.hub.commands.tunnel.checks import check_name_servers
 from nefia.hub.commands.tunnel.options import NEVER, period_option, service_option
 from nefia.hub.commands.tunnel.requests import NOT_IN_EFFECT, note_obstacles, send
 
@@ -90,6 +91,8 @@ def set_person(setup: Setup, /, who: str, unset: tuple[str, ...], **given: Any) 
     if not asked:
         raise click.UsageError("Give a setting to change, such as --expires 30d.")
     _report(setup.answer(api.PersonSet(who, **asked)))
+    if given["group"] is not None or "group" in unset:
+        check_name_servers(setup, service="")
 
 
 @person.command(cls=NefiaCommand)
@@ -135,6 +138,7 @@ def assign(setup: Setup, who: str, device: str, service: str) -> None:
         raise click.UsageError("WHO is empty. To free a peer, use nefia person unassign.")
     answer = setup.answer(api.PersonAssign(device, service, who=who))
     show(answer, f"{answer.result.peer.name} belongs to {who}.")
+    check_name_servers(setup, service, answer.result.peer.public_key)
     note_obstacles(answer.result)
 
 

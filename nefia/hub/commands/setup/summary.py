@@ -17,10 +17,16 @@ from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.client_file import ClientFile
 from nefia.config.tunnel.wg_quick import read_tunnel_file
 from nefia.hub.commands.gateway_settings import route_lines
+from nefia.hub.commands.probe import note_test
 from nefia.hub.commands.tunnel.requests import describe_hub
 
 CERTIFICATE_SECONDS, POLL_SECONDS = 45.0, 0.3
 CHALLENGE_PORT = 80
+HOW_TO_GET_ALERTS = (
+    "Nobody is told yet when a machine fails. Have your monitoring run nefia cluster status "
+    "--check on every machine, and alert you unless it exits with 0. The manual's page "
+    "Monitoring also has a webhook and rules for Prometheus."
+)
 
 
 def show_summary(
@@ -62,6 +68,9 @@ def show_summary(
     show({"forward": forward, "join": commands, "sign_in_url": link, "warnings": warnings}, *lines)
     for warning in warnings:
         note(f"warning: {warning}")
+    note("")
+    note_test(setup, tunnel.name)
+    note(f"\n{HOW_TO_GET_ALERTS}")
 
 
 def _join_command(invitation: dict[str, str]) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from nefia.cli.framework import Group
-from nefia.hub.commands import tunnel_init
+from nefia.hub.commands import probe, tunnel_init
 from nefia.hub.commands.tunnel import (
     access,
     add,
@@ -36,6 +36,7 @@ COMMANDS = (
     peers.list_peers,
     peers.remove,
     peers.rename,
+    probe.test_path,
     reissue.reissue,
     replace_key.replace_key,
     settings.defaults,

@@ -14,6 +14,7 @@ from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.options import changing, reading_state, yes_option
 from nefia.cli.output import line, note, show_data, show_table
 from nefia.config.tunnel.peer_names import as_stored
+from nefia.hub.commands.tunnel.checks import check_name_servers
 from nefia.hub.commands.tunnel.options import list_option, service_option
 from nefia.hub.commands.tunnel.requests import NOT_IN_EFFECT
 
@@ -42,6 +43,7 @@ def show(setup: Setup, service: str) -> None:
     answer = setup.answer(api.AccessShow(service=service))
     if not show_data(answer):
         _show_rules(answer.result)
+    check_name_servers(setup, service)
 
 
 @access.command()
@@ -143,6 +145,7 @@ def _change(setup: Setup, request: Change[api.AccessResult]) -> None:
             note("Nothing was changed.")
     if not answer.result.in_effect:
         note(NOT_IN_EFFECT)
+    check_name_servers(setup, answer.result.access.service)
 
 
 def _show_rules(rules: api.AccessRules) -> None:

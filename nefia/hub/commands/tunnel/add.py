@@ -23,6 +23,7 @@ from nefia.cli.paging import all_peers
 from nefia.cli.turns import turn_in
 from nefia.config.tunnel.client_file import ClientFile, require_reachable
 from nefia.config.tunnel.client_routes import simplified
+from nefia.hub.commands.tunnel.checks import check_name_servers
 from nefia.hub.commands.tunnel.handout import Handout
 from nefia.hub.commands.tunnel.options import (
     key_options,
@@ -90,6 +91,7 @@ def add(
         if client and not request.client:
             note("Its settings are only in this configuration, since a member runs an old version.")
     note_obstacles(answer.result)
+    check_name_servers(setup, hub.service, answer.result.peer.public_key)
 
 
 def _add(
@@ -218,3 +220,4 @@ def rotate(
         note("It is now a peer of the cluster, so its entry in the tunnel's file is ignored.")
     handout.explain(peer)
     note_obstacles(answer.result)
+    check_name_servers(setup, service, answer.result.peer.public_key)

@@ -34,6 +34,7 @@ from nefia.cli.output import (
     show,
 )
 from nefia.cli.paging import all_peers
+from nefia.hub.commands.tunnel.checks import check_imported
 from nefia.hub.commands.tunnel.options import service_option
 from nefia.hub.commands.tunnel.requests import NOT_IN_EFFECT, send
 from nefia.hub.commands.wg_easy_options import env_option, variables_option
@@ -66,14 +67,17 @@ def import_peers(
 
     if wg_easy.is_data(file) or any(environment.values()):
         server = wg_easy.read(file, **environment)
-        return _from_wg_easy(setup, server, service, dry_run=dry_run, yes=yes)
-    status = _from_wg_quick(setup, file, service, dry_run=dry_run)
-    if wg_easy.is_conf(file):
-        note(
-            "Warning: wg-easy has written this file. It lacks the expiries, the firewall's limits "
-            "and the disabled clients, whose addresses count as free. Import wg0.json or "
-            "wg-easy.db from the same directory."
-        )
+        status = _from_wg_easy(setup, server, service, dry_run=dry_run, yes=yes)
+    else:
+        status = _from_wg_quick(setup, file, service, dry_run=dry_run)
+        if wg_easy.is_conf(file):
+            note(
+                "Warning: wg-easy has written this file. It lacks the expiries, the firewall's "
+                "limits and the disabled clients, whose addresses count as free. Import wg0.json "
+                "or wg-easy.db from the same directory."
+            )
+    if not dry_run:
+        check_imported(setup, service)
     return status
 
 

@@ -14,6 +14,7 @@ from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import changing, reading_state
 from nefia.cli.output import line, note, show, show_data, write_data
 from nefia.config.tunnel.client_file import KEEPALIVE_SECONDS, ClientFile
+from nefia.hub.commands.tunnel.checks import check_name_servers
 from nefia.hub.commands.tunnel.handout import note_pitfalls
 from nefia.hub.commands.tunnel.options import (
     NEVER,
@@ -41,6 +42,7 @@ def show_peer(setup: Setup, name: str, service: str) -> None:
         write_data(answer.result.config, end="")
         note(_described(answer.result.peer))
         note_access(answer.result)
+        check_name_servers(setup, service, answer.result.peer.public_key)
 
 
 def _described(peer: api.Peer) -> str:
@@ -88,6 +90,7 @@ def set_peer(setup: Setup, /, allowed_ips: tuple[str, ...] | None, **asked: Any)
             f"To bind all devices of its owner, later ones too, use nefia person set {peer.person}."
         )
     note_obstacles(answer.result)
+    check_name_servers(setup, request.service, peer.public_key)
 
 
 @click.command(cls=NefiaCommand)
@@ -123,6 +126,7 @@ def defaults(setup: Setup, /, **asked: Any) -> None:
             line(f"{name + ':':<23}{value}")
     if request.client:
         note_pitfalls(ClientFile.of(hub))
+        check_name_servers(setup, hub.service)
         note("Devices keep their files. nefia tunnel list --outdated shows which need a new one.")
 
 

@@ -1,0 +1,45 @@
+"""Warns of a file whose name server the access rules drop, as that file is handed out.
+
+The change has been made by then, so a failure to check it is not an error.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from nefia.base.errors import NefiaError
+from nefia.config.tunnel.client_file import ClientFile
+from nefia.hub.hubs import Hubs, hub_of
+from nefia.hub.peers.reach import Reach
+from nefia.state.records import Grant
+
+
+async def reach_of(hubs: Hubs, service: str) -> Reach:
+    tunnel, directory = await hubs.find(service)
+    level = hubs.node.replica.feature_level
+    return Reach(directory, await hubs.in_thread(lambda: hub_of(tunnel, directory, level)))
+
+
+async def of_device(hubs: Hubs, service: str, device: str) -> tuple[str, ...]:
+    if service in hubs.node.machine.tunnels.access.table.records:
+        with suppress(NefiaError):
+            reach = await reach_of(hubs, service)
+            return await hubs.in_thread(
+                lambda: tuple(reach.dropped_name_servers([reach.directory.require(device)]))
+            )
+    return ()
+
+
+async def of_invitation(hubs: Hubs, invitation: Grant, group: str) -> tuple[str, ...]:
+    """`group` is the one that the invited device will have."""
+    if invitation.replaces:
+        return await of_device(hubs, invitation.service, invitation.replaces)
+    if invitation.service in hubs.node.machine.tunnels.access.table.records:
+        with suppress(NefiaError):
+            reach = await reach_of(hubs, invitation.service)
+            return await hubs.in_thread(
+                lambda: tuple(
+                    reach.dropped_for_new_device(group, ClientFile.of(reach.hub, invitation.client))
+                )
+            )
+    return ()

@@ -1,0 +1,360 @@
+"""The steps of `nefia tunnel test`. Each measures first, and asks the rules only to explain."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from contextlib import suppress
+
+from nefia.admin.client import connect
+from nefia.api import probes as api
+from nefia.api.cluster import GetMembers, GetStatus
+from nefia.api.tunnels import Peer
+from nefia.base.errors import NefiaError, NotFound, ServiceFailed, UnknownAction
+from nefia.base.text import format_address, ip_of
+from nefia.cli.framework import Setup, with_retries
+from nefia.cli.processes import server_of
+from nefia.config.tunnel.client_file import MIN_IPV6_MTU, ClientFile
+from nefia.config.tunnel.client_routes import endpoint_host, is_private, is_within
+from nefia.hub.commands.probe import client, packets
+from nefia.hub.commands.probe.report import (
+    FAILED,
+    NOT_TESTED,
+    OK,
+    Report,
+    Step,
+    Target,
+    sentence,
+)
+
+USUAL_MTU = 1420
+SMALLER_MTUS = (1380, 1340, 1280, 1200, 1000, 576)
+"""The sizes that are tried after a full-sized packet was lost."""
+USUAL_PORT = 443
+MAX_NAME_SERVERS = 3
+"""A resolver asks no more (resolv.conf(5))."""
+EXAMPLE_NAME = "example.com"
+AFTER_FAILURE = "An earlier step has failed."
+SEE_WAY_BACK = (
+    "Check that the leader reaches it, that the leader's firewall lets the tunnel through, and "
+    "that the answer finds its way back, by NAT or by a route."
+)
+
+
+def run_test(setup: Setup, service: str, device: str, target: Target | None) -> Report:
+    """Raises NefiaError if the daemon cannot be asked, or does not know the tunnel or device."""
+    from nefia.tls import tunnel_keys  # The import is slow.
+
+    with connect(str(setup.socket_path())) as connection:
+        daemon_pid = server_of(connection)
+    try:
+        client.require_namespaces(daemon_pid)
+    except client.CannotTest as error:
+        return Report.not_tested(service, device, str(error))
+    private_key = tunnel_keys.new_private_key()
+    request = api.ProbeAdmit(tunnel_keys.public_key_of(private_key), device, service)
+    try:
+        probe = with_retries(lambda: setup.call(request), setup.timeout)
+    except UnknownAction:
+        return Report.not_tested(service, device, "This node and the leader need nefia 0.5.0.")
+    except ServiceFailed as error:
+        down = Step("hub", FAILED, sentence(error.message), "Run nefia cluster why.")
+        return Report.of(service, device, [down], AFTER_FAILURE, _leader_warnings(setup))
+    except NotFound as error:
+        if device and target is None:
+            error.hint = f"{error.hint}; to test a host by its name, give it as HOST:PORT"
+        raise
+    service = probe.hub.service
+    steps: list[Step] = []
+    why_no_more = AFTER_FAILURE
+    try:
+        for step in _Path(setup, probe, private_key, target).steps():
+            steps.append(step)  # noqa: PERF402  The steps before an error count.
+    except client.CannotTest as error:
+        why_no_more = str(error)
+    finally:
+        has_lasted = _end(setup, api.ProbeEnd(request.public_key, service))
+    if all(each.result != FAILED for each in steps):
+        return Report.of(service, device, steps, why_no_more)
+    if probe.addresses and not has_lasted:
+        why = "The hub has moved or restarted during the test, or the device was shut out."
+        return Report.not_tested(service, device, f"{why} Run the test again.")
+    return Report.of(service, device, steps, why_no_more, _leader_warnings(setup))
+
+
+def _end(setup: Setup, request: api.ProbeEnd) -> bool:
+    """Return whether the probe was admitted until now. Without an answer, it expires by itself."""
+    try:
+        return setup.call(request).was_admitted
+    except NefiaError:
+        return False
+
+
+def _leader_warnings(setup: Setup) -> list[str]:
+    with suppress(NefiaError):
+        details = [each.detail for each in setup.call(GetMembers()).services if each.detail]
+        return [it.message for each in details for it in each.remarks if it.level == "warning"]
+    return []
+
+
+class _Path:
+    """One client's way through the hub."""
+
+    def __init__(
+        self, setup: Setup, probe: api.Probe, private_key: str, target: Target | None
+    ) -> None:
+        self._setup = setup
+        self._probe = probe
+        self._private_key = private_key
+        self._target = target
+        self._file = ClientFile.of(probe.hub, probe.device.client if probe.device else None)
+        self._versions = sorted({_version(each) for each in probe.addresses})
+        self._routes = [each for each in self._file.routes if _version(each) in self._versions]
+        self._mtu = self._file.mtu or probe.hub.mtu or USUAL_MTU
+        if 6 in self._versions:
+            self._mtu = max(self._mtu, MIN_IPV6_MTU)
+        literal = target and ip_of(target.host)
+        self._address = str(literal) if literal else ""
+        """The address of the target, once it is known."""
+        self._reached: list[str] = []
+        """The addresses that have answered."""
+
+    def steps(self) -> Iterator[Step]:
+        """Raises CannotTest."""
+        probe = self._probe
+        yield Step("hub", OK, f"{probe.hub.service} runs on {probe.node_id}.")
+        yield (device := self._device())
+        yield self._router()
+        if device.result == FAILED:
+            return
+        if not probe.addresses:
+            raise client.CannotTest("The tunnel's network has no free address for the test.")
+        if not probe.hub.public_key:
+            raise client.CannotTest("The hub has no private key.")
+        settings = client.Settings(
+            private_key=self._private_key,
+            hub_key=probe.hub.public_key,
+            endpoint=probe.endpoint,
+            addresses=probe.addresses,
+            routes=self._routes,
+            mtu=self._mtu,
+        )
+        with client.running_client(settings) as link:
+            yield (handshake := self._handshake(link))
+            if handshake.result == FAILED:
+                return
+            if probe.reaches_nothing and probe.device is None and self._target is None:
+                raise client.CannotTest("Without a group it reaches nothing, so name a DEVICE.")
+            yield self._dns()
+            yield self._connect()
+            yield self._full_size()
+
+    def _device(self) -> Step:
+        device = self._probe.device
+        if device is None:
+            return Step("device", NOT_TESTED, "Without a DEVICE, the tunnel's defaults apply.")
+        if device.state != "active":
+            state = device.state.replace("_", " ")
+            return Step("device", FAILED, f"{device.name} is {state}.", _how_to_admit(device))
+        group = f"in the group {device.group}" if device.group else "without a group"
+        detail = f"{device.name} is admitted, {group}."
+        if not device.outdated:
+            return Step("device", OK, detail)
+        return Step(
+            "device",
+            OK,
+            f"{detail} Its file has an outdated {' and '.join(device.outdated)}.",
+            f"The test has today's settings. Compare with: {self._command('show', device.name)}",
+        )
+
+    def _router(self) -> Step:
+        outer = self._probe.hub.endpoint or self._probe.endpoint
+        return Step(
+            "router", NOT_TESTED, f"Only a device outside can show that {outer} leads here."
+        )
+
+    def _handshake(self, link: client.Client) -> Step:
+        probe = self._probe
+        if link.await_handshake():
+            detail = f"The hub answers at {probe.endpoint}."
+            with suppress(NefiaError):
+                if self._setup.call(GetStatus()).node_id == probe.node_id:
+                    detail += " To pass its firewall for the network too, test on a standby."
+            return Step("handshake", OK, detail)
+        why = f": {link.relay.error.strerror}" if link.relay.error else ""
+        return Step(
+            "handshake",
+            FAILED,
+            f"The hub does not answer at {probe.endpoint}{why}.",
+            f"On {probe.node_id}, check that the firewall admits this UDP port, and that ip "
+            "address and wg show list the address and the port.",
+        )
+
+    def _dns(self) -> Step:
+        servers = self._file.tunnelled_name_servers()[:MAX_NAME_SERVERS]
+        if not servers:
+            has_others = any(map(ip_of, self._file.dns))
+            why = "are outside the file's routes" if has_others else "are not set in the file"
+            return Step("dns", NOT_TESTED, f"The name servers {why}.")
+        results = [self._ask(each) for each in servers]
+        failures = [each for each in results if each.result == FAILED]
+        return Step(
+            "dns",
+            FAILED if len(failures) == len(results) else OK,
+            " ".join(each.detail for each in results),
+            failures[0].remedy if failures else "",
+        )
+
+    def _ask(self, server: str) -> Step:
+        needs_address = self._target is not None and not ip_of(self._target.host)
+        name = self._target.host if self._target and needs_address else self._any_name()
+        subject = f"The name server {server}"
+        try:
+            found = self._resolve(server, name)
+        except OSError as error:
+            remedy = (
+                f"{SEE_WAY_BACK} If the address is wrong, run nefia tunnel defaults --dns SERVER."
+            )
+            if isinstance(error, ConnectionRefusedError):
+                remedy = f"Check that a name server listens there. {remedy}"
+            return self._unanswered("dns", subject, server, "53/udp", error, remedy)
+        self._reached.append(server)
+        if found.code not in (packets.NO_ERROR, packets.NO_SUCH_NAME):
+            code = packets.RESPONSE_CODES.get(found.code, found.code)
+            remedy = "Let it serve the hub and the tunnel's network, and check its own upstream."
+            return Step("dns", FAILED, f"{subject} answers {code} for {name}.", remedy)
+        if not found.addresses:
+            detail = f"{subject} answers that {name} has no address."
+            if needs_address:
+                return Step("dns", FAILED, detail, "Check the name, or give the IP address.")
+            return Step("dns", OK, detail)
+        if needs_address and not self._address:
+            routed = (each for each in found.addresses if is_within(each, self._routes))
+            self._address = next(routed, found.addresses[0])
+        return Step("dns", OK, f"{subject} resolves {name} to {found.addresses[0]}.")
+
+    def _resolve(self, server: str, name: str) -> packets.Resolved:
+        """As a resolver does, try a name without a dot in the search domains first."""
+        domains = [each for each in self._file.dns if not ip_of(each) and each[0] != "~"]
+        searched = [] if "." in name else [f"{name}.{each}" for each in domains]
+        found = packets.Resolved(packets.NO_SUCH_NAME, ())
+        for candidate in (*searched, name):
+            for version in self._versions:
+                found = packets.resolve(server, candidate, version)
+                if found.addresses:
+                    return found
+        return found
+
+    def _any_name(self) -> str:
+        """Prefer a name of the hub's own, which devices ask for anyway."""
+        hub = self._probe.hub
+        names = (each for each in (hub.portal_host, endpoint_host(hub)) if each)
+        usable = (it for it in names if it.isascii() and not ip_of(it) and not is_private(it))
+        return next(usable, EXAMPLE_NAME)
+
+    def _connect(self) -> Step:
+        if self._target is None:
+            return Step("connect", NOT_TESTED, "Give a HOST:PORT that devices use.")
+        address = self._address
+        if not address:
+            return Step("connect", NOT_TESTED, f"{self._target.host} has no known IP address.")
+        if not is_within(address, self._routes):
+            detail = f"The file has no route to {address}."
+            remedy = "Add its network with --route of nefia tunnel defaults, and renew the files."
+            return Step("connect", FAILED, detail, remedy)
+        port = self._target.port or USUAL_PORT
+        subject = format_address(address, port)
+        try:
+            packets.connect(address, port)
+        except OSError as error:
+            return self._not_connected(subject, port, error)
+        self._reached.insert(0, address)
+        return Step("connect", OK, f"{subject} accepts a connection.")
+
+    def _not_connected(self, subject: str, port: int, error: OSError) -> Step:
+        assert self._target is not None
+        ping_error = _ping_error(self._address)
+        if ping_error is None:
+            self._reached.insert(0, self._address)
+        if isinstance(error, ConnectionRefusedError):
+            # A firewall that rejects the connection mostly rejects the ping too.
+            is_by_host = ping_error is None or isinstance(ping_error, TimeoutError)
+            if is_by_host and self._target.port is None:
+                return Step(
+                    "connect", OK, f"{self._address} answers, though port {port} is closed."
+                )
+            remedy = "Check that a server listens there, and that no firewall rejects the tunnel."
+        elif ping_error is None:
+            remedy = "It answers ping, so check the port, and the firewalls of the leader and host."
+        else:
+            remedy = SEE_WAY_BACK
+        return self._unanswered("connect", subject, self._address, f"{port}/tcp", error, remedy)
+
+    def _unanswered(
+        self, step: str, subject: str, address: str, ports: str, error: OSError, remedy: str
+    ) -> Step:
+        verdict = self._verdict(address, ports)
+        if not verdict.allowed:
+            return Step(step, FAILED, f"{subject} is closed by the access rules.", verdict.remedy)
+        if isinstance(error, TimeoutError):
+            return Step(step, FAILED, f"{subject} does not answer.", remedy)
+        return Step(step, FAILED, f"{subject} cannot be reached: {error.strerror}.", remedy)
+
+    def _verdict(self, address: str, ports: str) -> api.RuleVerdict:
+        device = self._probe.device
+        group = (device and device.group) or ""
+        try:
+            return self._setup.call(api.AccessCheck(address, ports, group, self._probe.hub.service))
+        except NefiaError:
+            return api.RuleVerdict(allowed=True, remedy="")
+
+    def _full_size(self) -> Step:
+        """The farthest host that answers ping shows the most of the path."""
+        of_hub = [each for each in self._probe.hub_addresses if _version(each) in self._versions]
+        for address in dict.fromkeys((*self._reached, *of_hub[:1])):
+            if not self._verdict(address, "icmp").allowed or _ping_error(address):
+                continue
+            if _ping_error(address, self._mtu) is None:
+                return Step("mtu", OK, f"Packets of {self._mtu} bytes go to {address} and back.")
+            detail = f"Small packets go to {address} and back, but not those of {self._mtu} bytes."
+            return Step("mtu", FAILED, detail, self._mtu_remedy(address))
+        return Step("mtu", NOT_TESTED, "It needs ping, which the rules or the hosts do not allow.")
+
+    def _mtu_remedy(self, address: str) -> str:
+        remedy = "Correct the MTU on the way, and let ICMP and fragments through."
+        for size in (each for each in SMALLER_MTUS if each < self._mtu):
+            if _ping_error(address, size, attempts=1) is None:
+                command = self._command("defaults", "--mtu", str(size))
+                return f"{remedy} Or renew the files after: {command}"
+        return remedy
+
+    def _command(self, *words: str) -> str:
+        return shlex.join(("nefia", "tunnel", *words, "--service", self._probe.hub.service))
+
+
+def _ping_error(
+    address: str, size: int = packets.SMALL_PACKET_BYTES, attempts: int = packets.PING_ATTEMPTS
+) -> OSError | None:
+    try:
+        packets.ping(address, size, attempts)
+    except OSError as error:
+        return error
+    return None
+
+
+def _how_to_admit(device: Peer) -> str:
+    if device.state == "left_out":
+        return "Run nefia cluster status on the leader for the cause."
+    if device.state == "expired":
+        remedy = f"To renew it, run nefia tunnel set {device.name} --expires DURATION."
+    else:
+        remedy = f"To admit it, run nefia tunnel enable {device.name}."
+    if device.person:
+        return (
+            f"First see whether its owner has access: nefia person show {device.person}. {remedy}"
+        )
+    return remedy
+
+
+def _version(address: str) -> int:
+    return 6 if ":" in address else 4

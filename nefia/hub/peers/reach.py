@@ -1,0 +1,154 @@
+"""Says what the access rules do to a connection, and which rule would let it through.
+
+This only explains. The kernel decides by `hub.access.layout`, which also closes the members' ports.
+Call it in a thread, since it may go through all peers.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from functools import cached_property
+from ipaddress import ip_network
+
+from attrs import frozen
+
+from nefia.api import access as api
+from nefia.api.people import LOST
+from nefia.api.probes import MAX_NAMED_DEVICES
+from nefia.api.tunnels import Hub
+from nefia.base.text import ip_of
+from nefia.config.tunnel.client_file import ClientFile
+from nefia.config.tunnel.client_routes import is_within
+from nefia.guard.linux.netlink import named_addresses
+from nefia.hub.access.layout import DNS_PORT, IPV6_INTERNET, NOT_INTERNET
+from nefia.hub.peers.known_peer import KnownPeer
+from nefia.hub.peers.peer_directory import PeerDirectory
+from nefia.state.records import ClientSettings, PeerState, TunnelAccess
+
+DNS_PORTS = f"{DNS_PORT}/udp", f"{DNS_PORT}/tcp"
+MAX_WARNINGS = 20
+
+
+@frozen
+class Reach:
+    """The rules of one tunnel, as they apply on this node."""
+
+    directory: PeerDirectory
+    hub: Hub
+
+    @property
+    def _access(self) -> TunnelAccess | None:
+        return self.directory.registry.access.get(self.directory.service)
+
+    def is_nothing(self, group: str) -> bool:
+        return self._access is not None and not self._access.rules_of(group)
+
+    def allows(self, group: str, address: str, ports: str) -> bool:
+        if self._access is None:
+            return True
+        rules = self._access.rules_of(group)
+        return any(_has_ports(it.ports, ports) and self._covers(it.to, address) for it in rules)
+
+    def remedy(self, group: str, address: str, *ports: str) -> str:
+        """Return a sentence on how to open an address that the rules drop."""
+        assert self._access is not None
+        ruled = group or api.named_group(self._access.default)
+        service = ["--service", self.directory.service]
+        if ruled in ("", LOST):
+            command = shlex.join(["nefia", "tunnel", "set", "DEVICE", "--group", "GROUP", *service])
+            return f"A device needs a group whose rules allow it: {command}"
+        options = [word for each in ports for word in ("--port", each)]
+        names = ["--", ruled] if ruled.startswith("-") else [ruled]
+        words = [*options, *service, *names, address]
+        return f"To allow it, run: {shlex.join(['nefia', 'tunnel', 'access', 'allow', *words])}"
+
+    def dropped_name_servers(self, peers: Iterable[KnownPeer]) -> Iterator[str]:
+        """Yield a warning for each name server that the files of these peers name in vain."""
+        if self._access is None:
+            return
+        alike: defaultdict[tuple[str, ClientSettings], list[str]] = defaultdict(list)
+        for peer in peers:
+            if peer.state is PeerState.ACTIVE:
+                alike[peer.group, peer.client].append(peer.name)
+        affected: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
+        for (group, client), names in alike.items():
+            for server in self._dropped_servers(group, ClientFile.of(self.hub, client)):
+                affected[group, server] += names
+        for (group, server), names in sorted(affected.items())[:MAX_WARNINGS]:
+            yield self._warning(group, server, _files_of(names))
+
+    def dropped_for_new_device(self, group: str, file: ClientFile) -> Iterator[str]:
+        """Like `dropped_name_servers`, for a file that is about to be handed out."""
+        for server in self._dropped_servers(group, file):
+            yield self._warning(group, server, "The file names")
+
+    def _dropped_servers(self, group: str, file: ClientFile) -> Iterator[str]:
+        """A group that reaches nothing at all has its own warning, or is meant only as a target."""
+        if self.is_nothing(group):
+            return
+        for server in file.tunnelled_name_servers():
+            if not self.allows(group, server, DNS_PORTS[0]):
+                yield server
+
+    def _warning(self, group: str, server: str, subject: str) -> str:
+        whom = f"the group {group}" if group else "devices without a group"
+        return (
+            f"{subject} the name server {server}, which the access rules drop for {whom}. "
+            f"Even public names may then fail. {self.remedy(group, server, *DNS_PORTS)}"
+        )
+
+    def _covers(self, target: str, address: str) -> bool:
+        if target == api.ANY:
+            return True
+        if target == api.HUB:
+            return address in self._hub_addresses
+        if target == api.PEERS:
+            return address in self._group_by_address
+        if group := api.named_group(target):
+            return self._group_by_address.get(address) == group
+        if target == api.INTERNET:
+            is_inside = address in self._hub_addresses or is_within(address, self.hub.networks)
+            return _is_public(address) and not is_inside
+        return is_within(address, [target])
+
+    @cached_property
+    def _hub_addresses(self) -> set[str]:
+        found = {*self.hub.sources, *(str(each.ip) for each in self.directory.hub.addresses)}
+        with suppress(OSError):
+            found |= {str(address.ip) for _, _, address in named_addresses()}
+        return found
+
+    @cached_property
+    def _group_by_address(self) -> dict[str, str]:
+        """The single addresses of the active peers. No rule takes a peer's network for the peer."""
+        active = (each for each in self.directory.peers if each.state is PeerState.ACTIVE)
+        networks = ((ip_network(ip), peer.group) for peer in active for ip in peer.allowed_ips)
+        return {str(network[0]): group for network, group in networks if network.num_addresses == 1}
+
+
+def _has_ports(of_rule: str, wanted: str) -> bool:
+    if not of_rule:
+        return True
+    protocol, first, last = api.parse_ports(of_rule)
+    wanted_protocol, wanted_first, wanted_last = api.parse_ports(wanted)
+    return protocol == wanted_protocol and first <= wanted_first and wanted_last <= last
+
+
+def _is_public(address: str) -> bool:
+    ip = ip_of(address)
+    if ip is not None and ip.version == 6:
+        return is_within(address, [IPV6_INTERNET])
+    return not is_within(address, NOT_INTERNET)
+
+
+def _files_of(names: list[str]) -> str:
+    if len(names) == 1:
+        return f"The file of {names[0]} names"
+    shown = ", ".join(sorted(names)[:MAX_NAMED_DEVICES])
+    more = len(names) - MAX_NAMED_DEVICES
+    return (
+        f"The files of {shown} and {more} more name" if more > 0 else f"The files of {shown} name"
+    )

@@ -1,0 +1,144 @@
+"""`nefia tunnel test` on real daemons. The table of broken paths has many more faults."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from collections.abc import Iterator
+
+import pytest
+
+from tests.end_to_end.cluster import PATIENT, Cluster, Daemon
+from tests.end_to_end.tcp import listen
+from tests.end_to_end.tunnels import PORT, Network, needs_wireguard
+from tests.hosts import ADD_SECONDS, needs
+from tests.waiting import until
+
+pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, needs_wireguard, needs("setpriv")]
+
+SERVER = "10.231.8.22"
+NAME_SERVER = f"""\
+import socket
+sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+sock.bind(("", 53))
+record = bytes.fromhex("c00c 0001 0001 0000003c 0004") + socket.inet_aton("{SERVER}")
+while True:
+    query, sender = sock.recvfrom(512)
+    header = query[:2] + bytes.fromhex("8180 0001 0001 0000 0000")
+    sock.sendto(header + query[12:] + record, sender)
+"""
+
+
+class Site:
+    """Two members, and a server that also resolves every name to itself."""
+
+    def __init__(self, network: Network, daemons: list[Daemon]) -> None:
+        hosts = dict(zip(daemons, network.hubs, strict=True))
+        until(lambda: any(map(runs_hub, daemons)), "the hub runs")
+        self.standby, self.leader = sorted(daemons, key=runs_hub)
+        self.hub = hosts[self.leader]
+        self._hosts = hosts
+        server = network.remotes[1]
+        server.keep(sys.executable, "-c", NAME_SERVER)
+        listen(server)
+        self.nefia("tunnel", "defaults", "--route", f"{SERVER}/32", "--dns", SERVER)
+
+    def nefia(self, *words: str, before: tuple[str, ...] = ()) -> subprocess.CompletedProcess[str]:
+        argv = (*self._hosts[self.standby].prefix, *before, *self.standby.argv(*words))
+        return subprocess.run(argv, capture_output=True, text=True, timeout=3 * ADD_SECONDS)
+
+    def test(self, *words: str, code: int, **options) -> dict[str, dict]:
+        done = self.nefia("tunnel", "test", "-o", "json", *words, **options)
+        assert done.returncode == code, done.stdout + done.stderr
+        return {each["step"]: each for each in json.loads(done.stdout)["steps"]}
+
+    def peers_on_link(self) -> list[str]:
+        return sorted(self.hub.run("wg", "show", "wg0", "peers").split())
+
+
+def runs_hub(daemon: Daemon) -> bool:
+    return daemon.status()["services"][0]["state"] == "running"
+
+
+def failed(steps: dict[str, dict]) -> list[str]:
+    return [name for name, each in steps.items() if each["result"] == "failed"]
+
+
+@pytest.fixture
+def site(tmp_path) -> Iterator[Site]:
+    with Network(tmp_path, hubs=2, with_nat=False) as network:
+        service = {"name": "wg0", "kind": "wireguard", "config": str(network.hub_file)}
+        service |= {"gateway": True, "endpoint": f"vpn.example.org:{PORT}"}
+        daemons = [
+            Daemon(tmp_path, f"node-{n}", f"10.231.8.{n}:9700", prefix=host.prefix, raft=PATIENT)
+            for n, host in enumerate(network.hubs, 1)
+        ]
+        for each in daemons:
+            values = json.loads(each.config.read_text())
+            each.config.write_text(json.dumps(values | {"services": [service]}))
+        with Cluster(daemons).form():
+            yield Site(network, daemons)
+
+
+def test_a_working_path_passes_and_leaves_nothing(site):
+    site.nefia("tunnel", "log", "keep", "1d")
+    on_link = site.peers_on_link()
+    listed = site.nefia("tunnel", "list", "--removed").stdout
+
+    steps = site.test("files.example.org:80", code=0)
+
+    passed = [name for name, each in steps.items() if each["result"] == "ok"]
+    assert passed == ["hub", "handshake", "dns", "connect", "mtu"]
+    assert steps["router"]["result"] == "not tested"
+    assert f"1420 bytes go to {SERVER}" in steps["mtu"]["detail"]
+    assert site.peers_on_link() == on_link
+    assert site.nefia("tunnel", "list", "--removed").stdout == listed
+    assert "10.77.0." not in site.nefia("tunnel", "log", "show").stdout
+
+    without_right = ("setpriv", "--bounding-set", "-sys_admin", "--inh-caps", "-sys_admin")
+    steps = site.test(code=5, before=without_right)
+    assert {each["result"] for each in steps.values()} == {"not tested"}
+
+    drill = site.nefia("drill", "--yes", "-o", "json")
+    assert [each["result"] for each in json.loads(drill.stdout)["tunnel_tests"]] == ["ok"]
+
+
+def test_it_has_the_rights_of_its_device_and_the_advice_helps(site):
+    allow = ("tunnel", "access", "allow", "contractors", SERVER, "--port", "80/tcp")
+    site.nefia(*allow, "--default", "none")
+    added = site.nefia("tunnel", "add", "eve", "--group", "contractors")
+    assert f"The file of eve names the name server {SERVER}" in added.stderr
+    assert f"The file of eve names the name server {SERVER}" in site.nefia(*allow).stderr
+
+    steps = site.test("eve", f"{SERVER}:80", code=1)
+    assert failed(steps) == ["dns"]
+    assert steps["connect"]["result"] == "ok"
+
+    advice = steps["dns"]["remedy"].partition("run: nefia ")[2]
+    assert "warning" not in site.nefia(*advice.split()).stderr
+    site.test("eve", f"{SERVER}:80", code=0)
+
+    site.nefia("tunnel", "disable", "eve")
+    assert failed(site.test("eve", code=1)) == ["device"]
+
+
+def test_it_names_the_step_that_fails(site):
+    def break_path(hook: str, rule: str) -> None:
+        site.hub.run("nft", "add table inet own; delete table inet own")
+        chain = f"type filter hook {hook} priority 0; {rule};"
+        site.hub.run("nft", f"table inet own {{ chain broken {{ {chain} }}; }}")
+
+    break_path("forward", "meta length > 1300 drop")
+    steps = site.test(f"{SERVER}:80", code=1)
+    assert failed(steps) == ["mtu"]
+    assert "--mtu 1280" in steps["mtu"]["remedy"]
+
+    break_path("forward", "reject")
+    assert failed(site.test(SERVER, code=1)) == ["dns", "connect"]
+
+    break_path("input", f"udp dport {PORT} reject")
+    assert failed(site.test(code=1)) == ["handshake"]
+
+    site.nefia("service", "stop", "wg0")
+    assert failed(site.test(code=1)) == ["hub"]
