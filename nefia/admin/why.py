@@ -102,6 +102,11 @@ def faults(status: Status, leader_services: LeaderServices = None) -> list[str]:
     return services_down(status, leader_services, ignore_moving=True) + found
 
 
+def silent_voters(status: Status) -> list[str]:
+    """Return the ids of the voters that do not answer this node."""
+    return [peer.id for peer in _silent_voters(status)]
+
+
 def needs_leader_services(status: Status) -> bool:
     """Return whether another node leads, whose services the caller should fetch."""
     return status.leader_id not in (None, status.node_id)
@@ -230,7 +235,7 @@ def _leading(status: Status) -> Sentences:
 
 
 def _following(status: Status, leader_services: LeaderServices) -> Sentences:
-    node, leader = status.node_id, status.leader_id
+    leader = status.leader_id
     summary = _service_summary(leader_services or ())
     yield f"{leader} ({status.leader_addr}) is the leader.{summary}"
     if leader_services is None and status.services:
@@ -238,12 +243,24 @@ def _following(status: Status, leader_services: LeaderServices) -> Sentences:
     if obstacles := [*_obstacles(status)]:
         yield from obstacles
     else:
-        reached, voters = _reached(status), status.evidence.voters
-        yield (
-            f"{node} is a follower and can take over. It reaches {len(reached)} of {len(voters)} "
-            "voters, including itself."
-        )
+        yield _readiness(status)
     yield from map(_fault, _unreachable_voters(status))
+
+
+def _readiness(status: Status) -> str:
+    """A follower can take over only if a majority is left without the leader."""
+    node = status.node_id
+    reached = _reached(status)
+    voters = status.evidence.voters
+    reach = f"It reaches {len(reached)} of {len(voters)} voters, including itself."
+    if len({*reached} - {status.leader_id}) >= status.evidence.quorum:
+        return f"{node} is a follower and can take over. {reach}"
+    if len(voters) == 2:
+        return (
+            f"{node} is a follower, but cannot take over if the leader fails. With two voters, the "
+            "cluster and its services stop if either stops. Add a third, which may be a witness."
+        )
+    return f"{node} is a follower, but cannot take over if the leader fails now. {reach}"
 
 
 def _leaderless(status: Status) -> Sentences:

@@ -380,6 +380,8 @@ class DeviceFile(Struct):
     """Its file for wg-quick, with placeholders for its private and preshared keys."""
     may_reach: tuple[Rule, ...] | None = None
     """What the access rules open to it. Null if the tunnel has none, so that all is open."""
+    warnings: tuple[str, ...] = ()
+    """Each name server of its file that the access rules drop, with the rule that would open it."""
 
 
 class PortalShow(OnDevice[DeviceFile]):
@@ -443,6 +445,12 @@ class Overview(Struct, kw_only=True):
     """The number of open invitations."""
     warnings: tuple[str, ...] = ()
     """Why a file with the tunnel's defaults may not work as expected."""
+    voters: int = 0
+    """The number of voters."""
+    down: tuple[str, ...] = ()
+    """The voters that do not answer the leader."""
+    problems: tuple[str, ...] = ()
+    """What fails the leader's `status --check`, without anything that a program has printed."""
 
 
 class PortalOverview(WithSecret[Overview]):

@@ -96,13 +96,21 @@ async def _hand_out(
 ) -> Response:
     made = await visit.site.ask(request)
     reaches_nothing = False
+    warnings: tuple[str, ...] = ()
     with suppress(NefiaError):  # The change is made, so a failure here must not cost the key.
         shown = await visit.site.ask(api.PortalShow(visit.secret, made.public_key))
         reaches_nothing = shown.may_reach == ()
+        warnings = shown.warnings
     made = replace(made, name=made.name.removesuffix(f"@{visit.me.person}"))
     poll = f"/device/connection?{urlencode({'name': made.public_key})}"
     return handout.page(
-        visit.site, visit.request, made, keys, poll, reaches_nothing=reaches_nothing
+        visit.site,
+        visit.request,
+        made,
+        keys,
+        poll,
+        reaches_nothing=reaches_nothing,
+        file_warnings=warnings,
     )
 
 
@@ -144,6 +152,7 @@ async def device(visit: Visit) -> Response:
         text=shown.config,
         may_reach=None if shown.may_reach is None else described(shown.may_reach),
         reaches_nothing=shown.may_reach == (),
+        file_warnings=shown.warnings,
         has_lost_group=peer.group == LOST,
         person=person,
         form=form,

@@ -66,6 +66,7 @@ def page(
     poll: str,
     *,
     reaches_nothing: bool = False,
+    file_warnings: tuple[str, ...] = (),
 ) -> Response:
     """The file is part of the page, since no later request could have its private key.
 
@@ -82,6 +83,7 @@ def page(
         file=downloads.offer(file_name(handout.name), text),
         poll=poll,
         reaches_nothing=reaches_nothing,
+        file_warnings=file_warnings,
     )
     site.delete_cookie(response, SEED)
     return response

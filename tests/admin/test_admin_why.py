@@ -63,8 +63,17 @@ CASES: dict[str, tuple[Status, list[str]]] = {
         status([peer("node-2"), gone("node-3")]),
         [
             "node-2 (10.99.0.2:9700) is the leader.",
-            "node-1 is a follower and can take over. It reaches 2 of 3 voters, including itself.",
+            "node-1 is a follower, but cannot take over if the leader fails now. It reaches 2 of 3 "
+            "voters, including itself.",
             "node-3 (10.99.0.3:9700) has been unreachable for 2m5s: nothing listens there.",
+        ],
+    ),
+    "a follower of two voters": (
+        status([peer("node-2")], voters=["node-1", "node-2"]),
+        [
+            "node-2 (10.99.0.2:9700) is the leader.",
+            "node-1 is a follower, but cannot take over if the leader fails. With two voters, the "
+            "cluster and its services stop if either stops. Add a third, which may be a witness.",
         ],
     ),
     "a learner": (

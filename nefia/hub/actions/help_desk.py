@@ -5,6 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from nefia.admin.actions.action import performs
+from nefia.admin.redaction import redacted
+from nefia.admin.why import degradations, silent_voters
 from nefia.api import grants, tunnels
 from nefia.api import portal as api
 from nefia.api.people import LOST
@@ -49,6 +51,9 @@ class HelpDesk:
                 expired=counts[PeerState.EXPIRED],
                 invitations=len(known.invitations(hub.service, self._hubs.now())),
                 warnings=warnings,
+                voters=len(status.evidence.voters),
+                down=tuple(silent_voters(status)),
+                problems=tuple(degradations(redacted(status))),
             )
 
     @performs(api.PortalList)

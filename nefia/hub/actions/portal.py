@@ -14,6 +14,7 @@ from nefia.api.portal import refusal
 from nefia.api.values import Duration
 from nefia.config.schema.portal import UNMATCHED, OpenIdConfig, PortalConfig
 from nefia.config.tunnel.peer_names import as_stored
+from nefia.hub.actions import name_servers
 from nefia.hub.actions.gate import INVITATIONS, Gate, act_as
 from nefia.hub.actions.grants import hash_of, is_admin, new_secret
 from nefia.hub.actions.lifetimes import with_lifetime
@@ -184,7 +185,10 @@ class PortalActions:
             device = visit.device(await visit.find(request.name))
             access = visit.directory.registry.access.get(visit.directory.service)
             may_reach = access.shown_for(as_stored(device.peer.group or "")) if access else None
-            return api.DeviceFile(device, (await visit.file())(device.peer, ""), may_reach)
+            service = visit.directory.service
+            warnings = await name_servers.of_device(visit.hubs, service, device.peer.public_key)
+            file = await visit.file()
+            return api.DeviceFile(device, file(device.peer, ""), may_reach, warnings)
 
     @performs(api.PortalRotate)
     async def portal_rotate(self, request: api.PortalRotate) -> api.Handout:
