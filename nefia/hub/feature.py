@@ -13,8 +13,9 @@ from nefia.api.status import Status
 from nefia.base.clock import sleep
 from nefia.config.schema.services import ServiceConfig, WireguardConfig
 from nefia.config.tunnel.references import tunnel_names
+from nefia.hub import port_check
 from nefia.hub.access.enforcer import Enforcers
-from nefia.hub.access.member_ports import member_ports
+from nefia.hub.access.member_ports import MemberPorts, member_ports
 from nefia.hub.actions.acme import AcmeActions
 from nefia.hub.actions.assigning import Assigning
 from nefia.hub.actions.audit import Audit
@@ -38,6 +39,7 @@ from nefia.hub.actions.rechecks import Rechecks
 from nefia.hub.actions.reissuing import Reissuing
 from nefia.hub.actions.restore import RestoreActions
 from nefia.hub.actions.rule_admin import RuleAdmin
+from nefia.hub.answers.watch import Watches
 from nefia.hub.connections.replication import Replication
 from nefia.hub.gateway import notices
 from nefia.hub.gateway.keeper import Gateways
@@ -93,11 +95,8 @@ class HubServices:
     def __init__(self, site: Site) -> None:
         self._site = site
         self._gateways = Gateways(site.clock)
-        self._enforcers = Enforcers(
-            site.clock,
-            site.nursery,
-            lambda: member_ports(site.raft_addresses(), site.node.resolver),
-        )
+        self._enforcers = Enforcers(site.clock, site.nursery, self._member_ports)
+        self._watches = Watches(site.clock, partial(tunnels_of, site.node), self._member_ports)
         self._replication = Replication(site.node, site.clock, site.nursery)
         self._recall_wanted = trio.Event()
         site.node.returning_members.observers.append(self._reclaim_peers)
@@ -109,6 +108,10 @@ class HubServices:
         if site.has_guard:
             site.nursery.start_soon(self._enforcers.adopt_leftovers)
             site.nursery.start_soon(stay_prepared, site.node, site.clock)
+        site.nursery.start_soon(self._watches.run)
+
+    def _member_ports(self) -> MemberPorts:
+        return member_ports(self._site.raft_addresses(), self._site.node.resolver)
 
     def make(self, config: ServiceConfig, parts: Parts) -> Tunnel | None:
         if not isinstance(config, WireguardConfig):
@@ -146,6 +149,7 @@ class HubServices:
         for name in names:
             new = Uplinks(name, self._site.node.replica, self._site.clock)
             yield self._uplinks.setdefault(name, new).condition(services)
+        yield from port_check.conditions(self._site.node, services)
 
     async def _close_uplinks(self) -> None:
         try:
@@ -156,6 +160,7 @@ class HubServices:
 
     def annotate(self, status: Status) -> None:
         status.add(*self._enforcers.remarks(), *self._replication.remarks())
+        status.add(*self._watches.remarks())
         for name, tunnel in tunnels_of(self._site.node).items():
             config = tunnel.config
             status.add(*notices.of_settings(config, tunnel.store.configured()))

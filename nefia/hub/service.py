@@ -27,6 +27,7 @@ from nefia.config import ServiceConfig
 from nefia.config.schema.portal import UNMATCHED
 from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer, read_tunnel_file, without_keys
+from nefia.hub import ports
 from nefia.hub.access.enforcer import Enforcer
 from nefia.hub.connections.succession import Connections
 from nefia.hub.gateway.keeper import Gateways
@@ -134,6 +135,8 @@ class Tunnel:
         self.probes = Probes(clock)
         self._term = 0
         """The term in which the tunnel was started, or 0 if it is stopped."""
+        self.started_at = -math.inf
+        """When its last start began."""
         self._admission = Admission()
         self._last_inputs: _Inputs | None = None
         """The inputs from which `_admission` was computed."""
@@ -151,6 +154,16 @@ class Tunnel:
         self._error = ""
         """The error of wg or ip while they fail."""
         self._has_warned = False
+
+    @property
+    def in_force(self) -> tuple[TunnelFile, Admission]:
+        """The settings and the peers of a tunnel that has been started."""
+        return self._hub, self._admission
+
+    @property
+    def last_file(self) -> TunnelFile | None:
+        """The settings as they were last read, also on a standby."""
+        return self._newest[0][0] if self._newest else None
 
     async def prepare(self) -> None:
         """Work out what a start would admit now. Nothing on this machine is changed."""
@@ -175,6 +188,7 @@ class Tunnel:
 
     async def _start(self, tenure: Tenure, *, routes_first: bool) -> None:
         config, self.peer_status, self._term = self.config, {}, 0
+        self.started_at = self._clock.now()
         self._connections.end()
         self._error, self._forwarding_off = "", []
         self._needs_restart = self._has_routes_for_post_up = False
@@ -215,8 +229,8 @@ class Tunnel:
         if not config.gateway:
             self._gateways.close(config.interface)
             return
-        ports = {*portal_ports(self.store.configured()), self._hub.listen_port or 0} - {0}
-        nat = Nat(config.nat_sources, frozenset(ports)) if config.nat else None
+        own_ports = {*portal_ports(self.store.configured()), self._hub.listen_port or 0} - {0}
+        nat = Nat(config.nat_sources, frozenset(own_ports)) if config.nat else None
         await self._gateways.open(config.interface, self.ip_versions, nat)
 
     def _replicate_connections(self) -> None:
@@ -236,6 +250,8 @@ class Tunnel:
         blocked = self.store.registry().blocked_keys(self.config.name)
         if file.pre_up:
             await self._adopt_hook_changes({}, blocked)
+        if file.listen_port != device.port:  # PreUp may have given the link its port.
+            ports.require_free(self.config.name, file.listen_port)
         mtu = await device.bring_up(file)
         self.client_mtu = mtu if mtu < USUAL_MTU else None
         if not (file.pre_up or file.post_up):
@@ -265,6 +281,7 @@ class Tunnel:
             await trio.to_thread.run_sync(quarantine.end, self.config.interface)
         await self._routes.accept_changes()
         private_key, port = await device.identity()
+        ports.require_after_hooks(file, self.config.interface, port)
         self._hub = evolve(file, private_key=private_key, listen_port=port)
         return present
 
@@ -344,6 +361,9 @@ class Tunnel:
         """
         while True:
             if await self._try(partial(self._inspect, watch)):
+                if wrong := ports.why_wrong(self._hub.listen_port, self._device.port):
+                    self.fence()  # No client would find it, and its lease covers the other port.
+                    return ServiceFailed(f"{self.config.name} has stopped: {wrong}")
                 heard, known = self.peer_status.values(), self._admission.known
                 await self._recorder.update(heard, known, self._clock.now())
             elif self._enforcer.is_open:

@@ -95,9 +95,9 @@ class IsDrained(Cause, tag="drained"):
 
 class FailedCheck(Struct):
     check: str
-    """`guard`, `hold`, `nftables`, `files`, `units`, `link`, `uplink` or `can_run`."""
+    """`guard`, `hold`, `nftables`, `files`, `units`, `link`, `uplink`, `port` or `can_run`."""
     service: str = ""
-    """The service of a `link`, an `uplink` or a `can_run`."""
+    """The service of a `link`, an `uplink`, a `port` or a `can_run`."""
 
 
 class ChecksFail(Cause, tag="checks_fail"):

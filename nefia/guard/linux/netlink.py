@@ -141,10 +141,11 @@ def attribute(kind: int, value: bytes) -> bytes:
 
 def attributes_in(content: bytes) -> dict[int, bytes]:
     """Parse a sequence of attributes into their values by type."""
-    return dict(_each_attribute(content))
+    return dict(each_attribute(content))
 
 
-def _each_attribute(content: bytes) -> Iterator[tuple[int, bytes]]:
+def each_attribute(content: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yield the type and the value of each attribute. In a list, all have the same type."""
     start = 0
     while start < len(content):
         size, kind = _ATTRIBUTE.unpack_from(content, start)
@@ -155,7 +156,7 @@ def _each_attribute(content: bytes) -> Iterator[tuple[int, bytes]]:
 def _link_names(attributes: bytes) -> list[str]:
     """Return the main name and then the altnames, from the attributes of a link message."""
     values = attributes_in(attributes)
-    properties = _each_attribute(values.get(_PROPERTIES | _NESTED, b""))
+    properties = each_attribute(values.get(_PROPERTIES | _NESTED, b""))
     names = [values.get(_LINK_NAME, b""), *(name for kind, name in properties if kind == _ALTNAME)]
     return [name.rstrip(b"\0").decode(errors="replace") for name in names]
 

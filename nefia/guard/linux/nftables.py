@@ -23,6 +23,7 @@ from nefia.guard.linux.netlink import (
     Netlink,
     attribute,
     attributes_in,
+    each_attribute,
     each_message,
     message,
 )
@@ -122,6 +123,12 @@ class Table:
     def rules(self, chain: str = "") -> list[bytes]:
         return _query(self._message(_GET_RULE, DUMP, attribute(2, _text(chain)) if chain else b""))
 
+    def elements(self, name: str) -> list[dict[int, bytes]]:
+        """Return the attributes of each element of a set."""
+        parts = _query(self._message(_GET_ELEMENT, DUMP, attribute(2, _text(name))))
+        lists = (attributes_in(part).get(3, b"") for part in parts)
+        return [attributes_in(element) for each in lists for _, element in each_attribute(each)]
+
     def has_element(self, name: str, key: bytes) -> bool:
         named = attribute(2, _text(name))
         try:
@@ -165,12 +172,17 @@ def generation() -> int:
     return int.from_bytes(attributes_in(answer)[1])
 
 
-def base_chains(hook: int) -> list[Chain]:
-    """Return the chains of all tables that have this hook's number. Raises OSError."""
+def base_chains(hook: int, *, only_dropping: bool = False) -> list[Chain]:
+    """Return the chains of all tables that have this hook's number. Raises OSError.
+
+    `only_dropping` leaves out those whose policy is to accept.
+    """
     found = []
     request = message(_SUBSYSTEM << 8 | _GET_CHAIN, DUMP, _GENERIC.pack(0, 0, 0))
     for answer in _socket().request(request):
         chain = attributes_in(answer[_GENERIC.size :])
+        if only_dropping and chain.get(5) != _DROP.to_bytes(4):
+            continue
         if attributes_in(chain.get(4, b"")).get(1) == hook.to_bytes(4):
             names = (chain[each].rstrip(b"\0").decode(errors="replace") for each in (1, 3))
             found.append(Chain(answer[0], *names))

@@ -114,6 +114,8 @@ class Device:
         self._name = name
         self._keepalive = str(keepalive)
         self._run = run
+        self.port: int | None = None
+        """The listen port that the link had when its peers were last read."""
         self._configured: Mapping[str, WireguardPeer] = {}
         """What wg was last told, by public key."""
         self._staged: set[str] = set()
@@ -139,6 +141,8 @@ class Device:
     async def read_peers(self) -> dict[str, PeerStatus]:
         """Return the link's peers by public key."""
         text = await self._dump()
+        port = "".join(text.split("\t", 3)[2:3])
+        self.port = int(port) if port.isdecimal() else None
         return await _in_thread(lambda: {peer.public_key: peer for peer in parse_dump(text)})
 
     async def changed_by_others(self, present: Mapping[str, PeerStatus]) -> set[str]:

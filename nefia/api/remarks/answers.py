@@ -1,0 +1,75 @@
+"""The leader's warnings about what its clients get no answer from."""
+
+from __future__ import annotations
+
+from nefia.api.remarks.remark import Notice, StatusWarning
+
+_NEXT_STEP = "nefia tunnel test shows the step that fails"
+
+
+class NetworkSilent(StatusWarning, tag="tunnel_network_silent"):
+    """Two devices get no answer from two hosts of a network, and nothing else there answers."""
+
+    service: str
+    target: str
+    """The network. `0.0.0.0/0` and `::/0` stand for the addresses outside all other networks."""
+    why: str
+    """The cause, or empty if none is known."""
+
+    def __str__(self) -> str:
+        where = self.target
+        if where.endswith("/0"):
+            where = f"the internet or other distant networks ({where})"
+        return f"{self.service}: its clients get no answer from {where}; {self.why or _NEXT_STEP}"
+
+
+class NameServerSilent(StatusWarning, tag="tunnel_name_server_silent"):
+    """A name server that clients are given answers none of their queries."""
+
+    service: str
+    address: str
+    why: str
+    """The cause, or empty if none is known."""
+
+    def __str__(self) -> str:
+        advice = "start it, or give them another with nefia tunnel defaults --dns"
+        return (
+            f"{self.service}: the name server {self.address} answers none of its clients; "
+            f"{self.why or advice}"
+        )
+
+
+class HandshakesUnanswered(StatusWarning, tag="tunnel_handshakes_fail"):
+    """Two known devices call the hub's port, and no device completes a handshake."""
+
+    service: str
+    port: int
+    why: str
+    """The cause, or empty if none is known."""
+
+    def __str__(self) -> str:
+        advice = "see whether a firewall drops that port's packets, in either direction"
+        return (
+            f"{self.service}: its clients call UDP port {self.port}, but none completes a "
+            f"handshake; {self.why or advice}"
+        )
+
+
+class HostsSilent(Notice, tag="tunnel_hosts_silent"):
+    """A network answers nobody, but too few devices or hosts are involved to tell an outage."""
+
+    says = "{service}: a client gets no answer from {hosts}, which may just be switched off"
+    service: str
+    hosts: str
+    """The first of their addresses, in words."""
+
+
+class NotWatched(Notice, tag="tunnel_answers_not_watched"):
+    """The kernel refuses the table that counts the clients' questions and answers."""
+
+    says = (
+        "{service}: nefia cannot tell whether its clients get answers, since nftables says: "
+        "{error}; run modprobe -a nf_tables nft_limit"
+    )
+    service: str
+    error: str

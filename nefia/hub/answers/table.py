@@ -1,0 +1,389 @@
+"""The table that counts a tunnel's questions and answers. In nft's words, for `wg0` and IPv4:
+
+    table inet nefia_answers/wg0 {
+        set asked/1 { type ipv4_addr . ipv4_addr . inet_proto . inet_service; size 256; ... }
+        chain arriving {
+            type filter hook prerouting priority -2000000000; policy accept;
+            iifname "wg0" goto from_peer
+            udp dport 51820 udp length 156 update @calls/v4 { ip saddr . udp sport }
+        }
+        chain from_peer {
+            tcp flags & (syn | ack) == syn goto count_question
+            udp dport 53 goto count_question
+        }
+        chain count_question { counter goto question }
+        chain question {
+            udp dport 53 ip daddr 10.1.0.53 jump to/0
+            ip daddr @own/v4 accept
+            ip daddr 10.1.0.0/16 goto to/1
+        }
+        chain to/1 {
+            update @pace/1 { ip saddr limit rate over 4/second burst 32 packets } return
+            update @asked/1 { ip saddr . ip daddr . meta l4proto . th dport }
+        }
+        chain leaving {
+            type filter hook postrouting priority 2000000000; policy accept;
+            oifname "wg0" goto to_peer
+        }
+        chain to_peer {
+            tcp flags & (syn | ack) == syn | ack goto networks
+            iif != 0 tcp flags & (rst | ack) == rst | ack goto networks
+            udp sport 53 jump name_servers
+            ...
+        }
+        chain name_servers { ip saddr 10.1.0.53 counter return }
+        chain networks { ip saddr @own/v4 accept; ip saddr 10.1.0.0/16 counter accept }
+    }
+
+The two base chains lie outside all others, so both see the addresses that the client sees. No rule
+drops a packet or needs conntrack. Each destination has a set of its own, and each source address a
+pace, so a port scan crowds out nobody else's questions. An answer only raises a counter, which
+cannot overflow.
+
+The table is a plain one, and names its link only as a string. One with the flag `owner`, or with a
+chain on the link itself, would keep an operator's saved ruleset from loading.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterator
+from functools import reduce
+from typing import NamedTuple
+
+from attrs import frozen
+
+from nefia.guard.linux import nftables as nft
+from nefia.guard.linux.netlink import CREATE, attribute, attributes_in, each_attribute
+from nefia.guard.linux.nftables import REGISTER, UNEQUAL, Table, nest, number, table_name
+from nefia.hub.access.layout import DNS_PORT, IPV4, IPV6, Version, named
+from nefia.hub.answers.destinations import Destination, Kind, Network
+
+PREFIX = "nefia_answers/"
+KEPT_SECONDS = 10
+"""How long a question stays in its set. The set is read several times in that time."""
+MAX_QUESTIONS = 256
+"""The size of each set that packets fill."""
+PACE_PER_SECOND, PACE_BURST = 4, 32
+"""How many questions of one source address to one destination are noted."""
+
+_BATCH_BYTES = 128 * 1024
+"""A batch has to fit into the socket's buffer. Only a table with very many networks needs two."""
+_FIRST, _LAST = -2_000_000_000, 2_000_000_000
+_NEW_CHAIN, _NEW_SET = 3, 9
+_EXPIRES_AND_IS_DYNAMIC, _UPDATE, _OVER = 0x30, 1, 1
+_JUMP, _GOTO, _RETURN = -3, -4, -5
+_HANDLE, _EXPRESSIONS, _KEY, _EXPIRATION = 3, 4, 1, 5
+_META_INPUT_NAME, _META_OUTPUT_NAME, _NAME_BYTES = 6, 7, 16
+_PROTOCOL_TYPE, _PORT_TYPE, _TYPE_BITS = 12, 13, 6
+_FIRST_WORD, _WORD_BYTES = 8, 4
+"""The fields of a key follow each other in registers of four bytes, from this one."""
+_SOURCE_PORT, _DESTINATION_PORT, _UDP_LENGTH, _TCP_FLAGS = 0, 2, 4, 13
+_SYN, _RST, _ACK = 0x02, 0x04, 0x10
+_INITIATION_BYTES = 8 + 148
+"""The UDP length of the first message of WireGuard's handshake. No other message has it."""
+_REFUSALS = {IPV4: ((3, 3), (3, 10), (3, 13)), IPV6: ((1, 1), (1, 4))}
+"""ICMP's types and codes for "port unreachable" and "prohibited"."""
+_GATE, _QUESTION = "count_question", "question"
+
+
+@frozen
+class Watched:
+    """All that the table's content depends on."""
+
+    destinations: tuple[Destination, ...]
+    own: frozenset[bytes]
+    """This machine's addresses. Their answers say nothing about the networks around them."""
+    port: int
+    """The tunnel's UDP port, or 0."""
+
+
+class Question(NamedTuple):
+    """A TCP SYN or a DNS query. The addresses are packed."""
+
+    source: bytes
+    host: bytes
+    protocol: int
+    port: int
+    age: float
+    """The seconds since it was last seen."""
+
+
+class Call(NamedTuple):
+    """The first message of a handshake, which anybody can send."""
+
+    ip: bytes
+    port: int
+    age: float
+
+
+class AnswerTable(Table):
+    """All methods raise OSError. Only `make` and `remove` wait for other programs' commits."""
+
+    def __init__(self, interface: str) -> None:
+        super().__init__(PREFIX + table_name(interface).removeprefix(table_name("")))
+        self._link = interface.encode().ljust(_NAME_BYTES, b"\0")
+        self._destinations: tuple[Destination, ...] = ()
+        self._made: list[bytes] | None = None
+
+    def make(self, watched: Watched) -> None:
+        """Replace the table, whose counters then start at 0."""
+        self._made = None
+        self._destinations = watched.destinations
+        messages = [self.replace(), *self._content(watched)]
+        for batch in _batches(messages):
+            nft.commit(batch)
+        found = self._identity()
+        # Another flush may have come at once, and its result must not be taken for the table.
+        if len(found) == 1 + sum(map(nft.count_rules, messages)):
+            self._made = found
+
+    def is_intact(self) -> bool:
+        return self._made == self._identity()
+
+    def remove(self) -> None:
+        self._made = None
+        nft.delete_table(self)
+
+    def question_count(self) -> int:
+        """Return how many questions have come so far, which takes one short query."""
+        return sum(self._counters(_GATE))
+
+    def answer_counts(self) -> dict[Destination, int]:
+        counts: dict[Destination, int] = {}
+        for kind in Kind:
+            of_kind = [each for each in self._destinations if each.kind is kind]
+            counts.update(zip(of_kind, self._counters(kind.value), strict=False))
+        return counts
+
+    def questions(self, destination: Destination) -> Iterator[Question]:
+        size = _version_of(destination.network).size
+        for key, age in self._keys(f"asked/{self._destinations.index(destination)}"):
+            rest = key[2 * size :]
+            port = int.from_bytes(rest[_WORD_BYTES : _WORD_BYTES + 2])
+            yield Question(key[:size], key[size : 2 * size], rest[0], port, age)
+
+    def calls(self) -> Iterator[Call]:
+        for version in (IPV4, IPV6):
+            for key, age in self._keys(f"calls/{version.name}"):
+                port = int.from_bytes(key[version.size : version.size + 2])
+                yield Call(key[: version.size], port, age)
+
+    def _keys(self, name: str) -> Iterator[tuple[bytes, float]]:
+        for element in self.elements(name):
+            left_seconds = int.from_bytes(element.get(_EXPIRATION, b"")) / 1000
+            yield attributes_in(element[_KEY])[1], KEPT_SECONDS - left_seconds
+
+    def _counters(self, chain: str) -> Iterator[int]:
+        for rule in self.rules(chain):
+            for _, listed in each_attribute(attributes_in(rule)[_EXPRESSIONS]):
+                expression = attributes_in(listed)
+                if expression[1] == b"counter\0":
+                    yield int.from_bytes(attributes_in(expression[2])[2])
+
+    def _identity(self) -> list[bytes]:
+        """Return the handles of the table and its rules, which the kernel never reuses."""
+        return [self.describe(), *(attributes_in(rule)[_HANDLE] for rule in self.rules())]
+
+    def _content(self, watched: Watched) -> Iterator[bytes]:
+        """Yield the messages in an order in which nothing refers to what is missing.
+
+        They may take several commits, so no question is counted until all else is there.
+        """
+        yield from self._sets(watched)
+        chains = {**_on_the_way_in(watched, self._link), **_on_the_way_out(watched, self._link)}
+        chains["arriving"] = chains.pop("arriving")
+        yield self.add_chain("arriving", nft.PREROUTING, _FIRST)
+        yield self.add_chain("leaving", nft.POSTROUTING, _LAST)
+        for chain in chains:
+            if chain not in ("arriving", "leaving"):
+                yield self._message(_NEW_CHAIN, CREATE, named(3, chain))
+        for chain, rules in chains.items():
+            yield from (self.add_rule(chain, rule) for rule in rules)
+
+    def _sets(self, watched: Watched) -> Iterator[bytes]:
+        for version in (IPV4, IPV6):
+            address, size, own = version.key_type, version.size, f"own/{version.name}"
+            yield self.add_set(own, address, size)
+            yield self.fill_set(own, (ip for ip in watched.own if len(ip) == size))
+            yield self._add_bounded(
+                f"calls/{version.name}", size + _WORD_BYTES, address, _PORT_TYPE
+            )
+        for index, destination in enumerate(watched.destinations):
+            version = _version_of(destination.network)
+            types = version.key_type, version.key_type, _PROTOCOL_TYPE, _PORT_TYPE
+            key_bytes = 2 * version.size + 2 * _WORD_BYTES
+            yield self._add_bounded(f"asked/{index}", key_bytes, *types)
+            yield self._add_bounded(f"pace/{index}", version.size, version.key_type)
+
+    def _add_bounded(self, name: str, key_bytes: int, *types: int) -> bytes:
+        """Add a set that packets fill."""
+        key_type = reduce(lambda before, last: before << _TYPE_BITS | last, types)
+        return self._message(
+            _NEW_SET,
+            CREATE,
+            named(2, name),
+            number(3, _EXPIRES_AND_IS_DYNAMIC),
+            number(4, key_type) + number(5, key_bytes),
+            nest(9, number(1, MAX_QUESTIONS)),
+            number(10, 1),
+            _long(11, 1000 * KEPT_SECONDS),
+        )
+
+
+def _batches(messages: list[bytes]) -> Iterator[bytes]:
+    batch = b""
+    for message in messages:
+        if batch and len(batch) + len(message) > _BATCH_BYTES:
+            yield batch
+            batch = b""
+        batch += message
+    yield batch
+
+
+def _on_the_way_in(watched: Watched, link: bytes) -> dict[str, list[bytes]]:
+    chains = {
+        "arriving": [_on_link(_META_INPUT_NAME, link) + _go("from_peer"), *_calls(watched.port)],
+        "from_peer": [each + _go(_GATE) for each in _is_question()],
+        _GATE: [nft.expression("counter") + _go(_QUESTION)],
+    }
+    to_name_servers = []
+    to_networks = []
+    for index, (kind, network) in enumerate(watched.destinations):
+        version, chain = _version_of(network), f"to/{index}"
+        chains[chain] = [
+            _is_over_pace(version, f"pace/{index}") + _go("", _RETURN),
+            _note_question(version, f"asked/{index}"),
+        ]
+        is_target = _is_within(network, version.destination())
+        if kind is Kind.NAME_SERVER:
+            is_query = _is_udp(_DESTINATION_PORT, DNS_PORT)
+            to_name_servers.append(is_query + is_target + _go(chain, _JUMP))
+        else:
+            to_networks.append(is_target + _go(chain))
+    to_hub = [_is_own(each, each.destination()) + nft.accept() for each in (IPV4, IPV6)]
+    chains[_QUESTION] = [*to_name_servers, *to_hub, *to_networks]
+    return chains
+
+
+def _on_the_way_out(watched: Watched, link: bytes) -> dict[str, list[bytes]]:
+    # What the hub itself refuses, by a firewall or for lack of a route, no host has answered.
+    is_forwarded = nft.load_meta(nft.META_INCOMING_LINK) + nft.compare(UNEQUAL, bytes(4))
+    is_reply = _is_udp(_SOURCE_PORT, DNS_PORT)
+    refusals = [_has_flags(_RST | _ACK, _RST | _ACK), *_is_icmp_refusal()]
+    answers = [_has_flags(_SYN | _ACK, _SYN | _ACK), is_reply]
+    answers += (is_forwarded + each for each in refusals)
+    chains = {
+        "leaving": [_on_link(_META_OUTPUT_NAME, link) + _go("to_peer")],
+        "to_peer": [
+            is_reply + _go(Kind.NAME_SERVER.value, _JUMP),
+            *(each + _go(Kind.NETWORK.value) for each in answers),
+            *(each + is_forwarded + _go(Kind.PEERS.value) for each in _is_question()),
+        ],
+        Kind.NAME_SERVER.value: [],
+        Kind.PEERS.value: [],
+        Kind.NETWORK.value: [_is_own(each, each.source()) + nft.accept() for each in (IPV4, IPV6)],
+    }
+    counter = nft.expression("counter")
+    for kind, network in watched.destinations:
+        version = _version_of(network)
+        is_from = _is_within(network, version.source())
+        if kind is Kind.PEERS:
+            chains[kind.value].append(_is_within(network, version.destination()) + counter)
+            chains[Kind.NETWORK.value].append(is_from + nft.accept())
+        else:
+            chains[kind.value].append(is_from + counter + _go("", _RETURN))
+    return chains
+
+
+def _calls(port: int) -> Iterator[bytes]:
+    is_call = _is_udp(_DESTINATION_PORT, port) + _has_field(_UDP_LENGTH, _INITIATION_BYTES)
+    for version in (IPV4, IPV6) if port else ():
+        after_address = _FIRST_WORD + version.size // _WORD_BYTES
+        key = version.source()
+        key += nft.load_payload(nft.TRANSPORT_HEADER, _SOURCE_PORT, 2, after_address)
+        yield is_call + nft.is_family(version.family) + key + _update(f"calls/{version.name}")
+
+
+def _note_question(version: Version, name: str) -> bytes:
+    words = version.size // _WORD_BYTES
+    host_at = version.source_at + version.size
+    protocol_register = _FIRST_WORD + 2 * words
+    return b"".join(
+        (
+            nft.is_family(version.family),
+            version.source(),
+            nft.load_payload(nft.NETWORK_HEADER, host_at, version.size, _FIRST_WORD + words),
+            nft.expression("meta", number(2, nft.META_PROTOCOL), number(1, protocol_register)),
+            nft.load_payload(nft.TRANSPORT_HEADER, _DESTINATION_PORT, 2, protocol_register + 1),
+            _update(name),
+        )
+    )
+
+
+def _is_over_pace(version: Version, name: str) -> bytes:
+    rate = _long(1, PACE_PER_SECOND) + _long(2, 1) + number(3, PACE_BURST) + number(5, _OVER)
+    limit = nest(7, named(1, "limit"), nest(2, rate))
+    return nft.is_family(version.family) + version.source() + _update(name, limit)
+
+
+def _update(name: str, expression: bytes = b"") -> bytes:
+    key = number(3, _UPDATE) + number(4, REGISTER)
+    return nft.expression("dynset", named(1, name), key, expression)
+
+
+def _is_question() -> tuple[bytes, bytes]:
+    return _has_flags(_SYN | _ACK, _SYN), _is_udp(_DESTINATION_PORT, DNS_PORT)
+
+
+def _is_icmp_refusal() -> Iterator[bytes]:
+    for version, refusals in _REFUSALS.items():
+        for refusal in refusals:
+            yield _is_protocol(version.icmp) + _has_field(0, int.from_bytes(refusal))
+
+
+def _is_within(network: Network, load_address: bytes) -> bytes:
+    version = _version_of(network)
+    if not network.prefixlen:
+        return nft.is_family(version.family)
+    masked = load_address + version.mask(network.prefixlen)
+    return nft.is_family(version.family) + masked + nft.equals(network.network_address.packed)
+
+
+def _is_own(version: Version, load_address: bytes) -> bytes:
+    return nft.is_family(version.family) + load_address + nft.in_set(f"own/{version.name}")
+
+
+def _on_link(key: int, link: bytes) -> bytes:
+    return nft.load_meta(key) + nft.equals(link)
+
+
+def _has_flags(among: int, flags: int) -> bytes:
+    masked = nft.load_payload(nft.TRANSPORT_HEADER, _TCP_FLAGS, 1) + nft.mask(bytes([among]))
+    return _is_protocol(socket.IPPROTO_TCP) + masked + nft.equals(bytes([flags]))
+
+
+def _is_udp(at: int, port: int) -> bytes:
+    return _is_protocol(socket.IPPROTO_UDP) + _has_field(at, port)
+
+
+def _has_field(at: int, value: int) -> bytes:
+    """Compare two bytes of the transport header."""
+    return nft.load_payload(nft.TRANSPORT_HEADER, at, 2) + nft.equals(value.to_bytes(2))
+
+
+def _is_protocol(protocol: int) -> bytes:
+    return nft.load_meta(nft.META_PROTOCOL) + nft.equals(bytes([protocol]))
+
+
+def _go(chain: str, code: int = _GOTO) -> bytes:
+    verdict = nest(2, number(1, code), named(2, chain) if chain else b"")
+    return nft.expression("immediate", number(1, 0), nest(2, verdict))
+
+
+def _long(kind: int, value: int) -> bytes:
+    return attribute(kind, value.to_bytes(8))
+
+
+def _version_of(network: Network) -> Version:
+    return IPV4 if network.version == 4 else IPV6

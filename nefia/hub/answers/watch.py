@@ -1,0 +1,304 @@
+"""Keeps each running tunnel's table, reads it every few seconds, and makes the warnings."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import closing, suppress
+from ipaddress import ip_address
+
+import trio
+from attrs import frozen
+
+from nefia.api.remarks import Remark
+from nefia.api.remarks import answers as shown
+from nefia.base.clock import NodeClock, tick
+from nefia.base.text import format_address, listed
+from nefia.config.schema.services import WireguardConfig
+from nefia.config.tunnel.wg_quick import TunnelFile
+from nefia.guard.linux import nftables as nft
+from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink, packed, unpacked
+from nefia.hub.access.member_ports import MemberPorts
+from nefia.hub.answers import causes, silence
+from nefia.hub.answers.destinations import Destination, Kind, destinations_of
+from nefia.hub.answers.devices import Devices
+from nefia.hub.answers.silence import Silence, Verdict
+from nefia.hub.answers.table import AnswerTable, Call, Question, Watched
+from nefia.hub.link.device import PeerStatus, link_exists
+from nefia.hub.link.route_lookup import way_to
+from nefia.hub.peers.admission import Admission, PeerRegistry
+from nefia.hub.service import Tunnel
+
+POLL_SECONDS = 3.0
+"""The same as other periodic tasks have, so that an idle daemon wakes no more often."""
+SHUTDOWN_SECONDS = 3.0
+MAX_REMARKS = 8
+"""The most destinations of one tunnel that status names."""
+PUBLIC_IPV6 = packed("2001:db8::1")
+"""Only a default route leads to this address. Nothing is sent to it."""
+
+
+@frozen
+class Hub:
+    """What a look needs to know of a running tunnel. A thread may read it."""
+
+    config: WireguardConfig
+    file: TunnelFile
+    registry: PeerRegistry
+    admission: Admission
+    peers: Mapping[str, PeerStatus]
+    member_ports: MemberPorts
+
+
+class Watch:
+    """The results of one run of a tunnel. Only one thread may use it at a time."""
+
+    def __init__(self, table: AnswerTable) -> None:
+        self._table = table
+        self._watched: Watched | None = None
+        """What the table was made for."""
+        self._admission: Admission | None = None
+        self._devices = Devices({}, None)
+        self._generation = self._question_count = 0
+        self._answer_counts: dict[Destination, int] = {}
+        self._silences: dict[Destination, Silence] = {}
+        self._handshakes = Silence(silence.OF_HANDSHAKES)
+        self._newest_handshake = 0
+        self._has_routed_ipv6 = False
+        self._examples: dict[Destination, tuple[bytes, bytes]] = {}
+        """The source and the host of a question to each silent destination."""
+        self._caller = b""
+
+    def is_idle(self, admission: Admission) -> bool:
+        """Tell whether a look would find nothing. It never blocks. Raises OSError."""
+        waiting = any(each.attempts for each in (self._handshakes, *self._silences.values()))
+        if waiting or admission is not self._admission or nft.generation() != self._generation:
+            return False
+        return self._table.question_count() == self._question_count and not any(self._table.calls())
+
+    def look(self, hub: Hub, clock: Callable[[], float]) -> list[Remark]:
+        """Read the table, and restore it if necessary. Blocks. Raises OSError."""
+        self._follow_peers(hub.admission)
+        generation = nft.generation()
+        is_intact = self._watched is not None and (
+            generation == self._generation or self._table.is_intact()
+        )
+        if is_intact:
+            self._read_questions(hub, clock)
+            self._read_handshakes(hub, clock)
+        wanted = self._wanted(hub)
+        if wanted != self._watched or not is_intact:
+            self._make(wanted)
+        self._generation = generation
+        return [*self._remarks(hub, clock())]
+
+    def _follow_peers(self, admission: Admission) -> None:
+        if admission is self._admission:
+            return
+        before = self._admission and self._admission.restriction
+        now = admission.restriction
+        if (before and before.access) != (now and now.access):
+            self._silences = {}  # The new rules may deny the old questions.
+        self._devices = Devices(admission.peers, now)
+        self._admission = admission
+
+    def _wanted(self, hub: Hub) -> Watched:
+        with closing(Netlink(NETLINK_ROUTE)) as netlink:
+            addresses = [each for _, each in netlink.addresses()]
+            self._has_routed_ipv6 |= way_to(netlink, PUBLIC_IPV6) is not None
+        own = [each for each in addresses if not (each.ip.is_loopback or each.ip.is_link_local)]
+        name, registry = hub.config.name, hub.registry
+        clients = [each.client for each in registry.defaults.values() if each.service == name]
+        clients += (each.client for each in registry.profiles.values() if each.service == name)
+        destinations = destinations_of(
+            clients,
+            tunnel=[each.network for each in hub.file.addresses if each.network.prefixlen],
+            own=own,
+            has_unknown_clients=bool(hub.file.peers) or not any(it.routes for it in clients),
+            routes_ipv6=self._has_routed_ipv6,
+        )
+        ips = frozenset(each.ip.packed for each in own)
+        return Watched(destinations, ips, hub.file.listen_port or 0)
+
+    def _make(self, wanted: Watched) -> None:
+        """The silences stay, since a firewall's reload may be the very cause of an outage."""
+        self._watched = None
+        self._table.make(wanted)
+        self._watched = wanted
+        self._question_count = 0
+        self._answer_counts = {}
+        kept = self._silences.keys() & set(wanted.destinations)
+        self._silences = {each: self._silences[each] for each in kept}
+
+    def _read_questions(self, hub: Hub, clock: Callable[[], float]) -> None:
+        assert self._watched is not None
+        self._question_count = self._table.question_count()
+        before, self._answer_counts = self._answer_counts, self._table.answer_counts()
+        answering = [it for it, count in self._answer_counts.items() if count > before.get(it, 0)]
+        read_at = clock()
+        for destination in self._watched.destinations:
+            is_name_server = destination.kind is Kind.NAME_SERVER
+            threshold = silence.OF_NAME_SERVER if is_name_server else silence.OF_NETWORK
+            found = self._silences.setdefault(destination, Silence(threshold))
+            if any(map(destination.covers, answering)):
+                found.answered(read_at)
+                continue
+            found.expire(read_at)
+            questions = [*self._table.questions(destination)]
+            self._note(hub, destination, questions, clock())
+
+    def _note(
+        self, hub: Hub, destination: Destination, questions: list[Question], now: float
+    ) -> None:
+        assert self._watched is not None
+        found = self._silences[destination]
+        targets = Counter(each.source for each in questions)
+        is_internet = not destination.network.prefixlen  # There, a browser asks as many hosts.
+        for each in sorted(questions, key=lambda question: -question.age):
+            device = self._devices.asker(each, self._watched.own, hub.member_ports)
+            if device is None:
+                continue
+            if targets[each.source] >= silence.SCAN_TARGETS and not is_internet:
+                found.scans(device, now)
+            else:
+                found.asked(device, each.host, now - each.age)
+                self._examples[destination] = each.source, each.host
+
+    def _read_handshakes(self, hub: Hub, clock: Callable[[], float]) -> None:
+        """If the tunnel's own packets are lost, no question comes out of it, or no answer arrives.
+
+        Its devices then try to make a new handshake.
+        """
+        newest = max((each.latest_handshake for each in hub.peers.values()), default=0)
+        if newest != self._newest_handshake:
+            self._newest_handshake = newest
+            self._handshakes.answered(clock())
+            return
+        self._handshakes.expire(clock())
+        calls = {_endpoint(each): each for each in self._table.calls()}
+        now = clock()
+        for key, peer in hub.peers.items() if calls else ():
+            call = calls.get(peer.endpoint)
+            # wg gives whole seconds, so two handshakes in one second do not change the newest.
+            if call and time.time() - call.age > peer.latest_handshake + 1:
+                self._handshakes.asked(key, b"", now - call.age)
+                self._caller = call.ip
+
+    def _remarks(self, hub: Hub, now: float) -> Iterator[Remark]:
+        if self._handshakes.verdict(now) is Verdict.OUTAGE:
+            why = causes.cause_of_lost_handshakes(self._caller)
+            yield shown.HandshakesUnanswered(hub.config.name, hub.file.listen_port or 0, why)
+        self._examples = {it: self._examples[it] for it in self._examples.keys() & self._silences}
+        verdicts = {it: self._silences[it].verdict(now) for it in self._examples}
+        outages = [it for it, verdict in verdicts.items() if verdict is Verdict.OUTAGE]
+        for destination in sorted(outages, key=str)[:MAX_REMARKS]:
+            yield self._warning(hub, destination)
+        few = [it for it, verdict in verdicts.items() if verdict is Verdict.FEW]
+        # Which hosts of the internet somebody visits is nobody's business.
+        named = (self._silences[it].hosts for it in few if it.network.prefixlen)
+        if hosts := sorted({host for each in named for host in each}):
+            yield shown.HostsSilent(hub.config.name, listed([*map(unpacked, hosts)]))
+
+    def _warning(self, hub: Hub, destination: Destination) -> Remark:
+        source, host = self._examples[destination]
+        case = causes.Unanswered(
+            service=hub.config.name,
+            interface=hub.config.interface,
+            is_gateway=hub.config.gateway,
+            source=source,
+            host=host,
+            is_for_hub=self._watched is not None and host in self._watched.own,
+            is_for_peer=destination.kind is Kind.PEERS or self._devices.holder(host) is not None,
+        )
+        why = causes.cause_of(case)
+        if destination.kind is Kind.NAME_SERVER:
+            return shown.NameServerSilent(hub.config.name, unpacked(host), why)
+        return shown.NetworkSilent(hub.config.name, str(destination.network), why)
+
+
+def _endpoint(call: Call) -> str:
+    """Write it as wg does."""
+    return format_address(str(ip_address(call.ip)), call.port)
+
+
+class Watches:
+    """The watches of one node. Start `run` in a nursery."""
+
+    def __init__(
+        self,
+        clock: NodeClock,
+        find_tunnels: Callable[[], Mapping[str, Tunnel]],
+        find_ports: Callable[[], MemberPorts],
+    ) -> None:
+        self._clock = clock
+        self._find_tunnels = find_tunnels
+        self._find_ports = find_ports
+        self._tables: dict[str, AnswerTable] = {}
+        """By interface, those that the kernel may have."""
+        self._known: set[str] = set()
+        """The interfaces whose table from a killed daemon or a saved ruleset has been seen to."""
+        self._watches: dict[str, tuple[float, Watch]] = {}
+        """By interface, with the start of the tunnel that it watches."""
+        self._remarks: dict[str, list[Remark]] = {}
+        self._thread = trio.CapacityLimiter(1)
+        """The thread of a cancelled look goes on, and must not undo the last removal."""
+
+    def remarks(self) -> Iterator[Remark]:
+        for interface, tunnel in self._running().items():
+            if interface in self._watches and self._watches[interface][0] == tunnel.started_at:
+                yield from self._remarks.get(interface, ())
+
+    async def run(self) -> None:
+        try:
+            while True:
+                await tick(self._clock, POLL_SECONDS)
+                configured = {each.config.interface for each in self._find_tunnels().values()}
+                for interface in configured - self._known:
+                    self._tables.setdefault(interface, AnswerTable(interface))
+                self._known = configured
+                for interface in sorted(self._tables.keys() - self._running().keys()):
+                    await self._remove(interface)
+                for tunnel in self._running().values():
+                    if tunnel.is_up:  # It may have stopped during the last look.
+                        await self._look(tunnel)
+        finally:
+            with self._clock.deadline_scope(self._clock.now() + SHUTDOWN_SECONDS) as scope:
+                scope.shield = True
+                for interface in [*self._watches]:
+                    await self._remove(interface)
+
+    def _running(self) -> dict[str, Tunnel]:
+        tunnels = self._find_tunnels().values()
+        up = {each.config.interface: each for each in tunnels if each.is_up}
+        return {interface: each for interface, each in up.items() if link_exists(interface)}
+
+    async def _remove(self, interface: str) -> None:
+        table = self._tables[interface]
+        with suppress(OSError):  # It counts nothing without its link.
+            if interface in self._watches or table.describe():
+                await trio.to_thread.run_sync(
+                    table.remove, abandon_on_cancel=True, limiter=self._thread
+                )
+        del self._tables[interface]
+        self._watches.pop(interface, None)
+        self._remarks.pop(interface, None)
+
+    async def _look(self, tunnel: Tunnel) -> None:
+        config, interface = tunnel.config, tunnel.config.interface
+        if interface not in self._watches or self._watches[interface][0] != tunnel.started_at:
+            table = self._tables.setdefault(interface, AnswerTable(interface))
+            self._watches[interface] = tunnel.started_at, Watch(table)
+            self._remarks.pop(interface, None)
+        _, watch = self._watches[interface]
+        file, admission = tunnel.in_force
+        try:
+            if self._remarks.get(interface) == [] and watch.is_idle(admission):
+                return
+            registry = tunnel.store.registry()
+            hub = Hub(config, file, registry, admission, tunnel.peer_status, self._find_ports())
+            self._remarks[interface] = await trio.to_thread.run_sync(
+                watch.look, hub, self._clock.now, abandon_on_cancel=True, limiter=self._thread
+            )
+        except OSError as error:
+            self._remarks[interface] = [shown.NotWatched(config.name, error.strerror or str(error))]

@@ -1,0 +1,54 @@
+"""The eligibility check that the ports of the tunnels and of the portal are free.
+
+Without it, the next failover would be the first to find out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from functools import partial
+
+import trio
+
+from nefia.base.text import ip_of, parse_address
+from nefia.config.schema.portal import PortalConfig
+from nefia.config.schema.services import ServiceConfig, WireguardConfig
+from nefia.hub import ports
+from nefia.hub.hubs import tunnels_of
+from nefia.node.node import Node
+from nefia.services.checks.eligibility import Condition
+from nefia.services.tenure import TenureManager
+
+INTERVAL_SECONDS = 3.0
+FAILURES, SUCCESSES = 2, 1
+"""A process of the service itself may hold the port for a moment after its stop."""
+
+
+def conditions(node: Node, services: Sequence[ServiceConfig]) -> Iterator[Condition]:
+    for each in services:
+        if isinstance(each, WireguardConfig | PortalConfig):
+            ask = partial(_ask, node, each)
+            yield Condition("port", each.name, ask, INTERVAL_SECONDS, FAILURES, SUCCESSES)
+
+
+async def _ask(node: Node, config: WireguardConfig | PortalConfig) -> str:
+    await trio.lowlevel.checkpoint()
+    # Nothing is awaited from here on, so no start on this node can meet the probe.
+    services = node.services
+    if not isinstance(services, TenureManager) or services.supervisor.is_started(config.name):
+        return ""
+    if _members_share_a_machine(node):
+        return ""
+    if isinstance(config, PortalConfig):
+        return ports.why_portal_cannot_listen(config)
+    tunnel = tunnels_of(node).get(config.name)
+    return ports.why_tunnel_cannot_listen(config, tunnel.last_file if tunnel else None)
+
+
+def _members_share_a_machine(node: Node) -> bool:
+    """In a cluster for trying things out, it is the leader that has the port."""
+    members = node.configuration.members
+    if len(members) < 2:
+        return False
+    hosts = {parse_address(each.address)[0] for each in members}
+    return len(hosts) < len(members) or any((ip := ip_of(it)) and ip.is_loopback for it in hosts)

@@ -1,0 +1,78 @@
+"""A tunnel's and the portal's port, when another program has it."""
+
+import json
+import os
+import signal
+import socket
+
+import pytest
+
+from nefia.config.schema.portal import PortalConfig
+from nefia.config.tunnel.wg_quick import TunnelFile
+from nefia.hub import ports
+from tests.end_to_end.cluster import Cluster, Daemon
+from tests.end_to_end.tunnels import PORT, needs_wireguard, new_pair, write_tunnel
+from tests.trials.paths.office import Node
+from tests.waiting import until
+
+OTHER_PORT = 51821
+
+
+def test_only_a_listener_takes_the_portals_port():
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        port = other.getsockname()[1]
+        config = PortalConfig(name="portal", url="https://vpn.test", listen=f"127.0.0.1:{port}")
+        assert f"TCP port {port}, which portal needs" in ports.why_portal_cannot_listen(config)
+        client = socket.create_connection(("127.0.0.1", port))
+        other.accept()[0].close()
+    with client:
+        assert not ports.why_portal_cannot_listen(config)
+
+
+@pytest.mark.parametrize(
+    ("hooks", "port"),
+    [
+        (("wg set %i listen-port 7", "true"), 7),
+        (("wg set %i listen-port 6", "wg set wg0 listen-port 7 || true"), 7),
+        (("wg set wg1 listen-port 7",), None),
+        (("wg set %i listen-port 7", "wg set %i listen-port $(cat port)"), None),
+        (("test -e x && wg set %i listen-port 7",), None),
+    ],
+)
+def test_only_a_plain_hook_says_which_port_it_wants(hooks, port):
+    assert ports.port_after_hooks(TunnelFile(post_up=hooks), "wg0") == port
+
+
+@pytest.mark.end_to_end
+@pytest.mark.netns
+@needs_wireguard
+@pytest.mark.parametrize(
+    ("hook", "port"),
+    [({}, PORT), ({"PostUp": f"wg set %i listen-port {OTHER_PORT} || true"}, OTHER_PORT)],
+)
+def test_a_hub_runs_only_on_the_port_that_was_asked_for(tmp_path, hook, port):
+    own = {"PrivateKey": new_pair().private, "ListenPort": str(PORT), "Address": "10.77.0.1/24"}
+    service = {
+        "name": "wg0",
+        "kind": "wireguard",
+        "config": str(write_tunnel(tmp_path, own | hook)),
+    }
+    with Node() as node:
+        daemon = node.daemon = Daemon(tmp_path, "node-1", "127.0.0.1:9700", prefix=node.prefix)
+        values = json.loads(daemon.config.read_text())
+        daemon.config.write_text(json.dumps(values | {"services": [service]}))
+        other = node.occupy(port)
+
+        def runs():
+            is_running = daemon.status()["services"][0]["state"] == "running"
+            found = node.run("wg", "show", "wg0", "listen-port", check=False)
+            return is_running and found == f"{port}\n"
+
+        with Cluster([daemon]).form():
+            until(lambda: f"UDP port {port}" in daemon.log_text, "the start fails")
+            assert daemon.status()["services"][0]["state"] != "running"
+            os.kill(other, signal.SIGKILL)
+            until(runs, "the hub runs")
+            node.sh("wg set wg0 listen-port 9")
+            until(lambda: "but has port 9" in daemon.log_text, "the hub fails")
+            until(runs, "the hub runs again")

@@ -1,0 +1,102 @@
+"""Which destinations are watched, and when their silence is an outage."""
+
+from ipaddress import ip_interface, ip_network
+
+from nefia.hub.answers import silence
+from nefia.hub.answers.destinations import MAX_NETWORKS, Destination, Kind, destinations_of
+from nefia.hub.answers.silence import OF_NAME_SERVER, OF_NETWORK, Silence, Verdict
+from nefia.state.records import ClientSettings
+
+
+def watched(*routes, dns=(), unknown=False, ipv6=False):
+    found = destinations_of(
+        [ClientSettings(routes=routes, dns=dns)],
+        tunnel=[ip_network("10.77.0.0/24")],
+        own=[*map(ip_interface, ("10.77.0.1/24", "10.1.0.1/24", "192.0.2.10/32"))],
+        has_unknown_clients=unknown,
+        routes_ipv6=ipv6,
+    )
+    return [str(each.network) for each in found]
+
+
+def test_the_given_networks_and_name_servers_are_watched_narrowest_first():
+    found = watched("10.0.0.0/8", "10.2.0.0/16", "10.77.0.0/25", dns=("10.2.0.53", "example.com"))
+    assert found == ["10.2.0.53/32", "10.77.0.0/24", "10.2.0.0/16", "10.0.0.0/8"]
+
+
+def test_with_a_full_tunnel_or_unknown_routes_the_hubs_own_networks_stand_alone():
+    expected = ["10.1.0.0/24", "10.77.0.0/24", "0.0.0.0/0"]
+    assert watched("0.0.0.0/0", "::/0") == watched(unknown=True) == expected
+    assert watched("0.0.0.0/0", "::/0", ipv6=True) == [*expected, "::/0"]
+
+
+def test_the_number_of_networks_is_limited():
+    many = (f"172.{16 + n // 256}.{n % 256}.0/24" for n in range(1000))
+    assert len(watched(*many)) == MAX_NETWORKS + 1
+
+
+def test_an_answer_counts_for_the_networks_around_it_but_not_for_the_internet():
+    inner, outer, everything = (
+        Destination(Kind.NETWORK, ip_network(each))
+        for each in ("10.1.0.0/24", "10.0.0.0/8", "0.0.0.0/0")
+    )
+    assert outer.covers(inner)
+    assert not inner.covers(outer)
+    assert not everything.covers(inner)
+
+
+def two_devices(first_at, second_at, *, answered_at=0.0):
+    found = Silence(OF_NETWORK, answered_at)
+    found.asked("ann", b"1", first_at)
+    found.expire(second_at)
+    found.asked("bob", b"2", second_at)
+    return found
+
+
+def test_the_patience_begins_with_the_question_that_completes_the_evidence():
+    found = two_devices(1, 30)
+    assert found.verdict(29 + OF_NETWORK.patience) is Verdict.FEW
+    assert found.verdict(30 + OF_NETWORK.patience) is Verdict.OUTAGE
+    found.answered(50)
+    assert found.verdict(500) is Verdict.QUIET
+
+
+def test_questions_from_before_the_last_answer_or_far_apart_do_not_add_up():
+    assert two_devices(1, 3, answered_at=2).verdict(50) is Verdict.FEW
+    assert two_devices(1, 2 + silence.WINDOW_SECONDS).verdict(100) is Verdict.FEW
+
+
+def test_a_device_that_turns_out_to_scan_is_left_out_for_a_while():
+    found = two_devices(1, 2)
+    found.scans("bob", 4)
+    found.asked("bob", b"3", 20)
+    assert found.verdict(40) is Verdict.FEW
+    found.asked("bob", b"3", 5 + silence.WINDOW_SECONDS)
+    assert found.verdict(100) is Verdict.OUTAGE
+    found.scans("bob", 100)
+    assert found.verdict(100) is Verdict.OUTAGE, "only an answer ends a warning"
+
+
+def test_a_warning_outlasts_the_last_question_for_a_while():
+    found = two_devices(1, 2)
+    found.expire(silence.HOLD_SECONDS)
+    assert found.verdict(silence.HOLD_SECONDS) is Verdict.OUTAGE
+    found.expire(silence.HOLD_SECONDS + 3)
+    assert found.verdict(silence.HOLD_SECONDS + 3) is Verdict.QUIET
+
+
+def test_one_query_that_is_read_twice_is_no_outage_of_a_name_server():
+    found = Silence(OF_NAME_SERVER)
+    found.asked("ann", b"1", 1)
+    found.asked("ann", b"1", 1.004)
+    assert found.verdict(50) is Verdict.FEW
+    found.asked("ann", b"1", 6)
+    assert found.verdict(50) is Verdict.OUTAGE
+
+
+def test_its_memory_is_bounded():
+    found = Silence(OF_NETWORK)
+    for number in range(3000):
+        found.asked(f"device-{number % 100}", number.to_bytes(4), number)
+    assert len(found.attempts) == silence.MAX_DEVICES
+    assert max(map(len, found.attempts.values())) == silence.MAX_HOSTS_OF_DEVICE
