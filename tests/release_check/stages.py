@@ -135,6 +135,12 @@ DAEMONS = (
     Stage("addresses", ["tests.trials.virtual_ips --count {2|5|20} many services frozen"], NETWORK),
     Stage("tunnels", ["tests.trials.tunnel_peers --trials {1|5|20} --peers {50|1000}"], NETWORK),
     Stage(
+        "paths",
+        ["tests.trials.paths {the_name_server_has_stopped|}"],
+        (*NETWORK, debian("iptables")),
+    ),
+    Stage("paths-mixed", ["tests.trials.paths.mixed --minutes {1|10|60} --seed $SEED"], NETWORK),
+    Stage(
         "flows",
         ["tests.trials.flows --trials {1|3|20} --sites nefia nefia-tunnel"],
         (*NETWORK, debian("conntrackd"), debian("conntrack")),
