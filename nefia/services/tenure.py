@@ -6,8 +6,10 @@ A tenure begins after these steps:
 2. The tenures of all earlier leaders are over. That is so at once if the last one has committed
    `released`, or its guard has proven it (`node.fence_proofs`). Otherwise the leader
    waits for as long as the votes said (`raft.timing`, `services.turn`).
-3. The guard, if there is one, has accepted the tenure.
-4. `acquired` for this term is committed, with the guard's commitment.
+3. A better leader, if there is one, has had a moment to take over.
+4. The guard has cleaned up, and the node is not drained.
+5. The guard, if there is one, has accepted the tenure, and `acquired` for this term is committed,
+   with the guard's commitment.
 
 A tenure ends with a planned stop, which commits `released`, or with the lease. The guard's view of
 the lease counts, since only that is certain to be enforced. `_End` lists the ends, and what the
@@ -15,7 +17,7 @@ leader does after each.
 
 A tenure that ends with the lease has **lapsed**, and the guard **keeps** its virtual IPs and
 tunnels for a moment. If the node resumes its term in time, they go on. Everything else needs a new
-tenure, from step 3. After any other end the guard refuses that term, so the leader resigns, unless
+tenure, without steps 1 and 2. After any other end the guard refuses that term, so the leader resigns, unless
 it lost the guard too and gets a new one.
 
 A later term that this leader did not ask for ends the tenure by force. No clock shows a
@@ -102,7 +104,10 @@ _CAUSES = {
     _End.REFUSED: causes.TenureRefused(),
     _End.EXPIRED: causes.TenureExpired(),
 }
-"""The ends after which a leader resigns."""
+"""The cause for which a leader resigns after each of these ends.
+
+During a planned stop it does not, since whoever asked for that stop passes the leadership on.
+"""
 
 
 class TenureManager(LeaderServices):

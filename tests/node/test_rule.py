@@ -125,7 +125,7 @@ def test_drift_is_the_last_resort():
 @pytest.mark.parametrize("ability", Ability)
 def test_a_failing_leader_resigns_only_if_the_services_can_follow(ability):
     witness = Voter("b", Eligibility(Ability.WITNESS), offers=Eligibility(ability).fitness)
-    resigns = decision(FIT, witness, failure=STALLED) == Move(witness, STALLED, is_forced=True)
+    resigns = decision(FIT, witness, failure=STALLED) == Move(witness, STALLED, is_resignation=True)
     assert resigns == ability.is_eligible
     assert isinstance(decision(FIT, witness), Stay)
     assert isinstance(decision(FIT, Voter("b", FIT), failure=STALLED), Stay)
@@ -175,4 +175,4 @@ def test_a_slow_leader_resigns_only_for_a_fit_server_that_has_recovered():
     assert not resigns(flapping)
     assert resigns(evolve(flapping, steady_seconds=15))
     assert not resigns(Voter("b", SUSPECT, offers=SUSPECT.fitness))
-    assert decision(FIT, flapping, now_ms=NOW_MS, failure=STALLED).is_forced
+    assert decision(FIT, flapping, now_ms=NOW_MS, failure=STALLED).is_resignation

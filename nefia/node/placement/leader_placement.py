@@ -114,7 +114,7 @@ class LeaderPlacement:
 
     def _resign_if_due(self, leader: Leader) -> None:
         move = self.decision
-        if isinstance(move, Move) and move.is_forced and not leader.transfer_sent:
+        if isinstance(move, Move) and move.is_resignation and not leader.transfer_sent:
             _log.warning("leader_cannot_commit", to=move.to.node_id, reason=str(move.cause))
             seconds = allowance(self._survey.sync_seconds_of(move.to.node_id))
             self._replica.resign(move.cause, move.to.node_id, seconds)
@@ -129,7 +129,7 @@ class LeaderPlacement:
             changed = self.records.health.changed
             await self.records.update()
             move = await self._decide_with_detours()
-            if isinstance(move, Move) and not move.is_forced and not self.switchovers:
+            if isinstance(move, Move) and not move.is_resignation and not self.switchovers:
                 await self._switch_over(move, is_retry=failed_to == move.to.node_id)
                 failed_to = move.to.node_id  # A success would have cancelled this task.
             elif self.records.own.ability is Ability.DRAINED and not self.switchovers:

@@ -122,7 +122,7 @@ class Move:
 
     to: Voter
     cause: Cause
-    is_forced: bool = False
+    is_resignation: bool = False
     """True for a resignation, and false for a switchover."""
 
     def __str__(self) -> str:

@@ -62,7 +62,7 @@ def _resignation(picture: Picture, voters: list[Voter]) -> Move | None:
         successors = _successors_of_failing_leader(picture, voters)
     # The successor gets no more entries from this leader, and needs a long log to be elected.
     best = _best(successors, by_log=True)
-    return Move(best, picture.failure, is_forced=True) if best else None
+    return Move(best, picture.failure, is_resignation=True) if best else None
 
 
 def _successors_of_failing_leader(picture: Picture, voters: list[Voter]) -> list[Voter]:
@@ -118,7 +118,7 @@ def _candidates(picture: Picture, voters: list[Voter]) -> list[Voter]:
     able = [
         voter
         for voter in voters
-        if not voter.obstacle and not _shares_the_failure(picture.leader, voter)
+        if not voter.obstacle and not _fails_can_run_too(picture.leader, voter)
     ]
     # A voter with configuration drift would undo a change, so it is the last resort.
     without_drift = [voter for voter in able if not voter.eligibility.drift]
@@ -299,7 +299,7 @@ def _limited_delay(picture: Picture, voter: Voter) -> float:
 # A `can_run` that fails on all nodes moves nothing.
 
 
-def _shares_the_failure(leader: Voter, voter: Voter) -> bool:
+def _fails_can_run_too(leader: Voter, voter: Voter) -> bool:
     """Return whether the voter only seems better, because its last `can_run` went no better.
 
     Either the voter is about to fail the same checks, or the leader is about to pass them again.
