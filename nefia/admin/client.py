@@ -199,11 +199,12 @@ class AdminClient:
         poll = select.poll()
         poll.register(self._socket, select.POLLIN)
         while True:
-            is_readable = poll.poll(ABANDON_SECONDS * 1000)
+            # An answer that has arrived is always read. Behind a forwarded socket, the daemon
+            # could not tell that a claimed task was left unread.
+            if poll.poll(ABANDON_SECONDS * 1000) or time.monotonic() >= deadline:
+                return
             if is_abandoned():
                 raise Abandoned
-            if is_readable or time.monotonic() >= deadline:
-                return
 
     def _line(self, deadline: float) -> bytes:
         searched = 0

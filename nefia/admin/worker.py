@@ -9,6 +9,7 @@ import threading
 import time
 import uuid
 from collections.abc import Callable, Iterator
+from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Literal, TypeVar
@@ -214,7 +215,8 @@ class Worker:
         This ends `run`, since the same mistake would use up the attempts of every task.
         """
         is_generator = inspect.isgenerator(result) or inspect.isasyncgen(result)
-        if not is_generator and not inspect.isawaitable(result):
+        is_pending = inspect.isawaitable(result) or isinstance(result, Future)
+        if not is_generator and not is_pending:
             return
         if inspect.iscoroutine(result):
             result.close()

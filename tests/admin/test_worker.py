@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 import threading
+from concurrent.futures import Future
 
 import pytest
 
@@ -64,7 +65,7 @@ def test_a_function_that_would_not_run_is_refused(client, do):
         nefia.Worker(client, "mail", do)
 
 
-@pytest.mark.parametrize("do", [*DEFERRING, Awaitable])
+@pytest.mark.parametrize("do", [*DEFERRING, Awaitable, lambda task, lease: Future()])
 def test_work_that_a_wrapper_has_deferred_is_not_acknowledged(client, tmp_path, do):
     def wrapper(task, lease):
         one.stop()
@@ -118,6 +119,18 @@ def test_an_idle_worker_stops_without_waiting_for_its_claim(client, tmp_path, mo
         one.stop()
         until(lambda: not thread.is_alive(), "it has stopped")
     assert len(daemon.requests) == 1
+
+
+def test_a_task_that_arrives_together_with_the_stop_is_performed(client, tmp_path, monkeypatch):
+    def claim_and_stop(_):
+        one.stop()
+        return {"task": TASK}
+
+    monkeypatch.setattr("nefia.admin.client.ABANDON_SECONDS", 60)
+    one = nefia.Worker(client, "mail", lambda task, lease: "done")
+    with FakeDaemon(tmp_path, **USUAL | {"queue_claim": claim_and_stop}) as daemon:
+        one.run()
+    assert len(sent(daemon, "queue_ack")) == 1
 
 
 class TestTheTimeLimit:
