@@ -46,6 +46,7 @@ from nefia.cli.tasks.outcomes import show_outcome, show_outcomes
 from nefia.cli.tasks.work import work
 
 T = TypeVar("T")
+MAX_PERIOD_MS = 24 * 3600 * 1000
 
 
 @click.group(cls=Group)
@@ -86,7 +87,7 @@ def _duration_option(name: str, meaning: str) -> Callable[[F], F]:
 @_duration_option(
     "--period",
     "Push one task in each period of this length, however often and on however many nodes this "
-    "runs. Periods count from midnight UTC.",
+    "runs. It is at most 24h. A period that divides a day counts from midnight UTC.",
 )
 @click.option(
     "--wait",
@@ -136,6 +137,11 @@ def _push_request(
     if period is not None:
         if period.ms == 0 or period.ms % 1000:
             raise click.UsageError("--period must be a whole number of seconds, at least 1s.")
+        if period.ms > MAX_PERIOD_MS:
+            raise click.UsageError(
+                "--period must be at most 24h, since a finished task and its key are kept for a "
+                "day. For a weekly job, let the timer fire weekly, and push with --period 24h."
+            )
         seconds = period.ms // 1000
         task.key = f"{task.key or task.queue}@{int(time.time()) // seconds * seconds}"
     if hosts is None:

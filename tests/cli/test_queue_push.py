@@ -100,7 +100,15 @@ def test_a_period_has_one_key_even_if_a_failover_outlasts_it(tmp_path, monkeypat
 
 
 @pytest.mark.parametrize(
-    "words", ["--period 0", "--period 1500ms", "--hosts a,", "--hosts=", "--hosts a --host b"]
+    "words",
+    [
+        "--period 0",
+        "--period 1500ms",
+        "--period 25h",
+        "--hosts a,",
+        "--hosts=",
+        "--hosts a --host b",
+    ],
 )
 def test_mistakes_push_nothing(words):
     assert run("queue", "push", *words.split(), "1").exit_code == 2
