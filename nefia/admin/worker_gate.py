@@ -16,6 +16,7 @@ from nefia.admin.parameters import json_bytes, shown
 from nefia.admin.protocol import AdminRequest, AnswerLine, Handler, Reply
 from nefia.api import queue as api
 from nefia.base.errors import NefiaError, Permission
+from nefia.state.queue.senders import is_key_of_a_sender
 
 SERVED = frozenset(
     each.action
@@ -68,11 +69,11 @@ class WorkerGate:
                 hint="use the admin socket, on a member of the cluster",
             )
         match request.params:
-            case api.QueuePush(queue=queue):
-                _require(queue, self.push, "push")
+            case api.QueuePush(queue=queue, key=key):
+                self._require_push(queue, key)
             case api.QueuePushMany(tasks=tasks):
                 for task in tasks:
-                    _require(task.queue, self.push, "push")
+                    self._require_push(task.queue, task.key)
             case api.QueueClaim(queue=""):
                 raise Permission(
                     "a claim on the workers' socket must name its queue", hint=_granted(self.claim)
@@ -83,6 +84,14 @@ class WorkerGate:
                 await self._require_task(task_id, {*self.claim, *self.push})
             case extend_ack_or_fail:
                 await self._require_task(extend_ack_or_fail.id, self.claim)
+
+    def _require_push(self, queue: str, key: str) -> None:
+        _require(queue, self.push, "push")
+        if is_key_of_a_sender(key):  # The task would use up that sender's share of the state.
+            raise Permission(
+                f"the key {shown(key)} has the form of those that the Reactor makes",
+                hint="choose a key that does not begin with beacon:",
+            )
 
     async def _require_task(self, task_id: str, granted: Collection[str]) -> None:
         queue = self.local_queue_of(task_id) or await self._queue_on_leader(task_id)

@@ -11,6 +11,7 @@ from nefia.admin.protocol import AdminRequest
 from nefia.admin.worker_gate import SERVED, WorkerGate
 from nefia.api.action import declarations
 from nefia.base.errors import NoLeader, Permission
+from nefia.state.queue.senders import key_from
 
 REFUSED_MODULES = {
     "access",
@@ -142,6 +143,8 @@ def to(queue):
         ("queue_claim", {"worker": "w"}, False),
         ("queue_push", to("reports"), True),
         ("queue_push", to("build"), False),
+        ("queue_push", to("reports") | {"key": key_from("web-1", "1")}, False),
+        ("queue_push", {"tasks": [to("reports") | {"key": key_from("web-1", "1")}]}, False),
         ("queue_push", {"payload": 1}, False),
         ("queue_push", {"tasks": [to("reports"), to("reports")]}, True),
         ("queue_push", {"tasks": [to("reports"), to("payroll")]}, False),

@@ -27,6 +27,10 @@ def key_from(sender: str, key: str) -> str:
     return f"beacon:{_digest(sender)}:{key}"
 
 
+def is_key_of_a_sender(key: str) -> bool:
+    return _sender_in(key) is not None
+
+
 def _digest(sender: str) -> str:
     return blake2b(sender.encode(errors="surrogatepass"), digest_size=DIGEST_BYTES).hexdigest()
 
