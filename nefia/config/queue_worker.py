@@ -12,3 +12,8 @@ def is_queue_worker(argv: Sequence[str]) -> bool:
     if ("queue", "work") not in pairwise(argv):
         return False
     return basename(argv[0]) == "nefia" or tuple(argv[1:3]) == ("-m", "nefia")
+
+
+def wraps_queue_worker(argv: Sequence[str]) -> bool:
+    """Return whether this runs the worker through another program, such as `env` or `sh -c`."""
+    return "nefia queue work" in " ".join(argv) and not is_queue_worker(argv)

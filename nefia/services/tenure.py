@@ -17,8 +17,8 @@ leader does after each.
 
 A tenure that ends with the lease has **lapsed**, and the guard **keeps** its virtual IPs and
 tunnels for a moment. If the node resumes its term in time, they go on. Everything else needs a new
-tenure, without steps 1 and 2. After any other end the guard refuses that term, so the leader resigns, unless
-it lost the guard too and gets a new one.
+tenure, without steps 1 and 2. After any other end the guard refuses that term, so the leader
+resigns, unless it lost the guard too and gets a new one.
 
 A later term that this leader did not ask for ends the tenure by force. No clock shows a
 hypervisor's pause, so the lease may seem to hold while a successor already serves.

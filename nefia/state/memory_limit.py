@@ -18,7 +18,8 @@ be drained, and come down with it (`StateLimit.excess_bytes`).
 The events of beacons are new work, and have two more bounds, so that no sender can stop the queue.
 Their tasks together get half of the limit. A sender gets no more than what is left of that half: if
 the limit is 16 MiB, one noisy sender stops at 4 MiB, a second at 2 MiB, and a third at 1 MiB. So
-a few noisy senders leave room for a quiet one. An event is judged by the room before it, not by its size.
+a few noisy senders leave room for a quiet one. An event is judged by the room before it, not by its
+size.
 
 Admission is part of applying. It depends only on the state and the command, never on the node.
 """

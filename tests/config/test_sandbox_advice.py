@@ -44,3 +44,11 @@ def test_it_is_found_as_arguments_inline_and_in_a_script(line, remedy, tmp_path)
 )
 def test_what_works_there_gets_no_note(argv):
     assert not notes(*argv)
+
+
+def test_a_queue_worker_behind_a_wrapper_is_noted():
+    worker = ("nefia", "queue", "work", "--queue", "a", "--", "true")
+    assert notes(*worker) == []
+    for argv in (("env", "X=1", *worker), ("sh", "-c", " ".join(worker))):
+        [note] = notes(*argv)
+        assert "counts as done" in note
