@@ -328,7 +328,7 @@ class Device(Struct, kw_only=True):
     own_expires_at: str | None = None
     """Its expiry, unless it has that from its person or from their sign-ins."""
     signs_in: bool = False
-    """Its person signs in at the portal's provider."""
+    """Its person signs in at a provider, which need not be the portal's present one."""
 
 
 class OwnDevices(Struct):

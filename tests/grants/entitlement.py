@@ -368,7 +368,9 @@ class Company:
 
     async def delete_expiry(self, name: str) -> None:
         for key, device in self.devices_of(name).items() if name in STAFF else ():
-            await self.office.tunnel("set", name=key, renews=True)
+            request = self.office.tunnel("set", name=key, renews=True)
+            if not await outcome(request, is_allowed=not device.is_routed):
+                continue
             if device.has_own_end or device.end == inf:
                 device.end = self.now + LIFETIME_SECONDS
             device.has_own_end = False

@@ -91,6 +91,9 @@ async def test_a_deleted_expiry_brings_back_the_lifetime(office):
     await office.tunnel("add", name="kiosk", public_key=new_key())
     with pytest.raises(Conflict, match="does not belong to somebody who signs in"):
         await office.tunnel("set", name="kiosk", renews=True)
+    await office.tunnel("set", name=laptop, allowed_ips=ROUTED)
+    with pytest.raises(Conflict, match="no sign-in would renew it"):
+        await office.tunnel("set", name=laptop, renews=True)
 
 
 async def test_the_upgrade_changes_no_access_and_names_what_deserves_a_look(unformed):

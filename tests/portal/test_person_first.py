@@ -87,6 +87,16 @@ async def test_emptied_fields_of_a_device_are_as_if_never_set(web):
     assert (await office.peer(name))["expires_at"][:10] == "2026-09-22"
 
 
+async def test_an_expiry_that_is_emptied_under_a_mistyped_issuer_is_not_lifted(web):
+    admin, office = await web.admin(), web.office
+    name = (await (await office.sign_in("bob", "contractor")).add_device("laptop"))["name"]
+    office.configure(issuer="https://mistyped.example.com")
+    await admin.press(await admin.open(f"/device?name={name}"), "Save", expires="")
+    office.configure()
+    assert (await office.peer(name))["expires_at"]
+    assert "Extended whenever" in (await admin.open(f"/device?name={name}")).text
+
+
 async def test_a_split_person_is_noticed_and_repaired(web):
     admin = await web.admin()
     await split_person(web.office)

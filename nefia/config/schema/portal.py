@@ -32,6 +32,7 @@ ACCOUNT = "nefia-portal"
 """The account that the package creates for the portal."""
 EVERYBODY = "*"
 """In `staff`, it stands for everybody whom the provider signs in."""
+DEFAULT_LIFETIME_HOURS = 90 * 24
 UNMATCHED = "unmatched"
 """The group of a person who matches no entry of `groups`. Without rules, it reaches nothing."""
 SOCKET_NAME = "portal.sock"
@@ -212,7 +213,7 @@ class OpenIdConfig:
     )
     lifetime: float = setting(
         duration("1m", "8760h"),
-        "2160h",
+        f"{DEFAULT_LIFETIME_HOURS}h",
         "A person's device expires this long after they got it or last signed in, unless an "
         "administrator has set its expiry.",
     )

@@ -101,8 +101,10 @@ class Visit:
         person, lock = profile.identity.id if profile.identity else None, self.lock_of(peer)
         is_disabled = shown.state == PeerState.DISABLED
         openid = self.portal.openid
-        signs_in = bool(openid and profile.identity and profile.identity.issuer == openid.issuer)
-        follows_sign_ins = signs_in and not profile.is_expiry_fixed and not lock
+        is_of_provider = bool(
+            openid and profile.identity and profile.identity.issuer == openid.issuer
+        )
+        follows_sign_ins = is_of_provider and not profile.is_expiry_fixed and not lock
         record = self.rules.tunnels.table.records.get((self.directory.service, peer.public_key))
         own_expires_ms = record.expires_ms if record and not follows_sign_ins else 0
         return Device(
@@ -114,7 +116,7 @@ class Visit:
             locked=lock or ("disabled" if is_disabled and self.is_staff else None),
             own_group=group_sources.own_group(profile),
             own_expires_at=self.grants.instant(own_expires_ms) if own_expires_ms else None,
-            signs_in=signs_in,
+            signs_in=profile.identity is not None and not profile.identity.is_local,
         )
 
     def changed(self, result: PeerResult) -> Changed:

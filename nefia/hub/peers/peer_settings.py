@@ -21,7 +21,7 @@ from nefia.api.tunnels import (
 from nefia.api.values import Duration
 from nefia.base.errors import Conflict, NewerFormat
 from nefia.config import ServiceConfig
-from nefia.config.schema.portal import PortalConfig
+from nefia.config.schema.portal import DEFAULT_LIFETIME_HOURS, PortalConfig
 from nefia.config.tunnel.client_file import ClientFile
 from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.hub.peers.address_reuse import reusable_addresses
@@ -77,15 +77,22 @@ def renewal_ms(directory: PeerDirectory, key: str, services: Iterable[ServiceCon
     place = directory.service, key
     peer = directory.records[key]
     profile = directory.registry.profiles.get(place) or PeerProfile(*place)
-    portals = (each for each in services if isinstance(each, PortalConfig))
-    openid = next((it.openid for it in portals if it.tunnel in ("", directory.service)), None)
-    if openid is None or profile.identity is None or profile.identity.issuer != openid.issuer:
+    # The issuer need not be the portal's present one, since a rollback may bring it back.
+    if profile.identity is None or profile.identity.is_local:
         raise Conflict(
             f"{peer.name} does not belong to somebody who signs in at the portal's provider",
             hint="give it an expiry with --expires",
         )
-    follows = peer.expires_ms and not profile.is_expiry_fixed
-    return 0 if follows else round(openid.lifetime * 1000)
+    if rule.is_routed(peer):
+        raise Conflict(
+            f"networks are routed to {peer.name}, so no sign-in would renew it",
+            hint="give it an expiry with --expires, or none with --expires never",
+        )
+    if peer.expires_ms and not profile.is_expiry_fixed:
+        return 0
+    portals = (each for each in services if isinstance(each, PortalConfig))
+    openid = next((it.openid for it in portals if it.tunnel in ("", directory.service)), None)
+    return round(openid.lifetime * 1000) if openid else DEFAULT_LIFETIME_HOURS * 3600 * 1000
 
 
 def as_addition(directory: PeerDirectory, request: TunnelSet) -> TunnelAdd:
