@@ -118,7 +118,9 @@ class Tunnels:
     `now` is always the time of the state. An expiry changes no record.
     """
 
-    def __init__(self, records: Iterable[TunnelRecord] = ()) -> None:
+    def __init__(
+        self, records: Iterable[TunnelRecord] = (), connection_log: ConnectionLog | None = None
+    ) -> None:
         self.table = KeyedTable(TunnelPeer)
         self.disabled = KeyedTable(DisabledKey)
         self.sightings = KeyedTable(PeerSighting)
@@ -126,7 +128,7 @@ class Tunnels:
         self.profiles = Profiles()
         self.grants = Grants()
         self.access = Access()
-        self.connection_log = ConnectionLog()
+        self.connection_log = connection_log or ConnectionLog()
         self._expiries: SortedList[int] = SortedList()
         """Those of peers and of people."""
         self._indexes: defaultdict[str, _Index] = defaultdict(_Index)
@@ -168,8 +170,12 @@ class Tunnels:
         return ((kind, table[at]) for kind, table in kinds.items() for at in sorted(table))
 
     def _under(self, *rules: Restore) -> list[TunnelRecord]:
-        """Return the records whose classes have one of these rules, in no order."""
+        """Return the records whose classes have one of these rules, in no order.
+
+        The connection log is left out. A restore takes it over whole, since it is large.
+        """
         tables = [table for kind, table in self._tables.items() if kind.stored.restore in rules]
+        tables = [table for table in tables if table is not self.connection_log.table]
         return [record for table in tables for record in table.records.values()]
 
     def void_after_recovery(self) -> None:
@@ -397,7 +403,8 @@ class Tunnels:
         removed = [each for each in present.values() if each.is_removed]
         kept = (*removed, *self._under(Restore.PREFER_PRESENT, Restore.KEEP, Restore.LOCAL))
         profiles = [self.profiles.of(each.service, each.public_key) for each in removed]
-        new = Tunnels([*self._under(Restore.PREFER_SAVED), *records, *kept, *profiles])
+        merged = [*self._under(Restore.PREFER_SAVED), *records, *kept, *profiles]
+        new = Tunnels(merged, self.connection_log)
         for place in sorted(present):
             of = present[place]
             has_room = all(count + _counted(of) <= most for count, most, _ in new.usage(level))
