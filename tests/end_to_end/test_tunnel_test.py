@@ -11,7 +11,8 @@ import pytest
 
 from tests.end_to_end.cluster import PATIENT, Cluster, Daemon
 from tests.end_to_end.tcp import listen
-from tests.end_to_end.tunnels import PORT, Network, needs_wireguard
+from tests.end_to_end.tunnels import PORT, VIRTUAL_IP, Network, needs_wireguard, new_pair
+from tests.end_to_end.vpn import address_service
 from tests.hosts import ADD_SECONDS, needs
 from tests.waiting import until
 
@@ -142,3 +143,32 @@ def test_it_names_the_step_that_fails(site):
 
     site.nefia("service", "stop", "wg0")
     assert failed(site.test(code=1)) == ["hub"]
+
+
+def test_on_the_leader_of_a_full_tunnel_with_ipv6_an_import_ends_with_it(tmp_path):
+    with Network(tmp_path, hubs=1, with_nat=False) as network:
+        [host] = network.hubs
+        file = network.hub_file
+        file.write_text(file.read_text().replace("10.77.0.1/24", "10.77.0.1/24, fd77::1/64"))
+        tunnel = {"name": "wg0", "kind": "wireguard", "config": str(file), "source": VIRTUAL_IP}
+        services = [address_service("address", f"{VIRTUAL_IP}/24"), tunnel]
+        daemon = Daemon(tmp_path, "node-1", "10.231.8.1:9700", prefix=host.prefix, raft=PATIENT)
+        values = json.loads(daemon.config.read_text())
+        daemon.config.write_text(json.dumps(values | {"services": services}))
+        listen(host)
+        with Cluster([daemon]).form():
+            until(lambda: daemon.status()["services"][1]["state"] == "running", "the hub runs")
+            host.run(*daemon.argv("tunnel", "defaults", "--route", "0.0.0.0/0,::/0"))
+            said = host.run(*daemon.argv("tunnel", "test", "[fd77::1]:80"))
+            assert f"The hub answers at {VIRTUAL_IP}:{PORT}." in said
+            assert "[fd77::1]:80 accepts a connection." in said
+            assert "1420 bytes go to fd77::1 and back." in said
+
+            # The name server was a container on the old hub's machine.
+            host.run(*daemon.argv("tunnel", "defaults", "--dns", "10.42.42.43"))
+            old = tmp_path / "old.conf"
+            old.write_text(f"[Peer]\nPublicKey = {new_pair().public}\nAllowedIPs = 10.77.0.50\n")
+            imported = daemon.run([*host.prefix, *daemon.argv("tunnel", "import", str(old))])
+            assert imported.returncode == 0
+            assert "FAILED      The name server 10.42.42.43" in imported.stderr
+            assert not host.run("sh", "-c", "ls /run/wireguard | grep nefia", check=False)

@@ -32,6 +32,7 @@ SESSION = (
     "tests/end_to_end/test_networkd.py",
     "tests/end_to_end/test_flows.py",
     "tests/end_to_end/test_gateway.py",
+    "tests/end_to_end/test_tunnel_test.py",
     "tests/end_to_end/test_open_connections.py",
     "tests/end_to_end/test_like_wg_quick.py",
     "tests/end_to_end/test_protection.py",

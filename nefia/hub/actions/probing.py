@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+import structlog
+
 from nefia.admin.actions.action import performs
 from nefia.api import probes as api
 from nefia.api.tunnels import Hub
+from nefia.base.caller import describe_caller
 from nefia.base.errors import Conflict, InvalidArgument, InvalidConfiguration, ServiceFailed
 from nefia.base.text import format_address, ip_of
 from nefia.config.tunnel.client_routes import endpoint_host, is_private
@@ -22,6 +25,8 @@ from nefia.state.tunnels.validation import Span, host_at, is_key, span_of
 
 LOOPBACK = "127.0.0.1"
 SEE_SERVICES = "see nefia service list and nefia cluster why"
+
+_log = structlog.get_logger()
 
 
 class Probing:
@@ -115,6 +120,11 @@ async def _put_on_link(
     if not await tunnel.sync_peers() or key not in tunnel.probes.on_link:
         tunnel.probes.remove(key)
         raise ServiceFailed(f"{tunnel.config.name} cannot admit a new peer", hint=SEE_SERVICES)
+    like = device.name if device else "a peer without a group"
+    what = (
+        f"{tunnel.config.name} admits a test at {', '.join(addresses)}, with the rights of {like}"
+    )
+    _log.info("tunnel_changed", what=what, by=describe_caller("this node"))
 
 
 def _require_new(key: str, directory: PeerDirectory) -> None:
