@@ -8,7 +8,7 @@ env_option = click.option(
     "--env",
     type=click.Path(path_type=Path),
     metavar="FILE",
-    help="wg-easy's variables, one NAME=VALUE a line. Version 14 keeps its settings in them.",
+    help="wg-easy's env file or compose file. Version 14 keeps its settings there.",
 )
 variables_option = click.option(
     "--var", "variables", multiple=True, metavar="NAME=VALUE", help="One of those variables."
