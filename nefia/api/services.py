@@ -272,6 +272,15 @@ class PromotionNotRecorded(StatusWarning, tag="promotion_not_recorded"):
         )
 
 
+class CheckCannotStart(StatusWarning, tag="check_cannot_start"):
+    """A service's `can_run` command cannot be started on this node, so it counts as failed."""
+
+    service: str
+    cause: str
+
+    says = "can_run of {service} checks nothing on this node: {cause}"
+
+
 # The portal.
 
 

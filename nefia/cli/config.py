@@ -63,12 +63,13 @@ def check(setup: Setup, file: str | None) -> None:
     from nefia.base.clock import TrioNodeClock
     from nefia.config.files.reading import collect
     from nefia.config.kinds import advice
+    from nefia.config.validation import check_scripts
     from nefia.services import systemd_units
 
     if file is not None:
         setup.config = file
     config = setup.load()
-    notes = [*_lacking(config), *advice(config)]
+    notes = [*_lacking(config), *advice(config), *check_scripts.advice(config)]
     notes += systemd_units.leaving(config.state_dir, config.services)
     notes += trio.run(systemd_units.advice, config.services, TrioNodeClock())
     try:

@@ -197,6 +197,7 @@ class ServiceFactory:
         for each in self._extensions:
             each.annotate(status)
         status.add(*map(ServiceCannotStart, self._eligibility.problems))
+        status.add(*self._eligibility.remarks())
         status.add(*self._guard.remarks() if self._guard else ())
 
     async def _watch_for_strays(self) -> None:

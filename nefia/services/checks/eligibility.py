@@ -22,6 +22,7 @@ import trio
 from attrs import define, frozen
 
 from nefia.api.remarks.causes import FailedCheck
+from nefia.api.services import CheckCannotStart
 from nefia.base.clock import NodeClock, sleep, tick
 from nefia.base.text import printable
 from nefia.config import ServiceConfig
@@ -148,6 +149,12 @@ class EligibilityCheck:
             self._has_seen_guard = False
         self._configs, self._guard = configs, guard
         self._reconfigured.set()
+
+    def remarks(self) -> Iterator[CheckCannotStart]:
+        """Such a check mostly fails on all nodes alike, which moves nothing and so goes unseen."""
+        for each in self._configs:
+            if each.has_can_run and (error := self._health.unstartable.get(each.name)):
+                yield CheckCannotStart(each.name, printable(error, MAX_REASON_CHARACTERS))
 
     async def run(self) -> None:
         """Run the checks until cancelled."""

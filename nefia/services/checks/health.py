@@ -15,6 +15,7 @@ from nefia.base.clock import NodeClock, sleep
 from nefia.config.schema.service_base import ServiceBase
 from nefia.guard import NODE_ID
 from nefia.services.checks.client import Checks
+from nefia.services.checks.helper import CANNOT_START
 from nefia.services.checks.network import check_http, check_tcp, shown_url
 from nefia.services.interface import HealthSource, Supervisable, Tenure
 from nefia.services.kinds import kind_of
@@ -34,6 +35,8 @@ class Health(HealthSource):
         self._node_id = node_id
         self._clock = clock
         self._checks = Checks(clock)
+        self.unstartable: dict[str, str] = {}
+        """The error of each service whose `can_run` could not be started at its last run."""
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
@@ -52,6 +55,10 @@ class Health(HealthSource):
         "".
         """
         error = await self._ask(config, "can_run", {NODE_ID: self._node_id})
+        if config.can_run and error.startswith(f"{config.can_run[0]} {CANNOT_START}"):
+            self.unstartable[config.name] = error
+        else:
+            self.unstartable.pop(config.name, None)
         return f"{config.name} could not run: {error}" if error else ""
 
     async def _ask(self, config: ServiceBase, name: str, environment: dict[str, str]) -> str:

@@ -26,10 +26,13 @@ from typing import TypedDict
 
 from nefia.base.command_runner import CommandRunner
 from nefia.base.program_output import Mask
+from nefia.base.scripts import why_not_startable
 from nefia.guard.commands import describe_exit, environment_for, find_account
 
 READY = 0
 """No request has this `seq`."""
+CANNOT_START = "cannot be started"
+"""These words follow the program's name in the error of a command that has not run."""
 KILL_SECONDS, KILL_AGAIN_SECONDS = 0.5, 0.02
 """The time that the previous check of a key gets to die, and the pause between kills."""
 
@@ -90,7 +93,9 @@ class _Slot:
         try:
             results.put(self._run(request))
         except (OSError, KeyError, ValueError, subprocess.SubprocessError) as error:
-            results.put(f"{request['argv'][0]}: {getattr(error, 'strerror', None) or error}")
+            program = request["argv"][0]
+            why = why_not_startable(program) or getattr(error, "strerror", None) or error
+            results.put(f"{program} {CANNOT_START}: {why}")
         finally:
             self._taken.release()
 

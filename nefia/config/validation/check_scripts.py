@@ -1,0 +1,53 @@
+"""Finds health checks that cannot do their job, as often after a move from keepalived."""
+
+from __future__ import annotations
+
+import re
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+from nefia.base.scripts import head_of, why_not_startable
+from nefia.base.secret_files import text_lines
+from nefia.base.text import quoted
+from nefia.config.schema.services import ServiceConfig
+from nefia.config.schema.top_level import Config
+from nefia.config.validation.programs import programs_run_by
+
+KEYS = ("can_run", "check", "ready")
+MAX_SCRIPT_BYTES = 64 * 1024
+
+_STOPS_KEEPALIVED = re.compile(
+    r"""\bsystemctl\b[^;&|]*\b(stop|kill|disable)\b[^;&|]*\bkeepalived
+    |\bkeepalived(\.service)?["']?\s+stop\b
+    |\b(killall|pkill|kill)\s+(?!-0\b)[^;&|>]*\bkeepalived
+    |\bkeepalived\b[^;&]*\|\s*xargs\s+kill\b""",
+    re.VERBOSE,
+)
+
+
+def advice(config: Config) -> Iterator[str]:
+    for service in config.services if config.cluster.may_lead else ():
+        for key in KEYS:
+            if not (argv := getattr(service, key, ())):
+                continue
+            check = f"{key} of {service.name}"
+            if why := why_not_startable(argv[0]):
+                yield f"{check} can never pass: {argv[0]} cannot be started: {why}."
+            for place, line in _lines(service, key):
+                if _STOPS_KEEPALIVED.search(line):
+                    yield (
+                        f"{check} stops keepalived, {place}: {quoted(line)}. nefia goes by the "
+                        "exit status alone, so nothing would move. Write exit 1 instead."
+                    )
+
+
+def _lines(service: ServiceConfig, key: str) -> Iterator[tuple[str, str]]:
+    """Yield a check's command and each line of its scripts, without comments, after its place."""
+    yield "in its command", " ".join(getattr(service, key))
+    for program in dict.fromkeys(it for name, it in programs_run_by(service) if name == key):
+        path = Path(shutil.which(program) or program)
+        if (content := head_of(path, MAX_SCRIPT_BYTES)).startswith(b"\x7fELF"):
+            continue
+        for number, line in enumerate(text_lines(content), 1):
+            yield f"at {path}:{number}", re.sub(r"(^|\s)#.*", "", line)
