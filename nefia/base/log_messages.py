@@ -29,6 +29,8 @@ MESSAGES = {
     "http_connection_failed": "An HTTP connection failed with an unexpected error.",
     "portal_request_failed": "The daemon could not serve a request of the portal.",
     "portal_certificate_issued": "The portal has got a new certificate by ACME.",
+    "portal_renewal_advised": "The CA asks for an early renewal of the portal's certificate.",
+    "portal_renewal_advice_failed": "The CA could not be asked whether to renew early.",
     "portal_certificate_failed": "The portal could not get a certificate by ACME, and will retry.",
     "openid_unavailable": "The OpenID provider gave no usable answer, so nobody can sign in there.",
     "recheck_delayed": "The daemon could not say whom to ask the OpenID provider about.",

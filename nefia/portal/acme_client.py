@@ -6,6 +6,7 @@ a new leader finishes the one that the last has begun.
 
 from __future__ import annotations
 
+import math
 import time
 from contextlib import suppress
 from email.utils import parsedate_to_datetime
@@ -69,11 +70,24 @@ class AcmeClient:
             else:
                 self.pause_seconds = parsedate_to_datetime(text).timestamp() - self.date
 
+    def _read_directory(self) -> None:
+        directory = client.ClientV2.get_directory(self._config.directory, self._net)
+        self._client = client.ClientV2(directory, self._net)
+
+    def seconds_until_renewal(self, certificate: str) -> float:
+        """Ask when the CA wants a certificate renewed (ARI, RFC 9773). It needs no account.
+
+        The answer is a random moment in the CA's window, counted by the CA's clock. It is infinite
+        if the CA gives no advice.
+        """
+        self._read_directory()
+        moment, _ = self._client.renewal_time(certificate.encode())
+        return moment.timestamp() - self.date if moment else math.inf
+
     def sign_in(self, account_key: str) -> None:
         """Find the account of this key, or create it."""
         self._key = self._net.key = JWK.load(account_key.encode())
-        directory = client.ClientV2.get_directory(self._config.directory, self._net)
-        self._client = client.ClientV2(directory, self._net)
+        self._read_directory()
         email = self._config.email or None
         new = messages.NewRegistration.from_data(email=email, terms_of_service_agreed=True)
         try:

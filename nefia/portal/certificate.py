@@ -3,7 +3,8 @@
 The process remembers nothing. Each round loads the replicated `AcmeState`, and each step is saved
 before the CA can act on it: the account's key before the account exists, the pause before the
 attempt, and the certificate's key before it is signed. So no crash or failover loses a certificate
-or escapes a pause.
+or escapes a pause. Only the time of the next question about an early renewal is not saved, so a new
+process asks at once.
 """
 
 from __future__ import annotations
@@ -33,7 +34,13 @@ from nefia.tls.openssl import x509
 
 ROUND_SECONDS = 5.0
 RENEWAL_AGE = 2 / 3
-"""The share of its life after which a certificate is renewed."""
+"""The share of its life after which a certificate is renewed, unless the CA asks for it sooner."""
+ADVICE_SECONDS = 21_600
+"""The pause between two questions about an early renewal, if the CA names none."""
+MIN_ADVICE_SECONDS = 60
+MAX_ADVICE_SECONDS = 86_400
+"""The bounds of that pause, which RFC 9773 suggests."""
+ADVICE_RETRY_SECONDS = 3_600
 PAUSES_SECONDS = (60, 300, 900, 2_700, 7_200, 21_600)
 """After each attempt in a row. Let's Encrypt allows five failed validations an hour."""
 MAX_RETRY_AFTER_SECONDS = 8 * 86_400
@@ -63,6 +70,7 @@ class CertificateKeeper:
         self._url, self._host, self._directory = config.url, config.host, config.acme.directory
         self._daemon, self._connect, self._now = daemon, connect, now
         self._state, self._served = AcmeState(), ""
+        self._ask_at = 0.0
         self.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -86,6 +94,8 @@ class CertificateKeeper:
         """Raises the daemon's NefiaError."""
         await self._load()
         if not self._is_due(self._now()):
+            await self._heed_advice()
+        if not self._is_due(self._now()):
             if self._state.error:  # It was due only by a wrong clock.
                 await self._save(error="", attempts=0)
             return
@@ -103,6 +113,25 @@ class CertificateKeeper:
                 raise
             except Exception as error:  # No answer of a CA may end the portal.
                 await self._give_up(ca, error)
+
+    async def _heed_advice(self) -> None:
+        """Want a new certificate if the CA asks for that, as it does before it revokes one."""
+        if 0 < self._ask_at - self._now() <= MAX_ADVICE_SECONDS:
+            return
+        self._ask_at = self._now() + ADVICE_RETRY_SECONDS
+        certificate = self._state.certificate
+        with closing(self._connect()) as ca:
+            try:
+                left = await trio.to_thread.run_sync(ca.seconds_until_renewal, certificate)
+            except Exception as error:  # The renewal by age needs no advice.
+                why = printable(ca.explain(error), MAX_ERROR_CHARACTERS)
+                _log.info("portal_renewal_advice_failed", error=why)
+                return
+        pause = min(left, ca.pause_seconds or ADVICE_SECONDS, MAX_ADVICE_SECONDS)
+        self._ask_at = self._now() + max(pause, MIN_ADVICE_SECONDS)
+        if left <= 0:
+            _log.info("portal_renewal_advised")
+            await self._save(is_wanted=True)
 
     async def _load(self) -> None:
         state = self._state = await self._daemon.ask(PortalLoadAcme())

@@ -1,5 +1,6 @@
 """When the portal turns to the CA, with a real vault. tests/trials/acme.py has the protocol."""
 
+import math
 import random
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -42,6 +43,8 @@ class World:
         self.ordered_at, self.issued, self.accounts = [], {}, set()
         self.step = lambda: None
         self.answer = lambda chain: chain
+        self.advice = lambda certificate: math.inf
+        self.asked_at = []
 
     async def round(self, after=0, config=CONFIG):
         self.date += after
@@ -54,6 +57,10 @@ class World:
         result = request.result_of(await self.office.ask(request.action, **request.params()))
         self.step()
         return result
+
+    def seconds_until_renewal(self, certificate):
+        self.asked_at.append(self.date)
+        return self.advice(certificate)
 
     def sign_in(self, key):
         self.accounts.add(key)
@@ -176,6 +183,45 @@ async def test_a_clock_that_is_ahead_orders_nothing_and_blocks_nothing(world):
     assert not (await world.round()).error
     assert (await world.round(60 * DAY)).certificate != old.certificate
     assert len(world.ordered_at) == 2
+
+
+async def run_one_portal(world, rounds, seconds):
+    keeper = CertificateKeeper(CONFIG, world, lambda: world, lambda: world.date)
+    for _ in range(rounds):
+        await keeper.renew_if_due()
+        world.date += seconds
+    return await world.ask(PortalLoadAcme())
+
+
+async def test_it_renews_when_the_ca_asks_for_that(world):
+    old, start = await world.round(), world.date
+    due = start + 14 * HOUR
+    world.advice = lambda it: due - world.date if it == old.certificate else math.inf
+    assert (await run_one_portal(world, 20, HOUR)).certificate != old.certificate
+    assert world.ordered_at == [start, due]
+    assert [(each - start) // HOUR for each in world.asked_at] == [0, 6, 12, 14, 15]
+
+
+@pytest.mark.parametrize(("asked", "pause"), [(1, 60), (2 * HOUR, 2 * HOUR), (30 * DAY, DAY)])
+async def test_the_ca_sets_the_pause_between_questions_within_bounds(world, asked, pause):
+    await world.round()
+    world.pause_seconds = asked
+    await run_one_portal(world, 9, pause // 4)
+    assert [b - a for a, b in pairwise(world.asked_at)] == [pause, pause]
+
+
+async def test_a_ca_that_always_asks_gets_four_orders_a_day(world):
+    world.advice = lambda _: -1
+    await run_one_portal(world, 24, HOUR)
+    assert len(world.ordered_at) == 4
+
+
+async def test_without_an_answer_it_renews_by_age_and_warns_of_nothing(world):
+    old = await world.round()
+    world.advice = lambda _: 1 / 0
+    assert await run_one_portal(world, 4, HOUR // 2) == old
+    assert len(world.asked_at) == 2
+    assert (await world.round(60 * DAY)).certificate != old.certificate
 
 
 async def test_another_ca_or_name_needs_another_certificate(world):

@@ -86,7 +86,9 @@ def failovers() -> None:
         for _ in range(10):
             trial.fail_over()
             assert (trial.served(), trial.warnings()) == (serial, "")
-        assert (trial.pebble.requests, requests[ORDER]) == (requests, 1)
+        # A new portal reads the directory, to ask if the CA wants an early renewal.
+        assert {*(trial.pebble.requests - requests)} <= {"dir"}
+        assert requests[ORDER] == 1
         assert trial.site.serving().ask("portal_load_acme") is None, "the admin socket has the key"
         for node in trial.site.nodes:
             logs = [*node.state_dir.glob("**/raft.db/*")]
