@@ -19,6 +19,7 @@ from nefia.base.text import listed, parse_address
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.output import note, show
 from nefia.hub.commands.gateway_settings import new_gateway, route_lines
+from nefia.hub.commands.new_tunnel import DEFAULT_ADDRESSES, mtu_for_new_hub
 from nefia.hub.commands.wg_easy_options import env_option, variables_option
 
 if TYPE_CHECKING:
@@ -28,8 +29,6 @@ if TYPE_CHECKING:
 
 DIRECTORY = Path("/etc/wireguard")
 FIRST_PORT = 51820
-DEFAULT_ADDRESSES = tuple(f"10.{number}.0.1/24" for number in range(77, 100))
-"""The first that overlaps nothing on this machine is taken."""
 STOP_WG_EASY = "the clients need this network, so stop wg-easy or whatever else has it"
 
 
@@ -166,7 +165,8 @@ def init(
     new = _services(name, file, services, **reach)
     if nat or no_nat:
         new[-1] |= new_gateway(setup, new[-1].get("source"), has_nat=nat, has_config=bool(found))
-    add_services(setup, path, new, {file: tunnel_text(key, addresses, port, mtu).encode()})
+    text = tunnel_text(key, addresses, port, mtu or mtu_for_new_hub())
+    add_services(setup, path, new, {file: text.encode()})
     _report(path, file, new, addresses, port, then)
 
 
@@ -237,7 +237,7 @@ def _replace(
         keys |= {"nat_source": None, **new_gateway(setup, None, has_nat=False, has_config=True)}
     texts = {
         tunnel.config: tunnel_text(
-            server.private_key, addresses, _free_port(port, others), server.mtu
+            server.private_key, addresses, _free_port(port, others), server.mtu or mtu_for_new_hub()
         ),
         config.path: with_service_keys(yaml_text(config.path.read_bytes()), name, keys),
     }

@@ -133,7 +133,7 @@ class Device:
         # The same run of ip shows whether the usual MTU is right, as it mostly is.
         lines.append("" if known else "link show\nroute show default\n")
         said = await self._run(("ip", "-json", "-batch", "-"), "".join(lines))
-        mtu = known or _default_route_mtu(said) - OVERHEAD_BYTES
+        mtu = known or default_route_mtu(said) - OVERHEAD_BYTES
         if not known and mtu != USUAL_MTU:
             await self._run(("ip", "-batch", "-"), f"link set dev {self._name} mtu {mtu}\n")
         return mtu
@@ -334,7 +334,7 @@ def _mtu_towards(peers: Iterable[WireguardPeer]) -> int | None:
     return min((mtu - OVERHEAD_BYTES for mtu in map(_path_mtu, hosts) if mtu), default=None)
 
 
-def _default_route_mtu(said: str) -> int:
+def default_route_mtu(said: str) -> int:
     """Read it from ip's JSON for `link show` and `route show default`."""
     with suppress(ValueError, LookupError):
         links, routes = map(json.loads, said.splitlines())

@@ -27,7 +27,16 @@ def _routes(_: click.Context, __: click.Option, texts: tuple[str, ...]) -> tuple
 @click.option(
     "--address", metavar="IP", help="This machine's address. Default: the one of its default route."
 )
-@click.option("--virtual-ip", metavar="IP", help="A free address in this machine's network.")
+@click.option(
+    "--virtual-ip",
+    metavar="IP",
+    help="A free address in this machine's network, or a provider's floating IP as IP/32.",
+)
+@click.option(
+    "--network",
+    metavar="NETWORKS",
+    help="The networks inside the tunnel. Default: 10.77.0.0/24, or the next one that is free.",
+)
 @click.option("--name", metavar="HOST", help="The public name of the hub and its portal.")
 @click.option(
     "--route",

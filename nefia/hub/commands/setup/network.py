@@ -5,13 +5,15 @@ from __future__ import annotations
 import json
 import socket
 import subprocess
+from collections.abc import Iterable
 from contextlib import suppress
-from ipaddress import ip_address, ip_interface
+from ipaddress import ip_address, ip_interface, ip_network
 from typing import Any
 
 from nefia.base.errors import ServiceFailed
 from nefia.cli.node_client import poll_until
 from nefia.config.tunnel.wg_quick import Interface
+from nefia.hub.commands.new_tunnel import DEFAULT_ADDRESSES
 
 IP_SECONDS = 5.0
 ANSWER_SECONDS, POLL_SECONDS = 1.2, 0.3
@@ -37,16 +39,60 @@ def parse_own_address(text: str) -> Interface:
 def parse_virtual_ip(text: str) -> Interface:
     """Return the address with the prefix of its network. Raises ValueError unless it is free."""
     given, own = ip_interface(text), own_addresses()
-    ip, networks = given.ip, dict.fromkeys(each.network for each in own)
+    ip = given.ip
+    if any(ip == each.ip for each in own):
+        raise ValueError(
+            f"{ip} is in use on this machine; the hub needs an address that no machine has. "
+            "If it is a floating IP, take it out of this machine's network settings"
+        )
+    networks = dict.fromkeys(each.network for each in own)
     network = next((each for each in networks if ip in each), None)
-    if network is None or ("/" in text and given.network != network):
+    if network is None and "/" in text and is_floating(given):
+        return given
+    if network is None:
         listed = ", ".join(map(str, networks))
-        raise ValueError(f"{text} is in none of this machine's networks, which are {listed}")
+        raise ValueError(
+            f"{text} is in none of this machine's networks, which are {listed}. "
+            f"If it is a floating IP that your provider routes here, write {ip}/{ip.max_prefixlen}"
+        )
+    if "/" in text and given.network != network:
+        raise ValueError(f"{ip} is in this machine's network {network}; leave out the prefix")
     if ip in (network[0], network[-1]):
         raise ValueError(f"no machine can have {ip}, which is at an end of {network}")
-    if any(ip == each.ip for each in own) or is_answered(given):
+    if is_answered(given):
         raise ValueError(f"{ip} is in use; the hub needs an address that no machine has")
     return ip_interface((str(ip), network.prefixlen))
+
+
+def is_floating(address: Interface) -> bool:
+    """A provider routes a floating IP to a machine, so the address is a network of its own."""
+    return address.network.num_addresses == 1
+
+
+def uplink_for(address: Interface) -> str:
+    """Return the interface for a floating IP, which no network of this machine points to."""
+    routes = _ip(f"-{address.version}", "route", "show", "default")
+    if not routes:
+        raise ServiceFailed(
+            f"this machine has no default route for IPv{address.version}, so {address.ip} could "
+            "answer nobody",
+            hint="add the route that your provider names",
+        )
+    return str(routes[0].get("nexthops", routes)[0]["dev"])
+
+
+def hub_address_outside(routes: Iterable[str]) -> Interface | None:
+    """Choose the hub's address if the usual network is a part of the office's, such as 10.0.0.0/8.
+
+    The office may use that part elsewhere, although this machine has no address in it.
+    """
+    candidates = [ip_interface(each) for each in DEFAULT_ADDRESSES]
+    usual = candidates[0].network
+    wider = [it for it in map(ip_network, routes) if 0 < it.prefixlen < usual.prefixlen]
+    if not any(each.overlaps(usual) for each in wider):
+        return None
+    taken = [*wider, *(each.network for each in own_addresses())]
+    return next((it for it in candidates if not any(map(it.network.overlaps, taken))), None)
 
 
 def is_answered(address: Interface) -> bool:

@@ -32,6 +32,7 @@ class Answers:
 
     address: str | None
     virtual_ip: str | None
+    network: str | None
     name: str | None
     route: tuple[str, ...] | None
     dns: tuple[str, ...] | None
@@ -66,7 +67,9 @@ class Answers:
     def tunnel_options(self) -> list[str]:
         question = "The virtual IP, a free address in the same network"
         virtual_ip = self._get("virtual_ip", question, network.parse_virtual_ip)
-        words = [f"--virtual-ip={virtual_ip}", *self.wg_easy_options()]
+        words = [f"--virtual-ip={virtual_ip}", *self._passed("network"), *self.wg_easy_options()]
+        if network.is_floating(virtual_ip):
+            words.append(f"--interface={network.uplink_for(virtual_ip)}")
         if self.no_nat:
             words.append("--no-nat")
         elif not self.source:  # An import has NAT if wg-easy had.
@@ -79,7 +82,9 @@ class Answers:
                 self._name(parse_address(endpoint)[0])
             return words  # The clients go on dialling what their files say.
         words.append(f"--endpoint={format_address(self._name(), FIRST_PORT)}")
-        self.routes(str(virtual_ip.ip))
+        routes = self.routes(str(virtual_ip.ip))
+        if not self.network and (address := network.hub_address_outside(routes)):
+            words.append(f"--network={address}")
         return words
 
     def wg_easy_options(self) -> list[str]:

@@ -32,6 +32,7 @@ from nefia.config.parsing.writer import has_only_comments, with_cluster
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.client_routes import EVERYTHING, is_within
+from nefia.config.tunnel.wg_quick import read_tunnel_file
 from nefia.config.validation.programs import lacking
 from nefia.hub.commands.setup.questions import Answers
 from nefia.hub.commands.setup.summary import show_summary
@@ -77,6 +78,11 @@ def _require_fit(old: Config, answers: Answers) -> None:
         _require_same("--address", answers.address, parse_address(old.cluster.advertise_addr)[0])
     if tunnel and answers.virtual_ip:
         _require_same("--virtual-ip", answers.virtual_ip.partition("/")[0], *tunnel.sources)
+    if tunnel and answers.network:
+        own = read_tunnel_file(tunnel.config).addresses
+        spellings = dict.fromkeys(str(it) for each in own for it in (each.network, each))
+        for given in answers.network.lower().replace(",", " ").split():
+            _require_same("--network", given, *spellings)
     if tunnel and answers.no_nat and tunnel.nat:
         hint = f"leave the option out, or run nefia tunnel gateway {tunnel.name} --no-nat first"
         raise Conflict("--no-nat is given, but this machine is set up with NAT", hint=hint)
