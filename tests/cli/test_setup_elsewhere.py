@@ -9,7 +9,6 @@ from nefia.config import load
 from nefia.config.tunnel.wg_quick import read_tunnel_file
 from nefia.hub.commands import tunnel_init
 from nefia.hub.commands.setup import network
-from nefia.hub.commands.setup.summary import floating_ip
 from tests.cli.test_cli_setup import OPTIONS, STOPPED
 from tests.cli.test_cli_setup import machine as machine
 
@@ -35,9 +34,9 @@ def test_a_floating_ip_is_taken_as_the_error_advises(machine, monkeypatch):
     assert "write 198.51.100.7/32" in machine.set_up(options, "--acme")
     for _ in range(2):
         assert STOPPED in machine.set_up(options | {"--virtual-ip": "198.51.100.7/32"}, "--acme")
-    address, tunnel, _ = (config := loaded(machine)).services
+    address, tunnel, _ = loaded(machine).services
     assert (address.address, address.interface) == ("198.51.100.7/32", "ens3")
-    assert floating_ip(config, tunnel) == "198.51.100.7"
+    assert network.floating_among(tunnel.sources) == "198.51.100.7"
 
 
 @pytest.mark.parametrize(
@@ -56,9 +55,9 @@ def test_the_tunnel_avoids_the_offices_networks(machine, monkeypatch, own, optio
     give(monkeypatch, own)
     for _ in range(2):
         assert STOPPED in machine.set_up(OPTIONS | options, "--acme")
-    tunnel = (config := loaded(machine)).services[1]
+    tunnel = loaded(machine).services[1]
     assert [*map(str, read_tunnel_file(tunnel.config).addresses)] == [inside]
-    assert floating_ip(config, tunnel) is None
+    assert network.floating_among(tunnel.sources) is None
     assert "is set up with" in machine.set_up({"--network": "100.91.0.0/24"})
 
 

@@ -93,7 +93,7 @@ def read(text: str, environment: Mapping[str, str]) -> Server:
         defaults = api.ClientParams()
         notes.append("Routes, DNS and hooks are unknown without the WG_ variables; see --env.")
     address = IPv4Interface(f"{file.server.address}/24")
-    clients = [_client(each, address, defaults) for each in file.clients.values()]
+    clients = [_client(id_, each, address, defaults) for id_, each in file.clients.items()]
     if env.host and env.enable_expires_time != "true" and any(c.peer.expires_at for c in clients):
         notes.append("Expiries apply, though wg-easy ignored them without WG_ENABLE_EXPIRES_TIME.")
     return Server(
@@ -110,14 +110,16 @@ def read(text: str, environment: Mapping[str, str]) -> Server:
     )
 
 
-def _client(fields: dict[str, object], hub: IPv4Interface, defaults: api.ClientParams) -> Client:
+def _client(
+    id_: str, fields: dict[str, object], hub: IPv4Interface, defaults: api.ClientParams
+) -> Client:
     # wg-easy takes an empty text for none.
     unset = {name: None for name in ("preSharedKey", "expiredAt") if fields.get(name) == ""}
     try:
         of = msgspec.convert(fields | unset, _Client)
         allowed = _allowed_ips(of.address, hub)
     except ValueError as error:
-        raise ValueError(f"in the client {fields.get('name')!r}: {error}") from None
+        raise ValueError(f"in the client {fields.get('name') or id_!r}: {error}") from None
     kept = tuple(each for each in allowed if each not in EVERYTHING)
     peer = api.ImportedPeer(of.name, of.public_key, kept, of.pre_shared_key or "")
     peer.disabled, peer.client = not of.enabled, defaults

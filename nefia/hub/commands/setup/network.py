@@ -69,6 +69,12 @@ def is_floating(address: Interface) -> bool:
     return address.network.num_addresses == 1
 
 
+def floating_among(virtual_ips: Iterable[str]) -> str | None:
+    """Return the first that is outside this machine's networks, so that ARP cannot move it."""
+    networks = [each.network for each in own_addresses() if not is_floating(each)]
+    return next((ip for ip in virtual_ips if not any(ip_address(ip) in n for n in networks)), None)
+
+
 def uplink_for(address: Interface) -> str:
     """Return the interface for a floating IP, which no network of this machine points to."""
     routes = _ip(f"-{address.version}", "route", "show", "default")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shlex
-from ipaddress import ip_interface
 
 from nefia.admin.why import degradations
 from nefia.api.cluster import GetStatus
@@ -14,12 +13,12 @@ from nefia.cli.node_client import poll_until
 from nefia.cli.output import note, show
 from nefia.config import Config
 from nefia.config.schema.portal import PortalConfig
-from nefia.config.schema.services import AddressConfig, WireguardConfig
+from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.client_file import ClientFile
 from nefia.config.tunnel.wg_quick import read_tunnel_file
 from nefia.hub.commands.gateway_settings import route_lines
 from nefia.hub.commands.probe import note_test
-from nefia.hub.commands.setup.network import is_floating
+from nefia.hub.commands.setup.network import floating_among
 from nefia.hub.commands.tunnel.requests import describe_hub
 
 CERTIFICATE_SECONDS, POLL_SECONDS = 45.0, 0.3
@@ -55,7 +54,7 @@ def show_summary(
     ports |= {f"{port}/tcp": port for port in (portal.port, *[CHALLENGE_PORT] * bool(portal.acme))}
     own, raft_port = parse_address(config.cluster.advertise_addr)
     forward = {at: format_address((*tunnel.sources, own)[0], port) for at, port in ports.items()}
-    if floating := floating_ip(config, tunnel):
+    if floating := floating_among(tunnel.sources):
         lines = [f"\nLet {portal.host} point at {floating}, and admit {', '.join(ports)}."]
         warnings.append(
             f"your provider has to route {floating} to the leader. For a failover, add a service "
@@ -80,14 +79,6 @@ def show_summary(
     note("")
     note_test(setup, tunnel.name)
     note(f"\n{HOW_TO_GET_ALERTS}")
-
-
-def floating_ip(config: Config, tunnel: WireguardConfig) -> str | None:
-    """Return the tunnel's virtual IP if only a provider can move it."""
-    services = (each for each in config.services if isinstance(each, AddressConfig))
-    addresses = (ip_interface(it) for each in services for it in each.all_addresses)
-    floating = (str(each.ip) for each in addresses if is_floating(each))
-    return next((each for each in floating if each in tunnel.sources), None)
 
 
 def _join_command(invitation: dict[str, str]) -> str:
