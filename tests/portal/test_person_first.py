@@ -97,6 +97,17 @@ async def test_an_expiry_that_is_emptied_under_a_mistyped_issuer_is_not_lifted(w
     assert "Extended whenever" in (await admin.open(f"/device?name={name}")).text
 
 
+async def test_a_guests_emptied_expiry_does_not_exempt_the_device_later(web):
+    admin, office = await web.admin(), web.office
+    await (await office.invite("kiosk", expires="1h")).use()
+    await admin.press(await admin.open("/device?name=kiosk"), "Save", expires="")
+    assert (await office.peer("kiosk"))["expires_at"] is None
+    await office.sign_in("bob")
+    await office.ask("person_assign", service="wg0", name="kiosk", who="Bob")
+    await office.sign_in("bob")
+    assert (await office.peer("kiosk"))["expires_at"]
+
+
 async def test_a_split_person_is_noticed_and_repaired(web):
     admin = await web.admin()
     await split_person(web.office)

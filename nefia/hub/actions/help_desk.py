@@ -19,6 +19,7 @@ from nefia.hub.actions.peer_lookup import PeerLookup
 from nefia.hub.actions.visit import check, check_settings
 from nefia.hub.hubs import connected_keys, hub_of
 from nefia.hub.peers import peer_settings
+from nefia.hub.peers.peer_settings import SOURCES_LEVEL
 from nefia.state.commands import RevokeGrants
 from nefia.state.records import PeerState
 from nefia.state.tunnels import validation
@@ -116,8 +117,14 @@ class HelpDesk:
                 group="" if is_unedited else request.group,
                 unset=request.unset,
                 renews=request.renews,
-            )
-            return visit.changed(await changer.set(asked.check()))
+            ).check()
+            is_of_guest = peer.identity is not None and peer.identity.is_local
+            can_forget = visit.hubs.node.replica.feature_level >= SOURCES_LEVEL
+            if "expires" in asked.unset and is_of_guest and can_forget:
+                # An emptied field is no decision that the device never expires. That would keep
+                # it from getting a lifetime, should it go to somebody at the provider.
+                asked.renews = True
+            return visit.changed(await changer.set(asked))
 
     @performs(api.PortalRename)
     async def portal_rename(self, request: api.PortalRename) -> api.Changed:

@@ -115,8 +115,10 @@ class PeerAdmin:
             command = peer_settings.addition_command(directory, hub, asked, level, now)
             if renews:
                 assert isinstance(command, AddTunnelPeerV4)
-                services = tunnel.store.configured()
-                lifetime_ms = peer_settings.renewal_ms(directory, asked.public_key, services)
+                lifetime_ms = 0
+                if "expires" not in asked.unset:
+                    services = tunnel.store.configured()
+                    lifetime_ms = peer_settings.renewal_ms(directory, asked.public_key, services)
                 command = replace(command, renews=True, default_lifetime_ms=lifetime_ms)
             protected = protected_networks(interface, members) if asked.allowed_ips else {}
             return directory.addition(command, asked.preshared_key, protected)
