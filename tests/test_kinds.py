@@ -31,7 +31,11 @@ OWN_MODULES = {
         "nefia.hub",
     ),
     "address": ("nefia.config.validation.virtual_ips", "nefia.services.virtual_ip"),
-    "command": ("nefia.cli.dev.nodes", "nefia.config.validation.services"),
+    "command": (
+        "nefia.cli.dev.nodes",
+        "nefia.config.queue_worker",
+        "nefia.config.validation.services",
+    ),
     "hook": ("nefia.services.guarded.promotions",),
     "systemd": ("nefia.config.validation.services",),
     "portal": (

@@ -174,6 +174,7 @@ MESSAGES = {
     "check_helper_lost": "The process that runs health checks ended.",
     "checks_cannot_run": "Cannot run health checks.",
     "links_not_watched": "Cannot monitor the network interfaces.",
+    "worker_socket_failed": "The workers' socket cannot be opened, so the daemon runs without it.",
     "unit_ungated": "A systemd unit has left the services, and no longer depends on the lease.",
     "stray_unit_stopped": "Stopped a systemd unit that ran on this node without the lease.",
     "units_not_gated": "Could not make the systemd units depend on the lease.",

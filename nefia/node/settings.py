@@ -19,10 +19,9 @@ from nefia.base.secret_files import clean_pem
 from nefia.config import Config, PeerConfig, RaftConfig, ServiceConfig
 from nefia.config.files.reading import digests as tree_digests
 from nefia.config.kinds import kind_of
-from nefia.config.queue_worker import is_queue_worker
+from nefia.config.queue_worker import launcher_of_worker
 from nefia.config.schema.keys import values_of
 from nefia.config.schema.service_base import AUTO, RETRY
-from nefia.config.schema.services import CommandConfig
 from nefia.config.schema.top_level import SNAPSHOT_THRESHOLD
 from nefia.config.service_files import directory_of, files_in_keys, files_of, is_inside
 from nefia.config.tunnel.wg_quick import MAX_FILE_BYTES
@@ -216,8 +215,8 @@ def script_digests(service: ServiceConfig, keys: Container[str] | None = None) -
     """Return the part of `file_digests` for the scripts that these keys of one service run."""
     words = (word for key, word in programs_run_by(service) if keys is None or key in keys)
     # Each installation's launcher names its own environment, so it differs between the nodes.
-    if isinstance(service, CommandConfig) and is_queue_worker(service.run):
-        words = (word for word in words if word != service.run[0])
+    launcher = launcher_of_worker(service)
+    words = (word for word in words if word != launcher)
     found = (word if "/" in word else shutil.which(word) for word in words)
     paths = [each for each in found if each and _OPERATORS.match(each)]
     return {path: digest_of(_content(Path(path))) for path in paths}
