@@ -18,6 +18,7 @@ import click
 from msgspec import to_builtins
 
 from nefia.admin.client import Answer
+from nefia.base.container import is_container
 from nefia.base.errors import Changed, NefiaError
 from nefia.base.text import without_controls
 from nefia.cli.formats import to_json, to_yaml
@@ -92,6 +93,8 @@ def next_step(error: NefiaError, *, for_agents: bool = False) -> str:
     Hints are written for a user at a shell, so for agents the default comes first.
     """
     at_a_shell, with_tools = _NEXT_STEPS.get(error.code, ("", ""))
+    if error.code == "no_daemon" and is_container():
+        at_a_shell = with_tools = "see the container's log; a new one waits for `nefia setup`"
     if not for_agents:
         return error.hint or at_a_shell
     if error.code == "timeout" and error.changed is False:

@@ -40,6 +40,7 @@ from nefia.cli.config import note_lacking
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.output import line, note, show
 from nefia.cli.snapshot import confirm, dated, described, is_terminal, named
+from nefia.cli.units import how_to_start
 from nefia.tls.keystore import write_file
 
 if TYPE_CHECKING:
@@ -138,7 +139,7 @@ def restore(
     show(result | {"cluster_id": cluster_id}, done)
     note_lacking(config)
     _note_invalid(config, backup.file_sets)
-    note("Next: systemctl enable --now nefia (or nefia daemon), then add the other nodes.")
+    note(f"Next: {how_to_start()}, then add the other nodes.")
 
 
 def _open(

@@ -78,12 +78,15 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
         case AddressConfig():
             return ConfigKind(
                 checks=virtual_ips.CHECKS,
+                host_checks=(virtual_ips.check_container,),
                 advice=virtual_ips.unusual_addresses,
                 programs=CONNTRACK_PROGRAMS if service.flows else (),
                 needs_only_kernel=True,
             )
         case SystemdConfig():
-            return ConfigKind(checks=(services.check_units,))
+            return ConfigKind(
+                checks=(services.check_units,), host_checks=(services.check_container,)
+            )
         case ReactorConfig():
             return ConfigKind(
                 checks=(reactor.check_single_reactor, reactor.check_rules),

@@ -11,6 +11,7 @@ import trio
 from nefia.admin.actions.context import Context
 from nefia.api.status import Status
 from nefia.base.clock import sleep
+from nefia.base.container import is_container
 from nefia.config.schema.services import ServiceConfig, WireguardConfig
 from nefia.config.tunnel.references import tunnel_names
 from nefia.hub import port_check
@@ -117,6 +118,8 @@ class HubServices:
         if not isinstance(config, WireguardConfig):
             return None
         replica, gateways = parts.node.replica, self._gateways
+        if config.gateway and is_container():
+            gateways.adopt(config.interface)
         store = ReplicaTunnelStore(replica, config.name, parts.configured, parts.is_started)
         enforcer = self._enforcers.of(config.interface)
         return Tunnel(

@@ -17,6 +17,7 @@ FILES = {
     "docs/operate/addresses.md": "tests/trials/scenarios/addresses.py",
     "docs/guides/files.md": "tests/manual/test_unit_with_files.py",
     "docs/start/first-hub.md": "tests/trials/first_hub.py",
+    "docs/start/containers.md": "tests/trials/containers.py",
     "docs/start/from-wg-easy.md": "tests/trials/from_wg_easy.py",
     "docs/guides/portal.md": "tests/trials/shipped.py",
     "docs/guides/portal-openid.md": "tests/portal/test_openid_pages.py",

@@ -124,6 +124,7 @@ def misuse(command: str) -> str:
 
     Values are ignored, because they may be placeholders.
     """
+    command = re.sub(r"^docker exec (-it )?nefia ", "", command)  # That is the container's name.
     words = shlex.split(command.replace("[--", "--"), comments=True)
     if "--" in words:  # One side of it belongs to another program.
         end = words.index("--")

@@ -216,7 +216,13 @@ DEBIAN = (
     Stage("manual", ["tools.website"]),
     Stage("install", ["tests.trials.install"], AS_ROOT),
     Stage("setup", ["tests.trials.first_hub"], COMPANY),
+    Stage(
+        "containers",
+        ["tests.trials.containers"],
+        (*COMPANY, debian("podman"), debian("runc"), debian("iptables")),
+    ),
     Stage("migration", ["tests.trials.from_wg_easy"], COMPANY),
+    Stage("installer-python", ["tests.trials.installer_python 3.14"], CONTAINERS),
     *(
         Stage(f"installer-{name}", [f"tests.trials.installer --release {name}"], COMPANY)
         for name in ("bookworm", "trixie")

@@ -36,15 +36,15 @@ INSTALL, SETUP, JOIN, CONNECT, SCRIPTED = [c for block in blocks(PAGE) for c, _ 
 APT_OPTIONS = "--yes --no-install-recommends wireguard-go"
 
 
-def answer_setup(company: Company, machine: Machine) -> str:
+def answer_setup(company: Company, machine: Machine, command: str = SETUP) -> str:
     """Run the guided command on a terminal, and return what it has printed."""
     lines = DIALOGUE.replace("Let's Encrypt", company.pebble.url).splitlines()
     dialogue = dict(line.rsplit(":", 1) for line in lines)
-    company.say(f"{machine.name}# {SETUP}")
+    company.say(f"{machine.name}# {command}")
     keyboard, terminal = os.openpty()
     with open(keyboard, "wb", 0) as keys, open(terminal, "rb") as stdin:
         keys.write("".join(f"{answer.strip()}\n" for answer in dialogue.values()).encode())
-        argv = (*machine.prefix, "sh", "-c", f"exec {SETUP} {company.ca_options} 2>&1")
+        argv = (*machine.prefix, "sh", "-c", f"exec {command} {company.ca_options} 2>&1")
         done = subprocess.run(
             argv, stdin=stdin, capture_output=True, text=True, timeout=COMMAND_SECONDS
         )

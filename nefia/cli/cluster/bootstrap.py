@@ -16,6 +16,7 @@ from nefia.base.errors import AlreadyInitialized, Conflict, InvalidConfiguration
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import timeout_option
 from nefia.cli.output import line, note, show
+from nefia.cli.units import how_to_start
 from nefia.tls.keystore import (
     CA,
     CA_KEY,
@@ -110,7 +111,7 @@ def initialize_with_tls(setup: Setup, *, force: bool) -> str:
     note(
         f"Back up {CA_KEY} and {OPERATOR_KEY}, as `nefia backup FILE` does, and keep them secret. "
         "Only this node has the CA key, which invites nodes and renews certificates. The operator "
-        "key decides what all nodes run.\nNext: systemctl enable --now nefia (or nefia daemon) "
+        f"key decides what all nodes run.\nNext: {how_to_start()} "
         "here, and nefia cluster invite ID for each further node."
     )
     return cluster_id

@@ -178,7 +178,7 @@ def join(
         _start(setup)
     else:
         then = "The node is then added automatically."
-        note(f"Next: systemctl enable --now nefia, or nefia daemon. {then}")
+        note(f"Next: {units.how_to_start()}. {then}")
 
 
 def _start(setup: Setup) -> None:

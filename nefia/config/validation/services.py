@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from nefia.base.container import is_container
 from nefia.config.schema.service_base import SET_BY_NEFIA
 from nefia.config.schema.services import CommandConfig
 from nefia.config.schema.systemd import SystemdConfig
@@ -74,6 +75,16 @@ def check_units(config: Config) -> Iterator[Finding]:
     )
     for number, first in repeats.items():
         yield Finding((f"services[{number}].unit",), f"is already used by services[{first}]")
+
+
+def check_container(config: Config) -> Iterator[Finding]:
+    for number, _ in services_of_kind(config, SystemdConfig):
+        if is_container():
+            yield Finding(
+                (f"services[{number}].unit",),
+                "nefia runs in a container, from where it can neither start nor fence a systemd "
+                "unit; use kind: command, or install nefia on the machine itself",
+            )
 
 
 def _accounts(config: Config) -> Iterator[tuple[str, tuple[str | None, str | None]]]:

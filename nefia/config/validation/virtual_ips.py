@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from nefia.base.container import is_container
 from nefia.base.text import ip_of, parse_address
 from nefia.config.schema.services import AddressConfig
 from nefia.config.schema.top_level import Config
@@ -70,6 +71,16 @@ def check_routes(config: Config) -> Iterator[Finding]:
             identity = (route.network, route.via, route.metric, route.table)
             if (first := first_with.setdefault(identity, key)) != key:
                 yield Finding(keys, f"is the same route as {first}; keep one, or change its metric")
+
+
+def check_container(config: Config) -> Iterator[Finding]:
+    for number, service in services_of_kind(config, AddressConfig):
+        if service.flows and is_container():
+            yield Finding(
+                (f"services[{number}].flows",),
+                "nefia runs in a container, from where it cannot start conntrackd's unit; remove "
+                "the key, which a tunnel's gateway does not need, or install nefia on the machine",
+            )
 
 
 def check_conntrack(config: Config) -> Iterator[Finding]:

@@ -153,6 +153,14 @@ class Gateways:
             self._left[interface] = 0
             self._woken.set()
 
+    def adopt(self, interface: str) -> None:
+        """Remove the gateway of a killed container once its link is gone.
+
+        The record was lost with that container's /run, so there may or may not be such a gateway.
+        """
+        _write_record(interface)
+        self._woken.set()
+
     def remarks(self, service: str, interface: str) -> Iterator[Remark]:
         if gateway := self._open.get(interface):
             yield from gateway.remarks(service)

@@ -1,0 +1,56 @@
+# One node of nefia. Start it on each machine; docs/start/containers.md has the steps.
+
+services:
+  nefia:
+    container_name: nefia
+    image: localhost/nefia
+    pull_policy: build
+    build:
+      context: .
+      dockerfile: Containerfile
+    # The virtual IP and the tunnel belong to the machine's own network.
+    network_mode: host
+    volumes:
+      - data:/data
+    # A file outside the volume would be lost in an upgrade, so writing one fails at once.
+    read_only: true
+    tmpfs:
+      - /run:mode=755
+      - /tmp
+    devices:
+      - /dev/net/tun:/dev/net/tun  # for wireguard-go
+    cap_drop:
+      - ALL
+    cap_add:
+      - NET_ADMIN         # addresses, links, nftables and conntrack
+      - NET_RAW           # announces a virtual IP
+      - NET_BIND_SERVICE  # the portal's ports 80 and 443
+      - SETUID            # the portal and your commands run as other users,
+      - SETGID
+      - CHOWN             # own sockets and files that nefia manages,
+      - DAC_OVERRIDE
+      - FOWNER
+      - KILL              # and are stopped
+      - IPC_LOCK          # the guard waits neither for swap
+      - SYS_NICE          # nor behind a busy neighbour
+    security_opt:
+      - no-new-privileges
+    oom_score_adj: -900
+    restart: always
+    # A leader first hands over, within 10 s. Each service may add its stop_timeout (10 s).
+    stop_grace_period: 90s
+    logging:
+      driver: json-file
+      options:
+        max-size: 50m
+    healthcheck:
+      # --check would also fail for a fault of another node, which no restart of this one repairs.
+      test: nefia cluster status
+      interval: 30s
+      timeout: 10s
+      retries: 2
+
+volumes:
+  data:
+    # Without a name, a checkout in another directory would start with an empty volume.
+    name: nefia

@@ -1,0 +1,320 @@
+"""Follows docs/start/containers.md on three hosts with Podman. It needs root and pebble.
+
+    python -m tests.trials.containers [--rounds N] [--patient]
+
+The leader's container is then killed, paused and replaced while the laptop has open connections.
+A paused host keeps its address and link, so the owner is judged by the frames on the wire. The
+trial ends with the image's size, the time of a start, and that of each kind of failover.
+
+Options are added to the page's commands only so that `nefia setup` uses pebble as its CA. The image
+is built once for all hosts.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import re
+import shlex
+import signal
+import socket
+import statistics
+import sys
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+
+from nefia.admin import SOCKET_NAME
+from nefia.admin.client import AdminClient
+from nefia.admin.why import degradations
+from nefia.base.errors import NefiaError
+from tests.admin.statuses import received
+from tests.end_to_end.cluster import PATIENT
+from tests.end_to_end.conversations import BULK_BYTES, Conversation, socket_on, tcp_pair, udp_pair
+from tests.end_to_end.office import lost_among
+from tests.end_to_end.virtual_ip_watch import has_address
+from tests.manual.pages import blocks, commands
+from tests.trials.company import GATEWAY, NAME, SERVER, Company
+from tests.trials.first_hub import CONNECT, answer_setup, invite_laptop
+from tests.trials.hub import VIRTUAL_IP
+from tests.trials.images import scratch
+from tests.trials.lan_observer import TUNNEL, Observer
+from tests.trials.podman import IMAGE, ContainerHost, build_image
+from tests.waiting import at_leisure, until
+
+PAGE = "docs/start/containers.md"
+PREPARE, UP, SETUP, JOIN, _BUILD, RECREATE, CHECK = [
+    command for block in blocks(PAGE) for command, _ in commands(block)
+]
+INSIDE = "docker exec nefia"
+SETTLE_SECONDS = 660.0
+"""A node that fails often is passed over for a while."""
+COPIED_SECONDS = 4.0
+"""A connection survives a crash once it is 3 s old, and so does the laptop's endpoint."""
+MORE_SERVICES = """
+  - name: job
+    kind: command
+    run: [sleep, infinity]
+    user: nobody
+  - name: events
+    kind: reactor
+    rules:
+      - name: note
+        match: {type: "nefia.*"}
+        do: [{action: exec, run: [touch, /tmp/heard], user: nobody}]
+"""
+UNIT = "\n  - {name: web, kind: systemd, unit: nginx}\n"
+
+
+class Containers(Company):
+    """The company, whose machines are hosts with a container each."""
+
+    def open(self, stack: ExitStack) -> None:
+        super().open(stack)
+        self.ca_options = self.ca_options.replace("/root/", "/data/")
+        self.nodes = [self._add_node(stack, number) for number in (1, 2, 3)]
+        self.seconds: dict[str, list[float]] = defaultdict(list)
+        stack.push(self._show_logs)
+
+    def _add_node(self, stack: ExitStack, number: int) -> ContainerHost:
+        host = self.add_host(stack, f"10.99.0.{number}")
+        host.run("ip", "link", "set", "eth0", "address", mac_of(name := f"node-{number}"))
+        host.run("ip", "route", "add", "default", "via", GATEWAY)
+        host.run("iptables", "-P", "FORWARD", "DROP")  # Docker does this to its host.
+        return stack.enter_context(ContainerHost(name, host, self.directory / name, self._image))
+
+    def _show_logs(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+        for node in self.nodes if error else ():
+            print(f"=== {node.name} has {leftovers(node)}\n{node.log()[-6000:]}")
+
+    def settled(self) -> ContainerHost:
+        """Return the leader, once no node is degraded and the laptop reaches the server."""
+
+        def healthy_leader() -> ContainerHost | None:
+            statuses = {node: ask(node, "status") for node in self.nodes}
+            if not all(each and not degradations(received(each)) for each in statuses.values()):
+                return None
+            return next((node for node in self.nodes if statuses[node]["is_leader"]), None)
+
+        def all_are_fit() -> bool:
+            members = ask(self.nodes[0], "members").get("members")
+            return bool(members) and all(each["fitness"] == "fit" for each in members)
+
+        at_leisure(healthy_leader, "all nodes are healthy")
+        at_leisure(all_are_fit, "all can serve", SETTLE_SECONDS)
+        at_leisure(self.answers, "the laptop reaches the server")
+        return at_leisure(healthy_leader, "all nodes are healthy")
+
+
+def mac_of(name: str) -> str:
+    return f"02:00:00:00:00:0{name[-1]}"
+
+
+def ask(node: ContainerHost, action: str) -> dict:
+    """Return the daemon's answer, which is empty if there is none."""
+    try:
+        with AdminClient(node.volume / "state" / SOCKET_NAME) as client:
+            return client.call(action, timeout=2.0)
+    except NefiaError:
+        return {}
+
+
+def is_healthy(node: ContainerHost) -> bool:
+    return node.run("podman", "healthcheck", "run", "nefia", check=False).returncode == 0
+
+
+def follow_page(company: Containers) -> None:
+    first, *others = company.nodes
+    for node in company.nodes:
+        company.type(node, PREPARE)
+        company.type(node, UP, shows=False)
+        at_leisure(lambda n=node: "run nefia setup" in n.log(), "it says that it waits")
+    assert not is_healthy(first)
+    company.type(first, f"docker cp {company.pebble.files.ca} nefia:/data/pebble.pem")
+    told = answer_setup(company, first, SETUP)
+    printed = re.findall(JOIN.removeprefix(f"{INSIDE} ").replace("TOKEN", r"\S+"), told)
+    for node, command in zip(others, printed, strict=True):
+        company.type(node, f"{INSIDE} {command}")
+    [link] = re.findall(rf"https://{NAME}/\S+", told)
+    file = company.directory / "laptop.conf"
+    file.touch(0o600)
+    file.write_text(invite_laptop(company, link))
+    assert not company.answers()
+    company.laptop.run("env", "-C", str(company.directory), *shlex.split(CONNECT))
+    company.settled()
+    assert all(map(is_healthy, company.nodes))
+    company.say("The laptop reaches the office's server.")
+
+
+def lengthen_timeouts(company: Containers) -> None:
+    for node in company.nodes:
+        file = node.volume / "config/nefia.yaml"
+        raft = f"cluster:\n  raft: {json.dumps(PATIENT)}\n"
+        file.write_text(file.read_text().replace("cluster:\n", raft))
+        company.type(node, "docker restart -t 90 nefia", shows=False)
+        at_leisure(lambda n=node: ask(n, "status").get("leader_id"), "it knows the leader")
+
+
+def add_services(company: Containers) -> None:
+    """A push brings a command and the Reactor to all nodes, and a unit is refused."""
+    first = company.nodes[0]
+    file = first.volume / "config/nefia.yaml"
+    text = file.read_text()
+    file.write_text(text + UNIT)
+    assert "in a container" in company.type(first, f"{INSIDE} nefia config check", fails=True)
+    file.write_text(text + MORE_SERVICES)
+    company.type(first, f"{INSIDE} nefia config push --yes")
+    leader = company.settled()
+    company.type(leader, f"{INSIDE} nefia service list -o wide")
+    company.type(leader, f"{INSIDE} nefia service restart job")
+    reloads = leader.log().count("reload")
+    company.type(leader, "docker kill --signal HUP nefia", shows=False)
+    at_leisure(lambda: leader.log().count("reload") > reloads, "the daemon has reloaded")
+
+
+def work_while_stopped(company: Containers) -> None:
+    """A stopped leader leaves nothing on its host, and its files serve another container."""
+    node = company.settled()
+    company.type(node, "docker compose stop", shows=False)
+    assert node.inspect("State.ExitCode") == "0"
+    assert not [each for each in leftovers(node) if re.search(f"nefia|wg0|{VIRTUAL_IP}", each)]
+    assert "is correct" in company.type(node, "docker compose run --rm nefia nefia config check")
+    company.type(node, "docker start nefia", shows=False)
+    company.settled()
+
+
+def await_reactor(company: Containers) -> None:
+    """It runs its command for the event of the last failover."""
+    leader = company.settled()
+    heard = (*shlex.split(INSIDE), "test", "-e", "/tmp/heard")
+    at_leisure(lambda: leader.run(*heard, check=False).returncode == 0, "the Reactor has acted")
+
+
+@contextmanager
+def open_connections(company: Containers) -> Iterator[dict[str, Conversation]]:
+    [address] = re.findall(r"inet (\S+)/", company.laptop.run("ip", "address", "show", "laptop"))
+    with ExitStack() as stack:
+        listener = stack.enter_context(socket_on(company.remote, SERVER))
+        listener.listen()
+
+        def opened() -> tuple[socket.socket, socket.socket]:
+            return tcp_pair(socket_on(company.laptop, address), listener)
+
+        viewer = socket_on(company.laptop, address, socket.SOCK_DGRAM)
+        streamer = socket_on(company.remote, SERVER, socket.SOCK_DGRAM)
+        traffic = {
+            "typing": Conversation(*opened(), echo=True),
+            "idle, server first": Conversation(*opened()[::-1], echo=True, idle=True),
+            "download": Conversation(*opened()[::-1], size=BULK_BYTES),
+            "UDP stream": Conversation(*udp_pair(viewer, streamer)[::-1], size=160),
+        }
+        for each in traffic.values():
+            stack.enter_context(closing(each))
+        time.sleep(COPIED_SECONDS)
+        yield traffic
+
+
+def leftovers(node: ContainerHost) -> set[str]:
+    """Return the virtual IP, links, tables and rules of iptables that the host has."""
+    links = re.findall(r"(?m)^\w+", node.host.run("ip", "-brief", "link"))
+    tables = node.host.run("nft", "list", "tables").splitlines()
+    rules = node.host.run("iptables", "-S", "FORWARD").splitlines()
+    addresses = [VIRTUAL_IP] if has_address(node.host, VIRTUAL_IP) else []
+    return {*addresses, *links, *tables, *rules}
+
+
+def await_successor(company: Containers, old: ContainerHost) -> None:
+    others = [node.host for node in company.nodes if node is not old]
+    until(lambda: any(has_address(host, VIRTUAL_IP) for host in others), "the address has moved")
+    at_leisure(company.answers, "the laptop reaches the server again")
+
+
+def kill(company: Containers, node: ContainerHost) -> None:
+    company.type(node, "docker kill nefia", shows=False)
+    await_successor(company, node)
+    assert any("table" in each and "nefia" in each for each in leftovers(node))
+    began = time.monotonic()
+    company.type(node, "docker start nefia", shows=False)
+    until(lambda: ask(node, "status").get("state") == "Follower", "it follows")
+    assert "portal_socket_failed" not in node.log()
+    company.seconds["start, until the node follows"].append(time.monotonic() - began)
+
+
+def pause(company: Containers, node: ContainerHost) -> None:
+    company.type(node, "docker pause nefia", shows=False)
+    await_successor(company, node)
+    assert "wg0" in leftovers(node)
+    company.type(node, "docker unpause nefia", shows=False)
+
+
+def upgrade(company: Containers, node: ContainerHost) -> None:
+    before = node.inspect("Id")
+    company.type(node, RECREATE, shows=False)
+    assert node.inspect("Id") != before
+    check = shlex.split(CHECK)
+    at_leisure(lambda: node.run(*check, check=False).returncode == 0, "the check succeeds")
+
+
+def crash(company: Containers, node: ContainerHost) -> None:
+    """Only the daemon dies. Its guard proves that the services are gone."""
+    started_at = node.inspect("State.StartedAt")
+    for pid in node.host.processes():
+        if Path(f"/proc/{pid}/cmdline").read_bytes().endswith(b"\0nefia\0daemon\0"):
+            os.kill(pid, signal.SIGKILL)
+    await_successor(company, node)
+    company.settled()
+    assert node.inspect("State.StartedAt") == started_at
+    assert "daemon_restarts" in node.log()
+
+
+def go_through(
+    company: Containers, observer: Observer, event: Callable[[Containers, ContainerHost], None]
+) -> None:
+    old = company.settled()
+    of_standby = leftovers(next(node for node in company.nodes if node is not old))
+    with open_connections(company) as traffic:
+        observer.read()
+        event(company, old)
+        assert company.settled() is not old
+        assert lost_among(traffic) == {}
+    at_leisure(lambda: leftovers(old) == of_standby, f"{old.name} has only {of_standby}")
+    seen = observer.read()
+    for service in (VIRTUAL_IP, TUNNEL):
+        _, last = seen[service, mac_of(old.name)]
+        successors = {mac_of(node.name) for node in company.nodes if node is not old}
+        [first] = [seen[service, mac][0] for mac in successors if (service, mac) in seen]
+        assert last < first, f"{service} had two owners for {last - first:.3f} s"
+        company.seconds[f"{event.__name__}: {service} is silent"].append(first - last)
+    company.seconds[f"{event.__name__}: a stream pauses"].append(traffic["UDP stream"].pause)
+    company.say(f"After the {event.__name__}: one owner at a time, and no connection is lost.")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="python -m tests.trials.containers")
+    parser.add_argument("--rounds", type=int, default=1, help="of each event (default 1)")
+    parser.add_argument("--patient", action="store_true", help="long timeouts, for a busy machine")
+    options = parser.parse_args()
+    store = build_image()
+    with scratch() as directory, Containers(directory, store, has_virtual_ip=False) as company:
+        follow_page(company)
+        if options.patient:
+            lengthen_timeouts(company)
+        add_services(company)
+        # All of the tunnel's packets pass the router.
+        observer = Observer(company.router, [VIRTUAL_IP])
+        for event in (kill, pause, upgrade, crash) * options.rounds:
+            go_through(company, observer, event)
+        await_reactor(company)
+        work_while_stopped(company)
+        size = company.nodes[0].run("podman", "image", "inspect", "--format={{.Size}}", IMAGE)
+    print(f"The image has {int(size.stdout) / 1e6:.0f} MB. The medians of {options.rounds}:")
+    for what, seconds in company.seconds.items():
+        print(f"{statistics.median(seconds):7.2f} s  {what}")
+
+
+if __name__ == "__main__":
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("told to end"))  # Clean up on SIGTERM.
+    main()

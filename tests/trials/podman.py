@@ -1,0 +1,136 @@
+"""Podman on test hosts, without an image registry. It needs root, podman, runc and mmdebstrap.
+
+The image is built into a store in the cache, so a second build repeats only what has changed. Each
+host reads that store, and keeps its own containers and volumes apart from the machine's.
+"""
+
+from __future__ import annotations
+
+import json
+import shlex
+import subprocess
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+
+from tests.end_to_end.nspawn import COMMAND_SECONDS, ENVIRONMENT
+from tests.hosts import Host
+from tests.opened import Opened
+from tools.debian_package import ROOT
+from tools.debian_system import system
+
+IMAGE = "localhost/nefia"
+COMPOSE = "podman-compose==1.3.0"
+"""Debian 13 has this version. That of Debian 12 cannot give a container the host's network."""
+CA_BUNDLE = "/etc/ssl/certs/ca-certificates.crt"
+"""The build trusts what this machine trusts: a network may have a CA of its own."""
+NOT_IN_SLIM = ("dev", "usr/share/doc", "usr/share/info", "usr/share/locale", "usr/share/man")
+NOT_IN_BASE = (*NOT_IN_SLIM, "var/cache/apt", "var/lib/apt/lists")
+ENGINE = """
+[containers]
+default_ulimits = ["nofile=4096:4096", "nproc=4096:4096"]
+[engine]
+runtime = "runc"
+cgroup_manager = "cgroupfs"
+events_logger = "none"
+lock_type = "file"
+tmp_dir = "{directory}/tmp"
+[network]
+network_config_dir = "{directory}/networks"
+"""
+"""Podman's defaults need systemd, and limits that a sandboxed machine may not grant."""
+STORAGE = """
+[storage]
+driver = "overlay"
+graphroot = "{directory}/storage"
+runroot = "{directory}/run"
+[storage.options]
+additionalimagestores = {stores}
+"""
+DOCKER = """#!/bin/sh
+[ "$1" != compose ] || {{ shift; exec {compose} "$@"; }}
+exec podman "$@"
+"""
+"""The manual's commands say `docker`."""
+
+
+def environment(directory: Path, *stores: Path) -> tuple[str, ...]:
+    """Configure a Podman in `directory`, and return the prefix that runs commands with it."""
+    directory.mkdir(parents=True, exist_ok=True)
+    engine = directory / "containers.conf"
+    engine.write_text(ENGINE.format(directory=directory))
+    storage = directory / "storage.conf"
+    storage.write_text(STORAGE.format(directory=directory, stores=json.dumps([*map(str, stores)])))
+    return (*ENVIRONMENT, f"CONTAINERS_CONF={engine}", f"CONTAINERS_STORAGE_CONF={storage}")
+
+
+def _compose_beside(store: Path) -> Path:
+    """Return podman-compose, which is installed on first use."""
+    venv = store.with_name(COMPOSE.replace("==", "-"))
+    program = venv / "bin/podman-compose"
+    if not program.exists():
+        subprocess.run((sys.executable, "-m", "venv", venv), check=True)
+        subprocess.run((venv / "bin/pip", "install", "--quiet", COMPOSE), check=True)
+    return program
+
+
+def build_image() -> Path:
+    """Build the checkout's image as compose.yaml says, and return the store that has it."""
+    debian = system("trixie", "--skip=cleanup/apt", "--include=ca-certificates")
+    directory = debian.with_name("podman")
+    prefix = ("unshare", "--mount", *environment(directory))
+    base = f"localhost/{debian.name}"
+    if subprocess.run((*prefix, "podman", "image", "exists", base)).returncode:
+        tar = ("tar", "-C", str(debian), *(f"--exclude=./{each}/*" for each in NOT_IN_BASE), "-c")
+        importing = f"{shlex.join(tar)} . | podman import --quiet - {base}"
+        subprocess.run((*prefix, "bash", "-o", "pipefail", "-c", importing), check=True)
+    options = f"--network=host --iidfile={directory}/built --volume={CA_BUNDLE}:{CA_BUNDLE}:ro"
+    (directory / "built").unlink(missing_ok=True)
+    store = directory / "storage"
+    build = (_compose_beside(store), f"--podman-build-args={options}", "build")
+    subprocess.run((*prefix, *build, f"--build-arg=BASE={base}"), cwd=ROOT, check=True)
+    assert (directory / "built").exists(), "the build has failed"  # podman-compose exits with 0.
+    return store
+
+
+class ContainerHost(Opened):
+    """A host with Podman, on which commands run in the checkout."""
+
+    def __init__(self, name: str, host: Host, directory: Path, store: Path) -> None:
+        self.name = name
+        self.host = host
+        self._directory = directory
+        self._store = store
+        self.prefix = (*host.prefix, *environment(directory, store), "env", "-C", str(ROOT))
+
+    def open(self, stack: ExitStack) -> None:
+        # What the manual's commands write there stays on this host.
+        for private in ("/etc/sysctl.d", "/etc/modules-load.d", "/usr/local/bin"):
+            self.host.run("mount", "-t", "tmpfs", "tmpfs", private)
+        docker = Path(f"/proc/{self.host.pid}/root/usr/local/bin/docker")
+        docker.write_text(DOCKER.format(compose=_compose_beside(self._store)))
+        docker.chmod(0o755)
+        # A new network namespace inherits this from the machine.
+        self.host.run("sysctl", "-qw", "net.ipv4.ip_forward=0")
+        stack.callback(self.run, "sh", "-c", "podman unpause -a; podman rm -af -t0", check=False)
+
+    def run(self, *argv: str, check: bool = True) -> subprocess.CompletedProcess[str]:
+        """Run a command on the host. With `check`, a failure raises AssertionError."""
+        done = subprocess.run(
+            (*self.prefix, *argv), input="", capture_output=True, text=True, timeout=COMMAND_SECONDS
+        )
+        if check and done.returncode:
+            told = f"{self.name}: {' '.join(argv)}: {done.returncode}\n{done.stdout}{done.stderr}"
+            raise AssertionError(told)
+        return done
+
+    def inspect(self, field: str) -> str:
+        return self.run("podman", "inspect", f"--format={{{{.{field}}}}}", "nefia").stdout.strip()
+
+    def log(self) -> str:
+        """Return what the container has written to stdout."""
+        return self.run("podman", "logs", "nefia", check=False).stdout
+
+    @property
+    def volume(self) -> Path:
+        return self._directory / "storage/volumes/nefia/_data"
