@@ -37,6 +37,7 @@ WITH_OTHER_NAMES = {
 FOREIGN_NAMES = {
     *("CAP_IPC_LOCK", "CAP_SYS_NICE", "CAP_SYS_RESOURCE", "HTTPS_PROXY"),
     *("vrrp_priority", "vrrp_rt_priority"),
+    *("bin_t", "lib_t"),
 }
 
 
