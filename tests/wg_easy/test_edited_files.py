@@ -122,3 +122,10 @@ def test_a_placeholder_is_no_fault_if_it_is_overridden_or_unused(tmp_path):
 def test_a_name_server_that_may_have_run_beside_wg_easy_is_named(tmp_path, dns, is_named):
     server = wg_easy.read(write_14(tmp_path, [Client(2)]), variables=[f"WG_DEFAULT_DNS={dns}"])
     assert [dns in each for each in server.notes] == ([True] if is_named else [])
+
+
+@pytest.mark.parametrize("assignment", ["dev=eth0;", "DEV=eth0;"])
+def test_a_shell_variable_does_not_end_a_hook(tmp_path, assignment):
+    path = tmp_path / "env"
+    path.write_text(f"WG_POST_UP=first;\n{assignment}\nsecond;\nHOME=/root\nWG_HOST=vpn\n")
+    assert read_environment(path, ())["WG_POST_UP"] == "first;\nsecond;"

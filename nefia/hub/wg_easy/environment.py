@@ -72,19 +72,24 @@ def _lines(path: Path) -> list[str]:
 
 
 def _from_env_file(path: Path, lines: Sequence[str]) -> dict[str, str]:
-    """A hook may go on for several lines, as `env` prints one that a compose file has set."""
+    """A hook may go on for several lines, as `env` prints one that a compose file has set.
+
+    Those lines may set shell variables, so only another of wg-easy's variables ends a hook.
+    """
     found: dict[str, str] = {}
-    name = ""
+    hook = ""
     for number, line in enumerate((" ".join(each.split()) for each in lines), 1):
         if not line or line.startswith("#"):
             continue
         if assignment := _ASSIGNMENT.fullmatch(_unquoted(line.removeprefix("- "))):
             name = assignment[1]
             found[name] = assignment[2]
+            if name.startswith("WG_"):
+                hook = name if name in HOOKS else ""
         elif _OTHER_ASSIGNMENT.fullmatch(line):
-            name = ""
-        elif name in HOOKS:
-            found[name] += f"\n{line}"
+            continue
+        elif hook:
+            found[hook] += f"\n{line}"
         elif meant := re.search(r"\bWG_[A-Z_]+", line):
             raise InvalidArgument(
                 f"{path}:{number} names {meant[0]}, but does not set it",
