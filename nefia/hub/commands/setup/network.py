@@ -94,10 +94,11 @@ def hub_address_outside(routes: Iterable[str]) -> Interface | None:
     """
     candidates = [ip_interface(each) for each in DEFAULT_ADDRESSES]
     usual = candidates[0].network
-    wider = [it for it in map(ip_network, routes) if 0 < it.prefixlen < usual.prefixlen]
+    routed = [it for it in map(ip_network, routes) if it.prefixlen > 0]
+    wider = [it for it in routed if it.prefixlen < usual.prefixlen]
     if not any(each.overlaps(usual) for each in wider):
         return None
-    taken = [*wider, *(each.network for each in own_addresses())]
+    taken = [*routed, *(each.network for each in own_addresses())]
     return next((it for it in candidates if not any(map(it.network.overlaps, taken))), None)
 
 
