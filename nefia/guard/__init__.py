@@ -24,6 +24,8 @@ NODE_ID, CLUSTER_ID, ROLE = "NEFIA_NODE_ID", "NEFIA_CLUSTER_ID", "NEFIA_ROLE"
 TERM, REASON = "NEFIA_TERM", "NEFIA_REASON"
 STOP_TIMEOUT = "NEFIA_STOP_TIMEOUT"
 """Only `nefia queue work` gets this one, so that it returns its tasks before it is killed."""
+STATE_DIR = "NEFIA_STATE_DIR"
+"""Only `nefia queue work` gets this one too, so that it finds the daemon that has started it."""
 FOLLOWER = "follower"
 
 LEFTOVERS_ENVIRONMENT = {CLUSTER_ID: "", TERM: "0", REASON: "an earlier guard has left it"}

@@ -109,7 +109,7 @@ def test_as_a_service_it_finishes_its_commands_in_a_switchover(tmp_path):
     run = [sys.executable, "-m", "nefia", "queue", "work", "--queue=q"]
     with new_cluster(tmp_path, 2, raft=PATIENT) as cluster:
         for node in cluster.daemons:
-            own = [*run, f"--state-dir={node.state_dir}", "--", "sh", "-c", script, str(tmp_path)]
+            own = [*run, "--", "sh", "-c", script, str(tmp_path)]
             service = {"name": "work", "kind": "command", "run": own, "stop_timeout": "1m"}
             service["env"] = {"DSN": "postgres://secret"}
             config = json.loads(node.config.read_text()) | {"services": [service]}

@@ -27,7 +27,7 @@ from nefia.base.text import format_duration
 from nefia.cli.output import is_data, json_line, write_data
 from nefia.cli.tasks.result import CommandResult
 from nefia.config.schema.service_base import SET_BY_NEFIA
-from nefia.guard import STOP_TIMEOUT
+from nefia.guard import STATE_DIR, STOP_TIMEOUT
 from nefia.guard.commands import environment_for
 from nefia.guard.linux.processes import MARK
 from nefia.guard.linux.syscalls import GroupDeathSignal
@@ -55,7 +55,8 @@ def mask_for(environment: Mapping[str, str], named: Collection[str]) -> Mask:
         raise InvalidArgument(f"--mask names {unset[0]}, but no such environment variable is set")
     names = {*named, *filter(_SECRET_NAME.search, environment)}
     if MARK in environment:
-        inherited = {*environment_for(None), *SET_BY_NEFIA, STOP_TIMEOUT, *_SET_BY_INTERPRETERS}
+        ours = {*SET_BY_NEFIA, STOP_TIMEOUT, STATE_DIR}
+        inherited = {*environment_for(None), *ours, *_SET_BY_INTERPRETERS}
         names |= environment.keys() - inherited
     return Mask((name, environment[name]) for name in names)
 

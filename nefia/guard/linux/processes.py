@@ -25,7 +25,7 @@ from attrs import define, field
 from nefia.base.accounts import become
 from nefia.base.program_output import MAX_OUTPUT_BYTES, Mask
 from nefia.config.schema.service_base import SET_BY_NEFIA
-from nefia.guard import STOP_TIMEOUT
+from nefia.guard import STATE_DIR, STOP_TIMEOUT
 from nefia.guard.commands import environment_for
 from nefia.guard.effects import Spawn
 from nefia.guard.ipc import LOCK_NAME
@@ -65,7 +65,7 @@ class Child:
     @cached_property
     def mask(self) -> Mask:
         """Masks the service's `env` in the output."""
-        ours = {*SET_BY_NEFIA, STOP_TIMEOUT}
+        ours = {*SET_BY_NEFIA, STOP_TIMEOUT, STATE_DIR}
         return Mask(each for each in self.spawn.environment.items() if each[0] not in ours)
 
     def read_output(self) -> bytes | None:

@@ -16,9 +16,11 @@ from nefia.base.errors import GuardLost, ServiceFailed
 from nefia.base.program_output import Mask
 from nefia.config import ServiceConfig
 from nefia.config.files import reading
+from nefia.config.queue_worker import launcher_of_worker
 from nefia.config.schema.services import AddressConfig, CommandConfig, HookConfig, WireguardConfig
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.config.tunnel.wg_quick import read_tunnel_file
+from nefia.guard import STATE_DIR
 from nefia.guard.commands import find_account
 from nefia.guard.ipc import (
     Ask,
@@ -90,7 +92,10 @@ class ExternalService(Generic[C]):
             await self._take_name()
             self._scripts = await self._script_digests()
             self._files = await self._file_digests()
-            start = Start(0, to_section(self.config), tenure.environment("leader"))
+            environment = tenure.environment("leader")
+            if launcher_of_worker(self.config):
+                environment[STATE_DIR] = str(self._guard.state_dir.absolute())
+            start = Start(0, to_section(self.config), environment)
             error = await self._start(start)
         except (GuardLost, GuardMessageMalformed, ServiceFailed) as failure:
             error = failure.message
