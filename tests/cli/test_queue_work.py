@@ -65,9 +65,11 @@ def test_the_end_of_the_output_is_kept_and_masked(monkeypatch):
 def test_a_service_masks_all_of_its_env_and_a_shell_only_what_is_named(monkeypatch):
     monkeypatch.setenv("PATH", "/usr/local/bin")
     environment = {"PATH": "/usr/local/bin", "DSN": "postgres://secret"}
+    environment["PASSWORD_STORE_DIR"] = "/usr/local/bin"
     text = "/usr/local/bin postgres://secret"
     assert mask_for(environment, ()).output(text) == text
     assert mask_for(environment, ["DSN"]).output(text) == "/usr/local/bin ***"
+    del environment["PASSWORD_STORE_DIR"]
     in_service = environment | {"NEFIA_SERVICE_RUN": "1"}
     assert mask_for(in_service, ()).output(text) == "/usr/local/bin ***"
 

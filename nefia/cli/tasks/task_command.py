@@ -42,11 +42,15 @@ SHUTDOWN_GRACE_SECONDS = 0.3
 
 _SET_BY_INTERPRETERS = ("LC_CTYPE", "PWD", "OLDPWD", "SHLVL", "_")
 """Python and a wrapping shell add these to a service's environment."""
-_SECRET_NAME = re.compile(r"SECRET|TOKEN|PASSWORD|PASSWD|PASSPHRASE|CREDENTIAL|KEY$", re.IGNORECASE)
+_SECRET_NAME = re.compile(r"(SECRET|TOKEN|PASSWORD|PASSWD|PASSPHRASE|CREDENTIAL|KEY)S?$", re.IGNORECASE)
 
 
 def mask_for(environment: Mapping[str, str], named: Collection[str]) -> Mask:
-    """Return the mask for the variables that may hold a secret.
+    return Mask((name, environment[name]) for name in masked_variables(environment, named))
+
+
+def masked_variables(environment: Mapping[str, str], named: Collection[str]) -> list[str]:
+    """Return the names of the variables that may hold a secret.
 
     In a service of nefia, those are all of its `env`. Elsewhere the environment is full of paths
     and names that would garble the output, so only the variable's name can tell.
@@ -58,7 +62,7 @@ def mask_for(environment: Mapping[str, str], named: Collection[str]) -> Mask:
         ours = {*SET_BY_NEFIA, STOP_TIMEOUT, STATE_DIR}
         inherited = {*environment_for(None), *ours, *_SET_BY_INTERPRETERS}
         names |= environment.keys() - inherited
-    return Mask((name, environment[name]) for name in names)
+    return sorted(names)
 
 
 @dataclass(frozen=True)

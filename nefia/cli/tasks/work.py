@@ -13,6 +13,7 @@ from nefia.base.errors import InvalidArgument
 from nefia.cli.completion import queue_names
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import duration, streaming
+from nefia.cli.output import note
 from nefia.guard import STOP_TIMEOUT
 
 MAX_CONCURRENCY = 64
@@ -107,7 +108,7 @@ def work(setup: Setup, /, command: tuple[str, ...], **options: Any) -> None:
     from nefia.admin.typed_client import Client
     from nefia.admin.worker import Worker
     from nefia.cli.tasks.pool import Pool
-    from nefia.cli.tasks.task_command import TaskCommand, mask_for
+    from nefia.cli.tasks.task_command import TaskCommand, mask_for, masked_variables
 
     if not options["queue"]:  # The cause is often an unset shell variable.
         raise click.UsageError("--queue must not be empty.")
@@ -125,6 +126,8 @@ def work(setup: Setup, /, command: tuple[str, ...], **options: Any) -> None:
         retry_on=options["retry_on"],
         retry_after=options["retry_after"],
     )
+    if masked := masked_variables(os.environ, options["masked"]):
+        note(f"In the commands' output, *** replaces the values of {', '.join(masked)}.")
     client = Client(setup.socket_path())
     workers = [
         Worker(
