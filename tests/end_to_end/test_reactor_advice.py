@@ -38,7 +38,9 @@ def test_a_dead_alert_shows_on_every_node_until_it_is_delivered(workdir):
             for command in ("cluster status", "cluster why", "service list"):
                 shown = daemon.cli(*command.split())
                 said = " ".join((shown.stdout + shown.stderr).split())
-                assert "given up on 1 alert or command, first on chat:0" in said, command
+                assert "given up on 1 alert or command; the oldest is of the rule chat," in said, (
+                    command
+                )
                 assert "the-secret" not in said
         with hook.listening():
             follow(cluster.daemons[1], "retry")

@@ -17,10 +17,11 @@ class ActionsDead(StatusWarning, tag="reactor_actions_dead"):
 
     def __str__(self) -> str:
         what = "1 alert or command" if self.count == 1 else f"{self.count} alerts or commands"
+        rule = self.target.rpartition(":")[0] or self.target
         return (
-            f"the Reactor has given up on {what}, first on {self.target} ({self.error}); fix that "
-            "and run nefia queue retry --queue _reactor --state dead, or delete them with nefia "
-            "queue remove --queue _reactor --state dead"
+            f"the Reactor has given up on {what}; the oldest is of the rule {rule}, and has failed "
+            f"with {self.error}; fix that and run nefia queue retry --queue _reactor --state dead, "
+            "or delete them with nefia queue remove --queue _reactor --state dead"
         )
 
 

@@ -42,7 +42,9 @@ SHUTDOWN_GRACE_SECONDS = 0.3
 
 _SET_BY_INTERPRETERS = ("LC_CTYPE", "PWD", "OLDPWD", "SHLVL", "_")
 """Python and a wrapping shell add these to a service's environment."""
-_SECRET_NAME = re.compile(r"(SECRET|TOKEN|PASSWORD|PASSWD|PASSPHRASE|CREDENTIAL|KEY)S?$", re.IGNORECASE)
+_SECRET_NAME = re.compile(
+    r"(SECRET|TOKEN|PASSWORD|PASSWD|PASSPHRASE|CREDENTIAL|KEY)S?$", re.IGNORECASE
+)
 
 
 def mask_for(environment: Mapping[str, str], named: Collection[str]) -> Mask:
