@@ -165,14 +165,14 @@ class HubServices:
         status.add(*self._enforcers.remarks(), *self._replication.remarks())
         status.add(*self._watches.remarks())
         for name, tunnel in tunnels_of(self._site.node).items():
-            config = tunnel.config
-            status.add(*notices.of_settings(config, tunnel.store.configured()))
-            if tunnel.is_up and (survey := self._gateways.survey_of(config.interface)):
-                routed = self._uplinks[name].exits if name in self._uplinks else set()
-                used = {each for each in routed if each.version in tunnel.ip_versions}
-                own = self._replication.of(name).own_sources & survey.exits.keys()
-                used |= {survey.exits[ip] for ip in own}
-                status.add(*notices.of_exits(config, tunnel.store.configured(), survey, used))
+            config, services = tunnel.config, [*tunnel.store.configured()]
+            status.add(*notices.of_settings(config, services))
+            if tunnel.is_up and config.keeps_connections:
+                survey = self._gateways.survey_of(config.interface)
+                exits = self._uplinks[name].exits if name in self._uplinks else set()
+                routed = {each for each in exits if each.version in tunnel.ip_versions}
+                own_sources = self._replication.of(name).own_sources
+                status.add(*notices.of_running(config, services, survey, routed, own_sources))
 
     def _reclaim_peers(self) -> None:
         """Take back the peers that a returning member may have captured as a stale leader."""

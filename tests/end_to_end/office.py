@@ -22,8 +22,13 @@ from typing import Any, NamedTuple
 
 from nefia.guard.linux.netlink import packed
 from nefia.hub.connections import conntrack
-from nefia.hub.connections.connection import ASSURED, ESTABLISHED, SEEN_REPLY, Connection
-from nefia.hub.connections.kernel import GATEWAY_LABEL
+from nefia.hub.connections.connection import (
+    ASSURED,
+    ESTABLISHED,
+    GATEWAY_LABEL,
+    SEEN_REPLY,
+    Connection,
+)
 from nefia.hub.link.matches import label
 from tests.end_to_end.cluster import Cluster
 from tests.end_to_end.conversations import BULK_BYTES, Conversation, socket_on, tcp_pair, udp_pair
@@ -126,8 +131,11 @@ class Office(Opened):
         until(lambda: self.reaches_server(number), "the laptop reaches the server")
 
     def reaches_server(self, number: int) -> bool:
+        return self.reaches(number, self.server, IPV4.server)
+
+    def reaches(self, number: int, host: Host, ip: str) -> bool:
         with (
-            socket_on(self.server, IPV4.server) as listener,
+            socket_on(host, ip) as listener,
             socket_on(self.laptops[number], IPV4.laptop(number)) as opener,
         ):
             listener.listen()

@@ -18,7 +18,7 @@ from tests.end_to_end.cluster import PATIENT
 from tests.end_to_end.conversations import Conversation, socket_on, tcp_pair, udp_pair
 from tests.end_to_end.gateways import UNIT
 from tests.end_to_end.office import FAMILIES, IPV4, NefiaOffice, lost_among
-from tests.end_to_end.tunnels import PORT, new_pair
+from tests.end_to_end.tunnels import MASQUERADE, PORT, new_pair
 from tests.hosts import TOOLS, needs
 from tests.releases import RELEASES
 from tests.waiting import IN_GUEST, SLOWDOWN, at_leisure
@@ -233,6 +233,9 @@ def test_a_client_that_fills_the_table_is_refused_and_nobody_else(tmp_path):
         at_leisure(lambda: "connections_refused" in office.remarks(), "status warns")
         at_leisure(lambda: not office.reaches_server(1), "its new connections are dropped")
         at_leisure(lambda: office.reaches_server(0), "another's pass")
+        hub = office.hosts[office.active()]
+        at_leisure(lambda: office.reaches(0, hub, "10.77.0.1"), "also to the hub itself")
+        assert not office.reaches(1, hub, "10.77.0.1")
         assert office.leader.status()["term"] == term
         office.hosts[office.active()].run("conntrack", "--flush")
         at_leisure(lambda: office.reaches_server(1), "the refusal ends", 120 * SLOWDOWN)
@@ -266,6 +269,13 @@ def test_no_client_gets_a_port_of_the_hub(tmp_path, nat_source):
             office.leader.run(["kill", "-HUP", str(office.leader.pid)])
             at_leisure(lambda: seen_as(socket.SOCK_STREAM, 443)[1] != 443, "a new port is found")
         assert office.reaches_server(1)
+
+        office.hosts[hub].run("nft", MASQUERADE.replace("outside", "eth0"))
+        assert seen_as(UDP, 501) == (f"{IPV4.office}{hub + 1}", 501)
+        assert seen_as(UDP, PORT)[1] != PORT
+        if nat_source:
+            notice = at_leisure(lambda: office.remarks().get("gateway_source_overridden"), "it")
+            assert notice["address"] == f"{IPV4.office}{hub + 1}"
 
 
 def test_a_gateway_clamps_the_mss_of_a_pc_behind_a_peer(tmp_path):

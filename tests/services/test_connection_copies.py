@@ -16,10 +16,11 @@ from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import OutcomeUnknown, PeerUnreachable
 from nefia.config.tunnel.wg_quick import WireguardPeer
 from nefia.hub.connections import conntrack
-from nefia.hub.connections.connection import ASSURED, ESTABLISHED, Connection, Devices
+from nefia.hub.connections.connection import ASSURED, ESTABLISHED, HUB_LABEL, Connection, Devices
 from nefia.hub.connections.copy import BATCH_SIZE, COPY_CONNECTIONS, Batch, Copy, Receipt
 from nefia.hub.connections.feed import Feed
-from nefia.hub.connections.ledger import Caps, Ledger, Refusal
+from nefia.hub.connections.ledger import MAX_FILLED, Caps, Ledger, Refusal
+from nefia.hub.link.matches import label
 from nefia.state.codec import Malformed
 
 VIRTUAL_IP, NODE, SERVER = "192.0.2.10", "192.0.2.1", "192.0.2.100"
@@ -72,14 +73,14 @@ def test_the_copies_stay_within_the_caps_and_waste_no_room(seed):
         before = set(ledger.copied)
         churn(ledger, dice, 8)
         ledger.fill_room()
-        wanted = Counter(each.device for each in ledger.tracked.values() if each.is_open)
+        wanted = Counter(each.device for each in ledger.tracked.values() if each.is_worth_copying)
         assert "" not in wanted
         assert len(ledger.copied) == min(10, sum(min(4, each) for each in wanted.values()))
         assert max(Counter(it.device for it in ledger.copied.values()).values(), default=0) <= 4
         assert len(ledger.copied) + ledger.waiting_count == wanted.total()
         assert all(ledger.tracked[key] == each for key, each in ledger.copied.items())
         displaced = (ledger.tracked.get(key) for key in before - ledger.copied.keys())
-        assert not any(each and each.is_open for each in displaced)
+        assert not any(each and each.is_worth_copying for each in displaced)
 
 
 def test_a_connection_with_the_nodes_own_address_is_not_copied():
@@ -87,7 +88,29 @@ def test_a_connection_with_the_nodes_own_address_is_not_copied():
     for port, source in enumerate((VIRTUAL_IP, "10.77.0.1", NODE)):
         ledger.add(tcp(1, port, source=source))
     assert [*ledger.copied] == [tcp(1, 0).original, tcp(1, 1).original]
-    assert ledger.own_sources == {ip_address(NODE).packed}
+    assert ledger.own_sources == {ip_address(NODE).packed: 1}
+    ledger.update(tcp(1, 2, TIME_WAIT, NODE))
+    assert not ledger.own_sources
+
+
+def test_a_connection_to_the_hub_itself_is_only_counted():
+    ledger = new_ledger(Caps(total=20, device=1))
+    for port in range(2):
+        to_hub = tcp(1, port)
+        to_hub.labels = label(HUB_LABEL)
+        ledger.add(to_hub)
+    assert not ledger.copied
+    assert ledger.refusal(entries=80, capacity=80) == Refusal(frozenset("a"))
+
+
+def test_room_is_filled_a_little_at_a_time():
+    ledger = new_ledger(Caps(0, 0))
+    for port in range(MAX_FILLED + 1):
+        ledger.add(tcp(1, port))
+    ledger.caps = Caps(2 * MAX_FILLED, 2 * MAX_FILLED)
+    for waiting in (1, 0):
+        ledger.fill_room()
+        assert ledger.waiting_count == waiting
 
 
 def test_an_update_keeps_what_the_kernel_leaves_out():
@@ -103,18 +126,23 @@ def test_a_dns_query_is_not_worth_a_copy():
     def udp(port: int, status: int = 0) -> Connection:
         return Connection(path(socket.IPPROTO_UDP, "10.77.0.1", 5, SERVER, port), b"", status)
 
-    assert [it.is_open for it in (udp(53), udp(53, ASSURED), udp(5060))] == [False, True, True]
+    assert [it.is_worth_copying for it in (udp(53), udp(53, ASSURED), udp(5060))] == [
+        False,
+        True,
+        True,
+    ]
 
 
 def test_a_crowded_table_costs_the_greedy_device_first():
     ledger = new_ledger(Caps(total=20, device=5))
     ledger.add(tcp(2, 0))
     for port in range(100):
-        ledger.add(tcp(1, port, SYN_SENT))
+        unanswered = path(socket.IPPROTO_UDP, "10.77.0.1", port, SERVER, 9)
+        ledger.add(Connection(unanswered, path(socket.IPPROTO_UDP, SERVER, 9, VIRTUAL_IP, port)))
     assert ledger.refusal(entries=59, capacity=80) == Refusal()
     assert ledger.refusal(entries=80, capacity=80) == Refusal(frozenset("a"))
-    for port in range(69):
-        ledger.update(tcp(1, port))
+    for each in [*ledger.tracked.values()][:70]:
+        ledger.update(Connection(each.original, each.reply, ASSURED))
     assert ledger.refusal(entries=80, capacity=80) == Refusal(of_all=True)
 
 

@@ -42,6 +42,19 @@ class GatewayLinkWithoutSource(Notice, tag="gateway_link_without_source"):
         )
 
 
+class GatewaySourceOverridden(Notice, tag="gateway_source_overridden"):
+    """Open connections have an address that does not move, although the gateway gives them none."""
+
+    says = (
+        "{service}: {count} open connections were translated to {address}, which does not move, "
+        "and would end at a failover. Unless they are older than the gateway's settings, a "
+        "MASQUERADE or SNAT rule of yours comes first, as in PostUp or ufw; remove it for {service}"
+    )
+    service: str
+    address: str
+    count: int
+
+
 class GatewayUnclamped(Notice, tag="gateway_mss_not_clamped"):
     """The kernel does not let a gateway clamp TCP's MSS, as in an unprivileged container."""
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import sys
 from collections.abc import Mapping
 from typing import Annotated, TypeAlias
 
@@ -21,6 +22,10 @@ SEEN_REPLY, ASSURED = 0x2, 0x4
 """Bits of a connection's `status`."""
 SYN_RECEIVED, ESTABLISHED, LAST_ACK = 2, 3, 6
 """States of TCP. FIN_WAIT and CLOSE_WAIT, in which one side may still send, are in between."""
+GATEWAY_LABEL = 126
+"""The label of each connection that enters or leaves a replicated tunnel through the hub."""
+HUB_LABEL = 125
+"""The label of each connection from such a tunnel to the hub itself."""
 _DNS_PORT = (53).to_bytes(2)
 
 _Key: TypeAlias = Annotated[str, Meta(max_length=44)]
@@ -56,8 +61,23 @@ class Connection(Struct, array_like=True, gc=False):
         return self.opener or self.responder
 
     @property
-    def is_open(self) -> bool:
-        """False if nothing is lost with it: a SYN or a DNS query is simply sent again."""
+    def is_labelled(self) -> bool:
+        """True for a connection of a replicated tunnel. The machine may have many others."""
+        return self._has_label(GATEWAY_LABEL) or self._has_label(HUB_LABEL)
+
+    def _has_label(self, bit: int) -> bool:
+        return bool(int.from_bytes(self.labels, sys.byteorder) >> bit & 1)
+
+    @property
+    def holds_its_place(self) -> bool:
+        """False if a full table would drop it to make room: it had no answer, or is closing."""
+        return bool(self.status & ASSURED) and self.tcp_state <= ESTABLISHED
+
+    @property
+    def is_worth_copying(self) -> bool:
+        """A SYN or a DNS query is simply sent again, and a socket of the hub cannot move."""
+        if self._has_label(HUB_LABEL):
+            return False
         if self.original[0] == socket.IPPROTO_TCP:
             return SYN_RECEIVED <= self.tcp_state < LAST_ACK
         return not self.original.endswith(_DNS_PORT) or bool(self.status & ASSURED)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing
 from itertools import islice
@@ -13,8 +12,6 @@ import trio
 from nefia.hub.connections.connection import Connection, Path
 from nefia.hub.connections.conntrack import Conntrack, changes_in
 
-GATEWAY_LABEL = 126
-"""The label of each connection that enters or leaves a replicated tunnel through the hub."""
 DATAGRAMS_AT_ONCE = 16
 """Each change to a thread and back may wait for a core."""
 
@@ -41,7 +38,7 @@ class Kernel:
             datagrams = conntrack.dump()
             while some := await trio.to_thread.run_sync(list, islice(datagrams, DATAGRAMS_AT_ONCE)):
                 for data in some:
-                    await take([it for it, _ in changes_in(data) if is_labelled(it)])
+                    await take([it for it, _ in changes_in(data) if it.is_labelled])
                     await trio.lowlevel.checkpoint()
 
     async def _change(self, change: Callable[[Conntrack], T]) -> T:
@@ -50,7 +47,3 @@ class Kernel:
                 return change(conntrack)
 
         return await trio.to_thread.run_sync(work, abandon_on_cancel=True, limiter=self._changes)
-
-
-def is_labelled(connection: Connection) -> bool:
-    return bool(int.from_bytes(connection.labels, sys.byteorder) >> GATEWAY_LABEL & 1)

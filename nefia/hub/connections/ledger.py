@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, OrderedDict
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from nefia.hub.connections.connection import Connection, Devices, Path, destination_of, source_of
 
@@ -15,9 +15,12 @@ TABLE_PER_COPY = 4
 DEVICES_TO_FILL = 16
 """It takes this many devices at their own cap to reach that of the tunnel."""
 MAX_TRACKED = TABLE_PER_COPY * MAX_COPIES
-MAX_OWN_SOURCES = 256
+MAX_FILLED = 1000
+"""The most connections that one call of `fill_room` copies, so that it delays no heartbeat."""
 CROWDED, NEARLY_FULL = 3 / 4, 7 / 8
 """The fractions of the conntrack table at which some devices are refused, and then all."""
+
+K = TypeVar("K")
 
 
 class Caps(NamedTuple):
@@ -57,14 +60,16 @@ class Ledger:
         """All connections of the tunnel's devices, whatever their state."""
         self.copied: dict[Path, Connection] = {}
         """Those that the standbys should have."""
-        self.own_sources: set[bytes] = set()
-        """Addresses that do not move, and to which some connection has been translated."""
+        self.own_sources = Counter[bytes]()
+        """The connections that NAT has given an address which does not move, by that address."""
+        self._staying: dict[Path, bytes] = {}
+        """The address of each of those connections."""
         self._on_change = on_change
-        self._waiting: dict[str, dict[Path, None]] = {}
+        self._waiting: dict[str, OrderedDict[Path, None]] = {}
         """By device, the connections that only a cap keeps out of `copied`, oldest first."""
         self._tracked_by = Counter[str]()
         self._copied_by = Counter[str]()
-        self._open_count = 0
+        self._holding_count = 0
 
     @property
     def waiting_count(self) -> int:
@@ -96,23 +101,23 @@ class Ledger:
 
     def remove(self, path: Path) -> None:
         if (old := self.tracked.pop(path, None)) is not None:
-            self._open_count -= old.is_open
+            self._uncount(old)
             _count_down(self._tracked_by, old.device)
             self._withdraw(old)
 
     def fill_room(self) -> None:
         """Copy the waiting connections for which there is room now."""
+        limit = len(self.copied) + MAX_FILLED
         for device, paths in [*self._waiting.items()]:
-            while paths and self._has_room(device):
+            while paths and self._has_room(device) and len(self.copied) < limit:
                 self._copy(self.tracked[next(iter(paths))])
 
     def refusal(self, entries: int, capacity: int) -> Refusal:
         """Say who must be refused so that the conntrack table keeps room for the members.
 
-        A full table makes room by dropping entries that have had no answer. So only open
-        connections can be a reason to refuse everybody.
+        Only entries that hold their place can be a reason to refuse everybody. A scan makes others.
         """
-        if self._open_count >= NEARLY_FULL * capacity:
+        if self._holding_count >= NEARLY_FULL * capacity:
             return Refusal(of_all=True)
         if entries < CROWDED * capacity:
             return Refusal()
@@ -124,11 +129,15 @@ class Ledger:
         self.tracked[path] = new
         if old is None:
             self._tracked_by[new.device] += 1
-        elif old.is_open:
-            self._open_count -= 1
-        if new.is_open:
-            self._open_count += 1
-        if not (new.is_open and self._can_move(new)):
+        else:
+            self._uncount(old)
+        if new.holds_its_place:
+            self._holding_count += 1
+        if not new.is_worth_copying:
+            self._withdraw(new)
+        elif not self._can_move(new):
+            self._staying[path] = destination_of(new.reply)
+            self.own_sources[self._staying[path]] += 1
             self._withdraw(new)
         elif path in self.copied:
             if new != old:
@@ -137,16 +146,18 @@ class Ledger:
         elif self._has_room(new.device):
             self._copy(new)
         else:
-            self._waiting.setdefault(new.device, {})[path] = None
+            self._waiting.setdefault(new.device, OrderedDict())[path] = None
+
+    def _uncount(self, old: Connection) -> None:
+        if old.holds_its_place:
+            self._holding_count -= 1
+        if source := self._staying.pop(old.original, None):
+            _count_down(self.own_sources, source)
 
     def _can_move(self, connection: Connection) -> bool:
         """On another node, a connection with this node's address would hang instead of ending."""
         source = destination_of(connection.reply)
-        if source in self.moving or source == source_of(connection.original):
-            return True
-        if len(self.own_sources) < MAX_OWN_SOURCES:
-            self.own_sources.add(source)
-        return False
+        return source in self.moving or source == source_of(connection.original)
 
     def _has_room(self, device: str) -> bool:
         return len(self.copied) < self.caps.total and self._copied_by[device] < self.caps.device
@@ -170,7 +181,7 @@ class Ledger:
                 del self._waiting[connection.device]
 
 
-def _count_down(counts: Counter[str], device: str) -> None:
-    counts[device] -= 1
-    if not counts[device]:
-        del counts[device]
+def _count_down(counts: Counter[K], key: K) -> None:
+    counts[key] -= 1
+    if not counts[key]:
+        del counts[key]

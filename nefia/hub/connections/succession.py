@@ -94,9 +94,9 @@ class Succession(Connections):
         return self._serving is not None and not self._serving.is_stopping
 
     @property
-    def own_sources(self) -> set[bytes]:
+    def own_sources(self) -> Mapping[bytes, int]:
         """See `Ledger.own_sources`."""
-        return self._serving.ledger.own_sources if self._serving else set()
+        return self._serving.ledger.own_sources if self._serving else {}
 
     def refused_networks(self) -> list[str]:
         return self._serving.refused_networks(self._peers) if self._serving else []
@@ -188,8 +188,7 @@ class Succession(Connections):
         except OSError as error:
             self._fail(f"the kernel has refused a deletion: {error.strerror or error}")
         if self._serving:
-            for path in paths:
-                self._serving.ledger.remove(path)
+            await self._serving.tracker.remove(paths)
 
     def _fail(self, cause: str) -> None:
         self._failure = self._clock.now(), cause
@@ -206,7 +205,6 @@ class Succession(Connections):
         elif ips != self._serving.ledger.moving:
             self._serving.tracker.read_again()
         self._serving.ledger.moving = ips
-        self._serving.ledger.own_sources.clear()
 
     async def _run(self, serving: Serving, goes_on: Callable[[], bool]) -> None:
         peers = self._peers

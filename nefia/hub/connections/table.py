@@ -8,6 +8,10 @@ In nft's words, on a standby for `wg0` with the `nat_source` 192.0.2.10:
             ct state new iifname "wg0" ct label set 126        and for sdifname and oifname
             iifname != "wg0" meta sdifname != "wg0" oifname != "wg0" ct label 126 drop
         }
+        chain input {
+            type filter hook input priority -10020; policy accept;
+            ct state new iifname "wg0" ct label set 125        and for sdifname
+        }
         chain output {
             type filter hook output priority raw; policy accept;
             ip saddr 192.0.2.10 tcp flags & (rst | ack) == rst drop
@@ -16,15 +20,15 @@ In nft's words, on a standby for `wg0` with the `nat_source` 192.0.2.10:
         }
     }
 
-The label tells a tunnel's entries from the machine's others. While the link is missing, the packets
-of such an entry would follow the default route, so they are dropped.
+The labels tell a tunnel's entries from the machine's others. Those with 125 are only counted. While
+the link is missing, the packets of an entry would follow the default route, so they are dropped.
 
 A virtual IP comes before its tunnel, and goes after it. In between, the kernel would answer a
 server's packet with a reset, since no socket of its own has that port. The output chain keeps it
 silent until the tunnel runs with its connections. A standby has that chain in advance, so that a
 takeover waits for no commit. A refused SYN is answered as usual, since its reset has the flag ACK.
 
-On the leader, the forward chain begins with a rule for each network that `ledger.Refusal` covers.
+On the leader, the first two chains begin with a rule for each network that is refused.
 """
 
 from __future__ import annotations
@@ -37,7 +41,7 @@ from attrs import frozen
 
 from nefia.guard.linux import nftables as nft
 from nefia.guard.linux.nftables import UNEQUAL, Table
-from nefia.hub.connections.kernel import GATEWAY_LABEL
+from nefia.hub.connections.connection import GATEWAY_LABEL, HUB_LABEL
 from nefia.hub.link import matches
 
 NAME = "nefia_connections"
@@ -56,7 +60,7 @@ class Rules:
     silent: tuple[str, ...] | None
     """The `nat_source` of the replicated tunnels that do not run here. None if all run."""
     refused: tuple[tuple[str, str], ...]
-    """The links and source networks from which no new connection is forwarded."""
+    """The links and source networks from which no new connection is taken."""
 
 
 class ConnectionsTable:
@@ -83,17 +87,18 @@ class ConnectionsTable:
         table = self._table
         yield table.add_chain("forward", nft.FORWARD, _BEFORE_ACCESS_RULES)
         yield from (table.add_rule("forward", rule) for rule in _forward_rules(rules))
+        yield table.add_chain("input", nft.INPUT, _BEFORE_ACCESS_RULES)
+        yield from (table.add_rule("input", rule) for rule in _input_rules(rules))
         if rules.silent is not None:
             yield table.add_chain("output", nft.OUTPUT, nft.RAW_PRIORITY)
             for subject in (*map(_is_from, rules.silent), matches.has_label(GATEWAY_LABEL)):
-                for is_refusal in _refusals():
-                    yield table.add_rule("output", is_refusal, subject, nft.drop())
+                for is_reset in _resets():
+                    yield table.add_rule("output", is_reset, subject, nft.drop())
 
 
 def _forward_rules(rules: Rules) -> Iterator[bytes]:
     passes = (matches.comes_from, matches.comes_from_vrf_member, matches.goes_to)
-    for link, network in rules.refused:
-        yield matches.IS_NEW + matches.comes_from(link) + _is_from(network) + nft.drop()
+    yield from _refusing(rules)
     for link in rules.replicated:
         for each in passes:
             yield matches.IS_NEW + each(link) + matches.add_label(GATEWAY_LABEL)
@@ -101,7 +106,19 @@ def _forward_rules(rules: Rules) -> Iterator[bytes]:
     yield passes_none + matches.has_label(GATEWAY_LABEL) + nft.drop()
 
 
-def _refusals() -> Iterator[bytes]:
+def _input_rules(rules: Rules) -> Iterator[bytes]:
+    yield from _refusing(rules)
+    for link in rules.replicated:
+        for each in (matches.comes_from, matches.comes_from_vrf_member):
+            yield matches.IS_NEW + each(link) + matches.add_label(HUB_LABEL)
+
+
+def _refusing(rules: Rules) -> Iterator[bytes]:
+    for link, network in rules.refused:
+        yield matches.IS_NEW + matches.comes_from(link) + _is_from(network) + nft.drop()
+
+
+def _resets() -> Iterator[bytes]:
     """Yield a match for each kind of packet that says that a connection does not exist."""
     icmp_type, icmp_code = (nft.load_payload(nft.TRANSPORT_HEADER, at, 1) for at in (0, 1))
     yield matches.has_tcp_flags(matches.RST, among=matches.RST | matches.ACK)

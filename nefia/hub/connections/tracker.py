@@ -9,16 +9,16 @@ from __future__ import annotations
 
 import errno
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import closing
 from functools import partial
 
 import trio
 
 from nefia.base.clock import NodeClock, sleep
-from nefia.hub.connections.connection import Connection
+from nefia.hub.connections.connection import Connection, Path
 from nefia.hub.connections.conntrack import Conntrack, changes_in, entry_count
-from nefia.hub.connections.kernel import Kernel, is_labelled
+from nefia.hub.connections.kernel import Kernel
 from nefia.hub.connections.ledger import Ledger
 
 ROUND_SECONDS = 0.2
@@ -75,6 +75,13 @@ class Tracker:
         self.ledger.fill_room()
         self._on_round()
 
+    async def remove(self, paths: Iterable[Path]) -> None:
+        """Take connections out of the ledger that the kernel does not have any more."""
+        for count, path in enumerate(paths, 1):
+            self.ledger.remove(path)
+            if count % EVENTS_PER_SLICE == 0:
+                await trio.lowlevel.checkpoint()
+
     async def _follow(self, events: Conntrack) -> None:
         while True:
             if not self.is_whole:
@@ -102,7 +109,7 @@ class Tracker:
                     ledger.remove(connection.original)
                 elif connection.original in ledger.tracked:
                     ledger.update(connection)
-                elif is_labelled(connection):  # Only the first event of an entry has its labels.
+                elif connection.is_labelled:  # Only the first event of an entry has its labels.
                     ledger.add(connection)
         return True
 
@@ -117,10 +124,7 @@ class Tracker:
                 self.ledger.add(each)
 
         await self._kernel.read_all(take)
-        for count, path in enumerate(gone, 1):
-            self.ledger.remove(path)
-            if count % EVENTS_PER_SLICE == 0:
-                await trio.lowlevel.checkpoint()
+        await self.remove(gone)
         self.is_whole = True
         self.error = ""
         pause = max(entry_count() * DUMP_PAUSE_PER_ENTRY, MIN_DUMP_PAUSE_SECONDS)

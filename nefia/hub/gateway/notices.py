@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import takewhile
 
-from nefia.api.remarks.gateways import GatewayLinkWithoutSource, GatewaySendsFromNode
+from nefia.api.remarks.gateways import (
+    GatewayLinkWithoutSource,
+    GatewaySendsFromNode,
+    GatewaySourceOverridden,
+)
 from nefia.config.schema.services import ServiceConfig, WireguardConfig
+from nefia.guard.linux.netlink import unpacked
 from nefia.hub.gateway.nat import Exit, Survey
 
 
@@ -19,12 +24,25 @@ def of_settings(
         yield GatewaySendsFromNode(tunnel.name, [*tunnel.sources] or first_ips[:1])
 
 
-def of_exits(
-    tunnel: WireguardConfig, services: Iterable[ServiceConfig], survey: Survey, used: set[Exit]
-) -> Iterator[GatewayLinkWithoutSource]:
-    """`used` are the exits that lead to the peers' networks, or that their connections take."""
+def of_running(
+    tunnel: WireguardConfig,
+    services: Iterable[ServiceConfig],
+    survey: Survey | None,
+    routed: set[Exit],
+    own_sources: Mapping[bytes, int],
+) -> Iterator[GatewayLinkWithoutSource | GatewaySourceOverridden]:
+    """`routed` are the exits to the peers' networks, and `survey` is None without NAT.
+
+    `own_sources` counts the open connections for each address that does not move.
+    """
+    exits = survey.exits if survey else {}
+    masqueraded = survey.masqueraded if survey else {}
+    used = routed | {exits[ip] for ip in own_sources if ip in exits}
     moving = {each.created_interface for each in services}
-    for each in sorted(used & survey.masqueraded.keys()) if tunnel.keeps_connections else ():
-        link, network = survey.masqueraded[each]
+    for each in sorted(used & masqueraded.keys()):
+        link, network = masqueraded[each]
         if link not in (*moving, "lo"):
             yield GatewayLinkWithoutSource(tunnel.name, link, network, [*tunnel.nat_sources])
+    if overridden := [ip for ip in own_sources if exits.get(ip) not in masqueraded]:
+        ip = max(overridden, key=own_sources.__getitem__)
+        yield GatewaySourceOverridden(tunnel.name, unpacked(ip), own_sources[ip])

@@ -13,27 +13,31 @@ LEAVES is `iifname "wg0" oifname != "wg0"`, and each rule with `udp` has a twin 
             iifname "wg0" tcp flags & syn == syn tcp option maxseg size set rt mtu
             oifname "wg0" tcp flags & syn == syn tcp option maxseg size set rt mtu
         }
+        chain other_port {
+            type nat hook postrouting priority srcnat - 10; policy accept;
+            LEAVES oifname "eth0" udp sport @hub_ports snat ip to 192.0.2.10:1024-65535 fully-random
+            LEAVES udp sport @hub_ports masquerade to :1024-65535 fully-random
+        }
         chain translation {
             type nat hook postrouting priority srcnat + 10; policy accept;
-            LEAVES oifname "eth0" udp sport @hub_ports snat ip to 192.0.2.10:1024-65535 fully-random
             LEAVES oifname "eth0" snat ip to 192.0.2.10
-            LEAVES udp sport @hub_ports masquerade to :1024-65535 fully-random
             LEAVES masquerade
         }
         chain translated {
             type filter hook postrouting priority srcnat + 20; policy accept;
-            LEAVES ct state new ct status snat udp sport @hub_ports drop
+            LEAVES ct state new ct status snat udp sport @hub_ports counter drop
         }
     }
 
 The firewalls run between the two counters. ICMP is not counted, since ufw lets it pass anyway. Only
-a connection's first translation counts, so an operator's own rule at `srcnat` wins. A gateway
-without NAT lacks the set and the last two chains.
+a connection's first translation counts, so an operator's own rule at `srcnat` wins over
+`translation`. A gateway without NAT lacks the set and the last three chains.
 
 NAT keeps a connection's source port if it can. A peer that sent from port 51820 to another peer's
 endpoint would thus get that peer's handshakes as replies (CVE-2021-3773). So a connection from a
-port of the hub gets a random one. If that, or the kernel's choice after a collision, is a port of
-the hub too, the packet is dropped, and the next packet draws again.
+port of the hub gets a random one, even before an operator's rule could keep it. If that port, or
+the kernel's choice after a collision, is the hub's too, the packet is dropped, and the next packet
+draws again.
 """
 
 from __future__ import annotations
@@ -50,7 +54,7 @@ from nefia.hub.link import matches
 
 PREFIX = "nefia_gateway/"
 _COUNTING = {"arrived": -10_000, "passed": 10_000}
-_MANGLE, _AFTER_SOURCE_NAT, _AFTER_ALL_NAT = -150, 110, 120
+_MANGLE, _BEFORE_SOURCE_NAT, _AFTER_SOURCE_NAT, _AFTER_ALL_NAT = -150, 90, 110, 120
 _HUB_PORTS, _PORT_TYPE = "hub_ports", 13
 _FIRST_PORT, _LAST_PORT = 1024, 65_535
 _FIRST_PORT_REGISTER, _LAST_PORT_REGISTER = 2, 3
@@ -131,21 +135,23 @@ class GatewayTable:
         table = self._table
         yield table.add_set(_HUB_PORTS, _PORT_TYPE, _PORT.size)
         yield table.fill_set(_HUB_PORTS, map(_PORT.pack, sorted(translation.hub_ports)))
+        yield table.add_chain("other_port", nft.POSTROUTING, _BEFORE_SOURCE_NAT, "nat")
         yield table.add_chain("translation", nft.POSTROUTING, _AFTER_SOURCE_NAT, "nat")
         for link, ip in translation.sources:
             family = socket.AF_INET if len(ip) == IPV4_BYTES else socket.AF_INET6
             applies = self._leaves + matches.goes_to(link) + nft.is_family(family)
             for from_hub_port in _from_hub_port():
                 to_any_port = _snat(family, ip, randomly=True)
-                yield table.add_rule("translation", applies, from_hub_port, to_any_port)
+                yield table.add_rule("other_port", applies, from_hub_port, to_any_port)
             yield table.add_rule("translation", applies, _snat(family, ip, randomly=False))
         for from_hub_port in _from_hub_port():
-            yield table.add_rule("translation", self._leaves, from_hub_port, _masquerade_randomly())
+            yield table.add_rule("other_port", self._leaves, from_hub_port, _masquerade_randomly())
         yield table.add_rule("translation", self._leaves, nft.expression("masq"))
         yield table.add_chain("translated", nft.POSTROUTING, _AFTER_ALL_NAT)
         is_translated = matches.IS_NEW + self._leaves + matches.HAS_SOURCE_NAT
         for from_hub_port in _from_hub_port():
-            yield table.add_rule("translated", is_translated, from_hub_port, nft.drop())
+            counted_drop = nft.expression("counter") + nft.drop()
+            yield table.add_rule("translated", is_translated, from_hub_port, counted_drop)
 
 
 def _from_hub_port() -> Iterator[bytes]:
