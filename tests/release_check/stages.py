@@ -135,7 +135,7 @@ DAEMONS = (
     Stage("addresses", ["tests.trials.virtual_ips --count {2|5|20} many services frozen"], NETWORK),
     Stage("tunnels", ["tests.trials.tunnel_peers --trials {1|5|20} --peers {50|1000}"], NETWORK),
     Stage(
-        "paths",
+        "paths-broken",
         ["tests.trials.paths {the_name_server_has_stopped|}"],
         (*NETWORK, debian("iptables")),
     ),

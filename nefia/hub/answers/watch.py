@@ -58,6 +58,10 @@ class Watch:
         self._table = table
         self._watched: Watched | None = None
         """What the table was made for."""
+        self._made_from: object = None
+        """What `_watched` was worked out from, which goes through all devices' settings."""
+        self._speaks_for: dict[Destination, list[Destination]] = {}
+        """For each destination that has answered, those for which its answers count."""
         self._admission: Admission | None = None
         self._devices = Devices({}, None)
         self._generation = self._question_count = 0
@@ -108,6 +112,10 @@ class Watch:
             addresses = [each for _, each in netlink.addresses()]
             self._has_routed_ipv6 |= way_to(netlink, PUBLIC_IPV6) is not None
         own = [each for each in addresses if not (each.ip.is_loopback or each.ip.is_link_local)]
+        made_from = hub.registry, hub.file, own, self._has_routed_ipv6
+        if self._watched is not None and made_from == self._made_from:
+            return self._watched
+        self._made_from = made_from
         name, registry = hub.config.name, hub.registry
         clients = [each.client for each in registry.defaults.values() if each.service == name]
         clients += (each.client for each in registry.profiles.values() if each.service == name)
@@ -128,6 +136,7 @@ class Watch:
         self._watched = wanted
         self._question_count = 0
         self._answer_counts = {}
+        self._speaks_for = {}
         kept = self._silences.keys() & set(wanted.destinations)
         self._silences = {each: self._silences[each] for each in kept}
 
@@ -137,11 +146,17 @@ class Watch:
         before, self._answer_counts = self._answer_counts, self._table.answer_counts()
         answering = [it for it, count in self._answer_counts.items() if count > before.get(it, 0)]
         read_at = clock()
-        for destination in self._watched.destinations:
+        everything = self._watched.destinations
+        answered: set[Destination] = set()
+        for inner in answering:
+            if inner not in self._speaks_for:
+                self._speaks_for[inner] = [it for it in everything if it.covers(inner)]
+            answered.update(self._speaks_for[inner])
+        for destination in everything:
             is_name_server = destination.kind is Kind.NAME_SERVER
             threshold = silence.OF_NAME_SERVER if is_name_server else silence.OF_NETWORK
             found = self._silences.setdefault(destination, Silence(threshold))
-            if any(map(destination.covers, answering)):
+            if destination in answered:
                 found.answered(read_at)
                 continue
             found.expire(read_at)
