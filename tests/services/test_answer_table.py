@@ -184,6 +184,17 @@ def test_what_the_rules_deny_does_not_count(site):
     assert not site.verdict()
 
 
+def test_a_change_of_the_rules_does_not_revive_answered_questions(site):
+    site.both_ask()
+    site.look()
+    asked_at, read = site.now, site.table.questions
+    site.table.questions = lambda to: (it._replace(age=site.now - asked_at) for it in read(to))
+    rules = restriction({f"{ANN}/32": "staff", f"{BOB}/32": "staff"}, "staff any")
+    site.hub = evolve(site.hub, admission=Admission(peers=PEERS, restriction=rules))
+    site.look(4)
+    assert not site.look(silence.OF_NETWORK.patience)
+
+
 def test_a_scan_is_no_evidence_and_hides_nobody_elses_questions(site):
     site.network.peers.run("sh", "-ec", add_addresses(f"{CAT}/24"))
     site.fault("forward priority 0", "drop")

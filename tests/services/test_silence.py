@@ -1,10 +1,16 @@
 """Which destinations are watched, and when their silence is an outage."""
 
+import time
 from ipaddress import ip_interface, ip_network
+
+import pytest
 
 from nefia.hub.answers import silence
 from nefia.hub.answers.destinations import MAX_NETWORKS, Destination, Kind, destinations_of
+from nefia.hub.answers.handshakes import Handshakes
 from nefia.hub.answers.silence import OF_NAME_SERVER, OF_NETWORK, Silence, Verdict
+from nefia.hub.answers.table import Call
+from nefia.hub.link.device import PeerStatus
 from nefia.state.records import ClientSettings
 
 
@@ -28,6 +34,12 @@ def test_with_a_full_tunnel_or_unknown_routes_the_hubs_own_networks_stand_alone(
     expected = ["10.1.0.0/24", "10.77.0.0/24", "0.0.0.0/0"]
     assert watched("0.0.0.0/0", "::/0") == watched(unknown=True) == expected
     assert watched("0.0.0.0/0", "::/0", ipv6=True) == [*expected, "::/0"]
+
+
+def test_a_public_ipv6_name_server_counts_only_on_a_hub_with_ipv6():
+    dns = ("1.1.1.1", "2606:4700:4700::1111", "fd01::53")
+    assert watched(dns=dns) == ["1.1.1.1/32", "fd01::53/128", "10.77.0.0/24"]
+    assert "2606:4700:4700::1111/128" in watched(dns=dns, ipv6=True)
 
 
 def test_the_number_of_networks_is_limited():
@@ -100,3 +112,33 @@ def test_its_memory_is_bounded():
         found.asked(f"device-{number % 100}", number.to_bytes(4), number)
     assert len(found.attempts) == silence.MAX_DEVICES
     assert max(map(len, found.attempts.values())) == silence.MAX_HOSTS_OF_DEVICE
+
+
+@pytest.mark.parametrize(
+    ("were_connected", "arriving", "is_outage"),
+    [
+        pytest.param(True, "", True, id="the port is closed"),
+        pytest.param(False, "", True, id="the port has always been closed"),
+        pytest.param(True, "ab", True, id="the hub's packets are dropped"),
+        pytest.param(False, "ab", False, id="two have an old preshared key"),
+        pytest.param(True, "abc", False, id="a third device works"),
+    ],
+)
+def test_two_devices_call_in_vain(were_connected, arriving, is_outage):
+    handshakes, verdicts = Handshakes(), set()
+    latest = int(time.time()) - 30 if were_connected else 0
+    for now in range(0, 90, 3):
+        peers = {
+            name: PeerStatus(
+                public_key=name,
+                endpoint=f"192.0.2.1:{port}",
+                latest_handshake=latest,
+                received_bytes=now // 5 if name in arriving else 0,
+                sent_bytes=0,
+            )
+            for port, name in enumerate("abc", 1)
+        }
+        calls = [Call(bytes([192, 0, 2, 1]), port, now % 5) for port in (1, 2)]
+        handshakes.note(calls, peers, now)
+        verdicts.add(handshakes.silence.verdict(now))
+    assert (Verdict.OUTAGE in verdicts) == is_outage

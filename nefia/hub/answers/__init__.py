@@ -7,5 +7,6 @@ destinations  lists the networks and name servers that are watched
 table         counts the questions and the answers in the kernel
 devices       says whose question it was, and whether the access rules deny it
 silence       decides when the lack of answers is an outage
+handshakes    notices that the tunnel's own packets are lost
 causes        looks for a known cause of an outage
 """

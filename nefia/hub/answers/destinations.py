@@ -16,6 +16,7 @@ Network: TypeAlias = IPv4Network | IPv6Network
 MAX_NETWORKS = 256
 MAX_NAME_SERVERS = 32
 ALL_IPV4, ALL_IPV6 = IPv4Network("0.0.0.0/0"), IPv6Network("::/0")
+PUBLIC_IPV6 = IPv6Network("2000::/3")
 
 
 class Kind(Enum):
@@ -73,7 +74,10 @@ def destinations_of(
     found = [Destination(Kind.PEERS, each) for each in dict.fromkeys(tunnel)]
     found += [Destination(Kind.NETWORK, each) for each in (*beyond[:MAX_NETWORKS], *others)]
     found.sort(key=lambda each: (-each.network.prefixlen, str(each.network)))
-    return (*_name_servers(settings), *found)
+    # Without IPv6 to the internet, clients fall back to their other name servers.
+    servers = _name_servers(settings)
+    usable = [it for it in servers if routes_ipv6 or not _is_inside(it.network, PUBLIC_IPV6)]
+    return (*usable, *found)
 
 
 def _name_servers(settings: Iterable[ClientSettings]) -> list[Destination]:

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, suppress
-from ipaddress import ip_address
 
 import trio
 from attrs import frozen
@@ -14,7 +12,7 @@ from attrs import frozen
 from nefia.api.remarks import Remark
 from nefia.api.remarks import answers as shown
 from nefia.base.clock import NodeClock, tick
-from nefia.base.text import format_address, listed
+from nefia.base.text import listed
 from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.wg_quick import TunnelFile
 from nefia.guard.linux import nftables as nft
@@ -23,8 +21,9 @@ from nefia.hub.access.member_ports import MemberPorts
 from nefia.hub.answers import causes, silence
 from nefia.hub.answers.destinations import Destination, Kind, destinations_of
 from nefia.hub.answers.devices import Devices
+from nefia.hub.answers.handshakes import Handshakes
 from nefia.hub.answers.silence import Silence, Verdict
-from nefia.hub.answers.table import AnswerTable, Call, Question, Watched
+from nefia.hub.answers.table import AnswerTable, Question, Watched
 from nefia.hub.link.device import PeerStatus, link_exists
 from nefia.hub.link.route_lookup import way_to
 from nefia.hub.peers.admission import Admission, PeerRegistry
@@ -67,44 +66,43 @@ class Watch:
         self._generation = self._question_count = 0
         self._answer_counts: dict[Destination, int] = {}
         self._silences: dict[Destination, Silence] = {}
-        self._handshakes = Silence(silence.OF_HANDSHAKES)
-        self._newest_handshake = 0
+        self.handshakes = Handshakes()
         self._has_routed_ipv6 = False
         self._examples: dict[Destination, tuple[bytes, bytes]] = {}
         """The source and the host of a question to each silent destination."""
-        self._caller = b""
 
     def is_idle(self, admission: Admission) -> bool:
         """Tell whether a look would find nothing. It never blocks. Raises OSError."""
-        waiting = any(each.attempts for each in (self._handshakes, *self._silences.values()))
+        waiting = any(each.attempts for each in (self.handshakes.silence, *self._silences.values()))
         if waiting or admission is not self._admission or nft.generation() != self._generation:
             return False
         return self._table.question_count() == self._question_count and not any(self._table.calls())
 
     def look(self, hub: Hub, clock: Callable[[], float]) -> list[Remark]:
         """Read the table, and restore it if necessary. Blocks. Raises OSError."""
-        self._follow_peers(hub.admission)
+        self._follow_peers(hub.admission, clock())
         generation = nft.generation()
         is_intact = self._watched is not None and (
             generation == self._generation or self._table.is_intact()
         )
         if is_intact:
             self._read_questions(hub, clock)
-            self._read_handshakes(hub, clock)
+            self.handshakes.note([*self._table.calls()], hub.peers, clock())
         wanted = self._wanted(hub)
         if wanted != self._watched or not is_intact:
             self._make(wanted)
         self._generation = generation
         return [*self._remarks(hub, clock())]
 
-    def _follow_peers(self, admission: Admission) -> None:
+    def _follow_peers(self, admission: Admission, now: float) -> None:
         if admission is self._admission:
             return
         before = self._admission and self._admission.restriction
-        now = admission.restriction
-        if (before and before.access) != (now and now.access):
-            self._silences = {}  # The new rules may deny the old questions.
-        self._devices = Devices(admission.peers, now)
+        after = admission.restriction
+        if (before and before.access) != (after and after.access):
+            for each in self._silences.values():
+                each.answered(now)  # The old questions were asked under other rules.
+        self._devices = Devices(admission.peers, after)
         self._admission = admission
 
     def _wanted(self, hub: Hub) -> Watched:
@@ -180,29 +178,9 @@ class Watch:
                 found.asked(device, each.host, now - each.age)
                 self._examples[destination] = each.source, each.host
 
-    def _read_handshakes(self, hub: Hub, clock: Callable[[], float]) -> None:
-        """If the tunnel's own packets are lost, no question comes out of it, or no answer arrives.
-
-        Its devices then try to make a new handshake.
-        """
-        newest = max((each.latest_handshake for each in hub.peers.values()), default=0)
-        if newest != self._newest_handshake:
-            self._newest_handshake = newest
-            self._handshakes.answered(clock())
-            return
-        self._handshakes.expire(clock())
-        calls = {_endpoint(each): each for each in self._table.calls()}
-        now = clock()
-        for key, peer in hub.peers.items() if calls else ():
-            call = calls.get(peer.endpoint)
-            # wg gives whole seconds, so two handshakes in one second do not change the newest.
-            if call and time.time() - call.age > peer.latest_handshake + 1:
-                self._handshakes.asked(key, b"", now - call.age)
-                self._caller = call.ip
-
     def _remarks(self, hub: Hub, now: float) -> Iterator[Remark]:
-        if self._handshakes.verdict(now) is Verdict.OUTAGE:
-            why = causes.cause_of_lost_handshakes(self._caller)
+        if self.handshakes.silence.verdict(now) is Verdict.OUTAGE:
+            why = causes.cause_of_lost_handshakes(self.handshakes.caller)
             yield shown.HandshakesUnanswered(hub.config.name, hub.file.listen_port or 0, why)
         self._examples = {it: self._examples[it] for it in self._examples.keys() & self._silences}
         verdicts = {it: self._silences[it].verdict(now) for it in self._examples}
@@ -230,11 +208,6 @@ class Watch:
         if destination.kind is Kind.NAME_SERVER:
             return shown.NameServerSilent(hub.config.name, unpacked(host), why)
         return shown.NetworkSilent(hub.config.name, str(destination.network), why)
-
-
-def _endpoint(call: Call) -> str:
-    """Write it as wg does."""
-    return format_address(str(ip_address(call.ip)), call.port)
 
 
 class Watches:
@@ -309,6 +282,7 @@ class Watches:
         file, admission = tunnel.in_force
         try:
             if self._remarks.get(interface) == [] and watch.is_idle(admission):
+                watch.handshakes.peers = tunnel.peer_status
                 return
             registry = tunnel.store.registry()
             hub = Hub(config, file, registry, admission, tunnel.peer_status, self._find_ports())
