@@ -28,6 +28,7 @@ SESSION = (
     "tests/guard/test_tunnel_source.py",
     "tests/services/test_access_tables.py",
     "tests/services/test_answer_table.py",
+    "tests/services/test_conntrack.py",
     "tests/end_to_end/test_access.py",
     "tests/end_to_end/test_networkd.py",
     "tests/end_to_end/test_flows.py",
