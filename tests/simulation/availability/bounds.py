@@ -12,6 +12,9 @@ SERVICE_TIMEOUTS = 15
 KILL_TIMEOUTS = 2
 SYNCS = 10
 ROUND_TRIPS = 10
+CATCH_UP_SYNCS = 6
+"""A restarted node may repair the end of its log, install a snapshot and write one of its own,
+before it can be elected. Each takes two syncs."""
 STARTS = 2
 """One start may be in vain, on a node that then gives way."""
 
@@ -47,6 +50,8 @@ class Bounds:
     """The longest round trip of a slow link, but no more than `round_trip_limit`."""
     start: float = 0.0
     """The slowest start of the services."""
+    restarted_sync: float = 0.0
+    """A sync on the slowest disk of a node that has been restarted."""
 
     @property
     def _slowness(self) -> float:
@@ -58,7 +63,8 @@ class Bounds:
 
     @property
     def services(self) -> float:
-        return SERVICE_TIMEOUTS * self.timeout + self._slowness + STARTS * self.start
+        catch_up = CATCH_UP_SYNCS * self.restarted_sync
+        return SERVICE_TIMEOUTS * self.timeout + self._slowness + STARTS * self.start + catch_up
 
     @property
     def services_after_kill(self) -> float:

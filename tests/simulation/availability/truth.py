@@ -48,11 +48,13 @@ class Truth:
         self.eligible = self._running - world.witnesses - world.nodes_with(Kind.UNFIT)
         self.able = self.eligible & self._committing - {world.leaving}
         """The eligible servers that exchange large messages with a majority whose disks work."""
+        restarted = self._storing & world.nodes_with(Kind.RESTARTED)
         self.bounds = Bounds(
             timeout=max(world.options_of(name).election_timeout for name in self._voters),
             sync=max(map(world.sync_seconds, self._storing), default=0.0),
             round_trip=self._longest_round_trip(),
             start=max((each.seconds for each in self._of(Kind.SLOW_START)), default=0.0),
+            restarted_sync=max(map(world.sync_seconds, restarted), default=0.0),
         )
         self.flaps = self._of(Kind.FLAP, Kind.PAUSES)
         """The faults that recur."""
