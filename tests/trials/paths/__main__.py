@@ -16,6 +16,7 @@ import tempfile
 import time
 from pathlib import Path
 
+from tests.trials.paths import more_rows  # noqa: F401 (importing it adds its rows)
 from tests.trials.paths.office import SERVERS, Office
 from tests.trials.paths.rows import ROWS, Row
 
