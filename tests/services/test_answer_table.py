@@ -129,6 +129,31 @@ def test_a_drop_anywhere_in_the_hub_is_an_outage_until_a_host_answers(site, hook
     assert not site.look()
 
 
+def test_answers_that_the_link_drops_are_none(site):
+    site.look()
+    site.network.hub.run("tc", "qdisc", "replace", "dev", "wg0", "root", "pfifo", "limit", "0")
+    site.both_ask()
+    assert "wg0 does not send them" in site.verdict()[NETWORK]
+    site.network.hub.run("tc", "qdisc", "delete", "dev", "wg0", "root")
+    site.send(ANN, SERVER)
+    assert not site.look()
+
+
+def test_a_name_server_does_not_hide_that_no_connection_opens(site):
+    site.fault("forward priority 0", "meta l4proto tcp drop")
+    site.both_ask()
+    with site.network.socket(site.network.server, socket.AF_INET, socket.SOCK_DGRAM) as server:
+        server.bind((SERVER, 53))
+        for _ in range(2):
+            site.send(ANN, SERVER, 53)
+            server.sendto(*server.recvfrom(100))
+            remarks = site.look(silence.OF_TCP.patience)
+    assert "only DNS gets through" in remarks[NETWORK]
+    site.network.hub.run("nft", "delete table inet fault")
+    site.send(ANN, SERVER)
+    assert not site.look()
+
+
 def test_ipv6_is_watched_too(site):
     site.network.hub.run("sysctl", "-qw", "net.ipv6.conf.all.forwarding=0")
     site.send("fd77::11", "fd01::2")

@@ -8,7 +8,8 @@ _NEXT_STEP = "nefia tunnel test shows the step that fails"
 
 
 class NetworkSilent(StatusWarning, tag="tunnel_network_silent"):
-    """Two devices get no answer from two hosts of a network, and nothing else there answers."""
+    """Two devices get no answer from two hosts of a network, and nothing else there answers, or
+    nothing but DNS."""
 
     service: str
     target: str
@@ -32,7 +33,7 @@ class NameServerSilent(StatusWarning, tag="tunnel_name_server_silent"):
     """The cause, or empty if none is known."""
 
     def __str__(self) -> str:
-        advice = "start it, or give them another with nefia tunnel defaults --dns"
+        advice = f"it may be down or out of reach, and {_NEXT_STEP}"
         return (
             f"{self.service}: the name server {self.address} answers none of its clients; "
             f"{self.why or advice}"

@@ -31,6 +31,8 @@ class Unanswered:
     host: bytes
     is_for_hub: bool
     is_for_peer: bool
+    is_lost_on_link: bool
+    """Answers come, but the tunnel's link does not send them."""
 
 
 def cause_of(case: Unanswered) -> str:
@@ -49,6 +51,9 @@ def cause_of_lost_handshakes(caller: bytes) -> str:
 
 def _causes(case: Unanswered, netlink: Netlink) -> Iterator[str]:
     """Yield the certain causes before the likely ones."""
+    if case.is_lost_on_link:
+        link = case.interface
+        yield f"the answers come, but {link} does not send them: see tc -s qdisc show dev {link}"
     if full := _full_conntrack():
         yield full
     tunnel = socket.if_nametoindex(case.interface)

@@ -28,6 +28,8 @@ class Kind(Enum):
     """The tunnel's own network. A laptop may sleep or keep silent, so the hub has done its part
     once it has passed a question on."""
     NETWORK = "networks"
+    TCP = "networks_by_tcp"
+    """A network's TCP alone, so that its name server does not hide that no connection opens."""
 
 
 class Destination(NamedTuple):
@@ -41,7 +43,7 @@ class Destination(NamedTuple):
         """
         if self == inner:
             return True
-        if self.kind is not Kind.NETWORK or inner.kind is not Kind.NETWORK:
+        if self.kind is not inner.kind or self.kind not in (Kind.NETWORK, Kind.TCP):
             return False
         return bool(self.network.prefixlen) and _is_inside(inner.network, self.network)
 

@@ -41,6 +41,8 @@ class Threshold:
 
 
 OF_NETWORK = Threshold(devices=2, hosts=2, questions=2, patience=8.0)
+OF_TCP = Threshold(devices=2, hosts=2, questions=2, patience=11.0)
+"""The network still answers queries, which is a reason to wait longer."""
 OF_NAME_SERVER = Threshold(devices=1, hosts=1, questions=2, patience=7.0)
 """A single query may have been lost, or be a scanner's."""
 OF_HANDSHAKES = Threshold(devices=2, hosts=1, questions=2, patience=7.0)

@@ -26,11 +26,12 @@
             oifname "wg0" goto to_peer
         }
         chain to_peer {
-            tcp flags & (syn | ack) == syn | ack goto networks
-            iif != 0 tcp flags & (rst | ack) == rst | ack goto networks
+            tcp flags & (syn | ack) == syn | ack goto to_connection
+            iif != 0 tcp flags & (rst | ack) == rst | ack goto to_connection
             udp sport 53 jump name_servers
             ...
         }
+        chain to_connection { jump networks_by_tcp; goto networks }
         chain name_servers { ip saddr 10.1.0.53 counter return }
         chain networks { ip saddr @own/v4 accept; ip saddr 10.1.0.0/16 counter accept }
     }
@@ -97,6 +98,12 @@ class Watched:
     port: int
     """The tunnel's UDP port, or 0."""
 
+    @property
+    def judged(self) -> tuple[Destination, ...]:
+        """The destinations, and each network's TCP, which shares that network's set."""
+        networks = (each.network for each in self.destinations if each.kind is Kind.NETWORK)
+        return (*self.destinations, *(Destination(Kind.TCP, each) for each in networks))
+
 
 class Question(NamedTuple):
     """A TCP SYN or a DNS query. The addresses are packed."""
@@ -129,7 +136,7 @@ class AnswerTable(Table):
     def make(self, watched: Watched) -> None:
         """Replace the table, whose counters then start at 0."""
         self._made = None
-        self._destinations = watched.destinations
+        self._destinations = watched.judged
         messages = [self.replace(), *self._content(watched)]
         for batch in _batches(messages):
             nft.commit(batch)
@@ -157,6 +164,10 @@ class AnswerTable(Table):
         return counts
 
     def questions(self, destination: Destination) -> Iterator[Question]:
+        if destination.kind is Kind.TCP:
+            all_kinds = self.questions(Destination(Kind.NETWORK, destination.network))
+            yield from (each for each in all_kinds if each.protocol == socket.IPPROTO_TCP)
+            return
         size = _version_of(destination.network).size
         for key, age in self._keys(f"asked/{self._destinations.index(destination)}"):
             rest = key[2 * size :]
@@ -271,18 +282,22 @@ def _on_the_way_out(watched: Watched, link: bytes) -> dict[str, list[bytes]]:
     is_forwarded = nft.load_meta(nft.META_INCOMING_LINK) + nft.compare(UNEQUAL, bytes(4))
     is_reply = _is_udp(_SOURCE_PORT, DNS_PORT)
     refusals = [_has_flags(_RST | _ACK, _RST | _ACK), *_is_icmp_refusal()]
-    answers = [_has_flags(_SYN | _ACK, _SYN | _ACK), is_reply]
+    answers = [_has_flags(_SYN | _ACK, _SYN | _ACK)]
     answers += (is_forwarded + each for each in refusals)
+    from_hub = [_is_own(each, each.source()) + nft.accept() for each in (IPV4, IPV6)]
     chains = {
         "leaving": [_on_link(_META_OUTPUT_NAME, link) + _go("to_peer")],
         "to_peer": [
             is_reply + _go(Kind.NAME_SERVER.value, _JUMP),
-            *(each + _go(Kind.NETWORK.value) for each in answers),
+            is_reply + _go(Kind.NETWORK.value),
+            *(each + _go("to_connection") for each in answers),
             *(each + is_forwarded + _go(Kind.PEERS.value) for each in _is_question()),
         ],
+        "to_connection": [_go(Kind.TCP.value, _JUMP), _go(Kind.NETWORK.value)],
         Kind.NAME_SERVER.value: [],
         Kind.PEERS.value: [],
-        Kind.NETWORK.value: [_is_own(each, each.source()) + nft.accept() for each in (IPV4, IPV6)],
+        Kind.NETWORK.value: [*from_hub],
+        Kind.TCP.value: [*from_hub],
     }
     counter = nft.expression("counter")
     for kind, network in watched.destinations:
@@ -291,8 +306,11 @@ def _on_the_way_out(watched: Watched, link: bytes) -> dict[str, list[bytes]]:
         if kind is Kind.PEERS:
             chains[kind.value].append(_is_within(network, version.destination()) + counter)
             chains[Kind.NETWORK.value].append(is_from + nft.accept())
+            chains[Kind.TCP.value].append(is_from + nft.accept())
         else:
             chains[kind.value].append(is_from + counter + _go("", _RETURN))
+        if kind is Kind.NETWORK:
+            chains[Kind.TCP.value].append(is_from + counter + _go("", _RETURN))
     return chains
 
 

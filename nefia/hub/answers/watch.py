@@ -22,6 +22,7 @@ from nefia.hub.answers import causes, silence
 from nefia.hub.answers.destinations import Destination, Kind, destinations_of
 from nefia.hub.answers.devices import Devices
 from nefia.hub.answers.handshakes import Handshakes
+from nefia.hub.answers.link_counter import sent_packets
 from nefia.hub.answers.silence import Silence, Verdict
 from nefia.hub.answers.table import AnswerTable, Question, Watched
 from nefia.hub.link.device import PeerStatus, link_exists
@@ -34,6 +35,12 @@ POLL_SECONDS = 3.0
 SHUTDOWN_SECONDS = 3.0
 MAX_REMARKS = 8
 """The most destinations of one tunnel that status names."""
+THRESHOLDS = {
+    Kind.NAME_SERVER: silence.OF_NAME_SERVER,
+    Kind.PEERS: silence.OF_NETWORK,
+    Kind.NETWORK: silence.OF_NETWORK,
+    Kind.TCP: silence.OF_TCP,
+}
 PUBLIC_IPV6 = packed("2001:db8::1")
 """Only a default route leads to this address. Nothing is sent to it."""
 
@@ -65,6 +72,9 @@ class Watch:
         self._devices = Devices({}, None)
         self._generation = self._question_count = 0
         self._answer_counts: dict[Destination, int] = {}
+        self._sent = 0
+        """The packets that the link had sent just before those counts were read."""
+        self._is_lost_on_link = False
         self._silences: dict[Destination, Silence] = {}
         self.handshakes = Handshakes()
         self._has_routed_ipv6 = False
@@ -135,31 +145,46 @@ class Watch:
         self._question_count = 0
         self._answer_counts = {}
         self._speaks_for = {}
-        kept = self._silences.keys() & set(wanted.destinations)
+        kept = self._silences.keys() & set(wanted.judged)
         self._silences = {each: self._silences[each] for each in kept}
 
     def _read_questions(self, hub: Hub, clock: Callable[[], float]) -> None:
         assert self._watched is not None
         self._question_count = self._table.question_count()
-        before, self._answer_counts = self._answer_counts, self._table.answer_counts()
-        answering = [it for it, count in self._answer_counts.items() if count > before.get(it, 0)]
+        answering = self._answering(hub.config.interface)
         read_at = clock()
-        everything = self._watched.destinations
+        everything = self._watched.judged
         answered: set[Destination] = set()
         for inner in answering:
             if inner not in self._speaks_for:
                 self._speaks_for[inner] = [it for it in everything if it.covers(inner)]
             answered.update(self._speaks_for[inner])
         for destination in everything:
-            is_name_server = destination.kind is Kind.NAME_SERVER
-            threshold = silence.OF_NAME_SERVER if is_name_server else silence.OF_NETWORK
-            found = self._silences.setdefault(destination, Silence(threshold))
+            found = self._silences.setdefault(destination, Silence(THRESHOLDS[destination.kind]))
             if destination in answered:
                 found.answered(read_at)
                 continue
             found.expire(read_at)
             questions = [*self._table.questions(destination)]
             self._note(hub, destination, questions, clock())
+
+    def _answering(self, interface: str) -> list[Destination]:
+        """Return the destinations whose answers have gone into the tunnel since the last look."""
+        counts_before = self._answer_counts
+        sent_before = self._sent
+        self._sent = sent_packets(interface)
+        self._answer_counts = self._table.answer_counts()
+        new = {it: count - counts_before.get(it, 0) for it, count in self._answer_counts.items()}
+        answers = max(
+            sum(count for each, count in new.items() if each.kind is kind)
+            for kind in (Kind.NETWORK, Kind.NAME_SERVER)
+        )
+        if answers:
+            # Each answer is a packet of the link. The kernel's WireGuard adds its keepalives.
+            self._is_lost_on_link = 2 * (sent_packets(interface) - sent_before) < answers
+        if answers and self._is_lost_on_link:
+            return []
+        return [each for each, count in new.items() if count > 0]
 
     def _note(
         self, hub: Hub, destination: Destination, questions: list[Question], now: float
@@ -185,9 +210,12 @@ class Watch:
         self._examples = {it: self._examples[it] for it in self._examples.keys() & self._silences}
         verdicts = {it: self._silences[it].verdict(now) for it in self._examples}
         outages = [it for it, verdict in verdicts.items() if verdict is Verdict.OUTAGE]
+        whole = {it.network for it in outages if it.kind is Kind.NETWORK}
+        outages = [it for it in outages if it.kind is not Kind.TCP or it.network not in whole]
         for destination in sorted(outages, key=str)[:MAX_REMARKS]:
             yield self._warning(hub, destination)
         few = [it for it, verdict in verdicts.items() if verdict is Verdict.FEW]
+        few = [it for it in few if it.kind is not Kind.TCP]
         # Which hosts of the internet somebody visits is nobody's business.
         named = (self._silences[it].hosts for it in few if it.network.prefixlen)
         if hosts := sorted({host for each in named for host in each}):
@@ -203,8 +231,11 @@ class Watch:
             host=host,
             is_for_hub=self._watched is not None and host in self._watched.own,
             is_for_peer=destination.kind is Kind.PEERS or self._devices.holder(host) is not None,
+            is_lost_on_link=self._is_lost_on_link,
         )
         why = causes.cause_of(case)
+        if destination.kind is Kind.TCP:
+            why = why or "only DNS gets through, so see whether a firewall drops TCP"
         if destination.kind is Kind.NAME_SERVER:
             return shown.NameServerSilent(hub.config.name, unpacked(host), why)
         return shown.NetworkSilent(hub.config.name, str(destination.network), why)
