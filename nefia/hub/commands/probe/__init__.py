@@ -54,12 +54,13 @@ def _target(text: str) -> Target:
     """Raises InvalidArgument."""
     host = text.removeprefix("[").removesuffix("]")
     port = None
-    if ":" in text and not ip_of(host):
+    if ":" in text and "/" not in text and not ip_of(host):
         try:
             host, port = parse_address(text)
         except ValueError as error:
             raise InvalidArgument(str(error)) from None
-    if "%" in host or not (ip_of(host) or _NAME.fullmatch(host)):
+    is_name = _NAME.fullmatch(host) and host.strip("0123456789.")
+    if "%" in host or not (ip_of(host) or is_name):
         raise InvalidArgument(
             f"{quoted(text)} is neither an IP address nor a host name",
             hint="write HOST or HOST:PORT, such as 192.168.1.20:443",

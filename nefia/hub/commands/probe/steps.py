@@ -315,10 +315,13 @@ class _Path:
             if not self._verdict(address, "icmp").allowed or _ping_error(address):
                 continue
             if _ping_error(address, self._mtu) is None:
-                return Step("mtu", OK, f"Packets of {self._mtu} bytes go to {address} and back.")
+                detail = f"Packets of {self._mtu} bytes go to {address} and back."
+                if address in of_hub:
+                    detail += " That is the hub itself, so nothing behind it was tested."
+                return Step("mtu", OK, detail)
             detail = f"Small packets go to {address} and back, but not those of {self._mtu} bytes."
             return Step("mtu", FAILED, detail, self._mtu_remedy(address))
-        return Step("mtu", NOT_TESTED, "It needs ping, which the rules or the hosts do not allow.")
+        return Step("mtu", NOT_TESTED, "It needs ping, and no host has answered one.")
 
     def _mtu_remedy(self, address: str) -> str:
         remedy = "Correct the MTU on the way, and let ICMP and fragments through."
