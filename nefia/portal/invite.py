@@ -49,9 +49,14 @@ async def _choose_person(visit: Visit) -> Response:
 async def _device(visit: Visit, detail: api.PersonDetail | None) -> Response:
     """`detail` is None for a new person."""
     person = detail.person if detail else None
+    devices = detail.devices if detail else []
     with words.mistakes() as wrong:
         if visit.submitted:
-            return visit.page("invited", invited=await visit.site.ask(_request(visit, person)))
+            asked = _request(visit, person)
+            invited = await visit.site.ask(asked)
+            changes_person = asked.person_group or asked.person_expires or asked.person_unset
+            affected = [each.name for each in devices] if changes_person else []
+            return visit.page("invited", invited=invited, affected=affected)
     form = visit.editor(
         group=person.group if person else "",
         expires=(person.expires_at or "")[:10] if person else "",
@@ -65,6 +70,7 @@ async def _device(visit: Visit, detail: api.PersonDetail | None) -> Response:
         form=form,
         warnings=await visit.warnings(),
         person=person,
+        devices=devices,
         new_person=_typed_name(visit.query("new")),
         is_me=is_me,
         groups=await visit.groups(),

@@ -56,6 +56,24 @@ async def test_a_refused_invitation_changes_nobody(web):
     assert await office.ask("person_list") == before
 
 
+async def test_an_invitation_names_the_devices_that_its_changes_affect(web):
+    admin = await web.admin()
+    await use(web, await invite(admin, "new=Gina", name="laptop", group="contractors"))
+    assert "has already: laptop." in (await admin.open("/invitations/new?person=Gina")).text
+    assert "also binds" not in (await invite(admin, "person=Gina", name="pad")).text
+    assert "also binds laptop" in (await invite(admin, "person=Gina", name="pad", group="")).text
+
+
+async def test_a_list_makes_no_unrestricted_twin_of_a_contractor(web):
+    admin = await web.admin()
+    await use(web, await invite(admin, "new=Gina+Roe", name="laptop", group="contractors"))
+    before = await web.office.ask("person_list")
+    for pasted in ("Name\ngina roe", "Email,Name\ngina@example.com,Gina Roe"):
+        preview = await admin.press(await admin.open("/invitations/many"), "Preview", list=pasted)
+        assert "was not invited" in (await admin.press(preview, "Create links")).text
+    assert await web.office.ask("person_list") == before
+
+
 async def test_the_group_of_an_earlier_device_is_proposed_for_the_person(web):
     admin, office = await web.admin(), web.office
     await restrict(office)

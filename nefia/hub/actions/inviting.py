@@ -71,8 +71,16 @@ class Inviting:
         # else might be a stranger of the same name.
         guests = {each.subject for each in alike if each.identity.is_local}
         is_misspelled = any(it != subject and it.casefold() == subject.casefold() for it in guests)
+        # A list identifies a person by the device's name, and the form by the name as it is typed.
+        by_name = await self._hubs.in_thread(lambda: roster.alike(name)) if name != subject else []
+        is_entered_by_name = any(
+            each.identity.is_local and each.subject.casefold() == name.casefold()
+            for each in by_name
+            if each.subject != subject
+        )
         inherits_group = person.group and not request.person_group
-        if is_misspelled or inherits_group or People(tunnels).devices(person.identity):
+        is_somebody_else = is_misspelled or is_entered_by_name
+        if is_somebody_else or inherits_group or People(tunnels).devices(person.identity):
             raise refusal("known_person")
         return replace(person, name=person.name or name)
 
