@@ -15,6 +15,8 @@ class NameServers(Struct):
 
     dns: tuple[str, ...]
     """The name servers and search domains."""
+    warnings: tuple[str, ...] = ()
+    """Each name server that the access rules drop, with the rule that would open it."""
 
 
 class PortalNameServers(WithSecret[NameServers]):

@@ -1,5 +1,6 @@
 """An administrator changes the name server, and is led to the files that this has outdated."""
 
+from tests.portal.test_daily_work import _without_nftables  # noqa: F401
 from tests.portal.test_device_pages import add
 from tests.portal.web import *  # noqa: F403
 
@@ -30,3 +31,14 @@ async def test_a_mistake_shows_the_form_again_and_changes_nothing(web):
         page = await admin.press(form, "Save", dns=typed)
         assert (page.status, page.one(id="dns").attrs["value"]) == (422, typed.strip())
     assert await dns_of(web) is None
+
+
+async def test_a_name_server_that_the_rules_drop_is_named_before_any_file_is_made(web):
+    admin = await web.admin()
+    await add(web, "laptop")
+    await web.office.tunnel("access_default", default="none")
+    await web.office.tunnel("access_allow", group="office", to=["10.1.0.0/24"])
+    await web.office.tunnel("set", name="laptop", group="office")
+    page = await admin.press(await admin.open("/name-servers"), "Save", dns="10.2.0.53")
+    assert "nefia tunnel access allow" in page.text
+    assert page.one(id="dns").attrs["value"] == "10.2.0.53"

@@ -5,6 +5,7 @@ from __future__ import annotations
 from nefia.admin.actions.action import performs
 from nefia.api import name_servers as api
 from nefia.api.tunnels import ClientParams, TunnelSetDefaults
+from nefia.hub.actions import name_servers
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.peer_admin import PeerAdmin
 
@@ -16,7 +17,8 @@ class DefaultDns:
     @performs(api.PortalNameServers)
     async def show(self, request: api.PortalNameServers) -> api.NameServers:
         async with self._gate.visit(request, admin=True) as visit:
-            return api.NameServers(visit.directory.defaults.client.dns or ())
+            warnings = await name_servers.of_tunnel(visit.hubs, visit.grant.service)
+            return api.NameServers(visit.directory.defaults.client.dns or (), warnings)
 
     @performs(api.PortalSetNameServers)
     async def change(self, request: api.PortalSetNameServers) -> api.NameServers:
@@ -27,4 +29,5 @@ class DefaultDns:
             else:
                 asked = TunnelSetDefaults(service, unset=("dns",))
             result = await PeerAdmin(visit.hubs, visit.hubs.context.commit).set_defaults(asked)
-            return api.NameServers(result.defaults.client.dns or ())
+            warnings = await name_servers.of_tunnel(visit.hubs, service)
+            return api.NameServers(result.defaults.client.dns or (), warnings)

@@ -43,3 +43,13 @@ async def of_invitation(hubs: Hubs, invitation: Grant, group: str) -> tuple[str,
                 )
             )
     return ()
+
+
+async def of_tunnel(hubs: Hubs, service: str) -> tuple[str, ...]:
+    if service in hubs.node.machine.tunnels.access.table.records:
+        with suppress(NefiaError):
+            reach = await reach_of(hubs, service)
+            return await hubs.in_thread(
+                lambda: tuple(reach.dropped_name_servers(reach.directory.peers))
+            )
+    return ()
