@@ -77,7 +77,7 @@ class LogEntry(Struct):
     last_seen: str
     """The time of the last handshake. The device went silent within three minutes of it."""
     is_ongoing: bool
-    """True for a device's newest entry, until the device has been silent for five minutes."""
+    """True for a device's newest entry, until it loses its access or is silent for five minutes."""
     is_merged: bool
     """True if the device has begun too many entries in a day. The entry then also covers other
     public addresses or gaps."""

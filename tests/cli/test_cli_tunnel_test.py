@@ -43,7 +43,9 @@ def test_a_host_may_have_a_port(text, target):
     assert _target(text) == target
 
 
-@pytest.mark.parametrize("text", ["a:0", "a b", "a..b", "x" * 64, "fe80::1%eth0", "https://a"])
+@pytest.mark.parametrize(
+    "text", ["a:0", "a b", "a..b", "x" * 64, "fe80::1%eth0", "https://a", "10.1.0.500"]
+)
 def test_what_is_no_host_is_refused(text):
     with pytest.raises(InvalidArgument):
         _target(text)

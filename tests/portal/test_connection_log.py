@@ -71,6 +71,14 @@ async def test_the_log_answers_by_time_person_device_and_address(three):  # noqa
     assert await origins(office, cursor=first["cursor"]) == annas[1:]
 
 
+async def test_a_device_that_has_lost_its_access_is_not_still_connected(office):
+    await office.ask("tunnel_log_keep", retention="720h")
+    await hear(office, PRINTER, "198.51.100.7:1", int(datetime.now(UTC).timestamp()))
+    assert (await office.tunnel("log"))["entries"][0]["is_ongoing"]
+    await office.tunnel("disable", name="printer")
+    assert not (await office.tunnel("log"))["entries"][0]["is_ongoing"]
+
+
 async def test_a_mistyped_question_is_no_proof_that_nobody_was_connected(office):
     await a_week(office)
     for filters in ({"device": "fone"}, {"person": "Ana"}):

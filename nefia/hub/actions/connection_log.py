@@ -23,7 +23,7 @@ from nefia.hub.link.endpoints import CONNECTED_SECONDS
 from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.hub.people.roster import find_person
 from nefia.state.commands import SetLogRetention
-from nefia.state.records import Identity, LoggedConnection
+from nefia.state.records import Identity, LoggedConnection, PeerState
 from nefia.state.tunnels.connection_log import Place, room_bytes
 
 Asked: TypeAlias = api.LogShow | api.PortalLog
@@ -161,8 +161,13 @@ class _Search:
             )
         return found
 
+    def _is_admitted(self, public_key: str) -> bool:
+        peer = self.directory.find(public_key)
+        return peer is not None and peer.state is PeerState.ACTIVE
+
     def _shown(self, entry: LoggedConnection) -> api.LogEntry:
         is_newest = (entry.service, entry.public_key, entry.number + 1) not in self.records
+        is_recent = time.time() - entry.last_handshake <= api.SILENT_SECONDS
         return api.LogEntry(
             device=entry.name or None,
             public_key=entry.public_key,
@@ -172,7 +177,7 @@ class _Search:
             endpoint=entry.endpoint,
             first_seen=format_second(entry.first_handshake),
             last_seen=format_second(entry.last_handshake),
-            is_ongoing=is_newest and time.time() - entry.last_handshake <= api.SILENT_SECONDS,
+            is_ongoing=is_newest and is_recent and self._is_admitted(entry.public_key),
             is_merged=entry.is_merged,
         )
 

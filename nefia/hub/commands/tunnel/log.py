@@ -78,6 +78,8 @@ def show(
     entries = answer.result.entries
     if not show_data(answer) and answer.result.log.retention_ms:
         show_table(COLUMNS, [_row(entry) for entry in entries])
+    if not entries and answer.result.log.retention_ms:
+        note("No entry matches. The log knows nothing of the time before it was switched on.")
     note(_described(answer.result.log))
 
 
