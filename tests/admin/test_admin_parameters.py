@@ -55,6 +55,15 @@ RIGHT = {
     "list of string": '["1"]',
 }
 RIGHT_BY_NAME = {"peers": '[{"name":"a","public_key":"k"}]', "default": '"none"', "to": '["hub"]'}
+ASSIGNMENTS = {"assignments": '[{"device":"a","person":"b"}]'}
+RIGHT_BY_ACTION = {
+    "person_assign_many": ASSIGNMENTS,
+    "portal_assign_many": ASSIGNMENTS,
+    "portal_invite_person": {"person": '"1"'},
+    "queue_remove_all": {"state": '"done"'},
+    "tunnel_access_check": {"address": '"10.1.0.1"', "ports": '"53/udp"'},
+    "tunnel_log_keep": {"retention": '"24h"'},
+}
 
 
 def forms(action: str) -> list[type]:
@@ -68,11 +77,12 @@ def known(action: str) -> list[str]:
 
 def least(form: type) -> dict[str, str]:
     """Return the required parameters only."""
-    return {
+    usual = {
         name: RIGHT_BY_NAME.get(name) or RIGHT.get(label(each.type), '"1"')
         for name, each in parameters_of(form).items()
         if each.required
     }
+    return usual | RIGHT_BY_ACTION.get(getattr(form, "action", ""), {})
 
 
 def written(members: dict[str, str]) -> str:
