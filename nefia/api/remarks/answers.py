@@ -49,7 +49,7 @@ class HandshakesUnanswered(StatusWarning, tag="tunnel_handshakes_fail"):
     """The cause, or empty if none is known."""
 
     def __str__(self) -> str:
-        advice = "see whether a firewall drops that port's packets, in either direction"
+        advice = "see whether a firewall, rp_filter or a wrong route to them loses those packets"
         return (
             f"{self.service}: its clients call UDP port {self.port}, but none completes a "
             f"handshake; {self.why or advice}"

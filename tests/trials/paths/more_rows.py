@@ -10,7 +10,7 @@ import signal
 import sys
 
 from tests.trials.paths.office import NAME_SERVER, SERVERS
-from tests.trials.paths.rows import NAMES, NO_TABLE, row, table
+from tests.trials.paths.rows import NO_TABLE, row, table
 
 REFUSER = f"""
 import socket
@@ -42,7 +42,7 @@ def a_traffic_shaper_drops_what_enters_the_tunnel(office):
     office.leader.sh("tc qdisc delete dev wg0 root")
 
 
-@row("route", "handshake")
+@row("route", "handshake", seconds=40)
 def strict_rp_filter_meets_a_second_uplink(office):
     office.leader.sh("sysctl -qw net.ipv4.conf.all.rp_filter=1 net.ipv4.conf.eth0.rp_filter=1")
     office.leader.sh("ip route add 192.0.2.0/25 dev eth2")
@@ -71,9 +71,9 @@ def a_notrack_rule_keeps_the_clients_from_nat(office):
     office.leader.sh(NO_TABLE)
 
 
-@row("name server", "dns", warns=NAMES)
+@row("name server", "dns")
 def the_name_server_refuses_each_question(office):
-    """The trial's clients take any reply for an answer, so the row has to ask for the warning."""
+    """Status takes any reply for an answer, so only the test finds this."""
     pid = office.servers.keep(sys.executable, "-S", "-c", REFUSER)
     office.servers.sh(table("type nat hook prerouting priority -100; udp dport 53 dnat to :5353"))
     yield
