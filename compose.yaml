@@ -32,9 +32,11 @@ services:
       - FOWNER
       - KILL              # and are stopped
       - IPC_LOCK          # the guard waits neither for swap
-      - SYS_NICE          # nor behind a busy neighbour
+      - SYS_NICE          # nor behind a busy command
     security_opt:
       - no-new-privileges
+    # Niceness counts only within the container. This is about the CPUWeight= of nefia's units.
+    cpu_shares: 26000
     oom_score_adj: -900
     restart: always
     # A leader first hands over, within 10 s. Each service may add its stop_timeout (10 s).

@@ -24,8 +24,11 @@ import sys
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
+from itertools import pairwise
 from pathlib import Path
+from urllib.parse import urlencode
 
 from nefia.admin import SOCKET_NAME
 from nefia.admin.client import AdminClient
@@ -37,6 +40,8 @@ from tests.end_to_end.conversations import BULK_BYTES, Conversation, socket_on, 
 from tests.end_to_end.office import lost_among
 from tests.end_to_end.virtual_ip_watch import has_address
 from tests.manual.pages import blocks, commands
+from tests.portal.browser import Browser
+from tests.portal.provider import CLIENT, SECRET, FakeProvider
 from tests.trials.company import GATEWAY, NAME, SERVER, Company
 from tests.trials.first_hub import CONNECT, answer_setup, invite_laptop
 from tests.trials.hub import VIRTUAL_IP
@@ -175,6 +180,39 @@ def add_services(company: Containers) -> None:
     at_leisure(lambda: leader.log().count("reload") > reloads, "the daemon has reloaded")
 
 
+def sign_in_by_provider(company: Containers) -> None:
+    """The provider listens on the leader's loopback, which its container shares."""
+    leader = company.settled()
+    file = leader.volume / "config/nefia.yaml"
+    secret = file.with_name("portal-secret")
+    secret.touch(0o600)
+    secret.write_text(SECRET)
+
+    async def sign_in(browser: Browser) -> str:
+        start = await browser.client.get(f"{browser.url}/openid/start", follow_redirects=False)
+        answer = urlencode(provider.authorize(start.headers["location"]))
+        return (await browser.open(f"{browser.url}/openid/callback?{answer}")).text
+
+    with ExitStack() as stack:
+        with ThreadPoolExecutor(1, initializer=leader.host.move_thread_here) as there:
+            provider = there.submit(stack.enter_context, FakeProvider()).result()
+        openid = {
+            "issuer": provider.issuer,
+            "client_id": CLIENT,
+            "client_secret_file": f"/etc/nefia/{secret.name}",
+            "claim": "groups",
+            "staff": ["staff"],
+        }
+        portal = "    kind: portal\n"
+        with_provider = f"{portal}    openid: {json.dumps(openid)}\n"
+        file.write_text(file.read_text().replace(portal, with_provider))
+        company.type(leader, f"{INSIDE} nefia config push --yes")
+        assert company.settled() is leader
+        page = company.browse(sign_in)
+    assert "My devices" in page, page
+    company.say("Anna has signed in by OpenID Connect.")
+
+
 def work_while_stopped(company: Containers) -> None:
     """A stopped leader leaves nothing on its host, and its files serve another container."""
     node = company.settled()
@@ -283,11 +321,13 @@ def go_through(
     at_leisure(lambda: leftovers(old) == of_standby, f"{old.name} has only {of_standby}")
     seen = observer.read()
     for service in (VIRTUAL_IP, TUNNEL):
-        _, last = seen[service, mac_of(old.name)]
-        successors = {mac_of(node.name) for node in company.nodes if node is not old}
-        [first] = [seen[service, mac][0] for mac in successors if (service, mac) in seen]
-        assert last < first, f"{service} had two owners for {last - first:.3f} s"
-        company.seconds[f"{event.__name__}: {service} is silent"].append(first - last)
+        # On a busy machine, the successor may hand over once more.
+        keys = [(service, mac_of(node.name)) for node in company.nodes]
+        spans = sorted(seen[key] for key in keys if key in seen)
+        gaps = [first - last for (_, last), (first, _) in pairwise(spans)]
+        assert spans[0] == seen[service, mac_of(old.name)]
+        assert min(gaps) > 0, f"{service} had two owners: {seen}"
+        company.seconds[f"{event.__name__}: {service} has no owner"].append(gaps[0])
     company.seconds[f"{event.__name__}: a stream pauses"].append(traffic["UDP stream"].pause)
     company.say(f"After the {event.__name__}: one owner at a time, and no connection is lost.")
 
@@ -303,6 +343,7 @@ def main() -> None:
         if options.patient:
             lengthen_timeouts(company)
         add_services(company)
+        sign_in_by_provider(company)
         # All of the tunnel's packets pass the router.
         observer = Observer(company.router, [VIRTUAL_IP])
         for event in (kill, pause, upgrade, crash) * options.rounds:
