@@ -596,11 +596,12 @@ async def proposing(pair=trio.testing.memory_stream_pair, clients=None):
 
 
 async def send_settled(client, *lines):
+    """Use this with `mock_clock`. After a slow turn the server sleeps, which looks settled."""
     await client.send(*lines)
     await trio.testing.wait_all_tasks_blocked()
 
 
-async def test_changes_that_arrive_together_are_proposed_together():
+async def test_changes_that_arrive_together_are_proposed_together(mock_clock):
     async with proposing() as (client, batches):
         others = line("queue_get", id="1", seq="read"), b"?\n"
         await send_settled(client, line(id="1", seq=1, forward=True), *others, line(id="1", seq=2))
@@ -616,7 +617,9 @@ async def test_changes_that_arrive_together_are_proposed_together():
 NOT_LEADER = NotLeader("another node leads", leader_id="n2", leader_addr="h:1")
 
 
-async def test_only_a_change_with_forward_that_is_refused_with_not_leader_goes_to_the_handler():
+async def test_only_a_change_with_forward_that_is_refused_with_not_leader_goes_to_the_handler(
+    mock_clock,
+):
     clients = server._Clients()
     async with proposing(clients=clients) as (client, batches):
         results = [NOT_LEADER, NOT_LEADER, NotFound("no"), {"id": "proposed"}]
@@ -630,7 +633,7 @@ async def test_only_a_change_with_forward_that_is_refused_with_not_leader_goes_t
         assert clients.request_bytes == 0
 
 
-async def test_changes_that_may_be_forwarded_count_as_tasks():
+async def test_changes_that_may_be_forwarded_count_as_tasks(mock_clock):
     """When the leadership ends, all of them get a task at once."""
     async with proposing() as (client, batches):
         await send_settled(client, *[line(id="1", forward=True)] * 1000)
@@ -638,7 +641,7 @@ async def test_changes_that_may_be_forwarded_count_as_tasks():
         assert most * 0.9 < sum(map(len, batches.seqs)) <= most
 
 
-async def test_a_change_is_not_forwarded_for_a_client_that_has_left():
+async def test_a_change_is_not_forwarded_for_a_client_that_has_left(mock_clock):
     clients, handled = server._Clients(), []
     batches, (mine, theirs) = Batches(), trio.testing.memory_stream_pair()
     async with trio.open_nursery() as nursery:
@@ -651,14 +654,14 @@ async def test_a_change_is_not_forwarded_for_a_client_that_has_left():
     assert (handled, clients.request_bytes) == ([], 0)
 
 
-async def test_a_nearly_spent_budget_does_not_split_a_batch():
+async def test_a_nearly_spent_budget_does_not_split_a_batch(mock_clock):
     async with proposing() as (client, batches):
         for _ in range(10):
             await send_settled(client, *[line(id="1", seq=seq) for seq in range(150)])
         assert batches.seqs == [[*range(150)]] * 10
 
 
-async def test_changes_are_proposed_before_the_server_waits_for_room(monkeypatch):
+async def test_changes_are_proposed_before_the_server_waits_for_room(monkeypatch, mock_clock):
     monkeypatch.setattr(server, "MAX_IN_FLIGHT_PER_CONNECTION", 3)
     async with proposing() as (client, batches):
         await send_settled(client, *[line(id="1", seq=seq) for seq in range(5)])
@@ -668,7 +671,7 @@ async def test_changes_are_proposed_before_the_server_waits_for_room(monkeypatch
         assert batches.seqs == [[0, 1, 2], [3, 4]]
 
 
-async def test_a_batch_of_answers_does_not_overtake_one_that_is_being_sent(monkeypatch):
+async def test_a_batch_of_answers_does_not_overtake_one_that_is_being_sent(monkeypatch, mock_clock):
     sent_early = []
 
     def send_now(stream, data):
@@ -687,7 +690,7 @@ async def test_a_batch_of_answers_does_not_overtake_one_that_is_being_sent(monke
         assert [(await client.answer())["seq"] for _ in range(4)] == [0, 1, 2, 3]
 
 
-async def test_claims_that_are_answered_together_after_their_client_left_are_requeued():
+async def test_claims_that_are_answered_together_after_their_client_left_are_requeued(mock_clock):
     unread = []
     clients = server._Clients(unread.append)
     async with proposing(clients=clients) as (client, batches):
