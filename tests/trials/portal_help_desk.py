@@ -186,6 +186,10 @@ class Desk:
     def hand_out_a_new_name_server(self) -> None:
         self.follow("Access", "Name servers")
         self.submit("Save", {"Name servers and search domains": SERVER})
+        self.sees("which the access rules drop for the group sales", "name-server-dropped")
+        ports = ("--port", "53/udp", "--port", "53/tcp")
+        self.company.nefia("tunnel", "access", "allow", "sales", SERVER, *ports)
+        click(self.page, "Save")
         self.sees("DNS", "outdated")
         click(self.page, "Create 2 links")
         self.sees("Gina Roe", "new-files")
