@@ -7,8 +7,8 @@ connections are put into the leader's kernel directly, spread over the peers. Be
 opens and closes 250 real TCP connections a second, which makes 500 changes. A takeover is the pause
 of a UDP stream, which has a packet every 20 ms. CPU is that of the daemons alone.
 
-Throughput is that of one upload through the hub, and then through the same tunnel as plain wg-quick
-runs it with a masquerade rule. The exit status is 1 if the load has caused a failover, or a
+Throughput is that of one upload through the idle hub, and through a tunnel of two peers that plain
+wg-quick runs with a masquerade rule. The exit status is 1 if the load has caused a failover, or a
 takeover has lost the connections.
 """
 
@@ -159,6 +159,7 @@ def main() -> None:
             office.connect(1)
             office.await_endpoints()
             office.server.keep("iperf3", "-s", "-B", IPV4.server)
+            speeds = [["nefia", megabits(office, options.seconds)]]
             rows = [["none", *figures(office, 0, options.trials, options.seconds)]]
             crowd = [str(FIRST_PEER + each) for each in range(PEERS - len(office.laptop_keys))]
             office.plant_connections(crowd, options.connections)
@@ -167,7 +168,6 @@ def main() -> None:
             rows.append([f"{options.connections:,}", *found])
             costs = ("leader's CPU", "standby's CPU", "leader's memory", "standby's memory")
             print(table(["connections", *costs, *EVENTS], rows), flush=True)
-            speeds = [["nefia", megabits(office, options.seconds)]]
             replace_by_wg_quick(office)
             speeds.append(["wg-quick", megabits(office, options.seconds)])
             print(table(["hub", "Mbit/s"], speeds))

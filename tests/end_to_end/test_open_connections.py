@@ -183,6 +183,10 @@ def test_a_copy_goes_with_its_device(tmp_path):
     with working(tmp_path) as office, office.traffic(IPV4) as traffic:
         office.await_copies(len(traffic))
         first = office.active()
+        standby = office.nodes[(first + 1) % 3]
+        _, *rows = map(str.split, standby.cli("tunnel", "connections").stdout.splitlines())
+        assert [(row[0], int(row[3]) >= len(traffic)) for row in rows] == [("wg0", True)] * 2
+        assert office.tunnel("connections")["copies"][0]["open"] >= len(traffic)
         # Only the next leader reads the file, in which another device has the second address.
         office.laptop_keys[1] = new_pair()
         office.write_hub_file()
