@@ -14,7 +14,7 @@ from nefia.base.clock import sleep
 from nefia.base.container import is_container
 from nefia.config.schema.services import ServiceConfig, WireguardConfig
 from nefia.config.tunnel.references import tunnel_names
-from nefia.hub import port_check
+from nefia.hub import forwarding_check, port_check
 from nefia.hub.access.enforcer import Enforcers
 from nefia.hub.access.member_ports import MemberPorts, member_ports
 from nefia.hub.actions.acme import AcmeActions
@@ -153,6 +153,7 @@ class HubServices:
             new = Uplinks(name, self._site.node.replica, self._site.clock)
             yield self._uplinks.setdefault(name, new).condition(services)
         yield from port_check.conditions(self._site.node, services)
+        yield from forwarding_check.conditions(services)
 
     async def _close_uplinks(self) -> None:
         try:

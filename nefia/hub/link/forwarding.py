@@ -34,6 +34,10 @@ def turn_on(interface: str, versions: Collection[int]) -> None:
         _replace(SYSCTLS / _IPV6_SWITCH, b"0", b"1")
 
 
+def is_ipv4_off() -> bool:
+    return _is_off("ipv4/ip_forward")
+
+
 def _replace(sysctl: Path, old: bytes, new: bytes) -> None:
     with suppress(OSError):
         if sysctl.read_bytes().strip() == old:

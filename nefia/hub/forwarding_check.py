@@ -1,0 +1,28 @@
+"""The eligibility check that a gateway's host forwards, where nefia cannot turn that on."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+import trio
+
+from nefia.base.container import is_container
+from nefia.config.schema.services import ServiceConfig, WireguardConfig
+from nefia.hub.link import forwarding
+from nefia.services.checks.eligibility import Condition
+
+INTERVAL_SECONDS = 3.0
+FAILURES, SUCCESSES = 1, 1
+
+
+def conditions(services: Sequence[ServiceConfig]) -> Iterator[Condition]:
+    for each in services:
+        if is_container() and isinstance(each, WireguardConfig) and each.gateway:
+            yield Condition("forwarding", each.name, _ask, INTERVAL_SECONDS, FAILURES, SUCCESSES)
+
+
+async def _ask() -> str:
+    await trio.lowlevel.checkpoint()
+    if forwarding.is_ipv4_off():
+        return f"{forwarding.IPV4_FORWARDING} is 0; run scripts/prepare-host on the host"
+    return ""
