@@ -33,7 +33,8 @@ def connections(setup: Setup) -> None:
         ((name, it.node_id, count, it.connections, _lag(it), it.error) for name, count, it in rows),
     )
     if not rows:
-        note("No standby has a copy. That takes a running gateway with nat_source or without NAT.")
+        note("No standby has a copy now. During a failover, try again in a moment.")
+        note("Otherwise the tunnel is stopped, or is no gateway with nat_source or without NAT.")
 
 
 def _lag(copy: StandbyCopy) -> str:
