@@ -26,7 +26,7 @@ WORKER_MUTANTS = (
         WORKER,
         "if lease._is_timed_out:",
         "if False:",
-        "tests/admin/test_worker.py",
+        "tests/admin/test_worker.py::TestTheTimeLimit",
     ),
     _mutant(
         "a command goes on without its lease",
