@@ -17,7 +17,7 @@ import trio
 from attrs import define, field
 
 from nefia.base.caller import set_caller
-from nefia.base.errors import NefiaError
+from nefia.base.errors import Conflict, NefiaError
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
 from nefia.node.housekeeping import MIN_ADVANCE_SECONDS
 from nefia.state.records import Identity
@@ -369,8 +369,11 @@ class Company:
     async def delete_expiry(self, name: str) -> None:
         for key, device in self.devices_of(name).items() if name in STAFF else ():
             request = self.office.tunnel("set", name=key, renews=True)
-            if not await outcome(request, is_allowed=not device.is_routed):
+            if device.is_routed:
+                with pytest.raises(Conflict, match="no sign-in would renew it"):
+                    await request
                 continue
+            await outcome(request, is_allowed=True)
             if device.has_own_end or device.end == inf:
                 device.end = self.now + LIFETIME_SECONDS
             device.has_own_end = False

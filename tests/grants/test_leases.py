@@ -59,7 +59,7 @@ async def test_a_mistake_that_is_rolled_back_costs_no_token(office, change):
     push(office, change)
     for _ in range(2):
         await directory.round()
-    assert "Carl" in (await directory.warnings())["sign_in_due"]
+    assert "Carl" in (await directory.warnings()).get("sign_in_due", "")
     push(office)
     del directory.claims["bob"]
     await trio.sleep(LEASE)
