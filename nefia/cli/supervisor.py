@@ -30,6 +30,7 @@ from nefia.base.container import START, SUPERVISOR_SOCKET
 from nefia.base.errors import EXIT_USAGE
 from nefia.base.log_format import LogFormat, choose_log_format
 from nefia.base.system import module_command, signal_name
+from nefia.cli import output
 
 CONFIG = Path("/etc/nefia/nefia.yaml")
 DIRECTORIES = {"/etc/nefia": 0o755, "/etc/wireguard": 0o700, "/var/lib/nefia": 0o700}
@@ -151,7 +152,7 @@ def _log(level: str, event: str, message: str) -> None:
         line = " ".join(f"{name}={value}" for name, value in fields.items())
         line += f" message={json.dumps(message)}"
     with suppress(OSError):
-        print(line, flush=True)
+        output.line(line, flush=True)
 
 
 def main() -> int:
