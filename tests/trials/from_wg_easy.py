@@ -23,7 +23,7 @@ from tests.waiting import at_leisure
 from tests.wg_easy import data
 from tools.debian_package import ROOT, build
 
-_, SETUP, ASSIGN, _ = (block.text.strip() for block in blocks("docs/start/from-wg-easy.md"))
+_, SETUP, _, ASSIGN, _ = (block.text.strip() for block in blocks("docs/start/from-wg-easy.md"))
 
 
 def follow_page(company: Company, machine: Machine) -> None:
