@@ -48,13 +48,15 @@ CHANGES_OF_A_PEER = {
 def requests():
     """Yield every action that takes a secret, with plausible parameters."""
     values = {"new_name": "other", "name": "printer", "who": "ada", "public_key": new_key()}
-    values["digest"] = "0"
+    values |= {"digest": "0", "new_person": "guest"}
     values["assignments"] = [{"device": "printer", "person": "ada"}]
     for name, action in sorted(declarations().items()):
         if action.access is not Access.PORTAL:
             continue
         needed = {each.name for each in fields(action) if each.required}
         assert name in WITHOUT_SECRET or "secret" in needed
+        if name == "portal_invite_person":
+            needed.add("new_person")
         if "secret" in needed:
             yield name.removeprefix("portal_"), {n: values[n] for n in needed - {"secret"}}
 

@@ -26,7 +26,8 @@ WORKER_MUTANTS = (
         WORKER,
         "if lease._is_timed_out:",
         "if False:",
-        "tests/admin/test_worker.py::TestTheTimeLimit",
+        "tests/admin/test_worker.py::TestTheTimeLimit"
+        "::test_fails_the_attempt_while_the_work_still_hangs",
     ),
     _mutant(
         "a command goes on without its lease",
