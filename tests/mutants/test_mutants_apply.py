@@ -28,6 +28,7 @@ def test_a_mutant_can_be_planted(mutant: Mutant) -> None:
     assert mutant.tests or mutant.simulated
     for test in mutant.tests:
         path, _, name = test.partition("::")
+        name = name.rpartition("::")[2]
         assert f"def {name.partition('[')[0]}" in (ROOT / path).read_text()
 
 
