@@ -77,7 +77,7 @@ class TunnelPrepareKey(Change[KeyInUse]):
 
 
 class Resealed(Struct):
-    """What was encrypted anew."""
+    """What was encrypted again."""
 
     preshared_keys: int
     """The number of preshared keys."""

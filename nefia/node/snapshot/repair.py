@@ -231,7 +231,7 @@ class SnapshotRepair:
         Suppose that n1 and n2 have lost their snapshots, and that n3 lacks their last entry. Then
         none of them can lead, and so a restore that n3 has begun to apply never ends. A restart
         opens two ways out. First n3 copies the entries that continue its log (`tail_check`), after
-        which it can lead. If its log has diverged, it applies the log anew, and only as far as a
+        which it can lead. If its log has diverged, it applies the log again, and only as far as a
         member asks. It can take a snapshot there, unless the restore began earlier.
         """
         is_stuck = self._replica.applier.machine.restoring and self._raft.repair.is_long_leaderless

@@ -21,7 +21,7 @@ class MarkUnchecked(Command, frozen=True, tag=170):
 
     people: tuple[Identity, ...]
     has_signed_in: bool = False
-    """They have just signed in without a token, which starts the time anew."""
+    """They have just signed in without a token, which restarts that time."""
 
     def check(self) -> None:
         _check_people(self.people)

@@ -1,6 +1,6 @@
 """The ways to break a client's path. `office.py` shows the network, and what `office` can do.
 
-A row gets a fresh hub whose clients get through. It breaks something, yields, and mends it:
+A row gets a fresh hub whose clients get through. It breaks something, yields, and repairs it:
 
     @row("route", "dns")
     def the_office_is_a_black_hole(office):
@@ -11,7 +11,7 @@ A row gets a fresh hub whose clients get through. It breaks something, yields, a
 The trial watches the clients meanwhile. While they get no answers, status has to warn within 20 s.
 The row also passes if they get through again by then, because nefia has repaired the fault or has
 moved the hub. Then `nefia tunnel test ann 198.51.100.50:80` runs on a standby, and has to name the
-row's step. Once the fault is mended, the clients have to get through, and all warnings have to end.
+row's step. After the repair, the clients have to get through, and all warnings have to end.
 
 All hosts share one kernel. Change only what belongs to a network namespace, and so neither
 `nf_conntrack_max` nor the limits of the neighbour table.
