@@ -16,7 +16,7 @@ import time
 from contextlib import ExitStack
 from ipaddress import ip_address
 
-from tests.services.access_network import SERVER, AccessNetwork, restriction
+from tests.hub.access.access_network import SERVER, AccessNetwork, restriction
 
 PACKETS = 20_000
 SENDER = "10.77.0.11"

@@ -20,7 +20,7 @@ from ipaddress import ip_network
 from nefia.guard.linux import nftables as nft
 from nefia.hub.answers.destinations import MAX_NETWORKS, Destination, Kind
 from nefia.hub.answers.table import AnswerTable, Watched
-from tests.services.access_network import SERVER, AccessNetwork
+from tests.hub.access.access_network import SERVER, AccessNetwork
 
 PACKETS, POLLS = 10_000, 1000
 PORTS = {"a packet of an open connection": 9, "a DNS query": 53}

@@ -12,10 +12,10 @@ import pytest
 from nefia.tls.tunnel_keys import public_key_of
 from tests.end_to_end.test_portal_files import CLUSTER
 from tests.hosts import TOOLS, needs
+from tests.hub.wg_easy.data import HOST, HUB_KEY, OFFICE, PORT, WRITERS, Client, company
 from tests.manual.machines import ROUTER, Site
 from tests.manual.pages import blocks
 from tests.waiting import until
-from tests.wg_easy.data import HOST, HUB_KEY, OFFICE, PORT, WRITERS, Client, company
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, needs(*TOOLS, "wg-quick", "wireguard-go")]
 

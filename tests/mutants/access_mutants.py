@@ -12,20 +12,20 @@ READERS = "nefia/config/files/readers.py"
 
 
 def _mutant(name: str, file: str, old: str, new: str, test: str) -> Mutant:
-    tests = (f"tests/services/test_access_order.py::test_{test}",)
+    tests = (f"tests/hub/access/test_access_order.py::test_{test}",)
     return Mutant(29, f"access: {name}", file, old, new, tests, simulated=False)
 
 
 def _unnamed(name: str, old: str, new: str) -> Mutant:
     test = "members_ports_and_link_local_addresses_need_a_rule_that_names_them"
-    tests = (f"tests/services/test_access_tables.py::test_{test}",)
+    tests = (f"tests/hub/access/test_access_tables.py::test_{test}",)
     return Mutant(29, f"access: {name}", LAYOUT, old, new, tests, simulated=False)
 
 
 def _restore(
     name: str, file: str, old: str, new: str, test: str = "a_restore_widens_nobodys_access"
 ) -> Mutant:
-    tests = (f"tests/grants/test_restore.py::test_{test}",)
+    tests = (f"tests/hub/actions/test_restore.py::test_{test}",)
     return Mutant(29, f"access: a restore {name}", file, old, new, tests, simulated=False)
 
 

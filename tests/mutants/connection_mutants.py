@@ -6,7 +6,7 @@ from tests.mutants.mistakes import Mutant
 
 CONNECTIONS = "nefia/hub/connections/"
 ON_DAEMONS = "tests/end_to_end/test_open_connections.py::test_"
-PURE = "tests/services/test_connection_copies.py::test_"
+PURE = "tests/hub/connections/test_connection_copies.py::test_"
 
 
 def _mutant(mistake: int, name: str, file: str, old: str, new: str, test: str) -> Mutant:

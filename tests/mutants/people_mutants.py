@@ -15,7 +15,7 @@ PROVIDER = "nefia/hub/actions/provider.py"
 GRANTS = "nefia/hub/actions/grants.py"
 ADMIN = "nefia/hub/actions/person_admin.py"
 ADMISSION = "nefia/hub/peers/admission.py"
-TEST = "tests/grants/test_entitlement.py::test_access_is_what_was_last_granted"
+TEST = "tests/hub/actions/test_entitlement.py::test_access_is_what_was_last_granted"
 
 
 def _mutant(name: str, file: str, old: str, new: str = "False") -> Mutant:

@@ -23,7 +23,7 @@ SITE = "nefia/portal/site.py"
 
 def _without(name: str, file: str, condition: str, test: str, new: str = "False") -> Mutant:
     """Return the mutant in which `condition` never holds, or is replaced by `new`."""
-    tests = (f"tests/grants/test_{test}.py",)
+    tests = (f"tests/hub/actions/test_{test}.py",)
     return Mutant(22, f"portal: {name}", file, condition, new, tests, simulated=False)
 
 

@@ -12,12 +12,14 @@ LEASES = "nefia/hub/people/leases.py"
 LIFETIMES = "nefia/hub/actions/lifetimes.py"
 MOVES = "nefia/state/tunnels/moves.py"
 CLIENT = "nefia/portal/openid.py"
-CASES = "tests/grants/test_rechecks.py"
-LEASE_CASES = "tests/grants/test_leases.py"
-LOSS_CASES = "tests/grants/test_losses.py"
-MOVE_CASES = "tests/grants/test_moves.py"
+CASES = "tests/hub/actions/test_rechecks.py"
+LEASE_CASES = "tests/hub/actions/test_leases.py"
+LOSS_CASES = "tests/hub/actions/test_losses.py"
+MOVE_CASES = "tests/hub/actions/test_moves.py"
 ANSWERS = "tests/portal/test_refresh.py"
-PROPERTY = "tests/grants/test_entitlement.py::test_access_follows_a_provider_that_is_asked_again"
+PROPERTY = (
+    "tests/hub/actions/test_entitlement.py::test_access_follows_a_provider_that_is_asked_again"
+)
 
 
 def _mutant(name: str, file: str, old: str, new: str, test: str = CASES) -> Mutant:

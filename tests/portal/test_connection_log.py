@@ -7,8 +7,8 @@ import pytest
 from nefia.base.errors import InvalidArgument, NotFound
 from nefia.hub.link.device import PeerStatus
 from nefia.hub.link.endpoints import EndpointRecorder
-from tests.grants.conftest import three  # noqa: F401
-from tests.grants.office import PRINTER, new_key, refused
+from tests.hub.actions.conftest import three  # noqa: F401
+from tests.hub.actions.office import PRINTER, new_key, refused
 from tests.portal.web import *  # noqa: F403
 
 TUESDAY = int(datetime(2026, 3, 3, 9, tzinfo=UTC).timestamp())

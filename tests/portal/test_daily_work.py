@@ -13,8 +13,8 @@ from nefia.base.errors import Conflict, InvalidArgument
 from nefia.hub.actions.rule_admin import RuleAdmin
 from nefia.hub.link.endpoints import EndpointRecorder
 from nefia.portal import audit, devices, downloads
-from tests.grants.office import new_key
-from tests.grants.test_restore import restore, save
+from tests.hub.actions.office import new_key
+from tests.hub.actions.test_restore import restore, save
 from tests.portal.test_device_pages import ODD, add, in_days
 from tests.portal.web import *  # noqa: F403
 from tests.portal.web import Web

@@ -11,7 +11,7 @@ import trio
 from nefia.base.errors import NoLeader
 from nefia.portal import devices
 from nefia.tls.tunnel_keys import public_key_of
-from tests.grants.office import HOUR, new_key
+from tests.hub.actions.office import HOUR, new_key
 from tests.portal.web import *  # noqa: F403
 
 ODD = '"><script>x</script>{{7*7}} & Co'

@@ -7,7 +7,7 @@ from unittest.mock import patch
 import pytest
 
 from nefia.hub import hubs
-from tests.grants.office import new_key
+from tests.hub.actions.office import new_key
 from tests.portal.web import *  # noqa: F403
 
 

@@ -11,7 +11,7 @@ import trio
 from nefia.base.errors import InvalidConfiguration, NoDaemon, NoLeader
 from nefia.portal.handout import file_name
 from nefia.tls.tunnel_keys import public_key_of
-from tests.grants.office import PRINTER, new_key
+from tests.hub.actions.office import PRINTER, new_key
 from tests.portal.web import *  # noqa: F403
 
 SET_UP = "Set up this device"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import trio
 
 from nefia.api.services import PeersNotSet
-from tests.grants.office import new_key
+from tests.hub.actions.office import new_key
 from tests.portal.web import *  # noqa: F403
 
 

@@ -1,4 +1,4 @@
-"""The pages of a sign-in by OpenID Connect. tests/grants/ has what the daemon makes of it."""
+"""The pages of a sign-in by OpenID Connect. tests/hub/actions/ has what the daemon makes of it."""
 
 from __future__ import annotations
 

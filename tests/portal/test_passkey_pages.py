@@ -2,7 +2,7 @@
 
 import trio
 
-from tests.grants.authenticator import Authenticator
+from tests.hub.actions.authenticator import Authenticator
 from tests.portal.web import *  # noqa: F403
 
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import csv
 
-from tests.grants.test_assignments import split_person
-from tests.grants.test_groups import restrict
-from tests.grants.test_people import states
-from tests.grants.test_restore import access
+from tests.hub.actions.test_assignments import split_person
+from tests.hub.actions.test_groups import restrict
+from tests.hub.actions.test_people import states
+from tests.hub.actions.test_restore import access
 from tests.portal.test_daily_work import _without_nftables, person_page  # noqa: F401
 from tests.portal.test_device_pages import add, in_days
 from tests.portal.web import *  # noqa: F403

@@ -13,7 +13,7 @@ from nefia.api.portal import PortalMe, PortalSignOut
 from nefia.base.errors import NoDaemon, OutcomeUnknown, Overloaded
 from nefia.portal import daemon, middleware, site
 from nefia.portal.app import ROUTES
-from tests.grants.office import new_key
+from tests.hub.actions.office import new_key
 from tests.portal.browser import Page
 from tests.portal.web import *  # noqa: F403
 

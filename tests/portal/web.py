@@ -11,8 +11,8 @@ from nefia.base.errors import NefiaError
 from nefia.portal.app import create_app
 from nefia.portal.daemon import Daemon
 from nefia.portal.settings import Settings
-from tests.grants.conftest import office, unformed
-from tests.grants.office import PORTAL, Office
+from tests.hub.actions.conftest import office, unformed
+from tests.hub.actions.office import PORTAL, Office
 from tests.portal.browser import Browser, Page
 
 __all__ = ["Web", "office", "unformed", "web"]

@@ -35,7 +35,7 @@ VERSION_SENSITIVE = (
 )
 """Where versions of Python differ: ssl, what exceptions keep alive, recorded bytes, processes."""
 EVERY_DEPENDENCY = (
-    "tests/base tests/cli tests/config tests/daemon tests/portal tests/releases "
+    "tests/base tests/cli tests/config tests/daemon tests/hub/commands tests/portal tests/releases "
     "tests/services/reactor tests/state/test_codec.py tests/tls"
 )
 """Between them these tests use every dependency."""

@@ -1,0 +1,1 @@
+"""The access rules, in the kernel."""

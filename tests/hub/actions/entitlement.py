@@ -1,0 +1,469 @@
+"""A company whose people, administrators and provider act at random, through the real actions.
+
+Beside the cluster it keeps a ledger of what was last granted, by docs/guides/people.md and
+without the code's rule. After each step the hub must admit exactly the ledger's devices, to exactly
+its targets, and the portal must accept exactly its secrets.
+"""
+
+from __future__ import annotations
+
+from copy import deepcopy
+from itertools import count
+from math import inf
+from random import Random
+
+import pytest
+import trio
+from attrs import define, field
+
+from nefia.base.caller import set_caller
+from nefia.base.errors import Conflict, NefiaError
+from nefia.config.tunnel.wg_quick import parse_tunnel_file
+from nefia.node.housekeeping import MIN_ADVANCE_SECONDS
+from nefia.state.records import Identity
+from tests.hub.actions.office import BRANCH, ISSUER, PRINTER, WG0, Office, Visitor, secret_in
+from tests.hub.actions.test_restore import GROUPS, TARGETS, access, restore, save
+from tests.state.test_state_tunnels import key as key_of
+
+STAFF, GUEST, HELP_DESK = ("bob", "carl"), "gina", "ada"
+CLAIMS = ("it", "staff", "contractor", "intern")
+MAPPINGS = (("contractor", "contractors"), ("staff", "office"), ("intern", "guests"))
+LIFETIME_SECONDS, PERIODS_SECONDS = 40.0, (3, 12, 3600)
+STEP_SECONDS = 0.5
+"""No step takes longer, except those that wait for an election or for time to pass."""
+
+
+@define
+class Human:
+    identity: Identity
+    at_provider: set[str] = field(factory=lambda: {"staff", "it"})
+    """The claims that the provider would send now. Without any, the account is blocked."""
+    claims: set[str] = field(factory=set)
+    """Those that it sent last, as far as the configuration named them."""
+    claimed_group: str = ""
+    is_refused: bool = False
+    is_suspended: bool = False
+    group: str = ""
+    end: float = inf
+    limit: int | None = None
+
+
+@define
+class Device:
+    owner: str | None
+    group: str = ""
+    """The one that an administrator gave it."""
+    end: float = inf
+    has_own_end: bool = False
+    is_routed: bool = False
+    has_lost_group: bool = False
+
+
+@define
+class Secret:
+    visitor: Visitor
+    people: tuple[str, ...]
+    """Its holder, and for an invitation who has made it."""
+    group: str = ""
+    is_revoked: bool = False
+
+
+async def outcome(request, *, is_allowed):
+    """Return the answer to a request, which must succeed exactly if it is allowed."""
+    try:
+        answer = await request
+    except NefiaError as error:
+        if "reason" not in error.details:
+            raise
+        answer, cause = None, error
+    assert answer is not None or not is_allowed, f"somebody who is entitled is locked out: {cause}"
+    assert answer is None or is_allowed, "somebody has done more than was granted"
+    return answer
+
+
+class Company:
+    def __init__(self, office: Office, seed: int) -> None:
+        self.office, self.random, self.numbers = office, Random(seed), count()
+        self.people = {name: Human(Identity(ISSUER, name)) for name in STAFF}
+        self.people |= {name: Human(Identity.local(name)) for name in (GUEST, HELP_DESK)}
+        self.devices: dict[str, Device] = {}
+        self.removed, self.disabled = set(), set()
+        self.rules = {*zip(GROUPS, TARGETS, strict=True)}
+        self.sign_ins: list[Secret] = []
+        self.invitations: list[Secret] = []
+        self.snapshots, self.configurations = [], []
+
+    async def run(self, steps: int) -> None:
+        await self.open()
+        weights = {
+            **dict.fromkeys((self.sign_in, self.set_person, self.resume, self.invite), 6),
+            **dict.fromkeys(
+                (self.add_device, self.set_device, self.change_claims, self.recheck), 5
+            ),
+            **dict.fromkeys((self.dismiss, self.accept, self.push, self.route), 2),
+            self.assign: 4,
+            self.delete_expiry: 2,
+            self.save: 3,
+            self.restore: 1.5,
+            **dict.fromkeys((self.rotate, self.remove_device, self.switch, self.change_rule), 1),
+            **dict.fromkeys((self.roll_back, self.fail_over, self.wait), 1),
+        }
+        name = STAFF[0]
+        for step in self.random.choices([*weights], [*weights.values()], k=steps):
+            if self.random.random() < 0.3:  # Most mistakes take several steps with one person.
+                name = self.random.choice([*STAFF, *self.people])
+            print(f"{self.now:.1f} {step.__name__} {name}")
+            set_caller("root")  # As a new connection would. The last visitor is still the caller.
+            await step(name)
+            await self.check()
+
+    async def open(self) -> None:
+        """The first snapshot knows no person, and has the printer only in the tunnel's file."""
+        office = self.office
+        office.files["wg0"] = parse_tunnel_file(WG0.replace("/27", "/20"))
+        office.configure(lifetime=LIFETIME_SECONDS, groups=self.random.choice(((), MAPPINGS)))
+        for group, to in sorted(self.rules):
+            await office.tunnel("access_allow", group=group, to=[to], default="any")
+        await self.save("")
+        await office.ask("person_add", name=GUEST)
+        await office.ask("person_add", name=HELP_DESK)
+        for name in self.people:
+            await self.sign_in(name)
+        printer = {"name": "printer", "public_key": PRINTER, "allowed_ips": ["10.77.0.2"]}
+        await office.tunnel("add", **printer, preshared_key=key_of("preshared"))
+        await office.ask("person_assign", service="wg0", name=PRINTER, who=GUEST)
+        self.devices[PRINTER] = Device(GUEST)
+        for name in STAFF:
+            await self.add_device(name)
+        if not self.openid.groups:  # The first entry comes late, and matches nobody yet.
+            office.configure(lifetime=LIFETIME_SECONDS, groups=MAPPINGS[:1])
+        await self.save("")
+
+    # What the ledger grants.
+
+    @property
+    def now(self) -> float:
+        node = self.office.cluster.up[self.office.cluster.leader].node
+        return node.replica.cluster_ms(node.history.clock.now()) / 1000
+
+    @property
+    def openid(self):
+        return self.office.portal.openid
+
+    def is_active(self, name: str | None) -> bool:
+        who = self.people.get(name)
+        return who is None or not (who.is_suspended or who.is_refused or who.end < self.now)
+
+    def is_admitted(self, claims: set[str]) -> bool:
+        return bool(claims & {*self.openid.staff, *self.openid.admins})
+
+    def is_valid(self, secret: Secret) -> bool:
+        return not secret.is_revoked and all(map(self.is_active, secret.people))
+
+    def is_signed_in(self, secret: Secret) -> bool:
+        [name] = secret.people
+        is_admitted = name not in STAFF or self.is_admitted(self.people[name].claims)
+        return is_admitted and self.is_valid(secret)
+
+    def administers(self, secret: Secret) -> bool:
+        [name] = secret.people
+        return self.is_signed_in(secret) and (name == HELP_DESK or "it" in self.people[name].claims)
+
+    def devices_of(self, name: str) -> dict[str, Device]:
+        return {key: each for key, each in self.devices.items() if each.owner == name}
+
+    def has_room(self, name: str, usual: float = inf) -> bool:
+        limit = self.people[name].limit
+        return len(self.devices_of(name)) < (usual if limit is None else limit)
+
+    def sources(self, device: Device) -> tuple[str, str]:
+        """Return the group that is set for its person, and the one that their claims offer it."""
+        who = self.people.get(device.owner)
+        if who is None:
+            return "", ""
+        return who.group, "" if device.is_routed else who.claimed_group
+
+    def group_of(self, device: Device) -> str:
+        of_person, of_claims = self.sources(device)
+        return of_person or device.group or of_claims or ("(lost)" if device.has_lost_group else "")
+
+    def set_routed(self, device: Device, *, is_routed: bool) -> None:
+        device.has_lost_group |= is_routed and bool(self.sources(device)[1])
+        device.is_routed = is_routed
+
+    def is_bound(self, name: str | None, group: str) -> bool:
+        return bool(name and group) and self.people[name].group not in ("", group)
+
+    def reach_of(self, device: Device) -> set[str]:
+        group = self.group_of(device)
+        return {to for each, to in self.rules if each == group} if group else {"any", *TARGETS}
+
+    async def check(self) -> None:
+        ends = [each.end for each in (*self.people.values(), *self.devices.values())]
+        late = MIN_ADVANCE_SECONDS + STEP_SECONDS  # The second of two close ones applies late.
+        for end in sorted(ends):  # No expiry may fall into this check or the next step.
+            if -late < end - self.now < 2 * STEP_SECONDS:
+                await trio.sleep(end - self.now + late)
+        granted = {
+            key: self.reach_of(each)
+            for key, each in self.devices.items()
+            if self.is_active(each.owner) and self.now < each.end and key not in self.disabled
+        }
+        admitted = {key: it for key, it in access(self.office).items() if key != BRANCH}
+        reached = {key: to for key, (to, _) in admitted.items()}
+        assert reached == granted, (self.now, reached, self.devices, self.people)
+        for key, (_, end_ms) in admitted.items():
+            assert end_ms / 1000 == pytest.approx(self.devices[key].end, abs=STEP_SECONDS), (
+                self.devices[key]
+            )
+        listed = (await self.office.tunnel("list", state="active", limit=1000))["peers"]
+        shown = {it["public_key"]: it["group"] or "" for it in listed if it["public_key"] != BRANCH}
+        assert shown == {key: self.group_of(self.devices[key]) for key in granted}
+        del self.sign_ins[:-5], self.invitations[:-4]
+        for each in self.sign_ins:
+            if me := await outcome(each.visitor("me"), is_allowed=self.is_signed_in(each)):
+                assert me["is_admin"] == self.administers(each)
+        for each in self.invitations:
+            await outcome(each.visitor("invitation"), is_allowed=self.is_valid(each))
+
+    # The provider.
+
+    async def change_claims(self, name: str) -> None:
+        claims = self.random.sample(CLAIMS, self.random.choice((0, 1, 1, 1, 2, 2, 3)))
+        self.people[name].at_provider = {*claims}
+
+    def hear_provider(self, name: str) -> None:
+        who, openid = self.people[name], self.openid
+        who.claims = who.at_provider & {*openid.staff, *openid.admins, *dict(openid.groups)}
+        who.is_refused = not self.is_admitted(who.claims)
+        if who.is_refused:
+            self.revoke(name, self.sign_ins)
+        else:
+            self.regroup(name)
+
+    def regroup(self, name: str) -> None:
+        who, openid = self.people[name], self.openid
+        matches = [group for value, group in openid.groups if value in who.claims]
+        otherwise = "unmatched" if openid.groups else ""
+        who.claimed_group = matches[0] if matches else openid.fallback_group or otherwise
+
+    async def recheck(self, name: str) -> None:
+        if name in STAFF:
+            await self.office.recheck(name, *sorted(self.people[name].at_provider))
+            self.hear_provider(name)
+
+    # What people do themselves.
+
+    async def sign_in(self, name: str) -> None:
+        if name in STAFF:
+            self.hear_provider(name)
+            request = self.office.sign_in(name, "other", *sorted(self.people[name].at_provider))
+        else:
+            request = self.office.admin(name := HELP_DESK)
+        if visitor := await outcome(request, is_allowed=self.is_active(name)):
+            self.sign_ins.append(Secret(visitor, (name,)))
+            for device in self.devices_of(name).values() if name in STAFF else ():
+                if not (device.has_own_end or device.is_routed):
+                    device.end = self.now + LIFETIME_SECONDS
+
+    def new_key(self) -> str:
+        return key_of(f"device {next(self.numbers)}")
+
+    async def add_device(self, name: str) -> None:
+        secrets = [each for each in self.sign_ins if name in each.people and name in STAFF]
+        if not secrets:
+            return
+        if may := self.is_signed_in(secret := secrets[-1]):
+            self.regroup(name)
+        may &= self.has_room(name, self.openid.devices)
+        may &= self.disabled.isdisjoint(self.devices_of(name))
+        key = self.new_key()
+        request = secret.visitor("add_device", name=f"d{next(self.numbers)}", public_key=key)
+        if await outcome(request, is_allowed=may):
+            self.devices[key] = Device(name, end=self.now + LIFETIME_SECONDS)
+
+    async def accept(self, _: str) -> None:
+        if self.invitations:
+            secret, key = self.invitations.pop(0), self.new_key()
+            may = self.is_valid(secret) and self.has_room(secret.people[0])
+            if await outcome(secret.visitor.use(key), is_allowed=may):
+                end = self.now + LIFETIME_SECONDS if secret.people[0] in STAFF else inf
+                self.devices[key] = Device(secret.people[0], secret.group, end)
+
+    # What administrators do, and others try.
+
+    def anybody(self) -> Secret | None:
+        """Choose a sign-in, whether it is valid or not, or None for root."""
+        admins = [*filter(self.administers, self.sign_ins)]
+        return self.random.choice([*self.sign_ins, *admins * 6, *[None] * 8])
+
+    async def decide(self, verb: str, name: str, **params) -> bool:
+        params["who"] = self.people[name].identity.id
+        if by := self.anybody():
+            may = self.administers(by) and name not in by.people
+            may &= verb == "suspend" or not any(d.is_routed for d in self.devices_of(name).values())
+            return bool(await outcome(by.visitor(f"{verb}_person", **params), is_allowed=may))
+        return bool(await self.office.ask(f"person_{verb}", **params))
+
+    def revoke(self, name: str, secrets: list[Secret]) -> None:
+        for each in secrets:
+            each.is_revoked |= name in each.people
+
+    def retire(self, key: str) -> Device:
+        self.removed.add(key)
+        return self.devices.pop(key)
+
+    async def dismiss(self, name: str) -> None:
+        verb = self.random.choice(("suspend", "suspend", "remove"))
+        if await self.decide(verb, name):
+            self.people[name].is_suspended = True
+            self.revoke(name, self.sign_ins + self.invitations)
+            for key in self.devices_of(name) if verb == "remove" else ():
+                self.retire(key)
+
+    async def resume(self, name: str) -> None:
+        if await self.decide("resume", name):
+            self.people[name].is_suspended = False
+
+    async def set_person(self, name: str) -> None:
+        group, seconds = self.random.choice(GROUPS), self.random.choice(PERIODS_SECONDS)
+        limit = self.random.choice((0, 1, 4))
+        unset = {"unset": ["group", "expires", "device_limit"]}
+        changes = [
+            ({"group": group}, {"group": group}),
+            ({"expires": f"{seconds}s"}, {"end": self.now + seconds}),
+            ({"device_limit": limit}, {"limit": limit}),
+            *[(unset, {"group": "", "end": inf, "limit": None})] * 2,
+        ]
+        params, noted = self.random.choice(changes)
+        if await self.decide("set", name, **params):
+            for setting, value in noted.items():
+                setattr(self.people[name], setting, value)
+
+    async def invite(self, name: str) -> None:
+        by, group = self.anybody(), self.random.choice(("", *GROUPS))
+        params = {"name": f"i{next(self.numbers)}", "person": name, "group": group}
+        request = by.visitor("invite", **params) if by else self.office.tunnel("invite", **params)
+        may = self.is_active(name) and not self.is_bound(name, group)
+        if made := await outcome(request, is_allowed=may and (not by or self.administers(by))):
+            people = name, *(by.people if by else ())
+            self.invitations.append(Secret(Visitor(self.office, secret_in(made)), people, group))
+
+    def one_device(self) -> list[tuple[str, Device]]:
+        return self.random.sample([*self.devices.items()], min(1, len(self.devices)))
+
+    async def set_device(self, _: str) -> None:
+        group = self.random.choice((*GROUPS, "", ""))
+        seconds = self.random.choice(PERIODS_SECONDS)
+        for key, device in self.one_device():
+            if self.random.random() < 0.35:
+                await self.office.tunnel("set", name=key, expires=f"{seconds}s")
+                device.end = self.now + seconds
+                device.has_own_end = True
+            else:
+                setting = {"group": group} if group else {"unset": ["group"]}
+                request = self.office.tunnel("set", name=key, **setting)
+                if await outcome(request, is_allowed=not self.is_bound(device.owner, group)):
+                    device.group = group
+
+    async def delete_expiry(self, name: str) -> None:
+        for key, device in self.devices_of(name).items() if name in STAFF else ():
+            request = self.office.tunnel("set", name=key, renews=True)
+            if device.is_routed:
+                with pytest.raises(Conflict, match="no sign-in would renew it"):
+                    await request
+                continue
+            await outcome(request, is_allowed=True)
+            if device.has_own_end or device.end == inf:
+                device.end = self.now + LIFETIME_SECONDS
+            device.has_own_end = False
+        await trio.sleep(2 * STEP_SECONDS)  # So the next sign-in gives another expiry.
+
+    async def route(self, _: str) -> None:
+        """Route a network to a device, or take it away again."""
+        for key, device in self.one_device():
+            if key == PRINTER:
+                return
+            networks = [it for it in (await self.office.peer(key))["allowed_ips"] if "/32" in it]
+            if not device.is_routed:
+                networks.append(f"172.16.{next(self.numbers)}.0/24")
+            await self.office.tunnel("set", name=key, allowed_ips=networks)
+            self.set_routed(device, is_routed=not device.is_routed)
+
+    async def assign(self, name: str) -> None:
+        for key, device in self.one_device():
+            who = None if key != PRINTER and self.random.random() < 0.3 else name
+            request = self.office.ask("person_assign", service="wg0", name=key, who=who or "")
+            may = who in (None, device.owner) or self.has_room(name)
+            if await outcome(request, is_allowed=may) and who != device.owner:
+                device.has_lost_group |= any(self.sources(device))
+                if device.owner is None:
+                    device.has_own_end = device.end < inf
+                device.owner = who
+
+    async def rotate(self, _: str) -> None:
+        for old, _device in self.one_device():
+            await self.office.tunnel("rotate", name=old, public_key=(key := self.new_key()))
+            self.devices[key] = self.retire(old)
+            if old in self.disabled:
+                self.disabled.add(key)
+
+    async def remove_device(self, _: str) -> None:
+        for key, _device in self.one_device():
+            await self.office.tunnel("remove", name=key)
+            self.retire(key)
+
+    async def switch(self, _: str) -> None:
+        for key, device in self.one_device():
+            enables = key in self.disabled or self.random.random() < 0.5
+            request = self.office.tunnel("enable" if enables else "disable", name=key)
+            if await outcome(request, is_allowed=not enables or self.is_active(device.owner)):
+                (self.disabled.discard if enables else self.disabled.add)(key)
+
+    async def change_rule(self, _: str) -> None:
+        group, to = rule = self.random.choice(GROUPS), self.random.choice(TARGETS)
+        verb = "access_revoke" if rule in self.rules else "access_allow"
+        await self.office.tunnel(verb, group=group, to=[to])
+        self.rules ^= {rule}
+
+    # What happens to the cluster.
+
+    async def push(self, _: str) -> None:
+        self.configurations.append(self.office.portal)
+        self.office.configure(
+            staff=tuple(self.random.sample(CLAIMS[1:], self.random.choice((2, 3)))),
+            groups=tuple(self.random.sample(MAPPINGS, self.random.randrange(4))),
+            fallback_group=self.random.choice(("", "", "", "guests")),
+            devices=self.random.choice((2, 3)),
+            lifetime=LIFETIME_SECONDS,
+        )
+
+    async def roll_back(self, _: str) -> None:
+        if self.configurations:
+            self.office.portal = self.configurations.pop()
+
+    async def save(self, _: str) -> None:
+        self.snapshots.append((save(self.office), deepcopy(self.devices)))
+
+    async def restore(self, _: str) -> None:
+        """Devices that are newer than the snapshot go, unless the tunnel's file has them."""
+        records, saved = self.random.choice([*self.snapshots, *self.snapshots[-2:]])
+        await restore(self.office, records)
+        await self.office.ask("person_list")
+        present = self.devices
+        self.devices = {key: each for key, each in present.items() if key == PRINTER}
+        for key, then in deepcopy(saved).items():
+            if key not in self.removed:
+                device = self.devices[key] = present.get(key, then)
+                self.set_routed(device, is_routed=then.is_routed)
+                device.end = min(device.end, then.end)
+        for name in self.people:
+            self.revoke(name, self.sign_ins + self.invitations)
+
+    async def fail_over(self, _: str) -> None:
+        if len(self.office.cluster.up) > 1:
+            await self.office.fail_over()
+            await self.office.ask("person_list")
+
+    async def wait(self, _: str) -> None:
+        await trio.sleep(self.random.choice((4, 15)))

@@ -1,0 +1,140 @@
+"""Many devices get their people at once, and nobody overlooks a device of the same owner."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from nefia.api.assignments import Suggestion
+from nefia.base.errors import Conflict, InvalidArgument
+from nefia.config.tunnel import assignment_list
+from tests.hub.actions.office import new_key, refused
+from tests.hub.actions.test_groups import restrict
+from tests.hub.actions.test_people import states
+
+pytestmark = pytest.mark.slow
+
+
+def listed(*pairs):
+    return [{"device": device, "person": person} for device, person in pairs]
+
+
+async def assign(office, *pairs, **params):
+    return await office.ask(
+        "person_assign_many", service="wg0", assignments=listed(*pairs), **params
+    )
+
+
+async def split_person(office):
+    await (await office.invite("laptop", owner="Gina Roe", group="contractors")).use()
+    await (await office.invite("phone", owner="gina roe")).use()
+    await office.tunnel("add", name="imported", public_key=new_key())
+
+
+async def test_a_removal_lists_the_devices_of_the_same_owner(office):
+    await split_person(office)
+    assert (await office.ask("person_remove", who="laptop"))["same_owner"] == ["phone"]
+
+
+async def test_the_suggested_list_repairs_a_split_person(office):
+    await split_person(office)
+    waiting = (await office.ask("person_unassigned", service="wg0"))["suggestions"]
+    assert waiting == listed(("laptop", "Gina Roe"), ("phone", "Gina Roe"), ("imported", ""))
+    pairs = ("laptop", "Gina Roe"), ("phone", "Gina Roe"), ("imported", "Tom")
+    preview = await assign(office, *pairs, dry_run=True)
+    assert await states(office) == {"laptop": ("active", 1), "phone": ("active", 1)}
+    assert (await assign(office, *pairs))["results"] == preview["results"]
+    assert await states(office) == {"Gina Roe": ("active", 2), "Tom": ("active", 1)}
+    assert (await office.peer("laptop"))["group"] == "contractors"
+    assert not (await assign(office, *pairs))["changed"]
+    assert not (await office.ask("person_unassigned", service="wg0"))["count"]
+
+
+async def test_the_preview_shows_who_gains_or_loses_access(office):
+    await split_person(office)
+    await office.ask("person_set", who="phone", group="office")
+    await office.ask("person_suspend", who="phone")
+    [result] = (await assign(office, ("phone", "Tom"), dry_run=True))["results"]
+    assert result["before"] == {"person": "phone", "state": "disabled", "group": "office"}
+    assert result["after"] == {"person": "Tom", "state": "active", "group": "(lost)"}
+
+
+@pytest.mark.parametrize(
+    ("pair", "problem"),
+    [
+        (("typo", "Tom"), "no such peer"),
+        (("printer", "Tom"), "only in the tunnel's file"),
+        (("imported", "Ann"), "twice"),
+        (("laptop", "TOM"), "only in case"),
+        (("laptop", "Phone"), "only in case"),
+        (("laptop", "phone"), "as many devices"),
+    ],
+)
+async def test_one_problem_prevents_all_assignments(office, pair, problem):
+    await split_person(office)
+    await office.ask("person_set", who="phone", device_limit=1)
+    before = await states(office)
+    with pytest.raises(Conflict, match=problem):
+        await assign(office, ("imported", "Tom"), pair)
+    assert await states(office) == before
+
+
+async def test_the_portal_keeps_its_limits_in_a_list(office):
+    eve, bob = await office.sign_in("eve", "it"), await office.sign_in("bob")
+    own = (await eve.add_device("phone"))["name"]
+    await office.tunnel("add", name="router", public_key=new_key(), allowed_ips=["10.9.0.0/24"])
+    assignments = listed((own, "Tom"), ("router", "Tom"))
+    preview = await eve("assign_many", assignments=assignments, dry_run=True)
+    assert all(each["problem"] for each in preview["results"])
+    assert not (await eve("unassigned"))["suggestions"]
+    with refused("not_allowed"):
+        await bob("assign_many", assignments=assignments)
+
+
+async def test_an_invitation_warns_if_it_gives_more_than_the_other_devices_have(office):
+    async def excesses(name, **params):
+        return " ".join((await office.tunnel("invite", name=name, **params))["excesses"])
+
+    await restrict(office)
+    await (await office.invite("gina", group="contractors", expires="9h")).use()
+    both = await excesses("second", person="gina")
+    assert "second may reach more than the person's other devices (gina): any" in both
+    assert "does not bind second" in both
+    assert not await excesses("second", person="gina", group="contractors", expires="1h")
+    await office.ask("person_set", who="gina", group="office", expires="9h")
+    assert not await excesses("second", person="gina")
+    assert not await excesses("tom", group="contractors")
+    assert "may reach more" in await excesses("tablet", person="tom")
+
+
+@pytest.mark.parametrize(
+    "text", ["\ufeffdevice;PERSON\r\na;Roe, Zoe;\r\nb;", "a\tRoe,  Zoe\n\n", '"a", "Roe, Zoe"']
+)
+def test_a_list_is_read_as_spreadsheets_write_it(text):
+    [row] = assignment_list.read(text)
+    assert (row.device, row.person) == ("a", "Roe, Zoe")
+
+
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [
+        ("a Zoe", "Line 1 needs a device and a person"),
+        ("a,Zoe\nb,Roe, Zoe", "Line 2 has more than two cells"),
+        ('a,"Zoe', "misplaced quote"),
+        (",Zoe", "no device"),
+        ("a,Z\0oe", "hidden character"),
+        ("Device,Person\na,", "gives 0"),
+        ("a,Zoe\n" * 201, "gives 201"),
+    ],
+)
+def test_a_list_that_would_need_a_guess_is_refused(text, cause):
+    with pytest.raises(InvalidArgument, match=cause):
+        assignment_list.read(text)
+
+
+def test_a_written_list_is_read_back():
+    for random in map(Random, range(200)):
+        name = "".join(random.choices(",;\"é'x", k=4))
+        [row] = assignment_list.read(assignment_list.write([Suggestion("a", name)]))
+        assert row.person == name

@@ -1,0 +1,135 @@
+"""A device stores only what an administrator gave it, and 0.4.0's copies are named and kept."""
+
+from __future__ import annotations
+
+import pytest
+from attrs import evolve
+
+from nefia.api.people import LOST
+from nefia.base.errors import Conflict, NewerFormat
+from nefia.hub.link.hook_overrides import HookOverrides
+from nefia.hub.peers.admission import admit
+from tests.hub.actions.office import new_key
+from tests.hub.actions.test_groups import restrict
+from tests.hub.actions.test_restore import access, restore, save
+
+pytestmark = pytest.mark.slow
+
+ROUTED = ["192.168.9.0/24"]
+
+
+async def group_of(office, name):
+    return (await office.peer(name))["group"]
+
+
+async def assign(office, name, who):
+    await office.ask("person_assign", service="wg0", name=name, who=who)
+
+
+async def contractors_device(office, name="laptop", who="bob"):
+    return (await (await office.sign_in(who, "contractor")).add_device(name))["public_key"]
+
+
+def named_by_status(office):
+    node = office.cluster.up[office.cluster.leader].node
+    registry = office.tunnels_of(node)["wg0"].store.registry()
+    review = admit("wg0", office.files["wg0"], registry, {}, HookOverrides()).review
+    warnings = review.warnings("wg0")
+    return {it.code(): [name.partition("@")[0] for name in it.first] for it in warnings}
+
+
+async def test_the_end_of_a_quarantine_brings_back_the_claims(office):
+    await restrict(office)
+    ada, laptop = await office.admin(), await contractors_device(office)
+    await ada("set", name=laptop, group="quarantine")
+    await ada("set", name=laptop, unset=["group"])
+    assert access(office)[laptop][0] == {"hub"}
+    await office.recheck("bob", "staff")
+    assert await group_of(office, laptop) == "office"
+
+
+async def test_a_group_that_equals_the_claims_is_stored_too(office):
+    ada, laptop = await office.admin(), await contractors_device(office)
+    await ada("set", name=laptop, group="contractors", is_own_group=True)
+    await office.recheck("bob", "staff")
+    assert await group_of(office, laptop) == "contractors"
+
+
+async def test_a_device_takes_no_group_along(office):
+    await restrict(office)
+    laptop = await contractors_device(office)
+    await office.ask("person_add", name="gina")
+    for who in ("", "gina"):
+        await assign(office, laptop, who)
+        assert (await group_of(office, laptop), access(office)[laptop][0]) == (LOST, set())
+    assert named_by_status(office) == {"access_group_lost": ["laptop"]}
+    await office.ask("person_set", who="gina", group="office")
+    assert (await group_of(office, laptop), named_by_status(office)) == ("office", {})
+    await office.ask("person_set", who="gina", unset=["group"])
+    assert await group_of(office, laptop) == LOST
+
+
+async def test_a_restored_route_does_not_lead_to_the_default(office):
+    office.configure(groups=())
+    laptop = await contractors_device(office)
+    addresses = (await office.peer(laptop))["allowed_ips"]
+    await office.tunnel("set", name=laptop, allowed_ips=ROUTED)
+    saved = save(office)
+    await office.tunnel("set", name=laptop, allowed_ips=addresses)
+    office.configure()
+    await office.recheck("bob", "contractor")
+    await restore(office, saved)
+    assert await group_of(office, laptop) == LOST
+
+
+async def test_a_deleted_expiry_brings_back_the_lifetime(office):
+    laptop = await contractors_device(office)
+    await office.tunnel("set", name=laptop, unset=["expires"])
+    assert (await office.peer(laptop))["expires_at"] is None
+    assert (await office.tunnel("set", name=laptop, renews=True))["peer"]["expires_at"]
+    assert not (await office.tunnel("set", name=laptop, renews=True))["changed"]
+    await office.tunnel("add", name="kiosk", public_key=new_key())
+    with pytest.raises(Conflict, match="does not belong to somebody who signs in"):
+        await office.tunnel("set", name="kiosk", renews=True)
+    await office.tunnel("set", name=laptop, allowed_ips=ROUTED)
+    with pytest.raises(Conflict, match="no sign-in would renew it"):
+        await office.tunnel("set", name=laptop, renews=True)
+
+
+async def test_the_upgrade_changes_no_access_and_names_what_deserves_a_look(unformed):
+    office, cluster = unformed, unformed.cluster
+    current = cluster.settings
+    cluster.settings = evolve(current, features=5)
+    await cluster.form("n1")
+    await restrict(office)
+    office.configure(groups=())
+    pinned = await contractors_device(office, "pinned")
+    await office.tunnel("set", name=pinned, unset=["group"])
+    office.configure()
+    routed = await contractors_device(office, "routed")
+    with pytest.raises(NewerFormat, match="follow its person's claims again"):
+        await office.tunnel("set", name=routed, unset=["group"])
+    await office.tunnel("set", name=routed, allowed_ips=ROUTED)
+    handed = await contractors_device(office, "handed", "carl")
+    await (await office.invite("gina", group="contractors")).use()
+    await (await office.invite("second", person="gina")).use()
+    await assign(office, handed, "gina")
+    before = access(office)
+
+    cluster.settings = current
+    cluster.crash("n1")
+    await cluster.restart("n1")
+    await cluster.until(lambda: cluster.up["n1"].node.replica.feature_level > 5)
+    assert access(office) == before
+    assert named_by_status(office) == {
+        "access_group_pinned": ["pinned"],
+        "access_group_copied": ["handed", "routed"],
+        "access_group_missing": ["second"],
+    }
+
+    await office.tunnel("set", name=pinned, unset=["group"])
+    await office.tunnel("set", name=routed, group="contractors")
+    await office.tunnel("set", name="second", group="contractors")
+    await office.tunnel("set", name=handed, unset=["group"])
+    assert await group_of(office, pinned) == "contractors"
+    assert named_by_status(office) == {"access_group_lost": ["handed"]}

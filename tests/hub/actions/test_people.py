@@ -1,0 +1,270 @@
+"""One decision about a person binds all that they own."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+from attrs import evolve
+from msgspec.structs import replace
+
+from nefia.api.people import LOST
+from nefia.base.errors import Conflict, NewerFormat, TooLarge
+from nefia.cli.snapshot_rights import differences
+from nefia.state.commands import AddGrant, ChangePerson
+from nefia.state.records import (
+    Denial,
+    Grant,
+    GrantKind,
+    Identity,
+    PeerProfile,
+    Person,
+    TunnelRecord,
+)
+from nefia.state.restore import encode_step, steps
+from nefia.state.tunnels.people import People
+from nefia.state.tunnels.rights import decode_rights
+from tests.hub.actions.office import ELSEWHERE, Visitor, new_key, refused, secret_in
+from tests.hub.actions.test_restore import access, save
+
+pytestmark = pytest.mark.slow
+
+
+async def states(office):
+    people = (await office.ask("person_list"))["people"]
+    return {each["name"]: (each["state"], each["devices"]) for each in people}
+
+
+async def invited_by(admin, name):
+    return Visitor(admin.office, secret_in(await admin("invite", name=name)))
+
+
+async def test_a_leaving_administrator_keeps_nothing(office):
+    eve, ada = await office.sign_in("eve", "it"), await office.admin()
+    phone, unused = await eve.add_device("phone"), await invited_by(eve, "later")
+    guest = await (await invited_by(eve, "guest")).use()
+    await eve("add", name="spare", public_key=new_key())
+    await eve("rotate", name="printer", public_key=new_key())
+    removed = await ada("remove_person", who="eve")
+    assert (removed["devices"], removed["sign_ins"], removed["invitations"]) == ([], 0, [])
+    assert removed["admitted"] == ["guest", "printer", "spare"]
+    assert [each["public_key"] in access(office) for each in (phone, guest)] == [False, True]
+    assert (await office.history())[-1][0].endswith("is removed")
+    with refused("not_admitted"):
+        await office.sign_in("eve", "it")
+    assert not (await office.ask("person_remove", who="eve"))["changed"]
+    await office.ask("person_resume", who="eve")
+    with refused("signed_out"):
+        await eve("enable", name=phone["name"])
+    with refused("bad_link"):
+        await unused.use()
+
+
+async def test_an_assignment_does_not_hide_who_has_seen_a_key(office):
+    eve, ada = await office.sign_in("eve", "it"), await office.admin()
+    phone = (await eve.add_device("phone"))["name"]
+    await eve("add", name="spare", public_key=new_key())
+    await office.tunnel("add", name="imported", public_key=new_key())
+    await office.sign_in("bob")
+    for name in (phone, "spare", "imported"):
+        await ada("assign", name=name, who="bob")
+    assert (await office.ask("person_remove", who="eve"))["admitted"] == [phone, "spare"]
+    assert (await office.ask("person_remove", who="ada"))["admitted"] == ["imported"]
+
+
+async def test_a_guest_is_a_person_without_a_provider(office):
+    office.portal = evolve(office.portal, openid=None)
+    link, retry = await office.invite("gina"), {"retry_secret": "r" * 22}
+    await link("use_invitation", public_key=new_key(), **retry)
+    await (await office.invite("tablet", person="gina")).use()
+    await office.ask("person_suspend", who="gina")
+    assert await states(office) == {"gina": ("suspended", 2)}
+    with refused("bad_link"):
+        await link("use_invitation", public_key=new_key(), **retry)
+    with refused("suspended"):
+        await office.tunnel("enable", name="tablet")
+
+
+async def test_no_link_is_made_for_the_name_of_an_expired_persons_device(office):
+    await office.ask("person_add", name="gina")
+    await (await office.invite("tablet", person="gina")).use()
+    await office.ask("person_set", who="gina", expires="1s")
+    await trio.sleep(3)
+    assert (await office.peer("tablet"))["state"] == "expired"
+    with pytest.raises(Conflict, match="a peer tablet already"):
+        await office.invite("tablet")
+
+
+async def test_a_second_device_escapes_nothing(office):
+    bob = await office.sign_in("bob")
+    await bob.add_device("phone")
+    bound = await office.ask("person_set", who="bob", group="guests", expires="1h")
+    second = await office.peer((await bob.add_device("laptop"))["name"])
+    assert (second["group"], second["expires_at"]) == ("guests", bound["person"]["expires_at"])
+
+
+async def test_the_portal_only_suspends_the_owner_of_a_routed_peer(office):
+    ada, bob = await office.admin(), await office.sign_in("bob")
+    router = await bob.add_device("router")
+    await office.tunnel("set", name=router["name"], allowed_ips=["192.168.9.0/24"])
+    for verb in ("remove", "set", "resume"):
+        with refused("routed"):
+            await ada(f"{verb}_person", who="bob")
+    with refused("routed"):
+        await ada("assign", name=router["name"], who="")
+    await ada("suspend_person", who="bob")
+    assert router["public_key"] not in access(office)
+
+
+async def test_routing_a_network_brings_back_no_lost_group(office):
+    own = await (await office.sign_in("bob")).add_device("router")
+    invited = await (await office.invite("spare", person="bob")).use()
+    await office.recheck("bob", "contractor")
+    for number, each in enumerate((own, invited)):
+        routed = await office.tunnel("set", name=each["name"], allowed_ips=[f"10.9.{number}.0/24"])
+        assert routed["peer"]["group"] == LOST
+
+
+async def test_an_administrator_cannot_shed_a_device(office):
+    eve = await office.sign_in("eve", "it")
+    with refused("not_allowed"):
+        await eve("assign", name=(await eve.add_device("phone"))["name"], who="")
+
+
+async def test_a_suspension_holds_in_the_file_of_another_tunnel(office):
+    await office.tunnel("add", name="laptop", public_key=ELSEWHERE)
+    await office.ask("person_add", name="Bob", subject="bob")
+    await office.ask("person_assign", service="wg0", name="laptop", who="bob")
+    assert len((await (await office.sign_in("bob"))("devices"))["devices"]) == 1
+    await office.ask("person_suspend", who="bob")
+    [peer] = (await office.tunnel("list", service="wg1"))["peers"]
+    assert peer["state"] == "disabled"
+
+
+async def test_no_chosen_name_hides_another_person(office):
+    bob = (await (await office.sign_in("bob"))("me"))["person"]
+    await office.sign_in("eve", name=bob)
+    await office.sign_in("mallory", name="Bob")
+    assert (await office.ask("person_show", who=bob))["person"]["subject"] == "bob"
+    with refused("namesakes"):
+        await office.ask("person_remove", who="Bob")
+    with refused("no_such_person"):
+        await office.ask("person_remove", who="nobody")
+    first = await office.ask("person_list", limit=2)
+    rest = await office.ask("person_list", cursor=first["cursor"])
+    assert sorted(it["subject"] for it in first["people"] + rest["people"]) == [
+        "bob",
+        "eve",
+        "mallory",
+    ]
+
+
+async def test_a_refusal_records_no_stranger_and_touches_no_guest(office):
+    await (await office.invite("gina")).use()
+    for other in ({}, {"issuer": Identity.local("gina").issuer}):
+        with refused("not_admitted"):
+            await office.sign_in("gina", "stranger", **other)
+    assert await states(office) == {"gina": ("active", 1)}
+
+
+async def test_a_full_cluster_still_suspends_the_owner_of_a_device(office, monkeypatch):
+    monkeypatch.setattr("nefia.state.tunnels.people.MAX_PEOPLE", 0)
+    await (await office.invite("gina")).use()
+    with pytest.raises(TooLarge):
+        await office.ask("person_add", name="another")
+    assert (await office.ask("person_suspend", who="gina"))["changed"]
+
+
+async def test_the_state_denies_what_was_checked_before_a_suspension(office):
+    await office.admin("eve")
+    [hashed] = office.tunnels.grants.table.records
+    await office.ask("person_suspend", who="eve")
+    people, late = People(office.tunnels), Grant("0" * 64, GrantKind.SIGN_IN, "wg0", "eve")
+    assert people.add_grant(AddGrant(late, 1000), 0) == Denial("suspended")
+    resume = ChangePerson(late.holder, "eve", is_suspended=False, by=hashed)
+    assert people.change(resume, 0) == Denial("signed_out")
+
+
+async def test_the_people_of_0_3_0_come_with_the_upgrade(unformed):
+    office, cluster = unformed, unformed.cluster
+    current, cluster.settings = cluster.settings, evolve(cluster.settings, features=4)
+    await cluster.form("n1")
+    eve, ada = await office.sign_in("eve", "it", "staff"), await office.admin()
+    phone, laptop = await eve.add_device("phone"), await eve.add_device("laptop")
+    await office.tunnel("set", name=laptop["name"], group="guests", expires="1h", owner="Robert")
+    await office.tunnel("add", name="labelled", public_key=new_key(), owner="Eve")
+    links = [await invited_by(eve, "a"), await invited_by(ada, "b")]
+    guest = await office.invite("gina")
+    with pytest.raises(NewerFormat, match=r"nefia 0\.3"):
+        await office.ask("person_suspend", who="eve")
+    before = await office.ask("person_show", who="eve")
+    assert [each["group"] for each in before["devices"]] == ["guests", "office"]
+
+    cluster.settings = current
+    cluster.crash("n1")
+    await cluster.restart("n1")
+    await cluster.until(lambda: cluster.up["n1"].node.replica.feature_level > 4)
+    assert await office.ask("person_show", who="eve") == before
+    await guest.use()
+    admitted = access(office).keys()
+    for who, link in zip(("eve", "ada"), links, strict=True):
+        await link("invitation")
+        await office.ask("person_suspend", who=who)
+        with refused("bad_link"):
+            await link.use()
+    assert admitted - access(office).keys() == {phone["public_key"], laptop["public_key"]}
+    assert (await states(office))["gina"] == ("active", 1)
+
+
+async def test_the_preview_takes_an_unrecorded_persons_group_from_their_devices(office):
+    async def preview():
+        present = decode_rights((await office.ask("snapshot_rights"))["records"])
+        return " ".join(each for each in differences(saved, present, 0) if "group" in each)
+
+    await (await office.sign_in("bob", "contractor")).add_device("phone")
+    records = (it for _, it in save(office) if isinstance(it, TunnelRecord))
+    saved = [  # As 0.3.0 has stored them.
+        replace(it, group="contractors") if isinstance(it, PeerProfile) else it
+        for it in records
+        if not isinstance(it, Person)
+    ]
+    await office.sign_in("newcomer")
+    assert not await preview()
+    await office.sign_in("bob")
+    assert "and has the group contractors in the snapshot" in await preview()
+
+
+async def test_a_restore_brings_back_old_rights_only_if_it_says_so(office):
+    async def send(name, **params):
+        for step in steps(name, saved, 1, 5):
+            await office.ask("snapshot_restore", step=encode_step(step), **params)
+        await trio.sleep(3)
+
+    await (await office.sign_in("bob")).add_device("phone")
+    saved = save(office)
+    await send("unchanged")
+    await office.ask("person_suspend", who="bob")
+    present = decode_rights((await office.ask("snapshot_rights"))["records"])
+    [case] = differences([it for _, it in saved if isinstance(it, TunnelRecord)], present, 0)
+    assert case.endswith("is suspended now, and is not suspended in the snapshot.")
+    with pytest.raises(Conflict, match="would undo"):
+        await send("silent")
+    assert await states(office) == {"Bob": ("suspended", 1)}
+    await send("asked", old_rights=True)
+    assert await states(office) == {"Bob": ("active", 1)}
+
+
+async def test_a_namesake_inherits_no_group(office):
+    await office.ask("person_add", name="gina")
+    for _ in range(2):  # Without a group of the person, the name can be invited again.
+        await (await office.invite("gina", group="guests")).use()
+        await office.tunnel("remove", name="gina")
+    await office.ask("person_set", who="gina", group="office")
+    with refused("person_exists"):
+        await invited_by(await office.admin(), "gina")
+    with pytest.raises(Conflict, match="a person gina already") as raised:
+        await office.invite("gina", group="guests")
+    who = raised.value.hint.partition("--person ")[2]
+    with pytest.raises(Conflict, match="group"):
+        await office.invite("gina", person=who, group="guests")
+    await (await office.invite("gina", person=who)).use()
+    assert (await office.peer("gina"))["group"] == "office"

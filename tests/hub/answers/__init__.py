@@ -1,0 +1,1 @@
+"""The watch on the answers that clients get."""

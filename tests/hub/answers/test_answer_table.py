@@ -1,0 +1,302 @@
+"""The table that counts questions and answers, in a real kernel, and the watch that reads it."""
+
+from __future__ import annotations
+
+import random
+import socket
+from contextlib import suppress
+from ipaddress import ip_interface
+from pathlib import Path
+
+import pytest
+from attrs import evolve
+
+from nefia.config.schema.services import WireguardConfig
+from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer
+from nefia.guard.linux.netlink import packed
+from nefia.hub.answers import silence
+from nefia.hub.answers.destinations import MAX_NETWORKS
+from nefia.hub.answers.devices import Devices
+from nefia.hub.answers.table import AnswerTable, Question
+from nefia.hub.answers.watch import Hub, Watch
+from nefia.hub.link.device import PeerStatus
+from nefia.hub.peers.admission import Admission, PeerRegistry
+from nefia.state.records import ClientSettings, TunnelDefaults
+from tests.hosts import needs_hosts
+from tests.hub.access.access_network import HUB, SERVER, AccessNetwork, restriction
+
+pytestmark = [pytest.mark.netns, needs_hosts]
+
+ANN, BOB, OFFICE, OTHER_SERVER = "10.77.0.11", "10.77.0.12", "10.1.0.0/24", "10.1.0.3"
+CAT = "10.77.0.13"
+ADDRESSES = {"ann": (ANN, "fd77::11"), "bob": (BOB, "fd77::12"), "cat": (CAT,)}
+PEERS = {
+    name: WireguardPeer(public_key=name, name=name, allowed_ips=tuple(map(ip_interface, ips)))
+    for name, ips in ADDRESSES.items()
+}
+NETWORK, NAMES, FEW = "tunnel_network_silent", "tunnel_name_server_silent", "tunnel_hosts_silent"
+
+
+class Site:
+    """Its clock is moved by hand, and the questions' real ages add almost nothing."""
+
+    def __init__(self, network: AccessNetwork) -> None:
+        self.network = network
+        network.peers.run("sh", "-ec", add_addresses(f"{BOB}/24", "fd77::12/64"))
+        network.server.run("sh", "-ec", add_addresses(f"{OTHER_SERVER}/24", "fd01::3/64"))
+        client = ClientSettings(routes=(OFFICE, "fd01::/64"), dns=(SERVER, "example.com"))
+        defaults = {"wg0": TunnelDefaults("wg0", client)}
+        self.hub = Hub(
+            WireguardConfig(name="wg0", config=Path("/wg0.conf"), gateway=True),
+            TunnelFile(addresses=(ip_interface(f"{HUB}/24"),), listen_port=51820),
+            PeerRegistry({}, 0, None, {}, defaults=defaults),
+            Admission(peers=PEERS),
+            peers={},
+            member_ports=frozenset(),
+        )
+        self.table = AnswerTable("wg0")
+        self.watch = Watch(self.table)
+        self.now = 1000.0
+        self.look()
+
+    def look(self, after: float = 60.0) -> dict[str, str]:
+        self.now += after
+        remarks = self.network.on(self.network.hub, self.watch.look, self.hub, lambda: self.now)
+        return {each.code(): str(each) for each in remarks}
+
+    def verdict(self) -> dict[str, str]:
+        """Return the remarks once the questions so far have waited for long enough."""
+        self.look()
+        return self.look(silence.OF_NETWORK.patience)
+
+    def send(self, source: str, host: str, port: int = 80) -> None:
+        family = socket.AF_INET6 if ":" in source else socket.AF_INET
+        kind = socket.SOCK_DGRAM if port == 53 else socket.SOCK_STREAM
+        with self.network.socket(self.network.peers, family, kind) as probe:
+            probe.setblocking(False)
+            probe.bind((source, 0))
+            probe.connect_ex((host, port))
+            if kind == socket.SOCK_DGRAM:
+                with suppress(OSError):
+                    probe.send(b"x")
+
+    def call(self, source: str) -> None:
+        """Send what looks like the start of a handshake, from outside the tunnel."""
+        with self.network.socket(self.network.server, socket.AF_INET, socket.SOCK_DGRAM) as caller:
+            caller.bind((source, 4711))
+            caller.sendto(bytes(148), ("10.1.0.1", 51820))
+
+    def both_ask(self) -> None:
+        self.send(ANN, SERVER)
+        self.send(BOB, OTHER_SERVER)
+
+    def fault(self, hook: str, rule: str, host=None) -> None:
+        chain = f"chain fault {{ type filter hook {hook}; {rule}; }}"
+        (host or self.network.hub).run("nft", f"table inet fault {{ {chain}; }}")
+
+    def is_idle(self) -> bool:
+        return self.network.on(self.network.hub, self.watch.is_idle, self.hub.admission)
+
+
+def add_addresses(*addresses: str) -> str:
+    return "\n".join(f"ip address add {each} dev eth0" for each in addresses)
+
+
+@pytest.fixture
+def site():
+    with AccessNetwork() as network:
+        yield Site(network)
+
+
+@pytest.mark.parametrize(
+    ("hook", "rule"),
+    [
+        ("prerouting priority -1000000", "iifname wg0 drop"),
+        ("forward priority 0", "iifname wg0 meta l4proto tcp reject with tcp reset"),
+        ("forward priority 0", "iifname wg0 reject"),
+        ("postrouting priority 1000000", "oifname wg0 drop"),
+    ],
+)
+def test_a_drop_anywhere_in_the_hub_is_an_outage_until_a_host_answers(site, hook, rule):
+    site.fault(hook, rule)
+    site.both_ask()
+    site.send(ANN, HUB)
+    site.send(ANN, "10.1.0.1")
+    assert OFFICE in site.verdict()[NETWORK]
+    site.network.hub.run("nft", "delete table inet fault")
+    assert NETWORK in site.look()
+    site.send(ANN, SERVER)
+    assert not site.look()
+
+
+def test_answers_that_the_link_drops_are_none(site):
+    site.look()
+    site.network.hub.run("tc", "qdisc", "replace", "dev", "wg0", "root", "pfifo", "limit", "0")
+    site.both_ask()
+    assert "wg0 does not send them" in site.verdict()[NETWORK]
+    site.network.hub.run("tc", "qdisc", "delete", "dev", "wg0", "root")
+    site.send(ANN, SERVER)
+    assert not site.look()
+
+
+def test_a_name_server_does_not_hide_that_no_connection_opens(site):
+    site.fault("forward priority 0", "meta l4proto tcp drop")
+    site.both_ask()
+    with site.network.socket(site.network.server, socket.AF_INET, socket.SOCK_DGRAM) as server:
+        server.bind((SERVER, 53))
+        for _ in range(2):
+            site.send(ANN, SERVER, 53)
+            server.sendto(*server.recvfrom(100))
+            remarks = site.look(silence.OF_TCP.patience)
+    assert "only DNS gets through" in remarks[NETWORK]
+    site.network.hub.run("nft", "delete table inet fault")
+    site.send(ANN, SERVER)
+    assert not site.look()
+
+
+def test_ipv6_is_watched_too(site):
+    site.network.hub.run("sysctl", "-qw", "net.ipv6.conf.all.forwarding=0")
+    site.send("fd77::11", "fd01::2")
+    site.send("fd77::12", "fd01::3")
+    assert "from fd01::/64; forwarding is off" in site.verdict()[NETWORK]
+    site.network.hub.run("sysctl", "-qw", "net.ipv6.conf.all.forwarding=1")
+    site.send("fd77::11", "fd01::2")
+    assert not site.look()
+
+
+def test_a_hosts_firewall_that_refuses_has_answered(site):
+    site.fault("input priority 0", "reject with icmpx admin-prohibited", site.network.server)
+    site.both_ask()
+    assert not site.verdict()
+
+
+@pytest.mark.parametrize("questions", [((ANN, 8), (ANN, 9)), ((ANN, 8), (BOB, 8))])
+def test_one_device_or_one_host_is_only_a_notice(site, questions):
+    for source, host in questions:
+        site.send(source, f"10.1.0.{host}")
+    assert [*site.verdict()] == [FEW]
+
+
+def test_a_name_server_has_to_answer_with_more_than_a_refusal(site):
+    site.send(ANN, SERVER, 53)
+    site.send(BOB, SERVER, 53)
+    assert [*site.verdict()] == [NAMES]
+    with site.network.socket(site.network.server, socket.AF_INET, socket.SOCK_DGRAM) as server:
+        server.bind((SERVER, 53))
+        site.send(ANN, SERVER, 53)
+        server.sendto(*server.recvfrom(100))
+    assert not site.look()
+
+
+def test_sleeping_peers_are_no_outage_unless_the_hub_passes_nothing_on(site):
+    sleepers = ("10.77.0.20", "10.77.0.21")
+    for source, host in zip((ANN, BOB), sleepers, strict=True):
+        site.send(source, host)
+    assert not site.verdict()
+    site.fault("forward priority 0", "drop")
+    for source, host in zip((ANN, BOB), sleepers, strict=True):
+        site.send(source, host, 81)
+    assert "10.77.0.0/24" in site.verdict()[NETWORK]
+
+
+def test_what_the_rules_deny_does_not_count(site):
+    rules = restriction({f"{ANN}/32": "staff", f"{BOB}/32": "staff"}, f"staff {OFFICE} 22/tcp")
+    site.network.put(rules)
+    site.hub = evolve(site.hub, admission=Admission(peers=PEERS, restriction=rules))
+    site.both_ask()
+    site.send(ANN, SERVER, 53)
+    site.send(BOB, SERVER, 53)
+    assert not site.verdict()
+
+
+def test_a_change_of_the_rules_does_not_revive_answered_questions(site):
+    site.both_ask()
+    site.look()
+    asked_at, read = site.now, site.table.questions
+    site.table.questions = lambda to: (it._replace(age=site.now - asked_at) for it in read(to))
+    rules = restriction({f"{ANN}/32": "staff", f"{BOB}/32": "staff"}, "staff any")
+    site.hub = evolve(site.hub, admission=Admission(peers=PEERS, restriction=rules))
+    site.look(4)
+    assert not site.look(silence.OF_NETWORK.patience)
+
+
+def test_a_scan_is_no_evidence_and_hides_nobody_elses_questions(site):
+    site.network.peers.run("sh", "-ec", add_addresses(f"{CAT}/24"))
+    site.fault("forward priority 0", "drop")
+    for port in range(1000, 1400):
+        site.send(CAT, SERVER, port)
+    site.send(BOB, OTHER_SERVER)
+    assert [*site.verdict()] == [FEW]
+    site.send(ANN, SERVER)
+    assert NETWORK in site.verdict()
+
+
+def test_the_table_returns_after_a_flush_and_a_saved_ruleset_loads_without_the_link(site, tmp_path):
+    hub, saved = site.network.hub, tmp_path / "nftables.conf"
+    site.both_ask()
+    site.call(SERVER)
+    saved.write_text(hub.run("nft", "list ruleset"))
+    site.network.server.run("nft", "--file", str(saved))
+    for change in (("flush ruleset",), ("--file", str(saved))):
+        hub.run("nft", *change)
+        assert not site.is_idle()
+        assert not site.look()
+        assert site.network.on(hub, site.table.is_intact)
+    site.fault("forward priority 0", "drop")
+    site.both_ask()
+    assert NETWORK in site.verdict()
+    hub.run("nft", "flush ruleset")
+    assert NETWORK in site.look(), "no answer has come yet"
+
+
+def test_the_most_networks_fit(site):
+    routes = (OFFICE, *(f"fd02:{number:x}::/64" for number in range(MAX_NETWORKS)))
+    defaults = {"wg0": TunnelDefaults("wg0", ClientSettings(routes=routes))}
+    site.hub = evolve(site.hub, registry=evolve(site.hub.registry, defaults=defaults))
+    site.look()
+    site.fault("forward priority 0", "drop")
+    site.both_ask()
+    assert OFFICE in site.verdict()[NETWORK]
+
+
+def test_an_idle_hub_needs_no_look(site):
+    site.look()
+    assert site.is_idle()
+    site.both_ask()
+    assert not site.is_idle()
+
+
+def test_only_the_handshakes_of_known_devices_count(site):
+    def peers(port, handshake):
+        counts = {"latest_handshake": handshake, "received_bytes": 0, "sent_bytes": 0}
+        return {
+            name: PeerStatus(public_key=name, endpoint=f"{ip}:{port}", **counts)
+            for name, ip in (("ann", SERVER), ("bob", OTHER_SERVER))
+        }
+
+    site.call(SERVER)
+    site.call(OTHER_SERVER)
+    site.hub = evolve(site.hub, peers=peers(9, 0))
+    assert not site.verdict()
+    site.hub = evolve(site.hub, peers=peers(4711, 0))
+    assert [*site.verdict()] == ["tunnel_handshakes_fail"]
+    site.hub = evolve(site.hub, peers=peers(4711, 1))
+    assert not site.look()
+
+
+def test_a_question_counts_exactly_if_the_kernel_lets_it_pass(site):
+    chance = random.Random(0)
+    targets = ("any", "hub", "peers", "internet", "group:b", OFFICE, f"{SERVER}/32")
+    hosts = (HUB, "10.1.0.1", SERVER, OTHER_SERVER, CAT, "10.77.0.20", "192.0.2.1", "169.254.1.1")
+    own, closed = {packed(HUB), packed("10.1.0.1")}, frozenset({(SERVER, 9700), ("0.0.0.0", 9700)})
+    for _ in range(12):
+        ports = ("", "tcp", "udp", "icmp", "53/udp", "70-90/tcp")
+        texts = {f"a {chance.choice(targets)} {chance.choice(ports)}" for _ in range(2)}
+        rules = restriction({f"{ANN}/32": "a", f"{CAT}/32": "b"}, *sorted(texts))
+        site.network.put(rules, *closed)
+        devices = Devices(PEERS, rules)
+        for host in hosts:
+            port, name = chance.choice(((53, "udp"), (80, "tcp"), (22, "tcp"), (9700, "tcp")))
+            question = Question(packed(ANN), packed(host), socket.getprotobyname(name), port, 0)
+            passes = site.network.passes(ANN, host, f"{port}/{name}")
+            assert bool(devices.asker(question, own, closed)) == passes, (texts, host, port)

@@ -1,0 +1,1 @@
+"""Address translation, firewalls and uplinks."""

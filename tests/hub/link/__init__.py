@@ -1,0 +1,1 @@
+"""The tunnel's link, its routes and forwarding."""

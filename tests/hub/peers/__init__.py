@@ -1,0 +1,1 @@
+"""Who is a peer, and with which settings."""
