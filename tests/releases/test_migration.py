@@ -18,6 +18,7 @@ from nefia.storage.format3 import journal
 from nefia.storage.format3.migration import migrate_if_needed
 from tests.releases import data
 from tests.releases.crashing import crash_at
+from tests.storage.syncs import Syncs
 
 pytestmark = pytest.mark.slow
 
@@ -77,6 +78,12 @@ async def test_the_old_files_are_kept_and_migrated_once(original, directory, mig
         (directory / "format3" / name).unlink()
     await reopen(directory)
     assert data.stored_in(directory) == migrated
+
+
+def test_a_power_cut_after_the_migration_loses_nothing(directory, monkeypatch):
+    syncs = Syncs(directory, monkeypatch)
+    migrate_if_needed(directory, NODE)
+    syncs.check()
 
 
 def test_two_crashes_at_any_step_lose_nothing(original, migrated, tmp_path, monkeypatch):

@@ -19,6 +19,8 @@ from attrs import define, field
 from nefia.base.caller import set_caller
 from nefia.base.errors import Conflict, NefiaError
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
+from nefia.hub.link.hook_overrides import HookOverrides
+from nefia.hub.peers.admission import admit
 from nefia.node.housekeeping import MIN_ADVANCE_SECONDS
 from nefia.state.records import Identity
 from tests.hub.actions.office import BRANCH, ISSUER, PRINTER, WG0, Office, Visitor, secret_in
@@ -212,6 +214,7 @@ class Company:
         admitted = {key: it for key, it in access(self.office).items() if key != BRANCH}
         reached = {key: to for key, (to, _) in admitted.items()}
         assert reached == granted, (self.now, reached, self.devices, self.people)
+        assert self.admitted_with_a_hook() == granted.keys(), (self.devices, self.people)
         for key, (_, end_ms) in admitted.items():
             assert end_ms / 1000 == pytest.approx(self.devices[key].end, abs=STEP_SECONDS), (
                 self.devices[key]
@@ -225,6 +228,14 @@ class Company:
                 assert me["is_admin"] == self.administers(each)
         for each in self.invitations:
             await outcome(each.visitor("invitation"), is_allowed=self.is_valid(each))
+
+    def admitted_with_a_hook(self) -> set[str]:
+        """Return the devices that the hub admits if a hook has added every key that it ever had."""
+        office = self.office
+        node = office.cluster.up[office.cluster.leader].node
+        registry = office.tunnels_of(node)["wg0"].store.registry()
+        hooks = HookOverrides(added=frozenset({*self.devices, *self.removed}))
+        return admit("wg0", office.files["wg0"], registry, {}, hooks).peers.keys() - {BRANCH}
 
     # The provider.
 
