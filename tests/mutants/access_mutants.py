@@ -93,4 +93,13 @@ ACCESS_MUTANTS = (
     _copy("keeps its mode", "nefia/config/files/changes.py", "in narrowed(sets):", "in sets:"),
     _copy("trusts another user's directory", READERS, "one.user in (ROOT, other.user)", "True"),
     _copy("trusts another group's directory", READERS, "not one.mode & stat.S_IXGRP", "True"),
+    Mutant(
+        29,
+        "access: the copy of a connection outlasts its device",
+        "nefia/hub/connections/succession.py",
+        "await self._delete(strangers)",
+        "pass",
+        ("tests/end_to_end/test_open_connections.py::test_a_copy_goes_with_its_device",),
+        simulated=False,
+    ),
 )

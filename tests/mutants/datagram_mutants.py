@@ -1,21 +1,16 @@
-"""Mutants of the datagrams between members: their authentication, and the redial after a cut."""
+"""Mistakes in the authentication of the datagrams between members."""
 
 from __future__ import annotations
 
 from tests.mutants.mistakes import Mutant
 
 KEYS, ACCEPTOR = "nefia/net/datagram_keys.py", "nefia/net/acceptor.py"
-BYPASS, LANE = "nefia/net/bypass.py", "nefia/net/lane.py"
+BYPASS = "nefia/net/bypass.py"
 
 
 def _trusting(name: str, file: str, old: str, new: str, test: str) -> Mutant:
     tests = (f"tests/net/test_net_datagrams.py::test_{test}",)
     return Mutant(22, f"datagrams: {name}", file, old, new, tests, simulated=False)
-
-
-def _redialling(name: str, file: str, old: str, new: str, test: str) -> Mutant:
-    tests = (f"tests/net/test_net_redial.py::test_{test}",)
-    return Mutant(27, f"datagrams: {name}", file, old, new, tests, simulated=False)
 
 
 DATAGRAM_MUTANTS = (
@@ -98,54 +93,5 @@ DATAGRAM_MUTANTS = (
         "AppendReply, HeartbeatReply, InstallSnapshotReply)",
         "AppendReply, InstallSnapshotReply)",
         "the_answer_of_another_data_directory_does_not_count",
-    ),
-    _trusting(
-        "an older version is sent a key",
-        LANE,
-        "min(me.features, welcome.features)",
-        "me.features",
-        "an_older_version_is_sent_nothing_new",
-    ),
-    _redialling(
-        "no lane is redialled",
-        BYPASS,
-        "                lane.redial()\n",
-        "                pass\n",
-        "all_lanes_work_when_a_cut_ends",
-    ),
-    _redialling(
-        "a cut in one direction is not told",
-        BYPASS,
-        "if datagram.body[0] != self._cuts_of_peer:",
-        "if False:",
-        "all_lanes_work_when_a_cut_ends",
-    ),
-    _redialling(
-        "one lost datagram is a cut",
-        BYPASS,
-        "datagram.skipped >= CUT_DATAGRAMS",
-        "datagram.skipped",
-        "random_loss_causes_no_redial",
-    ),
-    _redialling(
-        "a redial waits for a lost SYN",
-        LANE,
-        "        self._dialling.cancel()",
-        "        pass",
-        "that_needs_no_leader_and_outlasts_the_lanes",
-    ),
-    _redialling(
-        "a redial drops the key",
-        ACCEPTOR,
-        "            self._inherit_key(inbound)\n",
-        "",
-        "no_datagram_is_lost_to_a_redial",
-    ),
-    _redialling(
-        "the old connection's end is not expected",
-        LANE,
-        "if self._replacement_failed is not None:",
-        "if False:",
-        "the_old_connection_may_end_before_the_new_one_is_up",
     ),
 )

@@ -32,27 +32,6 @@ LAPSE_MUTANTS = (
         "                if message.round:\n",
         "                if True:\n",
     ),
-    _mutant(
-        27,
-        "a late datagram cancels the election after a crash",
-        CORE,
-        "not (self.election.leader_lost or self.election.backs_another)",
-        "not self.election.backs_another",
-    ),
-    _mutant(
-        27,
-        "a late datagram spoils an election that has begun",
-        CORE,
-        "not (self.election.leader_lost or self.election.backs_another)",
-        "not self.election.leader_lost",
-    ),
-    _mutant(
-        27,
-        "a late heartbeat undoes giving up",
-        CORE,
-        "if self.election.has_resigned(message.sender):",
-        "if False:",
-    ),
     _simulated(
         19,
         "an answer does not wait for the term and tenure to be stored",
@@ -109,7 +88,6 @@ LAPSE_MUTANTS = (
         "has_majority and is_log_untouched and",
         "has_majority and",
     ),
-    _simulated(27, "a term is resumed before the lapse is seen", LAPSE, " and self._has_asked", ""),
     _simulated(27, "a minority resumes a term", LAPSE, ">= majority(voters)", ">= 2"),
     _mutant(27, "a term is resumed in vain for ever", LEADER, " or not self.lapse)", " or True)"),
 )

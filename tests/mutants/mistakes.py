@@ -1,10 +1,12 @@
 """The definition of a mutant, and the kinds of mistakes that mutants make.
 
 The numbers up to 18 are mistakes that Raft implementations have really made. The rest concern
-nefia's services, repairs and limits.
+nefia's services, repairs and access.
 """
 
 from __future__ import annotations
+
+from collections.abc import Sequence
 
 from attrs import frozen
 
@@ -24,22 +26,37 @@ MISTAKES = {
     13: "a crash between the steps of a snapshot",
     14: "a leader with a stalled disk that goes on heartbeating",
     15: "fsync tried again after it failed",
-    16: "any certificate of the CA may speak Raft, connections without limit",
+    16: "any certificate of the CA may speak Raft",
     17: "an unknown outcome tried again and applied twice",
     18: "applied index not atomic with the state, acknowledged before durable",
     19: "the services of two leaders at once",
     20: "a node counts although its log was corrupted",
     21: "what a node accepts ends the cluster, or makes states differ",
-    22: "what a stranger or a lying member sends costs more than it may",
-    23: "one client's greed, wait or end is another's loss",
+    22: "a stranger, a visitor or a lying member can do more than they may",
+    23: "a task has two workers, or a worker exceeds its grant",
     24: "the leader is not eligible, while another node is",
     25: "sound data are erased, or a repair that is possible does not happen",
-    26: "entries that are sent in batches delay a commit or a failover",
-    27: "services stop although no other node would do better, or stay although one would",
+    27: "a leader without a lease keeps the majority from serving",
     28: "a push, a CA rotation or an invitation leaves the wrong files or members",
     29: "a peer reaches more than the access rules allow",
-    30: "a worker loses work, repeats it needlessly, or goes on without its lease",
+    30: "a worker loses work, or goes on without its lease",
 }
+
+
+@frozen
+class Edit:
+    """Replaces `old`, which occurs exactly once, by `new` in `file`."""
+
+    name: str
+    file: str
+    old: str
+    new: str
+
+
+def equal_lines(before: Sequence[str], after: Sequence[str]) -> int:
+    """Return the number of lines before the first difference."""
+    shorter = min(len(before), len(after))
+    return next((index for index in range(shorter) if before[index] != after[index]), shorter)
 
 
 @frozen

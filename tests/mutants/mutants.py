@@ -1,24 +1,27 @@
-"""The table of mutants: each mistake, where it is planted, and the tests that must notice it."""
+"""The table of mutants: each mistake, where it is planted, and the tests that must notice it.
+
+A mutant belongs here only if it removes a safety mechanism. Without that mechanism there would be
+two owners, a lost acknowledged change, a majority without services, access that nobody granted, a
+leaked secret or a stranger who passes for a member. `sample` measures how good the tests are.
+"""
 
 from __future__ import annotations
 
 from tests.mutants.access_mutants import ACCESS_MUTANTS
-from tests.mutants.connection_mutants import CONNECTION_MUTANTS
 from tests.mutants.corruption_mutants import CORRUPTION_MUTANTS
 from tests.mutants.datagram_mutants import DATAGRAM_MUTANTS
-from tests.mutants.fairness_mutants import FAIRNESS_MUTANTS
 from tests.mutants.fencing_mutants import FENCING_MUTANTS
 from tests.mutants.hostile_mutants import HOSTILE_MUTANTS
 from tests.mutants.kept_mutants import KEPT_MUTANTS
 from tests.mutants.lapse_mutants import LAPSE_MUTANTS
 from tests.mutants.mistakes import Mutant
-from tests.mutants.pacing_mutants import PACING_MUTANTS
 from tests.mutants.pause_mutants import PAUSE_MUTANTS
 from tests.mutants.people_mutants import PEOPLE_MUTANTS
 from tests.mutants.placement_mutants import PLACEMENT_MUTANTS
 from tests.mutants.portal_mutants import PORTAL_MUTANTS
 from tests.mutants.proof_mutants import PROOF_MUTANTS
 from tests.mutants.provisioning_mutants import PROVISIONING_MUTANTS
+from tests.mutants.queue_mutants import QUEUE_MUTANTS
 from tests.mutants.recheck_mutants import RECHECK_MUTANTS
 from tests.mutants.renewal_mutants import RENEWAL_MUTANTS
 from tests.mutants.repair_mutants import REPAIR_MUTANTS
@@ -325,24 +328,6 @@ MUTANTS = (
         simulated=False,
     ),
     Mutant(
-        16,
-        "strangers without limit",
-        ACCEPTOR,
-        "        if strangers >= MAX_STRANGERS:\n",
-        "        if False:\n",
-        (f"{ACCEPTING}::test_strangers_are_few_and_peers_get_in_all_the_same",),
-        simulated=False,
-    ),
-    Mutant(
-        16,
-        "unfinished handshakes without limit",
-        "nefia/base/streams.py",
-        "        if len(self._pending) >= MAX_PENDING_HANDSHAKES:\n",
-        "        if False:\n",
-        (f"{ACCEPTING}::test_silent_strangers_keep_no_peer_out",),
-        simulated=False,
-    ),
-    Mutant(
         17,
         "a request id that was used is performed again",
         "nefia/state/deduplication.py",
@@ -540,20 +525,18 @@ MUTANTS = (
     *LAPSE_MUTANTS,
     *PLACEMENT_MUTANTS,
     *STUCK_MUTANTS,
-    *PACING_MUTANTS,
     *CORRUPTION_MUTANTS,
     *REPAIR_MUTANTS,
     *RESTART_MUTANTS,
     *STORAGE_MUTANTS,
     *STATE_MUTANTS,
     *HOSTILE_MUTANTS,
-    *FAIRNESS_MUTANTS,
+    *QUEUE_MUTANTS,
     *WORKER_MUTANTS,
     *PROVISIONING_MUTANTS,
     *RENEWAL_MUTANTS,
     *PORTAL_MUTANTS,
     *RECHECK_MUTANTS,
     *ACCESS_MUTANTS,
-    *CONNECTION_MUTANTS,
     *PEOPLE_MUTANTS,
 )

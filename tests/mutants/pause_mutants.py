@@ -41,13 +41,6 @@ PAUSE_MUTANTS = (
         f"{OF_NODE}::test_a_service_in_the_daemon_gets_no_half_of_the_stop_budget",
     ),
     _mutant(
-        "a resignation ends the tenure by force",
-        "nefia/raft/leader.py",
-        "self.raft.is_incumbent = self.may_resume = False",
-        "self.may_resume = False",
-        OF_CORE,
-    ),
-    _mutant(
         "a removed node deposes the leader",
         CORE,
         "if is_possible and node_id in self.log.configuration.ids:",
@@ -109,20 +102,6 @@ PAUSE_MUTANTS = (
         CONFLICTS,
         "                self._last_word()\n",
         "",
-        OF_CONFLICTS,
-    ),
-    _mutant(
-        "two machines fight for ever",
-        CONFLICTS,
-        "if conflict.last_words < MAX_LAST_WORDS:",
-        "if True:",
-        OF_CONFLICTS,
-    ),
-    _mutant(
-        "a stranger is forgotten like a member",
-        CONFLICTS,
-        "elif answer and not conflict.is_open:",
-        "elif not conflict.is_open:",
         OF_CONFLICTS,
     ),
 )

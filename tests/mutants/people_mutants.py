@@ -32,12 +32,10 @@ PEOPLE_MUTANTS = (
     _mutant("claims reach a routed peer", RULE, "None if is_routed(peer) else ", ""),
     _mutant("a lost group is the default", RULE, "LOST if profile.has_lost_group else ", ""),
     _mutant("a deleted group pins a device", PROFILES, "command.copies_nothing"),
-    _mutant("a lease is never renewed again", PROFILES, "command.renews"),
     _mutant("a hand-over copies the group", PEOPLE, "command.copies_nothing"),
     _mutant(
         "a hand-over loses nothing", SOURCES, "former.group or rule.claimed_group(peer, former)"
     ),
-    _mutant("a hand-over fixes a lease", SOURCES, "profile.is_expiry_fixed if former else ", ""),
     _mutant(
         "a route loses nothing",
         SOURCES,
@@ -46,6 +44,12 @@ PEOPLE_MUTANTS = (
     _mutant("no limit binds", RULE, "person.device_limit is None", "True"),
     _mutant("an invitation outlasts its sponsor", RULE, "grant.people", "grant.people[:1]"),
     _mutant("the hub ignores people", ADMISSION, "p.identity in out"),
+    _mutant(
+        "a hook admits a suspended person",
+        ADMISSION,
+        "removed, self.barred",
+        "removed, self.disabled",
+    ),
     _mutant("the portal ignores people", GRANTS, "not rule.counts(", "False and rule.counts("),
     _mutant("a push ends no sign-in", GRANTS, "claims.admit(grant.claims, openid)", "True"),
     _mutant("secrets return at a resume", PEOPLE, "if command.is_suspended:", "if False:"),
@@ -53,7 +57,6 @@ PEOPLE_MUTANTS = (
     _mutant(
         "a sign-in resumes", PEOPLE, "is_refused=False", "is_refused=False, is_suspended=False"
     ),
-    _mutant("a refusal is final", PEOPLE, "is_refused=False", "is_refused=old.is_refused"),
     _mutant("a refusal ends no sign-in", PEOPLE, "grants.remove(sign_in.hash)", "pass"),
     _mutant("a recheck changes no role", PEOPLE, "claims=command.claims", "claims=sign_in.claims"),
     _mutant("an assigned device loses its group", SOURCES, "bool(to and profile.group)"),

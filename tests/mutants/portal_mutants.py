@@ -4,19 +4,16 @@ from __future__ import annotations
 
 from tests.mutants.mistakes import Mutant
 
-ACTIONS = "nefia/hub/actions/portal.py"
 GATE = "nefia/hub/actions/gate.py"
 LOCKS = "nefia/hub/peers/locks.py"
 VISIT = "nefia/hub/actions/visit.py"
 SERVER = "nefia/admin/server.py"
-GRANTS = "nefia/state/tunnels/grants.py"
 VISITORS = "nefia/state/tunnels/visitors.py"
 MIDDLEWARE = "nefia/portal/middleware.py"
 PEOPLE = "nefia/hub/peers/claims.py"
 PASSKEYS = "nefia/state/tunnels/passkeys.py"
 WEBAUTHN = "nefia/hub/people/webauthn.py"
 RECEIPTS = "nefia/hub/actions/receipts.py"
-KEEPER = "nefia/portal/certificate.py"
 IMPORT = "nefia/hub/actions/peer_import.py"
 SITE = "nefia/portal/site.py"
 
@@ -32,11 +29,6 @@ def _web(name: str, file: str, old: str, test: str, new: str = "False") -> Mutan
     module, _, function = test.partition(" ")
     tests = (f"tests/portal/test_{module}.py::test_{function}",)
     return Mutant(22, f"portal pages: {name}", file, old, new, tests, simulated=False)
-
-
-def _http(name: str, old: str, new: str, test: str) -> Mutant:
-    file, tests = "nefia/base/http_server.py", (f"tests/base/test_http_server.py::test_{test}",)
-    return Mutant(22, f"portal server: {name}", file, old, new, tests, simulated=False)
 
 
 PORTAL_MUTANTS = (
@@ -64,9 +56,6 @@ PORTAL_MUTANTS = (
         "passkeys",
         "()",
     ),
-    _without("ACME forgets its order", KEEPER, "self._state.order_url or ", "acme", ""),
-    _without("ACME ignores Retry-After", KEEPER, "0 < asked < 2 * MAX_RETRY_AFTER_SECONDS", "acme"),
-    _without("ACME crashes freely", KEEPER, "self._after_pause(self._state.attempts)", "acme", "0"),
     _without("ACME keys for all", "nefia/admin/actions/action.py", "not FROM_PORTAL.get()", "acme"),
     _without("an import admits the expired", IMPORT, "self._left_ms(peer) <= 0", "wg_easy"),
     _without("an invitation stays open", VISITORS, "grant.kind is GrantKind.INVITATION", "state"),
@@ -94,9 +83,6 @@ PORTAL_MUTANTS = (
     ),
     _without("a sign-in undoes a group", VISITORS, "profile.is_group_fixed", "devices"),
     _without("a sign-in undoes an expiry", VISITORS, "profile.is_expiry_fixed", "devices"),
-    _without(
-        "sign-ins pile up", GRANTS, "len(hashes := self._pools.get(pool, ())) >= most", "sign_ins"
-    ),
     _without(
         "a recovery keeps grants",
         "nefia/state/machine.py",
@@ -126,7 +112,6 @@ PORTAL_MUTANTS = (
         "ACTIONS[request.action].access is not Access.PORTAL",
         "socket",
     ),
-    _without("its lines are long", SERVER, "len(line) > PORTAL_LINE_BYTES", "socket"),
     _web(
         "any host",
         MIDDLEWARE,
@@ -138,24 +123,6 @@ PORTAL_MUTANTS = (
         MIDDLEWARE,
         'request.headers.get("origin") != settings.url',
         "web_guards a_form_from_another_origin_is_refused",
-    ),
-    _web(
-        "no rate limit",
-        MIDDLEWARE,
-        "not self._limit.allows(visitor(request), price)",
-        "web_guards a_flood_from_one_address_locks_out_only_that_one_for_a_while",
-    ),
-    _web(
-        "a long address",
-        MIDDLEWARE,
-        'len(scope["path"]) + len(scope["query_string"]) > MAX_TARGET_BYTES',
-        "web_guards large_slow_and_broken_requests_are_refused",
-    ),
-    _web(
-        "a large form",
-        SITE,
-        "len(body) > MAX_FORM_BYTES",
-        "web_guards large_slow_and_broken_requests_are_refused",
     ),
     _web(
         "no CSRF token",
@@ -225,13 +192,6 @@ PORTAL_MUTANTS = (
         "daily_work the_history_says_who_changed_what_in_this_tunnel",
         "True",
     ),
-    _web(
-        "a download has any name",
-        "nefia/portal/downloads.py",
-        '_NAME.fullmatch(form["file_name"])',
-        "daily_work a_download_is_an_uncached_attachment_that_the_daemon_never_sees",
-        "True",
-    ),
     _without("any browser replaces a key", RECEIPTS, "self.retry_secret", "lost_answers"),
     _without("a key is replaced without end", RECEIPTS, "number + 1", "lost_answers", "number"),
     _without(
@@ -242,10 +202,6 @@ PORTAL_MUTANTS = (
         VISIT,
         "self.hubs.heard(self.tunnel, peer.name, old).latest_handshake",
         "lost_answers",
-    ),
-    _http("unfinished forms stay", "or self._awaits_body", "", "held_connections_lock_nobody_out"),
-    _http(
-        "the oldest loses", "held[it.client]", "0", "a_flood_displaces_itself_and_no_slow_visitor"
     ),
     _web(
         "any user takes the socket's place",

@@ -41,13 +41,6 @@ REPAIR_MUTANTS = (
         f"{TAILS}::test_a_voter_that_answers_slowly_is_waited_for",
     ),
     tested(
-        "a starting node waits for the answer of a silent voter",
-        TAIL_CHECK,
-        "await self._ask_while_heard(voter, end)",
-        "await self._ask(voter, end)",
-        f"{TAILS}::test_a_majority_waits_no_longer_for_a_voter_that_falls_silent_when_asked",
-    ),
-    tested(
         "a lack of memory is taken for malformed bytes",
         "nefia/state/codec.py",
         "    except MemoryError:\n        raise\n",
@@ -93,13 +86,6 @@ REPAIR_MUTANTS = (
         f"{NODES}::test_a_member_applies_its_log_to_make_the_snapshot",
     ),
     tested(
-        "a member of the previous release is asked for a snapshot",
-        SNAPSHOT_REPAIR,
-        "        if welcome.features < SNAPSHOT_WANTED.level:\n",
-        "        if False:\n",
-        f"{NODES}::test_a_node_without_its_snapshot_votes_and_stores_but_never_leads",
-    ),
-    tested(
         "the end of a log is filled from another branch",
         GAPS,
         "found.pop(0).term != end[1]:",
@@ -133,13 +119,6 @@ REPAIR_MUTANTS = (
         "                set_aside.keep_log(self._path, files.ASIDE_PREFIX)\n",
         "                pass\n",
         f"{FILES}::test_entries_that_were_misread_are_reinstated",
-    ),
-    tested(
-        "each attempt at a repair sets the log aside again",
-        "nefia/storage/wal/set_aside.py",
-        "    return bool(same) and all(same)\n",
-        "    return False\n",
-        f"{FILES}::test_a_repair_that_fails_at_any_step_loses_nothing",
     ),
     tested(
         "a snapshot that recover left out replaces the new log",

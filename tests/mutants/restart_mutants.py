@@ -49,15 +49,6 @@ RESTART_MUTANTS = (
         simulated=False,
     ),
     Mutant(
-        25,
-        "a follower that never installs a snapshot counts as caught up",
-        "nefia/node/snapshot/sender.py",
-        "match_index >= max(index, ",
-        "match_index >= max(0, ",
-        HOLDER,
-        simulated=False,
-    ),
-    Mutant(
         20,
         "a follower's log goes back unnoticed",
         "nefia/raft/leader.py",

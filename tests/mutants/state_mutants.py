@@ -64,13 +64,4 @@ STATE_MUTANTS = (
         ("tests/raft/test_raft_validation.py",),
         simulated=False,
     ),
-    Mutant(
-        NUMBER,
-        "the errors of expired leases take room that still counts as spare",
-        "nefia/state/machine.py",
-        "if self._queue.has_due_timer(now):",
-        "if False:",
-        ("tests/state/test_memory_limit.py",),
-        simulated=False,
-    ),
 )

@@ -107,4 +107,13 @@ STORAGE_MUTANTS = (
         ),
         simulated=False,
     ),
+    Mutant(
+        1,
+        "the names of the vote's files are not synced",
+        "nefia/storage/wal/stable_store.py",
+        "files.sync_directory(path)",
+        "pass",
+        ("tests/storage/test_syncs.py",),
+        simulated=False,
+    ),
 )

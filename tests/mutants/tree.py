@@ -18,7 +18,7 @@ from attrs import frozen
 
 from tests import ROOT
 from tests.mutants.failures import crash_in_text
-from tests.mutants.mistakes import Mutant
+from tests.mutants.mistakes import Edit, Mutant
 
 COPIED = ("nefia", "tests", "fixtures")
 TIMEOUT_SECONDS = 1800.0
@@ -44,7 +44,7 @@ class NotApplicable(Exception):
     """The text that the mutant replaces does not occur exactly once."""
 
 
-def planted(mutant: Mutant, root: Path = ROOT) -> str:
+def planted(mutant: Mutant | Edit, root: Path = ROOT) -> str:
     """Return the mutated text of the mutant's file. Raises NotApplicable."""
     text = (root / mutant.file).read_text()
     found = text.count(mutant.old)
@@ -72,7 +72,7 @@ class Tree:
     timeout_seconds: float = TIMEOUT_SECONDS
 
     @contextmanager
-    def mutated(self, mutant: Mutant) -> Iterator[None]:
+    def mutated(self, mutant: Mutant | Edit) -> Iterator[None]:
         path = self.root / mutant.file
         original = path.read_text()
         _replace_source(path, planted(mutant, self.root))

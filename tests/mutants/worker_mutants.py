@@ -36,11 +36,4 @@ WORKER_MUTANTS = (
         "if False:",
         f"{PROCESS_TESTS}::test_a_lost_lease_stops_the_command",
     ),
-    _mutant(
-        "a switchover terminates the commands",
-        "nefia/guard/kinds/factory.py",
-        "stops_its_children=True",
-        "stops_its_children=False",
-        f"{PROCESS_TESTS}::test_as_a_service_it_finishes_its_commands_in_a_switchover",
-    ),
 )
