@@ -1,0 +1,268 @@
+"""Measure the power of the landing check with a random sample of mutants, which nobody chose.
+
+The first run records which tests reach which statements. Each mutant then meets only the tests that
+reach it, until one fails or the time is used. The same command resumes a run. Delete reach.jsonl in
+the directory after large changes, and a seed's files to draw its sample again.
+"""
+
+from __future__ import annotations
+
+import argparse
+import fcntl
+import json
+import signal
+import sys
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from difflib import unified_diff
+from pathlib import Path
+
+from attrs import asdict, frozen
+
+from tests import ROOT
+from tests.mutants import reach
+from tests.mutants.mistakes import Edit, equal_lines
+from tests.mutants.reach import Reach
+from tests.mutants.run import shard
+from tests.mutants.tree import NotApplicable, Tree, Verdict, copied_tree, planted
+
+SEEDS = {"first": 1, "fresh": 2}
+"""The survivors of the first sample guide new tests, so only the fresh one measures those."""
+SIZE = 200
+
+TARGETS = {
+    "nefia/raft/*.py": "tests/raft/",
+    "nefia/storage/**/*.py": "tests/storage/",
+    "nefia/node/placement/*.py": "tests/node/",
+    "nefia/guard/state_machine.py": "tests/guard/",
+    # The tenures.
+    "nefia/services/tenure*.py": "tests/node/",
+    "nefia/services/turn.py": "tests/node/",
+    "nefia/node/fence_proofs.py": "tests/node/",
+    "nefia/state/cluster/service_lease.py": "tests/state/",
+    # The code that decides access.
+    "nefia/admin/worker_gate.py": "tests/admin/",
+    "nefia/net/trust.py": "tests/net/",
+    "nefia/hub/access/restriction.py": "tests/hub/",
+    "nefia/hub/actions/gate.py": "tests/hub/",
+    "nefia/hub/actions/grants.py": "tests/hub/",
+    "nefia/hub/peers/admission.py": "tests/hub/",
+    "nefia/hub/peers/claims.py": "tests/hub/",
+    "nefia/hub/peers/locks.py": "tests/hub/",
+    "nefia/state/tunnels/access.py": "tests/hub/",
+    "nefia/state/tunnels/grants.py": "tests/hub/",
+    "nefia/state/tunnels/group_sources.py": "tests/hub/",
+    "nefia/state/tunnels/passkeys.py": "tests/hub/",
+    "nefia/state/tunnels/people.py": "tests/hub/",
+    "nefia/state/tunnels/rights.py": "tests/hub/",
+    "nefia/state/tunnels/rule.py": "tests/hub/",
+    "nefia/state/tunnels/visitors.py": "tests/hub/",
+}
+"""The files that are mutated, each with the directory of its nearest tests."""
+TESTS = sorted({*TARGETS.values(), "tests/cli/", "tests/services/", "tests/simulation/"})
+LANDING = ("-m", "not release and not realtime")
+READS_SOURCE = "test_without_a_rule_something_is_violated"
+"""This test fails whenever the text that it replaces has changed, which shows nothing."""
+
+NEAR_WEIGHT = 10
+"""A file of the nearest tests, or a simulator, gets this many times the CPU time of another."""
+COLLECTION_SECONDS = 0.2
+"""About what it costs to import a file of tests."""
+ROUND_SHARES = (0.02, 0.2, 1.0)
+"""The tests run in rounds that end at these shares of the time, so most kills import few files."""
+RECORDING_SECONDS = 6 * 3600
+
+KILLED = "killed"
+HUNG = "hung"
+SURVIVED = "survived"
+UNREACHED = "not reached"
+OUTDATED = "outdated"
+
+
+@frozen
+class Result:
+    number: int
+    outcome: str
+    test: str = ""
+    """The test that has failed, if one had begun."""
+    detail: str = ""
+    cpu_seconds: float = 0.0
+
+
+def targets() -> dict[str, str]:
+    """Return the directory of the nearest tests for each file that is mutated."""
+    return {
+        str(path.relative_to(ROOT)): nearest
+        for pattern, nearest in TARGETS.items()
+        for path in sorted(ROOT.glob(pattern))
+    }
+
+
+def drawn(path: Path, seed: int) -> tuple[int, list[Edit]]:
+    """Return the number of all mutants and the sample, which is drawn only once."""
+    if not path.exists():
+        from tests.mutants.population import draw  # Only this step needs mutmut.
+
+        population, edits = draw(ROOT, targets(), seed, SIZE)
+        path.write_text(json.dumps([population, [asdict(each) for each in edits]], indent=1))
+    population, fields = json.loads(path.read_text())
+    return population, [Edit(**each) for each in fields]
+
+
+def _options(tree: Tree) -> list[str]:
+    return ["-p", "tests.mutants.reach", "--assert=plain", f"--basetemp={tree.root / 'tmp'}"]
+
+
+def record_reach(path: Path, tests: Sequence[str]) -> None:
+    """Run the tests that are not recorded yet, in a copy with probes."""
+    with copied_tree() as copy:
+        tree = Tree(copy.root, RECORDING_SECONDS)
+        for file in targets():
+            source = tree.root / file
+            source.write_text(reach.with_probes(file, source.read_text()))
+        choice = [*LANDING, "-k", f"not {READS_SOURCE}", "--maxfail=0", *tests]
+        verdict = tree.test([*_options(tree), f"--record-reach={path}", *choice])
+    if not (verdict == Verdict() or "::" in verdict.test or _ran_nothing(verdict)):
+        sys.exit(f"The tests cannot be recorded: {verdict.test} {verdict.crash}")
+
+
+def _ran_nothing(verdict: Verdict) -> bool:
+    said = ("no tests ran", " deselected in ", " skipped in ")
+    return not verdict.test and any(each in verdict.crash for each in said)
+
+
+def rounds(tests: Sequence[Reach], nearest: str, seconds: float) -> Iterator[list[Reach]]:
+    """Choose tests for `seconds`. The files take turns, and each begins with its quickest tests."""
+    used: dict[str, float] = {}
+    turns = []
+    for test in sorted(tests, key=lambda each: each.cpu_seconds):
+        cost = test.cpu_seconds if test.file in used else test.cpu_seconds + COLLECTION_SECONDS
+        used[test.file] = used.get(test.file, 0.0) + cost
+        weight = NEAR_WEIGHT if test.file.startswith((nearest, "tests/simulation/")) else 1
+        turns.append((used[test.file] / weight, cost, test))
+    turns.sort(key=lambda turn: turn[0], reverse=True)
+    spent = 0.0
+    for share in ROUND_SHARES:
+        by_file: dict[str, list[Reach]] = {}  # A file's tests stay together for their fixtures.
+        while turns and spent < share * seconds:
+            _, cost, test = turns.pop()
+            spent += cost
+            by_file.setdefault(test.file, []).append(test)
+        if by_file:
+            yield [test for of_file in by_file.values() for test in of_file]
+
+
+def run_tests(tree: Tree, tests: Sequence[Reach]) -> Verdict:
+    limits = tree.root / "limits.json"
+    limits.write_text(json.dumps({each.test: 10 + 5 * each.cpu_seconds for each in tests}))
+    files = sorted({each.file for each in tests})
+    verdict = tree.test([*_options(tree), f"--limits={limits}", *files])
+    return Verdict() if _ran_nothing(verdict) else verdict
+
+
+def judge(tree: Tree, number: int, edit: Edit, known: Sequence[Reach], seconds: float) -> Result:
+    try:
+        mutated = planted(edit, tree.root)
+    except NotApplicable:
+        return Result(number, OUTDATED)
+    source = (tree.root / edit.file).read_text()
+    line = equal_lines(source.splitlines(), mutated.splitlines()) + 1
+    statements = reach.statements_at(edit.file, source, line)
+    nearest = targets()[edit.file]
+    if statements:
+        tests = [each for each in known if not statements.isdisjoint(each.statements)]
+    else:  # The file has only declarations.
+        tests = [each for each in known if each.file.startswith(nearest)]
+    began = reach.children_cpu_seconds()
+    verdict = Verdict()
+    passed = 0
+    with tree.mutated(edit):
+        for chosen in rounds(tests, nearest, seconds):
+            if (verdict := run_tests(tree, chosen)) != Verdict():
+                break
+            passed += len(chosen)
+    spent = round(reach.children_cpu_seconds() - began, 1)
+    if verdict == Verdict():
+        detail = f"{passed} of the {len(tests)} tests that reach line {line} have run"
+        return Result(number, SURVIVED if tests else UNREACHED, "", detail, spent)
+    outcome = HUNG if verdict.crash.endswith(signal.strsignal(signal.SIGPROF)) else KILLED
+    return Result(number, outcome, verdict.test, verdict.crash[:200], spent)
+
+
+def read_results(path: Path) -> dict[int, Result]:
+    """Return the latest result of each mutant."""
+    lines = path.read_text().splitlines() if path.exists() else []
+    return {each.number: each for each in (Result(**json.loads(line)) for line in lines)}
+
+
+def report(population: int, edits: Sequence[Edit], results: Sequence[Result]) -> Iterator[str]:
+    for result in results:
+        if result.outcome in (SURVIVED, UNREACHED):
+            edit = edits[result.number - 1]
+            yield f"\n{result.number}. {edit.file}, {edit.name}: {result.detail}"
+            diff = unified_diff(edit.old.splitlines(), edit.new.splitlines(), lineterm="")
+            yield from list(diff)[3:]
+    counts = Counter(each.outcome for each in results)
+    outcomes = ", ".join(f"{count} {outcome}" for outcome, count in counts.most_common())
+    crashes = sum(each.outcome == KILLED and bool(each.detail) for each in results)
+    yield f"\n{len(results)} of {population} mutants: {outcomes}."
+    yield f"In {crashes} of the kills, the test failed by an exception instead of an assertion."
+    yield f"Their tests took {sum(each.cpu_seconds for each in results):.0f} CPU seconds."
+
+
+def parse(arguments: list[str] | None) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="python -m tests.mutants.sample", description=__doc__)
+    add = parser.add_argument
+    add("sample", choices=SEEDS)
+    add("--size", type=int, default=SIZE, help=f"only the first of the {SIZE} mutants")
+    add("--shard", type=shard, default="1/1", metavar="I/N", help="the Ith of N parts, from 1")
+    add("--seconds", type=float, default=50.0, help="of CPU time for each mutant (default: 50)")
+    add("--again", type=int, nargs="+", default=[], metavar="NUMBER", help="repeat these mutants")
+    add("--tests", nargs="*", default=TESTS, metavar="PATH", help="record only these, or none")
+    add("--report", action="store_true", help="only print the results so far")
+    add("--directory", type=Path, default=ROOT / ".nox/mutants", help="(default: .nox/mutants)")
+    return parser.parse_args(arguments)
+
+
+def judge_all(options: argparse.Namespace, edits: Sequence[Edit], path: Path) -> Verdict:
+    """Add the missing results to `path`. Return how the killing tests fare without a mutant."""
+    recorded = reach.read(options.directory / "reach.jsonl")
+    known = [each for each in recorded if each.has_passed and (ROOT / each.file).exists()]
+    print(f"{len(known)} of {len(recorded)} recorded tests pass, and are used.", flush=True)
+    done = read_results(path)
+    numbers = range(1, len(edits) + 1)[options.shard]
+    with copied_tree() as tree:
+        for number in options.again or [each for each in numbers if each not in done]:
+            edit = edits[number - 1]
+            result = done[number] = judge(tree, number, edit, known, options.seconds)
+            with path.open("a") as file:
+                file.write(f"{json.dumps(asdict(result))}\n")
+            cost = f"{result.cpu_seconds} s"
+            print(number, edit.file, result.outcome, cost, result.test, sep="  ", flush=True)
+        killers = {done[number].test for number in options.again or numbers}
+        tests = [each for each in known if each.test in killers]
+        return run_tests(tree, tests) if tests else Verdict()
+
+
+def main(arguments: list[str] | None = None) -> int:
+    options = parse(arguments)
+    seed = SEEDS[options.sample]
+    directory = options.directory = options.directory.resolve()
+    directory.mkdir(parents=True, exist_ok=True)
+    with (directory / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # One shard prepares for all.
+        population, edits = drawn(directory / f"sample-{seed}.json", seed)
+        if options.tests and not options.report:
+            record_reach(directory / "reach.jsonl", options.tests)
+    path = directory / f"results-{seed}.jsonl"
+    unchanged = Verdict() if options.report else judge_all(options, edits[: options.size], path)
+    results = [result for _, result in sorted(read_results(path).items())]
+    print(*report(population, edits, results), sep="\n")
+    if unchanged != Verdict():
+        print(f"{unchanged.test or unchanged.crash} fails without a mutant, so its kills are void.")
+        return 1
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
