@@ -40,6 +40,8 @@ class CommandRunner:
         self.output = b""
         """The end of what the command has printed so far."""
         self.printed_bytes = 0
+        self.has_exited = False
+        """True from the command's exit on, even while `run` waits for the rest of the output."""
         self._max_output_bytes = max_output_bytes
         self._argv, self._environment, self._account, self._text = argv, environment, account, text
         self._lock = threading.Lock()
@@ -134,6 +136,7 @@ class CommandRunner:
                     stdin.close()
         finally:
             os.close(exited)
+        self.has_exited = True
         self._read_rest(output, time.monotonic() + output_seconds)
 
     def _read_rest(self, output: int, deadline: float) -> None:

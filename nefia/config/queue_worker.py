@@ -5,8 +5,28 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import pairwise
 from os.path import basename
+from typing import Protocol
 
 from nefia.config.schema.services import CommandConfig, ServiceConfig
+
+RETURN_SECONDS = 1.0
+"""What a stopping worker needs to stop its last commands, and to report on their tasks."""
+
+
+class _Stoppable(Protocol):
+    @property
+    def stop_timeout(self) -> float: ...
+
+
+def planned_stop_seconds(service: _Stoppable) -> float:
+    """Return how long a planned stop of any service may take before it is killed.
+
+    A worker's `stop_timeout` is all for its commands. One that ends in the last moment must still
+    be acknowledged, or the next leader would repeat it.
+    """
+    if isinstance(service, CommandConfig) and is_queue_worker(service.run):
+        return service.stop_timeout + RETURN_SECONDS
+    return service.stop_timeout
 
 
 def is_queue_worker(argv: Sequence[str]) -> bool:

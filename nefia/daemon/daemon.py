@@ -63,6 +63,7 @@ from nefia.base.streams import Network, TcpNetwork
 from nefia.base.text import format_address, parse_address
 from nefia.base.threads import in_thread
 from nefia.config import ClusterConfig, Config
+from nefia.config.queue_worker import planned_stop_seconds
 from nefia.config.schema.top_level import WorkerSocketConfig
 from nefia.daemon import ports
 from nefia.daemon.known_addresses import KnownAddresses, read_addresses
@@ -647,7 +648,7 @@ class Daemon:
         """Stop the services, transfer leadership, say goodbye, and then cancel `everything`."""
         _log.info("stopping", reason=reason)
         node, self._unavailable = self._node, ShuttingDown("the daemon is shutting down")
-        services_seconds = sum(each.stop_timeout for each in self._config.services)
+        services_seconds = sum(map(planned_stop_seconds, self._config.services))
         if self._serve is not None:
             services_seconds += PROGRAM_STOP_SECONDS
         with trio.move_on_after(STOP_SECONDS + services_seconds):

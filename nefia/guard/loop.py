@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from nefia.base.commitment import SECRET_BYTES
 from nefia.base.errors import NefiaError
 from nefia.config import ServiceConfig
+from nefia.config.queue_worker import planned_stop_seconds
 from nefia.guard import sandbox, workers
 from nefia.guard.commands import describe_exit
 from nefia.guard.connection import DaemonConnection, DaemonGone, has_ended, pidfd_of_peer
@@ -310,8 +311,9 @@ class GuardLoop:
         except OSError as error:
             self._send(Answered(message.seq, str(error)))
             return
+        stop_seconds = planned_stop_seconds(config)
         spec = ServiceSpec(
-            config.name, plan, message.environment, config.start_timeout, config.stop_timeout
+            config.name, plan, message.environment, config.start_timeout, stop_seconds
         )
         self._machine.start(boottime(), message.seq, spec)
 

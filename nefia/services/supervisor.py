@@ -19,6 +19,7 @@ from nefia.api.services import ServiceStatus
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NotFound, ServiceFailed
 from nefia.config import ServiceConfig
+from nefia.config.queue_worker import planned_stop_seconds
 from nefia.services.interface import HealthSource, Service, ServiceState, Tenure
 
 FIRST_RETRY_SECONDS = 0.5
@@ -502,7 +503,7 @@ class Supervisor:
 
     async def _stop(self, each: Supervised, reason: str) -> None:
         self._enter(each, ServiceState.STOPPING, each.term)
-        seconds = each.service.config.stop_timeout
+        seconds = planned_stop_seconds(each.service.config)
         with self._clock.deadline_scope(self._clock.now() + seconds) as scope:
             await each.service.stop(reason)
         if scope.cancelled_caught:

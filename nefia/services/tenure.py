@@ -42,6 +42,7 @@ from nefia.api.services import FencingFailed, ServiceDetail, ServiceStatus
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import GuardLost, NefiaError
 from nefia.config import ServiceConfig
+from nefia.config.queue_worker import planned_stop_seconds
 from nefia.guard.ipc import FencingSupport
 from nefia.guard.state_machine import extension_of
 from nefia.node.leader_services import LeaderServices
@@ -573,7 +574,7 @@ class TenureManager(LeaderServices):
 
     async def settle(self, name: str) -> None:
         each = self.supervisor.find(name)
-        timeout = each.service.config.start_timeout + each.service.config.stop_timeout
+        timeout = each.service.config.start_timeout + planned_stop_seconds(each.service.config)
         with self._clock.deadline_scope(self._clock.now() + timeout):
             while self.is_serving and not each.is_as_wanted:
                 await sleep(self._clock, POLL_SECONDS)

@@ -3,6 +3,7 @@
 import json
 import os
 import threading
+import time
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -114,6 +115,25 @@ def test_a_stubborn_command_is_killed_with_its_children(tmp_path, monkeypatch, c
     until(lambda: not os.path.exists(directory), "its child is gone")
 
 
+def test_a_command_that_has_exited_is_not_stopped_while_its_output_is_awaited(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setattr(task_command, "OUTPUT_SECONDS", 1.0)
+    parent = tmp_path / "parent"
+    parent.touch()
+    exiting = command(f"sleep 1000 & echo $$ >{parent}")
+
+    def stop_after_its_exit():
+        until(parent.read_text, "the command runs")
+        directory = f"/proc/{parent.read_text().strip()}/cwd"
+        until(lambda: not os.path.exists(directory), "the command has exited")
+        time.sleep(0.2)
+        exiting.stop_all()
+
+    threading.Thread(target=stop_after_its_exit).start()
+    assert exiting.run(task(), HELD)["exit_code"] == 0
+
+
 def test_a_permanent_error_ends_the_worker_after_its_tasks(tmp_path):
     claims = [nefia.Permission("not this queue"), {"task": TASK}]
     answers = {"queue_extend": {"task": TASK}, "queue_ack": {"task": TASK}}
@@ -150,7 +170,7 @@ def test_mistakes_claim_nothing(words):
 def test_the_guard_leaves_only_the_worker_itself_to_stop_its_commands(words, is_worker):
     service = CommandConfig(name="w", run=tuple(words.split()), stop_timeout=90, env=(("A", "b"),))
     plan = plan_of(service, Start(0, {}, {}))
-    told = {"NEFIA_STOP_TIMEOUT": "1m30s"} if is_worker else {}
+    told = {"NEFIA_STOP_TIMEOUT": "1m31s"} if is_worker else {}
     assert (plan.stops_its_children, plan.environment) == (is_worker, {"A": "b"} | told)
 
 

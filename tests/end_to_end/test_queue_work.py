@@ -5,6 +5,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from contextlib import contextmanager
 
 import pytest
@@ -121,3 +122,28 @@ def test_as_a_service_it_finishes_its_commands_in_a_switchover(tmp_path):
         task = cluster.wait_leader().call("queue_get", id=task_id)["task"]
     assert (task["state"], len(starts(tmp_path, task_id))) == ("done", 1)
     assert task["result"]["output"].startswith("*** in /")
+
+
+def test_as_a_service_it_leaves_all_of_stop_timeout_to_its_commands(tmp_path):
+    """Both commands never end. One notes when it is stopped, and the other has to be killed."""
+    script = (
+        'stopped() { date +%s.%N >"$0/stopped"; exit; }; '
+        '[ "$NEFIA_TASK_ID" = 1 ] && trap stopped TERM || trap "" TERM; '
+        'echo $$ >>"$0/$NEFIA_TASK_ID.pid"; sleep 1000 & wait'
+    )
+    run = [sys.executable, "-m", "nefia", "queue", "work", "--queue=q", "--concurrency=2"]
+    run += ["--", "sh", "-c", script, str(tmp_path)]
+    service = {"name": "work", "kind": "command", "run": run, "stop_timeout": "2s"}
+    with new_cluster(tmp_path, 1, raft=PATIENT) as cluster:
+        [node] = cluster.daemons
+        config = json.loads(node.config.read_text()) | {"services": [service]}
+        node.config.write_text(json.dumps(config))
+        cluster.form().wait_leader()
+        begun(node, tmp_path)
+        begun(node, tmp_path)
+        asked_at = time.time()
+        node.call("service_stop", name="work")
+        until(lambda: states(node) == [("pending", 1)] * 2, "the worker has returned both tasks")
+        errors = {task["error"] for task in all_tasks(node)}
+    assert float((tmp_path / "stopped").read_text()) >= asked_at + 2
+    assert errors == {"stopped, since the worker was stopped"}

@@ -1,6 +1,6 @@
 """Runs the workers of `nefia queue work`, each in a thread, and stops them in time.
 
-A stop has three steps. At the signal, the workers stop claiming. Shortly before the timeout, the
+A stop has three steps. At the signal, the workers stop claiming. A second before the timeout, the
 commands that still run are stopped, and their tasks returned. At the timeout the process exits,
 even if no daemon has taken the last reports. Those tasks return when their leases expire.
 """
@@ -20,9 +20,8 @@ from nefia.admin.worker import Worker
 from nefia.base.errors import NoDaemon
 from nefia.cli.output import note
 from nefia.cli.tasks.task_command import LOOK_SECONDS, TaskCommand
+from nefia.config.queue_worker import RETURN_SECONDS
 
-RETURN_SECONDS = 1.0
-"""The end of the stop timeout that is kept for stopping commands and returning their tasks."""
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 
 
@@ -77,7 +76,10 @@ class Pool:
         for thread in self._threads:
             thread.join(max(deadline - time.monotonic(), 0))
         if self._is_working():
-            note("No daemon has taken the last reports. Their tasks return when the leases expire.")
+            note(
+                "No daemon has confirmed how the last tasks ended. They may run again when their "
+                "leases have expired."
+            )
 
     @contextmanager
     def _handling_signals(self) -> Iterator[None]:
@@ -100,7 +102,7 @@ def _warn_unless_listening(socket: Path) -> None:
     try:
         connect(str(socket)).close()
     except NoDaemon as error:
-        note(f"Waiting, since {error.message}.")
+        note(f"Waiting for the daemon: {error.message}.")
 
 
 class _Notes(logging.Handler):

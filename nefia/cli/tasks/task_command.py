@@ -133,7 +133,7 @@ class TaskCommand:
         deadline = time.monotonic() + (self.time_limit or math.inf)
         first = None
         kill_at = math.inf
-        while not wait([ended], LOOK_SECONDS).done:
+        while not wait([ended], LOOK_SECONDS).done and not runner.has_exited:
             # A later interruption may be more urgent than the first.
             if interruption := self._interruption(lease, deadline):
                 if first is None:

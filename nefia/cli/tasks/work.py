@@ -91,7 +91,8 @@ def _exit_codes(
     envvar=STOP_TIMEOUT,
     metavar="DURATION",
     callback=duration,
-    help="Exit within this time after SIGTERM. By default, the service's stop_timeout, or 10s.",
+    help="Exit within this time after SIGTERM. By default, 10s; in a service of nefia, its "
+    "stop_timeout and one second.",
 )
 @streaming
 @pass_setup
@@ -102,8 +103,8 @@ def work(setup: Setup, /, command: tuple[str, ...], **options: Any) -> None:
     NEFIA_TASK_KEY, NEFIA_ATTEMPT and NEFIA_TOKEN in its environment. No shell is involved. Its exit
     code and the end of its output are stored in the task.
 
-    On SIGTERM or Ctrl-C, running commands may finish. The others are stopped and their tasks
-    returned, before --stop-timeout is over or at a second signal.
+    On SIGTERM or Ctrl-C, running commands may finish. Those that still run a second before
+    --stop-timeout is over, or at a second signal, are stopped and their tasks returned.
     """
     from nefia.admin.typed_client import Client
     from nefia.admin.worker import Worker

@@ -13,7 +13,7 @@ from attrs import evolve, fields, frozen
 
 from nefia.base.text import format_duration
 from nefia.config import ServiceConfig
-from nefia.config.queue_worker import is_queue_worker
+from nefia.config.queue_worker import is_queue_worker, planned_stop_seconds
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.reactor import ReactorConfig
 from nefia.config.schema.services import (
@@ -85,7 +85,7 @@ def _command_plan(config: CommandConfig, start: Start) -> Plan:
     if not is_queue_worker(config.run):
         return plan
     # SIGTERM for the worker's commands would make a switchover repeat each of them.
-    environment = {STOP_TIMEOUT: format_duration(config.stop_timeout)}
+    environment = {STOP_TIMEOUT: format_duration(planned_stop_seconds(config))}
     return evolve(plan, stops_its_children=True, environment=environment)
 
 
