@@ -140,7 +140,7 @@ class AdminClient:
         except (TypeError, ValueError, RecursionError) as error:
             raise InvalidArgument(f"the parameters of {action} are not JSON: {error}") from None
         if len(request) > MAX_LINE_BYTES:
-            raise TooLarge(f"the request has {len(request)} bytes, of at most {MAX_LINE_BYTES}")
+            raise TooLarge(f"the request has {len(request)} bytes; the limit is {MAX_LINE_BYTES}")
         answer = self._exchange(request + b"\n", action, params, timeout)
         if answer.get("ok") is True:
             result: dict[str, Any] = answer["result"]

@@ -128,7 +128,7 @@ def decode_custom(kind: type, value: Any) -> Json | Duration:
 def _duration(text: str) -> Duration:
     """Parse a duration. It is cached, since few distinct values occur."""
     if not isinstance(text, str):
-        raise TypeError("a duration is text")
+        raise TypeError("a duration must be a string")
     return Duration(text)
 
 

@@ -195,7 +195,7 @@ def encode_error(seq: Seq, error: NefiaError) -> bytes:
 
 def _too_long(seq: Seq, size_bytes: int) -> bytes:
     error = TooLarge(
-        f"the answer has {size_bytes} bytes, more than the {MAX_LINE_BYTES} of a line",
+        f"the answer has {size_bytes} bytes; the limit for a line is {MAX_LINE_BYTES}",
         changed="unknown",
     )
     return encode_error(seq, error)

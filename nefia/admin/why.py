@@ -298,22 +298,22 @@ def _failure_tolerance(status: Status) -> str:
     if left == 0:
         return "If another voter fails, the cluster stops."
     if status.evidence.stalled and len(_reached(status)) >= status.evidence.quorum:
-        return "A majority answers, so it stays the leader, and needs no disk for running services."
+        return "A majority answers, so it stays the leader, and running services are not stopped."
     return "It does not reach a majority, so it accepts no changes and will step down."
 
 
 def _restore_quorum(status: Status) -> str:
     if separated := [peer.id for peer in status.evidence.peers if peer.parted]:
         return (
-            f"nefia cluster recover has separated {status.node_id} from {_listed(separated)}, "
-            "so do not run it again. On a node that it left out, stop the daemon, empty the data "
-            "directory, start the daemon, and add the node on the leader. On a node that it kept, "
-            "run the nefia cluster recover --follow command that it printed."
+            f"nefia cluster recover has separated {status.node_id} from {_listed(separated)}, so "
+            "do not run it again. On a node that the recovery left out, stop the daemon, empty the "
+            "data directory, start the daemon, and add the node on the leader. On a surviving "
+            "node, run the nefia cluster recover --follow command that the recovery printed."
         )
     if any(status.find(RenewalRefused)):
         return (
             f"If {status.node_id} was removed, stop its daemon or invite it again. Otherwise start "
-            "all members, since the one that refuses it may have missed its addition."
+            "all members, since the member that refuses it may not know yet that it was added."
         )
     if any([*status.find(kind)] for kind in (CertificateExpired, CaExpired, MembersExpired)):
         is_stuck = any(status.find(RenewByHand))

@@ -89,7 +89,7 @@ class WorkerGate:
         _require(queue, self.push, "push")
         if is_key_of_a_sender(key):  # The task would use up that sender's share of the state.
             raise Permission(
-                f"the key {shown(key)} has the form of those that the Reactor makes",
+                f"the key {shown(key)} has a form that is reserved for the Reactor",
                 hint="choose a key that does not begin with beacon:",
             )
 

@@ -67,7 +67,7 @@ def _ports(text: str) -> str:
     elif _PORTS.fullmatch(f"{text}/tcp"):
         cause, hint = "names no protocol", f"write {text}/tcp or {text}/udp"
     elif "," in text:
-        cause, hint = "is a list", "give each by itself, as in --port 80/tcp --port 443/tcp"
+        cause, hint = "is a list", "give each port separately, as in --port 80/tcp --port 443/tcp"
     else:
         cause = "is not a port with its protocol"
     raise InvalidArgument(f"{quoted(text)} {cause}", hint=hint)
@@ -85,7 +85,7 @@ def _target(text: str) -> str:
         given = ip_interface(text.replace("%", " "))  # This refuses a scope.
     except ValueError:
         hint = "give an address, a network, hub, peers, group:NAME, internet or any"
-        raise InvalidArgument(f"{quoted(text)} is no target", hint=hint) from None
+        raise InvalidArgument(f"{quoted(text)} is not a valid target", hint=hint) from None
     if given.ip != given.network.network_address:
         hint = f"give {given.network} for the network, or {given.ip} for that host"
         raise InvalidArgument(f"{quoted(text)} has host bits", hint=hint)

@@ -20,9 +20,9 @@ class AcmeState(Params):
     Keys and certificates are in PEM, and times in Unix seconds."""
 
     directory: str = ""
-    """The CA that the rest is about."""
+    """The CA to which the other fields apply."""
     host: str = ""
-    """The name that the rest is about."""
+    """The host name to which the other fields apply."""
     account_key: str = ""
     """The private key of the account at the CA."""
     certificate: str = ""
@@ -32,7 +32,7 @@ class AcmeState(Params):
     not_after: UnixTime = 0
     """When it expires."""
     is_wanted: bool = False
-    """Whether a new one is due however young this one is."""
+    """Whether a new certificate is wanted, whatever the age of the present one."""
     order_url: str = ""
     """The unfinished order, if there is one."""
     order_key: str = ""

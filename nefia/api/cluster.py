@@ -134,7 +134,7 @@ class AddPeer(MemberChange[PeerAdded]):
     wait: bool = True
     """Wait until the node is a voter."""
     preflight: bool = True
-    """First connect to the node and check it can join."""
+    """First connect to the node and check that it can join."""
     invitation: str = ""
     """Set by the member that invited the node: its proof, signed with the CA key."""
     first_second: Annotated[int, Meta(ge=0, le=MAX_SECOND)] = 0
@@ -159,9 +159,9 @@ class RemovePeer(MemberChange[PeerRemoved]):
     """Remove it even if the cluster could then survive no further failure, or no node could run
     the services."""
     revoke: bool = False
-    """For a lost or stolen machine: also revoke every key that only this member has used, and
-    every certificate for its id that became valid before now. It also takes a node that was only
-    invited."""
+    """For a lost or stolen machine: also revoke every key that only this member has used, and every
+    certificate for its id that became valid before now. This also works for a node that was invited
+    but never added."""
     if_needed: bool = False
     """Succeed without a change if the node is not a member."""
     dry_run: DryRun = False
@@ -308,7 +308,7 @@ class SnapshotRights(Read[RightsPage]):
 
     def check(self) -> Self:
         if not self.cursor.isdecimal():
-            raise InvalidArgument('"cursor" is not that of an earlier page.')
+            raise InvalidArgument('"cursor" does not come from an earlier page.')
         return self
 
 

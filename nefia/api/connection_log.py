@@ -34,9 +34,15 @@ Search: TypeAlias = Annotated[
     _Text, Meta(description="A whole address, or a part of a device's or a person's name.")
 ]
 Since: TypeAlias = Annotated[
-    _Text, Meta(description="Only who was connected then or later, such as `2026-12-22T09:00Z`.")
+    _Text,
+    Meta(
+        description="Only devices that were connected at this time or later, such as "
+        "`2026-12-22T09:00Z`."
+    ),
 ]
-Until: TypeAlias = Annotated[_Text, Meta(description="Only who was connected then or earlier.")]
+Until: TypeAlias = Annotated[
+    _Text, Meta(description="Only devices that were connected at this time or earlier.")
+]
 
 
 def seconds_of(instant: str) -> float:

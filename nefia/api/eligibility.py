@@ -9,7 +9,8 @@ from nefia.api.remarks import Coded
 
 class Fitness(Struct, kw_only=True):
     fitness: str = "fit"
-    """`fit`, `suspect` (others are preferred), `unfit`, `drained` or `witness`."""
+    """Its eligibility to lead: `fit`, `suspect` (eligible, but others are preferred), `unfit` (not
+    eligible), `drained` or `witness`."""
     priority: int = 50
     """Its priority, with the weights of its checks."""
     unfit_because: str | None = None

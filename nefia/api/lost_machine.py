@@ -86,8 +86,8 @@ class Resealed(Struct):
 
 
 class TunnelReseal(Change[Resealed]):
-    """Encrypt with a hub's private key all that its former keys have encrypted. It can be repeated,
-    and needs feature level 6."""
+    """Re-encrypt the secrets of a hub's former keys with its present private key. It can be
+    repeated, and needs feature level 6."""
 
     action = "tunnel_reseal"
     is_slow = True

@@ -45,7 +45,8 @@ class Person(Struct, kw_only=True):
     subject: str
     """The person's `sub` there, or else the name."""
     state: Standing
-    """Only the `active` have access. An administrator suspends, and the provider refuses."""
+    """Only an `active` person has access. A suspension comes from an administrator, and a refusal
+    from the provider."""
     group: str | None
     """The group that an administrator has set for all of the person's devices."""
     claimed_group: str | None
@@ -53,7 +54,7 @@ class Person(Struct, kw_only=True):
     expires_at: str | None
     """When all of the person's access ends."""
     device_limit: int | None
-    """The most devices, if an administrator has set that."""
+    """The maximum number of devices, if an administrator has set one."""
     devices: int
     """How many the person has."""
 
@@ -132,7 +133,7 @@ class PersonSettings(Who):
     expires: Duration | None = None
     """How long from now until all of the person's access ends."""
     device_limit: Annotated[int, Meta(ge=0, le=100)] | None = None
-    """The most devices. Those beyond it stay, but the person gets no other."""
+    """The maximum number of devices. Existing devices stay, but none can be added above it."""
     unset: tuple[PersonSetting, ...] = ()
     """Settings to delete."""
 
@@ -166,7 +167,8 @@ class PersonAdd(Change[PersonDetail]):
 
 
 class PersonSet(PersonSettings, Change[PersonDetail]):
-    """Change what binds all of a person's devices. What is left out keeps its value."""
+    """Change the settings that apply to all of a person's devices. What is left out keeps its
+    value."""
 
     action = "person_set"
 
@@ -242,7 +244,8 @@ class PortalInvitePerson(PortalInvite, kw_only=True):
 
 
 class PortalOnPerson(Who, PortalRequest[PersonDetail], kw_only=True):
-    """A change of oneself is `permission`. So is any but a suspension, if a device is `locked`."""
+    """Administrators who change their own record get `permission`. If one of the person's devices
+    is `locked`, so does every change except a suspension."""
 
     secret: Secret
 

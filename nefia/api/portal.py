@@ -48,7 +48,9 @@ Secret: TypeAlias = Annotated[
 PublicKey: TypeAlias = Annotated[
     Name, Meta(description="A public key that no tunnel knows, in base64. Never a private key.")
 ]
-SmallPageLimit: TypeAlias = Annotated[int, Meta(ge=1, le=200, description="The most records.")]
+SmallPageLimit: TypeAlias = Annotated[
+    int, Meta(ge=1, le=200, description="The maximum number of records to return.")
+]
 NewSecret: TypeAlias = Annotated[
     str,
     Meta(
@@ -135,7 +137,10 @@ REFUSALS: dict[Reason, tuple[type[errors.NefiaError], str]] = {
     "no_such_person": (errors.NotFound, "There is no such person."),
     "namesakes": (errors.Conflict, "Several people have this name. Give the id of one."),
     "suspended": (errors.Conflict, "This person's access is suspended or has ended."),
-    "bound": (errors.Conflict, "The person's group applies to all their devices. Change that one."),
+    "bound": (
+        errors.Conflict,
+        "The person's group applies to all their devices. Change the person's group instead.",
+    ),
     "no_room": (errors.Conflict, "This person has as many devices as they may. Remove one first."),
     "person_exists": (errors.Conflict, "A person with a group has this name already."),
     "known_person": (errors.Conflict, "A person has this name already. Invite from their page."),
@@ -160,8 +165,9 @@ class PortalRequest(Request[R]):
 
 
 class WithSecret(PortalRequest[R]):
-    """A request with the secret of a link, or else `not_found`, or with that of a sign-in, or else
-    `not_signed_in`. What is for administrators answers others with `permission`."""
+    """A request with the secret of a link or a sign-in. An unknown link gets `not_found`, and an
+    unknown sign-in `not_signed_in`. An action for administrators refuses others with
+    `permission`."""
 
     secret: Secret
 
@@ -242,9 +248,10 @@ class Me(SignIn, kw_only=True):
     group: str | None
     """The group that the person's own devices get."""
     device_limit: int
-    """How many own devices the person may have. It is 0 without OpenID Connect."""
+    """How many devices the person may have. It is 0 without OpenID Connect."""
     sign_in_by: str | None = None
-    """The provider cannot be asked about the person, whose access ends then without a sign-in."""
+    """When the person's access ends unless they sign in. Set if the provider cannot be asked about
+    them."""
     are_people_at_risk: bool = False
     """For administrators: `portal_rechecks` lists somebody who is about to lose access."""
 
@@ -326,7 +333,7 @@ class Device(Struct, kw_only=True):
     own_group: str | None = None
     """The group that an administrator gave the device. Empty if 0.4.0 has pinned it to none."""
     own_expires_at: str | None = None
-    """Its expiry, unless it has that from its person or from their sign-ins."""
+    """Its own expiry, as opposed to one that comes from its person or their sign-ins."""
     signs_in: bool = False
     """Its person signs in at a provider, which need not be the portal's present one."""
 
@@ -350,7 +357,8 @@ class PortalDevices(WithSecret[OwnDevices]):
 
 
 class PortalAddDevice(WithSecret[Handout]):
-    """Add an own device. Its peer is named `NAME@PERSON`. A retry gets the same answer."""
+    """Add a device for the person who is signed in. Its peer is named `NAME@PERSON`. A retry gets
+    the same answer."""
 
     action = "portal_add_device"
 
@@ -366,7 +374,7 @@ class PortalAddDevice(WithSecret[Handout]):
 
 class OnDevice(WithSecret[R]):
     """A request about one peer. For staff, a peer of somebody else is `not_found`. A change of a
-    `locked` one is `permission`."""
+    `locked` peer is refused with `permission`."""
 
     name: NameOrKey
 

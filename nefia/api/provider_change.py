@@ -9,11 +9,12 @@ from nefia.api.grants import PersonName
 
 
 class LeftBehind(ReadResult):
-    """Whom other settings of the provider would affect."""
+    """The people whom a change of the `openid` settings would affect."""
 
     restricted: str
     """The first people of another issuer who are suspended, or have a group, an expiry or a device
-    limit, each with their id. None of that binds whoever signs in at this issuer."""
+    limit, each with their id. These restrictions do not apply when they sign in at the new
+    issuer."""
     restricted_count: int
     """The number of all of them."""
     without_token: str
@@ -23,7 +24,8 @@ class LeftBehind(ReadResult):
 
 
 class ProviderPreview(Read[LeftBehind]):
-    """Tell whose restriction or refresh token would stop counting with these `openid` settings."""
+    """List the people whose restrictions or refresh tokens would no longer apply with these
+    `openid` settings."""
 
     action = "provider_preview"
 

@@ -220,7 +220,7 @@ def _refuse_own_queue() -> InvalidArgument:
     """A pushed task would pass for an internal one, and a claimed one would never be performed."""
     return InvalidArgument(
         f'"queue" must not begin with "{OWN_QUEUE_PREFIX}": such queues are nefia\'s own',
-        hint="push to, and claim from, a queue of another name",
+        hint="use a queue with another name",
     )
 
 
@@ -288,7 +288,7 @@ class QueueClaim(Change[Claimed]):
     """How long to wait for a task. If this node stops leading, the wait ends with `not_leader` or
     `no_leader`. With `forward` it continues on the next leader."""
     limit: Annotated[int, Meta(ge=1, le=MAX_CLAIM_TASKS)] | None = None
-    """The most tasks to claim."""
+    """The maximum number of tasks to claim."""
     delivery: Delivery = ""
 
     @property
@@ -429,6 +429,6 @@ class QueueStats(Read[QueuePage]):
     queue: str = ""
     """Only this queue."""
     limit: Annotated[int, Meta(ge=1, le=MAX_PAGE_QUEUES)] | None = None
-    """The most queues in a page, ordered by name. By default a page has as many as fit into an
-    answer (about 4,000)."""
+    """The maximum number of queues in a page, ordered by name. By default a page has as many as fit
+    into an answer (about 4,000)."""
     cursor: Cursor = ""

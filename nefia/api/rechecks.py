@@ -24,18 +24,18 @@ HELD_RISKS = ("refused", "token_lost", "not_admitted", "lesser_group")
 _RISKS: dict[Risk, str] = {
     "refused": "The provider refuses the person.",
     "token_lost": "The person's token may have been lost, which a new sign-in repairs.",
-    "not_admitted": "The provider sends no value that admits the person, only: {}.",
+    "not_admitted": "None of the person's claim values gives access. The provider sends: {}.",
     "lesser_group": "The person's claims give the group {}, which lacks some of their access.",
     "unchecked": "The provider cannot be asked about the person, who has to sign in again.",
-    "lapsed": "The person did not sign in in time, and is kept out until they do.",
+    "lapsed": "The person missed the deadline to sign in, and has no access until they do.",
 }
 
 
 class ProviderAnswer(Params):
-    """What came of a refresh."""
+    """The outcome of using a person's refresh token."""
 
     number: Integer
-    """That of the question."""
+    """The `number` of the question."""
     outcome: Literal["vouched", "refused", "failed", "lost"]
     """`failed` and `lost` say nothing about the person. After `lost`, the provider may have
     replaced the token."""
@@ -60,7 +60,7 @@ class Question(Struct):
 
 
 class NextQuestion(Struct):
-    """How a round goes on."""
+    """The next step in a round of rechecks."""
 
     question: Question | None
     """Null once the round is over."""
@@ -139,7 +139,8 @@ class RecheckConfirm(Change[Confirmed]):
     action = "recheck_confirm"
 
     digest: Name
-    """That of `recheck_list`. If other losses are held by now, the answer is `conflict`."""
+    """The `digest` from `recheck_list`. If other losses are held by now, the answer is
+    `conflict`."""
 
 
 class PortalRechecks(WithSecret[RiskPage]):
@@ -158,4 +159,4 @@ class PortalConfirmLosses(WithSecret[Confirmed]):
     action = "portal_confirm_losses"
 
     digest: Name
-    """That of `portal_rechecks`."""
+    """The `digest` from `portal_rechecks`."""

@@ -101,7 +101,7 @@ class Evidence(Struct, kw_only=True, omit_defaults=True):
     may_lead: bool
     """False on a witness."""
     fitness: Fitness = always_sent(Fitness())
-    """How well this node would lead."""
+    """This node's eligibility to lead."""
     heartbeat_timeout_ms: int
     """The `heartbeat_timeout` in force."""
     lease_left_ms: int | None

@@ -301,8 +301,9 @@ class TunnelSet(OnPeer):
     file_updated: bool = False
     """The device's file has the present settings, so it is no longer `outdated`."""
     renews: bool = False
-    """Delete the expiry, or the `never`, that an administrator gave the device of somebody at the
-    provider. It gets the portal's `lifetime`, which their sign-ins renew."""
+    """For the device of a person who signs in at the provider: delete the expiry, or the `never`,
+    that an administrator has set. The device then gets the portal's `lifetime`, which each sign-in
+    renews."""
 
     def check(self) -> Self:
         if self.renews and (self.expires or "expires" in self.unset):

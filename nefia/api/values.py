@@ -38,7 +38,11 @@ NextCursor: TypeAlias = Annotated[
 ]
 PageLimit: TypeAlias = Annotated[
     int,
-    Meta(ge=1, le=MAX_PAGE_RECORDS, description="The most records. A page also ends at 512 KiB."),
+    Meta(
+        ge=1,
+        le=MAX_PAGE_RECORDS,
+        description="The maximum number of records to return. A page also ends at 512 KiB.",
+    ),
 ]
 
 

@@ -218,11 +218,11 @@ def parse_address(text: str) -> tuple[str, int]:
         raise InvalidValue(_why_no_address(text))
     host, port = match["host"], int(match["port"])
     if not 1 <= port <= 65535:
-        raise InvalidValue(f"{quoted(text)} has no possible port; write a port from 1 to 65535")
+        raise InvalidValue(f"{quoted(text)} has an invalid port; write a port from 1 to 65535")
     if not (_is_ip(host[1:-1], 6) if host.startswith("[") else _is_host(host)):
         raise InvalidValue(
-            f"{quoted(text)} has no possible host; write a host name, an IPv4 address or "
-            "[IPv6] before the port"
+            f"{quoted(text)} has an invalid host; write a host name, an IPv4 address or [IPv6] "
+            "before the port"
         )
     return host.strip("[]"), port
 

@@ -48,8 +48,8 @@ passphrase_option = click.option(
     "recipients",
     multiple=True,
     metavar="KEY",
-    help="Encrypt for this age or SSH public key, instead of with a passphrase. For several, "
-    "repeat it, or give one a line.",
+    help="Encrypt for this age or SSH public key, instead of with a passphrase. For several keys, "
+    "repeat the option, or give one key per line.",
 )
 @passphrase_option
 @timeout_option
@@ -80,7 +80,7 @@ def backup(
         manifest = evolve(manifest, lacks_push=True)
     if (manifest.lacks_push or not saved_ms) and file.exists():
         raise Conflict(
-            f"{file} may be newer than this backup would be",
+            f"{file} may hold newer data than this node can back up, so it is not replaced",
             hint="run the command on a running node that has caught up, or choose another name",
         )
     # The files are read last, since a push may have replaced them while this node caught up.

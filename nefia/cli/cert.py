@@ -85,13 +85,17 @@ def ca(directory: str, name: str, days: int) -> None:
     "--days", type=days_option, default=365, show_default=True, help="The lifetime in days."
 )
 @click.option(
-    "--lifetime", metavar="DURATION", callback=duration, help="A lifetime such as 10m, instead."
+    "--lifetime",
+    metavar="DURATION",
+    callback=duration,
+    help="A lifetime such as 10m, instead of --days.",
 )
 @click.option("--replace", is_flag=True, help="Replace an existing certificate.")
 @click.option(
     "--witness/--no-witness",
     default=None,
-    help="Mark it as a witness's, which gets no pushed files. --replace keeps the mark by default.",
+    help="Mark the certificate as belonging to a witness, which gets no pushed files. --replace "
+    "keeps the mark by default.",
 )
 def issue(
     node_id: str,
@@ -144,7 +148,10 @@ def issue(
         "tls_key_file and tls_ca_file. A running daemon reloads them automatically."
     )
     if replace and not witness and not is_role_known:
-        note(f"It is a server's certificate. If {node_id} is a witness, repeat with --witness.")
+        note(
+            f"The certificate is for a node that runs services. If {node_id} is a witness, repeat "
+            "with --witness."
+        )
 
 
 def _is_of_witness(path: Path) -> bool:
@@ -169,7 +176,7 @@ def _is_of_witness(path: Path) -> bool:
     "--without",
     metavar="ID",
     multiple=True,
-    help="Lock this member out, as if it were absent, or end this node's invitation.",
+    help="Leave this node out: a member is locked out, and an invited node loses its invitation.",
 )
 @click.option("--dry-run", is_flag=True, help="Show the members' keys, and change nothing.")
 @pass_setup

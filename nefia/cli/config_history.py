@@ -92,7 +92,7 @@ def _remarks(listed: KeptVersion, kept: Kept) -> str:
 @click.command(cls=NefiaCommand)
 @click.argument("old", required=False)
 @click.argument("new", default=FILES, required=False)
-@click.option("--show-secrets", is_flag=True, help="Hide and shorten nothing.")
+@click.option("--show-secrets", is_flag=True, help="Show the full differences, including secrets.")
 @pass_setup
 def diff(setup: Setup, old: str | None, new: str, show_secrets: bool) -> None:
     """Show the changes from the kept version OLD to NEW.

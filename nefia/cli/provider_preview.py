@@ -21,10 +21,13 @@ def show_left_behind(setup: Setup, bundle: bytes) -> None:
     try:
         found = setup.call(request)
     except NefiaError as error:  # The push may be what repairs the leader.
-        note(f"The leader cannot say whose suspension or token stops counting: {error.message}")
+        note(
+            "Could not ask the leader whose suspensions or refresh tokens this change affects: "
+            f"{error.message}"
+        )
         return
     if found.restricted_count:
-        line(f"warning: the suspension or restriction of {found.restricted} stops counting")
+        line(f"warning: the suspension or restriction of {found.restricted} will no longer apply")
     if found.without_token_count:
         effect = ", so they have to sign in within recheck_sign_in" if rechecks else ""
-        line(f"warning: the refresh token of {found.without_token} stops counting{effect}")
+        line(f"warning: the refresh token of {found.without_token} will no longer be used{effect}")

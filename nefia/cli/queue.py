@@ -322,7 +322,7 @@ def _change_all(setup: Setup, many: Callable[..., api.Sweep], done: str, **which
     matched, affected = _change_in_batches(setup, sweep, done)
     summary = f"{matched} would be {done}" if sweep.dry_run else f"{affected} {done}"
     if affected < matched and not sweep.dry_run:
-        summary += f", and {matched - affected} not, since other tasks have their keys now"
+        summary += f", and {matched - affected} skipped, since other tasks have their keys now"
     show(
         {"matched": matched, "affected": affected}, f"{sweep.state.capitalize()} tasks: {summary}."
     )
@@ -339,7 +339,7 @@ def _change_in_batches(setup: Setup, sweep: api.Sweep, done: str) -> tuple[int, 
             if "request_id" in error.details:
                 error.details["request_id"] = setup.request_id
             if affected:
-                note(f"{affected} tasks were {done}. Of the rest:")
+                note(f"{affected} tasks were {done}. The rest failed with this error:")
             raise
         matched, affected = matched + step.matched, affected + step.affected
         if step.cursor is None:

@@ -198,8 +198,8 @@ def _decrypt(
     packed, spelling = sealed.with_passphrase(header, is_garbled)
     if is_garbled[spelling]:
         note(
-            f"warning: {file} was made with a garbled passphrase, so others that differ only in "
-            "letters beyond ASCII open it too. Make a new backup, and destroy this one."
+            f"warning: {file} was made with a garbled passphrase, so any passphrase that differs "
+            "only in its non-ASCII letters opens it too. Make a new backup, and destroy this one."
         )
     return packed
 
@@ -220,7 +220,7 @@ def _show(file: Path, manifest: Manifest, summary: Summary) -> None:
     )
     line(
         "Nothing newer is known, so the backup's rights apply: its access rules, groups, expiries "
-        "and disabled keys, even where that opens what was closed since."
+        "and disabled keys. That can give back access that was taken away after the backup."
     )
     others = sorted(info.place.configuration.ids - {manifest.node_id})
     line(f"Members that are dropped: {named(others)}.")

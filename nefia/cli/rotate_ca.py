@@ -176,8 +176,8 @@ def _require_confirmed(keys: list[str], confirmed: Sequence[str]) -> None:
     if confirmed:
         if differing := {*keys} ^ {each.strip().lower() for each in confirmed}:
             raise Conflict(
-                f"the confirmed keys are not those of the members above, which differ in "
-                f"{printable(', '.join(sorted(differing)))}",
+                "the confirmed keys are not those of the members above; these are on only one of "
+                f"the two lists: {printable(', '.join(sorted(differing)))}",
                 hint="compare them again. --without ID leaves a member out",
             )
         return

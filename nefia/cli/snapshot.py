@@ -64,12 +64,13 @@ POLL_SECONDS = 0.02
 MAX_NAMES = 200
 MINUTES_PER_DAY = 24 * 60
 PRESENT_RIGHTS = (
-    "The present people, access rules and groups would stay, and of two expiries the earlier one. "
-    "Peers that were enabled since would stay so. --old-rights brings back those of the snapshot."
+    "The present people, access rules and groups would stay, and each peer would get the earlier "
+    "of its two expiries. Peers that were enabled since would stay enabled. --old-rights brings "
+    "back the snapshot's rights instead."
 )
 OLD_RIGHTS = (
-    "The people, access rules, groups and expiries would return to those of the snapshot, even "
-    "where that opens what was closed since."
+    "The people, access rules, groups and expiries would return to those of the snapshot. That can "
+    "give back access that was taken away since."
 )
 
 _FILE = click.argument("file", type=click.Path(path_type=Path))

@@ -43,7 +43,11 @@ def differences(
     for person in (it.person for it in present if isinstance(it, PersonRights)):
         old = then.people.records.get((person.issuer, person.subject))
         cases = _of_person(old or _unrecorded(then, person), person)
-        stays = "" if old else " The snapshot has no record of this person, so that always stays."
+        stays = (
+            ""
+            if old
+            else " The snapshot has no record of this person, so this stays even with --old-rights."
+        )
         found += [f"{person.name} ({person.id}) {each}.{stays}" for each in cases]
     yield from sorted([*found, *_of_keys(then, present)])
 
@@ -56,7 +60,10 @@ def _of_keys(then: Tunnels, present: Sequence[Rights]) -> Iterator[str]:
         if key in enabled and key in then.disabled.records and not peer.is_removed:
             yield f"{peer.name} of {service} is enabled now, and disabled in the snapshot."
     for key in {*then.disabled.records} - enabled - {key for _, key in peers}:
-        yield f"The key {key} of a tunnel's file is disabled in the snapshot, which always applies."
+        yield (
+            f"The key {key} of a tunnel's file is disabled in the snapshot, and the restore "
+            "disables it with or without --old-rights."
+        )
 
 
 def _unrecorded(then: Tunnels, now: Person) -> Person:

@@ -28,7 +28,10 @@ def require_units(setup: Setup) -> Path:
     named = setup.config or os.environ.get("NEFIA_CONFIG") or find_config(None, os.environ)
     other = setup.state_dir or os.environ.get("NEFIA_STATE_DIR") or named
     if other and Path(other).absolute() != SYSTEM_CONFIG:
-        hint = f"it reads {SYSTEM_CONFIG}, so name no other configuration or state directory"
+        hint = (
+            f"it reads {SYSTEM_CONFIG}, so do not name another configuration file or state "
+            "directory"
+        )
         starter = "the container" if is_container() else UNIT
         raise InvalidArgument(f"{starter} would not use {other}", hint=hint)
     if is_container():

@@ -74,7 +74,7 @@ class EmbeddedNode(Generic[M]):
         NotInitialized, OtherMachine or NewerFormat.
         """
         if type(command) is not bytes:
-            raise InvalidArgument(f"a command is bytes, not {type(command).__name__}")
+            raise InvalidArgument(f"a command must be bytes, not {type(command).__name__}")
         change = ApplicationCommand(self._name, command)
         with self._call(OutcomeUnknown(_OVER, request_id=request_id or None)):
             node = self._daemon.node

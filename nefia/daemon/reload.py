@@ -92,7 +92,10 @@ def _read(running: Config) -> tuple[Reloaded, list[str]]:
 
     assert running.path is not None
     if PushStore(running.path).is_interrupted():
-        raise Conflict("a push has replaced only some of the files so far; it reloads them itself")
+        raise Conflict(
+            "a push has replaced only some of the files so far; the daemon reloads them when the "
+            "push is complete"
+        )
     found = load(
         running.path,
         state_dir=str(running.state_dir),

@@ -149,7 +149,7 @@ def _prepare(state_dir: Path, log: GuardLog, connection: socket.socket | None) -
         return not left and (time.monotonic() >= awaits_exits_until or not exiting())
 
     # On a busy machine some process is always exiting, so a short wait deserves no warning.
-    problem = "processes that an earlier guard left do not end"
+    problem = "processes left over from an earlier guard are still running"
     _wait_until(leftovers_are_gone, problem, log, connection, quiet_seconds=EXIT_SECONDS)
     if group is not None:
         cgroups.remove(group)

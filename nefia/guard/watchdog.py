@@ -172,7 +172,7 @@ class Watchdog:
             ended.close()
         try:
             if len(self._dying) >= MAX_UNKILLABLE:
-                raise OSError("earlier ones cannot be killed; thaw them, or reboot this node")
+                raise OSError("earlier watchdogs cannot be killed; thaw them, or reboot this node")
             old, self._current = self._current, self._fork()
         except OSError as error:
             subject = f"{fault}, and another" if fault else "it"

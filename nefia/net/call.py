@@ -88,7 +88,7 @@ class Call(Generic[Q, A]):
     def unanswered(self, peer: str, why: object) -> OutcomeUnknown:
         """Return the error for a request that may have arrived."""
         return OutcomeUnknown(
-            f"{peer} was sent the request, but its answer did not come: {why}",
+            f"the request was sent to {peer}, but its answer did not come: {why}",
             changed="unknown" if self.changes else False,
         )
 

@@ -114,7 +114,7 @@ class Wire:
 
     def post(self, kind: FrameKind, body: bytes = b"") -> None:
         if not self.channel.post(kind, body):
-            self.fail("it does not read what it is sent")
+            self.fail("it has stopped reading from the connection")
 
     def fail(self, why: str) -> None:
         self._why = why
@@ -137,7 +137,7 @@ class Wire:
         except (msgspec.MsgspecError, UnicodeError, RecursionError) as error:
             raise Malformed(f"a piece of a call does not decode: {error}") from None
         if not self._confirmed_bytes <= piece.taken_bytes <= self._sent_bytes:
-            raise Malformed("a piece of a call confirms what was not sent")
+            raise Malformed("a piece of a call acknowledges data that were never sent")
         self._confirmed_bytes = piece.taken_bytes
         self._taken_bytes += len(piece.data)
         self._fill_window()

@@ -104,7 +104,9 @@ class Callee:
         if size_bytes > call.max_bytes:
             raise Malformed(f"a request of {size_bytes} bytes; {call.max_bytes} are allowed")
         if not (call.witness_may_ask or self._links[peer].gets_files):
-            raise Permission(f"{peer} is not known to run services, and a witness may not ask that")
+            raise Permission(
+                f"{peer} is not known to run services, and a witness may not send this request"
+            )
         running = self._running[peer, number]
         is_full = size_bytes > SMALL_BYTES and self._held_bytes[peer] + size_bytes > MAX_HELD_BYTES
         if is_full or running >= math.ceil(SLACK * call.max_running):
@@ -169,7 +171,7 @@ class Callee:
             return new
         old = self._standing.get(peer)
         if old and old.name[0] == hello.incarnation and old.serial >= opening.serial:
-            raise Disconnected("a newer connection for calls has overtaken it")
+            raise Disconnected("a newer connection has replaced this one")
         if old:
             old.wire.fail("replaced")
             if old.name == new.name:

@@ -123,7 +123,10 @@ async def _handshake(channel: Channel, hello: Hello, address: str) -> Welcome:
         case Rejection():
             raise error_of(answer, address)
         case Hello():
-            raise PeerUnreachable(f"{address} does not answer as a nefia node: it says hello too")
+            raise PeerUnreachable(
+                f"{address} does not answer as a nefia node: it sent a handshake request instead "
+                "of a reply"
+            )
         case Welcome():
             if refusal := check_welcome(answer, hello):
                 raise error_of(refusal, address)

@@ -418,9 +418,9 @@ def _of_one_cluster(peer: Hello | Welcome, me: LocalIdentity | Hello) -> tuple[_
         (
             bool(peer.cluster_id and me.cluster_id) and peer.lineage != me.lineage,
             "other_lineage",
-            f"{peer.node_id} is of the lineage {peer.lineage or 'original'} of this cluster and "
-            f"{me.node_id} of {me.lineage or 'original'}: the cluster was recovered without one "
-            "of them, which must stay off, be emptied, and be added again",
+            f"{peer.node_id} has the lineage {peer.lineage or 'original'} of this cluster, and "
+            f"{me.node_id} has {me.lineage or 'original'}: the cluster was recovered without one "
+            "of them. Stop the node that was left out, empty its data directory, and add it again",
         ),
     )
 
@@ -434,10 +434,10 @@ def _format3_message(old: str, new: str) -> str:
 
 def _wiped_message(node_id: str) -> str:
     return (
-        f"{node_id} has another data directory than the one this cluster knows (it was wiped "
-        f"or replaced), so it may have forgotten votes and changes: "
-        f"remove {node_id} and add it again, on the leader, with nefia cluster remove-peer and "
-        "add-peer, or, where none can be elected without it, see nefia cluster recover"
+        f"{node_id} has another data directory than the one this cluster knows (it was wiped or "
+        f"replaced), so it may have forgotten votes and changes: remove {node_id} and add it "
+        "again, on the leader, with nefia cluster remove-peer and add-peer. If no leader can be "
+        f"elected without {node_id}, see nefia cluster recover"
     )
 
 
@@ -445,7 +445,8 @@ def tls_required(claim: ClusterClaim) -> Rejection:
     """Return the plaintext answer of a TLS node to a plaintext hello."""
     return PlaintextRejection(
         "tls",
-        "that node speaks TLS, and this one does not: it needs a certificate, and tls_enabled",
+        "that node speaks TLS, and this one does not: give this node a certificate, and set "
+        "tls_enabled",
         claim,
     )
 

@@ -309,4 +309,4 @@ def _welcome_in(body: bytes, peer: str) -> Welcome:
     with suppress(VersionMismatch):
         if isinstance(welcome := decode(body), Welcome) and welcome.node_id == peer:
             return welcome
-    raise Malformed(f"{peer} has sent something else in place of its welcome")
+    raise Malformed(f"{peer} has sent an invalid handshake reply")

@@ -46,9 +46,9 @@ class Trust:
             why = f"the certificate presented as {node_id} is for {names}"
         elif self.names_only:
             why = (
-                f"the certificate presented as {node_id} names no node, and all members of "
-                f"this cluster have one that does: give it the URI nefia://{node_id}, as nefia "
-                "cert issue does"
+                f"the certificate presented as {node_id} names no node, which this cluster "
+                f"requires since all members' certificates do: give it the URI nefia://{node_id}, "
+                "as nefia cert issue does"
             )
         else:
             return None  # A certificate without names is valid for any node.

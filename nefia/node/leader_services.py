@@ -149,7 +149,8 @@ def require_fenced(replica: Replica, services: LeaderServices) -> None:
         raise ServiceFailed(
             f"the switchover was made, but {failure}",
             changed=True,
-            hint=f"see nefia cluster status on {replica.raft.node_id}, and reboot it if that stays",
+            hint=f"see nefia cluster status on {replica.raft.node_id}, and reboot that node if the "
+            "warning stays",
         )
 
 

@@ -191,7 +191,9 @@ class CertificateManager:
     def _signing_time(self) -> datetime:
         """Return the start of a new certificate. Raises TLSFailed."""
         if self._clock.steady_seconds() < STEADY_TICKS * TICK_SECONDS:
-            raise TLSFailed(f"the clock of {self._node_id} has just leapt")
+            raise TLSFailed(
+                f"the clock of {self._node_id} has just jumped, so it signs no certificate yet"
+            )
         return self._clock.now()
 
     # Asking the members.
@@ -287,7 +289,9 @@ class CertificateManager:
             renewed = await self._ask(self.holder, RenewCertificate(pem))
         new = own_ca.parse_certificate(renewed.certificate.encode())
         if describe(new).not_after <= loaded.path[0].not_after:
-            raise TLSFailed(f"the certificate from {self.holder} does not last longer")
+            raise TLSFailed(
+                f"the certificate from {self.holder} expires no later than the present one"
+            )
         await self._install(loaded.certificate, new, "the certificate was renewed")
 
     def _is_due(self) -> bool:
@@ -369,7 +373,7 @@ class CertificateManager:
         # Its report could lie, and a leader that is provisional itself is not enough for it.
         shown = node.certificate_of(node_id)
         if certificate.is_provisional or shown is None or shown.is_provisional:
-            raise TLSFailed(f"{node_id} is not connected with a full certificate")
+            raise TLSFailed(f"{node_id} is not connected, or has only a provisional certificate")
         return node_id
 
     # Certificates that are not valid now.

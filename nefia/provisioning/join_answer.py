@@ -150,13 +150,14 @@ def answer_for(
     http, remarks = _http_for(new, config), []
     if config.http.listen and not http:
         remarks.append(
-            f"http: is not copied, because {config.http.listen} is no address of this machine; "
+            f"http: is not copied, because {config.http.listen} is not an address of this machine; "
             "add it to nefia.yaml"
         )
     if is_server and drift:
         remarks.append(
             f"this machine has the settings of {config.node_id}, which differs from other members "
-            f"in {listed(drift)}; once it is added, run nefia config push on a node that is right"
+            f"in {listed(drift)}; once it is added, run nefia config push on a node that has the "
+            "right settings"
         )
     return JoinAnswer(
         node_id=new.node_id,

@@ -287,7 +287,7 @@ def _require_provisional_is_safe(old: Description, now: datetime, found: Poll) -
     """Raise NefiaError unless a provisional certificate is needed, and understood by all."""
     if older := [name for name, each in found.items() if isinstance(each, NewerFormat)]:
         raise NewerFormat(
-            f"there is no leader, and {', '.join(older)} must be upgraded to know provisional "
+            f"there is no leader, and {', '.join(older)} must be upgraded to accept provisional "
             "certificates"
         )
     if old.is_valid_at(now) and not (old.is_provisional and own_ca.is_half_over(old, now)):

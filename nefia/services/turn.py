@@ -15,7 +15,9 @@ from nefia.services.interface import Guard
 BETTER_LEADER_SECONDS = 1.0
 """A leader that is about to transfer leadership to a better voter starts nothing for this long."""
 BETTER_LEADER = "leadership is about to move to an eligible node"
-LONG_TENURE = "it may still run on an earlier leader with a longer heartbeat_timeout, so this waits"
+LONG_TENURE = (
+    "it may still run on an earlier leader with a longer heartbeat_timeout, so its start is delayed"
+)
 NO_GUARD = "the guard is missing or still cleaning up; see nefia cluster why"
 DRAINED = "this node is drained; run nefia cluster resume to use it again"
 

@@ -109,7 +109,9 @@ class RotationPlan(msgspec.Struct, frozen=True, kw_only=True):
             own_ca.install(files, node_id, found.certificate, new, now)
             return
         if read_file(files.ca).count(b"-----BEGIN") != len(found.cas):
-            raise TLSFailed(f"{files.ca} holds more than certificates, so nefia leaves it alone")
+            raise TLSFailed(
+                f"{files.ca} holds more than certificates, so nefia does not rewrite it"
+            )
         if step is Step.TRUST:
             self._retire_old_key(files)
             cas = [*found.cas, *parse_certificates(self.ca.encode())]

@@ -59,7 +59,9 @@ class TlsNetwork:
         await self._connect(address, stream)
         if not stream.is_renewal:
             await trio.aclose_forcefully(stream)
-            raise NewerFormat(f"{address} runs a version of nefia that renews no expired member")
+            raise NewerFormat(
+                f"{address} runs a version of nefia that cannot renew an expired certificate"
+            )
         return stream
 
     async def _connect(self, address: str, stream: TlsStream) -> TlsStream:

@@ -162,7 +162,9 @@ def renew(ca: KeyPair, old: x509.Certificate, node_id: str, now: datetime) -> by
     lifetime = lifetime_of(described)
     # A third instead of a half allows for clocks that differ.
     if now < described.not_before + lifetime / 3:
-        raise TLSFailed("the certificate is not due; are the clocks of both machines right?")
+        raise TLSFailed(
+            "the certificate is not due for renewal; are the clocks of both machines right?"
+        )
     return certify(ca, old, node_id, lifetime, now)
 
 
@@ -186,7 +188,9 @@ def install(
     if found.certificate != old:
         raise TLSFailed(f"{files.cert} has changed, and is not loaded yet")
     if read_file(files.cert).count(b"-----BEGIN") != 1:
-        raise TLSFailed(f"{files.cert} holds more than the certificate, so nefia leaves it alone")
+        raise TLSFailed(
+            f"{files.cert} holds more than the certificate, so nefia does not rewrite it"
+        )
     is_ours = described.node_ids == {node_id} and new.public_key() == old.public_key()
     if not is_ours or own_issuer(new, found.cas) is None:
         raise TLSFailed("the new certificate is for another node, key or CA")

@@ -136,10 +136,10 @@ CASES: dict[str, tuple[Status, list[str]]] = {
             "node-1 reaches only 1 of 3 voters (node-1), and an election needs 2.",
             "node-2 (10.99.0.2:9700) has been unreachable for 2m5s: of another lineage.",
             "node-3 (10.99.0.3:9700) has been unreachable for 2m5s: nothing listens there.",
-            "nefia cluster recover has separated node-1 from node-2, so do not run it again. On a"
-            " node that it left out, stop the daemon, empty the data directory, start the daemon,"
-            " and add the node on the leader. On a node that it kept, run the nefia cluster "
-            "recover --follow command that it printed.",
+            "nefia cluster recover has separated node-1 from node-2, so do not run it again. On a "
+            "node that the recovery left out, stop the daemon, empty the data directory, start the "
+            "daemon, and add the node on the leader. On a surviving node, run the nefia cluster "
+            "recover --follow command that the recovery printed.",
         ],
     ),
     "votes missing": (

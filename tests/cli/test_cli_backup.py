@@ -448,7 +448,7 @@ def test_an_old_snapshot_replaces_no_backup(machine: Machine) -> None:
     command = ("backup", str(machine.file), "--recipient", str(machine.identity.to_public()))
     assert "No daemon is running here" in run(*command).stderr
     first = machine.file.read_bytes()
-    assert "may be newer" in run(*command).stderr
+    assert "may hold newer data" in run(*command).stderr
     assert machine.file.read_bytes() == first
     assert machine.back_up().exit_code == 0
     assert machine.file.read_bytes() != first
@@ -470,7 +470,7 @@ def test_a_node_that_is_behind_replaces_no_backup(
     assert made.exit_code == 0
     assert cause in made.stderr
     first = machine.file.read_bytes()
-    assert "may be newer" in machine.back_up(**answers).stderr
+    assert "may hold newer data" in machine.back_up(**answers).stderr
     assert machine.file.read_bytes() == first
 
 

@@ -196,7 +196,7 @@ def test_the_old_key_beside_a_ca_made_by_hand_is_dropped(machine: Machine, tmp_p
     assert CA_KEY not in keys_of(machine)
     restored = machine.restore("--yes")
     assert "counts as missing" in restored.stdout
-    assert "nefia cluster invite needs that key" in restored.stdout
+    assert "copy the key here to use nefia cluster invite" in restored.stdout
     assert not (machine.etc / CA_KEY).exists()
 
 
@@ -234,7 +234,7 @@ def test_half_a_push_replaces_no_backup(machine: Machine, monkeypatch: pytest.Mo
     monkeypatch.setattr("nefia.config.push.store.PushStore.is_interrupted", lambda _: True)
     refused = machine.back_up()
     assert "only a part of the newest push" in refused.stderr
-    assert "may be newer" in refused.stderr
+    assert "may hold newer data" in refused.stderr
 
 
 def test_what_a_directory_protected_stays_closed_in_an_open_one(machine: Machine, site) -> None:

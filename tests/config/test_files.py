@@ -303,7 +303,7 @@ def test_nefias_own_files_are_neither_read_nor_written(pair: Pair, name: str) ->
     path = os.path.normpath(pair.target.parent / name)
     files = FileSet("app", (path,), {path: Entry("file", b"x", 0o600, "root", "root")})
     for function in (current, install):
-        with pytest.raises(InvalidConfiguration, match="one node alone"):
+        with pytest.raises(InvalidConfiguration, match="must not be copied"):
             function(pair.config, [files])
 
 

@@ -121,7 +121,7 @@ def test_a_domain_name_is_no_token_even_before_a_passphrase(saved):
     ("line", "cause"),
     [
         ("//my-own-long-token", "is taken for a comment"),
-        ("Production-Tokens:", "reads as words, and is a token for every host"),
+        ("Production-Tokens:", "looks like ordinary words, but is used as a token for every host"),
         ("production-web-01 k3j4h5g6f7d8s9a0", "may have the host before the token"),
         (f"{TOKEN},web-1", "has a comma or semicolon, so all of it is one token for every host"),
         (f"{TOKEN}:web-1", "has quotes or a separator"),

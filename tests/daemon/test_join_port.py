@@ -82,7 +82,11 @@ async def test_a_man_in_the_middle_neither_joins_nor_is_believed(
     forged = {"answer": json.dumps({"node_id": "node-2"}), "proof": "00" * 32}
     change = (lambda _: forged) if answers_itself else (lambda answer: answer)
     nursery.start_soon(trio.to_thread.run_sync, middle.pass_on, change)
-    wanted = (TLSFailed, "does not know the token") if answers_itself else (Permission, "not valid")
+    wanted = (
+        (TLSFailed, "could not prove that it knows the token")
+        if answers_itself
+        else (Permission, "not valid")
+    )
     with pytest.raises(wanted[0], match=wanted[1]):
         await join(middle.address, token)
     assert (await join(address, token)).node_id == "node-2", "the token is still good"

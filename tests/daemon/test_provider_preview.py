@@ -24,8 +24,14 @@ NAMES |= {"without_token": "Bob (b)", "without_token_count": 1}
 @pytest.mark.parametrize(
     ("answer", "told"),
     [
-        (NAMES, ["restriction of Anna (a) stops counting", "token of Bob (b) stops counting"]),
-        (NoLeader("there is no leader"), ["The leader cannot say", "dry run"]),
+        (
+            NAMES,
+            [
+                "restriction of Anna (a) will no longer apply",
+                "token of Bob (b) will no longer be used",
+            ],
+        ),
+        (NoLeader("there is no leader"), ["Could not ask the leader", "dry run"]),
     ],
 )
 def test_the_preview_has_the_leaders_names(tmp_path_factory, answer, told):

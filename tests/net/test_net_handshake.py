@@ -83,7 +83,7 @@ def test_a_member_of_the_same_cluster_is_welcome() -> None:
             "remove node-1 and add it again",
         ),
         ({"cluster_id": ""}, "no_cluster", "node-1 does not belong to a cluster yet"),
-        ({"lineage": "l2"}, "other_lineage", "node-1 is of the lineage l2 of this cluster"),
+        ({"lineage": "l2"}, "other_lineage", "node-1 has the lineage l2 of this cluster"),
         (
             {"lineage": "l2", "purpose": PROBE},
             "other_lineage",

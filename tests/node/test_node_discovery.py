@@ -33,7 +33,7 @@ async def test_a_waiting_node_says_how_to_be_added(nodes: Cluster) -> None:
     shown = waiting.node.status()
     assert shown.state == "Uninitialized"
     assert "nefia cluster add-peer --id n1 --addr n1:9700" in shown.hint
-    assert "after nefia cluster join this node is added by itself" in shown.hint
+    assert "if you ran nefia cluster join, this node is added automatically" in shown.hint
     assert "nefia cluster init" in shown.hint
 
 
@@ -42,7 +42,7 @@ async def test_a_waiting_node_finds_the_cluster_of_its_peers(cluster: Cluster) -
     await trio.sleep(6)
     status = waiting.node.status()
     cluster_id = cluster.up["n1"].node.status().cluster_id
-    for word in (cluster_id, "by itself", "n1 at n1:9700", "add-peer --id n4 --addr n4:9700"):
+    for word in (cluster_id, "automatically", "n1 at n1:9700", "add-peer --id n4 --addr n4:9700"):
         assert word in status.hint
     assert status.state == "Uninitialized"
     assert cluster.members() == {"n1": True, "n2": True, "n3": True}, "nothing else comes of it"

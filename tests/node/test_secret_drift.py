@@ -92,7 +92,7 @@ async def test_no_guess_can_be_tested_but_by_a_server(three, etc):
         asked = DigestsWanted(salt * SALT_BYTES)
         return (await three.up[name].node.calls.ask("n1", ALL_DIGESTS, asked, 1.0)).digests
 
-    with pytest.raises(Permission, match="a witness may not ask"):
+    with pytest.raises(Permission, match="a witness may not send"):
         await ask("n3", b"a")
     one, other = await ask("n2", b"a"), await ask("n2", b"b")
     assert all(len({raw[key], one[key], other[key]}) == 3 for key in keys)

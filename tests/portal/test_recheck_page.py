@@ -13,7 +13,7 @@ async def test_an_administrator_is_warned_and_confirms_held_losses(web):  # noqa
     directory.claims |= {"anna": ("<b>/staff",), "bob": ()}
     await directory.round()
     page = await browser.follow(await browser.open("/"), "See who, and why")
-    assert "only: <b>/staff." in page.text
+    assert "The provider sends: <b>/staff." in page.text
     directory.claims["carl"] = ()
     await directory.round()
     page = await browser.press(page, "Apply 2 held changes")

@@ -319,7 +319,7 @@ def test_a_provisional_leader_confirms_nobody_without_a_majority() -> None:
         with told_by_leader(it, "n5"), patch.object(Replica, "feature_level", FEATURES):
             await trio.sleep(10)
             assert it.certificate("n5").is_provisional
-            with pytest.raises(TLSFailed, match="not connected with a full certificate"):
+            with pytest.raises(TLSFailed, match="has only a provisional certificate"):
                 await it.world.up["n5"].node.forwarder.ask("n1", RenewCertificate(expired), 5.0)
 
     play(script, size=5)

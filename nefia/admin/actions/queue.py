@@ -212,8 +212,8 @@ class QueueActions:
         member = self._node.configuration.get(sender)
         if member is None or member.features < ReleaseDelivery.level:
             raise NewerFormat(
-                f"{sender} runs a version of nefia whose releases can undo a repeated claim, so "
-                "the lease stays until it expires",
+                f"{sender} runs a version of nefia that cannot release a claim safely, so the "
+                "lease stays until it expires",
                 hint=f"upgrade {sender}",
             )
 

@@ -244,8 +244,8 @@ class RotationUnconfirmed(StatusWarning, tag="ca_rotation_unconfirmed"):
 
     def __str__(self) -> str:
         return (
-            f"the CA rotation is finished here, but not known to be on {', '.join(self.members)}; "
-            "start each, or remove it if it is gone for good"
+            f"the CA rotation is finished here, but {', '.join(self.members)} may not have "
+            "finished it; start each such member, or remove it if it is gone for good"
         )
 
 
@@ -256,7 +256,7 @@ class RotationLeftOut(StatusWarning, tag="ca_rotation_left_out"):
 
     def __str__(self) -> str:
         names = ", ".join(self.members)
-        return f"the CA was replaced without {names}: remove and invite each again"
+        return f"the CA was replaced without {names}: remove each such member, and invite it again"
 
 
 class WorkerSocketFailed(StatusWarning, tag="worker_socket_failed"):

@@ -82,7 +82,7 @@ class LostEntries(StatusWarning, tag="entries_lost"):
 
 
 class MemberKnowsOfLoss(StatusWarning, tag="member_entries_lost"):
-    says = "{node} knows of acknowledged entries that a node has lost; see its status"
+    says = "{node} reports that a node has lost acknowledged entries; see the status of {node}"
     node: str
 
 
@@ -307,7 +307,7 @@ class StateNearlyFull(StatusWarning, tag="state_nearly_full"):
         if self.task_state == "leased":
             return f"{found}; let its workers finish them"
         if self.task_state == "pending":
-            return f"{found}; find out why they are not worked off, or {delete}"
+            return f"{found}; find out why no worker takes them, or {delete}"
         return f"{found}; {delete}"
 
 
@@ -385,7 +385,10 @@ class TooFewVoters(Notice, tag="too_few_voters"):
 
     def __str__(self) -> str:
         size = "two voters" if self.voters == 2 else "one voter"
-        return f"with {size} there is no failover, which needs three; a witness counts"
+        return (
+            f"with {size} there is no failover, which needs three voters; one of them may be a "
+            "witness"
+        )
 
 
 class StandbyNotReady(Notice, tag="standby_not_ready"):
@@ -416,7 +419,7 @@ class TakeoverDelayed(Notice, tag="takeover_delayed"):
     def __str__(self) -> str:
         return (
             f"{self.node} fails fewer checks, but has failed repeatedly: it takes over in about "
-            f"{format_duration(self.seconds)} if that stays so"
+            f"{format_duration(self.seconds)} unless it fails again"
         )
 
 

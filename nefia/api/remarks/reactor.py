@@ -38,8 +38,8 @@ class SenderOverShare(StatusWarning, tag="reactor_sender_over_share"):
 
     def __str__(self) -> str:
         return (
-            f"the Reactor refuses the events of {self.host}, which has no share of the state left: "
-            f"its tasks take {format_size(self.held_bytes)}, and those of all hosts "
+            f"the Reactor refuses the events of {self.host}, which has used up its share of the "
+            f"state: its tasks take {format_size(self.held_bytes)}, and those of all hosts "
             f"{format_size(self.total_bytes)}. Quieten the noisy host and run nefia queue remove "
             "--queue _reactor --state done, and likewise for the queues of your enqueue actions; "
             "or raise state_limit"

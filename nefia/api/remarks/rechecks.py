@@ -17,7 +17,7 @@ class RecheckNoToken(_AboutPeople, tag="recheck_no_token"):
 
     says = (
         "the provider cannot be asked about {people}, for lack of a refresh token; have them sign "
-        "in again, and if this stays, allow the portal offline access at the provider"
+        "in again, and if this warning stays, allow the portal offline access at the provider"
     )
 
 
@@ -33,9 +33,9 @@ class RecheckGrace(_AboutPeople, tag="recheck_grace"):
     successor may have been lost."""
 
     says = (
-        "the provider's answers take access from {people}, perhaps by a fault, so they have a "
-        "grace, of which the first ends at {until}; see why with nefia portal rechecks, and fix "
-        "the cause or run nefia portal confirm-losses"
+        "the provider's answers would take access from {people}. That may be a fault, so they keep "
+        "their access for a grace period, and the first such period ends at {until}; see why with "
+        "nefia portal rechecks, and fix the cause or run nefia portal confirm-losses"
     )
     until: str
     """When the first grace ends."""
@@ -45,9 +45,9 @@ class RecheckSignInDue(_AboutPeople, tag="recheck_sign_in_due"):
     """The provider cannot be asked about some people, who lose access unless they sign in."""
 
     says = (
-        "without a new sign-in to the portal, access ends for {people}, the first at {until}; "
-        "tell them, or undo the change of the issuer, the client or the tunnel's key; nefia portal "
-        "rechecks lists all"
+        "without a new sign-in to the portal, access ends for {people}, the first at {until}; tell "
+        "them, or undo the change of the issuer, the client or the tunnel's key; nefia portal "
+        "rechecks lists all of them"
     )
     until: str
     """When the first of them has to have signed in."""
@@ -67,8 +67,8 @@ class PeopleLeftBehind(_AboutPeople, tag="people_left_behind"):
     """Some people are suspended or restricted under another issuer than the portal's."""
 
     says = (
-        "the suspension or restriction of {people} belongs to another issuer, so it does not bind "
-        "whoever signs in now; carry it over with nefia person move"
+        "the suspension or restriction of {people} belongs to another issuer, so it does not apply "
+        "when they sign in at the present issuer; carry it over with nefia person move"
     )
 
 
@@ -76,8 +76,8 @@ class RecheckOverdue(StatusWarning, tag="recheck_overdue"):
     """No round through all people has ended within `recheck`."""
 
     says = (
-        "the provider has not been asked about everybody for {duration}; see whether the portal "
-        "runs and what it logs, or raise recheck"
+        "no recheck of all people has finished for {duration}; see whether the portal runs and "
+        "what it logs, or raise recheck"
     )
     duration: str
     """The time since the last round, such as `1h5m`."""

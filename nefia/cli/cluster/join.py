@@ -206,7 +206,7 @@ def _show_joined(setup: Setup, config: Config, token: Token, addr: str | None) -
         if all(describe(ca).fingerprint != token.ca_fingerprint.hex() for ca in cas):
             raise differs(f"the token is from another CA than {cluster.tls_ca_file}")
         if JOINED_WITH in text and not cluster_id:  # A new invitation ends the earlier one.
-            raise differs("with another invitation, and it has not been added to the cluster")
+            raise differs("it used another invitation, and has not been added to the cluster")
     if addr and parse_address(addr) != parse_address(cluster.advertise_addr):
         raise differs(f"its address is {cluster.advertise_addr}, not {addr}")
     with suppress(NoDaemon):

@@ -118,5 +118,7 @@ def ask(
         answer = exchange.receive(MAX_ANSWER_BYTES)
         text = str(answer["answer"]).encode()
         if not is_proved(answer["proof"], token.secret, WELCOME, *transcript, text):
-            raise TLSFailed("the server does not know the token, so its answer was ignored")
+            raise TLSFailed(
+                "the server could not prove that it knows the token, so its answer was ignored"
+            )
         return JoinAnswer.decode(text), own_address

@@ -50,8 +50,9 @@ def show_access(
         after = [each for each in before if each.kind == "peer" or each.origin is None]
     if after is None:
         note(
-            f"The leader has not said what was made on {node_id}. Check nefia portal sign-ins, "
-            "nefia portal passkeys, nefia tunnel invitations and nefia tunnel list."
+            f"The leader could not list the access that was granted on {node_id}. Check nefia "
+            "portal sign-ins, nefia portal passkeys, nefia tunnel invitations and nefia tunnel "
+            "list."
         )
         return
     grants = [each for each in after if each.kind != "peer"]

@@ -117,8 +117,8 @@ def _show_preview(result: MembershipChanged) -> bool:
     "--revoke",
     is_flag=True,
     help="For a lost or stolen machine: also revoke its keys permanently, end the links, "
-    "invitations and passkeys that were made on it, and list its peers and secrets. It also takes "
-    "a node that was only invited.",
+    "invitations and passkeys that were made on it, and list its peers and secrets. This also "
+    "works for a node that was invited but never added.",
 )
 @if_needed_option
 @dry_run_option

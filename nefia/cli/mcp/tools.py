@@ -105,7 +105,9 @@ async def _status(gateway: DaemonGateway) -> Any:
     return models.Status(**status.json, why=explain(status.result, leader_services))
 
 
-_Limit: TypeAlias = Annotated[int, Field(ge=1, le=200, description="The most records to return.")]
+_Limit: TypeAlias = Annotated[
+    int, Field(ge=1, le=200, description="The maximum number of records to return.")
+]
 _Local: TypeAlias = Annotated[
     bool, Field(description="Read this node's own state, which needs no leader but may be stale.")
 ]

@@ -75,12 +75,13 @@ def real_path(config: Config, path: str) -> Path:
     own = [*own_paths(config), WRITER_DIRECTORY]
     for each in (each for each in own if real in each.parents):
         raise InvalidConfiguration(
-            f"{path} contains {each}, which belongs to one node alone",
+            f"{path} contains {each}, which is specific to this node and must not be copied",
             hint="name the service's own files in files:",
         )
     if is_own(config, real) or real in own or WRITER_DIRECTORY in real.parents:
         raise InvalidConfiguration(
-            f"{path} belongs to nefia on one node alone", hint="take it out of files:"
+            f"{path} is one of nefia's own files, which must not be copied to other nodes",
+            hint="take it out of files:",
         )
     if any(map(real.is_relative_to, _KERNEL)):
         raise InvalidConfiguration(f"{path} belongs to the kernel", hint="take it out of files:")

@@ -230,7 +230,7 @@ def _require_ordinary(real: Path, found: os.stat_result) -> None:
         )
     if found.st_nlink > 1 and not is_protected(real):
         raise Permission(
-            f"{real} is a hard link that another user may have made, to any file",
+            f"{real} is a hard link, which another user may have made to expose any file",
             hint="replace it by a copy",
         )
 

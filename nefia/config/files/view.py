@@ -52,8 +52,8 @@ def execute(job: Job) -> str:
             _enter_view(Path(job.root), {Path(each.path): each for each in job.changes})
     except OSError as error:
         return (
-            f"no mount namespace can show it the new files ({error.strerror}); that needs root "
-            "with CAP_SYS_ADMIN, or user namespaces"
+            "cannot create the mount namespace in which it would see the new files "
+            f"({error.strerror}); that needs root with CAP_SYS_ADMIN, or user namespaces"
         )
     try:
         environment = job.inherited | _become(job.user, job.group) | job.environment

@@ -106,7 +106,7 @@ def require_safe_socket(path: Path) -> None:
         if stat.S_ISLNK(found.st_mode):
             raise InvalidConfiguration(f"{directory} is a symlink; write its target in `listen`")
         if not stat.S_ISDIR(found.st_mode):
-            raise InvalidConfiguration(f"cannot listen on {path}: {directory} is no directory")
+            raise InvalidConfiguration(f"cannot listen on {path}: {directory} is not a directory")
         # In a sticky directory, others can take a free name, but replace nothing.
         is_sticky = found.st_mode & stat.S_ISVTX and directory != path.parent
         is_writable = found.st_mode & (stat.S_IWGRP | stat.S_IWOTH) and not is_sticky

@@ -98,11 +98,13 @@ def _token_and_hosts(line: str, where: str) -> tuple[bytes, Hosts]:
         raise InvalidConfiguration(f"{where} has {stray}; retype the line")
     hosts = _HOST.findall(" ".join(rest))
     if rest and not hosts:
-        raise InvalidConfiguration(f"{where} has a comma and no host; remove it")
+        raise InvalidConfiguration(f"{where} has a comma and no host; remove the comma")
     # The words of a comment must not become hosts, nor may a token without them get all hosts.
     hosts = [*takewhile(lambda host: not host.startswith(("//", "/*", "--", "<!--")), hosts)]
     if (rest and not hosts) or any(host.startswith("#") for host in hosts):
-        raise InvalidConfiguration(f"{where} ends in a comment; give that a line of its own")
+        raise InvalidConfiguration(
+            f"{where} ends in a comment; put the comment on a line of its own"
+        )
     if has_host_first(word, hosts):
         raise InvalidConfiguration(
             f"{where} seems to have the host before the token; write `TOKEN HOST`. If the order is "
@@ -112,7 +114,7 @@ def _token_and_hosts(line: str, where: str) -> tuple[bytes, Hosts]:
     if len(hosts) > MAX_HOSTS:
         raise InvalidConfiguration(f"{where} has more than {MAX_HOSTS} hosts; use wildcards")
     if any(host.startswith(("'", '"', *TYPOGRAPHIC_QUOTES)) for host in hosts):
-        raise InvalidConfiguration(f"{where} has a host in quotes; remove them")
+        raise InvalidConfiguration(f"{where} has a host in quotes; remove the quotes")
     _require_text("".join(hosts), where)
     return token, tuple(hosts) or ALL_HOSTS
 

@@ -26,7 +26,7 @@ _LINE = re.compile(
 )
 _GOES_ON = re.compile(r"[\[{,]( +#.*)?$")
 _FOREIGN_LINES = {
-    r"//|/\*|;|<!--": "only # begins a comment; use that",
+    r"//|/\*|;|<!--": "only # begins a comment; use # instead",
     "<{7}|={7}( |$)|>{7}": "this is the mark of a merge conflict; resolve it",
     "```|~~~": "this is the fence of a Markdown block; remove it",
     r"(?:[-=*_] ?){4}": "this is a ruler; begin it with #",
@@ -139,7 +139,10 @@ def _fault_of(entry: list[_Line], last: int) -> tuple[int, str] | None:
     if tabbed := next((line for line in entry if "\t" in line.text), None):
         return tabbed.number, "the line has a tab; use spaces"
     if re.search(r":( |$)", start.value):
-        return start.number, f"the value has a colon that YAML takes for a key's; {_IN_QUOTES}"
+        return (
+            start.number,
+            f"the value has a colon that YAML reads as the end of a key; {_IN_QUOTES}",
+        )
     if start.value[0] in "@`%|>-?,]}*":
         return start.number, f"the value begins with {start.value[0]}; {_IN_QUOTES}"
     return None

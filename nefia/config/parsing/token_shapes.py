@@ -58,13 +58,16 @@ def doubt_about(token: str, others: list[str]) -> str:
     if not others and re.search("[,;]", token):
         return (
             "has a comma or semicolon, so all of it is one token for every host; put a space "
-            "before the hosts, or add the host * if it is meant so"
+            "before the hosts, or add the host * if that is intended"
         )
     if any(piece != token and _is_random(piece) for piece in _BESIDE_TOKEN.split(token)):
         scope = "" if others else ", and is a token for every host"
         return f"has quotes or a separator in its token, which count as a part of it{scope}"
     if _reads_as_words(token) and not others:
-        return "reads as words, and is a token for every host; begin it with # if it is a title"
+        return (
+            "looks like ordinary words, but is used as a token for every host; begin it with # if "
+            "it is a title"
+        )
     if _reads_as_words(token) and not all(map(_reads_as_words, filter(_could_be_token, others))):
         return "may have the host before the token; the order is `TOKEN HOST`"
     return ""

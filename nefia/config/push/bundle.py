@@ -76,7 +76,7 @@ class Bundle(msgspec.Struct, frozen=True):
         try:
             return msgspec.msgpack.decode(data[1:], type=cls)
         except ValueError as error:
-            raise InvalidConfiguration(f"the pushed files are damaged: {error}") from None
+            raise InvalidConfiguration(f"the pushed files are corrupt: {error}") from None
 
 
 def check_audience(cluster_id: str) -> str:

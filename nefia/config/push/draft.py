@@ -58,7 +58,8 @@ def draft(
             _require_still_copied(config, before)
     if digest_of(data) != digest:
         raise Conflict(
-            f"the command has signed other files than those of the daemon's {running.path}",
+            "the files that this command has signed differ from those that the daemon reads "
+            f"through {running.path}",
             hint="they were edited meanwhile, or --config names another file; run it again",
         )
     plan = PushPlan.of(running, Bundle.decode(data))

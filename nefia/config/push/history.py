@@ -72,7 +72,7 @@ class History:
         data = self.store.bundle(kept.version)
         if not data or digest_of(data) != kept.digest:
             raise DataDamaged(
-                f"this node's copy of version {self.name_of(kept)} is damaged or was changed",
+                f"this node's copy of version {self.name_of(kept)} is corrupt or was changed",
                 hint="run the command on another server",
             )
         return Bundle.decode(data)

@@ -82,8 +82,8 @@ def left_out_by_rollback(config: Config, history: History, name: str, plan: Push
         if other.partition(".")[0] == name and not kept.is_pushed
     }
     return [
-        f"warning: a push has overwritten other files here, which do not come back; for those, "
-        f"run nefia config rollback {other} on this node"
+        "warning: a push has overwritten local edits here, which this rollback does not restore; "
+        f"to get them back, run nefia config rollback {other} on this node"
         for other, state in own.items()
         if state and describe(plan, state)
     ]

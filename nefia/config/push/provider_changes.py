@@ -8,14 +8,16 @@ from typing import Any
 from nefia.config.parsing.services_block import same
 
 _AT_NEXT_ANSWER = (
-    "devices follow at the next sign-in or recheck, but if many lose access at a recheck, that "
-    "waits for recheck_grace or nefia portal confirm-losses"
+    "it applies to a person's devices at the next sign-in or recheck. If many people would lose "
+    "access at a recheck, they keep it until recheck_grace ends or you run nefia portal "
+    "confirm-losses"
 )
 _EFFECTS = {
     "issuer": "everybody who signs in is a new person, without devices, suspension or refresh "
     "token, unless you run nefia person move",
-    "client_id": "no refresh token counts any more; if subjects differ by client, as at Entra ID, "
-    "nor does any suspension, unless you run nefia person move",
+    "client_id": "the stored refresh tokens can no longer be used. If the provider gives each "
+    "client its own subjects, as Entra ID does, suspensions no longer apply either, unless you run "
+    "nefia person move",
     "claim": f"staff and groups must match its values; {_AT_NEXT_ANSWER}",
     "admins_claim": "admins must match its values",
     "admins": "that decides at once who administers all devices",

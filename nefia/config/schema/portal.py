@@ -99,7 +99,7 @@ def _issuer(raw: Scalar) -> str:
 
 def _directory(raw: Scalar) -> str:
     if not isinstance(raw, str) or _split(raw, _ISSUER) is None:
-        raise InvalidValue(f"{shown(raw)} is not a URL; write that of the CA's ACME directory")
+        raise InvalidValue(f"{shown(raw)} is not a URL; write the URL of the CA's ACME directory")
     return _value(raw)
 
 
@@ -150,7 +150,9 @@ class OpenIdConfig:
     issuer: str = field(
         metadata=described(ISSUER, None, "The provider's issuer, exactly as its tokens name it.")
     )
-    client_id: str = field(metadata=described(_VALUE, None, "The portal's client id there."))
+    client_id: str = field(
+        metadata=described(_VALUE, None, "The portal's client id at the provider.")
+    )
     client_secret_file: Path | None = setting(
         _FILE,
         "",
@@ -197,8 +199,8 @@ class OpenIdConfig:
         metadata=described(
             Pairs(Kind("group", _group), MAX_CLAIM_VALUES),
             "",
-            "Maps values to the group of a person's devices. The first that the person has "
-            "applies.",
+            "Maps values of the claim to the group of a person's devices. The first entry whose "
+            "value the person has applies.",
         ),
     )
     fallback_group: str = setting(
@@ -209,7 +211,7 @@ class OpenIdConfig:
         "by default.",
     )
     devices: int = setting(
-        whole_number(1, MAX_DEVICES), 3, "The most devices that one person may have."
+        whole_number(1, MAX_DEVICES), 3, "The maximum number of devices for one person."
     )
     lifetime: float = setting(
         duration("1m", "8760h"),
@@ -231,8 +233,8 @@ class OpenIdConfig:
     recheck_sign_in: float = setting(
         duration("1m", "2160h"),
         "168h",
-        "With `recheck`, how long somebody about whom the provider [cannot be asked]"
-        "(../guides/portal-recheck.md#when-somebody-cannot-be-checked) has to sign in again.",
+        "With `recheck`, how long a person has to sign in again if the provider [cannot be "
+        "asked](../guides/portal-recheck.md#when-somebody-cannot-be-checked) about them.",
     )
 
 
@@ -254,7 +256,9 @@ class AcmeConfig:
         _FILE, "", "The CA certificates of a private `directory`, in PEM. Empty: the system's."
     )
     port: int = setting(
-        whole_number(1, 65_535), 80, "The port at which the nodes get what is sent to port 80."
+        whole_number(1, 65_535),
+        80,
+        "The port on the nodes at which the CA's requests to port 80 arrive.",
     )
 
 
@@ -269,14 +273,15 @@ class PortalConfig(ServiceBase):
     start_timeout: float = setting(
         duration(SHORTEST, LONGEST),
         "2m",
-        "As for other services, but longer, since the portal yields the CPU to them.",
+        "The start has failed if the portal is not ready after this long. The default is longer "
+        "than for other services, since the portal runs at a lower CPU priority.",
     )
     url: str = field(
         metadata=described(
             URL,
             None,
-            "What people type, such as `https://vpn.example.com`. The portal answers under no "
-            "other name.",
+            "The address that people open in a browser, such as `https://vpn.example.com`. The "
+            "portal answers under no other name.",
         )
     )
     listen: str = setting(
@@ -298,7 +303,10 @@ class PortalConfig(ServiceBase):
     acme: AcmeConfig | None = field(
         default=None,
         metadata=described(
-            Section(AcmeConfig), "", "Gets and renews the certificate, instead of those two files."
+            Section(AcmeConfig),
+            "",
+            "Gets and renews the certificate by ACME, instead of `tls_cert_file` and "
+            "`tls_key_file`.",
         ),
     )
     tunnel: str = setting(

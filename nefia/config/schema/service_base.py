@@ -191,8 +191,9 @@ class ServiceBase:
     can_run_weight: int = setting(
         whole_number(-MAX_WEIGHT, MAX_WEIGHT),
         0,
-        "Unless it is 0, the eligibility checks change the node's `priority` and leave it "
-        "eligible. A positive weight is added while they pass, and a negative one while they fail.",
+        "With a weight other than 0, the eligibility checks change the node's `priority` instead "
+        "of its eligibility. A positive weight is added while they pass, and a negative one while "
+        "they fail.",
     )
 
     @property

@@ -152,16 +152,17 @@ class WireguardConfig(ServiceBase):
     nat: bool = setting(
         BOOLEAN,
         True,
-        "Whether a gateway replaces the peers' addresses with one of the hub. Without NAT, other "
-        "networks see each peer's own address, and need a route to it by a virtual IP.",
+        "Whether a gateway replaces the peers' source addresses with an address of the hub. "
+        "Without NAT, other networks see each peer's own address, and need a route to it by a "
+        "virtual IP.",
     )
     nat_source: str | tuple[str, ...] | None = setting(
         evolve(_IP, most=MAX_NAT_SOURCES),
         "",
         "The address from which a gateway with NAT sends: a virtual IP of an `address` service "
-        "earlier in the list, or a list with one for each link and IP version. Each applies to "
-        "all that leaves by its link. Elsewhere, and if this is empty, the gateway sends from the "
-        "leader's own address, and those connections end at a failover.",
+        "earlier in the list, or a list with one for each link and IP version. Each address "
+        "applies to the traffic that leaves by its link. On other links, and if this is empty, the "
+        "gateway sends from the leader's own address, and those connections end at a failover.",
     )
     replicate_connections: bool = setting(
         BOOLEAN,

@@ -378,7 +378,7 @@ class Config:
     state_limit: int | None = setting(
         optional(size(SMALLEST_STATE_LIMIT, LARGEST_STATE_LIMIT), absent=None),
         "",
-        "The most [memory](../operate/memory.md) that tasks, sessions and request ids may take. "
+        "The maximum [memory](../operate/memory.md) that tasks, sessions and request ids may take. "
         "Keep it equal on all nodes; a reload applies a change. Empty: the current limit stays, "
         "and a new cluster derives one from its first node's memory.",
     )

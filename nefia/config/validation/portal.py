@@ -30,14 +30,18 @@ def _of_transport(portal: PortalConfig) -> Iterator[tuple[str, str]]:
         missing = "tls_key_file" if portal.tls_key_file is None else "tls_cert_file"
         yield f"{missing} {files}", "is missing; TLS needs a certificate and its key"
     elif portal.acme and portal.tls_cert_file:
-        yield files, "is a second certificate beside that of acme; drop both files, or acme"
+        yield files, "cannot be used together with acme; remove either both files or acme"
     elif portal.acme and ip_of(portal.host):
         yield "url", "has an IP address, but acme needs a DNS name; write one"
     elif portal.has_tls:
         if not portal.url.startswith("https:"):
             yield "url", "is plain HTTP, but the portal has a certificate; write https://"
         if portal.socket_path:
-            yield f"listen {files}", "is a socket for a proxy, which takes no certificate; drop one"
+            yield (
+                f"listen {files}",
+                "is a socket for a proxy, which takes no certificate; remove either the socket or "
+                "the certificate",
+            )
     elif not (portal.socket_path or _is_on_loopback(portal)):
         yield (
             f"listen {files}",
@@ -59,7 +63,7 @@ def _of_tunnel(portal: PortalConfig, config: Config) -> Iterator[tuple[str, str]
         yield "tunnel", "a portal needs a service of kind wireguard; run nefia tunnel init first"
     elif portal.tunnel not in names and (portal.tunnel or len(names) > 1):
         missing = "is missing, and the portal can serve only one tunnel"
-        what = f'"{portal.tunnel}" is no tunnel' if portal.tunnel else missing
+        what = f'"{portal.tunnel}" is not a tunnel' if portal.tunnel else missing
         yield "tunnel", f"{what}; write one of {', '.join(names)}"
 
 
@@ -67,9 +71,15 @@ def _of_rest(portal: PortalConfig, count: int) -> Iterator[tuple[str, str]]:
     if count:
         yield "kind", "is a second portal; a cluster has at most one"
     if portal.on_failure == YIELD:
-        yield "on_failure", "would let the portal move the tunnel; leave it out"
+        yield (
+            "on_failure",
+            "would let a failing portal move the tunnel to another node; leave it out",
+        )
     if portal.openid and not (portal.openid.admins or portal.openid.staff):
-        yield "openid.staff openid.admins", "is empty, so nobody could sign in; write it or admins"
+        yield (
+            "openid.staff openid.admins",
+            "is empty, so nobody could sign in; fill in staff or admins",
+        )
     if portal.openid:
         values = {"admins": portal.openid.admins, "groups": dict(portal.openid.groups)}
         for key in (key for key in values if EVERYBODY in values[key]):
@@ -79,8 +89,8 @@ def _of_rest(portal: PortalConfig, count: int) -> Iterator[tuple[str, str]]:
         if portal.openid.admins_claim and shared:
             yield (
                 "openid.admins openid.admins_claim",
-                f"has {shown(min(shared))}, as staff or groups has, which refer to another claim; "
-                "use each value for one claim only",
+                f"has {shown(min(shared))}, which staff or groups also uses for another claim; use "
+                "each value for one claim only",
             )
 
 

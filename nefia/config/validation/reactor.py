@@ -57,7 +57,9 @@ def check_single_reactor(config: Config) -> Iterator[Finding]:
     """Refuse a second Reactor, since each would take the other's queued actions for its own."""
     for number, _ in services_of_kind(config, ReactorConfig)[1:]:
         key = f"services[{number}].kind"
-        yield Finding((key,), "is a second Reactor; one can have all rules, so keep one")
+        yield Finding(
+            (key,), "is a second Reactor; only one is allowed, so move its rules into the first"
+        )
 
 
 def check_reactor_files(config: Config) -> Iterator[Finding]:

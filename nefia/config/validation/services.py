@@ -112,5 +112,7 @@ def check_no_accounts(config: Config) -> Iterator[Finding]:
     for key, account in _accounts(config):
         for name, value in zip(("user", "group"), account, strict=True):
             if value is not None:
-                message = "needs a daemon that runs as root; leave it out, or run the daemon so"
+                message = (
+                    "needs a daemon that runs as root; leave it out, or run the daemon as root"
+                )
                 yield Finding((f"{key}.{name}",), message)

@@ -16,7 +16,7 @@ from nefia.raft.quorum import majority
 MAX_MET = 16
 PROBE_SECONDS = 2.0
 """The time that all peers together have to answer."""
-UNLESS_JOINED = "after nefia cluster join this node is added by itself; otherwise"
+UNLESS_JOINED = "if you ran nefia cluster join, this node is added automatically; otherwise"
 """Only the member that invited a node knows whether it is still waiting to add it."""
 
 Look: TypeAlias = Callable[[str, str, float], Awaitable[Welcome]]
@@ -154,8 +154,8 @@ def join_instructions(me: LocalIdentity, cluster: ClusteredPeer) -> str:
     add, view = add_command(me), cluster.view
     if view is None:
         return (
-            f"for a certificate of that cluster run nefia cluster invite {me.node_id} there, and "
-            "here the line that it prints"
+            f"to get a certificate of that cluster, run nefia cluster invite {me.node_id} there, "
+            "then run the line that it prints on this node"
         )
     member = next((each for each in view.members if each.id == me.node_id), None)
     where = f"on its leader, {_leader(view)}," if view.leader_id else "on its leader"

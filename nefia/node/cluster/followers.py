@@ -91,5 +91,6 @@ def require_other_eligible(raft: Raft, now: float, node_id: str) -> None:
     if eligible(raft, now) == {node_id}:
         raise CannotServe(
             f"{node_id} is the last node that can run the services",
-            hint="see in nefia cluster members -o wide what the others lack, or add --force",
+            hint="run nefia cluster members -o wide to see why the others are not eligible, or add "
+            "--force",
         )

@@ -198,7 +198,7 @@ class Membership:
             f"{node_id} was added as a learner and has not caught up within "
             f"{PROMOTION_SECONDS:.0f} s; the leader will still make it a voter once it has",
             changed=True,
-            hint="see nefia cluster members; nefia cluster remove-peer cancels it",
+            hint="see nefia cluster members; to cancel the addition, run nefia cluster remove-peer",
         )
 
     # Removing.
@@ -299,8 +299,8 @@ class Membership:
         hint = "see nefia cluster members"
         if is_in_doubt and self._has_tls:
             hint = (
-                "check the id. Add --force to revoke the certificates that name it anyway; for "
-                "one that names no node, run nefia cert rotate-ca"
+                "check the id. To revoke the certificates that name it anyway, add --force. To "
+                "lock out a certificate that names no node, run nefia cert rotate-ca"
             )
         if not if_needed:
             raise NotMember(f"{node_id} is not a member of this cluster", hint=hint)
@@ -349,7 +349,7 @@ class Membership:
         if len(voters) - len(without) < majority(voters):
             raise OtherMachine(
                 f"too few voters run the state machine {wanted}: {', '.join(without)} would stop",
-                hint=f"run the program that brings {wanted} there",
+                hint=f"run the program that embeds {wanted} there",
             )
 
     # Helpers.

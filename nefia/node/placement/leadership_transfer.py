@@ -148,7 +148,8 @@ class LeadershipTransfer:
             raise CannotServe(
                 f"the configuration of {target} differs from the leader's, so it would undo a "
                 f"change: {raft.eligibility[target].drift}",
-                hint=f"make it equal there and reload nefia, or choose {without_drift[0]}",
+                hint=f"give {target} the leader's configuration and reload nefia there, or choose "
+                f"{without_drift[0]}",
             )
 
     @property
@@ -227,7 +228,7 @@ class LeadershipTransfer:
         if raft.leader is not None:
             raise PeerUnreachable(
                 f"{target} did not become the leader, so this node leads again",
-                hint=f"see in nefia cluster members whether {target} answers",
+                hint=f"run nefia cluster members to see whether {target} answers",
             )
         return {
             "catch_up_ms": _milliseconds(caught_up - began),

@@ -141,5 +141,7 @@ class Stay:
     def __str__(self) -> str:
         if self.awaited is None:
             return "It stays, because no other node has shown that it would do better."
-        when = f"in about {math.ceil(self.seconds)} s" if self.seconds else "once that is ready"
+        when = (
+            f"in about {math.ceil(self.seconds)} s" if self.seconds else "once that node is ready"
+        )
         return f"It makes way for {self.awaited.node_id} {when}."

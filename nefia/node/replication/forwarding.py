@@ -269,7 +269,7 @@ def _results_in(answer: bytes, request_ids: Sequence[str]) -> list[Raw | NefiaEr
         try:
             line.decode()
             if memoryview(result := _decode_success(line).result)[0] != ord("{"):
-                raise ValueError("the result is no object")
+                raise ValueError("the result is not a JSON object")
             results.append(result)
         except (ValueError, msgspec.MsgspecError, RecursionError):
             try:
@@ -297,5 +297,5 @@ def result_of(line: bytes, request_id: str | None = None) -> dict[str, object]:
 
 def _finite(digits: str) -> float:
     if not math.isfinite(number := float(digits)):
-        raise ValueError("JSON has no such number")
+        raise ValueError("a number is out of range")
     return number

@@ -358,14 +358,14 @@ class Replica:
         if leader_id is None and self.raft.lapse:
             return NoLeader(
                 "no leader is known, because this node has lost its majority a moment ago",
-                hint="it leads again as soon as a majority answers, unless that has elected "
-                "another: try again, or see nefia cluster why",
+                hint="it leads again as soon as a majority answers, unless another leader has been "
+                "elected: try again, or see nefia cluster why",
             )
         if leader_id is None or leader_id == self.raft.node_id:
             return NoLeader(
                 "no leader is known at the moment",
-                hint="an election takes about a second: try again. If none comes, nefia cluster "
-                "why says what is missing",
+                hint="an election takes about a second: try again. If no leader is elected, nefia "
+                "cluster why says what is missing",
             )
         member = self.raft.log.configuration.get(leader_id)
         address = member.address if member else None

@@ -95,7 +95,7 @@ class Installer:
         if peer == self.source and not skips_too_many_epochs(term, info.place.term):
             term = max(term, info.place.term)  # Without a leader, this node may have missed terms.
         if why := why_invalid_snapshot(info.place, term):
-            raise DataDamaged(f"no leader has a snapshot {why}")
+            raise DataDamaged(f"{peer} offers an impossible snapshot {why}")
         if why := why_unsupported(info.place, self._raft):
             raise Malformed(f"{peer} offers a snapshot with {why}")
         if self._is_needless(info.place):

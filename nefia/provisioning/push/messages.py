@@ -94,6 +94,6 @@ async def ask(node: Node, peer: str, request: Request, seconds: float) -> Answer
         return await node.calls.ask(peer, CALLS[type(request)], request, seconds)
     except (UnknownCall, NotMember):
         raise Permission(
-            f"{peer} takes no part in pushes",
+            f"{peer} does not accept configuration pushes",
             hint="it must be a daemon with TLS, and know this node as a member",
         ) from None

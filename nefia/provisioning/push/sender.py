@@ -276,8 +276,8 @@ class Sender:
         if len(holders & _with_files(answers).keys()) < needed:
             failed = {n: it for n, it in answers.items() if isinstance(it, NefiaError)}
             raise NoQuorum(
-                f"a push needs {needed} of the {len(holders)} voters that are not "
-                f"witnesses, so that its files outlive a failure:\n{_listed(failed)}",
+                f"a push needs {needed} of the {len(holders)} voters that are not witnesses, so "
+                f"that its files survive the loss of a node:\n{_listed(failed)}",
                 hint="bring those nodes back or remove them, and run the command again",
             )
 

@@ -89,8 +89,8 @@ def with_new_keys(
     if not issued and tls.ca.with_name(CA_KEY) not in files:
         tell(
             "The backup has no CA key, and the CA stays because it was made by hand. Issue the "
-            "other nodes' certificates where its key is: nefia cluster invite needs that key on "
-            "this node. If it is lost, replace the CA."
+            "other nodes' certificates on the machine that has the CA key, or copy the key here to "
+            "use nefia cluster invite. If the key is lost, replace the CA."
         )
     return files | issued
 

@@ -48,7 +48,7 @@ class Passphrase:
     def doubts(self) -> Iterator[str]:
         """Yield sentences, each to follow "the passphrase"."""
         if self.secret != self.as_text.encode():
-            yield "is not UTF-8 text, so its bytes count as they are; save it as UTF-8"
+            yield "is not UTF-8 text, so its raw bytes are used; save it as UTF-8"
         elif GARBLED in self.as_text:
             yield "has replacement characters where an editor lost letters; choose a new one"
         elif stray := invisible_character(self.as_text):

@@ -256,7 +256,7 @@ async def _repair(store: FileStore, kept: KeptLog | None = None) -> Summary:
     if has_snapshot:
         return evolve(summary, missing=missing or summary.missing)
     if await _last_resort(store):
-        missing = "only a snapshot that was discarded as wrong reaches it"
+        missing = "the only snapshot that reaches the start of the log was discarded as wrong"
         return evolve(summary, needs_index=stored.first_index - 1, missing=missing)
     older, _ = await newest_valid_snapshot(store, 0, read_through)
     return summary.without_log(older)

@@ -179,9 +179,9 @@ class Ticket:
         """Raise RecoveryRefused if the log in `summary` is newer than the winner's."""
         if summary.position > (self.last_term, self.last_index):
             raise RecoveryRefused(
-                f"the log of {summary.node_id} is newer than the winner's: it ends with "
-                f"entry {summary.last_index} of term {summary.last_term}, the winner's with "
-                f"{self.last_index} of {self.last_term}",
+                f"the log of {summary.node_id} is newer than the winner's: it ends with entry "
+                f"{summary.last_index} of term {summary.last_term}, and the winner's log ends with "
+                f"entry {self.last_index} of term {self.last_term}",
                 hint="Following would lose entries that only this node has. Recover the cluster "
                 "here instead, with the summaries of all survivors.",
             )
@@ -234,7 +234,8 @@ def make_plan(
     if winner is not me:
         raise RecoveryRefused(
             f"{winner.node_id} has the newest log: it ends with entry {winner.last_index} of term "
-            f"{winner.last_term}, that of {me.node_id} with {me.last_index} of {me.last_term}",
+            f"{winner.last_term}, and the log of {me.node_id} ends with entry {me.last_index} of "
+            f"term {me.last_term}",
             hint=f"Run this command on {winner.node_id}, with the summary of {me.node_id}.",
         )
     kept = tuple(_kept(me, shown, address))

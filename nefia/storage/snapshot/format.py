@@ -249,7 +249,7 @@ def read_metadata(file: BinaryIO, where: str) -> SnapshotInfo:
         version = int(value["format"])
         if version > SNAPSHOT_FORMAT:
             raise NewerFormat(
-                f"{where} has format {version}, this nefia knows up to {SNAPSHOT_FORMAT}",
+                f"{where} has format {version}, and this nefia knows up to {SNAPSHOT_FORMAT}",
                 hint="Run the newer nefia that wrote it.",
             )
         return INFOS.decode(bytes.fromhex(value["info"]))

@@ -97,7 +97,7 @@ def read(path: Path) -> StableState | None:
     newer = max([version for version in found if isinstance(version, int)], default=0)
     if newer > FORMAT_VERSION:
         raise errors.NewerFormat(
-            f"{path} has format {newer}, this nefia knows up to {FORMAT_VERSION}",
+            f"{path} has format {newer}, and this nefia knows up to {FORMAT_VERSION}",
             hint="Run the newer nefia that wrote it.",
         )
     return None

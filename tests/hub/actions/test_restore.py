@@ -191,7 +191,8 @@ async def test_a_key_that_was_enabled_since_stays_so(office: Office, is_merged: 
         await office.tunnel("enable", name=name)
     present = decode_rights((await office.ask("snapshot_rights"))["records"])
     assert [*differences(records, present, 0)] == [
-        f"The key {PRINTER} of a tunnel's file is disabled in the snapshot, which always applies.",
+        f"The key {PRINTER} of a tunnel's file is disabled in the snapshot, and the restore "
+        "disables it with or without --old-rights.",
         "ann of wg0 is enabled now, and disabled in the snapshot.",
     ]
     for step in steps("r", saved, 1, 4, present if is_merged else ()):

@@ -181,7 +181,7 @@ async def test_only_the_signature_vouches_for_a_kept_version(three):
     for changed in (evolve(first, digest=second.digest), evolve(second, number=1)):
         assert "signature" in history.why_unverified(changed)
     history.store.keep(first.version, history.store.bundle(second.version))
-    with pytest.raises(DataDamaged, match="version 1 is damaged or was changed"):
+    with pytest.raises(DataDamaged, match="version 1 is corrupt or was changed"):
         history.bundle(first)
 
 

@@ -274,7 +274,7 @@ async def test_of_two_pushes_at_once_one_wins(three):
 async def test_files_that_are_edited_after_the_signature_are_not_pushed(three):
     statement = three.signed("n1", 1)
     three.edit("n1", "later")
-    with pytest.raises(Conflict, match="signed other files"):
+    with pytest.raises(Conflict, match="this command has signed differ"):
         await three.send("n1", statement)
 
 
