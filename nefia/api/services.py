@@ -238,8 +238,8 @@ class UnitUngated(Notice, tag="unit_ungated"):
     unit: str
 
     says = (
-        "{unit} has left services: and is enabled, so it starts on this node at the next boot; "
-        "to prevent that, run systemctl disable {unit} on each node"
+        "{unit} was removed from services: but is enabled, so it starts on this node at the next "
+        "boot; to prevent that, run systemctl disable {unit} on each node"
     )
 
 
@@ -258,7 +258,7 @@ class DemotionFailed(StatusWarning, tag="demotion_failed"):
 
 
 class PromotionNotRecorded(StatusWarning, tag="promotion_not_recorded"):
-    """The disk does not take the record that makes `on_demote` run after a power loss."""
+    """The disk cannot store the record that makes `on_demote` run after a power loss."""
 
     services: list[str]
     directory: str
@@ -278,7 +278,7 @@ class CheckCannotStart(StatusWarning, tag="check_cannot_start"):
     service: str
     cause: str
 
-    says = "can_run of {service} checks nothing on this node: {cause}"
+    says = "can_run of {service} cannot be started on this node: {cause}"
 
 
 # The portal.
@@ -708,7 +708,7 @@ class TunnelsNearlyFull(_TunnelWarning, tag="tunnels_nearly_full"):
     count: int
     limit: int
     what: str
-    """The things that `count` and `limit` number, in words."""
+    """What is counted in `count` and `limit`, in words."""
 
     def __str__(self) -> str:
         return self._says(f"the tunnels have {self.count} of at most {self.limit} {self.what}")

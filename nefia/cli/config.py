@@ -197,7 +197,7 @@ def _accept_unverified(name: str, *, yes: bool, force: bool) -> None:
             f"version {name} is not verified, so the daemon could have changed it",
             hint=f"review it with nefia config diff --show-secrets files {name}, and add --force",
         )
-    note(f"For all of it, run nefia config diff --show-secrets files {name}.")
+    note(f"To see the full differences, run nefia config diff --show-secrets files {name}.")
     if not click.confirm("The daemon could have changed it. Trust it?", err=True):
         raise Conflict("the rollback was not confirmed")
 
@@ -258,7 +258,7 @@ class SignedPush:
             _show_changes(self._status.node_id, checked.result)
             show_left_behind(self._setup, self._bundle)
         if absent := ", ".join(checked.result.unreachable):
-            note(f"Not checked, being unreachable: {absent}.")
+            note(f"Not checked on these unreachable members: {absent}.")
         return checked
 
     def is_wanted(self, checked: Answer[PushChecked], *, yes: bool, dry_run: bool) -> bool:
@@ -316,7 +316,7 @@ def _watch_services(setup: Setup) -> None:
         try:
             listed = setup.call(ServiceList())
         except NefiaError as error:
-            note(f"The services were not watched: {error.message}.")
+            note(f"Could not check whether the services run after the push: {error.message}.")
             return
         unsettled = [s for s in listed.services if s.wanted and s.state != "running"]
         if failed := [f"{s.name}: {s.error}" for s in unsettled if s.failures]:

@@ -78,7 +78,7 @@ UNWIND_SECONDS = 0.1
 """How long the services inside this process have to handle their cancellation when a tenure ends by
 force. They need some time, because fencing an embedded service kills the whole program."""
 AFTER_LAPSE = "the lease had lapsed, so it starts again once a change commits; check the disks"
-STILL_THERE = "the guard still finds something, or waits for the kernel"
+STILL_THERE = "the guard still finds parts of them, or is waiting for the kernel"
 TERM_IS_OVER = "this node will not lead its term again"
 
 _log = structlog.get_logger("nefia.services")

@@ -26,13 +26,13 @@ class ConfigDrift(StatusWarning, tag="config_drift"):
         sentences = [found]
         if self.push_helps:
             sentences.append(
-                "Run nefia config push on the node that is right, or make it equal on all nodes "
-                "and run systemctl reload nefia"
+                "Run nefia config push on the node with the right configuration, or make it equal "
+                "on all nodes and run systemctl reload nefia"
             )
         if self.unpushed:
             sentences.append(
-                f"To make {listed(self.unpushed)} equal, copy from the node that is right, or add "
-                "the path to the service's files: and push"
+                f"To make {listed(self.unpushed)} equal, copy from the node with the right "
+                "version, or add the path to the service's files: and push"
             )
         if self.needs_restart:
             which = "the keys below cluster.raft" if sentences[1:] else "these keys"

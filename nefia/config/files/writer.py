@@ -109,7 +109,7 @@ def _ask(request: Request) -> None:
                 refusal = msgspec.json.decode(stream.read(MAX_ANSWER_BYTES))
         except (OSError, msgspec.DecodeError):
             raise Permission(
-                "the writer of files: has ended without an answer",
+                "nefia-files@.service has ended without an answer",
                 changed=False if request.is_check else "unknown",
                 hint="see journalctl -u 'nefia-files@*'",
             ) from None
@@ -146,7 +146,7 @@ def _decode(data: bytes) -> Request:
         return msgspec.msgpack.decode(data, type=Request)
     except (ValueError, msgspec.DecodeError, RecursionError):
         raise InvalidArgument(
-            "the writer of files: does not understand the request",
+            "nefia-files@.service does not understand the request",
             hint="if nefia was upgraded, restart the daemon",
         ) from None
 

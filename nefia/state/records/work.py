@@ -137,13 +137,16 @@ class Task(Value, Record, frozen=True):
             validation.printable("worker", self.worker)
         self.check_times()
         if not self._is_possible:
-            raise InvalidArgument(f"No task can be as task {self.number} is: {self.state.value}.")
+            raise InvalidArgument(
+                f"Task {self.number} has fields that contradict each other or its state, "
+                f"{self.state.value}."
+            )
 
     def check_times(self) -> None:
         """Check only the times. That suffices in a remembered outcome, which may lack the texts."""
         times = self.created_ms, self.updated_ms, self.run_at_ms, self.lease_expires_ms
         if min(times) < 0 or max(times) > limits.MAX_TIME_MS:
-            raise InvalidArgument(f"Task {self.number} has a time that is none.")
+            raise InvalidArgument(f"Task {self.number} has an invalid timestamp.")
 
     @property
     def _is_possible(self) -> bool:
