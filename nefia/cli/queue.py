@@ -339,7 +339,9 @@ def _change_in_batches(setup: Setup, sweep: api.Sweep, done: str) -> tuple[int, 
             if "request_id" in error.details:
                 error.details["request_id"] = setup.request_id
             if affected:
-                note(f"{affected} tasks were {done}. The rest failed with this error:")
+                note(
+                    f"{affected} tasks were {done}. The request for the rest ended with this error:"
+                )
             raise
         matched, affected = matched + step.matched, affected + step.affected
         if step.cursor is None:

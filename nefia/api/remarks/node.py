@@ -419,7 +419,7 @@ class TakeoverDelayed(Notice, tag="takeover_delayed"):
     def __str__(self) -> str:
         return (
             f"{self.node} fails fewer checks, but has failed repeatedly: it takes over in about "
-            f"{format_duration(self.seconds)} unless it fails again"
+            f"{format_duration(self.seconds)} if it then still fails fewer checks"
         )
 
 
