@@ -5,6 +5,8 @@
 
 from __future__ import annotations
 
+import os
+import signal
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -33,6 +35,12 @@ pytestmark = [
 UDP = socket.SOCK_DGRAM
 SILENT_SECONDS = 3.0 * SLOWDOWN
 """A conversation that a test expects to be cut gets this long to prove otherwise."""
+SLOW_SERVICE = {
+    "name": "slow",
+    "kind": "hook",
+    "on_promote": ["sleep", "1"],
+    "on_demote": ["sleep", "2.5"],
+}
 
 
 @contextmanager
@@ -81,8 +89,7 @@ def test_connections_outlast_a_rolling_upgrade_and_a_restart_of_the_tunnel(tmp_p
 def test_no_node_resets_a_connection_while_it_has_the_address_but_no_tunnel(tmp_path, nat):
     """A slow service in between keeps both leaders so, until the gateway's table is gone."""
     office = NefiaOffice(tmp_path, raft=PATIENT, nat=nat)
-    slow = {"on_promote": ["sleep", "1"], "on_demote": ["sleep", "2.5"]}
-    office.configure(before=[{"name": "slow", "kind": "hook", **slow}])
+    office.configure(before=[SLOW_SERVICE])
     with office:
         office.connect(0)
         office.connect(1)
@@ -91,6 +98,30 @@ def test_no_node_resets_a_connection_while_it_has_the_address_but_no_tunnel(tmp_
             at_leisure(lambda h=host: "nefia_connections" in h.run("nft", "list", "tables"), "back")
         at_leisure(lambda: office.reaches_server(0), "the gateway is back")
         with office.traffic() as traffic:
+            office.cause("switchover")
+            assert lost_among(traffic) == {}
+
+
+def test_translated_connections_survive_a_switchover_after_nat_is_turned_off(tmp_path):
+    """They keep the virtual IP, although no `nat_source` names it any more.
+
+    The next leader restarts after the change, so it knows that address only from its copy. A slow
+    service keeps both leaders with the address but without the tunnel.
+    """
+    office = NefiaOffice(tmp_path, raft=PATIENT)
+    office.configure(before=[SLOW_SERVICE])
+    with office:
+        office.connect(0)
+        office.connect(1)
+        with office.traffic() as traffic:
+            office.settings = {"nat": False}
+            office.configure(before=[SLOW_SERVICE])
+            for node in office.nodes:
+                os.kill(node.pid, signal.SIGHUP)
+            hub = office.hosts[office.active()]
+            at_leisure(lambda: "masquerade" not in hub.run("nft", "list", "ruleset"), "NAT is off")
+            office.restart((office.active() + 1) % 3)
+            office.await_copies(len(traffic))
             office.cause("switchover")
             assert lost_among(traffic) == {}
 
@@ -134,7 +165,7 @@ def test_a_hub_of_the_last_release_is_upgraded_and_then_keeps_its_connections(tm
         office.configure()
         for number, text in others.items():
             office.nodes[number].config.write_text(text)
-        office.leader.run(["kill", "-HUP", str(office.leader.pid)])
+        os.kill(office.leader.pid, signal.SIGHUP)
         at_leisure(
             lambda: (
                 ["0.4" in (it["error"] or "") for it in office.detail().get("copies", ())]
@@ -270,7 +301,7 @@ def test_no_client_gets_a_port_of_the_hub(tmp_path, nat_source):
             assert translated != port
         with socket_on(office.hosts[hub], "0.0.0.0", port=443) as later:
             later.listen()
-            office.leader.run(["kill", "-HUP", str(office.leader.pid)])
+            os.kill(office.leader.pid, signal.SIGHUP)
             at_leisure(lambda: seen_as(socket.SOCK_STREAM, 443)[1] != 443, "a new port is found")
         assert office.reaches_server(1)
 

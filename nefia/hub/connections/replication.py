@@ -13,8 +13,9 @@ from nefia.api.remarks.gateways import ConnectionsAtRisk
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import Conflict, NewerFormat, NotFound, PeerUnreachable
 from nefia.config.schema.services import ServiceConfig, WireguardConfig
+from nefia.guard.linux.netlink import packed, unpacked
 from nefia.hub.connections import conntrack
-from nefia.hub.connections.connection import Connection
+from nefia.hub.connections.connection import Connection, destination_of
 from nefia.hub.connections.copy import COPY_CONNECTIONS, Batch, Receipt
 from nefia.hub.connections.kernel import Kernel
 from nefia.hub.connections.ledger import Caps
@@ -42,6 +43,13 @@ class Replication:
         self._node = node
         self._nursery = nursery
         self._tunnels: list[WireguardConfig] = []
+        self._virtual_ips: set[bytes] = set()
+        self._nat_sources: dict[str, set[bytes]] = {}
+        """For each replicated tunnel, the virtual IPs that NAT may have given its connections.
+
+        An open connection keeps its address when `nat_source` changes or NAT is turned off. So
+        these are the present `nat_source`, the former ones, and those that the copies have.
+        """
         self._successions: dict[str, Succession] = {}
         self._table = ConnectionsTable()
         self._commits = trio.CapacityLimiter(1)
@@ -57,9 +65,14 @@ class Replication:
 
     def configure(self, services: Sequence[ServiceConfig]) -> None:
         self._tunnels = [each for each in services if isinstance(each, WireguardConfig)]
-        kept = {each.name for each in self._replicated}
+        self._virtual_ips = {packed(ip) for each in services for ip in each.ips}
+        former_sources = self._nat_sources
+        self._nat_sources = {}
+        for each in self._replicated:
+            former = former_sources.get(each.name, set()) & self._virtual_ips
+            self._nat_sources[each.name] = former | set(map(packed, each.nat_sources))
         for name, succession in self._successions.items():
-            if name not in kept:
+            if all(each.name != name for each in self._replicated):
                 succession.forget()
         if self._tunnels or self._has_used_table:
             self.update_table()
@@ -120,7 +133,15 @@ class Replication:
         if self._may_have_entries:
             self._may_have_entries = False
             self._nursery.start_soon(self._purge)
+        self._learn_nat_sources(batch)
         return self.of(batch.service).take(batch)
+
+    def _learn_nat_sources(self, batch: Batch) -> None:
+        known = self._nat_sources[batch.service]
+        used = {destination_of(each.reply) for each in batch.connections} & self._virtual_ips
+        if not used <= known:
+            known.update(used)
+            self.update_table()
 
     async def _purge(self) -> None:
         """Delete the entries of an earlier tenure, now that another node forwards their packets.
@@ -177,10 +198,11 @@ class Replication:
         if not (replicated := self._replicated):
             return None
         resting = [each for each in replicated if not self.of(each.name).is_serving]
+        silent = {ip for each in resting for ip in self._nat_sources[each.name]}
         return Rules(
             replicated=tuple(each.interface for each in replicated),
             tunnels=tuple(each.interface for each in self._tunnels),
-            silent=tuple(ip for each in resting for ip in each.nat_sources) if resting else None,
+            silent=tuple(map(unpacked, sorted(silent))) if resting else None,
             refused=tuple(
                 (each.interface, network)
                 for each in replicated

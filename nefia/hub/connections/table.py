@@ -58,7 +58,7 @@ class Rules:
     tunnels: tuple[str, ...]
     """The links of all tunnels. Entries keep their label after replication is turned off."""
     silent: tuple[str, ...] | None
-    """The `nat_source` of the replicated tunnels that do not run here. None if all run."""
+    """The NAT addresses of the replicated tunnels that do not run here. None if all run."""
     refused: tuple[tuple[str, str], ...]
     """The links and source networks from which no new connection is taken."""
 
