@@ -13,6 +13,7 @@ from nefia.api.status import Status
 from nefia.base.clock import sleep
 from nefia.base.container import is_container
 from nefia.config.schema.services import ServiceConfig, WireguardConfig
+from nefia.config.tunnel.nat_source import missing_nat_source
 from nefia.config.tunnel.references import tunnel_names
 from nefia.hub import forwarding_check, port_check
 from nefia.hub.access.enforcer import Enforcers
@@ -167,7 +168,7 @@ class HubServices:
         status.add(*self._watches.remarks())
         for name, tunnel in tunnels_of(self._site.node).items():
             config, services = tunnel.config, [*tunnel.store.configured()]
-            status.add(*notices.of_settings(config, services))
+            status.add(*missing_nat_source(config, services))
             if tunnel.is_up and config.keeps_connections:
                 survey = self._gateways.survey_of(config.interface)
                 exits = self._uplinks[name].exits if name in self._uplinks else set()

@@ -16,9 +16,10 @@ class GatewaySendsFromNode(Notice, tag="gateway_sends_from_node"):
         first = "" if self.virtual_ips else "add an address service before it, and "
         ips = ",".join(self.virtual_ips) or "VIRTUAL_IP"
         return (
-            f"{self.service}: open connections end at every failover, since the gateway sends from "
-            f"the leader's own address. To keep them, {first}let your firewalls admit {ips} as "
-            f"they admit the nodes. Then run nefia tunnel gateway {self.service} --nat-source {ips}"
+            f"{self.service}: open connections end at every failover, since the gateway has no "
+            f"nat_source and sends from the leader's own address. To keep them, {first}let your "
+            f"firewalls admit {ips} as they admit the nodes. Then run nefia tunnel gateway "
+            f"{self.service} --nat-source {ips}"
         )
 
 

@@ -15,6 +15,7 @@ from nefia.base.text import parse_address
 from nefia.config.schema.service_base import ServiceBase
 from nefia.config.schema.services import MAIN_TABLE, WireguardConfig
 from nefia.config.schema.top_level import Config
+from nefia.config.tunnel.nat_source import missing_nat_source
 from nefia.config.tunnel.references import competing_routes, files_read_by_hooks
 from nefia.config.tunnel.wg_quick import (
     FILE_NAME,
@@ -208,11 +209,12 @@ def _routed(hub: TunnelFile) -> tuple[WireguardPeer, ...]:
 
 
 def advice(config: Config) -> Messages:
-    """Yield notes on tunnels' files that are valid, but may not do what they did under wg-quick."""
+    """Yield notes on tunnels that are valid, but may not do what their operator expects."""
     for _, service in services_of_kind(config, WireguardConfig):
         hub = _file_of(service)
         for note in (*_file_advice(hub), *_hook_advice(service, hub)):
             yield f"{service.config}: {note}."
+        yield from map(str, missing_nat_source(service, config.services))
 
 
 def _file_advice(hub: TunnelFile) -> Messages:

@@ -3,25 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from itertools import takewhile
 
-from nefia.api.remarks.gateways import (
-    GatewayLinkWithoutSource,
-    GatewaySendsFromNode,
-    GatewaySourceOverridden,
-)
+from nefia.api.remarks.gateways import GatewayLinkWithoutSource, GatewaySourceOverridden
 from nefia.config.schema.services import ServiceConfig, WireguardConfig
 from nefia.guard.linux.netlink import unpacked
 from nefia.hub.gateway.nat import Exit, Survey
-
-
-def of_settings(
-    tunnel: WireguardConfig, services: Iterable[ServiceConfig]
-) -> Iterator[GatewaySendsFromNode]:
-    if tunnel.sends_from_node and tunnel.replicate_connections:
-        earlier = takewhile(lambda each: each.name != tunnel.name, services)
-        first_ips = [ip for each in earlier for ip in each.ips[:1]]
-        yield GatewaySendsFromNode(tunnel.name, [*tunnel.sources] or first_ips[:1])
 
 
 def of_running(

@@ -125,6 +125,27 @@ def test_a_new_gateway_sends_from_the_virtual_ip_and_an_old_one_as_before(plain:
     assert plain.config.read_bytes() == before
 
 
+def test_config_check_says_that_connections_end_without_a_nat_source(plain: Files) -> None:
+    def notes() -> str:
+        result = run("config", "check", str(plain.config))
+        assert result.exit_code == 0, result.stderr
+        return result.stderr
+
+    assert "open connections" not in notes()
+    for options in (["--no-nat"], ["--nat-source", "192.0.2.10"]):
+        assert plain.run("gateway", *options).exit_code == 0
+        assert "open connections" not in notes()
+    assert plain.run("gateway", "--nat-source", "").exit_code == 0
+    assert "wg0: open connections end at every failover" in notes()
+    assert "nefia tunnel gateway wg0 --nat-source 192.0.2.10" in notes()
+    plain.config.write_text(
+        plain.config.read_text().replace(
+            "gateway: true", "gateway: true\n    replicate_connections: false"
+        )
+    )
+    assert "open connections" not in notes()
+
+
 def test_a_hub_whose_hooks_masquerade_keeps_its_source_address(plain: Files) -> None:
     plain.tunnel.write_bytes(plain.tunnel.read_bytes() + FORMER_HOOKS)
     assert plain.run("gateway").exit_code == 0
