@@ -46,7 +46,10 @@ from nefia.hub.connections.connection import (
 SYSCTLS = FilePath("/proc/sys/net/netfilter")
 BUFFER_BYTES = 8 * 1024 * 1024
 """The size of a socket's buffer, which holds about 13,000 events."""
-MESSAGES_AT_ONCE = 64
+MESSAGES_AT_ONCE = 512
+"""The kernel takes about 2 ms for so many. After each call the thread has to wait for the
+interpreter, which is busy during a takeover, so small batches would mostly wait."""
+MESSAGES_WITH_SMALL_BUFFERS = 64
 """The refusals of so many, or of their replacements, fit into a buffer of the default size."""
 MAX_REPLACEMENTS = 3
 """How often an entry that is in the way is deleted. Each packet of its connection makes another."""
@@ -55,7 +58,7 @@ _NEW, _GET, _DELETE = 0x100, 0x101, 0x102
 _ERROR, _DONE = 2, 3
 _EXCLUSIVE, _NESTED = 0x200, 0x8000
 _ALL_EVENTS = 0b111
-_SO_RCVBUFFORCE = 33
+_SO_SNDBUFFORCE, _SO_RCVBUFFORCE = 32, 33
 _ORIGINAL, _REPLY, _STATUS, _PROTOCOL_INFO, _NAT_SOURCE, _TIMEOUT, _MARK = 1, 2, 3, 4, 6, 7, 8
 _NAT_DESTINATION, _ZONE, _LABELS = 13, 18, 22
 _TCP, _TCP_STATE, _TCP_FLAGS_ORIGINAL, _TCP_FLAGS_REPLY = 1, 1, 4, 5
@@ -129,8 +132,11 @@ class Conntrack:
         try:
             try:
                 self._socket.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, BUFFER_BYTES)
+                self._socket.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, BUFFER_BYTES)
+                self._batch_size = MESSAGES_AT_ONCE
             except PermissionError:  # In a user namespace, net.core.rmem_max is the limit.
                 self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, BUFFER_BYTES)
+                self._batch_size = MESSAGES_WITH_SMALL_BUFFERS
             self._socket.bind((0, _ALL_EVENTS if with_events else 0))
         except OSError:
             self.close()
@@ -170,8 +176,8 @@ class Conntrack:
         made it that came too early.
         """
         errors: list[int] = []
-        for first in range(0, len(insertions), MESSAGES_AT_ONCE):
-            refused = self._send(insertions[first : first + MESSAGES_AT_ONCE])
+        for first in range(0, len(insertions), self._batch_size):
+            refused = self._send(insertions[first : first + self._batch_size])
             for _ in range(MAX_REPLACEMENTS):
                 errors += [code for code, _ in refused if code != errno.EEXIST]
                 again = [_replacement(each) for code, each in refused if code == errno.EEXIST]
@@ -182,8 +188,8 @@ class Conntrack:
 
     def delete(self, paths: Sequence[Path]) -> None:
         """Delete the entries that have these paths, as far as they exist."""
-        for first in range(0, len(paths), MESSAGES_AT_ONCE):
-            for code, _ in self._send([*map(_deletion, paths[first : first + MESSAGES_AT_ONCE])]):
+        for first in range(0, len(paths), self._batch_size):
+            for code, _ in self._send([*map(_deletion, paths[first : first + self._batch_size])]):
                 if code != errno.ENOENT:
                     raise OSError(code, os.strerror(code))
 

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, closing
 
 import pytest
+from msgspec.structs import replace
 
 from nefia.hub.connections import conntrack
 from nefia.hub.connections.connection import ESTABLISHED, Connection
@@ -85,6 +86,28 @@ def test_an_inserted_copy_carries_on_even_if_the_server_was_too_early(gateway, f
     assert arrives(peer)
     peer.send(b"x")
     assert arrives(server)
+
+
+def test_a_whole_batch_of_the_longest_entries_can_be_replaced(gateway):
+    """Neither the replacements nor the kernel's refusals may overflow a buffer."""
+    gateway.connect("IPv6", TCP, HUB_PORT)
+    [entry] = gateway.entries()
+    ports = [each.to_bytes(2) for each in range(1, conntrack.MESSAGES_AT_ONCE + 2)]
+    copies = [
+        replace(
+            entry,
+            original=entry.original[:-2] + port,
+            reply=entry.reply[:-4] + port + entry.reply[-2:],
+            mark=1,
+        )
+        for port in ports
+    ]
+    for _ in range(2):
+        assert gateway.kernel.insert([insertion(each, Timeouts()) for each in copies]) == []
+    assert len(gateway.entries()) == len(copies) + 1
+    for _ in range(2):
+        gateway.kernel.delete([each.original for each in copies])
+    assert gateway.entries() == [entry]
 
 
 def test_events_tell_the_whole_life_of_a_connection(gateway):
