@@ -81,6 +81,8 @@ class Succession(Connections):
         self._inserted = trio.Event()
         self._inserted.set()
         self._serving: Serving | None = None
+        self._served_term = 0
+        """The last term in which the tunnel has run here."""
         self._peers: Mapping[str, WireguardPeer] = {}
         self._devices = Devices()
         self._is_checked = False
@@ -117,11 +119,13 @@ class Succession(Connections):
     # On a new leader.
 
     def insert_copy(self, term: int) -> None:
-        """Begin to put the copy into the kernel, unless it is this node's own from this term."""
+        """Begin to put the copy into the kernel, unless the kernel has those entries already."""
         if self._serving and self._serving.term != term:
             self.end()
         copy = self._copy
-        if copy.connections and copy.term != term:
+        # This node's entries stay until another node has led, and that would have taken a term.
+        is_in_kernel = copy.term == self._served_term and term <= self._served_term + 1
+        if copy.connections and not is_in_kernel:
             self._copy = Copy()
             self._inherited = [*copy.connections.values()]
             self._is_checked = False
@@ -159,7 +163,7 @@ class Succession(Connections):
         if peers is self._peers and self._is_checked:
             return
         serving = self._serving
-        if serving is None and self._copy.connections:  # The tunnel has restarted in its term.
+        if serving is None and self._copy.connections:  # This node was the last to serve.
             self._inherited = [*self._copy.connections.values()]
             self._copy = Copy()
         self._peers = peers
@@ -199,6 +203,7 @@ class Succession(Connections):
     def serve(self, term: int, moving: Iterable[str], goes_on: Callable[[], bool]) -> None:
         ips = frozenset(map(packed, moving))
         if self._serving is None:
+            self._served_term = term
             self._serving = Serving(self._service, term, self._node)
             self._nursery.start_soon(self._run, self._serving, goes_on)
             self._node.update_table()
