@@ -26,7 +26,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from benchmarks.measure import machine, positive, table
+from benchmarks.measure import TUNNEL_PROGRAMS, machine, positive, require_programs, table
 from benchmarks.peers.keepalived_hub import KeepalivedOffice
 from tests.end_to_end.conversations import Conversation
 from tests.end_to_end.office import EVENTS, IPV4, NefiaOffice, Office, lost_among
@@ -43,6 +43,9 @@ AGE_SECONDS = 3.0
 DEAD_SECONDS = 40.0
 """A client whose hub does not call it waits for 15 s, and TCP's next attempt comes after 25 s."""
 SSH = "ssh"
+SSHD_PROGRAM = "/usr/sbin/sshd"
+SSH_PROGRAMS = {SSHD_PROGRAM: "openssh-server", "ssh": "openssh-client"}
+KEEPALIVED_PROGRAMS = {"keepalived": "keepalived", "conntrackd": "conntrackd"}
 SSHD = """
 ListenAddress {server}
 HostKey {key}
@@ -64,7 +67,7 @@ def start_sshd(office: Office) -> None:
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key], check=True)
     settings.write_text(SSHD.format(server=IPV4.server, key=key))
     office.server.run("mkdir", "/run/sshd")
-    office.server.keep("/usr/sbin/sshd", "-D", "-f", str(settings))
+    office.server.keep(SSHD_PROGRAM, "-D", "-f", str(settings))
     until(lambda: office.server.run("ss", "-Hltn", "sport = :22"), "sshd listens")
 
 
@@ -132,6 +135,8 @@ def main() -> None:
     parser.add_argument("--sites", nargs="+", choices=SITES, default=[*SITES])
     parser.add_argument("--events", nargs="+", choices=EVENTS, default=[*EVENTS])
     options = parser.parse_args()
+    for_keepalived = KEEPALIVED_PROGRAMS if "keepalived" in options.sites else {}
+    require_programs(TUNNEL_PROGRAMS | SSH_PROGRAMS | for_keepalived)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("told to end"))  # Clean up on SIGTERM.
     print(f"{machine()}\n", flush=True)
     rows, has_lost = [], False

@@ -30,7 +30,15 @@ from ipaddress import IPv4Address
 from itertools import cycle
 from pathlib import Path
 
-from benchmarks.measure import cpu_of, machine, memory_mib, positive, table
+from benchmarks.measure import (
+    TUNNEL_PROGRAMS,
+    cpu_of,
+    machine,
+    memory_mib,
+    positive,
+    require_programs,
+    table,
+)
 from nefia.tls.tunnel_keys import new_private_key, public_key_of
 from tests.end_to_end.conversations import Conversation, socket_on, udp_pair
 from tests.end_to_end.office import IPV4, NefiaOffice, lost_among
@@ -149,6 +157,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=positive, default=10)
     parser.add_argument("--connections", type=positive, default=50_000)
     options = parser.parse_args()
+    require_programs(TUNNEL_PROGRAMS | {"iperf3": "iperf3"})
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("told to end"))  # Clean up on SIGTERM.
     print(f"{machine()}\n", flush=True)
     with tempfile.TemporaryDirectory() as directory:

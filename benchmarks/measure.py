@@ -5,11 +5,12 @@ from __future__ import annotations
 import argparse
 import os
 import platform
+import shutil
 import socket
 import statistics
 import sys
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Protocol
 
@@ -26,6 +27,13 @@ FASTEST_DISK_SECONDS = 20e-6
 ATTEMPTS = 3
 CHANGES = 10_000
 """CPU seconds are reported per this many changes."""
+TUNNEL_PROGRAMS = {
+    "ip": "iproute2",
+    "nft": "nftables",
+    "wg-quick": "wireguard-tools",
+    "wireguard-go": "wireguard-go",
+}
+"""What a hub in network namespaces needs, for `require_programs`."""
 
 
 class Cluster(Protocol):
@@ -145,6 +153,15 @@ def require_known(
     names = [*known]
     if unknown := [name for name in given if name not in names]:
         parser.error(f"{unknown[0]!r} is none of: {', '.join(names)}")
+
+
+def require_programs(packages: Mapping[str, str]) -> None:
+    """Exit unless this runs as root and finds these programs, each with its Debian package."""
+    if os.geteuid() != 0:
+        raise SystemExit("This benchmark makes network namespaces; run it as root.")
+    if missing := [program for program in packages if not shutil.which(program)]:
+        names = " ".join(sorted({packages[program] for program in missing}))
+        raise SystemExit(f"This benchmark needs {', '.join(missing)}; run apt-get install {names}")
 
 
 def cpu_of(pids: Iterable[int]) -> float:
