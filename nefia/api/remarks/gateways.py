@@ -44,12 +44,13 @@ class GatewayLinkWithoutSource(Notice, tag="gateway_link_without_source"):
 
 
 class GatewaySourceOverridden(Notice, tag="gateway_source_overridden"):
-    """Open connections have an address that does not move, although the gateway gives them none."""
+    """A NAT rule other than the gateway's has given open connections the leader's own address."""
 
     says = (
-        "{service}: {count} open connections were translated to {address}, which does not move, "
-        "and would end at a failover. Unless they are older than the gateway's settings, a "
-        "MASQUERADE or SNAT rule of yours comes first, as in PostUp or ufw; remove it for {service}"
+        "{service}: {count} open connections would end at a failover, since NAT has given them "
+        "{address}, which is not a virtual IP. If you have just changed nat or nat_source, they "
+        "are from before that. Otherwise another MASQUERADE or SNAT rule, as in PostUp or ufw, "
+        "translates them before the gateway does; remove that rule for {service}"
     )
     service: str
     address: str
@@ -94,15 +95,15 @@ class ConnectionsOverCap(Notice, tag="connections_over_cap"):
     count: int
     """The connections that a standby lacks for that reason."""
     devices: str
-    """The first names of the devices that are at their own cap, in words, or ""."""
+    """The names of the first few devices that are at their own cap. Empty if none is."""
 
     def __str__(self) -> str:
-        who = (
-            f"{self.devices} reached the cap for one device" if self.devices else "a cap is reached"
-        )
+        cause = "there are more than the standbys may copy"
+        if self.devices:
+            cause = f"{self.devices} reached the cap for one device"
         return (
-            f"{self.service}: {self.count} connections would not survive a failover, since {who}; "
-            "the caps grow with net.netfilter.nf_conntrack_max, so raise that on all nodes"
+            f"{self.service}: {self.count} connections would not survive a failover, since "
+            f"{cause}. The caps grow with net.netfilter.nf_conntrack_max; raise it on all nodes"
         )
 
 
@@ -110,9 +111,9 @@ class ConnectionsRefused(StatusWarning, tag="connections_refused"):
     """The leader's conntrack table is nearly full, so the gateway refuses some new connections."""
 
     says = (
-        "{service}: the conntrack table is nearly full, so new connections of {devices} are "
+        "{service}: the conntrack table is nearly full, so new connections from {devices} are "
         "refused; find out what opens them, or raise net.netfilter.nf_conntrack_max on all nodes"
     )
     service: str
     devices: str
-    """The first of their names in words, or `all devices`."""
+    """The names of the first few refused devices, or `all devices`."""

@@ -34,7 +34,7 @@ def connections(setup: Setup) -> None:
     )
     if not rows:
         note("No standby has a copy now. During a failover, try again in a moment.")
-        note("Otherwise the tunnel is stopped, or is no gateway with nat_source or without NAT.")
+        note("Connections are copied only for a running gateway with nat_source or nat: false.")
 
 
 def _lag(copy: StandbyCopy) -> str:
