@@ -59,7 +59,8 @@ TARGETS = {
     "nefia/state/tunnels/visitors.py": "tests/hub/",
 }
 """The files that are mutated, each with the directory of its nearest tests."""
-TESTS = sorted({*TARGETS.values(), "tests/cli/", "tests/services/", "tests/simulation/"})
+FURTHER_TESTS = ("cli", "daemon", "portal", "releases", "services", "simulation")
+TESTS = sorted({*TARGETS.values(), *(f"tests/{name}/" for name in FURTHER_TESTS)})
 LANDING = ("-m", "not release and not realtime")
 READS_SOURCE = "test_without_a_rule_something_is_violated"
 """This test fails whenever the text that it replaces has changed, which shows nothing."""
@@ -70,6 +71,8 @@ COLLECTION_SECONDS = 0.2
 """About what it costs to import a file of tests."""
 ROUND_SHARES = (0.02, 0.2, 1.0)
 """The tests run in rounds that end at these shares of the time, so most kills import few files."""
+HANG_SECONDS = 10
+"""A test hangs if it takes this much CPU time more than five times its usual time."""
 RECORDING_SECONDS = 6 * 3600
 
 KILLED = "killed"
@@ -154,7 +157,9 @@ def rounds(tests: Sequence[Reach], nearest: str, seconds: float) -> Iterator[lis
 
 def run_tests(tree: Tree, tests: Sequence[Reach]) -> Verdict:
     limits = tree.root / "limits.json"
-    limits.write_text(json.dumps({each.test: 10 + 5 * each.cpu_seconds for each in tests}))
+    limits.write_text(
+        json.dumps({each.test: HANG_SECONDS + 5 * each.cpu_seconds for each in tests})
+    )
     files = sorted({each.file for each in tests})
     verdict = tree.test([*_options(tree), f"--limits={limits}", *files])
     return Verdict() if _ran_nothing(verdict) else verdict
@@ -195,6 +200,11 @@ def read_results(path: Path) -> dict[int, Result]:
     return {each.number: each for each in (Result(**json.loads(line)) for line in lines)}
 
 
+def _outcomes(results: Sequence[Result]) -> str:
+    counts = Counter(each.outcome for each in results)
+    return ", ".join(f"{count} {outcome}" for outcome, count in counts.most_common())
+
+
 def report(population: int, edits: Sequence[Edit], results: Sequence[Result]) -> Iterator[str]:
     for result in results:
         if result.outcome in (SURVIVED, UNREACHED):
@@ -202,10 +212,12 @@ def report(population: int, edits: Sequence[Edit], results: Sequence[Result]) ->
             yield f"\n{result.number}. {edit.file}, {edit.name}: {result.detail}"
             diff = unified_diff(edit.old.splitlines(), edit.new.splitlines(), lineterm="")
             yield from list(diff)[3:]
-    counts = Counter(each.outcome for each in results)
-    outcomes = ", ".join(f"{count} {outcome}" for outcome, count in counts.most_common())
+    yield ""
+    for operator in sorted({edits[each.number - 1].name for each in results}):
+        own = [each for each in results if edits[each.number - 1].name == operator]
+        yield f"{operator}: {_outcomes(own)}"
     crashes = sum(each.outcome == KILLED and bool(each.detail) for each in results)
-    yield f"\n{len(results)} of {population} mutants: {outcomes}."
+    yield f"\n{len(results)} of {population} mutants: {_outcomes(results)}."
     yield f"In {crashes} of the kills, the test failed by an exception instead of an assertion."
     yield f"Their tests took {sum(each.cpu_seconds for each in results):.0f} CPU seconds."
 

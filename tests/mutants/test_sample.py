@@ -1,0 +1,97 @@
+"""The measurement with random mutants counts only real kills, and stays within its time."""
+
+from __future__ import annotations
+
+import ast
+
+import pytest
+
+from tests import ROOT
+from tests.mutants import reach, sample
+from tests.mutants.mistakes import Edit
+from tests.mutants.reach import Reach
+from tests.mutants.tree import Tree
+
+FILE = "nefia/raft/quorum.py"
+SOURCE = '''"""A docstring."""
+from __future__ import annotations
+LIMIT: Literal[1] = 3
+def steps(number):
+    assert number >= 0
+    _log.info("counting", number=number)
+    while number > LIMIT:
+        number -= 1
+    if number == 0:
+        raise ValueError("no steps")
+    return number
+'''
+TEST = """import pathlib
+def test_it():
+    names = {"_log": type("Log", (), {"info": staticmethod(lambda *_, **__: None)})}
+    exec(pathlib.Path("nefia/raft/quorum.py").read_text(), names)
+    assert names["steps"](5) == 3
+"""
+
+
+def test_every_target_exists():
+    for pattern, nearest in sample.TARGETS.items():
+        assert any(ROOT.glob(pattern)), pattern
+        assert (ROOT / nearest).is_dir()
+
+
+def test_probes_record_the_statements_that_run():
+    source = "def sign(x):\n    if x < 0:\n        return -1\n    return 1\n"
+    names = {}
+    exec(reach.with_probes(FILE, source), names)
+    assert names["sign"](4) == 1
+    reached = names[reach.PROBE]
+    lines = [line for line in (2, 3, 4) if reach.statements_at(FILE, source, line) <= reached]
+    assert lines == [2, 4]
+
+
+def test_a_slow_file_does_not_use_up_the_time_of_the_others():
+    slow = [Reach(f"tests/raft/slow.py::{n}", True, 1.0, frozenset()) for n in range(100)]
+    far = Reach("tests/node/far.py::test", True, 0.1, frozenset())
+    rounds = list(sample.rounds([*slow, far], "tests/raft/", seconds=10))
+    chosen = [test for each in rounds for test in each]
+    assert rounds[0] == slow[:1]
+    assert far in chosen
+    assert 9 < sum(each.cpu_seconds for each in chosen) < 11
+
+
+@pytest.mark.release
+def test_types_assertions_logs_and_wording_are_not_mutated():
+    pytest.importorskip("mutmut", reason="needs the dependency group mutants")
+    from tests.mutants.population import changes_of
+
+    edits = [each.edit() for each in changes_of(FILE, SOURCE)]
+    mutants = [SOURCE.replace(each.old, each.new) for each in edits]
+    assert any("while number >= LIMIT:" in each for each in mutants)
+    for mutant in mutants:
+        assert ast.dump(ast.parse(mutant)) != ast.dump(ast.parse(SOURCE))
+        assert "XX" not in mutant
+        for kept in ("Literal[1]", "assert number >= 0", '_log.info("counting", number=number)'):
+            assert kept in mutant
+
+
+@pytest.mark.release
+@pytest.mark.parametrize(
+    ("old", "new", "outcome"),
+    [
+        ("> LIMIT", ">= LIMIT", sample.KILLED),
+        ("= 3", "= 4", sample.KILLED),
+        ("-= 1", "-= 0", sample.HUNG),
+        ("== 0", "== 1", sample.SURVIVED),
+        ("ValueError", "KeyError", sample.UNREACHED),
+        ("gone", "", sample.OUTDATED),
+    ],
+)
+def test_the_outcome_of_a_mutant(tmp_path, monkeypatch, old, new, outcome):
+    monkeypatch.setattr(sample, "HANG_SECONDS", 1)
+    (tmp_path / FILE).parent.mkdir(parents=True)
+    (tmp_path / FILE).write_text(SOURCE)
+    (tmp_path / "test_it.py").write_text(TEST)
+    reached = frozenset().union(*(reach.statements_at(FILE, SOURCE, line) for line in (7, 8, 9)))
+    known = [Reach("test_it.py::test_it", True, 0.0, reached)]
+    result = sample.judge(Tree(tmp_path), 1, Edit("", FILE, old, new), known, seconds=5)
+    assert (result.outcome, result.detail if outcome == sample.KILLED else "") == (outcome, "")
