@@ -111,6 +111,8 @@ def add_clients(script: Script, first: Machine, second: Machine) -> None:
     assert script.run(second, "tunnel defaults --mtu 1380")["changed"]
     assert script.run(second, "tunnel set branch --group sites")["changed"]
     assert "MTU = 1380" in script.run(second, "tunnel show branch")["config"]
+    assert script.run(second, "tunnel connections") == {"copies": []}
+    assert script.run(second, "tunnel test")["result"] == "ok"
     assert script.run(second, "tunnel gateway --off --no-push")["gateway"] is False
     for verb in ("rotate", "disable", "enable", "remove"):
         assert script.run(second, f"tunnel {verb} branch")["changed"]
@@ -159,7 +161,7 @@ def give_access(run, machine: Machine) -> None:
     run("config push --yes")
     for command in ("invite guest", "invitations", "uninvite guest"):
         run(f"tunnel {command}")
-    for command in ("login desk", "sign-ins", "sign-out desk", "passkeys", "renew"):
+    for command in ("login desk", "sign-ins", "sign-out desk", "passkeys", "rechecks", "renew"):
         run(f"portal {command}")
     run("tunnel rename anna laptop")
     assert run("tunnel reissue laptop --lost")["invitation"]["replaces"]
@@ -171,6 +173,9 @@ def give_access(run, machine: Machine) -> None:
         run(f"person {command}")
     for verb in ("show", "suspend", "resume", "remove"):
         run(f"person {verb} Ann")
+    old_key = run("tunnel replace-key --dry-run")["public_key"]
+    run("tunnel replace-key --yes")
+    assert run("tunnel replace-key --dry-run")["public_key"] != old_key
 
 
 def back_up(run, machine: Machine) -> None:
