@@ -98,7 +98,9 @@ class _Follower:
                     return
                 remaining = self._deadline - time.monotonic()
                 if remaining <= 0:
-                    raise OutcomeUnknown("the timeout is over", hint=self._how_to_go_on())
+                    raise OutcomeUnknown(
+                        "not every task has finished within --timeout", hint=self._how_to_go_on()
+                    )
                 time.sleep(min(pause + PAUSE_SECONDS_PER_TASK * len(self._unfinished), remaining))
                 pause = min(2 * pause, MAX_PAUSE_SECONDS)
         except NefiaError as error:
@@ -118,7 +120,7 @@ class _Follower:
                 answer = self._setup.answer(QueueGet(task_id), timeout=timeout)
             except (*TRANSIENT, Overloaded) as error:
                 if not self._is_cut_off:
-                    note(f"Still waiting, after {error.code}: {error.message}")
+                    note(f"Still waiting. The tasks cannot be read now: {error.message}")
                 self._is_cut_off = True
                 return
             self._is_cut_off = False
@@ -135,7 +137,7 @@ class _Follower:
             self._unfinished[task.id] = task.attempt
             note(
                 f"{_name(task)} has failed in attempt {task.attempt} of {task.max_attempts}, and "
-                f"is retried from {task.run_at}: {task.error.rstrip()}"
+                f"will be retried at {task.run_at}: {task.error.rstrip()}"
             )
 
     def _how_to_go_on(self) -> str:

@@ -192,10 +192,8 @@ class Outbox:
         reason = error.message
         if len(reason) > MAX_ERROR_CHARACTERS:
             reason = reason[: MAX_ERROR_CHARACTERS - len(CUT)] + CUT
-        is_last, is_permanent = (
-            task.attempt >= task.max_attempts,
-            isinstance(error, InvalidArgument),
-        )
+        is_last = task.attempt >= task.max_attempts
+        is_permanent = isinstance(error, InvalidArgument)
         if is_last or is_permanent:
             _log.error("action_given_up", **about, reason=reason[:MAX_LOGGED_CHARACTERS])
         elif self._log_throttle.should_log(task.host):
