@@ -20,7 +20,7 @@ from sortedcontainers import SortedList
 
 from nefia.state import footprint
 from nefia.state.commands import DEFAULT_QUEUE, NO_HOST, OWN_QUEUE_PREFIX, NewTask
-from nefia.state.queue.senders import Senders
+from nefia.state.queue.senders import Senders, is_key_of_a_sender
 from nefia.state.records import QueueRates, Task, TaskState
 
 ANY = ""
@@ -175,7 +175,7 @@ class TaskIndex:
 
         Its payload may change only together with its result.
         """
-        if old.key:
+        if old.key and is_key_of_a_sender(old.key):
             self.senders.remove(old)
             self.senders.add(new)
         if new.result is not old.result or new.error is not old.error:
@@ -207,7 +207,8 @@ class TaskIndex:
         """Remove a task that is not leased."""
         self.size_bytes -= task.size_bytes
         self.queue_bytes[task.queue] -= task.size_bytes
-        self.senders.remove(task)
+        if task.key:
+            self.senders.remove(task)
         self.content_bytes -= footprint.of_content((task,))
         name = (task.queue, task.key)
         if task.key and self.by_key.get(name) == task.number:

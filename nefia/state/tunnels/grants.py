@@ -140,7 +140,7 @@ class Grants:
 
     def expire(self, now: int) -> bool:
         """Delete a bounded number of expired grants. Return True if none are left."""
-        if not self.table.records:
+        if not self.footprint_bytes:
             return True
         due = list(islice(self._expiries.irange(maximum=(now + 1, "")), EXPIRED_AT_ONCE + 1))
         for _, hashed in due[:EXPIRED_AT_ONCE]:

@@ -374,18 +374,18 @@ class Tunnels:
             return refusal
         if len(table.records) + len(_new_among(command.sightings, table.records)) > most:
             return Refusal("too_large", f"The endpoints of {most} peers are remembered already.")
+        is_logged = self.connection_log.retention_ms > 0
         for sighting in command.sightings:
             place = sighting.service, sighting.public_key
             if sighting.endpoint:
                 table.store(sighting)
-                self._log_sighting(sighting, now)
+                if is_logged:
+                    self._log_sighting(sighting, now)
             elif place in table.records:
                 table.remove(place)
         return TimeOutcome()
 
     def _log_sighting(self, sighting: PeerSighting, now: int) -> None:
-        if not self.connection_log.retention_ms:
-            return
         place = sighting.service, sighting.public_key
         identity = self.profiles.of(*place).identity
         person = self.person(identity) if identity else None
