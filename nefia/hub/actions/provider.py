@@ -7,7 +7,6 @@ from typing import Literal, NamedTuple
 
 import structlog
 
-from nefia.api.access import ANY, Rule
 from nefia.api.history import PersonChanged
 from nefia.api.rechecks import ProviderAnswer, Risk
 from nefia.base.text import listed, printable
@@ -17,6 +16,7 @@ from nefia.hub.actions.grants import GrantActions
 from nefia.hub.hubs import Hubs
 from nefia.hub.peers import claims as by_claims
 from nefia.hub.peers.peer_settings import SOURCES_LEVEL
+from nefia.hub.people.comparison import covers
 from nefia.state.commands import RevokeGrants, VouchForPerson
 from nefia.state.records import Identity, PeerProfile
 from nefia.state.tunnels.people import People, vouched
@@ -65,12 +65,14 @@ class Provider:
         await self.apply(who, values, openid, name_of(name))
         return values
 
+    def _is_signed_in_as_admin(self, who: Identity, openid: OpenIdConfig) -> bool:
+        sign_ins = self._node.machine.tunnels.grants.signed_in_as(who, self._hubs.now())
+        return any(by_claims.administer(each.claims, openid) for each in sign_ins)
+
     def _log_lost_role(
         self, who: Identity, values: Collection[str], sent: Collection[str], openid: OpenIdConfig
     ) -> None:
-        sign_ins = self._node.machine.tunnels.grants.signed_in_as(who, self._hubs.now())
-        was_admin = any(by_claims.administer(each.claims, openid) for each in sign_ins)
-        if was_admin and not by_claims.administer(values, openid):
+        if self._is_signed_in_as_admin(who, openid) and not by_claims.administer(values, openid):
             claim = openid.admins_claim or openid.claim
             cause = f"no value of {claim} is in admins" if sent else f"the provider sent no {claim}"
             if claim == "email" and not sent:
@@ -97,7 +99,7 @@ class Provider:
         if access is None or person.is_refused or person.claimed_group is None:
             return None
         group = self.group_of(who, values, portal.openid)
-        if _covers(access.shown_for(group), access.shown_for(person.claimed_group)):
+        if covers(access, group, person.claimed_group):
             return None
         return Loss("lesser_group", group or "(none)", answer)
 
@@ -114,7 +116,12 @@ class Provider:
         """
         openid = self._grants.portal()[0].openid
         person = self._node.machine.tunnels.person(who)
-        if loss.answer is None or openid is None or person.claimed_group is None:
+        if openid is None:
+            return ()
+        if loss.answer is None or person.claimed_group is None:
+            # There are no claims to store, or no record that would keep the devices' group.
+            if self._is_signed_in_as_admin(who, openid):
+                await self._grants.revoke(RevokeGrants(who.id))
             return ()
         claims = loss.answer.claims
         admin_claims = loss.answer.admin_claims
@@ -185,11 +192,6 @@ class Provider:
         elif had <= {new.claimed_group}:
             return
         await self._hubs.record(PersonChanged(new.name, new.id, what))
-
-
-def _covers(rules: Collection[Rule], others: Collection[Rule]) -> bool:
-    """Rules are compared as they are written. In doubt, a change of the group counts as a loss."""
-    return Rule(ANY) in rules or {*others} <= {*rules}
 
 
 def _shown(values: Collection[str]) -> str:

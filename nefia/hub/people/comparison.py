@@ -38,7 +38,7 @@ def excesses(invitation: Grant, tunnels: Tunnels, now: int) -> Iterator[str]:
         return
     names = listed(sorted(each.name for each in others))
     access = tunnels.access.table.records.get(invitation.service)
-    if access and not any(_covers(access, each.group, new.group) for each in others):
+    if access and not any(covers(access, each.group, new.group) for each in others):
         reach = described(access.shown_for(new.group))
         yield f"{new.name} may reach more than the person's other devices ({names}): {reach}."
     has_expiry = new.has_own_expiry or person.expires_ms
@@ -71,7 +71,7 @@ def _invited(invitation: Grant, person: Person) -> _Device:
     return _Device(invitation.name, group_of(invitation, person), bool(invitation.lifetime_ms))
 
 
-def _covers(access: TunnelAccess, group: str, other: str) -> bool:
+def covers(access: TunnelAccess, group: str, other: str) -> bool:
     """Tell whether `group` has each rule of `other`. Networks are not compared with each other."""
     rules = {*access.shown_for(group)}
     return Rule(ANY) in rules or rules >= {*access.shown_for(other)}

@@ -140,6 +140,8 @@ class RecheckedCompany(Company):
             if said == "less":
                 self.hear_claims_only(name)
                 self.held[name] = self.term, self.kind_of_loss(name)
+            elif who.claims & {*self.openid.admins}:
+                self.revoke(name, self.sign_ins)
             return "grace"
         if said == "less":
             super().hear_provider(name)

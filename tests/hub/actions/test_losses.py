@@ -10,7 +10,7 @@ from structlog.testing import capture_logs
 
 from nefia.base.errors import Conflict
 from tests.hub.actions.directory import Directory
-from tests.hub.actions.office import Office, refused
+from tests.hub.actions.office import Office, new_key, refused
 from tests.hub.actions.test_rechecks import GRACE, ON, STAFF, devices, staffed
 
 pytestmark = pytest.mark.slow
@@ -106,6 +106,18 @@ async def test_a_held_loss_keeps_nobody_an_administrator(office):
     assert not (await carl("me"))["is_admin"]
     [line] = [each for each in logged if each["event"] == "admin_role_lost"]
     assert (line["name"], line["values"]) == ("Carl", "contractor")
+
+
+@pytest.mark.parametrize("claims", [(), ("/it",)])
+async def test_a_blocked_administrator_is_signed_out_during_the_grace(office, claims):
+    directory = await ruled(office)
+    carl = await directory.sign_in("carl", "it")
+    directory.claims = dict.fromkeys(STAFF, claims)
+    await directory.round()
+    assert "carl" in await risks(office)
+    assert (await devices(office))["carl"]["state"] == "active"
+    with refused("signed_out"):
+        await carl("add", name="keepsake", public_key=new_key())
 
 
 async def test_an_administrator_confirms_the_losses_that_were_listed(office):
