@@ -37,6 +37,8 @@ class Rights(Struct):
     """`active`, `disabled` or `expired`."""
     group: str | None
     """Its group, or `(lost)` if it reaches nothing until it gets one."""
+    expires_at: str | None
+    """The earlier of its own expiry and its person's. Null means never."""
 
 
 class AssignmentResult(Struct, kw_only=True):

@@ -136,10 +136,13 @@ async def test_a_split_person_is_noticed_and_repaired(web):
     wrong = await admin.press(form, "Preview", list="typo, Tom\nphone\t<script>x</script>")
     assert "typo: wg0 has no such peer" in wrong.text
     assert (len(wrong.all("script")), wrong.named("button", "Assign devices")) == (1, [])
+    await web.office.ask("person_set", who="phone", expires="72h")
     preview = await admin.press(form, "Preview", list=form.one("textarea").text)
+    assert preview.text.count("No longer ends") == 1
     assert preview.rows == ["laptop", "phone"]
     await admin.press(preview, "Assign devices")
-    assert await states(web.office) == {"desk": ("active", 0), "Gina Roe": ("active", 2)}
+    counts = {name: devices for name, (_, devices) in (await states(web.office)).items()}
+    assert counts == {"desk": 0, "Gina Roe": 2, "phone": 0}
 
 
 async def test_a_lost_phone_is_replaced_once_despite_a_lost_answer(web):

@@ -187,7 +187,7 @@ def assign_many(setup: Setup, file: TextIO, service: str, dry_run: bool) -> None
         answer = send(setup, assignments.PersonAssignMany(listed, service))
     if not show_data(answer):
         rows = (_row_of(each) for each in answer.result.results if not each.problem)
-        show_records("DEVICE PERSON ID FROM STATE GROUP", "ISSUER", rows)
+        show_records("DEVICE PERSON ID FROM STATE GROUP EXPIRES-AT", "ISSUER", rows)
     for each in wrong:
         note(f"{each.device}: {each.problem}")
     if wrong:
@@ -208,7 +208,11 @@ def _row_of(result: assignments.AssignmentResult) -> tuple[tuple[str | None, ...
         return new if old == new else f"{old or 'none'} -> {new or 'none'}"
 
     who = "new" if result.is_new_person else result.person_id
-    rights = change(before.state, after.state), change(before.group, after.group)
+    rights = (
+        change(before.state, after.state),
+        change(before.group, after.group),
+        change(before.expires_at, after.expires_at),
+    )
     return (result.device, after.person, who, before.person, *rights), (result.issuer,)
 
 

@@ -69,7 +69,8 @@ class Planner:
             self._counts[person.identity] += 1
             self._counts[peer.identity] -= 1
         former = self.roster.named(peer.identity).name if peer.identity else None
-        before = api.Rights(former, peer.state.value, peer.group or None)
+        expires_at = self.roster.instant(peer.expires_ms)
+        before = api.Rights(former, peer.state.value, peer.group or None, expires_at)
         result = api.AssignmentResult(
             device=peer.name,
             person_id=person.id,
@@ -107,7 +108,8 @@ class Planner:
         profile = group_sources.handed_over(record, profile, person.identity, registry.people)
         terms = rule.terms(record, profile, registry.people, self.roster.now)
         state = PeerState.DISABLED if peer.public_key in registry.disabled else terms.state
-        return api.Rights(person.name, state.value, terms.group or None)
+        expires_at = self.roster.instant(terms.expires_ms)
+        return api.Rights(person.name, state.value, terms.group or None, expires_at)
 
 
 def _text(error: NefiaError) -> str:

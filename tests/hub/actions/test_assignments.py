@@ -53,9 +53,11 @@ async def test_the_suggested_list_repairs_a_split_person(office):
 
 async def test_the_preview_shows_who_gains_or_loses_access(office):
     await split_person(office)
-    await office.ask("person_set", who="phone", group="office")
+    await office.ask("person_set", who="phone", group="office", expires="72h")
     await office.ask("person_suspend", who="phone")
     [result] = (await assign(office, ("phone", "Tom"), dry_run=True))["results"]
+    assert result["before"].pop("expires_at")
+    assert result["after"].pop("expires_at") is None
     assert result["before"] == {"person": "phone", "state": "disabled", "group": "office"}
     assert result["after"] == {"person": "Tom", "state": "active", "group": "(lost)"}
 
