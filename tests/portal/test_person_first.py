@@ -156,6 +156,16 @@ async def test_a_lost_phone_is_replaced_once_despite_a_lost_answer(web):
     assert sum("new key" in what for what, _ in await web.office.history()) == 2
 
 
+async def test_a_lost_phone_of_staff_gets_advice_that_fits_its_person(web):
+    admin = await web.admin()
+    phone = await (await web.office.sign_in("bob")).add_device("phone")
+    url = f"/device?name={phone['name']}"
+    form = await admin.follow(await admin.open(url), "It is lost")
+    assert "also end its owner's sign-ins" in form.text
+    await web.office.ask("person_suspend", who="bob")
+    assert "It is lost" not in (await admin.open(url)).text
+
+
 async def test_all_outdated_files_are_replaced_through_links(web):
     admin, office = await web.admin(), web.office
     for name in ("a", "b", "off"):

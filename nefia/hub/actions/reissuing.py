@@ -107,7 +107,11 @@ class Reissuing:
         tunnels = self._hubs.node.machine.tunnels
         now = self._hubs.now()
         if peer.identity and rule.standing(tunnels.person(peer.identity), now) != "active":
-            raise refusal("suspended")
+            raise Conflict(
+                f"the person of {peer.name} is not active, so no link would work",
+                hint=f"if the device is lost, revoke its key with nefia tunnel remove {peer.name}",
+                reason="suspended",
+            )
         names = {each.name for each in tunnels.grants.invitations(service, now)}
         if len(names - {peer.name}) >= MAX_INVITATIONS:
             raise refusal("full")

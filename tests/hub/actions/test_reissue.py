@@ -128,8 +128,9 @@ async def test_a_refused_link_revokes_no_key(office):
     with refused("not_allowed"):
         await bob("reissue", name=phone["name"], lost=True)
     await office.ask("person_suspend", who="bob")
-    with refused("suspended"):
+    with pytest.raises(Conflict) as raised:
         await link_for(office, phone["name"], lost=True)
+    assert "nefia tunnel remove" in raised.value.hint
     assert (await office.peer(phone["name"]))["public_key"] == phone["public_key"]
 
 
