@@ -81,6 +81,13 @@ class NefiaError(Exception):
             answer["hint"] = self.hint
         return answer | self.details
 
+    def with_unknown_outcome(self) -> NefiaError:
+        """Return this error for a request that has done some of its steps.
+
+        It is a copy, since other clients may have been given the same error.
+        """
+        return NefiaError.from_json(self.to_json() | {"changed": "unknown"})
+
     @staticmethod
     def from_json(error: dict[str, Any]) -> NefiaError:
         """Return the error for an `error` object of the admin API. Unknown codes become

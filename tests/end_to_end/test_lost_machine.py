@@ -83,7 +83,7 @@ def test_a_new_key_survives_a_failover_and_a_rollback(tmp_path):
         assert "has not been replaced" in second.cli("tunnel", "replace-key", "--resume").stderr
         assert keys_of(second).present == stolen
         replaced = said(second, "tunnel", "replace-key", "--yes")
-        assert "Sealed again: preshared keys (1)" in replaced
+        assert "Re-encrypted: preshared keys (1)" in replaced
         keys = keys_of(second)
         assert keys.former == (stolen,)
         assert stolen not in replaced

@@ -90,6 +90,5 @@ class Assigning:
             except NefiaError as error:
                 if not done and not added:
                     raise
-                # A copy, since other clients may have been given the same error.
-                raise NefiaError.from_json(error.to_json() | {"changed": "unknown"}) from None
+                raise error.with_unknown_outcome() from None
             await self._hubs.record(DeviceAssigned(service, step.result.device, person.id))

@@ -68,10 +68,8 @@ class PeerImport:
                     await self._disable([c.public_key for c in part if c.public_key in barred])
                     await self._commit_all(part, names, refused)
             except NefiaError as error:
-                if (
-                    names or barred
-                ):  # A copy, since other clients may have been given the same error.
-                    raise NefiaError.from_json(error.to_json() | {"changed": "unknown"}) from None
+                if names or barred:
+                    raise error.with_unknown_outcome() from None
                 raise
             if names:
                 await self._hubs.record(PeersImported(directory.service, len(names), listed(names)))

@@ -94,8 +94,7 @@ class Reissuing:
         except NefiaError as error:
             if key == peer.public_key:
                 raise
-            # The old key is revoked. A copy, since other clients may have the same error.
-            raise NefiaError.from_json(error.to_json() | {"changed": "unknown"}) from None
+            raise error.with_unknown_outcome() from None  # The old key is revoked.
         invited.in_effect = in_effect
         return invited
 

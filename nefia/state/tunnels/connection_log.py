@@ -22,6 +22,7 @@ from nefia.api.connection_log import ENTRIES_A_DAY, ENTRIES_OF_A_DEVICE, SILENT_
 from nefia.base.errors import InvalidArgument
 from nefia.state import footprint
 from nefia.state.commands import SetLogRetention
+from nefia.state.limits import DAY_MS
 from nefia.state.records import (
     Identity,
     LoggedConnection,
@@ -39,7 +40,6 @@ from nefia.state.tunnels.validation import is_host
 Place: TypeAlias = tuple[str, str, int]
 """The key of an entry: its tunnel, its public key and its number."""
 
-DAY_MS = 24 * 3600 * 1000
 MAX_BYTES = 256 << 20
 STATE_LIMIT_DIVISOR = 8
 MAX_ADDRESSES = 4

@@ -1,7 +1,7 @@
 """`nefia tunnel replace-key`: gives a hub a new private key, on all members.
 
-There are three steps: the key is written into this node's file, pushed, and the secrets are sealed
-again. The file keeps the former key, so the hub can read every secret after each of them.
+There are three steps: the key is written into this node's file, pushed, and the secrets are
+re-encrypted. The file keeps the former key, so the hub can read every secret after each of them.
 """
 
 from __future__ import annotations
@@ -176,6 +176,6 @@ def _push_and_reseal(setup: Setup, config: Config, service: str, path: Path) -> 
     resealed = with_retries(attempt, setup.timeout, transient=(*BETWEEN_LEADERS, Conflict))
     line(f"The public key of {service} is now {public_key}.")
     line(
-        f"Sealed again: preshared keys ({resealed.preshared_keys}), other secrets "
+        f"Re-encrypted: preshared keys ({resealed.preshared_keys}), other secrets "
         f"({resealed.secrets})."
     )
