@@ -156,12 +156,13 @@ def addition_command(
     command.check()
     place = directory.service, key
     before = directory.registry.profiles.get(place) or PeerProfile(*place)
+    if level >= SOURCES_LEVEL and key in directory.records:
+        # Also for a peer of nobody, since an assignment may be committed before this command.
+        command = replace(command, copies_nothing=True)
     if before.identity:
         person = rule.person_of(before.identity, directory.registry.people)
         require_unbound(person, request.group)
-        if level >= SOURCES_LEVEL:
-            command = replace(command, copies_nothing=True)
-        elif "group" in request.unset and person.claimed_group:
+        if level < SOURCES_LEVEL and "group" in request.unset and person.claimed_group:
             # The older rule would pin it to the tunnel's default.
             what = "let a device follow its person's claims again"
             raise needs_newer_members(what, f"give it the group {person.claimed_group}")

@@ -7,6 +7,7 @@ from attrs import evolve
 
 from nefia.api.people import LOST
 from nefia.base.errors import Conflict, NewerFormat
+from nefia.hub.hubs import Hubs
 from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.peers.admission import admit
 from tests.hub.actions.office import new_key
@@ -46,6 +47,19 @@ async def test_the_end_of_a_quarantine_brings_back_the_claims(office):
     assert access(office)[laptop][0] == {"hub"}
     await office.recheck("bob", "staff")
     assert await group_of(office, laptop) == "office"
+
+
+async def test_a_group_that_is_deleted_during_an_assignment_pins_nothing(office, monkeypatch):
+    await contractors_device(office)
+    await office.tunnel("add", name="tablet", public_key=new_key(), group="quarantine")
+
+    async def assign_meanwhile(*_, **__):
+        await assign(office, "tablet", "bob")
+
+    # The leader records the files after it has built the command, and before it commits it.
+    monkeypatch.setattr(Hubs, "record_files", assign_meanwhile)
+    await office.tunnel("set", name="tablet", unset=["group"])
+    assert await group_of(office, "tablet") == "contractors"
 
 
 async def test_a_group_that_equals_the_claims_is_stored_too(office):
