@@ -47,6 +47,9 @@ CALM_PING_SECONDS = 0.1
 """The same while they are answered, and nothing points to a cut."""
 CUT_DATAGRAMS = 4
 """The loss of this many in a row shows a cut."""
+CUT_SILENCE_SECONDS = 0.06
+"""A cut also means that nothing has arrived for this long. On a link with jitter, one datagram can
+overtake several others, which then seem lost although datagrams keep arriving."""
 CUT_MEMORY_SECONDS = 1.0
 """For this long after its end, a cut explains a silent lane."""
 GRACE_SECONDS = 0.005
@@ -80,6 +83,7 @@ class Bypass:
         self._alarm: trio.CancelScope | None = None
         """Its deadline moves with each ping and pong, so that a healthy lane wakes no task."""
         self._answered = trio.Event()
+        self._received_at = -math.inf
         self._cut_ended_at = -math.inf
         self._cuts = self._cuts_of_peer = 0
         """How many cuts each side has seen, modulo 256. A pong by datagram carries the number."""
@@ -114,11 +118,14 @@ class Bypass:
 
     def received(self, datagram: Datagram) -> None:
         """Note a datagram of the peer, and answer a ping. Raises Malformed."""
-        if datagram.skipped >= CUT_DATAGRAMS:
+        now = self._clock.now()
+        was_silent = now - self._received_at >= CUT_SILENCE_SECONDS
+        self._received_at = now
+        if was_silent and datagram.skipped >= CUT_DATAGRAMS:
             self._cuts = (self._cuts + 1) % 256
             self._cut_has_ended()
         if datagram.kind not in (FrameKind.PING, FrameKind.NOTE):
-            self.answered_at = self._clock.now()
+            self.answered_at = now
         match datagram.kind:
             case FrameKind.MESSAGE | FrameKind.NOTE:
                 self._ping_lanes()

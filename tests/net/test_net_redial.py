@@ -182,6 +182,19 @@ async def test_random_loss_causes_no_redial(autojump_clock, meshes, pair, delay_
     assert [node.events.replaced for node in pair] == [[], []]
 
 
+@pytest.mark.usefixtures("deterministic_scheduling")
+@pytest.mark.parametrize("jitter_seconds", [0.06, 0.12])
+async def test_datagrams_that_overtake_each_other_show_no_cut(
+    autojump_clock, meshes, pair, jitter_seconds
+) -> None:
+    for _ in range(5):
+        meshes.net.add_delay("b", "a", 0.23, jitter_seconds)
+        await lead(*pair, 2)
+        meshes.net.delays.clear()
+        await lead(*pair, 2)
+    assert (meshes.net.dials, harm(*pair)) == ([], [])
+
+
 async def test_a_slow_peer_is_not_redialled(autojump_clock, meshes, pair) -> None:
     a, b = pair
 
