@@ -1,5 +1,7 @@
 """A majority that can work does so in time, despite slow disks, flapping links or a firewall."""
 
+from contextlib import asynccontextmanager
+
 import pytest
 import trio
 from structlog.testing import capture_logs
@@ -37,6 +39,23 @@ async def slow_standby(nodes, nursery):
     services = await form(nodes, nursery)
     nodes.disks["n2"].sync_seconds = 1.2
     return services
+
+
+@asynccontextmanager
+async def writing(nodes, payload):
+    """Ask whichever node leads for two changes a second."""
+
+    async def write():
+        while True:
+            for name, each in nodes.up.items():
+                if each.raft.leader:
+                    nodes.begin(name, "queue_push", payload=payload)
+            await trio.sleep(0.5)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(write)
+        yield
+        nursery.cancel_scope.cancel()
 
 
 async def flap(nodes, times, writes=0):
@@ -121,6 +140,33 @@ async def test_a_slow_leader_does_not_wait_long_for_a_quick_successor(services, 
     await nodes.until(lambda: nodes.up[other].raft.term > term, 2 * sync + 2)
     limit = Bounds(timeout=1.0, sync=sync).services_after_kill
     await nodes.until(lambda: serving(services) == {other}, limit)
+
+
+@pytest.mark.release
+async def test_a_quick_successor_gets_the_time_for_a_slow_voter(nodes, nursery):
+    """The witness has a longer log than the slow server, and a shorter one than the leader."""
+    nodes.witnesses = {"n3"}
+    services = await form(nodes, nursery)
+    nodes.disks["n2"].sync_seconds = sync = 2.0
+    nodes.net.set_mtu("n1", "n2", 1400)
+    await nodes.push("n1", "x" * 3000)
+    nodes.net.set_mtu("n1", "n3", 1400)
+    async with writing(nodes, "x" * 3000):
+        limit = Bounds(timeout=1.0, sync=sync).services
+        await nodes.until(lambda: serving(services) == {"n2"}, limit)
+
+
+@pytest.mark.release
+async def test_a_switchover_among_slow_disks_succeeds_at_its_first_attempt(services, nodes):
+    for name in ("n2", "n3"):
+        nodes.disks[name].sync_seconds = sync = 0.95
+    limit = Bounds(timeout=1.0, sync=sync).services
+    with capture_logs() as logs:
+        async with writing(nodes, "any"):
+            await trio.sleep(1.3)  # The followers are in the middle of a sync, with more to come.
+            services.links_down["n1"].set(True)
+            await nodes.until(lambda: serving(services) - {"n1"}, limit)
+    assert [it for it in logs if it["event"] == "hand_over_failed"] == []
 
 
 async def test_a_second_switchover_does_not_wait_long_for_a_quick_target(nodes, nursery):

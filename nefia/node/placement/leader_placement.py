@@ -22,7 +22,7 @@ from nefia.node.cluster import followers
 from nefia.node.leader_services import require_commit
 from nefia.node.placement.detours import Detours
 from nefia.node.placement.evidence import Evidence
-from nefia.node.placement.leadership_transfer import LeadershipTransfer, allowance
+from nefia.node.placement.leadership_transfer import TRANSFER_SECONDS, LeadershipTransfer, allowance
 from nefia.node.placement.picture import Move, Stay
 from nefia.node.placement.records import PlacementRecords
 from nefia.node.placement.rule import decide
@@ -116,7 +116,7 @@ class LeaderPlacement:
         move = self.decision
         if isinstance(move, Move) and move.is_resignation and not leader.transfer_sent:
             _log.warning("leader_cannot_commit", to=move.to.node_id, reason=str(move.cause))
-            seconds = allowance(self._survey.sync_seconds_of(move.to.node_id))
+            seconds = allowance(self._survey.slowest_sync_to_elect(move.to.node_id))
             self._replica.resign(move.cause, move.to.node_id, seconds)
 
     # Switchovers.
@@ -166,9 +166,12 @@ class LeaderPlacement:
             # It was unfit already, so `blame` has not counted the further check that it fails.
             await records.note_fault(self._raft.node_id, is_suspect=False)
         # Record the target first: if it cannot win, this node no longer leads when that shows.
+        began = self._clock.now()
         await records.write(Remember(SERVED, CALLED, f"{move.to.via} {move.to.node_id}".strip()))
+        # If the majority was slow to store that, the target's disk is probably slow too.
+        patience = TRANSFER_SECONDS if is_retry else allowance(self._clock.now() - began)
         try:
-            await self._transfers.transfer(to, move.cause, is_detour=is_detour, is_patient=is_retry)
+            await self._transfers.transfer(to, move.cause, is_detour=is_detour, patience=patience)
         except NefiaError as error:
             _log.warning("hand_over_failed", to=to, reason=error.message)
             await records.write(Remember(SERVED, CALLED, ""))

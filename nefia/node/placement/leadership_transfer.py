@@ -60,24 +60,29 @@ class LeadershipTransfer:
         *,
         leaves: bool = False,
         is_detour: bool = False,
-        is_patient: bool = False,
+        patience: float = 0.0,
     ) -> Transferred:
         """Stop the services, transfer the leadership (3.10) and wait for the new leader.
 
         `leaves` means that this node is shutting down, so an ineligible successor is accepted too.
-        So it is with `is_detour` (`detours`). `is_patient` gives a slow disk time to catch up.
+        So it is with `is_detour` (`detours`). A slow successor gets `patience` more seconds to
+        catch up, before any service is stopped.
 
         Raises ChangeInProgress and OutcomeUnknown, and like `require_successor` and
         `services_stopped`.
         """
         raft = self.replica.raft
         able = not (leaves or is_detour)
-        target, enough = await self.require_successor(to, able=able, is_patient=is_patient)
+        check_began = self.clock.now()
+        target, enough = await self.require_successor(to, able=able, patience=patience)
         asked = self.clock.now()
         with self.clock.deadline_scope(asked + RECORD_SECONDS):
             await self.history.record(Switchover(raft.node_id, cause), to or "")
-        if not leaves:  # A disk that has stalled while it was idle shows only with a new entry.
-            target, enough = await self.require_successor(to, able=able, is_patient=is_patient)
+        # A disk that has stalled while it was idle shows only with a new entry, such as that event.
+        # Checking again costs two syncs, which is worth it only if services could stop in vain.
+        if self.services().is_serving and not leaves:
+            check_began = asked
+            target, enough = await self.require_successor(to, able=able, patience=patience)
         self.replica.require_leader()
         recorded = self.clock.now()
         self.note_reason(cause)
@@ -85,8 +90,8 @@ class LeadershipTransfer:
             stopped = self.clock.now()
             to = to or self._successor(enough) or target
             seconds = LEAVING_SECONDS if leaves else TRANSFER_SECONDS
-            # The time for that event stands for the target's sync, which is not known here.
-            phases = await self._run_transfer(to, seconds, allowance(recorded - asked))
+            # The time for the last check stands for the target's sync, which is not known here.
+            phases = await self._run_transfer(to, seconds, allowance(recorded - check_began))
         before = {
             "record_ms": _milliseconds(recorded - asked),
             "stop_ms": _milliseconds(stopped - recorded),
@@ -94,7 +99,7 @@ class LeadershipTransfer:
         return Transferred(raft.leader_id, raft.term, before | phases)
 
     async def require_successor(
-        self, to: str | None, *, able: bool, is_patient: bool = False
+        self, to: str | None, *, able: bool, patience: float = 0.0
     ) -> tuple[str, int]:
         """Check that a transfer can succeed, before any service is stopped for it.
 
@@ -112,8 +117,7 @@ class LeadershipTransfer:
         # too, so has a majority, which `released` and the election need.
         enough = raft.log.last_index
         stall_shows = raft.options.heartbeat_timeout + 2 * raft.options.heartbeat_interval
-        seconds = stall_shows + (TRANSFER_SECONDS if is_patient else 0.0)
-        with self.clock.deadline_scope(self.clock.now() + seconds):
+        with self.clock.deadline_scope(self.clock.now() + stall_shows + patience):
             while not self._has_caught_up(to, enough) or raft.commit_index < enough:
                 await sleep(self.clock, POLL_SECONDS)
         target = to or self._successor(enough)

@@ -199,8 +199,15 @@ class ReachSurvey:
         stalled = self._members_in(reach.stalled)
         return NoWorkingMajority(node_id, lost, stalled)
 
-    def sync_seconds_of(self, node_id: str) -> float:
-        return self._results.get(node_id, Reach()).sync_ms / 1000
+    def slowest_sync_to_elect(self, successor: str) -> float:
+        """Return the longest sync that the election of this leader's successor may wait for.
+
+        This leader's log may be too long for it to vote, so any other working disk may be needed.
+        """
+        syncs = {peer: it.reach.sync_ms / 1000 for peer, it in self.heard.items()}
+        voters = self._raft.log.configuration.voters
+        working = [it for peer, it in syncs.items() if peer in voters and it <= MAX_SYNC_SECONDS]
+        return max([syncs.get(successor, 0.0), *working])
 
     def why_stuck(self) -> Cause | None:
         """Return why the leader commits nothing, if it does not."""
