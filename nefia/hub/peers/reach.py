@@ -1,6 +1,5 @@
 """Says what the access rules do to a connection, and which rule would let it through.
 
-This only explains. The kernel decides by `hub.access.layout`, which also closes the members' ports.
 Call it in a thread, since it may go through all peers.
 """
 
@@ -11,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import cached_property
-from ipaddress import ip_network
+from ipaddress import ip_address, ip_network
 
 from attrs import frozen
 
@@ -19,11 +18,11 @@ from nefia.api import access as api
 from nefia.api.people import LOST
 from nefia.api.probes import MAX_NAMED_DEVICES
 from nefia.api.tunnels import Hub
-from nefia.base.text import ip_of
 from nefia.config.tunnel.client_file import ClientFile
 from nefia.config.tunnel.client_routes import is_within
 from nefia.guard.linux.netlink import named_addresses
-from nefia.hub.access.layout import DNS_PORT, IPV6_INTERNET, NOT_INTERNET
+from nefia.hub.access import verdict
+from nefia.hub.access.layout import DNS_PORT
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.state.records import ClientSettings, PeerState, TunnelAccess
@@ -49,8 +48,14 @@ class Reach:
     def allows(self, group: str, address: str, ports: str) -> bool:
         if self._access is None:
             return True
-        rules = self._access.rules_of(group)
-        return any(_has_ports(it.ports, ports) and self._covers(it.to, address) for it in rules)
+        ip = ip_address(address)
+        host = verdict.Host(
+            ip=ip,
+            is_hub=str(ip) in self._hub_addresses,
+            is_in_tunnel=is_within(address, self.hub.networks),
+            peer_group=self._group_by_address.get(str(ip)),
+        )
+        return verdict.allows(self._access, group, host, ports)
 
     def remedy(self, group: str, address: str, *ports: str) -> str:
         """Return a sentence on how to open an address that the rules drop."""
@@ -100,20 +105,6 @@ class Reach:
             f"Even public names may then fail. {self.remedy(group, server, *DNS_PORTS)}"
         )
 
-    def _covers(self, target: str, address: str) -> bool:
-        if target == api.ANY:
-            return True
-        if target == api.HUB:
-            return address in self._hub_addresses
-        if target == api.PEERS:
-            return address in self._group_by_address
-        if group := api.named_group(target):
-            return self._group_by_address.get(address) == group
-        if target == api.INTERNET:
-            is_inside = address in self._hub_addresses or is_within(address, self.hub.networks)
-            return _is_public(address) and not is_inside
-        return is_within(address, [target])
-
     @cached_property
     def _hub_addresses(self) -> set[str]:
         found = {*self.hub.sources, *(str(each.ip) for each in self.directory.hub.addresses)}
@@ -127,21 +118,6 @@ class Reach:
         active = (each for each in self.directory.peers if each.state is PeerState.ACTIVE)
         networks = ((ip_network(ip), peer.group) for peer in active for ip in peer.allowed_ips)
         return {str(network[0]): group for network, group in networks if network.num_addresses == 1}
-
-
-def _has_ports(of_rule: str, wanted: str) -> bool:
-    if not of_rule:
-        return True
-    protocol, first, last = api.parse_ports(of_rule)
-    wanted_protocol, wanted_first, wanted_last = api.parse_ports(wanted)
-    return protocol == wanted_protocol and first <= wanted_first and wanted_last <= last
-
-
-def _is_public(address: str) -> bool:
-    ip = ip_of(address)
-    if ip is not None and ip.version == 6:
-        return is_within(address, [IPV6_INTERNET])
-    return not is_within(address, NOT_INTERNET)
 
 
 def _files_of(names: list[str]) -> str:

@@ -1,0 +1,66 @@
+"""Says whether the access rules let a group open a connection, without asking the kernel.
+
+The kernel decides by `layout`. This module repeats its verdict, so that nefia can explain a failure
+and tell a denial from an outage. A test compares the two. The members' ports and the link-local
+addresses, which are closed whatever wider rule there is, are left to the caller.
+"""
+
+from __future__ import annotations
+
+from ipaddress import IPv4Address, IPv6Address, ip_network
+
+from attrs import frozen
+
+from nefia.api import access as api
+from nefia.hub.access.layout import IPV6_INTERNET, NOT_INTERNET
+from nefia.state.records import TunnelAccess
+
+_NOT_INTERNET = [*map(ip_network, NOT_INTERNET)]
+_IPV6_INTERNET = ip_network(IPV6_INTERNET)
+
+
+@frozen(kw_only=True)
+class Host:
+    """The address to which a connection goes, and what the hub knows about it."""
+
+    ip: IPv4Address | IPv6Address
+    is_hub: bool
+    is_in_tunnel: bool
+    """The hub routes it into the tunnel, to a peer or to a network behind one."""
+    peer_group: str | None
+    """The group of the admitted peer whose own address it is. It is "" for a peer without a group,
+    and None for any other address."""
+
+
+def allows(access: TunnelAccess, group: str, host: Host, ports: str) -> bool:
+    """`ports` are written as in a rule, and one rule has to allow all of them."""
+    rules = access.rules_of(group)
+    return any(_has_ports(each.ports, ports) and _covers(each.to, host) for each in rules)
+
+
+def _has_ports(of_rule: str, wanted: str) -> bool:
+    if not of_rule:
+        return True
+    protocol, first, last = api.parse_ports(of_rule)
+    wanted_protocol, wanted_first, wanted_last = api.parse_ports(wanted)
+    return protocol == wanted_protocol and first <= wanted_first and wanted_last <= last
+
+
+def _covers(target: str, host: Host) -> bool:
+    if target == api.ANY:
+        return True
+    if target == api.HUB:
+        return host.is_hub
+    if target == api.INTERNET:
+        return not host.is_hub and not host.is_in_tunnel and _is_public(host.ip)
+    if target == api.PEERS:
+        return not host.is_hub and host.peer_group is not None
+    if group := api.named_group(target):
+        return not host.is_hub and host.peer_group == group
+    return host.ip in ip_network(target)
+
+
+def _is_public(ip: IPv4Address | IPv6Address) -> bool:
+    if ip.version == 6:
+        return ip in _IPV6_INTERNET
+    return not any(ip in each for each in _NOT_INTERNET)
