@@ -14,11 +14,11 @@ import struct
 from contextlib import suppress
 
 from nefia.guard.linux import nftables as nft
-from nefia.guard.linux.nftables import REGISTER, Table, number, table_name
+from nefia.guard.linux.nftables import Table, table_name
+from nefia.hub.link import matches
 
 _CHAIN = "starting"
 _AFTER_TRACKING = -199
-_META_INPUT_NAME, _NAME_BYTES = 6, 16
 _STATE = struct.Struct("=I")
 _ESTABLISHED_OR_RELATED = 0b110
 
@@ -29,12 +29,10 @@ def begin(interface: str) -> None:
     Raises OSError without nftables.
     """
     table = Table(table_name(interface))
-    name = interface.encode().ljust(_NAME_BYTES, b"\0")
     mask, zero = (_STATE.pack(each) for each in (_ESTABLISHED_OR_RELATED, 0))
     rule = (
-        nft.load_meta(_META_INPUT_NAME),
-        nft.equals(name),
-        nft.expression("ct", number(1, REGISTER), number(2, 0)),
+        matches.comes_from(interface),
+        matches.load_ct(matches.CT_STATE),
         nft.mask(mask),
         nft.equals(zero),
         nft.drop(),

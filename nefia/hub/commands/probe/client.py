@@ -145,10 +145,8 @@ class Client:
 
     def await_handshake(self) -> bool:
         def has_handshake() -> bool:
-            return _run("wg", "show", self.link, "latest-handshakes").split()[-1:] not in (
-                [],
-                ["0"],
-            )
+            _, _, latest = _run("wg", "show", self.link, "latest-handshakes").partition("\t")
+            return latest.strip() not in ("", "0")
 
         return poll_until(has_handshake, HANDSHAKE_SECONDS, POLL_SECONDS)
 

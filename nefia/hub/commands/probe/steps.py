@@ -77,7 +77,7 @@ def run_test(setup: Setup, service: str, device: str, target: Target | None) -> 
     if all(each.result != FAILED for each in steps):
         return Report.of(service, device, steps, why_no_more)
     if probe.addresses and not has_lasted:
-        why = "The hub has moved or restarted during the test, or the device was shut out."
+        why = "The hub has moved or restarted during the test, or the device has lost access."
         return Report.not_tested(service, device, f"{why} Run the test again.")
     return Report.of(service, device, steps, why_no_more, _leader_warnings(setup))
 
@@ -144,7 +144,9 @@ class _Path:
             if handshake.result == FAILED:
                 return
             if probe.reaches_nothing and probe.device is None and self._target is None:
-                raise client.CannotTest("Without a group it reaches nothing, so name a DEVICE.")
+                raise client.CannotTest(
+                    "The access rules allow nothing without a group, so name a DEVICE."
+                )
             yield self._dns()
             yield self._connect()
             yield self._full_size()
@@ -160,11 +162,12 @@ class _Path:
         detail = f"{device.name} is admitted, {group}."
         if not device.outdated:
             return Step("device", OK, detail)
+        show = self._command("show", device.name)
         return Step(
             "device",
             OK,
             f"{detail} Its file has an outdated {' and '.join(device.outdated)}.",
-            f"The test has today's settings. Compare with: {self._command('show', device.name)}",
+            f"The test uses the current settings. To see them, run: {show}",
         )
 
     def _router(self) -> Step:
@@ -179,7 +182,9 @@ class _Path:
             detail = f"The hub answers at {probe.endpoint}."
             with suppress(NefiaError):
                 if self._setup.call(GetStatus()).node_id == probe.node_id:
-                    detail += " To pass its firewall for the network too, test on a standby."
+                    detail += (
+                        " This is the leader. To test its firewall too, run this on a standby."
+                    )
             return Step("handshake", OK, detail)
         why = f": {link.relay.error.strerror}" if link.relay.error else ""
         return Step(
@@ -221,7 +226,10 @@ class _Path:
         self._reached.append(server)
         if found.code not in (packets.NO_ERROR, packets.NO_SUCH_NAME):
             code = packets.RESPONSE_CODES.get(found.code, found.code)
-            remedy = "Let it serve the hub and the tunnel's network, and check its own upstream."
+            remedy = (
+                "Check that it accepts queries from the hub and from the tunnel's network, and "
+                "that it reaches its own upstream servers."
+            )
             return Step("dns", FAILED, f"{subject} answers {code} for {name}.", remedy)
         if not found.addresses:
             detail = f"{subject} answers that {name} has no address."
@@ -328,7 +336,7 @@ class _Path:
         for size in (each for each in SMALLER_MTUS if each < self._mtu):
             if _ping_error(address, size, attempts=1) is None:
                 command = self._command("defaults", "--mtu", str(size))
-                return f"{remedy} Or renew the files after: {command}"
+                return f"{remedy} Or run this, and renew the files: {command}"
         return remedy
 
     def _command(self, *words: str) -> str:
