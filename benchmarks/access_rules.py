@@ -11,11 +11,12 @@ from __future__ import annotations
 
 import argparse
 import socket
-import statistics
 import time
 from contextlib import ExitStack
+from functools import partial
 from ipaddress import ip_address
 
+from benchmarks.per_packet import add_rounds_option, compare, udp_pair
 from tests.hub.access.access_network import SERVER, AccessNetwork, restriction
 
 PACKETS = 20_000
@@ -46,7 +47,7 @@ def microseconds(network: AccessNetwork, sender: socket.socket) -> float:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--rounds", type=int, default=15)
+    add_rounds_option(parser)
     parser.add_argument("--peers", type=int, nargs="+", default=[100, 10_000])
     options = parser.parse_args()
     with ExitStack() as stack:
@@ -55,17 +56,10 @@ def main() -> None:
             network = stack.enter_context(AccessNetwork())
             if peers:
                 load(network, peers)
-            sink, sender = (
-                stack.enter_context(network.socket(host, socket.AF_INET, socket.SOCK_DGRAM))
-                for host in (network.server, network.peers)
-            )
-            sink.bind((SERVER, 9))
-            sender.connect((SERVER, 9))
-            hubs[f"{peers} peers" if peers else "no rules"] = network, sender
-        rounds = [[microseconds(*hub) for hub in hubs.values()] for _ in range(options.rounds)]
-    for name, times in zip(hubs, zip(*rounds, strict=True), strict=True):
-        spread = f"{min(times):.2f} to {max(times):.2f}"
-        print(f"{name}: {statistics.median(times):.2f} µs of CPU a packet ({spread})")
+            sender, _ = udp_pair(network, network.peers, network.server, (SERVER, 9), stack)
+            name = f"{peers} peers" if peers else "no rules"
+            hubs[name] = partial(microseconds, network, sender)
+        compare(hubs, options.rounds)
 
 
 if __name__ == "__main__":

@@ -12,17 +12,19 @@ from __future__ import annotations
 
 import argparse
 import socket
-import statistics
 import time
 from contextlib import ExitStack
+from functools import partial
 from ipaddress import ip_network
 
+from benchmarks.per_packet import add_rounds_option, compare, udp_pair
 from nefia.guard.linux import nftables as nft
 from nefia.hub.answers.destinations import MAX_NETWORKS, Destination, Kind
 from nefia.hub.answers.table import AnswerTable, Watched
 from tests.hub.access.access_network import SERVER, AccessNetwork
 
 PACKETS, POLLS = 10_000, 1000
+ENDPOINT = "10.1.0.1", 51820
 PORTS = {"a packet of an open connection": 9, "a DNS query": 53}
 
 
@@ -32,7 +34,9 @@ def watch(network: AccessNetwork, networks: int) -> AnswerTable:
     destinations = [Destination(Kind.NAME_SERVER, ip_network(SERVER))]
     destinations += (Destination(Kind.NETWORK, ip_network(it)) for it in (*others, "10.1.0.0/24"))
     table = AnswerTable("wg0")
-    network.on(network.hub, table.make, Watched(tuple(destinations), frozenset(), 51820))
+    ip, port = ENDPOINT
+    watched = Watched(tuple(destinations), frozenset({socket.inet_aton(ip)}), port)
+    network.on(network.hub, table.make, watched)
     return table
 
 
@@ -46,18 +50,26 @@ def microseconds(client: socket.socket, server: socket.socket) -> float:
     return 1e6 * (time.thread_time() - began) / (2 * PACKETS)
 
 
+def outer_microseconds(sender: socket.socket) -> float:
+    """Return the CPU time of a packet to the hub's port, of the size of an encrypted SYN or ACK."""
+    began = time.thread_time()
+    for _ in range(PACKETS):
+        sender.send(bytes(96))
+    return 1e6 * (time.thread_time() - began) / PACKETS
+
+
 def idle_microseconds(table: AnswerTable) -> float:
     began = time.thread_time()
     for _ in range(POLLS):
         nft.generation()
         table.question_count()
-        assert not any(table.calls())
+        table.outer_count()
     return 1e6 * (time.thread_time() - began) / POLLS
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--rounds", type=int, default=15)
+    add_rounds_option(parser)
     options = parser.parse_args()
     with ExitStack() as stack:
         cases = {}
@@ -69,17 +81,11 @@ def main() -> None:
                 idle = network.on(network.hub, idle_microseconds, watch(network, networks))
                 print(f"{hub}: {idle:.0f} µs of CPU for the queries of an idle poll")
             for what, port in PORTS.items():
-                server, client = (
-                    stack.enter_context(network.socket(host, socket.AF_INET, socket.SOCK_DGRAM))
-                    for host in (network.server, network.peers)
-                )
-                server.bind((SERVER, port))
-                client.connect((SERVER, port))
-                cases[f"{hub}, {what}"] = client, server
-        rounds = [[microseconds(*case) for case in cases.values()] for _ in range(options.rounds)]
-    for name, times in zip(cases, zip(*rounds, strict=True), strict=True):
-        spread = f"{min(times):.2f} to {max(times):.2f}"
-        print(f"{name}: {statistics.median(times):.2f} µs of CPU a packet ({spread})")
+                pair = udp_pair(network, network.peers, network.server, (SERVER, port), stack)
+                cases[f"{hub}, {what}"] = partial(microseconds, *pair)
+            sender, _ = udp_pair(network, network.server, network.hub, ENDPOINT, stack)
+            cases[f"{hub}, a small outer packet"] = partial(outer_microseconds, sender)
+        compare(cases, options.rounds)
 
 
 if __name__ == "__main__":

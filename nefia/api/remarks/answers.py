@@ -41,7 +41,8 @@ class NameServerSilent(StatusWarning, tag="tunnel_name_server_silent"):
 
 
 class HandshakesUnanswered(StatusWarning, tag="tunnel_handshakes_fail"):
-    """Two known devices call the hub's port, and no device completes a handshake."""
+    """Two known devices send to the hub's port, and no device gets through to the tunnel or
+    completes a handshake."""
 
     service: str
     port: int
@@ -49,10 +50,10 @@ class HandshakesUnanswered(StatusWarning, tag="tunnel_handshakes_fail"):
     """The cause, or empty if none is known."""
 
     def __str__(self) -> str:
-        advice = "see whether a firewall, rp_filter or a wrong route to them loses those packets"
+        advice = "check whether a firewall, rp_filter or a wrong route drops them"
         return (
-            f"{self.service}: its clients call UDP port {self.port}, but none completes a "
-            f"handshake; {self.why or advice}"
+            f"{self.service}: its clients send packets to UDP port {self.port}, but those or the "
+            f"replies are lost; {self.why or advice}"
         )
 
 

@@ -42,10 +42,10 @@ def cause_of(case: Unanswered) -> str:
     return ""
 
 
-def cause_of_lost_handshakes(caller: bytes) -> str:
+def cause_of_lost_packets(sender: bytes) -> str:
     """Return a clause, or "". Blocks."""
     with suppress(OSError), closing(Netlink(NETLINK_ROUTE)) as netlink:
-        return _full_conntrack() or _no_way(netlink, caller)
+        return _full_conntrack() or _no_way(netlink, sender)
     return ""
 
 
@@ -84,8 +84,8 @@ def _of_plain_hub(case: Unanswered, version: int) -> str:
     if case.is_for_peer:
         return ""
     return (
-        f"{case.service} is no gateway, so your firewall has to admit its peers, and the hosts "
-        f"need a route back to them: see to both, or {advice}"
+        f"{case.service} is not a gateway, so check that your firewall admits its peers and that "
+        f"the hosts have a route back to them, or {advice}"
     )
 
 

@@ -1,22 +1,30 @@
-"""Reads how many packets a link has sent. It counts after its qdisc and its egress filters."""
+"""Reads how many packets have passed a link."""
 
 from __future__ import annotations
 
 import socket
 import struct
 from contextlib import closing
+from typing import NamedTuple
 
 from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink, attributes_in, message
 
 # linux/rtnetlink.h and linux/if_link.h.
 _GET_LINK, _STATISTICS = 18, 23
-_LINK, _SENT_PACKETS = struct.Struct("=4xi8x"), struct.Struct("=8xQ")
+_LINK, _PACKETS = struct.Struct("=4xi8x"), struct.Struct("=QQ16xQ")
 
 
-def sent_packets(interface: str) -> int:
+class Packets(NamedTuple):
+    received: int
+    """With the errors, among which WireGuard counts packets from outside a peer's allowed IPs."""
+    sent: int
+    """The link counts these after its qdisc and its egress filters."""
+
+
+def packets_of(interface: str) -> Packets:
     """Raises OSError."""
     request = message(_GET_LINK, 0, _LINK.pack(socket.if_nametoindex(interface)))
     with closing(Netlink(NETLINK_ROUTE)) as netlink:
         [answer] = netlink.request(request)
-    count: int = _SENT_PACKETS.unpack_from(attributes_in(answer[_LINK.size :])[_STATISTICS])[0]
-    return count
+    received, sent, errors = _PACKETS.unpack_from(attributes_in(answer[_LINK.size :])[_STATISTICS])
+    return Packets(received + errors, sent)

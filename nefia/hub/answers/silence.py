@@ -47,6 +47,8 @@ OF_NAME_SERVER = Threshold(devices=1, hosts=1, questions=2, patience=7.0)
 """A single query may have been lost, or be a scanner's."""
 OF_HANDSHAKES = Threshold(devices=2, hosts=1, questions=2, patience=7.0)
 """The patience covers a second handshake after 5 s."""
+OF_DATA = Threshold(devices=2, hosts=1, questions=2, patience=5.0)
+"""No reply is awaited. The patience only covers the next reading of the peers' counters."""
 
 
 class Verdict(Enum):
@@ -136,5 +138,6 @@ class Silence:
     def _forget(self) -> None:
         self.attempts = {}
         self._questions = 0
-        self._first_at = self._enough_at = math.inf
+        self._first_at = math.inf
+        self._enough_at = math.inf
         self._last_at = -math.inf

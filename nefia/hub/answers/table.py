@@ -5,7 +5,12 @@
         chain arriving {
             type filter hook prerouting priority -2000000000; policy accept;
             iifname "wg0" goto from_peer
-            udp dport 51820 udp length 156 update @calls/v4 { ip saddr . udp sport }
+            udp dport 51820 udp length 41-200 goto count_outer
+        }
+        chain count_outer { counter goto outer }
+        chain outer {
+            udp length 156 update @calls/v4 { ip saddr . udp sport }
+            udp length != 156 ip daddr @own/v4 update @data/v4 { ip saddr . udp sport }
         }
         chain from_peer {
             tcp flags & (syn | ack) == syn goto count_question
@@ -26,10 +31,14 @@
             oifname "wg0" goto to_peer
         }
         chain to_peer {
-            tcp flags & (syn | ack) == syn | ack goto to_connection
+            tcp flags & (syn | ack) == syn | ack goto accepted
             iif != 0 tcp flags & (rst | ack) == rst | ack goto to_connection
             udp sport 53 jump name_servers
             ...
+        }
+        chain accepted {
+            update @accepted/v4 { CONNECTION limit rate over 1/minute burst 1 packets } accept
+            goto to_connection
         }
         chain to_connection { jump networks_by_tcp; goto networks }
         chain name_servers { ip saddr 10.1.0.53 counter return }
@@ -40,6 +49,10 @@ The two base chains lie outside all others, so both see the addresses that the c
 drops a packet or needs conntrack. Each destination has a set of its own, and each source address a
 pace, so a port scan crowds out nobody else's questions. An answer only raises a counter, which
 cannot overflow.
+
+A server repeats its SYN-ACK for half a minute if the client's ACK is lost, which is just what an
+outage does to the connections that are opening. So only a connection's first SYN-ACK counts. If
+the set of those is full, all count, which can delay a warning but never cause one.
 
 The table is a plain one, and names its link only as a string. One with the flag `owner`, or with a
 chain on the link itself, would keep an operator's saved ruleset from loading.
@@ -56,15 +69,20 @@ from attrs import frozen
 
 from nefia.guard.linux import nftables as nft
 from nefia.guard.linux.netlink import CREATE, attribute, attributes_in, each_attribute
-from nefia.guard.linux.nftables import REGISTER, UNEQUAL, Table, nest, number, table_name
+from nefia.guard.linux.nftables import EQUAL, REGISTER, UNEQUAL, Table, nest, number, table_name
 from nefia.hub.access.layout import DNS_PORT, IPV4, IPV6, Version, named
 from nefia.hub.answers.destinations import Destination, Kind, Network
+from nefia.hub.link import matches
+from nefia.hub.link.matches import ACK, RST, SYN
 
 PREFIX = "nefia_answers/"
 KEPT_SECONDS = 10
 """How long a question stays in its set. The set is read several times in that time."""
 MAX_QUESTIONS = 256
-"""The size of each set that packets fill."""
+"""The size of each set of questions or of outer packets."""
+ACCEPTED_SECONDS = 20
+"""How long a SYN-ACK is remembered. Linux pauses for up to 16 s before it repeats one."""
+MAX_ACCEPTED = 4096
 PACE_PER_SECOND, PACE_BURST = 4, 32
 """How many questions of one source address to one destination are noted."""
 
@@ -75,17 +93,19 @@ _NEW_CHAIN, _NEW_SET = 3, 9
 _EXPIRES_AND_IS_DYNAMIC, _UPDATE, _OVER = 0x30, 1, 1
 _JUMP, _GOTO, _RETURN = -3, -4, -5
 _HANDLE, _EXPRESSIONS, _KEY, _EXPIRATION = 3, 4, 1, 5
-_META_INPUT_NAME, _META_OUTPUT_NAME, _NAME_BYTES = 6, 7, 16
 _PROTOCOL_TYPE, _PORT_TYPE, _TYPE_BITS = 12, 13, 6
 _FIRST_WORD, _WORD_BYTES = 8, 4
 """The fields of a key follow each other in registers of four bytes, from this one."""
-_SOURCE_PORT, _DESTINATION_PORT, _UDP_LENGTH, _TCP_FLAGS = 0, 2, 4, 13
-_SYN, _RST, _ACK = 0x02, 0x04, 0x10
+_SOURCE_PORT, _DESTINATION_PORT, _UDP_LENGTH = 0, 2, 4
 _INITIATION_BYTES = 8 + 148
 """The UDP length of the first message of WireGuard's handshake. No other message has it."""
+_KEEPALIVE_BYTES = 8 + 32
+_MAX_QUESTION_BYTES = _KEEPALIVE_BYTES + 160
+"""The UDP length of an encrypted SYN or DNS query is at most this. Bulk data is not noted."""
 _REFUSALS = {IPV4: ((3, 3), (3, 10), (3, 13)), IPV6: ((1, 1), (1, 4))}
 """ICMP's types and codes for "port unreachable" and "prohibited"."""
-_GATE, _QUESTION = "count_question", "question"
+_COUNT_QUESTION = "count_question"
+_COUNT_OUTER = "count_outer"
 
 
 @frozen
@@ -116,8 +136,8 @@ class Question(NamedTuple):
     """The seconds since it was last seen."""
 
 
-class Call(NamedTuple):
-    """The first message of a handshake, which anybody can send."""
+class OuterPacket(NamedTuple):
+    """A UDP packet to the tunnel's port, which anybody can send."""
 
     ip: bytes
     port: int
@@ -129,7 +149,7 @@ class AnswerTable(Table):
 
     def __init__(self, interface: str) -> None:
         super().__init__(PREFIX + table_name(interface).removeprefix(table_name("")))
-        self._link = interface.encode().ljust(_NAME_BYTES, b"\0")
+        self._link = interface
         self._destinations: tuple[Destination, ...] = ()
         self._made: list[bytes] | None = None
 
@@ -154,7 +174,11 @@ class AnswerTable(Table):
 
     def question_count(self) -> int:
         """Return how many questions have come so far, which takes one short query."""
-        return sum(self._counters(_GATE))
+        return sum(self._counters(_COUNT_QUESTION))
+
+    def outer_count(self) -> int:
+        """Return how many of `calls` and `data` have come so far, which takes one short query."""
+        return sum(self._counters(_COUNT_OUTER))
 
     def answer_counts(self) -> dict[Destination, int]:
         counts: dict[Destination, int] = {}
@@ -174,11 +198,19 @@ class AnswerTable(Table):
             port = int.from_bytes(rest[_WORD_BYTES : _WORD_BYTES + 2])
             yield Question(key[:size], key[size : 2 * size], rest[0], port, age)
 
-    def calls(self) -> Iterator[Call]:
+    def calls(self) -> Iterator[OuterPacket]:
+        """Yield the last request for a handshake from each endpoint."""
+        return self._outer_packets("calls")
+
+    def data(self) -> Iterator[OuterPacket]:
+        """Yield the last packet from each endpoint that has the size of a question."""
+        return self._outer_packets("data")
+
+    def _outer_packets(self, kind: str) -> Iterator[OuterPacket]:
         for version in (IPV4, IPV6):
-            for key, age in self._keys(f"calls/{version.name}"):
+            for key, age in self._keys(f"{kind}/{version.name}"):
                 port = int.from_bytes(key[version.size : version.size + 2])
-                yield Call(key[: version.size], port, age)
+                yield OuterPacket(key[: version.size], port, age)
 
     def _keys(self, name: str) -> Iterator[tuple[bytes, float]]:
         for element in self.elements(name):
@@ -214,11 +246,20 @@ class AnswerTable(Table):
 
     def _sets(self, watched: Watched) -> Iterator[bytes]:
         for version in (IPV4, IPV6):
-            address, size, own = version.key_type, version.size, f"own/{version.name}"
+            address = version.key_type
+            size = version.size
+            own = f"own/{version.name}"
             yield self.add_set(own, address, size)
             yield self.fill_set(own, (ip for ip in watched.own if len(ip) == size))
+            for kind in ("calls", "data"):
+                name = f"{kind}/{version.name}"
+                yield self._add_bounded(name, size + _WORD_BYTES, address, _PORT_TYPE)
             yield self._add_bounded(
-                f"calls/{version.name}", size + _WORD_BYTES, address, _PORT_TYPE
+                f"accepted/{version.name}",
+                2 * (size + _WORD_BYTES),
+                *(address, address, _PORT_TYPE, _PORT_TYPE),
+                most=MAX_ACCEPTED,
+                seconds=ACCEPTED_SECONDS,
             )
         for index, destination in enumerate(watched.destinations):
             version = _version_of(destination.network)
@@ -227,7 +268,14 @@ class AnswerTable(Table):
             yield self._add_bounded(f"asked/{index}", key_bytes, *types)
             yield self._add_bounded(f"pace/{index}", version.size, version.key_type)
 
-    def _add_bounded(self, name: str, key_bytes: int, *types: int) -> bytes:
+    def _add_bounded(
+        self,
+        name: str,
+        key_bytes: int,
+        *types: int,
+        most: int = MAX_QUESTIONS,
+        seconds: int = KEPT_SECONDS,
+    ) -> bytes:
         """Add a set that packets fill."""
         key_type = reduce(lambda before, last: before << _TYPE_BITS | last, types)
         return self._message(
@@ -236,9 +284,9 @@ class AnswerTable(Table):
             named(2, name),
             number(3, _EXPIRES_AND_IS_DYNAMIC),
             number(4, key_type) + number(5, key_bytes),
-            nest(9, number(1, MAX_QUESTIONS)),
+            nest(9, number(1, most)),
             number(10, 1),
-            _long(11, 1000 * KEPT_SECONDS),
+            _long(11, 1000 * seconds),
         )
 
 
@@ -252,16 +300,24 @@ def _batches(messages: list[bytes]) -> Iterator[bytes]:
     yield batch
 
 
-def _on_the_way_in(watched: Watched, link: bytes) -> dict[str, list[bytes]]:
+def _on_the_way_in(watched: Watched, link: str) -> dict[str, list[bytes]]:
     chains = {
-        "arriving": [_on_link(_META_INPUT_NAME, link) + _go("from_peer"), *_calls(watched.port)],
-        "from_peer": [each + _go(_GATE) for each in _is_question()],
-        _GATE: [nft.expression("counter") + _go(_QUESTION)],
+        "arriving": [matches.comes_from(link) + _go("from_peer")],
+        "from_peer": [each + _go(_COUNT_QUESTION) for each in _is_question()],
+        _COUNT_QUESTION: [nft.expression("counter") + _go("question")],
+        _COUNT_OUTER: [nft.expression("counter") + _go("outer")],
+        "outer": [*_note_outer_packets()],
     }
+    if watched.port:
+        is_small = _has_length(nft.AT_LEAST, _KEEPALIVE_BYTES + 1)
+        is_small += _has_length(nft.LESS, _MAX_QUESTION_BYTES + 1)
+        is_outer = _is_udp(_DESTINATION_PORT, watched.port)
+        chains["arriving"].append(is_outer + is_small + _go(_COUNT_OUTER))
     to_name_servers = []
     to_networks = []
     for index, (kind, network) in enumerate(watched.destinations):
-        version, chain = _version_of(network), f"to/{index}"
+        version = _version_of(network)
+        chain = f"to/{index}"
         chains[chain] = [
             _is_over_pace(version, f"pace/{index}") + _go("", _RETURN),
             _note_question(version, f"asked/{index}"),
@@ -273,25 +329,28 @@ def _on_the_way_in(watched: Watched, link: bytes) -> dict[str, list[bytes]]:
         else:
             to_networks.append(is_target + _go(chain))
     to_hub = [_is_own(each, each.destination()) + nft.accept() for each in (IPV4, IPV6)]
-    chains[_QUESTION] = [*to_name_servers, *to_hub, *to_networks]
+    chains["question"] = [*to_name_servers, *to_hub, *to_networks]
     return chains
 
 
-def _on_the_way_out(watched: Watched, link: bytes) -> dict[str, list[bytes]]:
+def _on_the_way_out(watched: Watched, link: str) -> dict[str, list[bytes]]:
     # What the hub itself refuses, by a firewall or for lack of a route, no host has answered.
     is_forwarded = nft.load_meta(nft.META_INCOMING_LINK) + nft.compare(UNEQUAL, bytes(4))
     is_reply = _is_udp(_SOURCE_PORT, DNS_PORT)
-    refusals = [_has_flags(_RST | _ACK, _RST | _ACK), *_is_icmp_refusal()]
-    answers = [_has_flags(_SYN | _ACK, _SYN | _ACK)]
-    answers += (is_forwarded + each for each in refusals)
+    refusals = [matches.has_tcp_flags(RST | ACK, among=RST | ACK), *_is_icmp_refusal()]
     from_hub = [_is_own(each, each.source()) + nft.accept() for each in (IPV4, IPV6)]
     chains = {
-        "leaving": [_on_link(_META_OUTPUT_NAME, link) + _go("to_peer")],
+        "leaving": [matches.goes_to(link) + _go("to_peer")],
         "to_peer": [
             is_reply + _go(Kind.NAME_SERVER.value, _JUMP),
             is_reply + _go(Kind.NETWORK.value),
-            *(each + _go("to_connection") for each in answers),
+            matches.has_tcp_flags(SYN | ACK, among=SYN | ACK) + _go("accepted"),
+            *(is_forwarded + each + _go("to_connection") for each in refusals),
             *(each + is_forwarded + _go(Kind.PEERS.value) for each in _is_question()),
+        ],
+        "accepted": [
+            *(_is_repeated(each) + nft.accept() for each in (IPV4, IPV6)),
+            _go("to_connection"),
         ],
         "to_connection": [_go(Kind.TCP.value, _JUMP), _go(Kind.NETWORK.value)],
         Kind.NAME_SERVER.value: [],
@@ -314,35 +373,50 @@ def _on_the_way_out(watched: Watched, link: bytes) -> dict[str, list[bytes]]:
     return chains
 
 
-def _calls(port: int) -> Iterator[bytes]:
-    is_call = _is_udp(_DESTINATION_PORT, port) + _has_field(_UDP_LENGTH, _INITIATION_BYTES)
-    for version in (IPV4, IPV6) if port else ():
+def _note_outer_packets() -> Iterator[bytes]:
+    for version in (IPV4, IPV6):
         after_address = _FIRST_WORD + version.size // _WORD_BYTES
-        key = version.source()
-        key += nft.load_payload(nft.TRANSPORT_HEADER, _SOURCE_PORT, 2, after_address)
-        yield is_call + nft.is_family(version.family) + key + _update(f"calls/{version.name}")
+        sender = version.source() + _load_port(_SOURCE_PORT, after_address)
+        is_call = _has_length(EQUAL, _INITIATION_BYTES) + nft.is_family(version.family)
+        yield is_call + sender + _update(f"calls/{version.name}")
+        is_data = _has_length(UNEQUAL, _INITIATION_BYTES) + _is_own(version, version.destination())
+        yield is_data + sender + _update(f"data/{version.name}")
 
 
 def _note_question(version: Version, name: str) -> bytes:
-    words = version.size // _WORD_BYTES
-    host_at = version.source_at + version.size
-    protocol_register = _FIRST_WORD + 2 * words
-    return b"".join(
-        (
-            nft.is_family(version.family),
-            version.source(),
-            nft.load_payload(nft.NETWORK_HEADER, host_at, version.size, _FIRST_WORD + words),
-            nft.expression("meta", number(2, nft.META_PROTOCOL), number(1, protocol_register)),
-            nft.load_payload(nft.TRANSPORT_HEADER, _DESTINATION_PORT, 2, protocol_register + 1),
-            _update(name),
-        )
-    )
+    addresses, register = _load_addresses(version)
+    protocol = nft.expression("meta", number(2, nft.META_PROTOCOL), number(1, register))
+    return addresses + protocol + _load_port(_DESTINATION_PORT, register + 1) + _update(name)
+
+
+def _is_repeated(version: Version) -> bytes:
+    """Match all but the first packet with these addresses and ports."""
+    addresses, register = _load_addresses(version)
+    ports = _load_port(_SOURCE_PORT, register) + _load_port(_DESTINATION_PORT, register + 1)
+    return addresses + ports + _update(f"accepted/{version.name}", _over(1, seconds=60, burst=1))
 
 
 def _is_over_pace(version: Version, name: str) -> bytes:
-    rate = _long(1, PACE_PER_SECOND) + _long(2, 1) + number(3, PACE_BURST) + number(5, _OVER)
-    limit = nest(7, named(1, "limit"), nest(2, rate))
+    limit = _over(PACE_PER_SECOND, seconds=1, burst=PACE_BURST)
     return nft.is_family(version.family) + version.source() + _update(name, limit)
+
+
+def _load_addresses(version: Version) -> tuple[bytes, int]:
+    """Begin a key with both addresses. Also return the register for its next field."""
+    words = version.size // _WORD_BYTES
+    host_at = version.source_at + version.size
+    host = nft.load_payload(nft.NETWORK_HEADER, host_at, version.size, _FIRST_WORD + words)
+    return nft.is_family(version.family) + version.source() + host, _FIRST_WORD + 2 * words
+
+
+def _load_port(at: int, register: int) -> bytes:
+    return nft.load_payload(nft.TRANSPORT_HEADER, at, 2, register)
+
+
+def _over(packets: int, *, seconds: int, burst: int) -> bytes:
+    """Make `_update` match only the packets beyond this rate, which each element has for itself."""
+    rate = _long(1, packets) + _long(2, seconds) + number(3, burst) + number(5, _OVER)
+    return nest(7, named(1, "limit"), nest(2, rate))
 
 
 def _update(name: str, expression: bytes = b"") -> bytes:
@@ -351,13 +425,13 @@ def _update(name: str, expression: bytes = b"") -> bytes:
 
 
 def _is_question() -> tuple[bytes, bytes]:
-    return _has_flags(_SYN | _ACK, _SYN), _is_udp(_DESTINATION_PORT, DNS_PORT)
+    return matches.has_tcp_flags(SYN, among=SYN | ACK), _is_udp(_DESTINATION_PORT, DNS_PORT)
 
 
 def _is_icmp_refusal() -> Iterator[bytes]:
     for version, refusals in _REFUSALS.items():
         for refusal in refusals:
-            yield _is_protocol(version.icmp) + _has_field(0, int.from_bytes(refusal))
+            yield matches.is_protocol(version.icmp) + _has_field(0, int.from_bytes(refusal))
 
 
 def _is_within(network: Network, load_address: bytes) -> bytes:
@@ -372,17 +446,8 @@ def _is_own(version: Version, load_address: bytes) -> bytes:
     return nft.is_family(version.family) + load_address + nft.in_set(f"own/{version.name}")
 
 
-def _on_link(key: int, link: bytes) -> bytes:
-    return nft.load_meta(key) + nft.equals(link)
-
-
-def _has_flags(among: int, flags: int) -> bytes:
-    masked = nft.load_payload(nft.TRANSPORT_HEADER, _TCP_FLAGS, 1) + nft.mask(bytes([among]))
-    return _is_protocol(socket.IPPROTO_TCP) + masked + nft.equals(bytes([flags]))
-
-
 def _is_udp(at: int, port: int) -> bytes:
-    return _is_protocol(socket.IPPROTO_UDP) + _has_field(at, port)
+    return matches.is_protocol(socket.IPPROTO_UDP) + _has_field(at, port)
 
 
 def _has_field(at: int, value: int) -> bytes:
@@ -390,8 +455,11 @@ def _has_field(at: int, value: int) -> bytes:
     return nft.load_payload(nft.TRANSPORT_HEADER, at, 2) + nft.equals(value.to_bytes(2))
 
 
-def _is_protocol(protocol: int) -> bytes:
-    return nft.load_meta(nft.META_PROTOCOL) + nft.equals(bytes([protocol]))
+def _has_length(relation: int, length: int) -> bytes:
+    field = nft.load_payload(nft.TRANSPORT_HEADER, _UDP_LENGTH, 2)
+    return (
+        matches.is_protocol(socket.IPPROTO_UDP) + field + nft.compare(relation, length.to_bytes(2))
+    )
 
 
 def _go(chain: str, code: int = _GOTO) -> bytes:

@@ -21,8 +21,8 @@ from nefia.hub.access.member_ports import MemberPorts
 from nefia.hub.answers import causes, silence
 from nefia.hub.answers.destinations import Destination, Kind, destinations_of
 from nefia.hub.answers.devices import Devices
-from nefia.hub.answers.handshakes import Handshakes
-from nefia.hub.answers.link_counter import sent_packets
+from nefia.hub.answers.link_counter import packets_of
+from nefia.hub.answers.outer_packets import LostData, LostHandshakes
 from nefia.hub.answers.silence import Silence, Verdict
 from nefia.hub.answers.table import AnswerTable, Question, Watched
 from nefia.hub.link.device import PeerStatus, link_exists
@@ -70,23 +70,29 @@ class Watch:
         """For each destination that has answered, those for which its answers count."""
         self._admission: Admission | None = None
         self._devices = Devices({}, None)
-        self._generation = self._question_count = 0
+        self._generation = 0
+        self._question_count = 0
+        self._outer_count = 0
         self._answer_counts: dict[Destination, int] = {}
         self._sent = 0
         """The packets that the link had sent just before those counts were read."""
         self._is_lost_on_link = False
         self._silences: dict[Destination, Silence] = {}
-        self.handshakes = Handshakes()
+        self.handshakes = LostHandshakes()
+        self._data = LostData()
         self._has_routed_ipv6 = False
         self._examples: dict[Destination, tuple[bytes, bytes]] = {}
         """The source and the host of a question to each silent destination."""
 
     def is_idle(self, admission: Admission) -> bool:
         """Tell whether a look would find nothing. It never blocks. Raises OSError."""
-        waiting = any(each.attempts for each in (self.handshakes.silence, *self._silences.values()))
-        if waiting or admission is not self._admission or nft.generation() != self._generation:
+        silences = (self.handshakes.silence, self._data.silence, *self._silences.values())
+        if any(each.attempts for each in silences):
             return False
-        return self._table.question_count() == self._question_count and not any(self._table.calls())
+        if admission is not self._admission or nft.generation() != self._generation:
+            return False
+        counts = self._table.question_count(), self._table.outer_count()
+        return counts == (self._question_count, self._outer_count)
 
     def look(self, hub: Hub, clock: Callable[[], float]) -> list[Remark]:
         """Read the table, and restore it if necessary. Blocks. Raises OSError."""
@@ -97,7 +103,7 @@ class Watch:
         )
         if is_intact:
             self._read_questions(hub, clock)
-            self.handshakes.note([*self._table.calls()], hub.peers, clock())
+            self._read_outer_packets(hub, clock)
         wanted = self._wanted(hub)
         if wanted != self._watched or not is_intact:
             self._make(wanted)
@@ -143,13 +149,21 @@ class Watch:
         self._table.make(wanted)
         self._watched = wanted
         self._question_count = 0
+        self._outer_count = 0
         self._answer_counts = {}
         self._speaks_for = {}
         kept = self._silences.keys() & set(wanted.judged)
         self._silences = {each: self._silences[each] for each in kept}
 
+    def _read_outer_packets(self, hub: Hub, clock: Callable[[], float]) -> None:
+        self._outer_count = self._table.outer_count()
+        self.handshakes.note([*self._table.calls()], hub.peers, clock())
+        data = [*self._table.data()]
+        self._data.note(data, hub.peers, packets_of(hub.config.interface).received, clock())
+
     def _read_questions(self, hub: Hub, clock: Callable[[], float]) -> None:
         assert self._watched is not None
+        count_before = self._question_count
         self._question_count = self._table.question_count()
         answering = self._answering(hub.config.interface)
         read_at = clock()
@@ -165,14 +179,15 @@ class Watch:
                 found.answered(read_at)
                 continue
             found.expire(read_at)
-            questions = [*self._table.questions(destination)]
-            self._note(hub, destination, questions, clock())
+            if self._question_count != count_before:
+                questions = [*self._table.questions(destination)]
+                self._note(hub, destination, questions, clock())
 
     def _answering(self, interface: str) -> list[Destination]:
         """Return the destinations whose answers have gone into the tunnel since the last look."""
         counts_before = self._answer_counts
         sent_before = self._sent
-        self._sent = sent_packets(interface)
+        self._sent = packets_of(interface).sent
         self._answer_counts = self._table.answer_counts()
         new = {it: count - counts_before.get(it, 0) for it, count in self._answer_counts.items()}
         answers = max(
@@ -181,7 +196,7 @@ class Watch:
         )
         if answers:
             # Each answer is a packet of the link. The kernel's WireGuard adds its keepalives.
-            self._is_lost_on_link = 2 * (sent_packets(interface) - sent_before) < answers
+            self._is_lost_on_link = 2 * (packets_of(interface).sent - sent_before) < answers
         if answers and self._is_lost_on_link:
             return []
         return [each for each, count in new.items() if count > 0]
@@ -204,9 +219,11 @@ class Watch:
                 self._examples[destination] = each.source, each.host
 
     def _remarks(self, hub: Hub, now: float) -> Iterator[Remark]:
-        if self.handshakes.silence.verdict(now) is Verdict.OUTAGE:
-            why = causes.cause_of_lost_handshakes(self.handshakes.caller)
-            yield shown.HandshakesUnanswered(hub.config.name, hub.file.listen_port or 0, why)
+        for outer in (self._data.silence, self.handshakes.silence):
+            if outer.verdict(now) is Verdict.OUTAGE:
+                why = causes.cause_of_lost_packets(outer.hosts[0])
+                yield shown.HandshakesUnanswered(hub.config.name, hub.file.listen_port or 0, why)
+                break
         self._examples = {it: self._examples[it] for it in self._examples.keys() & self._silences}
         verdicts = {it: self._silences[it].verdict(now) for it in self._examples}
         outages = [it for it, verdict in verdicts.items() if verdict is Verdict.OUTAGE]
@@ -304,7 +321,8 @@ class Watches:
         self._remarks.pop(interface, None)
 
     async def _look(self, tunnel: Tunnel) -> None:
-        config, interface = tunnel.config, tunnel.config.interface
+        config = tunnel.config
+        interface = config.interface
         if interface not in self._watches or self._watches[interface][0] != tunnel.started_at:
             table = self._tables.setdefault(interface, AnswerTable(interface))
             self._watches[interface] = tunnel.started_at, Watch(table)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import random
 import socket
+import struct
+import time
 from contextlib import suppress
 from ipaddress import ip_interface
 from pathlib import Path
@@ -35,6 +37,9 @@ PEERS = {
     for name, ips in ADDRESSES.items()
 }
 NETWORK, NAMES, FEW = "tunnel_network_silent", "tunnel_name_server_silent", "tunnel_hosts_silent"
+KEEPALIVE_BYTES = 32
+SYN_BYTES = 96
+"""What WireGuard makes of a SYN."""
 
 
 class Site:
@@ -80,11 +85,28 @@ class Site:
                 with suppress(OSError):
                     probe.send(b"x")
 
-    def call(self, source: str) -> None:
-        """Send what looks like the start of a handshake, from outside the tunnel."""
+    def call(self, source: str, size: int = 148, hub: str = "10.1.0.1") -> None:
+        """Send to the tunnel's port from outside. The usual size is that of a handshake's start."""
         with self.network.socket(self.network.server, socket.AF_INET, socket.SOCK_DGRAM) as caller:
             caller.bind((source, 4711))
-            caller.sendto(bytes(148), ("10.1.0.1", 51820))
+            caller.sendto(bytes(size), (hub, 51820))
+
+    def accept(self, server: str, client: str, port: int) -> None:
+        """Send a SYN-ACK to this port of a client."""
+        family = socket.AF_INET6 if ":" in server else socket.AF_INET
+        kind = (family, socket.SOCK_RAW, socket.IPPROTO_TCP)
+        with self.network.socket(self.network.server, *kind) as raw:
+            raw.bind((server, 0))
+            raw.sendto(struct.pack("!HH8xBB6x", 80, port, 0x50, 0x12), (client, 0))
+
+    def know_endpoints(self, port: int, handshake: int) -> None:
+        """Let ann and bob have their endpoints where `call` sends from."""
+        counts = {"latest_handshake": handshake, "received_bytes": 0, "sent_bytes": 0}
+        peers = {
+            name: PeerStatus(public_key=name, endpoint=f"{ip}:{port}", **counts)
+            for name, ip in (("ann", SERVER), ("bob", OTHER_SERVER))
+        }
+        self.hub = evolve(self.hub, peers=peers)
 
     def both_ask(self) -> None:
         self.send(ANN, SERVER)
@@ -136,6 +158,22 @@ def test_answers_that_the_link_drops_are_none(site):
     assert "wg0 does not send them" in site.verdict()[NETWORK]
     site.network.hub.run("tc", "qdisc", "delete", "dev", "wg0", "root")
     site.send(ANN, SERVER)
+    assert not site.look()
+
+
+@pytest.mark.parametrize(
+    ("ann", "bob", "server", "other"),
+    [(ANN, BOB, SERVER, OTHER_SERVER), ("fd77::11", "fd77::12", "fd01::2", "fd01::3")],
+)
+def test_a_repeated_syn_ack_is_no_answer(site, ann, bob, server, other):
+    site.accept(server, ann, 4000)
+    site.look()
+    site.fault("forward priority 0", "iifname wg0 drop")
+    site.send(ann, server)
+    site.send(bob, other)
+    site.accept(server, ann, 4000)
+    assert NETWORK in site.verdict()
+    site.accept(server, ann, 4001)
     assert not site.look()
 
 
@@ -235,6 +273,8 @@ def test_the_table_returns_after_a_flush_and_a_saved_ruleset_loads_without_the_l
     hub, saved = site.network.hub, tmp_path / "nftables.conf"
     site.both_ask()
     site.call(SERVER)
+    site.call(SERVER, SYN_BYTES)
+    site.accept(SERVER, ANN, 4000)
     saved.write_text(hub.run("nft", "list ruleset"))
     site.network.server.run("nft", "--file", str(saved))
     for change in (("flush ruleset",), ("--file", str(saved))):
@@ -267,20 +307,31 @@ def test_an_idle_hub_needs_no_look(site):
 
 
 def test_only_the_handshakes_of_known_devices_count(site):
-    def peers(port, handshake):
-        counts = {"latest_handshake": handshake, "received_bytes": 0, "sent_bytes": 0}
-        return {
-            name: PeerStatus(public_key=name, endpoint=f"{ip}:{port}", **counts)
-            for name, ip in (("ann", SERVER), ("bob", OTHER_SERVER))
-        }
-
     site.call(SERVER)
     site.call(OTHER_SERVER)
-    site.hub = evolve(site.hub, peers=peers(9, 0))
+    site.know_endpoints(9, 0)
     assert not site.verdict()
-    site.hub = evolve(site.hub, peers=peers(4711, 0))
+    site.know_endpoints(4711, 0)
     assert [*site.verdict()] == ["tunnel_handshakes_fail"]
-    site.hub = evolve(site.hub, peers=peers(4711, 1))
+    site.know_endpoints(4711, 1)
+    assert not site.look()
+
+
+def test_packets_that_reach_the_port_but_not_the_tunnel_warn_before_any_handshake(site):
+    site.know_endpoints(4711, int(time.time()))
+    site.look()
+    for source in (SERVER, OTHER_SERVER):
+        site.call(source, KEEPALIVE_BYTES)
+        site.call(source, 1400)
+    assert site.is_idle()
+    for source in (SERVER, OTHER_SERVER):
+        site.call(source, SYN_BYTES, hub="192.0.2.1")
+    assert not site.verdict(), "they were for another hub"
+    for source in (SERVER, OTHER_SERVER):
+        site.call(source, SYN_BYTES)
+    assert not site.is_idle()
+    assert [*site.verdict()] == ["tunnel_handshakes_fail"]
+    site.send(ANN, HUB)
     assert not site.look()
 
 

@@ -7,9 +7,9 @@ import pytest
 
 from nefia.hub.answers import silence
 from nefia.hub.answers.destinations import MAX_NETWORKS, Destination, Kind, destinations_of
-from nefia.hub.answers.handshakes import Handshakes
+from nefia.hub.answers.outer_packets import LostData, LostHandshakes
 from nefia.hub.answers.silence import OF_NAME_SERVER, OF_NETWORK, Silence, Verdict
-from nefia.hub.answers.table import Call
+from nefia.hub.answers.table import OuterPacket
 from nefia.hub.link.device import PeerStatus
 from nefia.state.records import ClientSettings
 
@@ -125,7 +125,8 @@ def test_its_memory_is_bounded():
     ],
 )
 def test_two_devices_call_in_vain(were_connected, arriving, is_outage):
-    handshakes, verdicts = Handshakes(), set()
+    handshakes = LostHandshakes()
+    verdicts = set()
     latest = int(time.time()) - 30 if were_connected else 0
     for now in range(0, 90, 3):
         peers = {
@@ -138,7 +139,38 @@ def test_two_devices_call_in_vain(were_connected, arriving, is_outage):
             )
             for port, name in enumerate("abc", 1)
         }
-        calls = [Call(bytes([192, 0, 2, 1]), port, now % 5) for port in (1, 2)]
+        calls = [OuterPacket(bytes([192, 0, 2, 1]), port, now % 5) for port in (1, 2)]
         handshakes.note(calls, peers, now)
         verdicts.add(handshakes.silence.verdict(now))
+    assert (Verdict.OUTAGE in verdicts) == is_outage
+
+
+@pytest.mark.parametrize(
+    ("ports", "handshake_age", "growing", "is_outage"),
+    [
+        pytest.param((1, 2), 30, "", True, id="the packets are dropped"),
+        pytest.param((1,), 30, "", False, id="only one device sends"),
+        pytest.param((1, 9), 30, "", False, id="a stranger sends"),
+        pytest.param((1, 2), 10**6, "", False, id="their sessions were with the old hub"),
+        pytest.param((1, 2), 30, "link", False, id="they arrive while wg fails"),
+        pytest.param((1, 2), 30, "peers", False, id="wireguard-go decrypts and discards them"),
+    ],
+)
+def test_two_devices_send_in_vain(ports, handshake_age, growing, is_outage):
+    data = LostData()
+    verdicts = set()
+    for now in range(0, 15, 3):
+        peers = {
+            name: PeerStatus(
+                public_key=name,
+                endpoint=f"192.0.2.1:{port}",
+                latest_handshake=int(time.time()) - handshake_age,
+                received_bytes=now if growing == "peers" else 7,
+                sent_bytes=0,
+            )
+            for port, name in enumerate("ab", 1)
+        }
+        packets = [OuterPacket(bytes([192, 0, 2, 1]), port, 0.5) for port in ports]
+        data.note(packets, peers, now if growing == "link" else 7, now)
+        verdicts.add(data.silence.verdict(now))
     assert (Verdict.OUTAGE in verdicts) == is_outage

@@ -10,7 +10,8 @@ import signal
 import sys
 
 from tests.trials.paths.office import NAME_SERVER, SERVERS
-from tests.trials.paths.rows import NO_TABLE, row, table
+from tests.trials.paths.rows import NETWORK, NO_TABLE, row, table
+from tests.waiting import at_leisure
 
 REFUSER = f"""
 import socket
@@ -42,7 +43,7 @@ def a_traffic_shaper_drops_what_enters_the_tunnel(office):
     office.leader.sh("tc qdisc delete dev wg0 root")
 
 
-@row("route", "handshake", seconds=40)
+@row("route", "handshake")
 def strict_rp_filter_meets_a_second_uplink(office):
     office.leader.sh("sysctl -qw net.ipv4.conf.all.rp_filter=1 net.ipv4.conf.eth0.rp_filter=1")
     office.leader.sh("ip route add 192.0.2.0/25 dev eth2")
@@ -64,9 +65,13 @@ def a_firewall_forwards_names_and_ping_but_no_tcp(office):
     office.leader.sh(NO_TABLE)
 
 
-@row("NAT", "dns")
+@row("NAT", "dns", warns=NETWORK)
 def a_notrack_rule_keeps_the_clients_from_nat(office):
+    """A connection is half open when it begins, so a server goes on repeating its SYN-ACK."""
+    office.servers.sh(table("type filter hook input priority 0; tcp flags & syn == 0 drop"))
+    at_leisure(lambda: office.servers.sh("ss -Htn state syn-recv"), "a connection is half open")
     office.leader.sh(table("type filter hook prerouting priority raw; iifname wg0 notrack"))
+    office.servers.sh(NO_TABLE)
     yield
     office.leader.sh(NO_TABLE)
 

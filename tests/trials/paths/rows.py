@@ -21,11 +21,13 @@ from __future__ import annotations
 
 import os
 import signal
+import sys
 from collections.abc import Callable, Iterator
 
 from attrs import frozen
 
 from tests.trials.paths.office import NAME_SERVER, OFFICE, TUNNEL, Office
+from tests.waiting import at_leisure
 
 
 @frozen
@@ -67,6 +69,7 @@ def table(chain: str) -> str:
 
 NO_TABLE = "nft delete table inet fault"
 NETWORK, NAMES = "tunnel_network_silent", "tunnel_name_server_silent"
+OUTER = "tunnel_handshakes_fail"
 
 
 @row("name server", "dns", warns=NAMES, says="no route to 10.8.1.3", stays=True)
@@ -106,12 +109,22 @@ def the_port_is_taken_on_both_standbys(office):
         os.kill(pid, signal.SIGKILL)
 
 
-@row("port", "handshake", warns="tunnel_handshakes_fail", says="51820", seconds=40, stays=True)
+@row("port", "handshake", warns=OUTER, says="51820", stays=True)
 def a_firewall_closes_the_port(office):
-    """The clients' packets do not reach the tunnel. They ask for a new handshake after 15 s."""
     office.leader.sh(table("type filter hook input priority 0; udp dport 51820 drop"))
     yield
     office.leader.sh(NO_TABLE)
+
+
+@row("firewall", "handshake", warns=OUTER, says="51820", seconds=35, stays=True)
+def the_replies_are_lost_beyond_the_hub(office):
+    """All looks well on the hub until the clients ask for a new handshake, after 15 s."""
+    others = (*office.clients, *office.standbys)
+    for each in others:
+        each.sh(table("type filter hook prerouting priority raw; udp sport 51820 drop"))
+    yield
+    for each in others:
+        each.sh(NO_TABLE)
 
 
 @row("route", "dns", warns=NETWORK, says="does not lead into wg0", stays=True)
@@ -141,3 +154,14 @@ def conntrack_takes_no_more_connections(office):
     office.leader.sh(table(f"type filter hook prerouting priority -199; {limit}"))
     yield
     office.leader.sh(NO_TABLE)
+
+
+@row("kernel limit", "handshake", warns=NETWORK, says="the conntrack table is full", stays=True)
+def the_conntrack_table_is_full(office):
+    """The flows that exist go on, and so do the clients' outer packets."""
+    pid = office.leader.keep(sys.executable, "-m", "tests.trials.paths.fill_conntrack")
+    read = "sysctl -n net.netfilter.nf_conntrack_count net.netfilter.nf_conntrack_max"
+    at_leisure(lambda: len({*office.leader.sh(read).split()}) == 1, "the table is full")
+    yield
+    os.kill(pid, signal.SIGKILL)
+    office.leader.sh("conntrack --flush")
