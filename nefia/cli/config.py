@@ -69,14 +69,18 @@ def check(setup: Setup, file: str | None) -> None:
     if file is not None:
         setup.config = file
     config = setup.load()
-    notes = [*_lacking(config), *advice(config), *check_scripts.advice(config)]
+    notes = [*_lacking(config), *advice(config)]
     notes += systemd_units.leaving(config.state_dir, config.services)
     notes += trio.run(systemd_units.advice, config.services, TrioNodeClock())
     try:
         collect(config)
     except NefiaError as error:
         notes.append(f"A push from here would be refused: {error.message}.")
-    show({"file": config.path, "notes": notes}, f"{config.path} is correct.")
+    warnings = [*check_scripts.warnings(config)]
+    verdict = "is valid, but a check cannot work" if warnings else "is correct"
+    show({"file": config.path, "notes": [*warnings, *notes]}, f"{config.path} {verdict}.")
+    for sentence in warnings:
+        note(f"warning: {sentence}")
     for sentence in notes:
         note(sentence)
 

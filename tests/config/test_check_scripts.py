@@ -40,7 +40,9 @@ def notes(tmp_path, monkeypatch):
         (file := tmp_path / "nefia.yaml").write_text(f"services: [{{{service}}}]\n")
         result = run("config", "check", str(file))
         assert result.exit_code == 0, result.output
-        return [each for each in result.stderr.splitlines() if each.startswith("can_run")]
+        found = [it for it in result.stderr.splitlines() if it.startswith("warning: can_run")]
+        assert ("is correct" in result.stdout) == (not found)
+        return found
 
     return check
 

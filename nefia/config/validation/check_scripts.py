@@ -26,7 +26,7 @@ _STOPS_KEEPALIVED = re.compile(
 )
 
 
-def advice(config: Config) -> Iterator[str]:
+def warnings(config: Config) -> Iterator[str]:
     for service in config.services if config.cluster.may_lead else ():
         for key in KEYS:
             if not (argv := getattr(service, key, ())):
