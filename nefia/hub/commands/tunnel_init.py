@@ -140,6 +140,8 @@ def init(
         if addresses:
             raise click.UsageError("--from takes no --network: the clients keep their addresses.")
         old = _read_wg_easy(source, env, variables, reach["endpoint"])
+        for sentence in old.notes:
+            note(sentence)
         key, mtu, addresses = old.private_key, old.mtu, old.addresses
         no_nat = no_nat or not (nat or old.has_nat)
         nat = not no_nat

@@ -41,3 +41,11 @@ def test_a_wg_easy_without_nat_stays_without(hub, tmp_path, post_up, has_nat):
     variables = "--var=WG_HOST=b.example", "--var=WG_PORT=443", f"--var=WG_POST_UP={post_up}"
     result = run("tunnel", "init", "wg1", *where, *variables)
     assert (loaded(hub).services[1].nat, "has no NAT" in result.stderr) == (has_nat, not has_nat)
+
+
+def test_it_says_what_the_new_hub_does_not_take_over(hub, tmp_path):
+    where = f"--config={hub}", f"--directory={hub.parent}", f"--from={write_14(tmp_path, [])}"
+    variables = "--var=WG_HOST=b.example", "--var=WG_PORT=443", "--var=WG_DEFAULT_DNS=10.8.1.3"
+    result = run("tunnel", "init", "wg1", *where, *variables)
+    assert result.exit_code == 0
+    assert "Clients ask the name server 10.8.1.3" in result.stderr
