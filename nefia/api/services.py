@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from nefia.api.fields import always_sent
 from nefia.api.remarks.remark import Coded, Notice, Remark, StatusWarning
+from nefia.base.container import how_to_turn_on
 from nefia.base.text import MAX_LISTED_KEYS
 
 
@@ -600,8 +601,8 @@ class ForwardingOff(_TunnelWarning, tag="tunnel_forwarding_off"):
     """The settings that must be 1."""
 
     def __str__(self) -> str:
-        names = " and ".join(self.sysctls)
-        return self._says(f"peers are routed, but forwarding is off (set {names} to 1)")
+        step = how_to_turn_on(self.sysctls)
+        return self._says(f"peers are routed, but forwarding is off ({step})")
 
 
 class GatewayWithoutNat(StatusWarning, tag="gateway_without_nat"):
@@ -672,7 +673,7 @@ class OnlyHubReachesPeers(Notice, tag="tunnel_routes_not_forwarded"):
     def __str__(self) -> str:
         return (
             f"{self.service}: only the hub reaches the networks behind its peers; for other hosts, "
-            f"set {' and '.join(self.sysctls)} to 1"
+            f"{how_to_turn_on(self.sysctls)}"
         )
 
 

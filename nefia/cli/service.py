@@ -6,6 +6,7 @@ import click
 
 from nefia.api.cluster import ServiceList, ServiceReload, ServiceRestart, ServiceStart, ServiceStop
 from nefia.api.services import ServiceStatus
+from nefia.base.container import guard_log_command
 from nefia.base.text import format_duration
 from nefia.cli.completion import service_names
 from nefia.cli.framework import Group, Setup, pass_setup
@@ -90,7 +91,7 @@ def _explain(service: ServiceStatus) -> None:
     if service.state == "stopping":
         line(
             "Its last run has not ended: its on_demote, PostDown or unit is still at work, or a "
-            "process is stuck in the kernel. On the leader, read journalctl -u nefia-guard, and "
+            f"process is stuck in the kernel. On the leader, read {guard_log_command()}, and "
             "look for state D in ps -eLo pid,stat,wchan,comm. Reboot the node if that stays."
         )
     if service.error:

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 
 import trio
 
-from nefia.base.container import is_container
+from nefia.base.container import how_to_turn_on, is_container
 from nefia.config.schema.services import ServiceConfig, WireguardConfig
 from nefia.hub.link import forwarding
 from nefia.services.checks.eligibility import Condition
@@ -24,5 +24,6 @@ def conditions(services: Sequence[ServiceConfig]) -> Iterator[Condition]:
 async def _ask() -> str:
     await trio.lowlevel.checkpoint()
     if forwarding.is_ipv4_off():
-        return f"{forwarding.IPV4_FORWARDING} is 0; run scripts/prepare-host on the host"
+        sysctl = forwarding.IPV4_FORWARDING
+        return f"{sysctl} is 0; {how_to_turn_on([sysctl])}"
     return ""

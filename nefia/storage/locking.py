@@ -8,6 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from nefia.base import errors
+from nefia.base.container import stop_command
 
 LOCK_FILE = "lock"
 MAX_PID_BYTES = 20
@@ -32,7 +33,7 @@ class DirectoryLock:
             self.release()
             raise errors.DataInUse(
                 f"{directory} is in use by process {holder or 'unknown'}",
-                hint="stop that process first; for the daemon, run systemctl stop nefia",
+                hint=f"stop that process first; for the daemon, run {stop_command()}",
             ) from None
         with suppress(OSError):  # The pid is only for error messages; the lock holds without it.
             os.ftruncate(self._fd, 0)

@@ -1,11 +1,16 @@
-"""In the container image, what needs the machine's systemd is refused."""
+"""In the container image, what needs systemd is refused, and no advice names it."""
 
 import json
+import re
 
 import pytest
 
+from nefia.api.services import OnlyHubReachesPeers
+from nefia.base import container
 from nefia.base.errors import InvalidConfiguration
 from nefia.config import load
+from nefia.config.validation.hook_sandbox import obstacles
+from tests import ROOT
 
 UNIT = {"name": "web", "kind": "systemd", "unit": "nginx"}
 ADDRESS = {"name": "ip", "kind": "address", "address": "192.0.2.10/24"}
@@ -27,3 +32,31 @@ def test_it_is_refused_only_there_and_not_on_a_witness(tmp_path, monkeypatch, se
         loaded(tmp_path, service)
     loaded(tmp_path, service, may_lead=False)
     loaded(tmp_path, ADDRESS)
+
+
+def test_advice_about_a_hook_names_no_unit(monkeypatch):
+    hook = "echo up > /opt/log; nsenter -t 1 true; cat /root/key"
+    assert all("nefia-guard.service" in each for each in obstacles(hook))
+    monkeypatch.setenv("NEFIA_CONTAINER", "1")
+    assert ["compose.yaml" in each for each in obstacles(hook)] == [True] * 3
+
+
+@pytest.mark.parametrize(
+    ("sysctl", "step"),
+    [
+        ("net.ipv4.ip_forward", "run scripts/prepare-host on the host"),
+        ("net.ipv6.conf.all.forwarding", "set net.ipv6.conf.all.forwarding to 1 on the host"),
+    ],
+)
+def test_a_warning_about_the_kernel_names_the_step_on_the_host(monkeypatch, sysctl, step):
+    monkeypatch.setenv("NEFIA_CONTAINER", "1")
+    assert step in str(OnlyHubReachesPeers("wg0", [sysctl]))
+
+
+def test_the_script_and_the_page_have_what_the_hints_name(monkeypatch):
+    monkeypatch.setenv("NEFIA_CONTAINER", "1")
+    script = (ROOT / "scripts/prepare-host").read_text()
+    assert tuple(re.findall(r"(?m)^(net\.\S+) = 1$", script)) == container.PREPARED_SYSCTLS
+    page = (ROOT / "docs/start/containers.md").read_text()
+    for command in (container.reload_command, container.stop_command, container.guard_log_command):
+        assert f"`{command()}`" in page

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from nefia.api.remarks.remark import StatusWarning
+from nefia.base.container import reload_command
 from nefia.base.text import listed
 
 
@@ -27,7 +28,7 @@ class ConfigDrift(StatusWarning, tag="config_drift"):
         if self.push_helps:
             sentences.append(
                 "Run nefia config push on the node with the right configuration, or make it equal "
-                "on all nodes and run systemctl reload nefia"
+                f"on all nodes and run {reload_command()}"
             )
         if self.unpushed:
             sentences.append(

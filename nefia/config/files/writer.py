@@ -17,6 +17,7 @@ from typing import BinaryIO
 
 import msgspec
 
+from nefia.base.container import is_container
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, Permission
 from nefia.config.files import writing
 from nefia.config.files.places import WRITER_DIRECTORY, failing_as, opened, resolve
@@ -88,8 +89,14 @@ def submit(
     try:
         perform(config, request, directory_of(config) / DIRECTORY)
     except writing.ReadOnly as error:
-        error.hint = f"if a sandbox is the cause, {_NEEDS_UNITS}" if os.geteuid() == 0 else ""
+        error.hint = _how_to_allow_writing()
         raise
+
+
+def _how_to_allow_writing() -> str:
+    if is_container():
+        return "the container writes only to volumes, so add one for that directory to compose.yaml"
+    return f"if a sandbox is the cause, {_NEEDS_UNITS}" if os.geteuid() == 0 else ""
 
 
 def _ask(request: Request) -> None:

@@ -13,6 +13,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from nefia.base.container import is_container
 from nefia.base.secret_files import OversizedFile, read_file
 
 MAX_SCRIPT_BYTES = 256 * 1024
@@ -60,6 +61,11 @@ _SIGNS_IN_TUNNELS = _SIGNS | {
     ),
     r"\$\{?(WG_CONFIG)\b": "reads ${}, which only wg-quick sets; use the output of wg-quick strip",
 }
+_IN_CONTAINER = (
+    "uses {}, which may not work in the container: it has only the volumes and the capabilities "
+    "that compose.yaml lists, and can write nowhere else but to a /run and a /tmp of its own"
+)
+"""This replaces the advice that is about the unit."""
 _OUTSIDE = re.compile(r"""^\s*#.*|\bsystemd-run\s(?:'[^']*'|"[^"]*"|[^;&|>\n])*""", re.MULTILINE)
 """Comments, and commands that leave the sandbox."""
 _SCRIPT = re.compile(rb"#!.*\b(?:ba|da)?sh\b")
@@ -95,4 +101,5 @@ def _obstacles_in(script: str, signs: Mapping[str, str]) -> Iterator[str]:
     inside = _OUTSIDE.sub("", script)
     for sign, predicate in signs.items():
         if found := re.search(sign, inside, re.MULTILINE):
-            yield predicate.format(found[1])
+            is_replaced = is_container() and "nefia-guard.service" in predicate
+            yield (_IN_CONTAINER if is_replaced else predicate).format(found[1])

@@ -11,6 +11,7 @@ import trio
 
 from nefia.api.remarks.gateways import ConnectionsAtRisk
 from nefia.base.clock import NodeClock, sleep
+from nefia.base.container import how_to_turn_on
 from nefia.base.errors import Conflict, NewerFormat, NotFound, PeerUnreachable
 from nefia.config.schema.services import ServiceConfig, WireguardConfig
 from nefia.guard.linux.netlink import packed, unpacked
@@ -224,7 +225,8 @@ class Replication:
                     conntrack.turn_on_events()
             except OSError as error:
                 why = error.strerror or error
-                return f"net.netfilter.nf_conntrack_events cannot be set to 1 ({why})"
+                step = how_to_turn_on(["net.netfilter.nf_conntrack_events"])
+                return f"nefia cannot turn on conntrack's events ({why}); {step}"
             return ""
 
         return await trio.to_thread.run_sync(put, abandon_on_cancel=True, limiter=self._commits)

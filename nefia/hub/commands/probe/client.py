@@ -20,6 +20,7 @@ from pathlib import Path
 
 from attrs import field, frozen
 
+from nefia.base.container import is_container
 from nefia.base.linux import enter_network, unshare_network
 from nefia.base.program_output import cause_of_failure
 from nefia.base.text import parse_address
@@ -68,6 +69,11 @@ def _new_namespace() -> Iterator[None]:
             enter_network(before)  # This shows that the way back is allowed too.
             unshare_network()
         except OSError as error:
+            if is_container():
+                raise CannotTest(
+                    "This container may not make a network namespace. Run the test in a second "
+                    "container, with the command in docs/start/containers.md."
+                ) from None
             raise CannotTest(
                 f"No network namespace can be made: {error.strerror}. That takes root, and in a "
                 "container CAP_SYS_ADMIN."

@@ -7,6 +7,7 @@ import shlex
 from nefia.admin.why import degradations
 from nefia.api.cluster import GetStatus
 from nefia.api.services import PortalHasNoCertificate
+from nefia.base.container import is_container
 from nefia.base.text import format_address, parse_address
 from nefia.cli.framework import Setup
 from nefia.cli.node_client import poll_until
@@ -69,8 +70,9 @@ def show_summary(
         between = ", ".join([f"{raft_port}/tcp", f"{raft_port}/udp", *sorted(joining)])
         lines.append(f"Between the machines, admit {between}.")
     commands = {node_id: _join_command(each) for node_id, each in invitations.items()}
+    where = "In the container" if is_container() else "On the machine"
     for node_id, command in commands.items():
-        lines += [f"\nOn the machine that will be {node_id}, within an hour:", f"  {command}"]
+        lines += [f"\n{where} that will be {node_id}, within an hour:", f"  {command}"]
     lines += ["\nSign in within an hour, and invite the first device:", f"  {link}"]
     lines.append("\nKeep these lines secret. Back up the keys with nefia backup FILE.")
     show({"forward": forward, "join": commands, "sign_in_url": link, "warnings": warnings}, *lines)

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from nefia.base.container import reload_command
 from nefia.base.errors import (
     InvalidArgument,
     InvalidConfiguration,
@@ -98,7 +99,7 @@ def gateway(
             note(what)
         else:
             show({"service": tunnel.name, "gateway": not off, "files": [*edits]}, what)
-            everywhere = "on each node, run this command and systemctl reload nefia"
+            everywhere = f"on each node, run this command and {reload_command()}"
             note(f"Next: {'run nefia config push' if config.cluster.tls_enabled else everywhere}.")
         undo.pop_all()
     if not edited.nat:
