@@ -1,13 +1,15 @@
 """Follows docs/start/containers.md on three hosts with Podman. It needs root and pebble.
 
-    python -m tests.trials.containers [--rounds N] [--patient]
+    python -m tests.trials.containers [--rounds N] [--patient | --beside-units]
 
-The leader's container is then killed, paused and replaced while the laptop has open connections.
+While the laptop has open connections, the leader's container is then killed and paused, and all
+three are upgraded to another image.
+
 A paused host keeps its address and link, so the owner is judged by the frames on the wire. The
 trial ends with the image's size, the time of a start, and that of each kind of failover.
 
 Options are added to the page's commands only so that `nefia setup` uses pebble as its CA. The image
-is built once for all hosts.
+is built once for all hosts. For an upgrade, each host adds a layer with another version to it.
 """
 
 from __future__ import annotations
@@ -18,47 +20,47 @@ import os
 import re
 import shlex
 import signal
-import socket
 import statistics
 import sys
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack
+from functools import partial
 from itertools import pairwise
 from pathlib import Path
 from urllib.parse import urlencode
 
+import nefia
 from nefia.admin import SOCKET_NAME
 from nefia.admin.client import AdminClient
 from nefia.admin.why import degradations
 from nefia.base.errors import NefiaError
 from tests.admin.statuses import received
 from tests.end_to_end.cluster import PATIENT
-from tests.end_to_end.conversations import BULK_BYTES, Conversation, socket_on, tcp_pair, udp_pair
 from tests.end_to_end.office import lost_among
 from tests.end_to_end.virtual_ip_watch import has_address
 from tests.manual.pages import blocks, commands
 from tests.portal.browser import Browser
 from tests.portal.provider import CLIENT, SECRET, FakeProvider
+from tests.trials import unit_failovers
 from tests.trials.company import GATEWAY, NAME, SERVER, Company
 from tests.trials.first_hub import CONNECT, answer_setup, invite_laptop
 from tests.trials.hub import VIRTUAL_IP
 from tests.trials.images import scratch
 from tests.trials.lan_observer import TUNNEL, Observer
+from tests.trials.laptop_traffic import STREAM, open_connections
 from tests.trials.podman import IMAGE, ContainerHost, build_image
 from tests.waiting import at_leisure, until
 
 PAGE = "docs/start/containers.md"
-PREPARE, UP, SETUP, JOIN, _BUILD, RECREATE, CHECK = [
+PREPARE, UP, SETUP, JOIN, _BUILD, RECREATE, CHECK, TUNNEL_TEST = [
     command for block in blocks(PAGE) for command, _ in commands(block)
 ]
 INSIDE = "docker exec nefia"
 SETTLE_SECONDS = 660.0
 """A node that fails often is passed over for a while."""
-COPIED_SECONDS = 4.0
-"""A connection survives a crash once it is 3 s old, and so does the laptop's endpoint."""
 MORE_SERVICES = """
   - name: job
     kind: command
@@ -72,6 +74,11 @@ MORE_SERVICES = """
         do: [{action: exec, run: [touch, /tmp/heard], user: nobody}]
 """
 UNIT = "\n  - {name: web, kind: systemd, unit: nginx}\n"
+NEXT_IMAGE = """
+FROM {image}
+RUN sed -i 's/^__version__ = .*/__version__ = "{version}"/' \\
+    /usr/local/lib/nefia/lib/python3*/site-packages/nefia/__init__.py
+"""
 
 
 class Containers(Company):
@@ -82,6 +89,7 @@ class Containers(Company):
         self.ca_options = self.ca_options.replace("/root/", "/data/")
         self.nodes = [self._add_node(stack, number) for number in (1, 2, 3)]
         self.seconds: dict[str, list[float]] = defaultdict(list)
+        self.upgrades = 0
         stack.push(self._show_logs)
 
     def _add_node(self, stack: ExitStack, number: int) -> ContainerHost:
@@ -128,7 +136,7 @@ def ask(node: ContainerHost, action: str) -> dict:
 
 
 def is_healthy(node: ContainerHost) -> bool:
-    return node.run("podman", "healthcheck", "run", "nefia", check=False).returncode == 0
+    return node.succeeds("podman healthcheck run nefia")
 
 
 def follow_page(company: Containers) -> None:
@@ -154,6 +162,16 @@ def follow_page(company: Containers) -> None:
     company.say("The laptop reaches the office's server.")
 
 
+def try_tunnel_test(company: Containers) -> None:
+    """It cannot run in the node's container, and names the page, whose command works."""
+    leader = company.settled()
+    standby = next(node for node in company.nodes if node is not leader)
+    told = company.type(standby, f"{INSIDE} nefia tunnel test", fails=True)
+    assert re.search(rf"not tested .*{PAGE}", told)
+    told = company.type(standby, f"{TUNNEL_TEST} {SERVER}:80")
+    assert re.search(r"(?m)^connect +ok", told)
+
+
 def lengthen_timeouts(company: Containers) -> None:
     for node in company.nodes:
         file = node.volume / "config/nefia.yaml"
@@ -176,7 +194,7 @@ def add_services(company: Containers) -> None:
     company.type(leader, f"{INSIDE} nefia service list -o wide")
     company.type(leader, f"{INSIDE} nefia service restart job")
     reloads = leader.log().count("reload")
-    company.type(leader, "docker kill --signal HUP nefia", shows=False)
+    company.type(leader, "docker exec nefia sh -c 'kill -HUP 1'", shows=False)
     at_leisure(lambda: leader.log().count("reload") > reloads, "the daemon has reloaded")
 
 
@@ -227,32 +245,7 @@ def work_while_stopped(company: Containers) -> None:
 def await_reactor(company: Containers) -> None:
     """It runs its command for the event of the last failover."""
     leader = company.settled()
-    heard = (*shlex.split(INSIDE), "test", "-e", "/tmp/heard")
-    at_leisure(lambda: leader.run(*heard, check=False).returncode == 0, "the Reactor has acted")
-
-
-@contextmanager
-def open_connections(company: Containers) -> Iterator[dict[str, Conversation]]:
-    [address] = re.findall(r"inet (\S+)/", company.laptop.run("ip", "address", "show", "laptop"))
-    with ExitStack() as stack:
-        listener = stack.enter_context(socket_on(company.remote, SERVER))
-        listener.listen()
-
-        def opened() -> tuple[socket.socket, socket.socket]:
-            return tcp_pair(socket_on(company.laptop, address), listener)
-
-        viewer = socket_on(company.laptop, address, socket.SOCK_DGRAM)
-        streamer = socket_on(company.remote, SERVER, socket.SOCK_DGRAM)
-        traffic = {
-            "typing": Conversation(*opened(), echo=True),
-            "idle, server first": Conversation(*opened()[::-1], echo=True, idle=True),
-            "download": Conversation(*opened()[::-1], size=BULK_BYTES),
-            "UDP stream": Conversation(*udp_pair(viewer, streamer)[::-1], size=160),
-        }
-        for each in traffic.values():
-            stack.enter_context(closing(each))
-        time.sleep(COPIED_SECONDS)
-        yield traffic
+    at_leisure(lambda: leader.succeeds(f"{INSIDE} test -e /tmp/heard"), "the Reactor has acted")
 
 
 def leftovers(node: ContainerHost) -> set[str]:
@@ -288,12 +281,21 @@ def pause(company: Containers, node: ContainerHost) -> None:
     company.type(node, "docker unpause nefia", shows=False)
 
 
-def upgrade(company: Containers, node: ContainerHost) -> None:
-    before = node.inspect("Id")
-    company.type(node, RECREATE, shows=False)
-    assert node.inspect("Id") != before
-    check = shlex.split(CHECK)
-    at_leisure(lambda: node.run(*check, check=False).returncode == 0, "the check succeeds")
+def upgrade(company: Containers, leader: ContainerHost) -> None:
+    """Upgrade all nodes, the leader last."""
+    company.upgrades += 1
+    version = f"{nefia.__version__}.post{company.upgrades}"
+    for node in sorted(company.nodes, key=lambda each: each is leader):
+        before = node.inspect("Image")
+        file = company.directory / "next/Containerfile"
+        file.parent.mkdir(exist_ok=True)
+        file.write_text(NEXT_IMAGE.format(image=before, version=version))
+        node.run("podman", "build", "--network=host", f"--tag={IMAGE}", str(file.parent))
+        company.type(node, RECREATE, shows=False)
+        assert node.inspect("Image") != before
+        at_leisure(partial(node.succeeds, CHECK), "the check succeeds")
+    members = ask(leader, "members")["members"]
+    assert [each["version"] for each in members] == [version] * len(company.nodes)
 
 
 def crash(company: Containers, node: ContainerHost) -> None:
@@ -328,20 +330,23 @@ def go_through(
         assert spans[0] == seen[service, mac_of(old.name)]
         assert min(gaps) > 0, f"{service} had two owners: {seen}"
         company.seconds[f"{event.__name__}: {service} has no owner"].append(gaps[0])
-    company.seconds[f"{event.__name__}: a stream pauses"].append(traffic["UDP stream"].pause)
+    company.seconds[f"{event.__name__}: a stream pauses"].append(traffic[STREAM].pause)
     company.say(f"After the {event.__name__}: one owner at a time, and no connection is lost.")
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.trials.containers")
     parser.add_argument("--rounds", type=int, default=1, help="of each event (default 1)")
-    parser.add_argument("--patient", action="store_true", help="long timeouts, for a busy machine")
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("--patient", action="store_true", help="long timeouts, for a busy machine")
+    mode.add_argument("--beside-units", action="store_true", help="time a hub under systemd too")
     options = parser.parse_args()
     store = build_image()
     with scratch() as directory, Containers(directory, store, has_virtual_ip=False) as company:
         follow_page(company)
         if options.patient:
             lengthen_timeouts(company)
+        try_tunnel_test(company)
         add_services(company)
         sign_in_by_provider(company)
         # All of the tunnel's packets pass the router.
@@ -351,8 +356,11 @@ def main() -> None:
         await_reactor(company)
         work_while_stopped(company)
         size = company.nodes[0].run("podman", "image", "inspect", "--format={{.Size}}", IMAGE)
+    if options.beside_units:
+        for event, seconds in unit_failovers.stream_pauses(options.rounds).items():
+            company.seconds[f"{event}: a stream pauses, under systemd"] = seconds
     print(f"The image has {int(size.stdout) / 1e6:.0f} MB. The medians of {options.rounds}:")
-    for what, seconds in company.seconds.items():
+    for what, seconds in sorted(company.seconds.items()):
         print(f"{statistics.median(seconds):7.2f} s  {what}")
 
 

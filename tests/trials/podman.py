@@ -124,6 +124,9 @@ class ContainerHost(Opened):
             raise AssertionError(told)
         return done
 
+    def succeeds(self, command: str) -> bool:
+        return self.run(*shlex.split(command), check=False).returncode == 0
+
     def inspect(self, field: str) -> str:
         return self.run("podman", "inspect", f"--format={{{{.{field}}}}}", "nefia").stdout.strip()
 

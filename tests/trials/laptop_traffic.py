@@ -1,0 +1,40 @@
+"""The connections that a company's laptop has open to the office's server during a failover."""
+
+from __future__ import annotations
+
+import re
+import socket
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+
+from tests.end_to_end.conversations import BULK_BYTES, Conversation, socket_on, tcp_pair, udp_pair
+from tests.trials.company import SERVER, Company
+
+STREAM = "UDP stream"
+COPIED_SECONDS = 4.0
+"""A connection survives a crash once it is 3 s old, and so does the laptop's endpoint."""
+
+
+@contextmanager
+def open_connections(company: Company) -> Iterator[dict[str, Conversation]]:
+    [address] = re.findall(r"inet (\S+)/", company.laptop.run("ip", "address", "show", "laptop"))
+    with ExitStack() as stack:
+        listener = stack.enter_context(socket_on(company.remote, SERVER))
+        listener.listen()
+
+        def opened() -> tuple[socket.socket, socket.socket]:
+            return tcp_pair(socket_on(company.laptop, address), listener)
+
+        viewer = socket_on(company.laptop, address, socket.SOCK_DGRAM)
+        streamer = socket_on(company.remote, SERVER, socket.SOCK_DGRAM)
+        traffic = {
+            "typing": Conversation(*opened(), echo=True),
+            "idle, server first": Conversation(*opened()[::-1], echo=True, idle=True),
+            "download": Conversation(*opened()[::-1], size=BULK_BYTES),
+            STREAM: Conversation(*udp_pair(viewer, streamer)[::-1], size=160),
+        }
+        for each in traffic.values():
+            stack.enter_context(closing(each))
+        time.sleep(COPIED_SECONDS)
+        yield traffic
