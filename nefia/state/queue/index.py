@@ -129,7 +129,7 @@ class TaskIndex:
     def insert(self, tasks: Sequence[Task]) -> None:
         """Index loaded or restored tasks. Call `finish_insert` after the last batch."""
         for task in tasks:
-            self.count(task.size_bytes)
+            self.count(task.queue, task.size_bytes)
             if task.key:
                 name, end = (task.queue, task.key), (not task.is_finished, task.finished_ms)
                 if end > self._key_ranks.get(name, (False, -1)):
@@ -151,14 +151,10 @@ class TaskIndex:
 
     # Updating the index.
 
-    def count_new(self, sizes: Sequence[int]) -> None:
-        """Account for new tasks, given the `size_bytes` of each."""
-        self.size_bytes += sum(sizes)
-        self.largest_bytes = max([self.largest_bytes, *sizes])
-
-    def count(self, size_bytes: int, former_bytes: int = 0) -> None:
-        """Account for a task whose size has changed from `former_bytes`."""
+    def count(self, queue: str, size_bytes: int, former_bytes: int = 0) -> None:
+        """Account for a task of `queue` whose size has changed from `former_bytes`."""
         self.size_bytes += size_bytes - former_bytes
+        self.queue_bytes[queue] += size_bytes - former_bytes
         if size_bytes > self.largest_bytes:
             self.largest_bytes = size_bytes
 
@@ -179,10 +175,7 @@ class TaskIndex:
             self.senders.remove(old)
             self.senders.add(new)
         if new.result is not old.result or new.error is not old.error:
-            size_bytes = new.size_bytes
-            former_bytes = old.size_bytes
-            self.count(size_bytes, former_bytes)
-            self.queue_bytes[old.queue] += size_bytes - former_bytes
+            self.count(old.queue, new.size_bytes, old.size_bytes)
             self.content_bytes += len(new.result) - len(old.result)
             self.content_bytes += len(new.payload) - len(old.payload)
             if new.error or old.error:
@@ -205,8 +198,7 @@ class TaskIndex:
 
     def remove(self, task: Task) -> None:
         """Remove a task that is not leased."""
-        self.size_bytes -= task.size_bytes
-        self.queue_bytes[task.queue] -= task.size_bytes
+        self.count(task.queue, 0, task.size_bytes)
         if task.key:
             self.senders.remove(task)
         self.content_bytes -= footprint.of_content((task,))
@@ -239,7 +231,6 @@ class TaskIndex:
         groups: dict[Group, int] = {}
         ready_ms = self.ready_before[0]
         for task in tasks:
-            self.queue_bytes[task.queue] += task.size_bytes
             if task.key:
                 self.senders.add(task)
             number, stage = task.number, _STAGE[task.state]

@@ -244,7 +244,6 @@ class Queue:
     def _add(self, tasks: Sequence[NewTask], now: int) -> list[Task]:
         """Add all tasks. If one raises an exception, nothing has changed."""
         added: list[Task] = []
-        sizes: list[int] = []
         for number, new in enumerate(tasks, self.last_task + 1):
             task = Task(
                 number,
@@ -267,8 +266,8 @@ class Queue:
                 0,  # finished_ms
             )
             added.append(task)
-            sizes.append(RECORD_OVERHEAD_BYTES + len(new.payload))
-        self.index.count_new(sizes)
+        for task in added:
+            self.index.count(task.queue, RECORD_OVERHEAD_BYTES + len(task.payload))
         self.last_task += len(added)
         self._pushed += added
         return added
