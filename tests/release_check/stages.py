@@ -146,6 +146,11 @@ DAEMONS = (
         (*NETWORK, debian("conntrackd"), debian("conntrack")),
     ),
     Stage(
+        "connections",
+        ["benchmarks.connections --trials {1|1|3} --sites nefia {|nefia-without-nat}"],
+        (*NETWORK, debian("openssh-server", "sshd"), debian("openssh-client", "ssh")),
+    ),
+    Stage(
         "browser",
         [
             "tests.trials.portal --rounds {1|6}",
