@@ -137,7 +137,7 @@ DAEMONS = (
     Stage(
         "paths-broken",
         ["tests.trials.paths {the_name_server_has_stopped|}"],
-        (*NETWORK, debian("iptables")),
+        (*NETWORK, debian("iptables"), debian("conntrack")),
     ),
     Stage("paths-mixed", ["tests.trials.paths.mixed --minutes {1|10|60} --seed $SEED"], NETWORK),
     Stage(
