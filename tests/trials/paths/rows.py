@@ -158,10 +158,20 @@ def conntrack_takes_no_more_connections(office):
 
 @row("kernel limit", "handshake", warns=NETWORK, says="the conntrack table is full", stays=True)
 def the_conntrack_table_is_full(office):
-    """The flows that exist go on, and so do the clients' outer packets."""
+    """The flows that exist go on, and so do the clients' outer packets.
+
+    The clients pause while the table fills. Each entry of theirs that ended would make room for
+    another connection, which would get an answer.
+    """
+    targets = office.ann.targets
+    for each in office.clients:
+        each.ask()
+    office.leader.sh(f"conntrack --delete --orig-src {TUNNEL}")
     pid = office.leader.keep(sys.executable, "-m", "tests.trials.paths.fill_conntrack")
     read = "sysctl -n net.netfilter.nf_conntrack_count net.netfilter.nf_conntrack_max"
     at_leisure(lambda: len({*office.leader.sh(read).split()}) == 1, "the table is full")
+    for each in office.clients:
+        each.ask(*targets)
     yield
     os.kill(pid, signal.SIGKILL)
     office.leader.sh("conntrack --flush")
