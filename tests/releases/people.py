@@ -15,7 +15,7 @@ from tests.end_to_end.vpn import Hub
 from tests.portal.browser import Page
 from tests.releases.installed import ReleaseDaemon
 from tests.trials.lemonldap import PASSWORD, LemonLdap
-from tests.trials.portal_company import SERVER, URL, Company
+from tests.trials.portal_company import NAME, SERVER, VIRTUAL_IP, Company
 from tests.waiting import LIMIT_SECONDS, at_leisure
 
 
@@ -54,13 +54,29 @@ class OldCompany(Company):
                 at_leisure(self.phone_reaches, f"{name} reaches the server")
 
 
+class _Resolver(httpx2.HTTPTransport):
+    """Sends the requests for the portal's name to the virtual IP, since the desk has no DNS."""
+
+    def handle_request(self, request):
+        if request.url.host == NAME:
+            request = httpx2.Request(
+                request.method,
+                request.url.copy_with(host=VIRTUAL_IP),
+                headers=request.headers,
+                stream=request.stream,
+                extensions=request.extensions | {"sni_hostname": NAME},
+            )
+        return super().handle_request(request)
+
+
 class Visitor:
     def __init__(self, company):
         self._at_desk = company.at_desk
+        self._url = f"https://{company.portal_host}"
         self._client = httpx2.Client(
-            base_url=URL,
-            verify=ssl.create_default_context(cafile=company.tls.ca),
-            headers={"Accept": "text/html", "Origin": URL, "Connection": "close"},
+            base_url=self._url,
+            transport=_Resolver(verify=ssl.create_default_context(cafile=company.tls.ca)),
+            headers={"Accept": "text/html", "Origin": self._url, "Connection": "close"},
             timeout=LIMIT_SECONDS,
             follow_redirects=True,
             trust_env=False,
@@ -83,6 +99,13 @@ class Visitor:
         token = re.search('name="token" value="(.*?)"', form.text)[1]
         typed = {"user": account, "password": PASSWORD, "token": token}
         return Page(self._send("POST", form.url, data=typed))
+
+    def use_passkey(self, authenticator, link=""):
+        """Do what the page's script does. With the secret of a link, this enrols the passkey."""
+        options = self._send("POST", "/passkey", data={"link": link}).text
+        answer = authenticator.answer(options, origin=self._url)
+        done = self._send("POST", "/passkey", data={"link": link, "answer": answer})
+        assert done.json() == {}, done.text
 
     def add_device(self, name):
         return self.submit("/mine/add", name=name).one("pre").text

@@ -9,6 +9,7 @@
 | guard    | a guard that was left running is named as the cause, and a restart cures it       |
 | setup    | a hub that relies on the release's behaviour works as before                      |
 | people   | people who signed in to 0.3.0 keep their access, and can then be removed          |
+| rights   | 0.4.0's devices, sign-ins, passkeys and refresh tokens survive, and gain nothing  |
 | format3  | e82f0cb, killed under load, is migrated; mixed nodes refuse each other            |
 | killed   | a process that is killed at each step of the migration loses nothing              |
 | replay   | random entries make the same state as in each release                             |
@@ -49,6 +50,7 @@ from tests.releases.installed import ReleaseDaemon
 from tests.releases.load import Load
 from tests.releases.people import people
 from tests.releases.record import stories_of
+from tests.releases.rights import rights
 from tests.releases.setups import SETUPS, SetUpHub
 from tests.trials.corruption import flip_bit, snapshots_of
 from tests.waiting import until
@@ -404,10 +406,12 @@ def replay(_):
 
 def trials_from(releases):
     """Return each trial's runs, by their titles."""
-    return {
+    for_each_release = {
         trial.__name__: {f"{trial.__name__} from {old}": partial(trial, old) for old in releases}
         for trial in (rolling, repair, guard, setup)
-    } | {trial.__name__: {trial.__name__: trial} for trial in (people, format3, killed, replay)}
+    }
+    others = people, rights, format3, killed, replay
+    return for_each_release | {trial.__name__: {trial.__name__: trial} for trial in others}
 
 
 def main():
