@@ -111,7 +111,7 @@ SIMULATIONS = (
 DAEMONS = (
     Stage(
         "upgrades",
-        ["tests.trials.upgrade {--last rolling repair guard setup people|}"],
+        ["tests.trials.upgrade {--last rolling repair guard setup people rights|}"],
         NETWORK + HISTORY + LEMONLDAP,
     ),
     Stage(
