@@ -92,6 +92,8 @@ class Office(Opened):
         self._raft = raft
 
     def open(self, stack: ExitStack) -> None:
+        # `stack` is emptied once this returns, and would never close a client that is added later.
+        stack = stack.enter_context(ExitStack())
         self._stack = stack
         self.outside, self.inside, private = (stack.enter_context(Switch()) for _ in range(3))
         self.servers = stack.enter_context(Machine())
