@@ -191,6 +191,13 @@ class Truth:
                     self._outlasts(fault, RESUMED_CUT_SECONDS)
                     and set(fault.pairs) == set(self._world.pairs())
                     and owner in self.eligible - {self._world.leaving}
+                    and not self._spares_another(owner, fault.seconds)
                 )
             case _:
                 return False
+
+    def _spares_another(self, owner: str, cut_seconds: float) -> bool:
+        """Return whether a server with a longer lease would keep it through such a cut."""
+        options_of = self._world.options_of
+        longest = max(options_of(name).leader_lease for name in self.eligible)
+        return longest > max(options_of(owner).leader_lease, cut_seconds)
