@@ -233,6 +233,18 @@ class UnitHasTimer(StatusWarning, tag="unit_has_timer"):
     )
 
 
+class StrayUnitRuns(StatusWarning, tag="stray_unit_runs"):
+    """A unit runs on this node without the lease, and systemd does not stop it."""
+
+    unit: str
+    error: str
+
+    says = (
+        "{unit} runs on this node although nefia has not started it here, so it may run on two "
+        "nodes ({error}). End it with systemctl kill {unit}"
+    )
+
+
 class UnitUngated(Notice, tag="unit_ungated"):
     """An enabled unit has left `services:`, so nothing keeps it from starting on every node."""
 

@@ -6,7 +6,8 @@ other side of the gate.
 
 A drop-in has no effect until systemd has read it, and the daemon can die between any two steps. So
 it does not remember which steps it has taken. Every second it asks systemd which gates are in force
-and which units run, and corrects what is wrong.
+and which units run, and corrects what is wrong. The exception is a deleted drop-in, which leaves no
+trace: if the daemon dies before its `daemon-reload`, that gate stays in force until the next one.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from typing import TypeAlias
 import structlog
 import trio
 
-from nefia.api.services import UnitHasTimer, UnitPartsUnlisted, UnitUngated
+from nefia.api.services import StrayUnitRuns, UnitHasTimer, UnitPartsUnlisted, UnitUngated
 from nefia.base.atomic_files import write_atomically
 from nefia.base.clock import NodeClock
 from nefia.base.errors import ServiceFailed
@@ -162,6 +163,8 @@ class Units:
         because a file of the same name hides it. Reloading every second would not help them."""
         self._ungated: set[str] = set()
         """The units that have left the services, until they are disabled and their gate is gone."""
+        self._unstoppable: dict[str, str] = {}
+        """The error of each stray unit that systemd did not stop at the last poll."""
         self._mistakes: list[_Mistake] = []
         self._threads = trio.CapacityLimiter(1)
         self._reconfigured = trio.Event()
@@ -174,8 +177,9 @@ class Units:
     def reconfigured(self) -> None:
         self._reconfigured.set()
 
-    def remarks(self) -> list[UnitUngated | _Mistake]:
-        return [*map(UnitUngated, sorted(self._ungated)), *self._mistakes]
+    def remarks(self) -> list[StrayUnitRuns | UnitUngated | _Mistake]:
+        strays = [StrayUnitRuns(unit, error) for unit, error in self._unstoppable.items()]
+        return [*strays, *map(UnitUngated, sorted(self._ungated)), *self._mistakes]
 
     async def run(self, clock: NodeClock) -> None:
         """Keep the drop-ins and watch the units that run, until cancelled."""
@@ -238,6 +242,11 @@ class Units:
                 with suppress(trio.WouldBlock):
                     channel.send_nowait(reason)
         must_not_run = self._configured() - started_before - self._started()
+        self._unstoppable = {
+            unit: error
+            for unit, error in self._unstoppable.items()
+            if unit in must_not_run and unit in shown and _runs(shown[unit])
+        }
         for unit in shown:
             if unit in must_not_run and _runs(shown[unit]):
                 await self._stop_stray(unit)
@@ -247,8 +256,13 @@ class Units:
         """Stop a unit that runs without the lease. It was started while it had no gate."""
         if await self._other_owner(unit):
             return
-        with suppress(ServiceFailed):  # The next poll tries again.
+        try:
             await systemctl("stop", "--no-block", unit)
+        except ServiceFailed as error:  # The next poll tries again.
+            if unit not in self._unstoppable:
+                _log.error("stray_unit_runs", unit=unit, error=error.message)
+            self._unstoppable[unit] = error.message
+        else:
             _log.warning("stray_unit_stopped", unit=unit)
 
     async def _other_owner(self, unit: str) -> Path | None:

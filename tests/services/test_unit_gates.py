@@ -8,6 +8,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
+from structlog.testing import capture_logs
 
 from nefia.base.errors import ServiceFailed
 from nefia.services import systemd_units
@@ -29,6 +30,7 @@ class Systemd:
         """The operator has a later drop-in on disk that resets ExecCondition=."""
         self.is_file_hidden = False
         """An empty drop-in of the same name takes precedence."""
+        self.refuses_stops = False
         self.state = "inactive"
         self.sub_state = "dead"
         self.reloads = 0
@@ -53,6 +55,8 @@ class Systemd:
             self.reloads += 1
             self.load()
         elif verb == "stop":
+            if self.refuses_stops:
+                raise ServiceFailed("Operation refused")
             self.state = "inactive"
         shown = {
             "Id": UNIT,
@@ -172,3 +176,17 @@ async def test_a_unit_that_a_guard_runs_is_left_alone(systemd, tmp_path):
     await Units(leader, lambda: {UNIT}, lambda: {UNIT}).update()
     await follower(other).update()
     assert systemd.state == "active"
+
+
+async def test_a_stray_that_cannot_be_stopped_is_reported_while_it_runs(systemd, tmp_path):
+    systemd.state = "active"
+    systemd.refuses_stops = True
+    units = follower(tmp_path)
+    with capture_logs() as logs:
+        await units.update()
+        await units.update()
+    assert [each["event"] for each in logs] == ["stray_unit_runs"]
+    assert "Operation refused" in str(*units.remarks())
+    systemd.state = "failed"
+    await units.update()
+    assert not units.remarks()
