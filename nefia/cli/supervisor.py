@@ -31,13 +31,19 @@ from nefia.base.errors import EXIT_USAGE
 from nefia.base.log_format import LogFormat, choose_log_format
 from nefia.base.system import module_command, signal_name
 from nefia.cli import output
+from nefia.guard.ipc import LOCK_NAME
+from nefia.guard.linux.syscalls import is_locked
 
 CONFIG = Path("/etc/nefia/nefia.yaml")
+GUARD_LOCK = Path("/var/lib/nefia") / LOCK_NAME
 DIRECTORIES = {"/etc/nefia": 0o755, "/etc/wireguard": 0o700, "/var/lib/nefia": 0o700}
 """These are links into the volume, which is empty at first if it is a directory of the host."""
 RESTART_SECONDS = 1.0
 WATCHDOG_SECONDS = 20.0
 """Both are as in nefia.service."""
+GUARD_SECONDS = 60.0
+"""How long a guard may clean up after its daemon, as in nefia-guard.service."""
+GUARD_POLL_SECONDS = 0.05
 TICK_SECONDS = 1.0
 MAX_MESSAGE_BYTES = 4096
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
@@ -68,7 +74,12 @@ class Supervisor:
         self._is_stopping = False
 
     def run(self, *, is_configured: bool) -> int:
-        """Return the container's exit code, once a signal has stopped the daemon."""
+        """Return the container's exit code, once a signal has stopped the daemon and its guard."""
+        code = self._supervise(is_configured=is_configured)
+        _await_guard()
+        return code
+
+    def _supervise(self, *, is_configured: bool) -> int:
         if is_configured:
             self._start_at = 0.0
         else:
@@ -124,6 +135,14 @@ class Supervisor:
         self._start_at = time.monotonic() + RESTART_SECONDS
         how = f"exit code {code}" if code >= 0 else signal_name(-code)
         _log("warning", "daemon_restarts", f"The daemon has ended with {how}, and starts again.")
+
+
+def _await_guard() -> None:
+    """If the daemon has crashed, its guard is still removing the services."""
+    deadline = time.monotonic() + GUARD_SECONDS
+    with suppress(OSError):  # No guard has ever run.
+        while is_locked(GUARD_LOCK) and time.monotonic() < deadline:
+            time.sleep(GUARD_POLL_SECONDS)
 
 
 def _listen(address: Path) -> socket.socket:

@@ -1,6 +1,7 @@
 """The container's supervisor, with a stand-in for the daemon. tests/trials/containers.py has the
 real one."""
 
+import fcntl
 import os
 import signal
 import socket
@@ -21,6 +22,7 @@ from pathlib import Path
 from nefia.cli import supervisor
 supervisor.RESTART_SECONDS = supervisor.TICK_SECONDS = 0.02
 address, script, state = sys.argv[1:]
+supervisor.GUARD_LOCK = Path(address).with_name("guard.lock")
 it = supervisor.Supervisor(["bash", "-c", script], Path(address), watchdog_seconds=0.1)
 sys.exit(it.run(is_configured=state == "configured"))
 """
@@ -87,6 +89,21 @@ def test_a_daemon_that_dies_or_hangs_is_restarted(tmp_path):
         assert "event=daemon_hangs" in supervisor.stdout.readline()
         assert "event=daemon_restarts" in supervisor.stdout.readline()
         next_daemon(supervisor)
+
+
+@pytest.mark.parametrize("has_died_before", [False, True])
+def test_a_stop_waits_for_the_guard_of_a_daemon_that_has_failed(tmp_path, has_died_before):
+    with supervising(tmp_path) as supervisor, (tmp_path / "guard.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        next_daemon(supervisor)
+        if has_died_before:
+            print(2, file=supervisor.stdin)
+            supervisor.stdout.readline()
+        supervisor.terminate()
+        with pytest.raises(subprocess.TimeoutExpired):
+            supervisor.wait(0.3)
+        lock.close()
+        assert supervisor.wait() == (0 if has_died_before else 7)
 
 
 def test_after_a_wrong_configuration_it_waits(tmp_path):
