@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from itertools import pairwise
+from itertools import pairwise, takewhile
 from os.path import basename
 from typing import Protocol
 
-from nefia.config.schema.services import CommandConfig, ServiceConfig
+from nefia.config.schema.services import CommandConfig
 
 RETURN_SECONDS = 1.0
 """What a stopping worker needs to stop its last commands, and to report on their tasks."""
@@ -24,7 +24,7 @@ def planned_stop_seconds(service: _Stoppable) -> float:
     A worker's `stop_timeout` is all for its commands. One that ends in the last moment must still
     be acknowledged, or the next leader would repeat it.
     """
-    if isinstance(service, CommandConfig) and is_queue_worker(service.run):
+    if launcher_of_worker(service):
         return service.stop_timeout + RETURN_SECONDS
     return service.stop_timeout
 
@@ -41,8 +41,17 @@ def wraps_queue_worker(argv: Sequence[str]) -> bool:
     return "nefia queue work" in " ".join(argv) and not is_queue_worker(argv)
 
 
-def launcher_of_worker(service: ServiceConfig) -> str | None:
+def launcher_of_worker(service: object) -> str | None:
     """Return the program by which a service runs the worker, or None for any other service."""
     if isinstance(service, CommandConfig) and is_queue_worker(service.run):
         return service.run[0]
     return None
+
+
+def works_for_own_daemon(service: object) -> bool:
+    """Return whether a service runs the worker, and names no configuration file for it."""
+    if not (isinstance(service, CommandConfig) and is_queue_worker(service.run)):
+        return False
+    own_words = takewhile(lambda word: word != "--", service.run)  # The rest is the task's command.
+    has_option = any(word.partition("=")[0] == "--config" for word in own_words)
+    return not (has_option or dict(service.env).get("NEFIA_CONFIG"))

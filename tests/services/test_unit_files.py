@@ -121,3 +121,26 @@ async def test_a_unit_that_loses_its_gate_is_named_while_it_is_enabled(systemd, 
     systemd.shown["UnitFileState"] = "disabled"
     nursery.start_soon(units.run, TrioNodeClock())
     await eventually(lambda: not units.remarks())
+
+
+@pytest.mark.parametrize(
+    ("run", "env", "gets_state_dir"),
+    [
+        ("nefia queue work -- job", {}, True),
+        ("nefia queue work -- job --config job.yaml", {}, True),
+        ("nefia --config other.yaml queue work -- job", {}, False),
+        ("nefia queue work --config=other.yaml -- job", {}, False),
+        ("nefia queue work -- job", {"NEFIA_CONFIG": "other.yaml"}, False),
+    ],
+)
+async def test_a_worker_gets_the_state_directory_unless_it_names_a_file(run, env, gets_state_dir):
+    starts = []
+
+    async def ask(make) -> str:
+        starts.append(make(1))
+        return ""
+
+    guard = SimpleNamespace(started={}, services={}, remains={}, ask=ask, send=id, state_dir=Path())
+    config = CommandConfig(name="a", run=tuple(run.split()), env=tuple(env.items()))
+    await ExternalService(config, guard).start(Tenure("node-1", "cluster", 1, "a test"))
+    assert ("NEFIA_STATE_DIR" in starts[0].environment) == gets_state_dir

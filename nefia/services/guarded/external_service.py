@@ -16,7 +16,7 @@ from nefia.base.errors import GuardLost, ServiceFailed
 from nefia.base.program_output import Mask
 from nefia.config import ServiceConfig
 from nefia.config.files import reading
-from nefia.config.queue_worker import launcher_of_worker
+from nefia.config.queue_worker import works_for_own_daemon
 from nefia.config.schema.services import AddressConfig, CommandConfig, HookConfig, WireguardConfig
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.config.tunnel.wg_quick import read_tunnel_file
@@ -93,7 +93,7 @@ class ExternalService(Generic[C]):
             self._scripts = await self._script_digests()
             self._files = await self._file_digests()
             environment = tenure.environment("leader")
-            if launcher_of_worker(self.config):
+            if works_for_own_daemon(self.config):
                 environment[STATE_DIR] = str(self._guard.state_dir.absolute())
             start = Start(0, to_section(self.config), environment)
             error = await self._start(start)
