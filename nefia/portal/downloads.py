@@ -15,13 +15,11 @@ from collections.abc import Iterable
 from starlette.requests import Request
 from starlette.responses import Response
 
+from nefia.base import spreadsheets
 from nefia.base.errors import InvalidArgument
 from nefia.portal.site import Site
 
 _NAME = re.compile(r"[A-Za-z0-9_-]{1,15}\.(conf|csv)")
-_FORMULA = re.compile(r"""(?:^|(?<=[;,|\t\r\n]))(?=[\s"]*[=+@-])""")
-"""The places at which a spreadsheet may begin a cell that it runs as a formula. In many countries
-it splits a line at semicolons, and then ignores the quotes around a cell."""
 
 
 def offer(name: str, text: str) -> dict[str, str]:
@@ -32,7 +30,7 @@ def offer(name: str, text: str) -> dict[str, str]:
 def offer_table(name: str, rows: Iterable[Iterable[str]]) -> dict[str, str]:
     """Offer a CSV file. Excel needs the byte order mark."""
     text = io.StringIO()
-    csv.writer(text).writerows([_FORMULA.sub("'", cell) for cell in row] for row in rows)
+    csv.writer(text).writerows(map(spreadsheets.escape, row) for row in rows)
     return offer(name, "\ufeff" + text.getvalue())
 
 

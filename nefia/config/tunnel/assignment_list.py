@@ -8,6 +8,7 @@ from collections.abc import Iterable
 
 from nefia.api.assignments import MAX_ASSIGNMENTS, Assignment, Suggestion
 from nefia.api.grants import MAX_PERSON_CHARACTERS
+from nefia.base import spreadsheets
 from nefia.base.errors import InvalidArgument
 
 HEADER = "Device, Person"
@@ -44,8 +45,8 @@ def _cells(number: int, line: str) -> tuple[str, str]:
         raise _wrong(number, "has a misplaced quote") from None
     if any(each.strip() for each in cells[1:]):
         raise _wrong(number, 'has more than two cells. Put a name like "Surname, Name" in quotes')
-    device = row[1].strip().strip('"')
-    person = " ".join("".join(cells).split())
+    device = spreadsheets.unescape(row[1].strip().strip('"'))
+    person = " ".join(spreadsheets.unescape("".join(cells).strip()).split())
     if person and not device:
         raise _wrong(number, "has no device")
     if not (device + person).isprintable() or max(len(device), len(person)) > MAX_PERSON_CHARACTERS:
@@ -58,8 +59,10 @@ def _wrong(number: int, what: str) -> InvalidArgument:
 
 
 def write(suggestions: Iterable[Suggestion]) -> str:
-    return "".join([f"{HEADER}\n", *(f"{it.device}, {_cell(it.person)}\n" for it in suggestions)])
+    rows = (f"{_cell(it.device)}, {_cell(it.person)}\n" for it in suggestions)
+    return "".join([f"{HEADER}\n", *rows])
 
 
 def _cell(text: str) -> str:
+    text = spreadsheets.escape(text)
     return '"' + text.replace('"', '""') + '"' if {*text} & {*',"'} else text

@@ -137,6 +137,13 @@ def test_a_list_that_would_need_a_guess_is_refused(text, cause):
 
 def test_a_written_list_is_read_back():
     for random in map(Random, range(200)):
-        name = "".join(random.choices(",;\"é'x", k=4))
+        name = "".join(random.choices(",;\"é'x=+", k=4))
         [row] = assignment_list.read(assignment_list.write([Suggestion("a", name)]))
         assert row.person == name
+
+
+def test_a_written_list_has_no_formula():
+    text = assignment_list.write([Suggestion("+key=", "x;=1+1")])
+    assert text.splitlines()[1] == "'+key=, x;'=1+1"
+    [row] = assignment_list.read(text)
+    assert (row.device, row.person) == ("+key=", "x;=1+1")
