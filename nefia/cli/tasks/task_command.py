@@ -26,10 +26,8 @@ from nefia.base.system import signal_name
 from nefia.base.text import format_duration
 from nefia.cli.output import is_data, json_line, write_data
 from nefia.cli.tasks.result import CommandResult
-from nefia.config.schema.service_base import SET_BY_NEFIA
-from nefia.guard import STATE_DIR, STOP_TIMEOUT
 from nefia.guard.commands import environment_for
-from nefia.guard.linux.processes import MARK
+from nefia.guard.linux.processes import MARK, OWN_VARIABLES
 from nefia.guard.linux.syscalls import GroupDeathSignal
 
 MAX_OUTPUT_BYTES = 15 * 1024
@@ -61,8 +59,7 @@ def masked_variables(environment: Mapping[str, str], named: Collection[str]) -> 
         raise InvalidArgument(f"--mask names {unset[0]}, but no such environment variable is set")
     names = {*named, *filter(_SECRET_NAME.search, environment)}
     if MARK in environment:
-        ours = {*SET_BY_NEFIA, STOP_TIMEOUT, STATE_DIR}
-        inherited = {*environment_for(None), *ours, *_SET_BY_INTERPRETERS}
+        inherited = {*environment_for(None), *OWN_VARIABLES, *_SET_BY_INTERPRETERS}
         names |= environment.keys() - inherited
     return sorted(names)
 

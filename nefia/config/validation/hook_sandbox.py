@@ -41,6 +41,8 @@ _RUNS = (
     "runs {}, which does not work in the sandbox of nefia-guard.service; put systemd-run "
     "--wait --pipe --collect before that command"
 )
+_READS_UNSET = "reads ${}, which only wg-quick sets; use the output of wg-quick strip"
+"""This is the only obstacle that does not come from the sandbox."""
 _SIGNS = {
     rf">\s*{_READ_ONLY}": _WRITES,
     rf"{_BEFORE_COMMAND}(?:tee|touch|mkdir|rm|sed\s+-i)\b{_ARGUMENTS}\s{_READ_ONLY}": _WRITES,
@@ -59,7 +61,7 @@ _SIGNS_IN_TUNNELS = _SIGNS | {
         "uses {}, which nefia-guard.service of the Debian package cannot see; move it below "
         "/etc/wireguard, from where a push also copies it"
     ),
-    r"\$\{?(WG_CONFIG)\b": "reads ${}, which only wg-quick sets; use the output of wg-quick strip",
+    r"\$\{?(WG_CONFIG)\b": _READS_UNSET,
 }
 _IN_CONTAINER = (
     "uses {}, which may not work in the container: it has only the volumes and the capabilities "
@@ -101,5 +103,5 @@ def _obstacles_in(script: str, signs: Mapping[str, str]) -> Iterator[str]:
     inside = _OUTSIDE.sub("", script)
     for sign, predicate in signs.items():
         if found := re.search(sign, inside, re.MULTILINE):
-            is_replaced = is_container() and "nefia-guard.service" in predicate
+            is_replaced = is_container() and predicate != _READS_UNSET
             yield (_IN_CONTAINER if is_replaced else predicate).format(found[1])

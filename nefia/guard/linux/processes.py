@@ -34,6 +34,8 @@ from nefia.guard.linux.cgroups import ServiceGroups
 from nefia.guard.linux.procfs import Process
 from nefia.guard.linux.syscalls import GroupDeathSignal, boottime, die_with
 
+OWN_VARIABLES = frozenset({*SET_BY_NEFIA, STOP_TIMEOUT, STATE_DIR})
+"""The variables that nefia gives to services. They hold no secrets."""
 MARK = "NEFIA_SERVICE_RUN"
 """Every command has this variable, with the value `<guard_mark>/<run>`."""
 MAX_KILL_PASSES = 8
@@ -65,8 +67,8 @@ class Child:
     @cached_property
     def mask(self) -> Mask:
         """Masks the service's `env` in the output."""
-        ours = {*SET_BY_NEFIA, STOP_TIMEOUT, STATE_DIR}
-        return Mask(each for each in self.spawn.environment.items() if each[0] not in ours)
+        variables = self.spawn.environment.items()
+        return Mask(each for each in variables if each[0] not in OWN_VARIABLES)
 
     def read_output(self) -> bytes | None:
         """Return the available output: None if there is none yet, and empty at the end."""
