@@ -112,7 +112,7 @@ def push(setup: Setup, yes: bool, dry_run: bool, force: bool) -> None:
     if left_out := ", ".join(_left_out(config)):
         note(f"Not copied: {left_out}. To copy a file, name it in its service's files:.")
     if signed.is_wanted(checked, yes=yes, dry_run=dry_run):
-        signed.commit(checked.result.version, f", without {left_out}" if left_out else "")
+        show(signed.commit(checked.result.version, f", without {left_out}" if left_out else ""))
 
 
 def config_to_push(setup: Setup) -> Config:
@@ -169,7 +169,7 @@ def rollback(setup: Setup, version: str | None, yes: bool, dry_run: bool, force:
     signed = SignedPush(setup, config, status, partial(repack, bundle), rollback_of=name)
     checked = signed.check()
     if signed.is_wanted(checked, yes=yes, dry_run=dry_run):
-        signed.commit(checked.result.version, f", with the files of version {name}")
+        show(signed.commit(checked.result.version, f", with the files of version {name}"))
 
 
 def _previous(status: Status) -> str:
@@ -260,7 +260,7 @@ class SignedPush:
             raise
         if not checked.result.unchanged:
             _show_changes(self._status.node_id, checked.result)
-            show_left_behind(self._setup, self._bundle)
+            show_left_behind(self._setup, self._config, self._bundle)
         if absent := ", ".join(checked.result.unreachable):
             note(f"Not checked on these unreachable members: {absent}.")
         return checked
@@ -269,8 +269,7 @@ class SignedPush:
         """Return whether to go on, and otherwise show the command's result. Raises if refused."""
         found = checked.result
         if found.unchanged and not self._force:
-            absent = dict.fromkeys(found.unreachable, "it is not reachable")
-            same = Pushed(found.version - 1, [*found.changes], absent, unchanged=True)
+            same = unchanged_push(found)
             show(checked if dry_run else same, f"Nothing to push. {_in_force(same)}.")
             return False
         if dry_run:
@@ -281,7 +280,7 @@ class SignedPush:
             _confirm()
         return True
 
-    def commit(self, version: int, remark: str) -> None:
+    def commit(self, version: int, remark: str) -> Answer[Pushed]:
         statement = self._signed(self._status.cluster_id or "", version)
         try:
             answer = self._setup.answer(ConfigPush(statement, *self._source), timeout=PUSH_SECONDS)
@@ -306,7 +305,13 @@ class SignedPush:
                 hint="fix the causes above, or run nefia config rollback",
             )
         _watch_services(self._setup)
-        show(answer)
+        return answer
+
+
+def unchanged_push(found: PushChecked) -> Pushed:
+    """Return the result of a push that has made no version, because nothing differed."""
+    absent = dict.fromkeys(found.unreachable, "it is not reachable")
+    return Pushed(found.version - 1, [*found.changes], absent, unchanged=True)
 
 
 def _in_force(pushed: Pushed) -> str:

@@ -10,6 +10,9 @@ from pathlib import Path
 import pytest
 
 from nefia.base.errors import NoLeader
+from nefia.cli.framework import Setup
+from nefia.config.push.bundle import SALT_BYTES, pack
+from nefia.config.push.store import PushStore
 from nefia.tls.tunnel_keys import new_private_key
 from tests.cli.fake_daemon import FakeDaemon, run, sent
 from tests.end_to_end.tunnels import write_tunnel
@@ -35,8 +38,31 @@ NAMES |= {"without_token": "Bob (b)", "without_token_count": 1}
     ],
 )
 def test_the_preview_has_the_leaders_names(tmp_path_factory, answer, told):
+    path = configured(tmp_path_factory)
+    output, requests = preview(path, answer)
+    assert [each for each in told if each not in output] == [], output
+    assert sent(requests[-1]) == {"issuer": ISSUER, "client_id": "42"}
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "is_told"),
+    [('["a"]', '["b"]', False), (ISSUER, f"{ISSUER}/b", True), ('"42"', '"43"', True)],
+)
+def test_only_a_change_of_the_provider_is_previewed(
+    tmp_path_factory, monkeypatch, old, new, is_told
+):
+    path = configured(tmp_path_factory)
+    installed = pack(Setup().load_from(path), bytes(SALT_BYTES))
+    monkeypatch.setattr(PushStore, "bundle", lambda store, version: installed)
+    path.write_text(path.read_text().replace(old, new))
+    output, _ = preview(path, NAMES)
+    assert "dry run" in output
+    assert ("Anna" in output) == is_told
+
+
+def configured(tmp_path_factory) -> Path:
     member = Cluster(tmp_path_factory.mktemp("p"), None, new_ca(), timedelta(), 0).members[0]
-    (state_dir := member.directory / "state").mkdir(mode=0o700)
+    (member.directory / "state").mkdir(mode=0o700)
     interface = {"PrivateKey": new_private_key(), "Address": "10.77.0.1/24", "ListenPort": "51820"}
     hub = write_tunnel(member.directory, interface)
     openid = {"issuer": ISSUER, "client_id": "42", "staff": ["a"], "recheck": "1h"}
@@ -45,8 +71,11 @@ def test_the_preview_has_the_leaders_names(tmp_path_factory, answer, told):
     services.append(portal | {"listen": "127.0.0.1:8000", "user": "nobody"})
     path = Path(member.setup.config)
     path.write_text(json.dumps(json.loads(path.read_text()) | {"services": services}))
+    return path
+
+
+def preview(path: Path, answer):
     answers = {"status": {"cluster_id": "c"}, "config_check": {}, "provider_preview": answer}
-    with FakeDaemon(state_dir, **answers) as fake:
+    with FakeDaemon(path.parent / "state", **answers) as fake:
         result = run("--config", str(path), "config", "push", "--dry-run")
-    assert [each for each in told if each not in result.output] == [], result.output
-    assert sent(fake.requests[-1]) == {"issuer": ISSUER, "client_id": "42"}
+    return result.output, fake.requests

@@ -174,8 +174,9 @@ def give_access(run, machine: Machine) -> None:
     for verb in ("show", "suspend", "resume", "remove"):
         run(f"person {verb} Ann")
     old_key = run("tunnel replace-key --dry-run")["public_key"]
-    run("tunnel replace-key --yes")
-    assert run("tunnel replace-key --dry-run")["public_key"] != old_key
+    new_key = run("tunnel replace-key --yes")["public_key"]
+    assert run("tunnel replace-key --dry-run")["public_key"] == new_key != old_key
+    assert run("tunnel replace-key --resume --yes")["public_key"] == new_key
 
 
 def back_up(run, machine: Machine) -> None:

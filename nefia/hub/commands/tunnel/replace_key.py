@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
+from msgspec import to_builtins
 
 from nefia.api.lost_machine import KeyInUse, TunnelPrepareKey, TunnelReseal
 from nefia.base.atomic_files import write_atomically
@@ -164,13 +165,15 @@ def _write(path: Path, content: bytes) -> None:
 
 
 def _push_and_reseal(setup: Setup, config: Config, service: str, path: Path) -> None:
-    from nefia.cli.config import push_of
+    from nefia.cli.config import push_of, unchanged_push
 
     public_key = _public_key_in(_read(path))
     push = push_of(setup, config)
     checked = push.check()
-    if push.is_wanted(checked, yes=True, dry_run=False):
-        push.commit(checked.result.version, "")
+    if checked.result.unchanged:
+        pushed = to_builtins(unchanged_push(checked.result))
+    else:
+        pushed = push.commit(checked.result.version, "").json
     # A new leader may still be installing the files.
     attempt = partial(setup.call, TunnelReseal(public_key, service))
     resealed = with_retries(attempt, setup.timeout, transient=(*BETWEEN_LEADERS, Conflict))
@@ -179,3 +182,4 @@ def _push_and_reseal(setup: Setup, config: Config, service: str, path: Path) -> 
         f"Re-encrypted: preshared keys ({resealed.preshared_keys}), other secrets "
         f"({resealed.secrets})."
     )
+    show(pushed | {"public_key": public_key})
