@@ -67,6 +67,7 @@ def gateway(
     A new gateway sends from the tunnel's virtual IP, so that open connections survive a failover.
     A hub that is a gateway already keeps its source address, unless an option changes it.
     """
+    from nefia.config.tunnel.nat_source import missing_nat_source
     from nefia.config.tunnel.wg_quick import read_tunnel_file
     from nefia.tls.keystore import replace_file
 
@@ -88,7 +89,10 @@ def gateway(
         for path, (before, after) in edits.items():
             replace_file(path, after)
             undo.callback(replace_file, path, before)
-        edited = find_tunnel(setup.load(), tunnel.name)
+        config = setup.load()
+        edited = find_tunnel(config, tunnel.name)
+        for notice in missing_nat_source(edited, config.services):
+            note(str(notice))  # The push may ask for consent, so this comes first.
         what = f"{tunnel.name} is {'no' if off else 'a'} gateway in {config.path}."
         if edited.nat_source:
             what += f" It sends from {', '.join(edited.nat_sources)}."
