@@ -58,9 +58,12 @@ class HandshakesUnanswered(StatusWarning, tag="tunnel_handshakes_fail"):
 
 
 class HostsSilent(Notice, tag="tunnel_hosts_silent"):
-    """A network answers nobody, but too few devices or hosts are involved to tell an outage."""
+    """A network answers nobody, but too few devices or hosts have waited to tell an outage."""
 
-    says = "{service}: a client gets no answer from {hosts}, which may just be switched off"
+    says = (
+        "{service}: at least one client gets no answer from {hosts}; it is not yet clear whether "
+        "that is an outage"
+    )
     service: str
     hosts: str
     """The first of their addresses, in words."""
