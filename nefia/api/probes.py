@@ -56,6 +56,8 @@ class ProbeEnded(Struct):
 
     was_admitted: bool
     """False if it had ended before, as by a failover, or because its device was removed."""
+    warnings: tuple[str, ...] = ()
+    """The leader's warnings that the tunnel's real clients get no answers."""
 
 
 class ProbeEnd(Change[ProbeEnded]):
@@ -70,9 +72,12 @@ class ProbeEnd(Change[ProbeEnded]):
 
 class RuleVerdict(ReadResult):
     allowed: bool
-    """Whether a rule of the group covers the address and the ports, or the tunnel has no rules."""
+    """Whether the hub lets the group reach the address and the ports."""
     remedy: str
     """If none does, a sentence with the command that would allow it."""
+    is_member_port: bool = False
+    """Whether the members use this port among themselves. Only a rule that names it opens it, even
+    if the tunnel has no rules."""
 
 
 class AccessCheck(Read[RuleVerdict]):

@@ -29,6 +29,7 @@ from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer, read_tunnel_file, without_keys
 from nefia.hub import ports
 from nefia.hub.access.enforcer import Enforcer
+from nefia.hub.access.member_ports import MemberPorts
 from nefia.hub.connections.succession import Connections
 from nefia.hub.gateway.keeper import Gateways
 from nefia.hub.gateway.nat import Nat, portal_ports
@@ -159,6 +160,10 @@ class Tunnel:
     def in_force(self) -> tuple[TunnelFile, Admission]:
         """The settings and the peers of a tunnel that has been started."""
         return self._hub, self._admission
+
+    def member_ports(self) -> MemberPorts:
+        """Return the ports that are closed to the peers, unless a rule names them."""
+        return self._enforcer.find_ports()
 
     @property
     def last_file(self) -> TunnelFile | None:

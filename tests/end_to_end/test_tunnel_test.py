@@ -5,10 +5,12 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 
 import pytest
 
+from nefia.hub.answers.watch import POLL_SECONDS
 from tests.end_to_end.cluster import PATIENT, Cluster, Daemon
 from tests.end_to_end.tcp import listen
 from tests.end_to_end.tunnels import PORT, VIRTUAL_IP, Network, needs_wireguard, new_pair
@@ -29,6 +31,12 @@ while True:
     header = query[:2] + bytes.fromhex("8180 0001 0001 0000 0000")
     sock.sendto(header + query[12:] + record, sender)
 """
+QUERY = f"import socket; socket.socket(type=socket.SOCK_DGRAM).sendto(b'x', ('{SERVER}', 53))"
+ROUTE_TO_SERVER = f"""\
+link=$(wg show interfaces)
+wg set $link peer $(wg show $link peers) allowed-ips 10.77.0.0/24,{SERVER}/32
+ip route add {SERVER}/32 dev $link
+"""
 
 
 class Site:
@@ -39,6 +47,7 @@ class Site:
         until(lambda: any(map(runs_hub, daemons)), "the hub runs")
         self.standby, self.leader = sorted(daemons, key=runs_hub)
         self.hub = hosts[self.leader]
+        self.network = network
         self._hosts = hosts
         server = network.remotes[1]
         server.keep(sys.executable, "-c", NAME_SERVER)
@@ -143,6 +152,33 @@ def test_it_names_the_step_that_fails(site):
 
     site.nefia("service", "stop", "wg0")
     assert failed(site.test(code=1)) == ["hub"]
+
+
+def test_it_explains_an_address_that_no_client_reaches(site):
+    site.nefia("tunnel", "defaults", "--route", "10.231.8.0/24")
+    connect = site.test("10.231.8.1:9700", code=1)["connect"]
+    assert "a port of the cluster itself" in connect["detail"]
+    assert "loopback" in site.test("127.0.0.1:80", code=1)["connect"]["detail"]
+
+
+def test_a_test_that_passes_shows_and_keeps_the_warnings_about_real_clients(site):
+    site.hub.run(
+        "nft", "add table inet own { chain cut { type filter hook forward priority 0; }; }"
+    )
+    site.hub.run("nft", "add rule inet own cut ip saddr 10.77.0.0/25 drop")
+    site.network.bring_up_remotes(endpoint=f"10.231.8.{site.network.hubs.index(site.hub) + 1}")
+    client = site.network.remotes[0]
+    client.run("sh", "-ec", ROUTE_TO_SERVER)
+
+    def is_warned_of() -> bool:
+        return any("answers none" in each for each in site.leader.status().get("warnings", ()))
+
+    until(lambda: client.run(sys.executable, "-c", QUERY) or is_warned_of(), "status warns")
+    done = site.nefia("tunnel", "test", "-o", "json", f"{SERVER}:80")
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert any("answers none" in each for each in json.loads(done.stdout)["warnings"])
+    time.sleep(2 * POLL_SECONDS)
+    assert is_warned_of()
 
 
 def test_on_the_leader_of_a_full_tunnel_with_ipv6_an_import_ends_with_it(tmp_path):

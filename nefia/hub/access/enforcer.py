@@ -44,7 +44,9 @@ class Enforcer:
     def __init__(
         self, interface: str, clock: NodeClock, find_ports: Callable[[], MemberPorts] = frozenset
     ) -> None:
-        self._interface, self._clock, self._find_ports = interface, clock, find_ports
+        self._interface = interface
+        self._clock = clock
+        self.find_ports = find_ports
         self._ports: MemberPorts | None = None
         """The members' ports, or None while no tunnel needs a table."""
         self.why_ports_open = ""
@@ -117,7 +119,7 @@ class Enforcer:
         self._asked.set()
 
     def _follow_members(self) -> None:
-        if (ports := self._find_ports()) != self._ports:
+        if (ports := self.find_ports()) != self._ports:
             self._ports, self._was_used = ports, True
             self.check_soon()
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import TypeAlias
 
-from nefia.base.text import parse_address
+from nefia.base.text import WILDCARDS, parse_address
 from nefia.net.resolver import Resolver
 
 MemberPorts: TypeAlias = frozenset[tuple[str, int]]
@@ -21,3 +21,7 @@ def member_ports(addresses: Iterable[str], resolver: Resolver) -> MemberPorts:
             host, port = parse_address(address)
             found |= {(ip.partition("%")[0], port) for ip in resolver.known(host)}
     return frozenset(found)
+
+
+def is_member_port(ports: MemberPorts, ip: str, port: int, *, is_hub: bool) -> bool:
+    return any((each, port) in ports for each in (ip, *(WILDCARDS if is_hub else ())))

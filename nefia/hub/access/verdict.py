@@ -38,6 +38,13 @@ def allows(access: TunnelAccess, group: str, host: Host, ports: str) -> bool:
     return any(_has_ports(each.ports, ports) and _covers(each.to, host) for each in rules)
 
 
+def names_port(access: TunnelAccess, group: str, host: Host, port: str) -> bool:
+    """Tell whether a rule allows just this port, which is what opens a port of the members."""
+    rules = (each for each in access.rules_of(group) if each.ports)
+    wanted = api.parse_ports(port)
+    return any(api.parse_ports(each.ports) == wanted and _covers(each.to, host) for each in rules)
+
+
 def _has_ports(of_rule: str, wanted: str) -> bool:
     if not of_rule:
         return True

@@ -8,6 +8,7 @@ import structlog
 
 from nefia.admin.actions.action import performs
 from nefia.api import probes as api
+from nefia.api.remarks import answers
 from nefia.api.tunnels import Hub
 from nefia.base.caller import describe_caller
 from nefia.base.errors import Conflict, InvalidArgument, InvalidConfiguration, ServiceFailed
@@ -25,6 +26,14 @@ from nefia.state.tunnels.validation import Span, host_at, is_key, span_of
 
 LOOPBACK = "127.0.0.1"
 SEE_SERVICES = "see nefia service list and nefia cluster why"
+ABOUT_MEMBER_PORTS = (
+    "nefia closes it to all clients, unless an access rule names that single port. Test a server "
+    "that devices use."
+)
+OUTAGE_CODES = {
+    each.code()
+    for each in (answers.NetworkSilent, answers.NameServerSilent, answers.HandshakesUnanswered)
+}
 
 _log = structlog.get_logger()
 
@@ -89,13 +98,19 @@ class Probing:
         was_admitted = tunnel.is_up and request.public_key in tunnel.probes.on_link
         tunnel.probes.remove(request.public_key)
         await tunnel.sync_peers()
-        return api.ProbeEnded(was_admitted)
+        warnings = (each for each in self._node.status().remarks if each.level == "warning")
+        outages = (each for each in warnings if each.code in OUTAGE_CODES)
+        own = (each.message for each in outages if each.data["service"] == tunnel.config.name)
+        return api.ProbeEnded(was_admitted, tuple(own))
 
     @performs(api.AccessCheck)
     async def check_access(self, request: api.AccessCheck) -> api.RuleVerdict:
         await self._hubs.context.machine(request)
         reach = await reach_of(self._hubs, request.service)
         asked = as_stored(request.group), request.address, request.ports
+        used = self._hubs.tunnel(request.service).member_ports()
+        if await self._hubs.in_thread(lambda: reach.closes_member_port(*asked, used)):
+            return api.RuleVerdict(allowed=False, remedy=ABOUT_MEMBER_PORTS, is_member_port=True)
         allowed = await self._hubs.in_thread(lambda: reach.allows(*asked))
         return api.RuleVerdict(allowed, "" if allowed else reach.remedy(*asked))
 
@@ -117,6 +132,7 @@ async def _put_on_link(
 ) -> None:
     """Raises Overloaded and ServiceFailed."""
     tunnel.probes.add(key, addresses, device.public_key if device else "")
+    await tunnel.probes.announce()
     if not await tunnel.sync_peers() or key not in tunnel.probes.on_link:
         tunnel.probes.remove(key)
         raise ServiceFailed(f"{tunnel.config.name} cannot admit a new peer", hint=SEE_SERVICES)

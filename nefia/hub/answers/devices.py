@@ -11,12 +11,11 @@ from collections.abc import Collection, Mapping
 from ipaddress import ip_address
 from typing import NamedTuple
 
-from nefia.base.text import WILDCARDS
 from nefia.config.tunnel.wg_quick import WireguardPeer
 from nefia.guard.linux.netlink import packed
 from nefia.hub.access import verdict
 from nefia.hub.access.layout import DNS_PORT
-from nefia.hub.access.member_ports import MemberPorts
+from nefia.hub.access.member_ports import MemberPorts, is_member_port
 from nefia.hub.access.restriction import Restriction
 from nefia.hub.answers.table import Question
 
@@ -72,7 +71,7 @@ class Devices:
             return None  # No server listens there.
         if host.is_link_local and question.port != DNS_PORT:
             return None
-        if any((ip, question.port) in closed for ip in (str(host), *(WILDCARDS if is_hub else ()))):
+        if is_member_port(closed, str(host), question.port, is_hub=is_hub):
             return None
         if self._access is None:
             return sender.public_key

@@ -34,7 +34,12 @@ class LostData:
         peers: Mapping[str, PeerStatus],
         received_by_link: int,
         now: float,
+        *,
+        has_probes: bool = False,
     ) -> None:
+        """With `has_probes`, the link's count includes a test's packets, and so proves nothing."""
+        if has_probes:
+            self._received = received_by_link, self._received[1]
         # The link's count is fresh even while wg fails. Only the peers' counts include what
         # wireguard-go decrypts and then discards.
         received = received_by_link, sum(each.received_bytes for each in peers.values())

@@ -18,6 +18,7 @@
         }
         chain count_question { counter goto question }
         chain question {
+            ip saddr @probes/v4 accept
             udp dport 53 ip daddr 10.1.0.53 jump to/0
             ip daddr @own/v4 accept
             ip daddr 10.1.0.0/16 goto to/1
@@ -54,6 +55,9 @@ A server repeats its SYN-ACK for half a minute if the client's ACK is lost, whic
 outage does to the connections that are opening. So only a connection's first SYN-ACK counts. If
 the set of those is full, all count, which can delay a warning but never cause one.
 
+The set `probes` has the addresses of `nefia tunnel test`. Each chain that counts answers begins by
+leaving those out, since a test can get answers while no device does.
+
 The table is a plain one, and names its link only as a string. One with the flag `owner`, or with a
 chain on the link itself, would keep an operator's saved ruleset from loading.
 """
@@ -61,7 +65,7 @@ chain on the link itself, would keep an operator's saved ruleset from loading.
 from __future__ import annotations
 
 import socket
-from collections.abc import Iterator
+from collections.abc import Callable, Collection, Iterator
 from functools import reduce
 from typing import NamedTuple
 
@@ -145,7 +149,7 @@ class OuterPacket(NamedTuple):
 
 
 class AnswerTable(Table):
-    """All methods raise OSError. Only `make` and `remove` wait for other programs' commits."""
+    """All methods raise OSError. Only those that change the table wait for others' commits."""
 
     def __init__(self, interface: str) -> None:
         super().__init__(PREFIX + table_name(interface).removeprefix(table_name("")))
@@ -164,6 +168,15 @@ class AnswerTable(Table):
         # Another flush may have come at once, and its result must not be taken for the table.
         if len(found) == 1 + sum(map(nft.count_rules, messages)):
             self._made = found
+
+    def leave_out(self, probes: Collection[bytes]) -> None:
+        """Count nothing for these packed addresses, until the next call or `make`."""
+        nft.commit(
+            *(
+                self.fill_set(f"probes/{each.name}", (ip for ip in probes if len(ip) == each.size))
+                for each in (IPV4, IPV6)
+            )
+        )
 
     def is_intact(self) -> bool:
         return self._made == self._identity()
@@ -251,6 +264,7 @@ class AnswerTable(Table):
             own = f"own/{version.name}"
             yield self.add_set(own, address, size)
             yield self.fill_set(own, (ip for ip in watched.own if len(ip) == size))
+            yield self.add_set(f"probes/{version.name}", address, size)
             for kind in ("calls", "data"):
                 name = f"{kind}/{version.name}"
                 yield self._add_bounded(name, size + _WORD_BYTES, address, _PORT_TYPE)
@@ -329,7 +343,7 @@ def _on_the_way_in(watched: Watched, link: str) -> dict[str, list[bytes]]:
         else:
             to_networks.append(is_target + _go(chain))
     to_hub = [_is_own(each, each.destination()) + nft.accept() for each in (IPV4, IPV6)]
-    chains["question"] = [*to_name_servers, *to_hub, *to_networks]
+    chains["question"] = [*_except_probes(Version.source), *to_name_servers, *to_hub, *to_networks]
     return chains
 
 
@@ -339,6 +353,7 @@ def _on_the_way_out(watched: Watched, link: str) -> dict[str, list[bytes]]:
     is_reply = _is_udp(_SOURCE_PORT, DNS_PORT)
     refusals = [matches.has_tcp_flags(RST | ACK, among=RST | ACK), *_is_icmp_refusal()]
     from_hub = [_is_own(each, each.source()) + nft.accept() for each in (IPV4, IPV6)]
+    to_probe = [*_except_probes(Version.destination)]
     chains = {
         "leaving": [matches.goes_to(link) + _go("to_peer")],
         "to_peer": [
@@ -353,10 +368,10 @@ def _on_the_way_out(watched: Watched, link: str) -> dict[str, list[bytes]]:
             _go("to_connection"),
         ],
         "to_connection": [_go(Kind.TCP.value, _JUMP), _go(Kind.NETWORK.value)],
-        Kind.NAME_SERVER.value: [],
-        Kind.PEERS.value: [],
-        Kind.NETWORK.value: [*from_hub],
-        Kind.TCP.value: [*from_hub],
+        Kind.NAME_SERVER.value: [*to_probe],
+        Kind.PEERS.value: [*_except_probes(Version.source)],
+        Kind.NETWORK.value: [*to_probe, *from_hub],
+        Kind.TCP.value: [*to_probe, *from_hub],
     }
     counter = nft.expression("counter")
     for kind, network in watched.destinations:
@@ -371,6 +386,12 @@ def _on_the_way_out(watched: Watched, link: str) -> dict[str, list[bytes]]:
         if kind is Kind.NETWORK:
             chains[Kind.TCP.value].append(is_from + counter + _go("", _RETURN))
     return chains
+
+
+def _except_probes(load_address: Callable[[Version], bytes]) -> Iterator[bytes]:
+    for version in (IPV4, IPV6):
+        is_probe = load_address(version) + nft.in_set(f"probes/{version.name}")
+        yield nft.is_family(version.family) + is_probe + nft.accept()
 
 
 def _note_outer_packets() -> Iterator[bytes]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, suppress
+from functools import partial
 
 import trio
 from attrs import frozen
@@ -55,6 +56,8 @@ class Hub:
     admission: Admission
     peers: Mapping[str, PeerStatus]
     member_ports: MemberPorts
+    probes: frozenset[bytes] = frozenset()
+    """The addresses of the tests that are running."""
 
 
 class Watch:
@@ -70,6 +73,8 @@ class Watch:
         """For each destination that has answered, those for which its answers count."""
         self._admission: Admission | None = None
         self._devices = Devices({}, None)
+        self._probes: frozenset[bytes] = frozenset()
+        """The addresses that the table leaves out. Only a look finds that a test has ended."""
         self._generation = 0
         self._question_count = 0
         self._outer_count = 0
@@ -87,7 +92,7 @@ class Watch:
     def is_idle(self, admission: Admission) -> bool:
         """Tell whether a look would find nothing. It never blocks. Raises OSError."""
         silences = (self.handshakes.silence, self._data.silence, *self._silences.values())
-        if any(each.attempts for each in silences):
+        if self._probes or any(each.attempts for each in silences):
             return False
         if admission is not self._admission or nft.generation() != self._generation:
             return False
@@ -107,8 +112,15 @@ class Watch:
         wanted = self._wanted(hub)
         if wanted != self._watched or not is_intact:
             self._make(wanted)
+        self.leave_out(hub.probes)
         self._generation = generation
         return [*self._remarks(hub, clock())]
+
+    def leave_out(self, probes: frozenset[bytes]) -> None:
+        """Count neither the questions nor the answers of these addresses. Raises OSError."""
+        if probes != self._probes:
+            self._table.leave_out(probes)
+            self._probes = probes
 
     def _follow_peers(self, admission: Admission, now: float) -> None:
         if admission is self._admission:
@@ -148,6 +160,7 @@ class Watch:
         self._watched = None
         self._table.make(wanted)
         self._watched = wanted
+        self._probes = frozenset()
         self._question_count = 0
         self._outer_count = 0
         self._answer_counts = {}
@@ -159,7 +172,8 @@ class Watch:
         self._outer_count = self._table.outer_count()
         self.handshakes.note([*self._table.calls()], hub.peers, clock())
         data = [*self._table.data()]
-        self._data.note(data, hub.peers, packets_of(hub.config.interface).received, clock())
+        received = packets_of(hub.config.interface).received
+        self._data.note(data, hub.peers, received, clock(), has_probes=bool(self._probes))
 
     def _read_questions(self, hub: Hub, clock: Callable[[], float]) -> None:
         assert self._watched is not None
@@ -235,7 +249,8 @@ class Watch:
         few = [it for it in few if it.kind is not Kind.TCP]
         # Which hosts of the internet somebody visits is nobody's business.
         named = (self._silences[it].hosts for it in few if it.network.prefixlen)
-        if hosts := sorted({host for each in named for host in each}):
+        warned_of = {host for it in outages for host in self._silences[it].hosts}
+        if hosts := sorted({host for each in named for host in each} - warned_of):
             yield shown.HostsSilent(hub.config.name, listed([*map(unpacked, hosts)]))
 
     def _warning(self, hub: Hub, destination: Destination) -> Remark:
@@ -320,6 +335,14 @@ class Watches:
         self._watches.pop(interface, None)
         self._remarks.pop(interface, None)
 
+    async def _leave_out_probes(self, tunnel: Tunnel, watch: Watch) -> None:
+        """A test may be over before the next look. It runs even if the table is missing or busy."""
+        probes = tunnel.probes.addresses()
+        with suppress(OSError), self._clock.deadline_scope(self._clock.now() + POLL_SECONDS):
+            await trio.to_thread.run_sync(
+                watch.leave_out, probes, abandon_on_cancel=True, limiter=self._thread
+            )
+
     async def _look(self, tunnel: Tunnel) -> None:
         config = tunnel.config
         interface = config.interface
@@ -328,13 +351,16 @@ class Watches:
             self._watches[interface] = tunnel.started_at, Watch(table)
             self._remarks.pop(interface, None)
         _, watch = self._watches[interface]
+        tunnel.probes.announce = partial(self._leave_out_probes, tunnel, watch)
         file, admission = tunnel.in_force
         try:
             if self._remarks.get(interface) == [] and watch.is_idle(admission):
                 watch.handshakes.peers = tunnel.peer_status
                 return
             registry = tunnel.store.registry()
-            hub = Hub(config, file, registry, admission, tunnel.peer_status, self._find_ports())
+            ports = self._find_ports()
+            probes = tunnel.probes.addresses()
+            hub = Hub(config, file, registry, admission, tunnel.peer_status, ports, probes)
             self._remarks[interface] = await trio.to_thread.run_sync(
                 watch.look, hub, self._clock.now, abandon_on_cancel=True, limiter=self._thread
             )

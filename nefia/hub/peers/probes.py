@@ -7,7 +7,7 @@ the warnings and the connection log derive.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from ipaddress import ip_interface
 from typing import TypeVar
 
@@ -46,6 +46,8 @@ class Probes:
         """The last inputs and the result of `beside`. The enforcer compares that by identity."""
         self.on_link: Mapping[str, WireguardPeer] = {}
         """The probes that the link was last given, by public key."""
+        self.announce: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
+        """Tells the watch of answers about a new probe. Call it before that probe can send."""
 
     def add(self, public_key: str, addresses: tuple[str, ...], device_key: str) -> None:
         """Raises Overloaded."""
@@ -72,6 +74,11 @@ class Probes:
     def networks(self) -> set[str]:
         """Return the addresses that probes hold, each as a network."""
         return {network for each in self._current() for network in each.peer.networks}
+
+    def addresses(self) -> frozenset[bytes]:
+        """Return the packed addresses of the probes, with those that the link still has."""
+        peers = (*(each.peer for each in self._current()), *self.on_link.values())
+        return frozenset(each.ip.packed for peer in peers for each in peer.allowed_ips)
 
     def hidden_in(self, by_key: Mapping[str, T]) -> Mapping[str, T]:
         """Return what was read from the link, without the probes."""

@@ -23,6 +23,7 @@ from nefia.config.tunnel.client_routes import is_within
 from nefia.guard.linux.netlink import named_addresses
 from nefia.hub.access import verdict
 from nefia.hub.access.layout import DNS_PORT
+from nefia.hub.access.member_ports import MemberPorts, is_member_port
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.state.records import ClientSettings, PeerState, TunnelAccess
@@ -48,14 +49,26 @@ class Reach:
     def allows(self, group: str, address: str, ports: str) -> bool:
         if self._access is None:
             return True
+        return verdict.allows(self._access, group, self._host(address), ports)
+
+    def closes_member_port(self, group: str, address: str, ports: str, used: MemberPorts) -> bool:
+        """Tell whether this is one of the ports that the members use, and no rule names it."""
+        protocol, first, last = api.parse_ports(ports)
+        if protocol not in ("tcp", "udp") or first != last:
+            return False
+        host = self._host(address)
+        if not is_member_port(used, address, first, is_hub=host.is_hub):
+            return False
+        return self._access is None or not verdict.names_port(self._access, group, host, ports)
+
+    def _host(self, address: str) -> verdict.Host:
         ip = ip_address(address)
-        host = verdict.Host(
+        return verdict.Host(
             ip=ip,
             is_hub=str(ip) in self._hub_addresses,
             is_in_tunnel=is_within(address, self.hub.networks),
             peer_group=self._group_by_address.get(str(ip)),
         )
-        return verdict.allows(self._access, group, host, ports)
 
     def remedy(self, group: str, address: str, *ports: str) -> str:
         """Return a sentence on how to open an address that the rules drop."""

@@ -43,6 +43,7 @@ OPENID = OpenIdConfig(
 )
 PORTAL = PortalConfig(name="portal", url="https://vpn.example.com", tunnel="wg0", openid=OPENID)
 HUB_KEY, PRINTER, BRANCH, ELSEWHERE = map(key, ("hub", "printer", "branch", "elsewhere"))
+MEMBER_PORT = "10.1.0.2", 9700
 WG0 = f"""
 [Interface]
 PrivateKey = {HUB_KEY}
@@ -123,6 +124,7 @@ class Office:
             is_up=self.is_up,
             is_left_out=lambda _: False,
             client_mtu=None,
+            member_ports=lambda: frozenset({MEMBER_PORT}),
         )
 
     def configure(self, **openid: Any) -> None:

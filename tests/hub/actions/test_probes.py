@@ -11,7 +11,7 @@ from nefia.config.tunnel.wg_quick import parse_tunnel_file
 from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.peers.admission import admit
 from nefia.hub.peers.probes import MAX_PROBES, Probes
-from tests.hub.actions.office import HUB_KEY, PRINTER, WG0, new_key
+from tests.hub.actions.office import HUB_KEY, MEMBER_PORT, PRINTER, WG0, new_key
 
 pytestmark = pytest.mark.slow
 
@@ -142,6 +142,18 @@ async def test_a_name_server_that_the_rules_drop_is_named(office, to, ports, ser
     warnings = (await office.tunnel("name_server_check"))["warnings"]
     advice = f"allow --port 53/udp --port 53/tcp --service wg0 guests {server}"
     assert [each.endswith(advice) for each in warnings] == ([] if allowed else [True])
+
+
+@pytest.mark.parametrize(
+    ("ports", "is_closed"), [([], True), (["9000-9999/tcp"], True), (["9700/tcp"], False)]
+)
+async def test_a_port_of_the_members_is_closed_unless_a_rule_names_it(office, ports, is_closed):
+    if ports:
+        await office.tunnel("access_allow", group="guests", to=["any"], ports=ports, default="none")
+    address, port = MEMBER_PORT
+    asked = {"group": "guests", "address": address, "ports": f"{port}/tcp"}
+    verdict = await office.tunnel("access_check", **asked)
+    assert (verdict["allowed"], verdict["is_member_port"]) == (not is_closed, is_closed)
 
 
 async def test_a_name_server_outside_the_tunnel_needs_no_rule(office):

@@ -151,6 +151,36 @@ def test_a_drop_anywhere_in_the_hub_is_an_outage_until_a_host_answers(site, hook
     assert not site.look()
 
 
+def test_the_answers_that_a_probe_gets_end_no_warning(site):
+    probe = "10.77.0.254"
+    site.network.peers.run("sh", "-ec", add_addresses(f"{probe}/24"))
+    site.fault("forward priority 0", f"ip saddr {{ {ANN}, {BOB} }} drop")
+    site.both_ask()
+    for source in (ANN, BOB):
+        site.send(source, SERVER, 53)
+    assert site.verdict().keys() == {NETWORK, NAMES}
+    site.network.on(site.network.hub, site.watch.leave_out, frozenset({packed(probe)}))
+    site.send(probe, SERVER)
+    with site.network.socket(site.network.server, socket.AF_INET, socket.SOCK_DGRAM) as server:
+        server.bind((SERVER, 53))
+        site.send(probe, SERVER, 53)
+        server.sendto(*server.recvfrom(100))
+    assert site.look().keys() == {NETWORK, NAMES}
+    site.send(probe, SERVER)
+    assert NETWORK not in site.look(), "after the test, a device may get its address"
+
+
+def test_the_packets_of_a_probe_do_not_show_that_the_devices_get_through(site):
+    site.know_endpoints(4711, int(time.time()))
+    site.look()
+    for source in (SERVER, OTHER_SERVER):
+        site.call(source, SYN_BYTES)
+    assert [*site.verdict()] == ["tunnel_handshakes_fail"]
+    site.network.on(site.network.hub, site.watch.leave_out, frozenset({packed(CAT)}))
+    site.send(ANN, HUB)  # The link's counter does not tell whose packet this is.
+    assert [*site.look()] == ["tunnel_handshakes_fail"]
+
+
 def test_answers_that_the_link_drops_are_none(site):
     site.look()
     site.network.hub.run("tc", "qdisc", "replace", "dev", "wg0", "root", "pfifo", "limit", "0")
@@ -213,6 +243,13 @@ def test_one_device_or_one_host_is_only_a_notice(site, questions):
     for source, host in questions:
         site.send(source, f"10.1.0.{host}")
     assert [*site.verdict()] == [FEW]
+
+
+def test_the_notice_leaves_out_a_host_that_a_warning_names(site):
+    site.fault("forward priority 0", "drop")
+    for source in (ANN, BOB):
+        site.send(source, SERVER, 53)
+    assert [*site.verdict()] == [NAMES]
 
 
 def test_a_name_server_has_to_answer_with_more_than_a_refusal(site):

@@ -51,6 +51,13 @@ def test_what_is_no_host_is_refused(text):
         _target(text)
 
 
+@pytest.mark.parametrize("text", ["10.1.0.1:abc", "10.1.0.1:", "fd00::1:99999"])
+def test_the_example_for_a_wrong_port_is_one_that_clients_reach(text):
+    with pytest.raises(InvalidArgument) as raised:
+        _target(text)
+    assert "192.168.1.20:443" in raised.value.hint
+
+
 def test_a_report_passes_only_after_a_handshake():
     hub = Step("hub", OK, "")
     handshake = Step("handshake", OK, "")

@@ -57,8 +57,11 @@ def _target(text: str) -> Target:
     if ":" in text and "/" not in text and not ip_of(host):
         try:
             host, port = parse_address(text)
-        except ValueError as error:
-            raise InvalidArgument(str(error)) from None
+        except ValueError:
+            raise InvalidArgument(
+                f"{quoted(text)} is not a host with a port from 1 to 65535",
+                hint="write HOST:PORT, such as 192.168.1.20:443 or [fd00::20]:443",
+            ) from None
     is_name = _NAME.fullmatch(host) and host.strip("0123456789.")
     if "%" in host or not (ip_of(host) or is_name):
         raise InvalidArgument(

@@ -39,7 +39,7 @@ class Report(Struct, frozen=True, kw_only=True):
     """The first step that has failed."""
     steps: tuple[Step, ...]
     warnings: tuple[str, ...]
-    """After a failure, the leader's warnings about its services, which may name the cause."""
+    """The leader's warnings, which may name the cause of a failure, or one that the test misses."""
 
     @classmethod
     def of(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterator
 from contextlib import suppress
+from ipaddress import ip_address
 
 from nefia.admin.client import connect
 from nefia.api import probes as api
@@ -73,21 +74,21 @@ def run_test(setup: Setup, service: str, device: str, target: Target | None) -> 
     except client.CannotTest as error:
         why_no_more = str(error)
     finally:
-        has_lasted = _end(setup, api.ProbeEnd(request.public_key, service))
-    if all(each.result != FAILED for each in steps):
-        return Report.of(service, device, steps, why_no_more)
-    if probe.addresses and not has_lasted:
+        ended = _end(setup, api.ProbeEnd(request.public_key, service))
+    has_failed = any(each.result == FAILED for each in steps)
+    if has_failed and probe.addresses and not ended.was_admitted:
         why = "The hub has moved or restarted during the test, or the device has lost access."
         return Report.not_tested(service, device, f"{why} Run the test again.")
-    return Report.of(service, device, steps, why_no_more, _leader_warnings(setup))
+    warnings = (*ended.warnings, *_leader_warnings(setup))
+    return Report.of(service, device, steps, why_no_more, warnings)
 
 
-def _end(setup: Setup, request: api.ProbeEnd) -> bool:
-    """Return whether the probe was admitted until now. Without an answer, it expires by itself."""
+def _end(setup: Setup, request: api.ProbeEnd) -> api.ProbeEnded:
+    """Without an answer, the probe expires by itself."""
     try:
-        return setup.call(request).was_admitted
+        return setup.call(request)
     except NefiaError:
-        return False
+        return api.ProbeEnded(was_admitted=False)
 
 
 def _leader_warnings(setup: Setup) -> list[str]:
@@ -266,6 +267,9 @@ class _Path:
         address = self._address
         if not address:
             return Step("connect", NOT_TESTED, f"{self._target.host} has no known IP address.")
+        if ip_address(address).is_loopback:
+            detail = f"{address} is a loopback address, whose packets never leave the device."
+            return Step("connect", FAILED, detail, "Give the server's address in your network.")
         if not is_within(address, self._routes):
             detail = f"The file has no route to {address}."
             remedy = "Add its network with --route of nefia tunnel defaults, and renew the files."
@@ -302,6 +306,8 @@ class _Path:
         self, step: str, subject: str, address: str, ports: str, error: OSError, remedy: str
     ) -> Step:
         verdict = self._verdict(address, ports)
+        if verdict.is_member_port:
+            return Step(step, FAILED, f"{subject} is a port of the cluster itself.", verdict.remedy)
         if not verdict.allowed:
             return Step(step, FAILED, f"{subject} is closed by the access rules.", verdict.remedy)
         if isinstance(error, TimeoutError):
