@@ -169,6 +169,7 @@ def move(hub: Hub, name: str, command: str, before: list[str] | None) -> float:
         assert hub.settled() is not old
         at_leisure(lambda: not old.run("ls", str(RECORDS)).stdout, "the gateway is removed")
         at_leisure(lambda: "nefia_access" not in "".join(rules(old)), "so is the access table")
+        at_leisure(lambda: "nefia_answers" not in "".join(rules(old)), "and the watch's table")
         left = rules(old)
         assert not [line for line in left if "wg0" in line], left
         assert before in (None, left), {*left} ^ set(before or ())
