@@ -191,6 +191,7 @@ def routes_for_strangers(hub: Hub, server: Host, leader: Machine) -> bool:
 
 def assert_idle(leader: Machine) -> None:
     """Nothing changes the ruleset, and no firewall program runs."""
+    at_leisure(lambda: "nefia_answers" in "".join(rules(leader)), "the watch's table is back")
     time.sleep(IDLE_SECONDS / 2)
     ask = "from nefia.guard.linux.nftables import generation; print(generation())"
     before, began = leader.host.run(sys.executable, "-c", ask), time.monotonic()
