@@ -107,6 +107,9 @@ class Leader:
         """The lapse after which it has resumed its term, or None if it was elected."""
         self.may_resume = True
         """False if a lapse of its lease is to be final."""
+        self.head_start = 0.0
+        """If it gives its term up, it campaigns this many seconds later than usual. Otherwise its
+        new terms could keep interrupting the others' election, which waits for a slow disk."""
         self.term_start = raft.log.last_index + 1
         """The index of its first entry. Reads and membership changes wait for its commit."""
         self.began_at = raft.now
@@ -299,6 +302,13 @@ class Leader:
     def _give_up(self, reason: Cause) -> None:
         say_resigned(self.raft)
         self.raft.become_follower(self.raft.term, None, reason)
+        election = self.raft.election
+        election.due += self.head_start
+        if self._transfer and self._transfer.sent:
+            # The target may be silent only because it stores its vote. It keeps all its time.
+            election.successor = self._transfer.target
+            election.successor_due = self._transfer.deadline
+            election.due = max(election.due, self._transfer.deadline)
 
     def resign(self, reason: Cause, successor: str | None = None, extra_seconds: float = 0) -> None:
         """Step down and tell the best follower to campaign at once. This needs no disk write.

@@ -169,6 +169,43 @@ async def test_a_switchover_among_slow_disks_succeeds_at_its_first_attempt(servi
     assert [it for it in logs if it["event"] == "hand_over_failed"] == []
 
 
+@pytest.mark.release
+async def test_a_far_and_pausing_leader_lets_the_slow_server_take_over(slow_standby, nodes):
+    """It loses each term at once, and is back before the slow server has stored that term."""
+    nodes.disks["n2"].sync_seconds = sync = 2.1
+    for name in ("n2", "n3"):
+        nodes.net.add_delay("n1", name, 0.25, 0.02)
+        nodes.net.add_delay(name, "n1", 0.25, 0.02)
+
+    async def keep_pausing():
+        while True:
+            await trio.sleep(1.95)
+            nodes.pause("n1")
+            await trio.sleep(0.82)
+            nodes.resume("n1")
+
+    limit = Bounds(timeout=1.0, sync=sync, round_trip=0.4).services
+    async with writing(nodes, "any"), trio.open_nursery() as nursery:
+        nursery.start_soon(keep_pausing)
+        await nodes.until(lambda: serving(slow_standby) == {"n2"}, limit)
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_slow_target_keeps_its_time_if_the_leader_loses_its_lease(slow_standby, nodes):
+    """The target is silent while it stores its vote, and the third voter is briefly cut off."""
+    nodes.disks["n2"].sync_seconds = 2.0
+    slow_standby.links_down["n1"].set(True)
+    leader = nodes.up["n1"].raft
+    term = leader.term
+    await nodes.until(lambda: leader.leader and leader.leader.transfer_sent, 27)
+    nodes.isolate("n3")
+    await nodes.until(lambda: leader.leader is None, 1)
+    nodes.heal()
+    await nodes.until(lambda: any(it.raft.leader for it in nodes.up.values()), 13)
+    assert nodes.up["n2"].raft.leader
+    assert nodes.up["n2"].raft.term == term + 1
+
+
 async def test_a_second_switchover_does_not_wait_long_for_a_quick_target(nodes, nursery):
     nodes.witnesses = {"n3"}
     services = await form(nodes, nursery)

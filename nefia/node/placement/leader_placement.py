@@ -91,6 +91,7 @@ class LeaderPlacement:
         while True:
             leader = await self._until_leading()
             self._evidence.results.observe(leader)
+            leader.head_start = allowance(self._survey.slowest_sync_to_elect_another())
             if self._survey.own.has_fault:
                 self._resign_if_due(leader)
             looks = CLOSE_LOOKS if self._is_in_doubt(leader) else CALM_LOOKS

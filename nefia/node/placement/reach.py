@@ -204,10 +204,19 @@ class ReachSurvey:
 
         This leader's log may be too long for it to vote, so any other working disk may be needed.
         """
-        syncs = {peer: it.reach.sync_ms / 1000 for peer, it in self.heard.items()}
+        successor_ms = self._results.get(successor, Reach()).sync_ms
+        return max([successor_ms / 1000, *self._syncs_of_other_voters()])
+
+    def slowest_sync_to_elect_another(self) -> float:
+        """Return the same for any successor, or 0 if the other voters are too few to elect one."""
+        syncs = self._syncs_of_other_voters()
+        return max(syncs) if len(syncs) >= majority(self._raft.log.configuration.voters) else 0.0
+
+    def _syncs_of_other_voters(self) -> list[float]:
+        """Return the sync times of those that have reported a working disk."""
         voters = self._raft.log.configuration.voters
-        working = [it for peer, it in syncs.items() if peer in voters and it <= MAX_SYNC_SECONDS]
-        return max([syncs.get(successor, 0.0), *working])
+        syncs = [it.reach.sync_ms / 1000 for peer, it in self.heard.items() if peer in voters]
+        return [seconds for seconds in syncs if seconds <= MAX_SYNC_SECONDS]
 
     def why_stuck(self) -> Cause | None:
         """Return why the leader commits nothing, if it does not."""
