@@ -1,0 +1,92 @@
+"""On the kernel's WireGuard, a tunnel's link outlives the container that has made it.
+
+The node has a PID namespace and a /run of its own, which end together as a container's do. It is
+the only node, to spare the emulated machine. tests/trials/containers.py has the failovers.
+"""
+
+import shlex
+import shutil
+import socket
+
+from tests.end_to_end.cluster import Cluster
+from tests.end_to_end.conversations import socket_on
+from tests.end_to_end.office import IPV4, NefiaOffice, Office
+from tests.end_to_end.tunnels import PORT
+from tests.end_to_end.virtual_ip_watch import has_address
+from tests.kernel.unit_hub import needs_guest
+from tests.waiting import at_leisure
+
+pytestmark = needs_guest
+
+CONTAINER = ("unshare", "--pid", "--mount-proc", "--kill-child", "sh", "-ec")
+LEASE_TABLES = ("inet nefia_wg0", f"inet nefia_ip_{IPV4.virtual_ip}")
+"""The tunnel sends from the virtual IP, so either lease can silence it."""
+COUNTER = f"""table inet sent {{ chain out {{ type filter hook postrouting priority 1000
+    oifname eth0 udp sport {PORT} counter
+}}; }}"""
+
+
+class OfficeWithOneContainer(NefiaOffice):
+    def open(self, stack):
+        Office.open(self, stack)
+        node = self.nodes[0]
+        node.program = lambda: in_container(node)
+        node.install(self.hosts[0], stack)
+        self.cluster = stack.enter_context(Cluster([node])).form()
+        at_leisure(node.runs_services, "the container serves")
+
+
+def in_container(node):
+    daemon = shlex.join(node.argv("daemon"))
+    return [*CONTAINER, f"mount -t tmpfs -o mode=755 tmpfs /run; NEFIA_CONTAINER=1 exec {daemon}"]
+
+
+def has_link(host):
+    return "wg0" in host.run("ip", "link", "show", "type", "wireguard")
+
+
+def has_lease(host):
+    return any("elements" in host.run("nft", f"list set {it} lease") for it in LEASE_TABLES)
+
+
+def tables_of_tenure(host):
+    """Return nefia's tables, except the one that a standby has too."""
+    tables = host.run("nft", "list", "tables").splitlines()
+    return [each for each in tables if "nefia" in each and "nefia_connections" not in each]
+
+
+def calls_laptop(host):
+    """Give the link something to send, and return whether any packet has left the host."""
+    with socket_on(host, "0.0.0.0", socket.SOCK_DGRAM) as sender:
+        sender.sendto(b"?", (IPV4.laptop(0), 9))
+    return "packets 0 " not in host.run("nft", "list", "table", "inet", "sent")
+
+
+def test_the_link_stays_silent_until_the_next_container_removes_it(tmp_path):
+    with OfficeWithOneContainer(tmp_path) as office:
+        node = office.nodes[0]
+        host = office.hosts[0]
+        office.connect(0)
+
+        node.kill()
+        at_leisure(lambda: host.processes() == [host.pid], "the container has ended")
+        at_leisure(lambda: not has_lease(host), "the lease has ended")
+        assert has_link(host)
+        host.run("nft", COUNTER)
+        assert not office.reaches_server(0)
+        assert not any(calls_laptop(host) for _ in range(3))
+
+        # Only the ended leases keep the link silent.
+        for table in LEASE_TABLES:
+            host.run("nft", f"add element {table} lease {{ 0 timeout 5m }}")
+        at_leisure(lambda: calls_laptop(host), "the link sends")
+        for table in LEASE_TABLES:
+            host.run("nft", f"flush set {table} lease")
+
+        # Without its Raft data the node cannot lead, so it starts nothing, like a follower.
+        assert tables_of_tenure(host)
+        shutil.rmtree(node.state_dir / "cluster")
+        node.start()
+        at_leisure(lambda: not tables_of_tenure(host), "the tables are gone")
+        at_leisure(lambda: not has_link(host), "the link is gone")
+        assert not has_address(host, IPV4.virtual_ip)
