@@ -520,7 +520,7 @@ class TestTheseTestsNotice:
     def test_that_children_die_with_a_killed_guard(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        unarmed = "processes.die_with = processes.GroupDeathSignal.arm = lambda _: None"
+        unarmed = "processes.die_with = processes.GroupDeathSignal.arm = lambda *_: None"
         without(monkeypatch, f"{NO_WATCHDOG}; {unarmed}")
         orphan, child = left_by_a_killed_guard(tmp_path)
         assert obeys_a_stop(child)
