@@ -440,7 +440,7 @@ def reactor(reader: Reader, site: Site) -> None:
     until(lambda: "web-1: /var is 95% full" in alerts.read_text(), "the webhook has the alert")
     [task] = site.serving().call("queue_list", queue="cleanup")["tasks"]
     assert task["payload"] == {"mount": "/var", "used": 95}
-    reader.follow(3)
+    reader.follow(4)
     until(lambda: "nefia.leader_changed" in alerts.read_text(), "the webhook hears of it")
     event, _, _ = map(json.loads, reader.take().text.splitlines())
     options = [f"--{key}={v if key != 'data' else json.dumps(v)}" for key, v in event.items()]
