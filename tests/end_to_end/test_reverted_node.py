@@ -64,7 +64,7 @@ def test_a_lost_task_is_a_warning_until_the_operator_ends_it(cluster: Cluster) -
     assert "1 queue_push" in warning
     assert f"A copy is in {data / 'replaced-log-1'} " in warning
     assert [task["payload"] for task in all_tasks(cluster.wait_leader())] == ["later"]
-    until(lambda: "node-1 reports that" in warning_of(behind), "the others point to it")
+    until(lambda: "node-1 knows of" in warning_of(behind), "the others point to it")
 
     first.kill()
     first.start()

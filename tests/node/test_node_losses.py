@@ -89,7 +89,7 @@ async def test_the_last_holder_of_committed_entries_reports_their_loss(
     await trio.sleep(5)
     assert await losses(cluster) == {"n1": found}
     assert "changes are lost" in cluster.up["n1"].node.status().warning
-    assert "n1 reports that" in cluster.up["n3"].node.status().warning
+    assert "n1 knows of" in cluster.up["n3"].node.status().warning
     events = (await cluster.ask(await cluster.new_leader(), "history"))["events"]
     assert ("entries_lost", "n1") in [(each["kind"], each["node_id"]) for each in events]
 

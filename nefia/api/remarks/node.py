@@ -82,7 +82,7 @@ class LostEntries(StatusWarning, tag="entries_lost"):
 
 
 class MemberKnowsOfLoss(StatusWarning, tag="member_entries_lost"):
-    says = "{node} reports that a node has lost acknowledged entries; see the status of {node}"
+    says = "{node} knows of acknowledged entries that a node has lost; see its status"
     node: str
 
 
