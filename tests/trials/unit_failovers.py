@@ -33,7 +33,8 @@ def stream_pauses(rounds: int) -> dict[str, list[float]]:
     seconds = defaultdict(list)
     with scratch() as built, scratch() as directory:
         package = build(ROOT, RELEASE, built)
-        with Company(directory, base_image(RELEASE)) as company:
+        # A machine without its guard still lists the silenced address, so that list is not watched.
+        with Company(directory, base_image(RELEASE), has_virtual_ip=False) as company:
             first_hub.boot(company, package, 3)
             first_hub.install(company)
             first_hub.follow_page(company)
