@@ -20,7 +20,7 @@ from tests.state.test_memory_limit import CLAIM, LARGE, limited, push, reloaded
 pytestmark = pytest.mark.release
 
 COUNT = 150
-EMPTY_BYTES = 16 * 1024
+NOISE_BYTES = 8 * 1024
 
 
 def long(n, size_bytes):
@@ -84,13 +84,14 @@ def test_a_record_counts_more_than_it_takes(shape, ids):
     """The records are loaded from a snapshot, where they share the fewest objects."""
     driver = limited(2**30)
     driver.do(c.AdvanceTime())
+    empty_bytes = min(bytes_to_load(driver.machine) for _ in range(2)) + NOISE_BYTES
     for n in range(COUNT):
         for step, command in enumerate(SHAPES[shape](n)):
             outcome = driver.do(command, f"{n}-{step}".ljust(128, "r") if ids else "")
             assert not isinstance(outcome, Refusal)
     # A load sometimes rebuilds Python's table of interned strings, which is not part of the state.
     taken_bytes = min(bytes_to_load(driver.machine) for _ in range(2))
-    assert 1.5 * (taken_bytes - EMPTY_BYTES) <= driver.machine.budget.used_bytes
+    assert 1.5 * (taken_bytes - empty_bytes) <= driver.machine.budget.used_bytes
 
 
 def bytes_to_load(machine):

@@ -183,8 +183,8 @@ async def test_the_rotation_finishes_when_the_leader_is_killed_at_a_step(step, m
             assert name_of(cluster.ca) in progress.trusted, "the leader still needs the old CA"
             assert (progress.issuer == name_of(cluster.ca)) == (step is Step.TRUST)
         await leader.kill()
-        said = "may not have finished it" if step is Step.DISTRUST else "rotation waits for"
-        await soon(lambda: f"{said} {leader.id}" in follower.warning)
+        said = "{} may not have finished it" if step is Step.DISTRUST else "rotation waits for {}"
+        await soon(lambda: said.format(leader.id) in follower.warning)
         if step is Step.SWITCH:  # A member that has switched need not wait to use the new CA.
             await soon(lambda: follower.node.status().ca_key_on == follower.id)
             assert (await follower.ask("invite", id="node-4"))["token"]
