@@ -501,10 +501,16 @@ def gate(site: Site, _count: int) -> None:
     follower.run("systemctl", "stop", "echo.socket")
 
 
+def revert_nginx(machine: Machine, then: str = "true") -> None:
+    """The daemon may write the gate again before systemctl has removed its directory."""
+    done = machine.run("sh", "-c", f"/usr/bin/systemctl revert nginx 2>&1 && {then}", check=False)
+    assert done.returncode == 0 or "Directory not empty" in done.stdout, done
+
+
 def revert(site: Site, _count: int) -> None:
     """A removed gate comes back. A unit whose gate is reset, or that is masked, is refused."""
     _, follower = site.settled()
-    follower.run("sh", "-c", "systemctl revert nginx && systemctl start nginx")
+    revert_nginx(follower, then="systemctl start nginx")
     at_leisure(lambda: not runs(follower, "nginx"), "it is stopped")
     fitness = lambda: call(follower, "status")["evidence"]["fitness"]  # noqa: E731
     later = follower.root / "etc/systemd/system/nginx.service.d/zzz.conf"
@@ -532,7 +538,7 @@ def killed_at_daemon_reload(site: Site, _count: int) -> None:
     wrapper.chmod(0o755)
     flag = follower.root / "var/lib/nefia/kill-at-reload"
     flag.touch()
-    follower.run("/usr/bin/systemctl", "revert", "nginx")
+    revert_nginx(follower)
     at_leisure(lambda: not flag.exists(), "the daemon has been killed")
     wrapper.unlink()
     at_leisure(lambda: "nefia-units" in prop(follower, "nginx", "ExecCondition"), "it is gated")
