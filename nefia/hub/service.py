@@ -624,6 +624,7 @@ class Tunnel:
         wanted = admission.peers
         restriction = admission.restriction
         await self._device.remove(present.keys() - wanted.keys())
+        self._gateways.set_probed(self.config.interface, bool(self.probes.on_link))
         await self._routes.route(admission.routes)
         await self._connections.admit(wanted)
         async with self._enforcer.changing_peers(restriction, wanted, present):

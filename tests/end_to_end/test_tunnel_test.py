@@ -11,6 +11,7 @@ from collections.abc import Iterator
 import pytest
 
 from nefia.hub.answers.watch import POLL_SECONDS
+from nefia.hub.gateway import keeper
 from tests.end_to_end.cluster import PATIENT, Cluster, Daemon
 from tests.end_to_end.tcp import listen
 from tests.end_to_end.tunnels import PORT, VIRTUAL_IP, Network, needs_wireguard, new_pair
@@ -158,7 +159,8 @@ def test_it_explains_an_address_that_no_client_reaches(site):
     site.nefia("tunnel", "defaults", "--route", "10.231.8.0/24")
     connect = site.test("10.231.8.1:9700", code=1)["connect"]
     assert "a port of the cluster itself" in connect["detail"]
-    assert "loopback" in site.test("127.0.0.1:80", code=1)["connect"]["detail"]
+    for target in ("127.0.0.1:80", "0.0.0.0:80"):
+        assert "loopback" in site.test(target, code=1)["connect"]["detail"]
 
 
 def test_a_test_that_passes_shows_and_keeps_the_warnings_about_real_clients(site):
@@ -178,6 +180,32 @@ def test_a_test_that_passes_shows_and_keeps_the_warnings_about_real_clients(site
     assert done.returncode == 0, done.stdout + done.stderr
     assert any("answers none" in each for each in json.loads(done.stdout)["warnings"])
     time.sleep(2 * POLL_SECONDS)
+    assert is_warned_of()
+
+
+def test_a_test_neither_raises_nor_ends_the_warning_that_a_gateway_passes_nothing(site):
+    def is_warned_of() -> bool:
+        remarks = site.leader.status()["services"][0].get("detail", {}).get("remarks", ())
+        return any(each["code"] == "gateway_passes_nothing" for each in remarks)
+
+    def drop_from(network: str) -> None:
+        site.hub.run(
+            "nft", f"flush chain inet own cut; add rule inet own cut ip saddr {network} drop"
+        )
+
+    site.hub.run("nft", "table inet own { chain cut { type filter hook forward priority 0; }; }")
+    drop_from("10.77.0.0/24")
+    assert "connect" in failed(site.test(f"{SERVER}:80", code=1))
+    time.sleep(2 * keeper.POLL_SECONDS)
+    assert not is_warned_of()
+
+    drop_from("10.77.0.0/25")  # The test has the highest address.
+    site.network.bring_up_remotes(endpoint=f"10.231.8.{site.network.hubs.index(site.hub) + 1}")
+    client = site.network.remotes[0]
+    client.run("sh", "-ec", ROUTE_TO_SERVER)
+    until(lambda: client.run(sys.executable, "-c", QUERY) or is_warned_of(), "status warns")
+    site.test(f"{SERVER}:80", code=0)
+    time.sleep(2 * keeper.POLL_SECONDS)
     assert is_warned_of()
 
 

@@ -348,10 +348,11 @@ class Watches:
         interface = config.interface
         if interface not in self._watches or self._watches[interface][0] != tunnel.started_at:
             table = self._tables.setdefault(interface, AnswerTable(interface))
-            self._watches[interface] = tunnel.started_at, Watch(table)
+            watch = Watch(table)
+            self._watches[interface] = tunnel.started_at, watch
             self._remarks.pop(interface, None)
+            tunnel.probes.announce = partial(self._leave_out_probes, tunnel, watch)
         _, watch = self._watches[interface]
-        tunnel.probes.announce = partial(self._leave_out_probes, tunnel, watch)
         file, admission = tunnel.in_force
         try:
             if self._remarks.get(interface) == [] and watch.is_idle(admission):

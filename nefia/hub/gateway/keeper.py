@@ -80,8 +80,28 @@ class _Gateway:
         self.due = -math.inf
         """The time of the next pass."""
         self.last_pass = -math.inf
-        self.baseline = self.counts = (0, 0)
-        """The table's counts when the ruleset last changed, and now."""
+        self.counts = (0, 0)
+        """The table's counters as last read."""
+        self.arrived = 0
+        """The packets that have tried to open a connection since the ruleset last changed."""
+        self.passed = 0
+        """Those of them that the firewalls have let through."""
+        self.is_probed = False
+        """`nefia tunnel test` is running. Its packets must neither raise nor end a warning."""
+
+    def count(self) -> None:
+        """Read the table's counters. Raises OSError."""
+        arrived_before, passed_before = self.counts
+        arrived, passed = self.table.counts()
+        self.counts = arrived, passed
+        if not self.is_probed:
+            # A table that was made again counts from zero.
+            self.arrived += max(arrived - arrived_before, 0)
+            self.passed += max(passed - passed_before, 0)
+
+    def forget_packets(self) -> None:
+        self.arrived = 0
+        self.passed = 0
 
     def is_due(self, now: float) -> bool:
         may_poll = now >= self.last_pass + LEGACY_SECONDS
@@ -108,14 +128,13 @@ class _Gateway:
             yield shown.GatewayWithoutNat(service, self.table_error)
         elif why_unclamped := self.table_error or self.table.why_unclamped:
             yield GatewayUnclamped(service, why_unclamped)
-        arrived, passed = (now - then for now, then in zip(self.counts, self.baseline, strict=True))
         closed = [each for each in self.findings.closed if self.failures > 1 or not each.error]
         for each in closed:
             yield shown.GatewayBlocked(service, each.firewall, each.command, each.error)
         enough = BLOCKED_PACKETS if self.findings.has_foreign else DENIED_PACKETS
-        if arrived >= enough and not (passed or closed):
+        if self.arrived >= enough and not (self.passed or closed):
             suspects = {each.firewall: each.command for each in self.findings.suspects}
-            yield shown.GatewayPassesNothing(service, arrived, suspects)
+            yield shown.GatewayPassesNothing(service, self.arrived, suspects)
 
 
 class Gateways:
@@ -160,6 +179,14 @@ class Gateways:
         """
         _write_record(interface)
         self._woken.set()
+
+    def set_probed(self, interface: str, is_probed: bool) -> None:
+        """Call it before the link gets its first probe, and after it has lost its last."""
+        gateway = self._open.get(interface)
+        if gateway and gateway.is_probed != is_probed:
+            with suppress(OSError):  # The next pass reports it.
+                gateway.count()
+            gateway.is_probed = is_probed
 
     def remarks(self, service: str, interface: str) -> Iterator[Remark]:
         if gateway := self._open.get(interface):
@@ -227,7 +254,8 @@ class Gateways:
                 await watch.changed()
                 for gateway in [*self._open.values()]:
                     await self._restore(gateway)
-                    gateway.baseline, gateway.due = gateway.counts, -math.inf
+                    gateway.forget_packets()
+                    gateway.due = -math.inf
                 self._woken.set()
                 await sleep(self._clock, RESTORE_PAUSE_SECONDS)
 
@@ -240,7 +268,8 @@ class Gateways:
                 gateway.look_around(now)
             if self._open.get(gateway.interface) is gateway and not gateway.has_table:
                 gateway.table.make(gateway.survey.translation if gateway.survey else None)
-                gateway.baseline = (0, 0)
+                gateway.counts = (0, 0)
+                gateway.forget_packets()
                 _log.info("gateway_set", interface=gateway.interface)
 
         try:
@@ -250,7 +279,7 @@ class Gateways:
                 if now >= gateway.survey_due or not gateway.has_table:
                     await self._in_order(make)
                 gateway.table_error = ""
-            gateway.counts = gateway.table.counts()
+            gateway.count()
         except OSError as error:
             gateway.table_error = error.strerror or str(error)
         if gateway.interface in self._open:
