@@ -10,6 +10,8 @@ SUPERVISOR_SOCKET = Path("/run/nefia-supervisor.sock")
 """The supervisor receives datagrams there: those of sd_notify(3), and `START`."""
 START = b"START=1"
 """Asks the supervisor to start the daemon, unless it runs."""
+VOLUME = "/data"
+"""Where compose.yaml mounts the volume."""
 PREPARED_SYSCTLS = ("net.ipv4.ip_forward", "net.netfilter.nf_conntrack_events")
 """scripts/prepare-host sets these to 1."""
 

@@ -94,7 +94,10 @@ def next_step(error: NefiaError, *, for_agents: bool = False) -> str:
     """
     at_a_shell, with_tools = _NEXT_STEPS.get(error.code, ("", ""))
     if error.code == "no_daemon" and is_container():
-        at_a_shell = with_tools = "see the container's log; a new one waits for `nefia setup`"
+        at_a_shell = with_tools = (
+            "see the container's log: the daemon may still be starting, or the container may be "
+            "waiting for `nefia setup`"
+        )
     if not for_agents:
         return error.hint or at_a_shell
     if error.code == "timeout" and error.changed is False:

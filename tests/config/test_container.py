@@ -41,6 +41,14 @@ def test_advice_about_a_hook_names_no_unit(monkeypatch):
     assert ["compose.yaml" in each for each in obstacles(hook)] == [True] * 3
 
 
+def test_a_hook_may_write_into_the_volume(monkeypatch):
+    monkeypatch.setenv("NEFIA_CONTAINER", "1")
+    assert f":{container.VOLUME}" in (ROOT / "compose.yaml").read_text()
+    assert not [*obstacles("date >> /data/demoted")]
+    [obstacle] = obstacles("date >> /data/demoted; date >> /database/log")
+    assert "/database/log" in obstacle
+
+
 @pytest.mark.parametrize(
     ("sysctl", "step"),
     [

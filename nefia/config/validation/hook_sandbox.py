@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from nefia.base.container import is_container
+from nefia.base.container import VOLUME, is_container
 from nefia.base.secret_files import OversizedFile, read_file
 
 MAX_SCRIPT_BYTES = 256 * 1024
@@ -102,6 +102,9 @@ def obstacles(hook: str, signs: Mapping[str, str] = _SIGNS_IN_TUNNELS) -> Iterat
 def _obstacles_in(script: str, signs: Mapping[str, str]) -> Iterator[str]:
     inside = _OUTSIDE.sub("", script)
     for sign, predicate in signs.items():
-        if found := re.search(sign, inside, re.MULTILINE):
+        found = [each[1] for each in re.finditer(sign, inside, re.MULTILINE)]
+        if is_container():
+            found = [each for each in found if not each.startswith(f"{VOLUME}/")]
+        if found:
             is_replaced = is_container() and predicate != _READS_UNSET
-            yield (_IN_CONTAINER if is_replaced else predicate).format(found[1])
+            yield (_IN_CONTAINER if is_replaced else predicate).format(found[0])
