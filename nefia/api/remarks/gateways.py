@@ -37,9 +37,9 @@ class GatewayLinkWithoutSource(Notice, tag="gateway_link_without_source"):
         ips = ",".join([*self.sources, "ADDRESS"])
         return (
             f"{self.service}: connections that leave by {self.interface} end at every failover, "
-            f"since nat_source has no virtual IP in {self.network}. Add an address service with a "
-            f"free ADDRESS of that network before {self.service}, and run nefia tunnel gateway "
-            f"{self.service} --nat-source {ips}"
+            f"since nat_source has no virtual IP in {self.network}. Run nefia tunnel gateway "
+            f"{self.service} --nat-source {ips}, where ADDRESS is a virtual IP in that network. "
+            f"If there is none, first add an address service before {self.service}"
         )
 
 

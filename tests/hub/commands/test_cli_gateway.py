@@ -126,6 +126,16 @@ def test_a_new_gateway_sends_from_the_virtual_ip_and_an_old_one_as_before(plain:
     assert plain.config.read_bytes() == before
 
 
+def test_turning_nat_off_names_the_virtual_ip_of_a_second_link(plain: Files) -> None:
+    second = "services:\n  - {name: office, kind: address, address: 198.51.100.10/24}\n"
+    plain.config.write_text(plain.config.read_text().replace("services:\n", second))
+    both = "192.0.2.10,198.51.100.10"
+    assert plain.run("gateway", "--nat-source", both).exit_code == 0
+    said = " ".join(plain.run("gateway", "--no-nat").stderr.split())
+    assert "on the link of 198.51.100.10 routes via that address" in said
+    assert f"--nat-source {both}" in said
+
+
 def test_config_check_says_that_connections_end_without_a_nat_source(plain: Files) -> None:
     def notes() -> str:
         result = run("config", "check", str(plain.config))

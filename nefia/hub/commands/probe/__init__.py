@@ -59,7 +59,7 @@ def _target(text: str) -> Target:
             host, port = parse_address(text)
         except ValueError:
             raise InvalidArgument(
-                f"{quoted(text)} is not a host with a port from 1 to 65535",
+                f"{quoted(text)} is not an address or an ASCII name with a port from 1 to 65535",
                 hint="write HOST:PORT, such as 192.168.1.20:443 or [fd00::20]:443",
             ) from None
     is_name = _NAME.fullmatch(host) and host.strip("0123456789.")

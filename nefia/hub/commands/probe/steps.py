@@ -267,12 +267,15 @@ class _Path:
         address = self._address
         if not address:
             return Step("connect", NOT_TESTED, f"{self._target.host} has no known IP address.")
-        if ip_address(address).is_loopback:
+        if ip_address(address).is_loopback or ip_address(address).is_unspecified:
             detail = f"{address} is a loopback address, whose packets never leave the device."
             return Step("connect", FAILED, detail, "Give the server's address in your network.")
         if not is_within(address, self._routes):
             detail = f"The file has no route to {address}."
-            remedy = "Add its network with --route of nefia tunnel defaults, and renew the files."
+            remedy = (
+                "Run nefia tunnel defaults --route with the present routes and its network, "
+                "and renew the files."
+            )
             return Step("connect", FAILED, detail, remedy)
         port = self._target.port or USUAL_PORT
         subject = format_address(address, port)

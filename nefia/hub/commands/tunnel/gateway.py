@@ -109,6 +109,11 @@ def gateway(
     if not edited.nat:
         networks = [each.network for each in read_tunnel_file(edited.config).addresses]
         note("\n".join(gateway_settings.route_lines(networks, edited.sources)))
+        if others := [ip for ip in tunnel.nat_sources if ip not in edited.sources]:
+            note(
+                f"A router on the link of {' or '.join(others)} routes via that address instead. "
+                f"To go back, run this command with --nat-source {','.join(tunnel.nat_sources)}."
+            )
 
 
 def find_tunnel(config: Config, name: str) -> WireguardConfig:

@@ -124,7 +124,9 @@ def _clears(name: str, value: object) -> bool:
 
 
 _client_options = _all_of(
-    list_option("--route", "NETWORKS", ip_network, "More networks to reach through the hub."),
+    list_option(
+        "--route", "NETWORKS", ip_network, "All networks to reach through the hub, besides its own."
+    ),
     click.option(
         "--full-tunnel", is_flag=True, help="The client sends all its traffic to the hub."
     ),
