@@ -60,12 +60,20 @@ def entries_of(office: NefiaOffice, number: int, ip: str) -> list[str]:
     return office.hosts[number].run("conntrack", "-L", "--orig-src", ip).splitlines()
 
 
+def forget_connections(office: NefiaOffice) -> None:
+    """A UDP entry outlasts its sockets, and would be counted in place of a new connection."""
+    for family in FAMILIES:
+        office.hosts[office.active()].run("conntrack", "-D", "-d", family.server, check=False)
+    at_leisure(lambda: not office.detail().get("open_connections"), "no connection is left")
+
+
 @pytest.mark.parametrize(("nat", "rules"), [(True, False), (True, True), (False, True)])
 def test_all_connections_survive_each_kind_of_failover(tmp_path, nat, rules):
     with working(tmp_path, nat=nat) as office:
         if rules:
             allow_server(office)
         for event in ("switchover", "kill", "away and back", "power loss"):
+            forget_connections(office)
             with office.traffic() as traffic:
                 if event in ("kill", "power loss"):  # A switchover hands over the newest itself.
                     office.await_endpoints()
