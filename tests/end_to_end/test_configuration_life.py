@@ -32,6 +32,9 @@ def found_with_site(machine: Machine) -> None:
     }
     reactor = {"name": "r", "kind": "reactor", "listen": f"127.0.0.1:{port}", "token_file": "token"}
     machine.found([web, reactor])
+    # A new daemon notes its files in a thread, and a check waits for that. After an earlier edit,
+    # the history would lack version 0.
+    machine.ok("config", "push", "--dry-run")
 
 
 def push(machine: Machine, **files: str) -> str:
