@@ -115,7 +115,7 @@ def test_only_a_valid_token_is_accepted(tokens: list[bytes], given_: bytes) -> N
         given_ in tokens
     )
     assert not authenticator.hosts_of([(b"cookie", b"Bearer " + tokens[0])])
-    assert tokens[0].hex() not in repr(authenticator)
+    assert repr(authenticator) == repr(Authenticator.of({b"another": ALL_HOSTS}))
     assert str(tokens[0]) not in repr(authenticator)
 
 
