@@ -136,7 +136,7 @@ async def test_a_batch_with_anything_but_changes_is_refused_whole(cluster, line,
         b'{"ok":true,"result":7}\n',
         b'{"ok":true,"result":{"a":"\xff"}}\n',
         b'{"ok":false,"error":{"hint":[]},\n',
-        b'{"ok":true,"result":{"a":%b}}\n' % (b"[" * 99_999 + b"]" * 99_999),
+        b'{"ok":true,"result":{"a":%b}}\n' % (b"[" * 999_999 + b"]" * 999_999),
     ],
     ids=range(6),
 )
