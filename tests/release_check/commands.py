@@ -11,6 +11,7 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
+from threading import Event
 from typing import TextIO
 
 from tests.release_check import not_tested
@@ -20,10 +21,15 @@ from tests.release_check.record import FAILED, NOT_RUN, PASSED
 CLEAN_UP_SECONDS = 60
 """An interrupted command has this long to end its daemons and containers."""
 MAX_REASON = 160
+POLL_SECONDS = 0.05
+
+
+class Interrupted(Exception):
+    """The check was interrupted, and has ended the command."""
 
 
 def run_all(
-    commands: Sequence[list[str]], checkout: Path, log: Path, minutes: float
+    commands: Sequence[list[str]], checkout: Path, log: Path, minutes: float, interrupted: Event
 ) -> tuple[str, str]:
     """Return the worst outcome, and its reasons. A failure does not stop the later commands."""
     deadline = time.monotonic() + minutes * 60
@@ -33,8 +39,8 @@ def run_all(
             print(f"$ python -m {module} {shlex.join(arguments)}", file=output, flush=True)
             written.read()
             try:
-                status = _run([module, *arguments], checkout, output, deadline)
-            except subprocess.TimeoutExpired:
+                status = _run([module, *arguments], checkout, output, deadline, interrupted)
+            except TimeoutError:
                 failures.append(f"{module} was stopped at the limit of {minutes:g} minutes")
                 break
             lines = written.read().strip().splitlines() or ["no output"]
@@ -46,8 +52,10 @@ def run_all(
     return FAILED if failures else NOT_RUN if lacks else PASSED, "; ".join(failures + lacks)
 
 
-def _run(command: list[str], checkout: Path, output: TextIO, deadline: float) -> int:
-    """Return the exit status. Raises TimeoutExpired. Nothing of its process group is left."""
+def _run(
+    command: list[str], checkout: Path, output: TextIO, deadline: float, interrupted: Event
+) -> int:
+    """Return the exit status, or raise TimeoutError or Interrupted. Its process group is ended."""
     with subprocess.Popen(
         [sys.executable, "-m", *command],
         cwd=checkout,
@@ -58,7 +66,12 @@ def _run(command: list[str], checkout: Path, output: TextIO, deadline: float) ->
         process_group=0,
     ) as process:
         try:
-            return process.wait(deadline - time.monotonic())
+            while process.poll() is None:
+                if interrupted.wait(POLL_SECONDS):
+                    raise Interrupted
+                if time.monotonic() > deadline:
+                    raise TimeoutError
+            return process.returncode
         finally:
             with suppress(ProcessLookupError, subprocess.TimeoutExpired):
                 os.killpg(process.pid, signal.SIGINT)

@@ -40,13 +40,16 @@ class Record:
         except (ValueError, TypeError) as error:
             sys.exit(f"{path} is damaged ({error.args[0]}). Repair it, or delete it to start over.")
 
-    def begin(self, stage: Stage, form: str) -> None:
+    def begin(self, stage: Stage, form: str) -> int:
+        """Return the run's number, for `end`."""
         tree = self.tree.id_for(stage)
         self.results.append(Result(stage.name, tree, form, NOT_RUN, "running, or killed"))
         self._save()
+        return len(self.results) - 1
 
-    def end(self, outcome: str, reason: str, seconds: float) -> None:
-        self.results[-1] = evolve(self.results[-1], outcome=outcome, reason=reason, seconds=seconds)
+    def end(self, number: int, outcome: str, reason: str, seconds: float) -> None:
+        begun = self.results[number]
+        self.results[number] = evolve(begun, outcome=outcome, reason=reason, seconds=seconds)
         self._save()
 
     def _save(self) -> None:

@@ -11,13 +11,15 @@ import fcntl
 import shlex
 import signal
 import sys
+import threading
 import time
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor, as_completed
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from tests import ROOT
-from tests.release_check.commands import run_all
+from tests.release_check.commands import Interrupted, run_all
 from tests.release_check.needs import first_unmet
 from tests.release_check.record import FAILED, NOT_RUN, PASSED, Record
 from tests.release_check.source_tree import SourceTree
@@ -37,27 +39,65 @@ def state_for(stage: Stage, tree: SourceTree) -> object:
     return tree.id_for(stage), tree.modification_times(stage)
 
 
-def run_stage(stage: Stage, form: str, record: Record, checkout: Path) -> None:
-    """Run the stage and record its result, even if it is interrupted."""
-    log = DIRECTORY / f"{len(record.results) + 1:03}-{stage.name}.log"
-    print(f"{time.strftime('%H:%M')} {stage.name}: see {log}", flush=True)
-    began, outcome, reason = time.monotonic(), NOT_RUN, "interrupted"
-    before = state_for(stage, record.tree)
-    record.begin(stage, form)
-    try:
-        if need := first_unmet(stage.needs):
-            reason = f"needs {need.name}"
+class Runner:
+    """Runs stages in threads, and records their results, even if they are interrupted."""
+
+    def __init__(self, record: Record, checkout: Path) -> None:
+        self._record = record
+        self._checkout = checkout
+        self._interrupted = threading.Event()
+        self._recording = threading.Lock()
+        self._installing = threading.Lock()  # apt refuses to run twice.
+
+    def run(self, stages: Sequence[Stage], form: str, jobs: int) -> None:
+        """Run up to `jobs` stages at a time. Those that must be alone come last."""
+        with suppress(KeyboardInterrupt):
+            self._side_by_side([stage for stage in stages if not stage.alone], form, jobs)
+            self._side_by_side([stage for stage in stages if stage.alone], form, 1)
+        self._record.tree = SourceTree(self._checkout)
+
+    def _side_by_side(self, stages: Sequence[Stage], form: str, jobs: int) -> None:
+        with ThreadPoolExecutor(jobs) as pool:
+            try:
+                runs = [pool.submit(self._run, each, each.form(form), jobs) for each in stages]
+                for run in as_completed(runs):
+                    run.result()
+            except BaseException:
+                self._interrupted.set()
+                raise
+
+    def _run(self, stage: Stage, form: str, jobs: int) -> None:
+        if self._interrupted.is_set():
             return
-        commands = stage.commands(form, first_seed(record.tree.id_for(stage)))
-        ended = run_all(commands, checkout, checkout / log, LIMIT_MINUTES[form])
-        if ended[0] == PASSED and state_for(stage, SourceTree(checkout)) != before:
-            ended = NOT_RUN, "the source tree changed while it ran"
-        outcome, reason = ended
-    finally:
-        if outcome == FAILED:
-            reason = f"{reason} ({log.name})"
-        record.end(outcome, reason, time.monotonic() - began)
-        print(f"{time.strftime('%H:%M')} {stage.name}: {outcome}. {reason}".strip(), flush=True)
+        with self._recording:
+            tree = self._record.tree = SourceTree(self._checkout)
+            before = state_for(stage, tree)
+            number = self._record.begin(stage, form)
+        log = DIRECTORY / f"{number + 1:03}-{stage.name}.log"
+        print(f"{time.strftime('%H:%M')} {stage.name}: see {log}", flush=True)
+        began, outcome, reason = time.monotonic(), NOT_RUN, "interrupted"
+        try:
+            with self._installing:
+                need = first_unmet(stage.needs)
+            if need:
+                reason = f"needs {need.name}"
+                return
+            commands = stage.commands(form, first_seed(tree.id_for(stage)))
+            minutes = LIMIT_MINUTES[form] * jobs
+            ended = run_all(
+                commands, self._checkout, self._checkout / log, minutes, self._interrupted
+            )
+            if ended[0] == PASSED and state_for(stage, SourceTree(self._checkout)) != before:
+                ended = NOT_RUN, "the source tree changed while it ran"
+            outcome, reason = ended
+        except Interrupted:
+            pass
+        finally:
+            if outcome == FAILED:
+                reason = f"{reason} ({log.name})"
+            with self._recording:
+                self._record.end(number, outcome, reason, time.monotonic() - began)
+            print(f"{time.strftime('%H:%M')} {stage.name}: {outcome}. {reason}".strip(), flush=True)
 
 
 @contextmanager
@@ -68,14 +108,6 @@ def locked(checkout: Path) -> Iterator[None]:
         except BlockingIOError:
             sys.exit("A check is already running in this checkout. --table shows its progress.")
         yield
-
-
-def run_stages(stages: Sequence[Stage], form: str, record: Record, checkout: Path) -> None:
-    with suppress(KeyboardInterrupt):
-        for stage in stages:
-            record.tree = SourceTree(checkout)
-            run_stage(stage, stage.form(form), record, checkout)
-    record.tree = SourceTree(checkout)
 
 
 def named(name: str, stages: Sequence[Stage]) -> list[Stage]:
@@ -95,10 +127,15 @@ def parse(arguments: Sequence[str] | None, stages: Sequence[Stage]) -> argparse.
     modes.add_argument("--again", action="store_true", help="also the stages that have passed")
     modes.add_argument("--table", action="store_true", help="only print the table")
     modes.add_argument("--list", action="store_true", help="only print the commands and needs")
+    parser.add_argument(
+        "--jobs", type=int, default=2, metavar="N", help="stages at a time (default: 2)"
+    )
     # nox passes this before it installs anything. It does all but run the stages.
     parser.add_argument("--preflight", action="store_true", help=argparse.SUPPRESS)
     parser.set_defaults(form=NORMAL)
     options = parser.parse_intermixed_args(arguments)
+    if options.jobs < 1:
+        parser.error("--jobs must be at least 1")
     for name in options.names:
         if not named(name, stages):
             parser.error(f"no such stage: {name}; there are {', '.join(s.name for s in stages)}")
@@ -132,7 +169,7 @@ def main(
                 return 0
             if skipped := ", ".join(stage.name for stage in chosen if stage not in due):
                 print(f"Skipping what has passed on this tree, unless you add --again: {skipped}")
-            run_stages(due, form, record, checkout)
+            Runner(record, checkout).run(due, form, options.jobs)
     passed = [stage for stage in stages if record.has_passed(stage, form)]
     summary = (
         f"{record.table(stages)}\n\n{len(passed)} of {len(stages)} stages have passed "

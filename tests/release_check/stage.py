@@ -11,6 +11,7 @@ from tests.release_check.needs import Need
 
 SHORT, NORMAL, FULL = FORMS = ("short", "normal", "full")
 LIMIT_MINUTES = {SHORT: 30, NORMAL: 30, FULL: 180}
+"""These are multiplied by the number of stages that share the machine."""
 
 
 @frozen
@@ -24,6 +25,8 @@ class Stage:
     name: str
     templates: list[str]
     needs: tuple[Need, ...] = ()
+    alone: bool = False
+    """No other stage may run beside it, since it measures speed or disturbs the whole machine."""
 
     def commands(self, form: str, seed: int = 0) -> list[list[str]]:
         def choose(match: re.Match[str]) -> str:
@@ -37,8 +40,10 @@ class Stage:
         return NORMAL if self.commands(asked) == self.commands(NORMAL) else asked
 
 
-def shards(name: str, count: int, template: str, needs: tuple[Need, ...] = ()) -> list[Stage]:
+def shards(
+    name: str, count: int, template: str, needs: tuple[Need, ...] = (), alone: bool = False
+) -> list[Stage]:
     """Return `count` stages. In the template, `$I` is each one's number, and `$N` the count."""
     template = template.replace("$N", str(count))
     numbers = range(1, count + 1)
-    return [Stage(f"{name}-{n}", [template.replace("$I", str(n))], needs) for n in numbers]
+    return [Stage(f"{name}-{n}", [template.replace("$I", str(n))], needs, alone) for n in numbers]

@@ -1,4 +1,4 @@
-"""The stages, in the order in which they run. docs/design/testing.md says what each one shows."""
+"""The stages of the release check. docs/design/testing.md says what each one shows."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ TESTS = (
         "tests-simulated", 2, f"pytest {PARALLEL} -m '{SIMULATED}' --shard $I/{{24|$N}}", SUITE
     ),
     *shards("tests", 2, f"pytest {PARALLEL} -m '{SIDE_BY_SIDE}' --shard $I/{{30|$N}}", SUITE),
-    Stage("tests-alone", [f"pytest {PLUGIN} --quiet -m alone"], NETWORK),
+    Stage("tests-alone", [f"pytest {PLUGIN} --quiet -m alone"], NETWORK, alone=True),
     Stage(
         "properties",
         [f"pytest {PARALLEL} -m hypothesis --hypothesis-profile thorough {{--shard 1/20|}}"],
@@ -203,7 +203,7 @@ DAEMONS = (
         NETWORK,
     ),
     Stage("overload", ["tests.trials.overload {many_requests small_events pings|}"]),
-    Stage("ruleset", ["tests.trials.ruleset {idle --seconds 5|idle load}"], NETWORK),
+    Stage("ruleset", ["tests.trials.ruleset {idle --seconds 5|idle load}"], NETWORK, alone=True),
     Stage(
         "disturbances",
         [
@@ -212,7 +212,7 @@ DAEMONS = (
         ],
         NETWORK + HISTORY,
     ),
-    Stage("speed", ["benchmarks.regression --rounds {1|9|21}"], NETWORK + HISTORY),
+    Stage("speed", ["benchmarks.regression --rounds {1|9|21}"], NETWORK + HISTORY, alone=True),
     Stage("soak", ["tests.trials.soak --minutes {5.25|7|60} --every {15|20|60}"], NETWORK),
 )
 
@@ -259,9 +259,15 @@ DEBIAN = (
         4,
         f"tests.kernel {PLUGIN} --shard $I/$N {{{KERNEL_FENCES}|--ignore {KERNEL_HUBS}}}",
         GUEST,
+        alone=True,  # The guest is so slow that its leases run out if it must share a core.
     ),
     *(
-        Stage(f"kernel-{name}", [f"tests.kernel {PLUGIN} {KERNEL_HUBS} -k '{tests}'"], GUEST)
+        Stage(
+            f"kernel-{name}",
+            [f"tests.kernel {PLUGIN} {KERNEL_HUBS} -k '{tests}'"],
+            GUEST,
+            alone=True,
+        )
         for name, tests in (
             ("hubs", f"{{apparmor|not ({UNDER_LOAD})}}"),
             ("load", f"{{deletes|{UNDER_LOAD}}}"),

@@ -23,6 +23,11 @@ exec(sys.argv[1])
 PASSES, FAILS = "do pass", "do 'assert 0, \"two owners\"'"
 LACKS = "do 'print(\"NOT TESTED: needs a freezer\"); exit(77)'"
 UNDOES_AN_EDIT = "do 'import os; os.system(\"echo >> do.py; git checkout do.py\")'"
+AWAITS_B = "do 'import os, time\nwhile not os.path.exists(\".nox/b\"): time.sleep(0.01)'"
+IS_B = 'do \'open(".nox/b", "w")\''
+PAUSES = "do 'import signal; signal.pause()'"
+HANGS_UP = "do 'import os, signal; os.kill(os.getppid(), signal.SIGHUP)'"
+INTERRUPTS = "do 'import os, signal; os.kill(os.getppid(), signal.SIGTERM); signal.pause()'"
 
 
 class Check:
@@ -30,7 +35,7 @@ class Check:
         self.checkout = checkout
 
     def __call__(self, arguments, *stages):
-        return run.main(arguments.split(), stages, self.checkout)
+        return run.main(["--jobs=1", *arguments.split()], stages, self.checkout)
 
     def calls(self):
         return (self.checkout / ".nox/calls").read_text().splitlines()
@@ -51,6 +56,14 @@ def check(tmp_path):
     script = f"git init -q && git add . && {commit} -qnm test"
     subprocess.run(script, shell=True, cwd=tmp_path, check=True)
     return Check(tmp_path)
+
+
+@pytest.fixture
+def restored_signals():
+    handlers = {n: signal.getsignal(n) for n in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)}
+    yield
+    for number, handler in handlers.items():
+        signal.signal(number, handler)
 
 
 @pytest.mark.parametrize(
@@ -81,16 +94,34 @@ def test_a_need_is_installed_or_named(check):
     assert check.calls() == ["2"]
 
 
+@pytest.mark.usefixtures("restored_signals")
 def test_it_resumes_after_an_interruption(check):
-    def interrupt():
-        raise KeyboardInterrupt
-
+    run.interrupt_on_signals()
     first, last = Stage("a", ["do 1"]), Stage("c", ["do 3"])
-    assert check("", first, Stage("b", ["do 2"], (Need("", interrupt),)), last) == 1
+    assert check("", first, Stage("b", [INTERRUPTS]), last) == 1
     assert check.row("b")[1:] == ("not run", "interrupted")
     assert check.row("c") == ("", "not run", "never started")
     assert check("", first, Stage("b", ["do 2"]), last) == 0
-    assert check.calls() == ["1", "2", "3"]
+    assert [call for call in check.calls() if call.isdigit()] == ["1", "2", "3"]
+
+
+def test_stages_run_side_by_side_and_each_keeps_its_result(check):
+    assert check("--jobs 2", Stage("a", [AWAITS_B]), Stage("b", [IS_B, FAILS])) == 1
+    assert [check.row(name)[1] for name in "ab"] == ["passed", "failed"]
+
+
+def test_a_stage_that_must_be_alone_begins_when_the_others_have_ended(check):
+    others = Stage("a", [AWAITS_B, "do 1"]), Stage("b", [IS_B])
+    assert check("--jobs 3", Stage("c", ["do 3"], alone=True), *others) == 0
+    assert check.calls()[-1] == "3"
+
+
+@pytest.mark.usefixtures("restored_signals")
+def test_an_interruption_ends_every_stage_that_runs(check):
+    run.interrupt_on_signals()
+    stages = Stage("a", [AWAITS_B, INTERRUPTS]), Stage("b", [IS_B, PAUSES])
+    assert check("--jobs 2", *stages) == 1
+    assert [check.row(name)[1:] for name in "ab"] == [("not run", "interrupted")] * 2
 
 
 def test_the_table_shows_a_stage_that_has_not_ended(check):
@@ -185,20 +216,18 @@ def test_the_preflight_needs_only_what_nox_has():
     subprocess.run([sys.executable, "-c", script], cwd=ROOT, check=True)
 
 
+@pytest.mark.usefixtures("restored_signals")
 @pytest.mark.parametrize(
-    ("inherited", "row"),
-    [(signal.SIG_DFL, ("not run", "interrupted")), (signal.SIG_IGN, ("passed", ""))],
+    ("inherited", "then", "row"),
+    [
+        (signal.SIG_DFL, PAUSES, ("not run", "interrupted")),
+        (signal.SIG_IGN, PASSES, ("passed", "")),
+    ],
 )
-def test_a_closed_terminal_interrupts_it_except_under_nohup(check, inherited, row):
-    handlers = {n: signal.getsignal(n) for n in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)}
-    hang_up = Need("", lambda: not signal.raise_signal(signal.SIGHUP))
-    try:
-        signal.signal(signal.SIGHUP, inherited)
-        run.interrupt_on_signals()
-        check("", Stage("a", [PASSES], (hang_up,)))
-    finally:
-        for number, handler in handlers.items():
-            signal.signal(number, handler)
+def test_a_closed_terminal_interrupts_it_except_under_nohup(check, inherited, then, row):
+    signal.signal(signal.SIGHUP, inherited)
+    run.interrupt_on_signals()
+    check("", Stage("a", [HANGS_UP, then]))
     assert check.row("a")[1:] == row
 
 
