@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 import subprocess
 import sys
 import time
@@ -161,6 +162,24 @@ def test_it_explains_an_address_that_no_client_reaches(site):
     assert "a port of the cluster itself" in connect["detail"]
     for target in ("127.0.0.1:80", "0.0.0.0:80"):
         assert "loopback" in site.test(target, code=1)["connect"]["detail"]
+
+
+def test_the_advice_changes_the_setting_that_the_device_uses(site):
+    def follow(remedy: str) -> None:
+        words = shlex.split(remedy.rpartition(": nefia ")[2].replace("SERVER", SERVER))
+        assert site.nefia(*words).returncode == 0, remedy
+
+    site.nefia("tunnel", "defaults", "--route", "198.51.100.0/24", "--unset", "dns")
+    site.nefia("tunnel", "add", "plain")
+    site.nefia("tunnel", "add", "special", "--route", "203.0.113.0/24")
+    for device, kept in [("plain", "198.51.100.0/24"), ("special", "203.0.113.0/24")]:
+        follow(site.test(device, f"{SERVER}:80", code=1)["connect"]["remedy"])
+        site.test(device, f"{SERVER}:80", code=0)
+        assert kept in site.nefia("tunnel", "show", device).stdout
+
+    site.nefia("tunnel", "set", "special", "--dns", "10.77.0.1")
+    follow(site.test("special", code=1)["dns"]["remedy"])
+    assert site.test("special", code=0)["dns"]["result"] == "ok"
 
 
 def test_a_test_that_passes_shows_and_keeps_the_warnings_about_real_clients(site):

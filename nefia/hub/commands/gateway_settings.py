@@ -54,4 +54,7 @@ def route_lines(networks: Iterable[IPv4Network | IPv6Network], sources: Sequence
     for network in networks:
         via = by_version.get(network.version, f"a virtual IPv{network.version} address of the hub")
         lines.append(f"  {network} via {via}")
+    lines.append(
+        "If the router is on another link, give the hub a virtual IP there, and route via that one."
+    )
     return lines

@@ -121,6 +121,7 @@ def test_a_new_gateway_sends_from_the_virtual_ip_and_an_old_one_as_before(plain:
         assert result.exit_code == 0, result.stderr
         assert nat_of(plain) == expected, options
         assert ("/24 via 192.0.2.10" in result.stderr) == (not expected[0])
+        assert ("router is on another link" in result.stderr) == (not expected[0])
         assert ("connections end at every failover" in result.stderr) == (expected == (True, None))
     assert plain.run("gateway", "--off").exit_code == 0
     assert plain.config.read_bytes() == before

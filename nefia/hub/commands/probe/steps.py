@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterator
 from contextlib import suppress
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_network
 
 from nefia.admin.client import connect
 from nefia.api import probes as api
@@ -218,9 +218,8 @@ class _Path:
         try:
             found = self._resolve(server, name)
         except OSError as error:
-            remedy = (
-                f"{SEE_WAY_BACK} If the address is wrong, run nefia tunnel defaults --dns SERVER."
-            )
+            change = self._change("dns", "--dns", "SERVER")
+            remedy = f"{SEE_WAY_BACK} If the address is wrong, run: {change}"
             if isinstance(error, ConnectionRefusedError):
                 remedy = f"Check that a name server listens there. {remedy}"
             return self._unanswered("dns", subject, server, "53/udp", error, remedy)
@@ -272,11 +271,7 @@ class _Path:
             return Step("connect", FAILED, detail, "Give the server's address in your network.")
         if not is_within(address, self._routes):
             detail = f"The file has no route to {address}."
-            remedy = (
-                "Run nefia tunnel defaults --route with the present routes and its network, "
-                "and renew the files."
-            )
-            return Step("connect", FAILED, detail, remedy)
+            return Step("connect", FAILED, detail, self._how_to_route(address))
         port = self._target.port or USUAL_PORT
         subject = format_address(address, port)
         try:
@@ -347,6 +342,23 @@ class _Path:
                 command = self._command("defaults", "--mtu", str(size))
                 return f"{remedy} Or run this, and renew the files: {command}"
         return remedy
+
+    def _how_to_route(self, address: str) -> str:
+        device, defaults = self._probe.device, self._probe.hub.defaults
+        present = device.client.routes if device else None
+        if present is None and defaults:
+            present = defaults.client.routes
+        # The option replaces the list, so the command repeats the present routes.
+        routes = ",".join([*(present or ()), str(ip_network(address))])
+        change = self._change("routes", "--route", routes)
+        return f"Add a route to it or to its network, and renew the files. For example: {change}"
+
+    def _change(self, setting: str, *option: str) -> str:
+        """Return the command that changes the device's own setting, or else the default."""
+        device = self._probe.device
+        if device and getattr(device.client, setting) is not None:
+            return self._command("set", device.name, *option)
+        return self._command("defaults", *option)
 
     def _command(self, *words: str) -> str:
         return shlex.join(("nefia", "tunnel", *words, "--service", self._probe.hub.service))
