@@ -68,6 +68,9 @@ class Daemon:
     connected: bool = False
     seq: int = 0
     asked: dict[int, Callable[[str], None]] = field(factory=dict)
+    last_order: int = 0
+    """The `seq` of the last begin, end or clean, which an `Over` has to repeat."""
+    awaits_over: bool = False
     done_begins: list[int] = field(factory=list)
     newest_term: int = -1
     lease_end: float = -math.inf
@@ -113,6 +116,8 @@ class World:
         self.resumed = 0
         """How often a new tenure has taken a kept link back."""
         self.has_new_pledge = False
+        self.is_leaving = False
+        """The guard has been told to exit."""
         self.pending: list[CallAction] = []
         """The calls that have begun, and wait for a lock in the kernel."""
         self.daemon = Daemon()
@@ -152,6 +157,7 @@ class World:
             if not effects:
                 self.late = False
                 self.check()
+                self.check_answers()
                 return
             for effect in effects:
                 self.perform(effect)
@@ -229,6 +235,7 @@ class World:
             return
         what, service = spawn.argv
         self.begins(what, service)
+        self.check_environment(what, spawn.environment)
         process = Process(
             spawn.run, what, service, spawn.number, ignores_term=self.random.random() < 0.4
         )
@@ -293,6 +300,12 @@ class World:
         self.daemon.asked[self.daemon.seq] = then
         return self.daemon.seq
 
+    def order(self) -> int:
+        """Return the `seq` of an end or a clean, which the guard answers with `Over`."""
+        self.daemon.seq += 1
+        self.daemon.last_order, self.daemon.awaits_over = self.daemon.seq, True
+        return self.daemon.seq
+
     def act(self) -> None:
         """Perform one random event."""
         daemon, random = self.daemon, self.random
@@ -307,6 +320,7 @@ class World:
                 *(self.end_tenure, self.disconnect, self.fence, self.freeze_long, self.clean),
                 *(self.lapse_with_link, self.begin_again) * 3,
                 *(self.lapse, self.end_by_force, self.toggle_nftables, self.replace_daemon),
+                self.finish_start,
             ]
         random.choice([*choices, self.calls_return])()
         self.settle()
@@ -329,6 +343,7 @@ class World:
         self.daemon.connected = True
         self.daemon.newest_term = -1
         self.daemon.asked.clear()
+        self.daemon.last_order, self.daemon.awaits_over = 0, False
         self.program = Program()
 
     def disconnect(self) -> None:
@@ -400,13 +415,15 @@ class World:
                 raise Violation("a tenure begins while something is left of another")
             if term < daemon.newest_term or (term == daemon.newest_term and daemon.is_final):
                 raise Violation(f"term {term} begins again")
+            if self.is_leaving:
+                raise Violation("a tenure begins in a guard that exits")
             if not self.has_new_pledge:
                 raise Violation("a tenure begins without a secret of its own")
             if self.now >= lease_end and not self.late:
                 raise Violation("a tenure begins without a lease")
             accepted()
 
-        seq = self.ask(answered)
+        seq = daemon.last_order = self.ask(answered)
         self.machine.begin(self.now, seq, term=term, lease_end=lease_end, stop_budget=budget)
         # The lease counts from the answer, and the kernel's is renewed just before that.
         for effect in sorted(self.machine.take(), key=lambda each: isinstance(each, RenewLease)):
@@ -431,22 +448,19 @@ class World:
     def lapse(self) -> None:
         self.say("the daemon's lease lapses")
         self.ends()
-        self.daemon.seq += 1
-        self.machine.end(self.now, self.daemon.seq, "lapsed", is_lapse=True)
+        self.machine.end(self.now, self.order(), "lapsed", is_lapse=True)
 
     def end_tenure(self) -> None:
         self.say("the daemon ends the tenure")
         self.ends_for_good()
-        self.daemon.seq += 1
-        self.machine.end(self.now, self.daemon.seq, "planned")
+        self.machine.end(self.now, self.order(), "planned")
 
     def end_by_force(self) -> None:
         """A successor may serve already, so nothing gets any time to stop."""
         self.say("the daemon has heard of a later term")
         self.ends_for_good()
         doomed = [p for p in self.processes if p.what not in CLEANING and not p.unkillable_until]
-        self.daemon.seq += 1
-        self.machine.end(self.now, self.daemon.seq, "superseded", force=True)
+        self.machine.end(self.now, self.order(), "superseded", force=True)
         self.settle()
         if any(process in self.processes for process in doomed):
             raise Violation("a process outlives a forced end")
@@ -483,12 +497,14 @@ class World:
 
         self.machine.stop(self.now, self.ask(stopped), name, "planned")
 
+    def finish_start(self) -> None:
+        self.machine.finish(self.now, self.ask(lambda error: None), self.random.choice(NAMES))
+
     def fence(self) -> None:
         self.machine.fence(self.now, self.random.choice(NAMES))
 
     def clean(self) -> None:
-        self.daemon.seq += 1
-        self.machine.clean(self.now, self.daemon.seq, {name: self.plan(name) for name in NAMES})
+        self.machine.clean(self.now, self.order(), {name: self.plan(name) for name in NAMES})
 
     # Processes.
 
@@ -539,11 +555,14 @@ class World:
                 if commitment in map(bytes.hex, self.secrets):
                     raise Violation("the secret has left the guard")
                 self.commitments[commitment], self.has_new_pledge = self.program, True
-            case Over(_, kept):
-                self.check_over(kept)
+            case Over(seq, kept):
+                self.daemon.awaits_over = False
+                self.check_over(seq, kept)
             case Gone(name):
                 self.check_gone(name)
-            case Ending(_, _, kept):
+            case Ending(reason, is_leaving, kept):
+                if not reason or is_leaving is not self.is_leaving:
+                    raise Violation("the daemon is not told why its tenure ends")
                 self.ends()
                 self.note_kept(kept)
 
@@ -556,13 +575,27 @@ class World:
         elif kept:  # The guard has noticed the lapse only now.
             daemon.kept_until = min(self.now, daemon.kept_lease_end + daemon.extension)
 
+    def check_environment(self, what: str, environment: Mapping[str, str]) -> None:
+        if not all(isinstance(value, str) and value for value in environment.values()):
+            raise Violation(f"{what} gets the environment {environment}")
+        if what in CLEANING and "NEFIA_REASON" not in environment:
+            raise Violation(f"{what} is not told why it runs")
+
+    def check_answers(self) -> None:
+        """A daemon that waits in vain never starts its services again."""
+        daemon = self.daemon
+        if daemon.connected and self.machine.is_idle and (daemon.asked or daemon.awaits_over):
+            raise Violation("it rests while the daemon waits for an answer")
+
     def check_spared(self, spared: frozenset[int]) -> None:
         is_kept = self.is_kept and "link" in self.machine.running
         runs = {p.run for p in self.processes if (p.service, p.what) == ("link", "main") and p.run}
         if is_kept and not runs <= spared:
             raise Violation("the process of a kept link is taken for a straggler")
 
-    def check_over(self, kept: tuple[str, ...]) -> None:
+    def check_over(self, seq: int, kept: tuple[str, ...]) -> None:
+        if seq != self.daemon.last_order:
+            raise Violation(f"it is over as of request {seq}, which is not the last")
         if kept and self.daemon.is_final:
             raise Violation("it is said to be over while a link is still kept")
         # Nothing tells a kept link's unattributed processes from others.
@@ -590,8 +623,10 @@ class World:
                 raise Violation(f"{process.what} of {process.service} outlives its tenure")
 
     def finish(self) -> None:
-        """Disconnect the daemon, and check that nothing is left running."""
-        if self.daemon.connected:
+        """End the guard or disconnect the daemon, and check that nothing is left running."""
+        if self.random.random() < 0.5:
+            self.shut_down()
+        elif self.daemon.connected:
             self.disconnect()
         self.calls_return()
         self.settle()
@@ -599,6 +634,21 @@ class World:
             self.advance(0.1)
         if self.processes or self.links or not self.machine.is_idle:
             raise Violation("something is left in the end")
+        if self.machine.may_exit != self.is_leaving:
+            raise Violation("the guard exits without being told to, or fails to exit")
+
+    def shut_down(self) -> None:
+        self.say("the guard is told to exit")
+        self.is_leaving = True
+        self.ends_for_good()
+        self.machine.shut_down(self.now, "it was told to")
+        self.settle()
+        if self.machine.may_exit and self.has_remains:
+            raise Violation("the guard exits while something is left")
+        if self.daemon.connected:
+            self.begin()
+        elif not self.machine.connect(self.now):
+            raise Violation("a guard that exits accepts a daemon")
 
 
 def simulate(seed: int, steps: int, machine: type[TenureMachine] | None = None) -> World:
