@@ -7,7 +7,7 @@ import pytest
 from nefia.base.errors import PeerUnreachable, WouldLoseQuorum
 from nefia.raft.core import Raft
 from nefia.raft.effects import RepairFinished, RepairStarted
-from nefia.raft.entries import Amnesia, Corruption, Entry, Gap, HardState, RepairState
+from nefia.raft.entries import Amnesia, Corruption, Entry, Gap, HardState, RepairState, SnapshotMeta
 from nefia.raft.messages import (
     AppendEntries,
     AppendReply,
@@ -413,3 +413,56 @@ def test_a_node_with_a_forged_term_rejoins() -> None:
     assert leader.leader
     assert cluster["b"].term == leader.term
     assert cluster["b"].hard_state.repair is None
+
+
+# What a node learns from other members than the leader.
+
+
+def uninformed(cluster: Cluster) -> Raft:
+    """Return b, which has just heard its leader, and has an entry that it thinks uncommitted."""
+    leader = leading(cluster, "a")
+    cluster.pass_time(0.3)
+    cluster.cut("a", "c")
+    cluster.dropped.add(("b", "a"))
+    leader.propose(cluster.now, [b"late"])
+    cluster.pass_time(0.3)
+    assert cluster["b"].commit_index == cluster["b"].log.last_index - 1
+    return cluster["b"]
+
+
+@pytest.mark.parametrize(
+    ("silent_seconds", "other_term", "is_committed"),
+    [(0, False, False), (5, True, False), (5, False, True)],
+    ids=["while it hears a leader", "of another term", "without a leader"],
+)
+def test_a_members_word_commits_only_the_same_entry_and_only_without_a_leader(
+    silent_seconds: float, other_term: bool, is_committed: bool
+) -> None:
+    cluster = Cluster(members("abc"))
+    raft = uninformed(cluster)
+    cluster.cut("b", "ac")
+    cluster.pass_time(silent_seconds)
+    raft.learn_committed(cluster.now, raft.log.last_index, raft.log.last_term + other_term)
+    assert (raft.commit_index == raft.log.last_index) == is_committed
+
+
+def test_a_halted_node_is_changed_by_nothing_that_it_learns() -> None:
+    cluster = Cluster(members("abc"))
+    raft = uninformed(cluster)
+    cluster.cut("b", "ac")
+    cluster.pass_time(5)
+    raft.write_failed(now := cluster.now)
+    raft.take()
+    index, term = raft.log.last_index, raft.log.last_term
+    before = raft.hard_state, raft.commit_index, raft.log.base_index, index
+
+    raft.learn_committed(now, index, term)
+    raft.learn_term(now, "c", term + 1)
+    raft.compact(now, raft.applied_index)
+    raft.snapshot_fetched(now, SnapshotMeta(index + 5, term + 1, members("abc"), 1))
+    raft.fetched(now, "b", [Entry(raft.applied_index + 1, term, b"late")])
+    assert not raft.extend(now, (index, term), [Entry(index + 1, term, b"more")])
+
+    assert (raft.hard_state, raft.commit_index, raft.log.base_index, raft.log.last_index) == before
+    effects = raft.take()
+    assert not any((effects.send, effects.write, effects.committed))

@@ -448,6 +448,7 @@ class Checkers:
     def sending(self, node: SimulatedNode, raft: Raft, message: Message) -> None:
         """No message depends on state that is not yet durable."""
         disk = node.disk
+        self._check_address(node, message)
         if disk.hard_state.term < message.term:  # `require` would format every message.
             raise Violation(f"{message} says a term that is not durable")
         if disk.has_amnesia:
@@ -504,6 +505,11 @@ class Checkers:
                 self._candidacies[ballot, candidate] >= repair.place,
                 f"{node.id} votes for {candidate}, whose log is older than its own was",
             )
+
+    def _check_address(self, node: SimulatedNode, message: Message) -> None:
+        """The network may lose any message, so it would hide one that has a wrong address."""
+        if message.sender != node.id or message.recipient not in self.world.nodes:
+            raise Violation(f"{message} is not from {node.id} to a node that exists")
 
     def _check_repair(self, raft: Raft, message: RepairComplete) -> None:
         """Amnesia ends only by the commit of a later entry, which no deposed leader achieves."""

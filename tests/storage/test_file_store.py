@@ -30,6 +30,8 @@ from nefia.storage.files import disk_failed
 from nefia.storage.interface import DiskSpace
 from nefia.storage.io_thread import IoThread
 from nefia.storage.locking import DirectoryLock
+from nefia.storage.startup import newest_valid_snapshot
+from nefia.storage.wal import stable_store
 from nefia.storage.wal.format import SegmentScan
 from nefia.storage.wal.log_files import LogFiles
 from nefia.storage.wal.reader import STATE_MISSING, LogReader
@@ -43,6 +45,7 @@ from tests.storage.logs import (
     marked,
     python,
 )
+from tests.storage.sample_snapshots import make
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
@@ -210,6 +213,40 @@ async def test_a_newer_format_is_refused(tmp_path: Path) -> None:
         (path / name).write_bytes(data.replace(b"nefia state 4", b"nefia state 5"))
     with pytest.raises(errors.NewerFormat, match="has format 5"):
         await open_store(tmp_path, "node-1")
+
+
+async def test_state_files_of_two_other_nodes_count_as_lost(tmp_path: Path) -> None:
+    path = await filled(tmp_path / "own")
+    for name in NAMES:
+        shutil.copy(await filled(tmp_path / name) / name, path)
+    assert stable_store.read(path) is None
+
+
+def test_a_read_error_is_retried_after_each_pause(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    slept: list[float] = []
+
+    def read() -> bytes:
+        if len(slept) < 2:
+            raise OSError(errno.EIO, "for a moment")
+        return b"intact"
+
+    monkeypatch.setattr(files, "time", SimpleNamespace(sleep=slept.append))
+    assert files.read_with_retry(read, tmp_path, (0.1, 0.9, 4.0)) == b"intact"
+    assert slept == [0.1, 0.9]
+
+
+@pytest.mark.parametrize(("before", "loaded"), [(7, 6), (6, 5), (5, None)])
+async def test_a_state_from_before_an_entry_does_not_include_it(
+    tmp_path: Path, before: int, loaded: int | None
+) -> None:
+    store = await open_store(tmp_path, "node-1")
+    for index in (5, 6):
+        await make(store.snapshots, index)
+    place, _ = await newest_valid_snapshot(store, 0, list, before=before)
+    assert (place and place.index) == loaded
+    await store.close()
 
 
 async def test_free_space_is_looked_at(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

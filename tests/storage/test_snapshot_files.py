@@ -14,6 +14,7 @@ import trio
 import trio.testing
 from hypothesis import given
 from hypothesis import strategies as st
+from structlog.testing import capture_logs
 
 from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import DataDamaged, DiskFailed, NewerFormat
@@ -368,9 +369,14 @@ async def test_intact_data_of_another_snapshot_is_detected(tmp_path: Path) -> No
 
 
 async def corrupt_at_start(path: Path, info: SnapshotInfo) -> SnapshotStore:
-    store = await opened(path)
+    with capture_logs() as logs:
+        store = await opened(path)
     assert info not in store.available
-    assert (path / "snapshots" / f"damaged-{info.id}").exists()
+    kept = path / "snapshots" / f"damaged-{info.id}"
+    assert kept.exists()
+    [told] = [each for each in logs if each["event"] == "snapshot_damaged"]
+    assert (told["snapshot"], told["kept_as"]) == (info.id, str(kept))
+    assert info.id in told["reason"]
     return store
 
 

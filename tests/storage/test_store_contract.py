@@ -10,6 +10,7 @@ from typing import TypeAlias
 import pytest
 import trio
 import trio.testing
+from attrs import evolve
 
 from nefia.base import errors
 from nefia.base.clock import TrioNodeClock
@@ -444,6 +445,18 @@ async def test_the_last_entries_may_be_missing_though_it_is_known_how_far_they_w
     store = await backend.open()
     assert (await contents(store)).corruption == Gap(8, place=(9, 1), behind=(9, 1))
     await store.fill(commands(8, 9))
+    stored = await contents(store)
+    assert (stored.tail, stored.corruption) == (commands(1, 9), None)
+    await store.close()
+
+
+async def test_a_gap_is_filled_with_only_the_entries_that_it_lacks(backend: Backend) -> None:
+    await one_by_one(backend, 9)
+    backend.spoil(5, 6)
+    store = await backend.open()
+    forged = [evolve(each, payload=b"other") for each in commands(1, 9)]
+    await store.fill([*forged[:4], *commands(5, 6), *forged[6:]])
+    store = await reopened(backend, store)
     stored = await contents(store)
     assert (stored.tail, stored.corruption) == (commands(1, 9), None)
     await store.close()
