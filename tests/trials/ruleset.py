@@ -52,9 +52,16 @@ def blocklist(count: int) -> str:
     )
 
 
+def tables_of(hub: Hub) -> set[str]:
+    return {word for word in hub.host.run("nft", "list tables").split() if "nefia_" in word}
+
+
 def load(vpn: Vpn, ranges: int) -> None:
     hub = vpn.active()
     term, began = hub.status()["term"], time.time()
+    tables = tables_of(hub)
+    print("its tables:", *sorted(tables))
+    assert tables
     file = hub.state_dir / "blocklist.nft"
     for head in ("", "flush ruleset\n"):
         file.write_text(head + blocklist(ranges))
@@ -64,7 +71,7 @@ def load(vpn: Vpn, ranges: int) -> None:
             waited = longest_commit(hub, loading)
         assert loading.returncode == 0
         took = time.time() - started
-        at_leisure(lambda: hub.host.run("nft", "list tables").count("nefia_") == 6, "its tables")
+        at_leisure(lambda: tables_of(hub) == tables, "its tables are as before")
         time.sleep(1)
         gap = longest_gap([started, *(each.at for each in vpn.network.captured()), time.time()])
         print(
