@@ -5,6 +5,7 @@ Each user writes into a layer above one, and so finds it fresh each time. It nee
 
 from __future__ import annotations
 
+import fcntl
 import hashlib
 import os
 import subprocess
@@ -21,15 +22,21 @@ def system(release: str, *options: str) -> Path:
     """The root directory of a minimal Debian, by these options of mmdebstrap."""
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "nefia"
     image = cache / f"{release}-{hashlib.sha256(repr(options).encode()).hexdigest()[:8]}"
-    if not image.exists():
-        cache.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=cache) as name:
-            unfinished = Path(name) / "root"
-            # It mounts /dev and /proc there, which no clean-up of ours may ever see.
-            argv = ("unshare", "--mount", "mmdebstrap", *COMMON_OPTIONS, *options)
-            subprocess.run([*argv, release, unfinished], check=True)
-            unfinished.rename(image)
+    cache.mkdir(parents=True, exist_ok=True)
+    with image.with_suffix(".making").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # Another stage may be making the same system.
+        if not image.exists():
+            _make(image, release, options)
     return image
+
+
+def _make(image: Path, release: str, options: tuple[str, ...]) -> None:
+    with tempfile.TemporaryDirectory(dir=image.parent) as name:
+        unfinished = Path(name) / "root"
+        # It mounts /dev and /proc there, which no clean-up of ours may ever see.
+        argv = ("unshare", "--mount", "mmdebstrap", *COMMON_OPTIONS, *options)
+        subprocess.run([*argv, release, unfinished], check=True)
+        unfinished.rename(image)
 
 
 @contextmanager
