@@ -42,7 +42,7 @@ from tests.cli.fake_daemon import FakeDaemon, follower, run
 from tests.processes import free_ports
 from tests.state.state_driver import DAY_MS, Driver
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.slow
 
 CONFIG = """\
 # The hub in rack 7.

@@ -30,7 +30,7 @@ from tests.cli.test_cli_backup import Machine, state_of_three_days_ago
 from tests.cli.test_cli_backup import machine as machine
 from tests.cli.test_cli_backup import open_directory as open_directory
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.slow
 
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 

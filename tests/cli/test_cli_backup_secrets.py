@@ -27,7 +27,7 @@ from tests.cli.test_cli_backup import Machine
 from tests.cli.test_cli_backup import machine as machine
 from tests.cli.test_cli_backup import open_directory as open_directory
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.slow
 
 MIB = 1024 * 1024
 CHUNK = 64 * 1024
@@ -264,6 +264,7 @@ def peak_of(action) -> int:
         (b"-----BEGIN AGE ENCRYPTED FILE-----\n", 100, "ASCII armor"),
     ],
 )
+@pytest.mark.release
 def test_a_foreign_file_is_refused_unread(
     tmp_path: Path, start: bytes, size: int, cause: str
 ) -> None:
@@ -274,6 +275,7 @@ def test_a_foreign_file_is_refused_unread(
     assert cause in results[0].stderr
 
 
+@pytest.mark.release
 def test_the_commands_work_within_256_mib(machine: Machine) -> None:
     def limited(*arguments: str) -> None:
         command = ["prlimit", f"--as={256 * MIB}", sys.executable, "-m", "nefia", *arguments]

@@ -13,7 +13,7 @@ from tests.node.service_stubs import ServiceCluster
 from tests.node.test_node_placement import known, run_on
 from tests.node.test_node_reload import A, B, C, D
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from tests.node.service_stubs import NEEDS_LINK, ServiceCluster
 from tests.node.test_node_auto import leaders
 from tests.node.test_node_placement import known, run_on
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.slow
 
 NODES = ("n1", "n2", "n3")
 

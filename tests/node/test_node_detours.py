@@ -8,7 +8,7 @@ from tests.node.service_stubs import ServiceCluster
 from tests.node.test_node_auto import break_on, leaders
 from tests.node.test_node_placement import known, run_on
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.slow
 
 
 async def form(nodes, nursery):

@@ -12,7 +12,7 @@ from tests.admin.statuses import received
 from tests.node.service_stubs import ServiceCluster
 from tests.node.test_node_placement import run_on
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.slow
 
 OLD = {"cluster.raft.max_pool": "3", "services[0].address": "old"}
 NEW = OLD | {"services[0].address": "new"}

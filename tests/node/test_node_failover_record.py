@@ -22,7 +22,7 @@ from tests.node.service_stubs import ServiceCluster
 from tests.node.test_node_placement import run_on
 from tests.node.test_node_reload import A, B
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.slow
 
 HEARTBEAT_SECONDS = 0.1
 ROUNDING_SECONDS = 0.06

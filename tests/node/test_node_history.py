@@ -26,7 +26,7 @@ from nefia.state.limits import CODED_PREFIX
 from tests.node.cluster import SETTINGS, Cluster
 from tests.node.snapshots import FEW, base_index, fill, held
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.slow
 
 DEAD_AFTER_SECONDS = 12.0
 TOO_NEW = f"this cluster has the feature level {FEATURES} and this version of nefia knows 0"
@@ -289,6 +289,7 @@ async def test_a_dry_run_shows_the_quorum_and_changes_nothing(cluster: Cluster) 
     assert cluster.up["n1"].raft.log.last_index == before
 
 
+@pytest.mark.release
 async def test_members_show_a_learners_progress(nodes: Cluster) -> None:
     await nodes.form("n1")
     for _ in range(120):

@@ -19,7 +19,7 @@ from tests.node.cluster import Cluster
 from tests.node.service_stubs import ServiceCluster
 from tests.node.test_node_services import moved
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
@@ -103,6 +103,7 @@ async def test_a_suspect_successor_does_not_wait_for_the_leader_that_vanished(
     assert await moved(services, vanished) < 1.2
 
 
+@pytest.mark.release
 async def test_the_only_eligible_node_serves(nodes: Cluster, nursery: trio.Nursery) -> None:
     """The other nodes are a witness and a node whose guard never comes."""
     nodes.witnesses = {"witness"}
@@ -120,6 +121,7 @@ async def test_the_only_eligible_node_serves(nodes: Cluster, nursery: trio.Nurse
     assert len(nodes.leaderships) == led, "nobody could do better"
 
 
+@pytest.mark.release
 async def test_a_drained_node_stops_serving(services: ServiceCluster) -> None:
     cluster, asked = services.cluster, trio.current_time()
     assert await cluster.ask("n1", "drain", id="n1") == {"changed": True}
@@ -215,6 +217,7 @@ async def test_nothing_stops_for_a_successor_that_lags(services: ServiceCluster)
     assert services.lives.running() == before
 
 
+@pytest.mark.release
 async def test_the_preferred_node_leads_again(services: ServiceCluster) -> None:
     cluster = services.cluster
     services.prefer("n1", 80)
@@ -235,6 +238,7 @@ async def test_the_preferred_node_leads_again(services: ServiceCluster) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.release
 async def test_leadership_does_not_move_between_equal_nodes(quiet_services: ServiceCluster) -> None:
     services = quiet_services
     services.cluster.crash("n1")
@@ -246,6 +250,7 @@ async def test_leadership_does_not_move_between_equal_nodes(quiet_services: Serv
 
 @pytest.mark.parametrize("up_seconds", [16.0, 1.0])
 @pytest.mark.slow
+@pytest.mark.release
 async def test_a_flapping_interface_rarely_moves_the_services(
     quiet_services: ServiceCluster, up_seconds: float
 ) -> None:
@@ -302,6 +307,7 @@ async def test_an_operators_transfer_also_passes_over_a_hanging_disk(
     assert (await services.cluster.ask("n1", "transfer_leader"))["leader_id"] == "n3"
 
 
+@pytest.mark.release
 async def test_a_preferred_node_that_cannot_win_is_retried_with_backoff(
     nodes: Cluster, nursery: trio.Nursery
 ) -> None:

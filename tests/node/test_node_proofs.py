@@ -17,7 +17,7 @@ from nefia.node.fence_proofs import (
 from nefia.state.commands import PledgeTenure
 from tests.node.cluster import Cluster
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.slow
 
 SECRET = b"s" * SECRET_BYTES
 COMMITMENT = commitment_of(SECRET)

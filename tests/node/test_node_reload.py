@@ -10,7 +10,7 @@ from nefia.node.leader_services import services_stopped
 from nefia.services.tenure import TenureManager
 from tests.node.service_stubs import InnerService, ServiceCluster, StubGuard
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.slow
 
 A, B, C, D = (CommandConfig(name=name, run=("true",), stop_timeout=2.0) for name in "abcd")
 

@@ -13,7 +13,7 @@ from tests.node.test_node_auto import break_on, leaders
 from tests.node.test_node_lapse import formed
 from tests.node.test_node_stuck import THREE, form, nothing_moves, serving, stall, warning
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
@@ -99,6 +99,7 @@ async def flap(nodes, times, *, seconds=0.6, pause=1.5, is_shared=False):
 
 
 @pytest.mark.parametrize("pause", [0.1, 1.5, 15])
+@pytest.mark.release
 async def test_the_third_interruption_moves_the_lead_and_is_a_warning(services, nodes, pause):
     await flap(nodes, 2, pause=pause)
     assert nodes.up["n1"].node.leads

@@ -12,7 +12,7 @@ from tests.node.test_node_auto import leaders
 from tests.node.test_node_checks import NODES, fail
 from tests.node.test_node_placement import run_on
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.slow
 
 INTERVALS = (0.5, 0.7, 0.9)
 

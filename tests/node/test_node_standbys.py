@@ -15,7 +15,7 @@ from nefia.state.commands import Remember
 from tests.node.service_stubs import ServiceCluster
 from tests.node.test_node_placement import run_on
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.slow
 
 NO_STANDBY = "no other node is ready to take over"
 LONG = LASTING_SECONDS + 2 * CHECK_SECONDS
