@@ -1,8 +1,8 @@
-"""Measure the power of the landing check with a random sample of mutants, which nobody chose.
+"""Measure the power of the tests with a random sample of mutants, which nobody chose.
 
 The first run records which tests reach which statements. Each mutant then meets only the tests that
-reach it, until one fails or the time is used. The same command resumes a run. Delete reach.jsonl in
-the directory after large changes, and a seed's files to draw its sample again.
+reach it, until one fails or the time is used. The same command resumes a run. Delete the directory
+after large changes.
 """
 
 from __future__ import annotations
@@ -61,7 +61,8 @@ TARGETS = {
 """The files that are mutated, each with the directory of its nearest tests."""
 FURTHER_TESTS = ("cli", "daemon", "portal", "releases", "services", "simulation")
 TESTS = sorted({*TARGETS.values(), *(f"tests/{name}/" for name in FURTHER_TESTS)})
-LANDING = ("-m", "not release and not realtime")
+MARKERS = {"landing": "not release and not realtime", "release": "release and not realtime"}
+"""The tests of each check. Those on real time are left out, since they can fail by chance."""
 READS_SOURCE = "test_without_a_rule_something_is_violated"
 """This test fails whenever the text that it replaces has changed, which shows nothing."""
 
@@ -116,14 +117,14 @@ def _options(tree: Tree) -> list[str]:
     return ["-p", "tests.mutants.reach", "--assert=plain", f"--basetemp={tree.root / 'tmp'}"]
 
 
-def record_reach(path: Path, tests: Sequence[str]) -> None:
+def record_reach(path: Path, markers: str, tests: Sequence[str]) -> None:
     """Run the tests that are not recorded yet, in a copy with probes."""
     with copied_tree() as copy:
         tree = Tree(copy.root, RECORDING_SECONDS)
         for file in targets():
             source = tree.root / file
             source.write_text(reach.with_probes(file, source.read_text()))
-        choice = [*LANDING, "-k", f"not {READS_SOURCE}", "--maxfail=0", *tests]
+        choice = ["-m", markers, "-k", f"not {READS_SOURCE}", "--maxfail=0", *tests]
         verdict = tree.test([*_options(tree), f"--record-reach={path}", *choice])
     if not (verdict == Verdict() or "::" in verdict.test or _ran_nothing(verdict)):
         sys.exit(f"The tests cannot be recorded: {verdict.test} {verdict.crash}")
@@ -231,18 +232,34 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
     add("--seconds", type=float, default=50.0, help="of CPU time for each mutant (default: 50)")
     add("--again", type=int, nargs="+", default=[], metavar="NUMBER", help="repeat these mutants")
     add("--tests", nargs="*", default=TESTS, metavar="PATH", help="record only these, or none")
+    add("--check", choices=MARKERS, default="landing", help="release: only for the survivors")
     add("--report", action="store_true", help="only print the results so far")
     add("--directory", type=Path, default=ROOT / ".nox/mutants", help="(default: .nox/mutants)")
     return parser.parse_args(arguments)
 
 
+def results_file(options: argparse.Namespace, check: str) -> Path:
+    return options.directory / f"results-{options.sample}-{check}.jsonl"
+
+
+def reach_file(options: argparse.Namespace) -> Path:
+    return options.directory / f"reach-{options.check}.jsonl"
+
+
+def chosen_numbers(options: argparse.Namespace, count: int) -> Sequence[int]:
+    if options.check == "landing":
+        return range(1, count + 1)[options.shard]
+    before = read_results(results_file(options, "landing")).values()
+    return [each.number for each in before if each.outcome in (SURVIVED, UNREACHED)][options.shard]
+
+
 def judge_all(options: argparse.Namespace, edits: Sequence[Edit], path: Path) -> Verdict:
     """Add the missing results to `path`. Return how the killing tests fare without a mutant."""
-    recorded = reach.read(options.directory / "reach.jsonl")
+    recorded = reach.read(reach_file(options))
     known = [each for each in recorded if each.has_passed and (ROOT / each.file).exists()]
     print(f"{len(known)} of {len(recorded)} recorded tests pass, and are used.", flush=True)
     done = read_results(path)
-    numbers = range(1, len(edits) + 1)[options.shard]
+    numbers = chosen_numbers(options, len(edits))
     with copied_tree() as tree:
         for number in options.again or [each for each in numbers if each not in done]:
             edit = edits[number - 1]
@@ -265,8 +282,8 @@ def main(arguments: list[str] | None = None) -> int:
         fcntl.flock(lock, fcntl.LOCK_EX)  # One shard prepares for all.
         population, edits = drawn(directory / f"sample-{seed}.json", seed)
         if options.tests and not options.report:
-            record_reach(directory / "reach.jsonl", options.tests)
-    path = directory / f"results-{seed}.jsonl"
+            record_reach(reach_file(options), MARKERS[options.check], options.tests)
+    path = results_file(options, options.check)
     unchanged = Verdict() if options.report else judge_all(options, edits[: options.size], path)
     results = [result for _, result in sorted(read_results(path).items())]
     print(*report(population, edits, results), sep="\n")
