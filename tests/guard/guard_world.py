@@ -612,6 +612,8 @@ class World:
         daemon = self.daemon
         if self.machine.running and self.kill_at > daemon.kept_lease_end + daemon.budget:
             raise Violation("a service would outlive its tenure if the guard froze now")
+        if not self.late and self.now >= self.kill_at:
+            raise Violation("the kernel kills a guard that has kept all its deadlines")
         ended_at = min(daemon.ended_at, daemon.lease_end)
         if self.late or self.now < ended_at + daemon.budget / 2 + GRACE_SECONDS:
             return

@@ -8,10 +8,10 @@ import pytest
 
 from nefia.base.commitment import SECRET_BYTES, commitment_of
 from nefia.guard.effects import Census, KillAll, SendToDaemon, Spawn, TakeCensus, Terminate
-from nefia.guard.ipc import MAX_LEASE_SECONDS, Answered, FromGuard, LeaseHeld, Pledged
+from nefia.guard.ipc import MAX_LEASE_SECONDS, Answered, Ending, FromGuard, LeaseHeld, Pledged
 from nefia.guard.lifecycle import MAX_SERVICES, ServiceSpec
 from nefia.guard.plan import Plan, Run
-from nefia.guard.state_machine import TenureMachine
+from nefia.guard.state_machine import LEASE_ENDED, TenureMachine
 from nefia.services.interface import Tenure
 from tests.guard.guard_mutants import MUTANTS, Mutant, mutated
 from tests.guard.guard_world import Violation, simulate
@@ -82,6 +82,33 @@ def test_a_renewal_at_the_end_comes_too_late(machine: TenureMachine) -> None:
     machine.renew(1.0, 2.0)
     assert LeaseHeld(2.0) not in said(machine)
     assert machine.lease_end == -math.inf
+
+
+INPUTS = {
+    "connect": lambda machine, now: machine.connect(now),
+    "disconnect": lambda machine, now: machine.disconnect(now),
+    "daemon_ended": lambda machine, now: machine.daemon_ended(now),
+    "begin": lambda machine, now: machine.begin(now, 2, term=2, lease_end=2.0, stop_budget=0.5),
+    "renew": lambda machine, now: machine.renew(now, 2.0),
+    "end": lambda machine, now: machine.end(now, 2, "planned"),
+    "start": lambda machine, now: machine.start(now, 2, order()),
+    "finish": lambda machine, now: machine.finish(now, 2, "app"),
+    "stop": lambda machine, now: machine.stop(now, 2, "app", "planned"),
+    "fence": lambda machine, now: machine.fence(now, "app"),
+    "clean": lambda machine, now: machine.clean(now, 2, {}),
+    "shut_down": lambda machine, now: machine.shut_down(now, "planned"),
+    "executed": lambda machine, now: machine.executed(now, 99),
+    "done": lambda machine, now: machine.done(now, 99, failed=False, detail=""),
+    "reaped": lambda machine, now: machine.reaped(now),
+    "seen": lambda machine, now: machine.seen(now, Census()),
+    "tick": lambda machine, now: machine.tick(now),
+}
+
+
+@pytest.mark.parametrize("name", INPUTS)
+def test_every_input_first_notices_that_the_lease_has_ended(machine: TenureMachine, name) -> None:
+    INPUTS[name](machine, 1.1)
+    assert said(machine)[0] == Ending(LEASE_ENDED, False, ())
 
 
 def test_an_unbounded_lease_is_not_believed(machine: TenureMachine) -> None:

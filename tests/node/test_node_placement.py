@@ -163,8 +163,9 @@ async def test_the_last_eligible_node_is_not_drained(services: ServiceCluster) -
         assert await cluster.ask("n1", "drain", id=name) == {"changed": False}
     with pytest.raises(CannotServe, match="n1 is the last node"):
         await cluster.ask("n1", "drain", id="n1")
-    with pytest.raises(NotMember):
-        await cluster.ask("n1", "drain", id="n4")
+    for action in ("drain", "resume"):
+        with pytest.raises(NotMember):
+            await cluster.ask("n1", action, id="n4")
     await cluster.ask("n1", "drain", id="n1", force=True)
     await cluster.until(lambda: not services.lives.running())
     await trio.sleep(30)

@@ -7,6 +7,7 @@ snapshots and parallel writes are those of the dissertation.
 from __future__ import annotations
 
 import pytest
+from attrs import evolve
 
 from nefia.base.errors import NotLeader
 from nefia.raft.core import Raft
@@ -378,3 +379,27 @@ def test_a_compacted_log_answers_appends_that_begin_before_it() -> None:
     assert answer(cluster, append((1, 1), (2, 9), (3, 9), (4, 9), (5, 9))).match_index == 5
     assert answer(cluster, append((1, 1), (2, 9))).match_index == 2
     assert answer(cluster, append((0, 0))).match_index == 0
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_entries_from_the_disk_are_sent_only_if_the_log_still_has_them(
+    monkeypatch: pytest.MonkeyPatch, is_replaced: bool
+) -> None:
+    """A slow read may have begun in an earlier term, before another leader replaced them."""
+    cluster = Cluster(members("abc"))
+    leader = cluster.elect("a")
+    cluster.cut("c", "ab")
+    first = leader.log.last_index + 1
+    leader.propose(cluster.now, [b"x", b"y"])
+    cluster.pass_time(0.2)
+    read = [evolve(each, term=each.term - is_replaced) for each in leader.log.from_index(first)]
+    for limit in ("MEMORY_BYTES", "EVICTION_BATCH_BYTES"):
+        monkeypatch.setattr(f"nefia.raft.log.{limit}", 0)
+    leader.log.evict(leader.log.last_index)
+    cluster.dropped.clear()
+    cluster.pass_time(1)
+    assert leader.leader.progress["c"].fetching
+
+    leader.fetched(cluster.now, "c", read)
+    cluster.deliver()
+    assert (cluster["c"].log.last_index < first) == is_replaced

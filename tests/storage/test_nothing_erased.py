@@ -191,6 +191,17 @@ async def test_entries_that_were_misread_are_reinstated(tmp_path: Path, index: i
     assert (await start(data_dir))[1:] == (20, LAST)
 
 
+async def test_corrupt_logs_do_not_fill_the_disk(tmp_path: Path) -> None:
+    data_dir = await node(tmp_path)
+    for _ in range(set_aside.MAX_LOGS + 2):
+        (segment,) = (data_dir / "raft.db").glob("*.log")
+        flip(segment, segment.read_bytes().index(b"<entry %02d>" % 25))
+        store = await open_store(data_dir, "node-1")
+        await store.fill([Entry(25, 2, b"<entry 25>")])
+        await store.close()
+    assert len(list(data_dir.glob("damaged-log-*"))) == set_aside.MAX_LOGS
+
+
 async def test_the_head_of_a_corrupt_frame_says_which_entry_is_lost(tmp_path: Path) -> None:
     data_dir = await node(tmp_path)
     store = await open_store(data_dir, "node-1")  # Opening copies all entries into one frame.

@@ -227,6 +227,14 @@ async def test_sign_ins_are_ended_by_id_person_or_name_or_all(office):
         await link("use_link")
 
 
+async def test_the_history_has_only_the_revocations_that_ended_something(office):
+    await office.sign_in("bob")
+    before = len(await office.history())
+    assert await office.ask("sign_in_revoke", who="*") == {"revoked": 1}
+    assert await office.ask("sign_in_revoke", who="*") == {"revoked": 0}
+    assert len(await office.history()) == before + 1
+
+
 async def test_one_person_displaces_only_their_own_sign_ins(office, monkeypatch):
     monkeypatch.setattr("nefia.state.tunnels.grants.MAX_SIGN_INS", MAX_PER_PERSON + 1)
     ada, carl = await office.admin(), await office.sign_in("carl")
