@@ -74,6 +74,20 @@ async def test_a_slow_disk_costs_the_lead_unless_all_share_it(services, nodes, s
     assert (leaders(services) == ["n1"]) is stays
 
 
+async def test_a_leader_that_writes_out_of_step_with_an_equal_disk_stays(services, nodes):
+    """A majority then stores each entry before it does, although n2's disk is no quicker."""
+    for name in ("n1", "n2"):
+        nodes.disks[name].sync_seconds = 2.0
+    for number in range(24):
+        nodes.begin("n1", "queue_push", payload=number)
+        await trio.sleep(0.5)
+        if number == 8:
+            stall(nodes, "n1")
+        if number == 13:
+            nodes.disks["n1"].release()
+    assert leaders(services) == ["n1"]
+
+
 async def test_the_surveys_end_with_the_stall(services, nodes):
     stall(nodes, "n1")
     await nodes.push("n1", 1)

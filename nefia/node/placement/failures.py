@@ -16,6 +16,7 @@ from nefia.node.placement.reach import ReachSurvey
 from nefia.node.placement.results import Results
 from nefia.raft.core import Raft
 from nefia.raft.leader import Leader
+from nefia.raft.quorum import majority
 
 IDLE_TIMEOUTS = 5
 IDLE_SYNCS = 10
@@ -62,9 +63,16 @@ class Failures:
             return None
         if self._survey.is_disk_stalled:
             return Failure(causes.WriteStalled(), self._steady_offerers())
-        if overtaken_seconds >= self._patience / 2:
+        if overtaken_seconds >= self._patience / 2 and self._is_slower_than_majority():
             return Failure(causes.WriteStalled(), self._steady_offerers(), is_only_slow=True)
         return None  # The other disks are just as slow.
+
+    def _is_slower_than_majority(self) -> bool:
+        """Equal disks overtake each other too, if their writes begin at different times."""
+        voters = self._raft.log.configuration.voters
+        quick_ms = self._survey.own.sync_ms - 1000 * self._patience / 2
+        quicker = {peer for peer, it in self._survey.heard.items() if it.reach.sync_ms <= quick_ms}
+        return len(quicker & voters) >= majority(voters)
 
     def _no_commits(self) -> Failure | None:
         """Changes wait, and the leader's own survey finds no majority that could store them."""
