@@ -63,6 +63,7 @@ FURTHER_TESTS = ("cli", "daemon", "portal", "releases", "services", "simulation"
 TESTS = sorted({*TARGETS.values(), *(f"tests/{name}/" for name in FURTHER_TESTS)})
 MARKERS = {"landing": "not release and not realtime", "release": "release and not realtime"}
 """The tests of each check. Those on real time are left out, since they can fail by chance."""
+CHECKS = (*MARKERS, "mypy")
 READS_SOURCE = "test_without_a_rule_something_is_violated"
 """This test fails whenever the text that it replaces has changed, which shows nothing."""
 
@@ -195,6 +196,17 @@ def judge(tree: Tree, number: int, edit: Edit, known: Sequence[Reach], seconds: 
     return Result(number, outcome, verdict.test, verdict.crash[:200], spent)
 
 
+def judge_types(tree: Tree, number: int, edit: Edit) -> Result:
+    began = reach.children_cpu_seconds()
+    try:
+        with tree.mutated(edit):
+            error = tree.type_error()
+    except NotApplicable:
+        return Result(number, OUTDATED)
+    spent = round(reach.children_cpu_seconds() - began, 1)
+    return Result(number, KILLED if error else SURVIVED, error, cpu_seconds=spent)
+
+
 def read_results(path: Path) -> dict[int, Result]:
     """Return the latest result of each mutant."""
     lines = path.read_text().splitlines() if path.exists() else []
@@ -232,7 +244,7 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
     add("--seconds", type=float, default=50.0, help="of CPU time for each mutant (default: 50)")
     add("--again", type=int, nargs="+", default=[], metavar="NUMBER", help="repeat these mutants")
     add("--tests", nargs="*", default=TESTS, metavar="PATH", help="record only these, or none")
-    add("--check", choices=MARKERS, default="landing", help="release: only for the survivors")
+    add("--check", choices=CHECKS, default="landing", help="the others get only its survivors")
     add("--report", action="store_true", help="only print the results so far")
     add("--directory", type=Path, default=ROOT / ".nox/mutants", help="(default: .nox/mutants)")
     return parser.parse_args(arguments)
@@ -261,9 +273,15 @@ def judge_all(options: argparse.Namespace, edits: Sequence[Edit], path: Path) ->
     done = read_results(path)
     numbers = chosen_numbers(options, len(edits))
     with copied_tree() as tree:
+        if options.check == "mypy" and (error := tree.type_error()):
+            return Verdict(error)
         for number in options.again or [each for each in numbers if each not in done]:
             edit = edits[number - 1]
-            result = done[number] = judge(tree, number, edit, known, options.seconds)
+            if options.check == "mypy":
+                result = judge_types(tree, number, edit)
+            else:
+                result = judge(tree, number, edit, known, options.seconds)
+            done[number] = result
             with path.open("a") as file:
                 file.write(f"{json.dumps(asdict(result))}\n")
             cost = f"{result.cpu_seconds} s"
@@ -281,7 +299,7 @@ def main(arguments: list[str] | None = None) -> int:
     with (directory / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # One shard prepares for all.
         population, edits = drawn(directory / f"sample-{seed}.json", seed)
-        if options.tests and not options.report:
+        if options.check in MARKERS and options.tests and not options.report:
             record_reach(reach_file(options), MARKERS[options.check], options.tests)
     path = results_file(options, options.check)
     unchanged = Verdict() if options.report else judge_all(options, edits[: options.size], path)

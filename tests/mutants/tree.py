@@ -106,6 +106,11 @@ class Tree:
             return Verdict(crash=_last_line(end))
         return Verdict()
 
+    def type_error(self) -> str:
+        """Return mypy's first complaint, or ""."""
+        end = self._run("mypy", "nefia")
+        return (end.stdout + end.stderr).partition("\n")[0] if end.returncode else ""
+
     def _run(self, module: str, *arguments: str) -> subprocess.CompletedProcess[str]:
         command = [sys.executable, "-m", module, *arguments]
         environment = os.environ | {

@@ -10,7 +10,7 @@ from attrs import evolve
 
 from nefia.base.errors import InvalidArgument, NefiaError, NotMember, OtherCluster, RecoveryRefused
 from nefia.raft.configuration import RECOVERED, Configuration, Member
-from nefia.raft.entries import Entry, HardState
+from nefia.raft.entries import Entry, HardState, SnapshotMeta
 from nefia.raft.timing import EPOCH_SHIFT, first_of_next_epoch
 from nefia.storage.recovery.plan import (
     RecoveryPlan,
@@ -89,6 +89,20 @@ def test_a_second_recovery_begins_another_epoch() -> None:
     term = first_of_next_epoch(9) + 3
     plan = plan_of(summary("a", 60, term, term), summary("b", 40))
     assert plan.write.hard_state == HardState(2 << EPOCH_SHIFT, None)
+
+
+def test_the_new_epoch_lies_beyond_every_survivors_term() -> None:
+    """b has heard of a later epoch, but has stored none of its entries."""
+    heard_of = first_of_next_epoch(7)
+    plan = plan_of(summary("a", 40), summary("b", 39, term=heard_of))
+    assert plan.write.hard_state.term == first_of_next_epoch(heard_of)
+
+
+def test_a_log_that_begins_behind_a_snapshot_has_its_place_and_members() -> None:
+    fewer = Configuration(FIVE.members[:3])
+    behind = summary("a").beginning_behind(SnapshotMeta(90, 8, fewer, 85))
+    assert (behind.first_index, behind.last_index, behind.last_term, behind.term) == (91, 90, 8, 8)
+    assert (behind.configuration, behind.configuration_index) == (fewer, 85)
 
 
 def test_a_surviving_learner_may_win_and_votes_then() -> None:
