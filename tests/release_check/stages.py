@@ -131,6 +131,7 @@ DAEMONS = (
             "preferred {|kills|kills flapping}"
         ],
         NETWORK,
+        alone=True,
     ),
     Stage("addresses", ["tests.trials.virtual_ips --count {2|5|20} many services frozen"], NETWORK),
     Stage("tunnels", ["tests.trials.tunnel_peers --trials {1|5|20} --peers {50|1000}"], NETWORK),
