@@ -269,7 +269,8 @@ def judge_all(options: argparse.Namespace, edits: Sequence[Edit], path: Path) ->
     """Add the missing results to `path`. Return how the killing tests fare without a mutant."""
     recorded = reach.read(reach_file(options))
     known = [each for each in recorded if each.has_passed and (ROOT / each.file).exists()]
-    print(f"{len(known)} of {len(recorded)} recorded tests pass, and are used.", flush=True)
+    if recorded:
+        print(f"{len(known)} of {len(recorded)} recorded tests pass, and are used.", flush=True)
     done = read_results(path)
     numbers = chosen_numbers(options, len(edits))
     with copied_tree() as tree:
