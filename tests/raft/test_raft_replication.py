@@ -401,5 +401,5 @@ def test_entries_from_the_disk_are_sent_only_if_the_log_still_has_them(
     assert leader.leader.progress["c"].fetching
 
     leader.fetched(cluster.now, "c", read)
-    cluster.deliver()
-    assert (cluster["c"].log.last_index < first) == is_replaced
+    sent = [each.entries for each in cluster.collect("a") if isinstance(each, AppendEntries)]
+    assert (tuple(read) in sent) != is_replaced
