@@ -63,6 +63,8 @@ class TcpNetwork:
         except UnicodeError as error:
             raise OSError(errno.EINVAL, f"{host!r} is not a host name") from error
         self._set_options(stream.socket)
+        # The kernel may have picked a service's port as the source. The service can still listen.
+        stream.socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         return stream
 
     async def listen(self, bind_addr: str) -> Sequence[Listener[Stream]]:
@@ -114,30 +116,26 @@ class DatagramPath(Protocol):
 
 
 class _UdpPath:
-    """Has a socket of its own, which is opened when it is first needed.
+    """Opens a socket for each datagram.
 
-    Datagrams to a host that answers no ARP wait in their socket's buffer, and in a shared one they
-    would displace those to other hosts. The socket is unbound, so the kernel chooses the source
-    address as it does for a dial.
+    The kernel picks its source address as it does for a dial, and its port at random. A socket that
+    stayed open could therefore occupy a tunnel's port, such as 51820.
     """
 
     def __init__(self, connection: trio.socket.SocketType) -> None:
         self._family = connection.family
-        self._socket: socket.socket | None = None
         self._address: tuple[object, ...] | None = None
         with suppress(OSError):  # The connection has ended already.
             self._address = connection.getpeername()
 
     def send(self, data: bytes) -> None:
         if self._address is not None:
-            with suppress(OSError):
-                kind = socket.SOCK_DGRAM | socket.SOCK_NONBLOCK
-                self._socket = self._socket or socket.socket(self._family, kind)
-                self._socket.sendto(data, self._address)
+            kind = socket.SOCK_DGRAM | socket.SOCK_NONBLOCK
+            with suppress(OSError), socket.socket(self._family, kind) as sender:
+                sender.sendto(data, self._address)
 
     def close(self) -> None:
-        if self._socket is not None:
-            self._socket.close()
+        self._address = None
 
 
 def datagram_path(stream: Stream) -> DatagramPath | None:

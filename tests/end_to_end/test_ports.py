@@ -1,17 +1,21 @@
-"""A tunnel's and the portal's port, when another program has it."""
+"""A tunnel's and the portal's port, when another program or nefia itself has it."""
 
 import json
 import os
 import signal
 import socket
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+import trio
 
+from nefia.base.streams import TcpNetwork, datagram_path
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.tunnel.wg_quick import TunnelFile
 from nefia.hub import ports
 from tests.end_to_end.cluster import Cluster, Daemon
 from tests.end_to_end.tunnels import PORT, needs_wireguard, new_pair, write_tunnel
+from tests.hosts import Host, needs_hosts
 from tests.trials.paths.office import Node
 from tests.waiting import until
 
@@ -27,6 +31,31 @@ def test_only_a_listener_takes_the_portals_port():
         other.accept()[0].close()
     with client:
         assert not ports.why_portal_cannot_listen(config)
+
+
+@pytest.mark.netns
+@pytest.mark.quick
+@needs_hosts
+@pytest.mark.parametrize("kind", [socket.SOCK_DGRAM, socket.SOCK_STREAM], ids=["UDP", "TCP"])
+def test_what_a_node_sends_to_a_member_takes_no_port_of_a_service(kind):
+    """The kernel picks a source port from a range that includes WireGuard's 51820."""
+    member = ("127.0.0.1", 9700)
+
+    async def send():
+        with socket.create_server(member), socket.socket(type=socket.SOCK_DGRAM) as receiver:
+            receiver.bind(member)
+            receiver.settimeout(10)
+            async with await TcpNetwork(10).dial("127.0.0.1:9700") as stream:
+                path = datagram_path(stream)
+                path.send(b"ping")
+                assert receiver.recvfrom(10) == (b"ping", stream.socket.getsockname())
+                assert stream.socket.getsockname()[1] == PORT
+                assert not ports.is_taken(kind, PORT)
+                path.close()
+
+    with Host() as host, ThreadPoolExecutor(1, initializer=host.move_thread_here) as thread:
+        host.run("sysctl", "-qw", f"net.ipv4.ip_local_port_range={PORT} {PORT}")
+        thread.submit(trio.run, send).result()
 
 
 @pytest.mark.parametrize(
