@@ -25,6 +25,11 @@ from tests.waiting import at_leisure
 COMMAND = {"name": "app", "kind": "command", "run": ["sleep", "infinity"]}
 GENERATION = "from nefia.guard.linux.nftables import generation; print(generation())"
 LOAD_SECONDS = 600
+TABLES = {
+    "nefia_ip_192.0.2.10",  # All virtual IPs share the lease that is named after the first.
+    *("nefia_wg4", "nefia_access_copy/wg4", "nefia_answers/wg4"),
+    *("nefia_wg6", "nefia_access_copy/wg6", "nefia_answers/wg6"),
+}
 
 
 def commits(hub: Hub) -> int:
@@ -59,9 +64,7 @@ def tables_of(hub: Hub) -> set[str]:
 def load(vpn: Vpn, ranges: int) -> None:
     hub = vpn.active()
     term, began = hub.status()["term"], time.time()
-    tables = tables_of(hub)
-    print("its tables:", *sorted(tables))
-    assert tables
+    at_leisure(lambda: tables_of(hub) == TABLES, "the hub has its tables")
     file = hub.state_dir / "blocklist.nft"
     for head in ("", "flush ruleset\n"):
         file.write_text(head + blocklist(ranges))
@@ -71,7 +74,7 @@ def load(vpn: Vpn, ranges: int) -> None:
             waited = longest_commit(hub, loading)
         assert loading.returncode == 0
         took = time.time() - started
-        at_leisure(lambda: tables_of(hub) == tables, "its tables are as before")
+        at_leisure(lambda: tables_of(hub) == TABLES, "its tables are back")
         time.sleep(1)
         gap = longest_gap([started, *(each.at for each in vpn.network.captured()), time.time()])
         print(
