@@ -22,12 +22,6 @@ from attrs import evolve, frozen
 from nefia.cli.root import root
 from tests import ROOT
 
-PAGES = (
-    "README.md",
-    "SECURITY.md",
-    "CHANGELOG.md",
-    *sorted(str(path.relative_to(ROOT)) for path in (ROOT / "docs").rglob("*.md")),
-)
 STEP_BY_STEP = "docs/start/step-by-step.md"
 """The page that forms a cluster without systemd, and with the commands of earlier releases."""
 

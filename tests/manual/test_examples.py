@@ -24,9 +24,10 @@ from tests.admin.statuses import received
 from tests.end_to_end.virtual_ip_watch import has_address
 from tests.hosts import TOOLS, needs
 from tests.manual import fake_cloud
+from tests.manual.contents import PAGES
 from tests.manual.exemptions import is_run_here, runnable
 from tests.manual.machines import ROUTER, Machine, Site, parse
-from tests.manual.pages import PAGES, STEP_BY_STEP, Block, blocks, commands, misuse
+from tests.manual.pages import STEP_BY_STEP, Block, blocks, commands, misuse
 from tests.services.reactor.certificates import certified
 from tests.waiting import at_leisure, until
 

@@ -11,9 +11,9 @@ import pytest
 from nefia.config.schema.keys import all_settings
 from nefia.config.schema.top_level import Config
 from tests import ROOT
+from tests.manual.contents import PAGES
 from tests.manual.exemptions import DEVELOPER_COMMANDS, FILES, SYSTEM_COMMANDS, is_run_here
 from tests.manual.pages import (
-    PAGES,
     Block,
     blocks,
     commands,

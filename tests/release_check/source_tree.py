@@ -16,8 +16,6 @@ from pathlib import Path, PurePath
 from tests.release_check.stage import FORMS, Stage
 
 READ_EVERY_PAGE = ("pytest", "tests.release_check.other_python", "tools.website")
-PAGE_PARSER = "tests.manual.pages"
-"""It lists all pages, but reads only those that its callers name."""
 ID_CHARACTERS = 10
 
 
@@ -55,7 +53,7 @@ class SourceTree:
         waiting = {command[0] for form in FORMS for command in stage.commands(form)}
         if not waiting.isdisjoint(READ_EVERY_PAGE):
             return {"*.md"}
-        seen = {PAGE_PARSER}
+        seen: set[str] = set()
         patterns: set[str] = set()
         while waiting:
             module = waiting.pop()

@@ -55,6 +55,8 @@ def test_a_stage_depends_on_the_pages_that_its_programs_read():
     pages = {stage.name: tree.pages_read_by(stage) for stage in STAGES}
     assert "docs/start/first-hub.md" in pages["setup"]
     assert "docs/operate/restore.md" in pages["machines-members"]
+    assert "docs/start/step-by-step.md" in pages["package-bookworm"]
+    assert "*.md" not in pages["package-bookworm"] | pages["setup"]
     assert pages["manual"] == pages["tests-1"] == {"*.md"}
     assert pages["oracle"] == pages["seeds-core"] == set()
 
