@@ -68,7 +68,7 @@ jobs:
         run: |
           scripts/setup
           sudo apt-get update -qq
-          sudo env "PATH=$PATH" .venv/bin/nox -s release -- "$STAGE"
+          sudo env "PATH=$PATH" .venv/bin/nox -s release -- --jobs 1 "$STAGE"
       - name: Keep the logs
         if: always()
         uses: actions/upload-artifact@v4
