@@ -38,7 +38,7 @@ class Record:
             stored = json.loads(path.read_text()) if path.exists() else []
             self.results = [Result(**each) for each in stored]
         except (ValueError, TypeError) as error:
-            sys.exit(f"{path} is damaged ({error.args[0]}). Repair it, or delete it to start over.")
+            sys.exit(f"{path} is corrupt ({error.args[0]}). Repair it, or delete it to start over.")
 
     def begin(self, stage: Stage, form: str) -> int:
         """Return the run's number, for `end`."""

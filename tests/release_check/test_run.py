@@ -235,7 +235,7 @@ def test_a_closed_terminal_interrupts_it_except_under_nohup(check, inherited, th
 def test_damaged_results_and_a_missing_repository_are_named(check, text):
     check("--table")
     (check.checkout / run.DIRECTORY / "results.json").write_text(text)
-    with pytest.raises(SystemExit, match=r"results\.json is damaged"):
+    with pytest.raises(SystemExit, match=r"results\.json is corrupt"):
         check("--table")
     shutil.rmtree(check.checkout / ".git/objects")
     with pytest.raises(SystemExit, match="in a git clone"):

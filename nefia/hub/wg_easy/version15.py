@@ -78,7 +78,7 @@ def read(path: Path, environment: Mapping[str, str]) -> Server:
         with closing(sqlite3.connect(f"{path.resolve().as_uri()}?mode=ro", uri=True)) as db:
             db.execute("BEGIN")  # wg-easy may still be writing.
             if (found := db.execute("PRAGMA integrity_check(1)").fetchone()[0]) != "ok":
-                raise ValueError(f"the database is damaged: {' '.join(found.split())}")
+                raise ValueError(f"the database is corrupt: {' '.join(found.split())}")
             if path.stat().st_size % db.execute("PRAGMA page_size").fetchone()[0]:
                 raise ValueError("the database is cut short")  # SQLite would read zeros.
             is_logged = db.execute("PRAGMA journal_mode").fetchone()[0] == "wal"
