@@ -63,7 +63,8 @@ class TcpNetwork:
         except UnicodeError as error:
             raise OSError(errno.EINVAL, f"{host!r} is not a host name") from error
         self._set_options(stream.socket)
-        # The kernel may have picked a service's port as the source. The service can still listen.
+        # The kernel may have picked the portal's port as the source port. With this option on both
+        # sockets, the portal can still listen there.
         stream.socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         return stream
 
