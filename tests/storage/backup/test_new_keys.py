@@ -163,13 +163,13 @@ def test_a_newer_file_of_another_ca_is_left_in_place(tmp_path, name):
     assert (without(restored.files, "nefia.yaml"), restored.told) == (without(files, name), [])
 
 
-@pytest.mark.parametrize(("ahead_s", "is_told"), [(30, False), (24 * 3600, True)])
+@pytest.mark.parametrize(("ahead_s", "is_told"), [(3500, False), (3700, True)])
 def test_the_certificate_begins_after_those_that_are_revoked(tmp_path, ahead_s, is_told):
     began_s, origin = int(time.time()) + ahead_s, described(90)
     place = evolve(origin.place, configuration=MEMBERS.revoking_name("node-1", began_s, 5, 2))
     snapshot = snapshot_file(origin=evolve(origin, place=place))
     restored = Restored(tmp_path, files_of(new_ca()), snapshot)
-    assert certificates.describe(restored.certificate()).not_after.timestamp() > began_s
+    assert certificates.describe(restored.certificate()).shown.began_s == began_s
     warning = f"begins at {format_second(began_s)}, since earlier ones for node-1 are revoked"
     assert [warning in each for each in restored.told] == ([True] if is_told else [])
 
