@@ -1,0 +1,135 @@
+"""How a member times its links, and shows that it would have kept a lease."""
+
+import pytest
+import trio
+
+from nefia.node.placement.lease_trial import LeaseTrial
+from nefia.node.placement.round_trips import RoundTrips
+from nefia.node.placement.survey_messages import Ping, Pong
+from tests.node.staged import StagedNode
+
+
+async def test_only_a_member_that_knows_pings_gets_them_and_their_answers():
+    node = StagedNode()
+    node.mesh.levels.update(b=6, c=5)
+    round_trips = RoundTrips(node.mesh, node.clock)
+    await trio.sleep(2)
+    for name in "bc":
+        round_trips.ping(name)
+        round_trips.receive(name, Ping(17))
+    assert node.mesh.notes == [("b", Ping(2000)), ("b", Pong(17))]
+
+
+async def test_the_first_answer_to_the_newest_ping_is_the_round_trip():
+    node = StagedNode()
+    round_trips = RoundTrips(node.mesh, node.clock)
+    await trio.sleep(2.25)
+    round_trips.receive("b", Pong(2000))
+    await trio.sleep(0.25)
+    for repeated_older_or_impossible in (2000, 1900, 2501):
+        round_trips.receive("b", Pong(repeated_older_or_impossible))
+    assert round_trips.seconds_to("b", since=2) == 0.25
+    assert round_trips.seconds_to("b", since=2.0015) is None
+    assert round_trips.seconds_to("c", since=0) is None
+    round_trips.receive("b", Pong(2500))
+    assert round_trips.seconds_to("b", since=2) == 0
+
+
+class Member(StagedNode):
+    """A follower whose pings are answered after `round_trip`, or never if that is None."""
+
+    def __init__(self, nursery, *members, round_trip=0.01):
+        super().__init__(*members)
+        self.setback = 0
+        self.outlasted = []
+        round_trips = RoundTrips(self.mesh, self.clock)
+        self.trial = LeaseTrial(
+            self.raft,
+            self.mesh,
+            round_trips,
+            self.clock,
+            lambda: self.setback,
+            self.outlasted.append,
+        )
+
+        async def answer(peer, ping):
+            await trio.sleep(round_trip)
+            round_trips.receive(peer, Pong(ping.sent_ms))
+
+        if round_trip is not None:
+            self.mesh.on_note = lambda *note: nursery.start_soon(answer, *note)
+        nursery.start_soon(self.trial.run)
+
+    async def hear_of(self, *setbacks, seconds=1.0):
+        for self.setback in setbacks:
+            self.trial.begin()
+            await trio.sleep(seconds)
+
+
+async def test_a_member_outlasts_each_setback_after_the_one_that_began_its_trial(nursery):
+    member = Member(nursery)
+    await member.hear_of(1, 2, 3, 0, 4, 5)
+    assert member.outlasted == [2, 3, 5]
+
+
+async def test_the_voters_are_pinged_with_each_heartbeat_while_there_are_setbacks(nursery):
+    member = Member(nursery, "ab", "c")
+    await member.hear_of(1, 0, seconds=0.25)
+    await trio.sleep(60)
+    assert member.mesh.notes == [("b", Ping(0)), ("b", Ping(100)), ("b", Ping(200))]
+
+
+@pytest.mark.parametrize(
+    ("silent", "seconds", "outlasted"),
+    [("b", 0.9, [2, 3]), ("bc", 0.34, [2, 3]), ("bc", 0.36, [3])],
+)
+async def test_a_majority_must_never_be_silent_for_350_ms(nursery, silent, seconds, outlasted):
+    member = Member(nursery)
+    await member.hear_of(1, seconds=0.95)
+    member.mesh.last_heard.update(dict.fromkeys(silent, 1 - seconds))
+    await trio.sleep(0.1)
+    member.mesh.last_heard.clear()
+    await member.hear_of(2, 3)
+    assert member.outlasted == outlasted
+
+
+async def test_the_silence_before_the_trial_does_not_count(nursery):
+    member = Member(nursery)
+    member.mesh.last_heard.update(b=-5, c=-5)
+    await member.hear_of(1, 2, seconds=0.15)
+    assert member.outlasted == [2]
+
+
+@pytest.mark.parametrize(
+    ("round_trip", "level", "outlasted"),
+    [(0.39, 6, [2]), (0.42, 6, []), (None, 6, []), (None, 5, [2])],
+)
+async def test_a_majority_must_answer_within_400_ms(nursery, round_trip, level, outlasted):
+    await trio.sleep(10)
+    member = Member(nursery, round_trip=round_trip)
+    member.mesh.levels.update(b=level, c=level)
+    await member.hear_of(1, 2)
+    assert member.outlasted == outlasted
+
+
+async def test_a_member_that_has_stood_still_would_have_lost_its_lease(nursery):
+    member = Member(nursery)
+    await member.hear_of(1, seconds=1.05)
+    trio.lowlevel.current_clock().jump(0.32)
+    await member.hear_of(2, 3)
+    assert member.outlasted == [3]
+
+
+async def test_a_survey_tells_the_leader_which_setback_the_member_has_outlasted(nursery):
+    async def lose(peer, probe):
+        await trio.sleep_forever()
+
+    node = StagedNode("ab")
+    node.follow("b")
+    node.mesh.calls.members = lose
+    nursery.start_soon(node.survey.run)
+    for setback in (40, 50):
+        node.surveyed("b", lapse=setback)
+        await trio.sleep(0.15)
+    assert node.survey.own.outlasted == 50
+    assert ("b", node.survey.own) in node.mesh.notes
