@@ -10,6 +10,7 @@ from structlog.testing import capture_logs
 from nefia.api.remarks import causes
 from nefia.api.remarks.node import TakeoverDelayed
 from nefia.base.errors import NoQuorum
+from nefia.node.placement.detours import FetchedReport
 from nefia.node.placement.member_health import HealthReport
 from nefia.node.placement.picture import Stay
 from nefia.raft.leader_preference import Eligibility, FailedChecks
@@ -186,6 +187,23 @@ async def test_a_leader_in_trouble_takes_a_detour_through_the_witness_and_then_b
     assert node.raft_transfers == [("b", 0)]
     assert called(node) == ["b c", ""]
     assert node.reasons == [causes.DetourBegun("c", "b", causes.ClockWrong(-90))]
+
+
+async def test_a_verdict_that_comes_during_a_search_is_recorded_before_the_switchover(nursery):
+    async def recheck_meanwhile(peer, request):
+        node.report("b", rechecked={"a": 1})
+        return FetchedReport()
+
+    node = SwitchingNode(nursery)
+    node.silence("c")
+    node.report("b", latest=FailedChecks())
+    node.mesh.calls.members = recheck_meanwhile
+    node.election_seconds = math.inf
+    await running(nursery, node)
+    failed = FailedChecks(can_run=1)
+    node.report("a", reason="no router", failed=failed, latest=failed, turns=1)
+    await trio.sleep(1)
+    assert (called(node), list(node.placement.faults)) == (["b"], ["a"])
 
 
 async def test_a_leader_with_a_successor_at_hand_looks_for_no_detour(nursery):

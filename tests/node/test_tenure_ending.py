@@ -121,6 +121,23 @@ async def test_each_renewal_moves_the_deadline_in_the_kernel(nursery, has_guard)
     assert node.kills == [1.375, 2.375]
 
 
+async def test_a_tenure_begins_with_the_lease_that_the_guard_knows(nursery):
+    node = ServingNode(nursery, INNER)
+    node.guard.acknowledges = False
+    node.replica.commit_seconds = 0.25
+    await node.lead(lease_end=1)
+    node.services.renewed(9)
+    assert await node.shown(at=0.25) == [RUNS]
+    assert node.kills == [1.375]
+
+
+async def test_a_renewal_that_only_the_kept_services_have_got_prolongs_no_tenure(nursery):
+    node = await ServingNode(nursery, INNER).lead(lease_end=1)
+    node.guard.lease_end = -math.inf
+    node.services.renewed(9)
+    assert node.kills == [1.375]
+
+
 async def test_a_guard_that_does_not_acknowledge_costs_the_leader_its_place(nursery):
     node = await ServingNode(nursery, COMMAND).lead(lease_end=1)
     node.guard.acknowledges = False
@@ -284,6 +301,33 @@ async def test_a_planned_stop_does_not_wait_for_the_tenure_of_a_resumed_term(nur
     node.guard.busy_until = 2
     assert await seconds_taken(node.services.stand_down("exit")) == 2
     assert node.replica.committed == [PLEDGE, ReleaseTenure(TERM)]
+
+
+async def test_a_planned_stop_ends_a_resumed_term_whose_tunnel_has_gone_meanwhile(nursery):
+    node = await lapsed(nursery)
+    node.guard.begin_seconds = math.inf
+    await node.resume()
+    node.guard.keep(())
+    await node.services.stand_down("exit")
+    assert node.guard.told[1:] == [("end", "exit")]
+
+
+async def test_a_node_without_a_guard_resumes_its_term_without_a_wait(nursery):
+    node = await ServingNode(nursery, INNER, has_guard=False).lead()
+    await node.step_down(may_resume=True)
+    node.leader.predecessors_end_at = 30
+    await node.resume()
+    assert await node.shown() == [RUNS]
+
+
+async def test_a_lapse_that_was_given_up_is_no_interruption_of_the_next_tenure(nursery):
+    node = await ServingNode(nursery, INNER, has_guard=False).lead()
+    await node.step_down(may_resume=True)
+    await node.step_down()
+    node.raft.term += 1
+    await node.resume()
+    assert await node.shown() == [RUNS]
+    assert node.replica.lease_monitor.interruptions(0) == []
 
 
 async def test_a_kept_tunnel_can_be_stopped_while_the_guard_cleans_up(nursery):
