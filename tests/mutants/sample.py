@@ -26,8 +26,6 @@ from tests.mutants.reach import Reach
 from tests.mutants.run import shard
 from tests.mutants.tree import NotApplicable, Tree, Verdict, copied_tree, planted
 
-SEEDS = {"first": 1, "fresh": 2}
-"""The survivors of the first sample guide new tests, so only the fresh one measures those."""
 SIZE = 200
 
 TARGETS = {
@@ -238,7 +236,7 @@ def report(population: int, edits: Sequence[Edit], results: Sequence[Result]) ->
 def parse(arguments: list[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.mutants.sample", description=__doc__)
     add = parser.add_argument
-    add("sample", choices=SEEDS)
+    add("seed", type=int, help="take a new one once a sample's survivors have guided new tests")
     add("--size", type=int, default=SIZE, help=f"only the first of the {SIZE} mutants")
     add("--shard", type=shard, default="1/1", metavar="I/N", help="the Ith of N parts, from 1")
     add("--seconds", type=float, default=50.0, help="of CPU time for each mutant (default: 50)")
@@ -251,7 +249,7 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
 
 
 def results_file(options: argparse.Namespace, check: str) -> Path:
-    return options.directory / f"results-{options.sample}-{check}.jsonl"
+    return options.directory / f"results-{options.seed}-{check}.jsonl"
 
 
 def reach_file(options: argparse.Namespace) -> Path:
@@ -294,12 +292,11 @@ def judge_all(options: argparse.Namespace, edits: Sequence[Edit], path: Path) ->
 
 def main(arguments: list[str] | None = None) -> int:
     options = parse(arguments)
-    seed = SEEDS[options.sample]
     directory = options.directory = options.directory.resolve()
     directory.mkdir(parents=True, exist_ok=True)
     with (directory / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # One shard prepares for all.
-        population, edits = drawn(directory / f"sample-{seed}.json", seed)
+        population, edits = drawn(directory / f"sample-{options.seed}.json", options.seed)
         if options.check in MARKERS and options.tests and not options.report:
             record_reach(reach_file(options), MARKERS[options.check], options.tests)
     path = results_file(options, options.check)
