@@ -27,7 +27,7 @@ FILES = {
 }
 """The module that reads and runs each of these files, or all blocks of a page."""
 
-DEVELOPER_COMMANDS = ("scripts/", ".ci/run", ".venv/bin/")
+DEVELOPER_COMMANDS = ("scripts/", ".ci/run", ".venv/bin/", ".nox/release/bin/")
 """These run the tests, or take minutes. test_pages.py checks that their targets exist."""
 
 SYSTEM_COMMANDS = (
