@@ -57,6 +57,10 @@ def is_gone(directory, task_id):
     return not os.path.exists(f"/proc/{starts(directory, task_id)[0]}/cwd")
 
 
+def threads(process):
+    return len(os.listdir(f"/proc/{process.pid}/task"))
+
+
 def states(daemon):
     return [(task["state"], task["attempt"]) for task in all_tasks(daemon)]
 
@@ -65,7 +69,9 @@ def test_on_sigterm_it_finishes_or_returns_its_tasks_and_takes_no_more(daemon, t
     with working(daemon, tmp_path, "--concurrency=3", "--stop-timeout=4s") as worker:
         quick = begun(daemon, tmp_path)
         slow = begun(daemon, tmp_path)
+        before = threads(worker)
         worker.terminate()
+        until(lambda: threads(worker) < before, "the idle thread has withdrawn its claim")
         (tmp_path / f"{quick}.go").touch()
         until(lambda: states(daemon)[0] == ("done", 1), "the quick task is done")
         push(daemon)
