@@ -10,6 +10,7 @@ import os
 import time
 from collections.abc import Callable
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import trio
@@ -55,3 +56,11 @@ async def eventually(condition: Callable[[], object], seconds: float = LIMIT_SEC
             await trio.sleep(TRIO_POLL_SECONDS)
         return trio.current_time() - began
     raise AssertionError(f"not within {seconds:g} s: {condition}")
+
+
+async def eventually_on_stderr(text: str) -> None:
+    """Wait until another process has written `text`, in a test that uses `capfd`.
+
+    Polling `capfd.readouterr` would lose what is written between its read and its truncation.
+    """
+    await eventually(lambda: text.encode() in Path("/proc/self/fd/2").read_bytes())

@@ -22,7 +22,7 @@ from tests.services.reactor.driving import EVENT, asked, connected, reactor_conf
 from tests.services.reactor.test_reactor_actions import run, shell
 from tests.services.test_guard_client import CLOCK, TENURE, begin, over
 from tests.services.test_promotions import switch, until_power_loss
-from tests.waiting import eventually
+from tests.waiting import eventually, eventually_on_stderr
 
 TOKEN = "Zq7Xw9Kp2Vb5Nj8Rt4Ym6Hg3"
 ENV = (("TOKEN", TOKEN),)
@@ -45,14 +45,14 @@ async def test_a_hook_that_fails(tmp_path: Path, argv: tuple[str, ...], shown: s
 
 async def test_the_guards_log(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     config = HookConfig(name="app", on_promote=FAILS, env=ENV)
-    logged = []
     async with open_guard([config], tmp_path, CLOCK) as guard:
         await begin(guard)
         with pytest.raises(ServiceFailed):
             await guard.service(config).start(TENURE)
-        await eventually(lambda: logged.append(capfd.readouterr().err) or "failed" in logged[-1])
-    assert "".join(logged).count("denied: ***") == 2
-    assert TOKEN not in "".join(logged)
+        await eventually_on_stderr("failed")
+    logged = capfd.readouterr().err
+    assert logged.count("denied: ***") == 2
+    assert TOKEN not in logged
 
 
 async def test_a_command_that_ends_after_its_env_has_changed(tmp_path: Path) -> None:

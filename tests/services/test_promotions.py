@@ -27,7 +27,7 @@ from nefia.storage import files
 from tests.guard.guard_driver import shell
 from tests.services.remarks import warning_of
 from tests.services.test_guard_client import CLOCK, TENURE, begin, guard_of, over
-from tests.waiting import LIMIT_SECONDS, eventually
+from tests.waiting import LIMIT_SECONDS, eventually, eventually_on_stderr
 
 pytestmark = pytest.mark.realtime
 
@@ -94,7 +94,7 @@ async def test_on_demote_runs_as_the_recorded_user(tmp_path: Path, capfd: Any) -
     config = HookConfig(name="h", on_demote=("sh", "-c", "echo I am $(id -un)"), user="nobody")
     await lose_power_with(tmp_path, config)
     await boot(tmp_path, evolve(config, user=None))
-    await eventually(lambda: "I am nobody" in capfd.readouterr().err)
+    await eventually_on_stderr("I am nobody")
 
 
 async def test_the_record_is_durable_before_on_promote_begins(
