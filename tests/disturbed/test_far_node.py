@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from contextlib import contextmanager
 
 import pytest
 
@@ -15,6 +16,7 @@ pytestmark = [pytest.mark.release, pytest.mark.netns]
 BOUND_SECONDS = 15
 STEADY_SECONDS = 5
 LIMIT_MS = 400
+ATTEMPTS = 3
 
 
 def wait_for_steady_services(site: NefiaSite):
@@ -36,16 +38,43 @@ def wait_for_steady_services(site: NefiaSite):
     pytest.fail(f"no node runs the services {BOUND_SECONDS} s after the leader's return")
 
 
+def stop_and_see_who_leads(old, others):
+    before = {each: len(each.log_text) for each in others}
+    old.stop()
+
+    def successor():
+        winners = (it for it in others if "leadership_begins" in it.log_text[before[it] :])
+        return next(winners, None)
+
+    return until(successor, "another node leads")
+
+
+@contextmanager
+def far_node_elected(site: NefiaSite, round_trip_ms):
+    """The leader stops, and hands over to a node that has just become far.
+
+    That takes most of the time that a handover may take. If one more entry has to reach the far
+    node first, the near one is elected instead, and another attempt is needed.
+    """
+    old, far, near = site.daemons
+    for _ in range(ATTEMPTS):
+        site.cluster.lead_with(old)
+        site.wait_ready()
+        with site.links.far_away(1, round_trip_ms / 1000):
+            if stop_and_see_who_leads(old, (far, near)) is far:
+                yield
+                return
+        old.start()
+        old.wait_ready()
+    pytest.fail(f"the far node was not elected in {ATTEMPTS} attempts")
+
+
 @needs_hosts
 @pytest.mark.parametrize("round_trip_ms", [380, 420, 460])
 def test_the_services_run_again_after_the_leaders_restart(tmp_path, round_trip_ms):
     with NefiaSite(tmp_path) as site:
         old, far, _ = site.daemons
-        site.cluster.lead_with(old)
-        site.wait_ready()
-        with site.links.far_away(1, round_trip_ms / 1000):
-            old.stop()
-            until(lambda: "leadership_begins" in far.log_text, "the far node leads")
+        with far_node_elected(site, round_trip_ms):
             old.start()
             old.wait_ready()
             owner, seconds = wait_for_steady_services(site)
