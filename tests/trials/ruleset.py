@@ -26,9 +26,15 @@ COMMAND = {"name": "app", "kind": "command", "run": ["sleep", "infinity"]}
 GENERATION = "from nefia.guard.linux.nftables import generation; print(generation())"
 LOAD_SECONDS = 600
 TABLES = {
-    "nefia_ip_192.0.2.10",  # All virtual IPs share the lease that is named after the first.
-    *("nefia_wg4", "nefia_access_copy/wg4", "nefia_answers/wg4"),
-    *("nefia_wg6", "nefia_access_copy/wg6", "nefia_answers/wg6"),
+    # All virtual IPs share the two tables that are named after the first.
+    "table inet nefia_ip_192.0.2.10",
+    "table arp nefia_ip_192.0.2.10",
+    "table inet nefia_wg4",
+    "table inet nefia_wg6",
+    "table inet nefia_access_copy/wg4",
+    "table inet nefia_access_copy/wg6",
+    "table inet nefia_answers/wg4",
+    "table inet nefia_answers/wg6",
 }
 
 
@@ -58,7 +64,7 @@ def blocklist(count: int) -> str:
 
 
 def tables_of(hub: Hub) -> set[str]:
-    return {word for word in hub.host.run("nft", "list tables").split() if "nefia_" in word}
+    return {line for line in hub.host.run("nft", "list tables").splitlines() if "nefia_" in line}
 
 
 def load(vpn: Vpn, ranges: int) -> None:
