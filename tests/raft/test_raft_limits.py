@@ -9,6 +9,7 @@ from nefia.raft.log import Log
 from nefia.raft.progress import MAX_IN_FLIGHT_BYTES, Mode, Progress
 from nefia.raft.timing import MAX_TENURE_MS, Options, Rounds, left_ms, tenure_covering
 from tests.raft.raft_cluster import member, members
+from tests.raft.test_raft_progress import replicating
 
 MIB = 1024 * 1024
 ONE_MIB = bytes(MIB - ENTRY_OVERHEAD_BYTES)
@@ -87,12 +88,6 @@ def test_the_oldest_revoked_name_makes_room_and_a_revocation_never_shrinks():
     assert again.revoked_names == (*names[1:], limits.RevokedName("n0", 100, 7, 2))
     more = again.revoking_name("new", 200, 8, 2)
     assert [more.not_before(name) for name in ("n0", "n1", "n2", "new")] == [100, 0, 100, 200]
-
-
-def replicating():
-    progress = Progress(next_index=11)
-    progress.matched(10)
-    return progress
 
 
 def after_lost_messages():
