@@ -17,6 +17,10 @@ class Remark(Worded):
     """Something that nefia tells an operator, at the level that its base class gives."""
 
     level: ClassVar[Level]
+    remedy: ClassVar[str] = ""
+    """What the operator should do about it, in plain sentences."""
+    alerts: ClassVar[bool] = False
+    """Whether somebody is told when it begins and when it ends."""
 
     def coded(self) -> Coded:
         return Coded(self.code(), self.level, str(self), self.data())
@@ -26,6 +30,7 @@ class StatusWarning(Remark):
     """A fault that an operator has to fix. It fails `status --check`."""
 
     level = "warning"
+    alerts = True
 
 
 class Notice(Remark):
