@@ -27,6 +27,7 @@ DIGESTS = {
     "6a9db37": "94a59393672151087d507f8462492ce5cf4389d0cb45f4512933c7b7a28002dd",
     "83fbd0e": "1146332bae872914bcb0bf3bb2c9af2f9d90e73aa7ecd4c3b0a0e1c982f75a23",
     "bda0c91": "274202e0109e7ec20d69d0af92e85dbd792cd439e8c8387169e8819f95aae8b7",
+    "7d08af8": "e8d70feccd9c602bf11879255a4c55679d61fac43f33dcdfbc7e6820e39d444c",
 }
 """The releases, the oldest first, each with the SHA-256 of its files."""
 

@@ -47,6 +47,7 @@ CHANGES = (
     "tunnel add desktop --group staff",
     "person assign Dave desktop",
     "person suspend Dave",
+    "tunnel log keep 30d",
     "cluster invite node-2",
 )
 

@@ -21,6 +21,7 @@ HAS_LEVEL_2 = hasattr(commands, "SweepTasks")
 HAS_LEVEL_3 = hasattr(commands, "SetStateLimit")
 HAS_LEVEL_4 = hasattr(commands, "AddGrant")
 HAS_LEVEL_5 = hasattr(commands, "ChangePerson")
+HAS_LEVEL_6 = hasattr(commands, "SetLogRetention")
 if HAS_LEVEL_3:
     from nefia.state import codec, restore
 
@@ -144,6 +145,9 @@ def random_command(story, random):
         choices += hub_commands(story, random)
     if HAS_LEVEL_5:
         choices += people_commands(story, random)
+    if HAS_LEVEL_6:
+        choices += event_commands(tasks, task_id, token, random)
+        choices += approval_commands(story, random)
     return pick(choices)
 
 
@@ -247,6 +251,52 @@ def people_commands(story, random):
         commands.RevokePasskeys(pick("xyz")),
         commands.StoreSecret(pick(("acme/account", "token")), pick((b"", b"sealed"))),
         commands.RecordFiles((records.IssuedFile("hub", peer.public_key, random.randbytes(28)),)),
+    ]
+
+
+def event_commands(tasks, task_id, token, random):
+    """Return the commands of level 6 for the Reactor's events, and for removing many tasks."""
+    pick = random.choice
+    action = commands.NewTask(tasks[0].payload, "_reactor", key=f"event-{random.randrange(30)}")
+    return [
+        commands.PushBeaconEvent((action,), pick(("web-1", "web-2"))),
+        commands.PushClusterEvent((action,)),
+        commands.AckAction(task_id, token, b"null"),
+        commands.RemoveMatchingTasks(pick(("dead", "done")), pick(QUEUES)),
+    ]
+
+
+def approval_commands(story, random):
+    """Return the commands of level 6 for approvals, origins, seals and the connection log."""
+    pick = random.choice
+    kinds = records.GrantKind
+    key = b64encode(random.randbytes(32)).decode()
+    lifetime_ms = pick((9000, 99 * HOUR_MS))
+    employee = records.Identity("https://id.example.com", pick("ab"))
+    moved = records.Identity("https://login.example.com", pick("ab"))
+
+    unknown = records.TunnelPeer("hub", "unknown", key, ())
+    peer = pick([each for each in held(story, "tunnel_peer") if not each.is_removed] or [unknown])
+    change = partial(commands.AddTunnelPeerV4, "hub", peer.name, peer.public_key)
+    devices = tuple(each.public_key for each in held(story, "peer_profile") if each.identity)
+    grant = partial(records.Grant, random.randbytes(32).hex(), service="hub", name=peer.name)
+    endpoint = f"192.0.2.{random.randint(1, 3)}:51820"
+    sighting = records.PeerSighting("hub", peer.public_key, endpoint, 1 + story.now // 1000)
+    return [
+        commands.MarkUnchecked((employee,), pick((False, True))),
+        commands.ClearUnchecked((employee,)),
+        commands.StartLifetimes("hub", devices, lifetime_ms),
+        commands.MovePerson(employee, moved, moved.subject),
+        commands.VouchForPerson(employee, employee.subject, "", is_unmapped=True),
+        commands.AssignDevice("hub", peer.public_key, pick((employee, None)), "", True),
+        commands.AssignDevice("hub", peer.public_key, employee, "", True, is_same_human=True),
+        change(unset=("group",), copies_nothing=True),
+        change(default_lifetime_ms=lifetime_ms, renews=True),
+        commands.AddGrant(grant(kinds.INVITATION, replaces=peer.public_key), lifetime_ms),
+        commands.AddGrant(grant(kinds.LINK, origin="node-1"), lifetime_ms),
+        commands.Reseal("", (commands.NewSeal("token", b"sealed", b"SEALED"),)),
+        *[commands.SetLogRetention(pick((0, 24 * HOUR_MS, 24 * HOUR_MS, 720 * HOUR_MS)))] * 2,
+        *[commands.RecordSightings((sighting,))] * 3,
     ]
 
 

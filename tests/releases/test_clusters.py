@@ -12,7 +12,7 @@ from tests.waiting import until
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.smoke]
 
-STATE_LIMITS = {"6a9db37": 4 << 30, "83fbd0e": 4 << 30, "bda0c91": 4 << 30}
+STATE_LIMITS = dict.fromkeys(("6a9db37", "83fbd0e", "bda0c91", "7d08af8"), 4 << 30)
 """The default that a release has stored. An upgrade gives an older cluster no limit."""
 
 

@@ -23,6 +23,8 @@ RELEASED_FORMATS = {
     **dict.fromkeys(("disabled_key", "peer_sighting", "state_limit", "statement"), 2),
     **dict.fromkeys(("peer_profile", "tunnel_defaults", "tunnel_access", "grant"), 3),
     **dict.fromkeys(("person", "sealed_secret", "issued_file", "passkey", "level_5_values"), 4),
+    **dict.fromkeys(("unchecked_person", "log_retention", "logged_connection"), 5),
+    "level_6_values": 5,
 }
 
 
@@ -36,7 +38,7 @@ def test_the_previous_release_reads_a_snapshot_or_calls_it_newer(kind, monkeypat
         assert json.loads(metadata.splitlines()[0])["format"] == 1
         assert snapshot_format.read_metadata(BytesIO(metadata), "file") == info
     else:
-        with pytest.raises(NewerFormat, match=f"has format {RELEASED_FORMATS.get(kind, 5)}"):
+        with pytest.raises(NewerFormat, match=f"has format {RELEASED_FORMATS.get(kind, 6)}"):
             snapshot_format.read_metadata(BytesIO(metadata), "file")
 
 
