@@ -61,9 +61,11 @@ _ALL_EVENTS = 0b111
 _SO_SNDBUFFORCE, _SO_RCVBUFFORCE = 32, 33
 _ORIGINAL, _REPLY, _STATUS, _PROTOCOL_INFO, _NAT_SOURCE, _TIMEOUT, _MARK = 1, 2, 3, 4, 6, 7, 8
 _NAT_DESTINATION, _ZONE, _LABELS = 13, 18, 22
-_TCP, _TCP_STATE, _TCP_FLAGS_ORIGINAL, _TCP_FLAGS_REPLY = 1, 1, 4, 5
+_TCP, _TCP_STATE, _TCP_SCALE_ORIGINAL, _TCP_SCALE_REPLY = 1, 1, 2, 3
+_TCP_FLAGS_ORIGINAL, _TCP_FLAGS_REPLY = 4, 5
 _CONFIRMED = 0x8
-_LIBERAL_WITH_SACK = 0x08 | 0x02
+_WINDOW_SCALE, _SACK, _LIBERAL = 0x01, 0x02, 0x08
+_LARGEST_SCALE = 14
 _GENERIC_BYTES, _HEADER_BYTES = 4, 16
 _TUPLES = {
     48: struct.Struct("8x4s4x4s8xc7x2s6x2s2x"),
@@ -313,7 +315,6 @@ def _range_in(encoded: bytes | None) -> tuple[bytes, bytes] | None:
 
 @cache
 def _state(status: int, tcp_state: int, timeouts: Timeouts) -> bytes:
-    """The next leader knows no sequence numbers, so the kernel must not check TCP's windows."""
     if tcp_state:
         seconds = timeouts.tcp if tcp_state == ESTABLISHED else timeouts.tcp_opening_or_closing
     else:
@@ -321,7 +322,24 @@ def _state(status: int, tcp_state: int, timeouts: Timeouts) -> bytes:
     state = attribute(_STATUS, (status | _CONFIRMED).to_bytes(4))
     state += attribute(_TIMEOUT, seconds.to_bytes(4))
     if tcp_state:
-        flags_and_mask = bytes([_LIBERAL_WITH_SACK, _LIBERAL_WITH_SACK])
-        flags = (attribute(it, flags_and_mask) for it in (_TCP_FLAGS_ORIGINAL, _TCP_FLAGS_REPLY))
-        state += nest(_PROTOCOL_INFO, nest(_TCP, attribute(_TCP_STATE, bytes([tcp_state])), *flags))
+        state += nest(_PROTOCOL_INFO, _tcp_info(tcp_state))
     return state
+
+
+def _tcp_info(tcp_state: int) -> bytes:
+    """The next leader knows no sequence numbers, so the kernel must let any packet pass.
+
+    It still follows only the packets that it finds within the window. If it took a window for
+    smaller than it is, it would miss the acknowledgement of a burst, and forget the connection
+    after five minutes of rest. With the largest scale it never does, whatever the ends have agreed.
+    """
+    flags = _LIBERAL | _SACK | _WINDOW_SCALE
+    flags_and_mask = bytes([flags, flags])
+    return nest(
+        _TCP,
+        attribute(_TCP_STATE, bytes([tcp_state])),
+        attribute(_TCP_SCALE_ORIGINAL, bytes([_LARGEST_SCALE])),
+        attribute(_TCP_SCALE_REPLY, bytes([_LARGEST_SCALE])),
+        attribute(_TCP_FLAGS_ORIGINAL, flags_and_mask),
+        attribute(_TCP_FLAGS_REPLY, flags_and_mask),
+    )

@@ -88,6 +88,21 @@ def test_an_inserted_copy_carries_on_even_if_the_server_was_too_early(gateway, f
     assert arrives(server)
 
 
+def test_an_inserted_copy_is_kept_for_days_after_a_burst(gateway):
+    peer, server = gateway.connect("IPv4", TCP)
+    [entry] = gateway.entries()
+    assert gateway.kernel.insert([insertion(entry, Timeouts())]) == []
+    for size in (1, 1, 20_000):
+        peer.send(b"x")
+        assert arrives(server)
+        server.sendall(bytes(size))
+        while size:
+            size -= len(peer.recv(size))
+    peer.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
+    listed = gateway.network.hub.run("conntrack", "-L", "-p", "tcp", "--state", "ESTABLISHED")
+    assert int(listed.split()[2]) > 400_000
+
+
 def test_a_whole_batch_of_the_longest_entries_can_be_replaced(gateway):
     """Neither the replacements nor the kernel's refusals may overflow a buffer."""
     gateway.connect("IPv6", TCP, HUB_PORT)
