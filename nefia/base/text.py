@@ -263,6 +263,29 @@ def _is_ip(host: str, version: int) -> bool:
 
 # Untrusted text.
 
+_NOT_PRINTABLE = re.compile(
+    "["
+    r"\x00-\x1f\x7f-\x9f"  # Control characters.
+    r"\xa0\u1680\u2000-\u200a\u2028\u2029\u202f\u205f\u3000"  # Separators other than the space.
+    r"\xad\u0600-\u0605\u061c\u06dd\u070f\u0890\u0891\u08e2\u180e"  # Invisible format characters.
+    r"\u200b-\u200f\u202a-\u202e\u2060-\u206f\ufeff\ufff9-\ufffb\U000110bd\U000110cd"
+    r"\U00013430-\U0001343f\U0001bca0-\U0001bca3\U0001d173-\U0001d17a\U000e0000-\U000e007f"
+    r"\ud800-\udfff"  # Surrogates.
+    r"\ue000-\uf8ff\U000f0000-\U0010ffff"  # Private use.
+    r"\ufdd0-\ufdef\ufffe\uffff"  # Noncharacters.
+    "]"
+)
+"""Replicas refuse entries by this set, so it must never change."""
+
+
+def is_printable(text: str) -> bool:
+    """Like `str.isprintable`, but the same on every version of Python.
+
+    `str.isprintable` also refuses the characters that its Python's Unicode has not assigned yet,
+    such as a new emoji. So use this function for all text that members store or exchange.
+    """
+    return text.isprintable() if text.isascii() else not _NOT_PRINTABLE.search(text)
+
 
 def printable(text: str, most: int = MAX_SHOWN_CHARACTERS) -> str:
     """Replace the characters that could control a terminal, and truncate long text."""

@@ -28,7 +28,7 @@ from nefia.base.errors import (
     PeerUnreachable,
     TLSFailed,
 )
-from nefia.base.text import parse_node_id
+from nefia.base.text import is_printable, parse_node_id
 from nefia.raft.configuration import Member
 from nefia.raft.validation import MAX_INDEX, MAX_NUMBER
 from nefia.state.codec import FEATURES, Codec, Malformed
@@ -79,7 +79,7 @@ def _short(_instance: object, _attribute: object, value: str) -> None:
 
 def _label(instance: object, attribute: object, value: str) -> None:
     _short(instance, attribute, value)
-    if not value.isprintable():
+    if not is_printable(value):
         raise ValueError("a version that cannot be printed")
 
 
@@ -469,7 +469,7 @@ _ERRORS: dict[str, type[NefiaError]] = {
 def error_of(refusal: Rejection, address: str) -> NefiaError:
     """Return the error for the dialling side. An unknown code becomes PeerUnreachable."""
     # The text is untrusted, and must not control a terminal.
-    message = "".join(c if c.isprintable() else "?" for c in refusal.message)
+    message = "".join(c if is_printable(c) else "?" for c in refusal.message)
     if isinstance(refusal, KeyRejection):
         return KeyRevoked(f"{address}: {message}", index=refusal.index, term=refusal.term)
     return _ERRORS.get(refusal.code, PeerUnreachable)(f"{address}: {message}")

@@ -2,19 +2,25 @@
 
 The checks raise InvalidArgument or TooLarge. `label` is the name by which the user knows the value.
 A restore puts their messages into replicated refusals, so the wording must not change.
+
+The members of a cluster may run different versions of Python. So no check and no message may depend
+on the interpreter, such as on its Unicode tables or on the words of its exceptions.
 """
 
 from __future__ import annotations
 
 import json
 import re
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from functools import lru_cache
 from typing import Protocol
 
 import msgspec
 
 from nefia.base.errors import InvalidArgument, TooLarge
-from nefia.base.text import format_duration, nesting
+from nefia.base.text import format_duration, is_printable, nesting
 from nefia.state.limits import (
     CODED_PREFIX,
     MAX_ATTEMPTS,
@@ -57,10 +63,28 @@ def free_text(label: str, text: str, limit_bytes: int = MAX_PATH_BYTES) -> None:
     text_bytes(label, text, limit_bytes)
 
 
+FIXED_CHARACTERS_LEVEL = 7
+_is_printable: ContextVar[Callable[[str], bool]] = ContextVar("is_printable", default=is_printable)
+
+
+@contextmanager
+def as_older_members_check() -> Iterator[None]:
+    """Make `printable` as strict as a member below `FIXED_CHARACTERS_LEVEL` is.
+
+    Such a member refuses an entry with a character that its Python does not know, and then stops
+    following. So its leader must not propose one. Replicas never check in this way.
+    """
+    token = _is_printable.set(str.isprintable)
+    try:
+        yield
+    finally:
+        _is_printable.reset(token)
+
+
 def printable(label: str, text: str, limit_bytes: int = MAX_NAME_BYTES) -> None:
     if not text:
         return
-    if not text.isprintable():
+    if not _is_printable.get()(text):
         raise InvalidArgument(f'"{label}" must hold printable characters only.')
     text_bytes(label, text, limit_bytes)
 
@@ -101,13 +125,18 @@ def json_text(label: str, text: bytes, limit_bytes: int) -> None:
         text.isascii() or text.decode()
     except (msgspec.MsgspecError, ValueError, RecursionError):
         try:
-            json.loads(text)  # Unlike msgspec, it accepts lone surrogates.
-        except (ValueError, RecursionError) as error:
-            raise InvalidArgument(f'"{label}" must be JSON: {error}.') from None
+            # Unlike msgspec, it accepts lone surrogates. Integers stay text, because each
+            # interpreter has its own limit on the digits that it converts.
+            json.loads(text, parse_int=str)
+        except (ValueError, RecursionError):
+            raise InvalidArgument(f'"{label}" must be JSON.') from None
 
 
 def json_depth(label: str, text: bytes) -> None:
-    """Check the nesting depth of stored JSON. That of a request is checked when it is read."""
+    """Check the nesting depth of stored JSON. That of a request is checked when it is read.
+
+    Call this before `json_text`, since the depth at which a parser gives up depends on the Python.
+    """
     brackets = text.count(b"[") + text.count(b"{")
     if brackets > MAX_LEVELS and nesting(text) > MAX_LEVELS:
         raise InvalidArgument(f'"{label}" has more than {MAX_LEVELS} levels.')

@@ -72,6 +72,11 @@ TESTS = (
         for version in ("3.12", "3.13", "3.14")
     ),
     Stage(
+        "python-mixed",
+        ["tests.trials.mixed_pythons 3.11 3.14 --seed $SEED --stories {20|300|3000}"],
+        HISTORY,
+    ),
+    Stage(
         "lowest",
         [
             f"{OTHER_PYTHON} 3.11 --lowest {PARALLEL} {{{VERSION_SENSITIVE}|{EVERY_DEPENDENCY}}}",

@@ -16,6 +16,7 @@ from hashlib import sha256
 from pathlib import Path
 
 from nefia.base.errors import InvalidConfiguration, Permission
+from nefia.base.text import is_printable
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import is_own, own_paths
 from nefia.config.validation.ownership import MAX_LINKS, OTHERS_WRITE, ROOT
@@ -30,7 +31,7 @@ _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 
 def normal(path: str) -> str:
     """Return a path from another node, or raise InvalidConfiguration."""
-    if not (path.isprintable() and path == os.path.abspath(path)):
+    if not (is_printable(path) and path == os.path.abspath(path)):
         raise InvalidConfiguration(f"the services' files have the invalid path {path!a}")
     return path
 

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from nefia.base import acl
 from nefia.base.errors import InvalidConfiguration, NefiaError, Permission, TooLarge
-from nefia.base.text import format_size, printable
+from nefia.base.text import format_size, is_printable, printable
 from nefia.config.files.places import (
     failing_as,
     is_hidden,
@@ -169,7 +169,7 @@ class Reader:
         return self._entry(path.stat(), b"", path)
 
     def _walk(self, parent: int, real: Path, depth: int) -> Iterator[tuple[Path, Entry]]:
-        if not real.name.isprintable():
+        if not is_printable(real.name):
             raise InvalidConfiguration(
                 f"{printable(ascii(str(real)))} has a name that is not text", hint="rename it"
             )

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, assert_never
 
 from nefia.base.encodings import TYPOGRAPHIC_QUOTES, NotText, decode_text, invisible_character
 from nefia.base.errors import InvalidConfiguration, Permission
-from nefia.base.text import MAX_SHOWN_CHARACTERS, InvalidValue, format_size, printable
+from nefia.base.text import MAX_SHOWN_CHARACTERS, InvalidValue, format_size, is_printable, printable
 from nefia.config.report import Report
 from nefia.config.schema.keys import (
     AnyKind,
@@ -285,7 +285,7 @@ def _named_values(
             report.add(
                 _joined(key, glued[1]), "has its value in its name; write `name: value`", line
             )
-        elif not name or not name.isprintable():
+        elif not name or not is_printable(name):
             cause = f": it has {invisible_character(name)}" if name else ""
             report.add(inner, f"is not a name{cause}; write printable text", line)
         elif inner in report.lines:

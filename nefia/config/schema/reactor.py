@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 
 from attrs import field, frozen
 
-from nefia.base.text import InvalidValue, format_address, parse_address
+from nefia.base.text import InvalidValue, format_address, is_printable, parse_address
 from nefia.config.schema.keys import (
     BIND_ADDRESS,
     PATH,
@@ -230,7 +230,7 @@ def websocket_url(raw: Scalar) -> str:
 
 
 def queue_name(raw: Scalar) -> str:
-    if not isinstance(raw, str) or not raw.isprintable() or not raw or raw.startswith("_"):
+    if not isinstance(raw, str) or not is_printable(raw) or not raw or raw.startswith("_"):
         raise InvalidValue(
             f"{shown(raw)} cannot be a queue here; write a name that does not begin with an "
             "underscore, since such queues are nefia's own"

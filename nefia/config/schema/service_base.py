@@ -7,7 +7,7 @@ from typing import ClassVar
 
 from attrs import field, frozen
 
-from nefia.base.text import InvalidValue
+from nefia.base.text import InvalidValue, is_printable
 from nefia.config.schema.keys import (
     DIAL_ADDRESS,
     PATH,
@@ -61,7 +61,7 @@ def _url(raw: Scalar) -> str:
 def _absolute_path(raw: Scalar) -> str:
     """Return text, since a `Path` in a service is a file that nefia itself reads."""
     text = str(PATH.convert(raw))
-    if not (text.isprintable() and text.startswith("/") and ".." not in text.split("/")):
+    if not (is_printable(text) and text.startswith("/") and ".." not in text.split("/")):
         raise InvalidValue(f'{shown(raw)} is not an absolute path; write it from "/", without ".."')
     if "*" in text:
         raise InvalidValue(f"{shown(raw)} has a wildcard; name the directory, or each file")

@@ -27,7 +27,7 @@ from nefia.api.history import (
 from nefia.api.remarks import Cause, causes
 from nefia.base.clock import sleep
 from nefia.base.errors import NefiaError
-from nefia.base.text import format_instant
+from nefia.base.text import format_instant, is_printable
 from nefia.net.call import Call
 from nefia.net.calls import Calls
 from nefia.node.history import RETRY_SECONDS, EventRecorder
@@ -64,7 +64,7 @@ class LastSeen:
     """The member ran the services itself."""
 
     def __attrs_post_init__(self) -> None:
-        if not (0 <= self.seen_ms <= self.now_ms and self.node_id.isprintable()):
+        if not (0 <= self.seen_ms <= self.now_ms and is_printable(self.node_id)):
             raise ValueError("the times or the node of a sighting are invalid")
 
 

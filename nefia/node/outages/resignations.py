@@ -15,7 +15,7 @@ from attrs import frozen
 from nefia.api.history import Elected, Resigned, Switchover
 from nefia.api.remarks import Cause, causes
 from nefia.base.errors import NefiaError
-from nefia.base.text import printable
+from nefia.base.text import is_printable, printable
 from nefia.net.call import Call
 from nefia.net.calls import Calls
 from nefia.node.history import EventRecorder
@@ -101,6 +101,6 @@ class Resignations:
         if not detail:
             return None
         what = decode_detail(Resigned.kind(), old, detail)
-        if isinstance(what, Resigned) and str(what).isprintable():
+        if isinstance(what, Resigned) and is_printable(str(what)):
             return what.cause
         return causes.Unrecognized(printable(str(what), MAX_REASON_CHARACTERS))

@@ -23,6 +23,7 @@ from nefia.api.remarks import Cause, causes
 from nefia.api.remarks.causes import FailedCheck
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NefiaError
+from nefia.base.text import is_printable
 from nefia.net.call import Call
 from nefia.net.calls import Calls
 from nefia.net.handshake import MAX_TIME_MS, Welcome
@@ -76,7 +77,7 @@ class Attachment:
 
     def __attrs_post_init__(self) -> None:
         texts = (self.service, self.address, self.problem, *self.networks)
-        if max(map(len, texts)) > MAX_REASON_CHARACTERS or not "".join(texts).isprintable():
+        if max(map(len, texts)) > MAX_REASON_CHARACTERS or not is_printable("".join(texts)):
             raise ValueError("a text in the health report is too long, or not printable")
 
 
@@ -103,7 +104,7 @@ class BasicReport:
             raise ValueError("the health report is too large")
         if not all(len(name) <= MAX_NAME_CHARACTERS for name in self.services):
             raise ValueError("a service name is too long")
-        if not "".join((*texts, *self.services)).isprintable():
+        if not is_printable("".join((*texts, *self.services))):
             raise ValueError("the health report is not printable")
 
 
@@ -151,7 +152,7 @@ class HealthReport(Level3Report):
             raise ValueError("the name of a check is too long")
         if abs(self.clock_ahead_s) * 1000 > 2 * MAX_TIME_MS:
             raise ValueError("the clock in the health report is out of bounds")
-        if not "".join((self.lowered_by, self.drift, *names)).isprintable():
+        if not is_printable("".join((self.lowered_by, self.drift, *names))):
             raise ValueError("the health report is not printable")
 
     @property

@@ -59,6 +59,7 @@ from nefia.state.cluster.clock import ClusterClock
 from nefia.state.commands import GROWN_COMMANDS, Command, PushBeaconEvent, PushTasks, validate
 from nefia.state.machine import Machine
 from nefia.state.records import Outcome
+from nefia.state.validation import FIXED_CHARACTERS_LEVEL, as_older_members_check
 from nefia.storage.interface import LogStore
 
 MAX_PENDING_READS = 16_384
@@ -215,9 +216,10 @@ class Replica:
         may_refuse = self.raft.leader is None or self.applier.machine.budget.was_full
         proposals: list[Proposal] = []
         refused: list[tuple[int, ChangeResult]] = []
+        check = validate if self.feature_level >= FIXED_CHARACTERS_LEVEL else _validate_for_older
         for position, (command, request_id) in enumerate(changes):
             try:
-                validate(command, request_id)
+                check(command, request_id)
                 if may_refuse or command.level > 1 or type(command) in GROWN_COMMANDS:
                     self._require_possible(command, request_id)
             except NefiaError as error:
@@ -646,3 +648,8 @@ class Replica:
                 self._store.record_loss(notice.loss)
             case _:
                 assert_never(notice)
+
+
+def _validate_for_older(command: Command, request_id: str = "") -> None:
+    with as_older_members_check():
+        validate(command, request_id)

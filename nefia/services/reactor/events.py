@@ -15,7 +15,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from nefia.base.errors import InvalidArgument, NefiaError, Permission, TooLarge
-from nefia.base.text import nesting
+from nefia.base.text import is_printable, nesting
 from nefia.config.parsing.reactor_files import Hosts, matches_host
 from nefia.config.schema.reactor import DEFAULT_SEVERITY, SEVERITIES
 
@@ -90,7 +90,7 @@ def parse_event(message: str | bytes) -> tuple[HostEvent, bytes]:
     if event.severity not in SEVERITIES:
         raise InvalidArgument(f'"severity" must be one of {", ".join(SEVERITIES)}')
     for name in ("id", "type", "host"):
-        if not getattr(event, name).isprintable():
+        if not is_printable(getattr(event, name)):
             raise InvalidArgument(f'"{name}" must hold printable characters only')
     if nesting(text) > 1 + MAX_NESTING:
         raise InvalidArgument(f'"data" has more than {MAX_NESTING} levels of objects and arrays')

@@ -138,7 +138,7 @@ class RestorePart(Command, frozen=True, tag=16):
         try:
             return _sessions_of(self.sessions), _tasks_of(self.tasks)
         except (msgspec.MsgspecError, ValueError) as error:  # ValueError means invalid UTF-8.
-            raise InvalidArgument(f"These are no records of a snapshot: {error}") from error
+            raise InvalidArgument("These are no records of a snapshot.") from error
 
 
 _sessions_of = msgspec.msgpack.Decoder(list[Session]).decode

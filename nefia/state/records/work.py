@@ -124,11 +124,11 @@ class Task(Value, Record, frozen=True):
 
     def check(self) -> None:
         validation.task_options(self.queue, self.host, self.priority, 0, self.max_attempts)
-        validation.json_text("payload", self.payload, limits.MAX_PAYLOAD_BYTES)
         validation.json_depth("payload", self.payload)
+        validation.json_text("payload", self.payload, limits.MAX_PAYLOAD_BYTES)
         if self.result:
-            validation.json_text("result", self.result, limits.MAX_RESULT_BYTES)
             validation.json_depth("result", self.result)
+            validation.json_text("result", self.result, limits.MAX_RESULT_BYTES)
         if self.key:
             validation.printable("key", self.key, limits.MAX_KEY_BYTES)
         if self.error:
