@@ -14,14 +14,11 @@ from __future__ import annotations
 import argparse
 import random
 import signal
-import socket
 import statistics
-import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -29,7 +26,8 @@ from typing import NamedTuple
 from benchmarks.measure import TUNNEL_PROGRAMS, machine, positive, require_programs, table
 from benchmarks.peers.keepalived_hub import KeepalivedOffice
 from tests.end_to_end.conversations import Conversation
-from tests.end_to_end.office import EVENTS, IPV4, NefiaOffice, Office, lost_among
+from tests.end_to_end.office import EVENTS, NefiaOffice, Office, lost_among
+from tests.end_to_end.ssh import SSH_PROGRAMS, ssh, start_sshd
 from tests.releases import RELEASES
 from tests.waiting import until
 
@@ -43,16 +41,7 @@ AGE_SECONDS = 3.0
 DEAD_SECONDS = 40.0
 """A client whose hub does not call it waits for 15 s, and TCP's next attempt comes after 25 s."""
 SSH = "ssh"
-SSHD_PROGRAM = "/usr/sbin/sshd"
-SSH_PROGRAMS = {SSHD_PROGRAM: "openssh-server", "ssh": "openssh-client"}
 KEEPALIVED_PROGRAMS = {"keepalived": "keepalived", "conntrackd": "conntrackd"}
-SSHD = """
-ListenAddress {server}
-HostKey {key}
-AuthorizedKeysFile {key}.pub
-StrictModes no
-PidFile none
-"""
 
 
 class Trial(NamedTuple):
@@ -62,37 +51,11 @@ class Trial(NamedTuple):
     """Of the survivors that were not idle, in seconds."""
 
 
-def start_sshd(office: Office) -> None:
-    key, settings = office.directory / "ssh-key", office.directory / "sshd_config"
-    subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key], check=True)
-    settings.write_text(SSHD.format(server=IPV4.server, key=key))
-    office.server.run("mkdir", "/run/sshd")
-    office.server.keep(SSHD_PROGRAM, "-D", "-f", str(settings))
-    until(lambda: office.server.run("ss", "-Hltn", "sport = :22"), "sshd listens")
-
-
-@contextmanager
-def ssh_session(office: Office) -> Iterator[Conversation]:
-    """Yield a conversation with `cat` on the server."""
-    keyboard, terminal = socket.socketpair()
-    options = ("StrictHostKeyChecking=no", "UserKnownHostsFile=/dev/null", "BatchMode=yes")
-    argv = ["ssh", "-q", "-F", "none", "-i", str(office.directory / "ssh-key")]
-    argv += [*(f"-o{each}" for each in options), IPV4.server, "echo; exec cat"]
-    with terminal:
-        ssh = subprocess.Popen([*office.laptops[0].prefix, *argv], stdin=terminal, stdout=terminal)
-    try:
-        assert keyboard.recv(1) == b"\n", "ssh has not logged in"
-        yield Conversation(keyboard, keyboard, echo=True)
-    finally:
-        ssh.kill()
-        ssh.wait()
-
-
 def trial(office: Office, event: str) -> Trial:
     for number in range(2):
         until(partial(office.reaches_server, number), "the laptop reaches the server")
-    with ssh_session(office) as session, office.traffic() as traffic:
-        traffic[SSH] = session
+    with ssh(office, "cat") as keyboard, office.traffic() as traffic:
+        traffic[SSH] = Conversation(keyboard, keyboard, echo=True)
         time.sleep(AGE_SECONDS + random.random())  # The event is not in step with the heartbeats.
         office.cause(event)
         lost = lost_among(traffic, DEAD_SECONDS)

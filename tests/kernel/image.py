@@ -17,7 +17,7 @@ RELEASE, PYTHON = "bookworm", "3.11"
 PACKAGES = (
     "linux-image-amd64 kmod systemd systemd-sysv udev dbus apparmor procps python3 python3-venv "
     "wireguard-tools nftables iptables iproute2 conntrack conntrackd ethtool "
-    "iputils-ping iputils-arping tcpdump curl nginx-light"
+    "iputils-ping iputils-arping tcpdump curl nginx-light openssh-client openssh-server"
 )
 UNUSED_MODULES = (
     "sound",
@@ -65,7 +65,7 @@ echo 'import anyio, hypothesis.stateful, hypothesis.strategies' > /tmp/test_warm
 echo 'def test(): pass' >> /tmp/test_warm.py
 /usr/local/bin/pytest -qq -p no:cacheprovider /tmp/test_warm.py
 systemd-machine-id-setup
-systemctl --quiet disable nginx conntrackd
+systemctl --quiet disable nginx conntrackd ssh
 """
 
 

@@ -1,0 +1,58 @@
+"""OpenSSH between a laptop and the server of an `office.Office`, without any keepalives."""
+
+from __future__ import annotations
+
+import socket
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from tests.end_to_end.office import IPV4, Office
+from tests.waiting import LIMIT_SECONDS, until
+
+SSHD_PROGRAM = "/usr/sbin/sshd"
+SSH_PROGRAMS = {SSHD_PROGRAM: "openssh-server", "ssh": "openssh-client"}
+SSHD = """
+ListenAddress {server}
+HostKey {key}
+AuthorizedKeysFile {key}.pub
+StrictModes no
+PidFile none
+TCPKeepAlive no
+"""
+OPTIONS = (
+    "StrictHostKeyChecking=no",
+    "UserKnownHostsFile=/dev/null",
+    "BatchMode=yes",
+    "TCPKeepAlive=no",
+    "ServerAliveInterval=0",  # Debian's ssh would send keepalives in batch mode.
+)
+
+
+def start_sshd(office: Office) -> None:
+    key, settings = office.directory / "ssh-key", office.directory / "sshd_config"
+    subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key], check=True)
+    settings.write_text(SSHD.format(server=IPV4.server, key=key))
+    office.server.run("mkdir", "/run/sshd")
+    office.server.keep(SSHD_PROGRAM, "-D", "-f", str(settings))
+    until(lambda: office.server.run("ss", "-Hltn", "sport = :22"), "sshd listens")
+
+
+@contextmanager
+def ssh(office: Office, program: str, *options: str) -> Iterator[socket.socket]:
+    """Run `program` on the server, and yield the keyboard and screen of the first laptop."""
+    keyboard, terminal = socket.socketpair()
+    argv = ["ssh", "-q", "-F", "none", "-i", str(office.directory / "ssh-key"), *options]
+    argv += [*(f"-o{each}" for each in OPTIONS), IPV4.server, f"printf .; exec {program}"]
+    with terminal:
+        client = subprocess.Popen(
+            [*office.laptops[0].prefix, *argv], stdin=terminal, stdout=terminal
+        )
+    with keyboard:
+        try:
+            keyboard.settimeout(LIMIT_SECONDS)
+            assert keyboard.recv(1) == b".", "ssh has not logged in"
+            yield keyboard
+        finally:
+            client.kill()
+            client.wait()
