@@ -22,6 +22,7 @@ from nefia.api.remarks.daemon import (
     RenewalRefused,
     RenewByHand,
 )
+from nefia.api.remarks.standstills import MemberNotStoring
 from nefia.api.services import ServiceStatus
 from nefia.api.status import PeerLink, SnapshotOffer, Status
 from nefia.base.text import format_duration
@@ -93,7 +94,8 @@ def faults(status: Status, leader_services: LeaderServices = None) -> list[str]:
     elif status.leader_id is None:
         found.append("no leader is known")
     found += [*_unreachable_voters(status), *_logs_in_repair(status)]
-    if not (status.healthy or found or status.evidence.stalled):  # A stalled disk is a warning.
+    has_warning = status.evidence.stalled or _not_storing(status)
+    if not (status.healthy or found or has_warning):
         found.append("not all voters answer")
     if _disk_hangs(status):
         found.append(_hung_disk(status))
@@ -297,7 +299,8 @@ def _failure_tolerance(status: Status) -> str:
         return f"The cluster survives the failure of {left} {'voter' if left == 1 else 'voters'}."
     if left == 0:
         return "If another voter fails, the cluster stops."
-    if status.evidence.stalled and len(_reached(status)) >= status.evidence.quorum:
+    stores_nothing = status.evidence.stalled or _not_storing(status)
+    if stores_nothing and len(_reached(status)) >= status.evidence.quorum:
         return "A majority answers, so it stays the leader, and running services are not stopped."
     return "It does not reach a majority, so it accepts no changes and will step down."
 
@@ -367,6 +370,8 @@ def _obstacles(status: Status) -> Sentences:
     yield from _repair_progress(status)
     if _disk_hangs(status):
         yield _fault(f"{_capitalized(_hung_disk(status))} It can neither vote nor lead.")
+    if node in _not_storing(status):
+        yield f"{node} stores no new entries, so it could not be elected."
     behind = status.commit_index - status.applied_index
     if behind > LAG_ENTRIES and not _lacks_snapshot(status):
         yield f"{node} is lagging: it has {behind} committed entries left to apply."
@@ -376,6 +381,11 @@ def _obstacles(status: Status) -> Sentences:
             f"{node} reaches only {len(reached)} of {len(voters)} voters ({_listed(reached)}), and "
             f"an election needs {evidence.quorum}."
         )
+
+
+def _not_storing(status: Status) -> list[object]:
+    code = MemberNotStoring.code()
+    return [each.data.get("node") for each in remarks_of(status) if each.code == code]
 
 
 def _ineligibility(status: Status) -> Sentence | str:

@@ -490,6 +490,7 @@ class Node:
             lineage=self._store.identity.lineage,
             reachable=reachable,
             stalled=stalled,
+            not_storing=self.member_health.not_storing,
             digest="" if applier.failure else applier.machine.digest(),
             peers=self._mesh.status(),
         )

@@ -30,6 +30,7 @@ def status(
     lineage: str,
     reachable: AbstractSet[str],
     stalled: AbstractSet[str],
+    not_storing: AbstractSet[str],
     digest: str,
     peers: Mapping[str, PeerStatus],
 ) -> Status:
@@ -37,7 +38,7 @@ def status(
     configuration = raft.log.configuration
     leader = configuration.get(raft.leader_id or "")
     voters = configuration.voters
-    up = len((voters & reachable) - stalled)
+    up = len((voters & reachable) - stalled - not_storing)
     state = raft.state_name
     return Status(
         node_id=raft.node_id,

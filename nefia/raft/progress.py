@@ -48,6 +48,8 @@ class Progress:
     """When it last said how far its log reaches, or else `heard_since`."""
     is_stalled: bool = False
     """True if its latest answer said that its disk has stalled."""
+    stuck_at: int | None = None
+    """The last `match_index` at which it has stood for too long (`node.monitors.standstills`)."""
     answer_seconds: deque[float] = field(factory=lambda: deque(maxlen=MEASURED_ANSWERS))
     """The round-trip times of the latest heartbeats."""
     _measured: tuple[int, float] | None = None

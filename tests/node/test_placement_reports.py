@@ -20,6 +20,7 @@ from nefia.node.placement.member_health import (
     BasicReport,
     HealthReport,
     Level3Report,
+    Level4Report,
 )
 from nefia.state.cluster.placement import DRAINED, YES
 from nefia.state.commands import Remember
@@ -48,15 +49,16 @@ async def sent(node):
 
 
 async def test_each_version_gets_a_report_that_it_can_read_with_the_same_priority(nursery):
-    node = await exchanging(nursery, "abcd")
-    node.mesh.levels.update(b=2, c=3, d=4)
+    node = await exchanging(nursery, "abcde")
+    node.mesh.levels.update(b=2, c=3, d=6, e=7)
     node.report("a", priority=100, weight=-40, settings="digest")
     assert await sent(node) == [
         ("b", BasicReport(priority=60)),
         ("c", Level3Report(priority=60, settings="digest")),
-        ("d", HealthReport(priority=100, weight=-40, settings="digest")),
+        ("d", Level4Report(priority=100, weight=-40, settings="digest")),
+        ("e", HealthReport(priority=100, weight=-40, settings="digest")),
     ]
-    assert [node.health.report_of(name) for name in "bcd"] == [HealthReport(priority=70)] * 3
+    assert [node.health.report_of(name) for name in "bcde"] == [HealthReport(priority=70)] * 4
 
 
 async def test_an_older_member_is_answered_in_its_own_format():

@@ -95,7 +95,8 @@ class IsDrained(Cause, tag="drained"):
 
 class FailedCheck(Struct):
     check: str
-    """`guard`, `hold`, `nftables`, `files`, `units`, `link`, `uplink`, `port` or `can_run`."""
+    """`guard`, `hold`, `nftables`, `files`, `units`, `link`, `uplink`, `port`, `can_run` or
+    `apply`."""
     service: str = ""
     """The service of a `link`, an `uplink`, a `port` or a `can_run`."""
 
@@ -184,6 +185,10 @@ class LacksMemory(Cause, tag="lacks_memory"):
 
 class NotAnswering(Cause, tag="not_answering"):
     says = "it does not answer"
+
+
+class NotStoring(Cause, tag="not_storing"):
+    says = "it stores no new entries"
 
 
 class RepairingLog(Cause, tag="repairing_log"):

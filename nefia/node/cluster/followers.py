@@ -38,9 +38,17 @@ def counting(raft: Raft, now: float) -> frozenset[str]:
     return frozenset(filter(leader.repairs.counts, answering(raft, now)) if leader else ())
 
 
+def standing_still(raft: Raft) -> frozenset[str]:
+    """Return the members that have long stored none of what they lack (`monitors.standstills`)."""
+    progress = raft.leader.progress if raft.leader else {}
+    return frozenset(node_id for node_id, it in progress.items() if it.stuck_at == it.match_index)
+
+
 def storing(raft: Raft, now: float) -> frozenset[str]:
-    """Return the counting members, without the voters whose disks have stalled."""
-    return counting(raft, now) - raft.leader.stalled_voters if raft.leader else frozenset()
+    """Return the counting members, except those that stand still or whose disks have stalled."""
+    if raft.leader is None:
+        return frozenset()
+    return counting(raft, now) - raft.leader.stalled_voters - standing_still(raft)
 
 
 def caught_up(raft: Raft, now: float, enough: int | None = None) -> frozenset[str]:
@@ -82,7 +90,7 @@ def late(raft: Raft, answers: int = 1) -> frozenset[str]:
 
 def eligible(raft: Raft, now: float, enough: int | None = None) -> set[str]:
     """Return the eligible nodes among the leader and the voters that have caught up."""
-    voters = caught_up(raft, now, enough) | {raft.node_id}
+    voters = (caught_up(raft, now, enough) - standing_still(raft)) | {raft.node_id}
     return {voter for voter in voters if raft.eligibility.get(voter, UNKNOWN).ability.is_eligible}
 
 

@@ -1,8 +1,9 @@
 """Warns before a failover that it would not work.
 
 The leader judges whether another voter could take over. Every node judges whether the virtual IPs
-would work on all members (`virtual_ip_networks`). Starts, joins, restarts and switchovers pass
-through the same states as faults do, so a fault is only a notice until it has lasted.
+would work on all members (`virtual_ip_networks`), and whether all members advance (`standstills`).
+Starts, joins, restarts and switchovers pass through the same states as faults do, so a fault is
+only a notice until it has lasted.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from nefia.api.remarks.node import (
 )
 from nefia.base.clock import NodeClock, next_tick
 from nefia.node.cluster import followers
+from nefia.node.monitors.standstills import Standstills
 from nefia.node.monitors.virtual_ip_networks import misplaced
 from nefia.node.placement.member_health import MemberHealth
 from nefia.raft.core import Raft
@@ -48,6 +50,7 @@ class StandbyMonitor:
         self._health = health
         self._clock = clock
         self._is_clustered = is_clustered
+        self._standstills = Standstills(health)
         self._since: dict[Subject, float] = {}
         """When each current fault was first seen."""
 
@@ -60,12 +63,14 @@ class StandbyMonitor:
                 await (health.changed if self._since else trio.Event()).wait()
             if timer.cancelled_caught:  # Not at once, which would add messages to a failover.
                 health.update(unreached=tuple(sorted(self._others - {*health.connected()})))
+                self._standstills.look(self._clock.now(), CHECK_SECONDS)
             now = self._clock.now()
             self._since = {it: self._since.get(it, now) for it, _ in self._findings() if it}
 
     def remarks(self) -> Iterator[Remark]:
         """Yield the warnings and the notices."""
         now = self._clock.now()
+        yield from self._standstills.warnings()
         for subject, remark in self._findings():
             is_new = subject and now < self._since.get(subject, now) + LASTING_SECONDS
             yield PendingWarning(remark.coded()) if is_new else remark
@@ -127,6 +132,8 @@ class StandbyMonitor:
             return causes.NotAnswering()
         if node_id not in followers.counting(raft, now):
             return causes.RepairingLog()
+        if node_id in self._health.not_storing:
+            return causes.NotStoring()  # It could vote, but the next leader could not commit.
         return None
 
     def _why_no_leader(self, node_id: str) -> Cause | None:

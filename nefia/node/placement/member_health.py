@@ -53,6 +53,7 @@ MAX_REPORT_BYTES = 128 * 1024
 MAX_PROBLEMS = 8
 MAX_NETWORKS = 8
 MAX_FAILING = 8
+NOT_APPLYING = causes.ChecksFail("it does not apply its log", (FailedCheck("apply"),))
 
 R = TypeVar("R", bound="BasicReport")
 
@@ -119,8 +120,8 @@ class Level3Report(BasicReport):
 
 
 @frozen(kw_only=True)
-class HealthReport(Level3Report):
-    """The whole report, which members below feature level 4 cannot read and do not send."""
+class Level4Report(Level3Report):
+    """The report that members of feature levels 4 to 6 read and send."""
 
     failed: FailedChecks = NONE_FAILED
     weight: int = 0
@@ -160,9 +161,24 @@ class HealthReport(Level3Report):
         return max(MIN_PRIORITY, min(self.priority + self.weight, MAX_PRIORITY))
 
 
+@frozen(kw_only=True)
+class HealthReport(Level4Report):
+    """The whole report, which members below feature level 7 cannot read and do not send."""
+
+    not_storing: tuple[str, ...] = ()
+    """If it leads, the members that store none of what they lack (`monitors.standstills`)."""
+    is_not_applying: bool = False
+    """True while it applies none of the committed entries in its log."""
+
+
 REPORTS: dict[type[BasicReport], Call[Any, Any]] = {
     kind: Call(number, kind, kind, level=level, max_bytes=MAX_REPORT_BYTES)
-    for number, kind, level in ((28, HealthReport, 4), (16, Level3Report, 3), (3, BasicReport, 0))
+    for number, kind, level in (
+        (230, HealthReport, 7),
+        (28, Level4Report, 4),
+        (16, Level3Report, 3),
+        (3, BasicReport, 0),
+    )
 }
 """The call that exchanges each kind of report, the newest first."""
 
@@ -174,7 +190,7 @@ def _as(kind: type[R], report: BasicReport) -> R:
     """
     if type(report) is kind:
         return report
-    if isinstance(report, HealthReport):
+    if isinstance(report, Level4Report) and not issubclass(kind, Level4Report):
         report = evolve(report, priority=report.weighted_priority)
     shared = fields_dict(kind).keys() & fields_dict(type(report)).keys()
     return kind(**{name: getattr(report, name) for name in shared})
@@ -205,7 +221,7 @@ class MemberHealth:
         """Returns `Eligibility.drift`. `node.monitors.config_drift` sets it."""
         self.handicap_of: Callable[[str], Cause | None] = lambda node_id: None
         """Returns why the member's links make it a bad leader. `reach` sets it."""
-        self._replica = replica
+        self.replica = replica
         self._clock = clock
         self._calls = calls
         self._met = met
@@ -246,13 +262,13 @@ class MemberHealth:
 
     def reload_state(self) -> None:
         """Reload `placement` if the replicated state or the configuration has changed."""
-        if (leader_id := self._replica.raft.leader_id) and leader_id != self.leader_id:
+        if (leader_id := self.replica.raft.leader_id) and leader_id != self.leader_id:
             report = self.report_of(leader_id)
             if report is None or report.may_lead:
                 self.leader_id = leader_id
                 self.refresh()
-        service_lease = self._replica.applier.machine.service_lease
-        seen = service_lease, service_lease.own_changes, self._replica.raft.log.configuration
+        service_lease = self.replica.applier.machine.service_lease
+        seen = service_lease, service_lease.own_changes, self.replica.raft.log.configuration
         if self._seen is None or any(map(operator.is_not, self._seen, seen)):
             self._seen = seen
             self.placement = PlacementState.of(service_lease)
@@ -300,7 +316,7 @@ class MemberHealth:
 
     def all_have(self, services: tuple[str, ...]) -> bool:
         """Return whether all voters have reported, and all but witnesses have these services."""
-        voters = self._replica.raft.log.configuration.voters
+        voters = self.replica.raft.log.configuration.voters
         reports = [self.report_of(voter) for voter in voters]
         return all(c is not None and (c.services == services or not c.may_lead) for c in reports)
 
@@ -314,12 +330,12 @@ class MemberHealth:
 
     @property
     def members(self) -> frozenset[str]:
-        return self._replica.raft.log.configuration.ids
+        return self.replica.raft.log.configuration.ids
 
     @property
     def stalled(self) -> frozenset[str]:
         """The members that are alive, but whose disks have stalled. This node may be one."""
-        raft = self._replica.raft
+        raft = self.replica.raft
         reported = {
             peer for peer in self.connected() if (it := self.report_of(peer)) and it.is_stalled
         }
@@ -327,6 +343,15 @@ class MemberHealth:
             reported -= followers.answering(raft, self._clock.now())
             reported |= raft.leader.stalled_voters
         return frozenset(reported | ({self.node_id} if raft.disk_is_stalled else set()))
+
+    @property
+    def not_storing(self) -> frozenset[str]:
+        """The members that answer the leader, but store none of the entries that they lack."""
+        raft = self.replica.raft
+        if raft.leader is not None:
+            return followers.standing_still(raft) & self.members
+        report = self.report_of(raft.leader_id or "")
+        return self.members.intersection(report.not_storing if report else ())
 
     def connected(self, feature_level: int = 0) -> list[str]:
         """Return the other members that are connected and support that feature level."""
@@ -339,7 +364,7 @@ class MemberHealth:
     # Exchanging reports.
 
     async def run(self) -> None:
-        self._replica.observers.append(self.reload_state)
+        self.replica.observers.append(self.reload_state)
         self.reload_state()
         async with trio.open_nursery() as nursery:
             while True:
@@ -392,7 +417,7 @@ class MemberHealth:
 
     def refresh(self) -> None:
         """Derive the eligibility of all members again."""
-        raft = self._replica.raft
+        raft = self.replica.raft
         eligibility = {it: self.eligibility_with(it, self.report_of(it)) for it in self.members}
         if eligibility != raft.eligibility:
             before = raft.eligibility
@@ -417,6 +442,8 @@ class MemberHealth:
             failed = NOT_COUNTED
         if missing := self.missing_services(report):
             failed = evolve(failed, obstacles=failed.obstacles + len(missing))
+        if cause == NOT_APPLYING:
+            failed = evolve(failed, fatal=failed.fatal + 1)
         drift = self.drift_of(node_id)
         priority = report.weighted_priority
         return Eligibility(ability, priority, cause, drift, failed, report.lowered_by)
@@ -433,6 +460,8 @@ class MemberHealth:
             return Ability.UNFIT, causes.ChecksFail(report.reason, report.failing)
         if missing:
             return Ability.UNFIT, causes.LacksServices(tuple(missing))
+        if report.is_not_applying and node_id != self.replica.raft.leader_id:
+            return Ability.UNFIT, NOT_APPLYING  # A leader could not finish a switchover.
         if handicap := self.handicap_of(node_id):
             return Ability.SUSPECT, handicap
         if failed := self.failed_services(node_id):
@@ -448,7 +477,7 @@ class MemberHealth:
 
         Older members do not get this report, and would hand the leadership back for its priority.
         """
-        if self._replica.feature_level < REPORTS[HealthReport].level:
+        if self.replica.feature_level < REPORTS[Level4Report].level:
             return False
         return report.clock_ahead_s < 0 or (report.clock_ahead_s > 0 and node_id != self.leader_id)
 
@@ -457,7 +486,7 @@ class MemberHealth:
         faults = self.placement.faults.get(node_id)
         if faults is None:
             return 0.0
-        return (faults.suspect_until_ms - self._replica.cluster_ms(self._clock.now())) / 1000
+        return (faults.suspect_until_ms - self.replica.cluster_ms(self._clock.now())) / 1000
 
     def _next_change(self) -> float:
         """Return when the next suspicion ends, on the node's clock."""
