@@ -31,7 +31,7 @@ from nefia.admin.parameters import (
 )
 from nefia.admin.protocol import AdminRequest, BadLine, Seq, decode_object
 from nefia.api.action import Request
-from nefia.api.queue import QueuePush, QueuePushMany
+from nefia.api.queue import QueuePush, QueuePushMany, TaskParams
 from nefia.base.errors import InvalidArgument, NefiaError, TooLarge, UnknownAction
 from nefia.base.text import containers
 
@@ -130,7 +130,7 @@ def _form_of_push(raw: dict[str, object]) -> type[Request[Any]]:
         if "payload" not in raw and raw.keys() <= known:
             raise InvalidArgument('missing: "payload", or "tasks" for several')
         return QueuePush
-    if beside := sorted(parameters_of(QueuePush).keys() & raw.keys()):
+    if beside := sorted(parameters_of(TaskParams).keys() & raw.keys()):
         raise InvalidArgument(f'"{beside[0]}" cannot be used with "tasks"; set it in each task')
     return QueuePushMany
 

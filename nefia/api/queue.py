@@ -249,10 +249,25 @@ class TaskParams(Params):
         return self
 
 
+class PeriodParams(Params):
+    """The period of a schedule that a push is for (feature level 7). Each task needs a `key`."""
+
+    schedule: Name
+    """The name of the schedule."""
+    ends_in: Duration
+    """The rest of the period, at most 32 days. The tasks and their keys stay until at least 24 h
+    after its end."""
+    only_newest: bool = False
+    """Cancel the schedule's tasks for the same hosts that have a smaller key and have never been
+    claimed. The oldest 1000 pending tasks of the queue are considered."""
+
+
 class QueuePush(TaskParams, Change[Pushed]):
     """Add one task."""
 
     action = "queue_push"
+    period: PeriodParams | None = None
+    """Makes it the run of a schedule for one period."""
 
 
 class QueuePushMany(Change[PushedMany]):
@@ -261,6 +276,8 @@ class QueuePushMany(Change[PushedMany]):
     action = "queue_push"
     tasks: Annotated[tuple[TaskParams, ...], Meta(min_length=1)]
     """The tasks, in order."""
+    period: PeriodParams | None = None
+    """Makes them the runs of a schedule for one period."""
 
     def check(self) -> Self:
         for task in self.tasks:

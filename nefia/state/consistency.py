@@ -14,6 +14,7 @@ from nefia.base.errors import DataDamaged, InvalidArgument, TooLarge
 from nefia.state.records import (
     Counters,
     Event,
+    Period,
     Record,
     Request,
     Session,
@@ -48,6 +49,11 @@ class Consistency:
             self._sessions.add(session.id)
         for task in tasks:
             self._check_task(task)
+
+    def check_period(self, period: Period) -> None:
+        """A period must come before its task, since it decides when the task is removed."""
+        if not self._newest_task < period.number <= self._last_task:
+            raise InvalidArgument(f"The period of task {period.number} is out of place.")
 
     def _check_task(self, task: Task) -> None:
         number = task.number
@@ -97,6 +103,8 @@ def _checked(
         match record:
             case Task():
                 consistency.check((), (record,))
+            case Period():
+                consistency.check_period(record)
             case Session():
                 consistency.check((record,), ())
             case Request():

@@ -37,6 +37,8 @@ INDEXED_BYTES = 768
 """The index entries for a key, or for a priority other than 0. It is part of a task's content."""
 BUCKET_BYTES = 6 * 1024
 """The index of one queue, one host, or one pair of both (`queue.index.Bucket`)."""
+PERIOD_BYTES = 1536
+"""A `Period`, with the longest name of a schedule."""
 SESSION_BYTES = 3 * 1024
 LABEL_BYTES = 256
 NETWORK_BYTES = 3 * 1024

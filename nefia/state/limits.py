@@ -111,3 +111,9 @@ assert max(MAX_PUSH_TASKS, MAX_CLAIM_TASKS, MAX_SWEPT_TASKS) <= MAX_EXPIRIES_PER
 def effort(size_bytes: int) -> int:
     """Return the cost of changing a record of this size, in units of one small record."""
     return 1 + size_bytes // EFFORT_BYTES
+
+
+MAX_PERIOD_MS = 32 * 24 * 3_600_000
+"""The longest period of a schedule: a month, with room for a change of the clocks."""
+SHORT_TEXT_BYTES = 256
+"""A result or error up to this size may use the room that is kept for unfinished tasks."""

@@ -42,6 +42,7 @@ from nefia.state.records import (
     Event,
     Memory,
     Outcome,
+    Period,
     QueueRates,
     QueueStats,
     Record,
@@ -74,7 +75,7 @@ from nefia.state.watch_events import WatchEvent, session_event, task_event
 INITIAL_COUNTERS = Counters(0, 0, 0, 0, 0, 0)
 
 _OWN_RECORDS: dict[Restore, tuple[type[Record], ...]] = {
-    Restore.REPLACE: (Session, Task),
+    Restore.REPLACE: (Session, Task, Period),
     Restore.KEEP: (Counters, StateLimit, Event, Memory, ApplicationState, ApplicationPart),
     Restore.LOCAL: (Statement,),
     Restore.VOID: (Request,),
@@ -118,7 +119,7 @@ class Machine:
         """The cluster time of the state. It never decreases."""
         self._session_gc_ms = counters.session_gc_ms
         self._sessions = Sessions(of[Session])
-        self._queue = Queue(of[Task], counters)
+        self._queue = Queue(of[Task], counters, of[Period])
         self._requests = RequestCache(of[Request], self._queue.table.get)
         self._history = History(of[Event])
         self.service_lease = ServiceLease(counters, of[Memory])
@@ -224,6 +225,7 @@ class Machine:
             PushTasks: queue.push,
             commands.PushBeaconEvent: queue.push_beacon_event,
             commands.PushClusterEvent: queue.push,
+            commands.PushPeriod: queue.push_period,
             commands.ClaimTasks: queue.claim,
             commands.ClaimOldestTasks: queue.claim,
             commands.ClaimTasksV4: queue.claim,
@@ -231,7 +233,9 @@ class Machine:
             commands.ExtendTask: queue.extend,
             commands.AckTask: queue.ack,
             commands.AckAction: queue.ack_action,
+            commands.AckWithLongResult: queue.ack,
             commands.FailTask: queue.fail,
+            commands.FailWithLongError: queue.fail,
             commands.ReleaseClaim: self._release_claim,
             commands.ReleaseDelivery: self._release_claim,
             commands.CancelTask: queue.cancel,
@@ -476,6 +480,7 @@ class Machine:
             + hash_sum([self.budget.limit])
             + self._sessions.table.digest()
             + self._queue.table.digest()
+            + self._queue.index.periods.digest()
             + self._requests.table.digest()
             + self._history.table.digest()
             + self.tunnels.digest()
@@ -632,11 +637,13 @@ class Machine:
         """
         tasks, requests = self._queue.table.snapshot(), self._requests.table.snapshot()
         sessions, session_ids = self._sessions.table.records, list(self._sessions.ids)
+        periods = self._queue.index.periods.records
         events, event_numbers = self._history.table.records, self._history.numbers()
         own: Iterator[Record] = chain(
             filter(None, (self._counters(), self.budget.limit)),
             self.statements.in_order(),
             map(sessions.__getitem__, session_ids),
+            map(periods.__getitem__, sorted(periods)),
             tasks,
             (without_texts(request, tasks.get) for request in requests),
             map(events.__getitem__, event_numbers),

@@ -15,6 +15,9 @@ A change that adds nothing is always admitted. A state can be larger than its li
 limit was lowered or the state was restored. The reserves then start above the state, so that it can
 be drained, and come down with it (`StateLimit.excess_bytes`).
 
+Long results and errors leave `FINISHING_BYTES` of the reserve for each unfinished task, so that
+accepted work can finish even if the output of its first tasks has filled the state.
+
 The events of beacons are new work, and have two more bounds, so that no sender can stop the queue.
 Their tasks together get half of the limit. A sender gets no more than what is left of that half: if
 the limit is 16 MiB, one noisy sender stops at 4 MiB, a second at 2 MiB, and a third at 1 MiB. So
@@ -52,8 +55,13 @@ larger.
 _FREE_RESULT_BYTES = (footprint.UNFINISHED_BYTES - _ANSWER_BYTES) // 3
 """An ack with a result up to this size frees more than it adds, even with a request id."""
 
+FINISHING_BYTES = 12 * 1024
+"""What three attempts of a task add with short errors, including their request ids."""
+
+_LONG_TEXTS = frozenset({commands.AckWithLongResult, commands.FailWithLongError})
 _ONGOING_WORK = frozenset(
     {
+        *_LONG_TEXTS,
         commands.ClaimTasks,
         commands.ClaimOldestTasks,
         commands.ClaimTasksV4,
@@ -70,6 +78,7 @@ _NEW_WORK = frozenset(
         PushTasks,
         commands.PushBeaconEvent,
         commands.PushClusterEvent,
+        commands.PushPeriod,
         commands.RetryTask,
         commands.OpenSession,
         commands.UpdateSession,
@@ -271,14 +280,19 @@ class Budget:
         used_bytes = self.used_bytes
         growth_bytes = max(0, self._growth_bytes(command, has_id, now))
         is_ongoing = type(command) in _ONGOING_WORK
-        fits = not growth_bytes or used_bytes + growth_bytes <= _ceiling(command, limit)
+        ceiling_bytes = _ceiling(command, limit, self._queue.unfinished)
+        fits = not growth_bytes or used_bytes + growth_bytes <= ceiling_bytes
         if type(command) is PushTasks:
             self.was_full = not fits
         if is_ongoing or type(command) is PushTasks:  # Other commands may add more than estimated.
             self.spare_bytes = max(0, limit.limit_bytes - used_bytes - growth_bytes)
         if fits:
             return None
-        more = ", and the reserve for claims, results and errors is used up" if is_ongoing else ""
+        more = ""
+        if type(command) in _LONG_TEXTS:
+            more = ", and the rest of the reserve is kept for the unfinished tasks"
+        elif is_ongoing:
+            more = ", and the reserve for claims, results and errors is used up"
         usage = self.usage()
         return Refusal(
             "overloaded",
@@ -295,14 +309,17 @@ class Budget:
         if isinstance(command, commands.AckTask):
             result_bytes = copies * footprint.weighted(len(command.result))
             return id_bytes + result_bytes - footprint.UNFINISHED_BYTES
-        if type(command) is commands.FailTask:
+        if isinstance(command, commands.FailTask):
             return id_bytes + copies * footprint.weighted(footprint.of_text(command.error))
         if isinstance(command, PushTasks):
             tasks = command.tasks
             if type(command) is commands.PushBeaconEvent:
                 tasks = self._queue.tasks_of_event(command, now)
             id_bytes = footprint.of_pushed_outcome(tasks) if has_id else 0
-            return id_bytes + self._queue.growth_bytes(tasks, now)
+            growth_bytes = self._queue.growth_bytes(tasks, now)
+            if growth_bytes and type(command) is commands.PushPeriod:
+                growth_bytes += footprint.PERIOD_BYTES * len(tasks)
+            return id_bytes + growth_bytes
         if type(command) is commands.OpenSession:
             return id_bytes + copies * footprint.of_session(command)
         if type(command) is commands.UpdateSession:
@@ -334,8 +351,11 @@ def _must_be_remembered(command: Command, outcome: Outcome) -> bool:
     return not isinstance(outcome, Refusal) and not _is_essential(command)
 
 
-def _ceiling(command: Command, limit: StateLimit) -> int:
+def _ceiling(command: Command, limit: StateLimit, unfinished: int) -> int:
     """Return the size up to which a command that is not essential may grow the state."""
+    if type(command) in _LONG_TEXTS:
+        kept_bytes = FINISHING_BYTES * (unfinished - 1)
+        return max(limit.limit_bytes, _work_ceiling(limit) - kept_bytes)
     if type(command) in _ONGOING_WORK:
         return _work_ceiling(limit)
     if type(command) is commands.PushClusterEvent:

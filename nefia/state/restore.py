@@ -32,9 +32,11 @@ from nefia.state.limits import MAX_GROWN_TASKS_BYTES, MAX_SESSIONS_BYTES
 from nefia.state.queue.tasks import Queue
 from nefia.state.records import (
     KINDS,
+    RECORD_OVERHEAD_BYTES,
     Counters,
     DisabledKey,
     PeerProfile,
+    Period,
     Record,
     Session,
     Task,
@@ -114,10 +116,9 @@ def steps(
     )
     number = 0
     saved: list[TunnelRecord] = []
-    for sessions, tasks in _parts(source, saved):
-        yield RestorePart(
-            restore_id, number, packer(Session)(tuple(sessions)), packer(Task)(tuple(tasks))
-        )
+    for sessions, tasks, periods in _parts(source, saved):
+        packed = packer(Session)(tuple(sessions)), packer(Task)(tuple(tasks))
+        yield RestorePart(restore_id, number, *packed, tuple(periods))
         number += 1
     merged = with_rights(saved, rights, counters.time_ms)
     peers = [each for each in merged if isinstance(each, TunnelPeer)]
@@ -169,10 +170,11 @@ def _valid_at_level_2(peers: list[TunnelPeer]) -> bool:
 
 def _parts(
     records: Iterable[tuple[str, Record]], of_tunnels: list[TunnelRecord]
-) -> Iterator[tuple[list[Session], list[Task]]]:
-    """Yield the sessions and tasks of each part. Tunnel records go to `of_tunnels`."""
+) -> Iterator[tuple[list[Session], list[Task], list[Period]]]:
+    """Yield the sessions, tasks and periods of each part. Tunnel records go to `of_tunnels`."""
     sessions: list[Session] = []
     tasks: list[Task] = []
+    periods: list[Period] = []
     size_bytes = 0
     for _, record in records:
         match record:
@@ -182,15 +184,18 @@ def _parts(
             case Task():
                 tasks.append(record)
                 size_bytes += len(record.payload) + len(record.result) + len(record.error)
+            case Period():
+                periods.append(record)
+                size_bytes += len(record.schedule)
             case TunnelRecord() if record.stored.restore.takes_saved:
                 of_tunnels.append(record)
             case _:
                 continue
-        if size_bytes >= PART_BYTES or len(tasks) >= MAX_PART_TASKS:
-            yield sessions, tasks
-            sessions, tasks, size_bytes = [], [], 0
-    if sessions or tasks:
-        yield sessions, tasks
+        if size_bytes >= PART_BYTES or len(tasks) + len(periods) >= MAX_PART_TASKS:
+            yield sessions, tasks, periods
+            sessions, tasks, periods, size_bytes = [], [], [], 0
+    if sessions or tasks or periods:
+        yield sessions, tasks, periods
 
 
 class PendingRestore:
@@ -288,10 +293,13 @@ class PendingRestore:
         if self._size_bytes > MAX_RESTORED_BYTES:
             raise InvalidArgument(f"No state has more than {MAX_RESTORED_BYTES} bytes.")
         self._size_bytes += sum([each.size_bytes for some in (sessions, tasks) for each in some])
+        self._size_bytes += RECORD_OVERHEAD_BYTES * len(part.periods)
+        for period in part.periods:
+            self._consistency.check_period(period)
         self._consistency.check(sessions, tasks)
         for session in sessions:
             self.sessions.insert(session)
-        self.queue.insert(tasks)
+        self.queue.insert(tasks, part.periods)
 
     @property
     def end_ms(self) -> int:

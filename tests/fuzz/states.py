@@ -37,6 +37,7 @@ from nefia.state.records import (
     GrantKind,
     Identity,
     Passkey,
+    Period,
     Record,
     Refusal,
     TaskState,
@@ -115,6 +116,7 @@ ONLY: dict[str, Sequence[Any]] = {
     "client": CLIENTS,
     "unset": ((), (), ("dns",), ("expires", "owner"), ("lifetime",), ("",)),
     "claims": ((), ("staff",)),
+    "periods": ((), (), (Period(1, "a", 1_000),), (Period(9, "", -1),)),
     "public_keys": ((), tuple(SENSIBLE["public_key"])),
 }
 """All values of the fields with these names."""

@@ -168,6 +168,10 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.PushClusterEvent((TASK,)),
     c.AckAction("t-1", 7, b"null"),
     c.RemoveMatchingTasks("done", "mail", "web-1", "17", dry_run=True),
+    c.PushPeriod((TASK,), "report", 3_600_000, only_newest=True),
+    c.AckWithLongResult("t-1", 7, b"null"),
+    c.FailWithLongError("t-1", 7, "exit code 1", None),
+    c.RestorePart("r-1", 0, b"\x90", b"\x90", (wire_records.PERIOD,)),
 )
 
 CHANGE_EXAMPLES = tuple(Change(1_234_567, "r-1", command) for command in COMMAND_EXAMPLES)

@@ -25,6 +25,7 @@ from nefia.state.records import (
     Passkey,
     PeerProfile,
     PeerSighting,
+    Period,
     Person,
     Record,
     Refusal,
@@ -108,6 +109,8 @@ OUTCOMES: tuple[Outcome, ...] = (
 
 PASSKEY = Passkey("1f", Identity.local("ada"), "vpn.example.com", b"key", 7, 1, 2)
 ISSUED_FILE = IssuedFile("wg0", "A" * 43 + "=", b"\x01" * 28)
+PERIOD = Period(3, "report", 604_800_000)
+
 RECORDS: tuple[Record, ...] = (
     Counters(90, 80_000, 12, 2**41, 80_001, 3, 3_600_000, 60_000, 2, True),
     SESSION,
@@ -135,4 +138,5 @@ RECORDS: tuple[Record, ...] = (
     SealedSecret("acme/account", b"\x04" * 17),
     Person("https://id", "7", "Anna", "guests", 9, 2, True, True, "staff"),
     UncheckedPerson(IDENTITY, 9, True),
+    PERIOD,
 )

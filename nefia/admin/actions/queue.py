@@ -23,8 +23,10 @@ from nefia.api.action import Done
 from nefia.base.caller import calling_daemon
 from nefia.base.errors import NewerFormat, NoLeader, NotLeader, OutcomeUnknown
 from nefia.base.fairness import YieldBudget
+from nefia.state import footprint
 from nefia.state.commands import (
     AckTask,
+    AckWithLongResult,
     CancelTask,
     ClaimOldestTasks,
     ClaimOldestTasksV4,
@@ -33,7 +35,9 @@ from nefia.state.commands import (
     Command,
     ExtendTask,
     FailTask,
+    FailWithLongError,
     NewTask,
+    PushPeriod,
     PushTasks,
     ReleaseClaim,
     ReleaseDelivery,
@@ -42,6 +46,7 @@ from nefia.state.commands import (
     RetryTask,
     SweepTasks,
 )
+from nefia.state.limits import SHORT_TEXT_BYTES
 from nefia.state.machine import Machine
 from nefia.state.records import SweepOutcome, TasksOutcome, TaskState
 
@@ -115,8 +120,12 @@ class QueueActions:
     def _push_command(self, request: AdminRequest) -> Command:
         push: api.QueuePush | api.QueuePushMany = request.params
         if isinstance(push, api.QueuePush):
-            return PushTasks((_new_task(push),))
-        return PushTasks(tuple(map(_new_task, push.tasks)))
+            tasks: tuple[NewTask, ...] = (_new_task(push),)
+        else:
+            tasks = tuple(map(_new_task, push.tasks))
+        if (period := push.period) is None:
+            return PushTasks(tasks)
+        return PushPeriod(tasks, period.schedule, period.ends_in.ms, period.only_newest)
 
     def _claim_command(self, request: AdminRequest) -> ClaimTasks:
         params: api.QueueClaim = request.params
@@ -223,12 +232,21 @@ class QueueActions:
 
     @proposes(api.QueueAck, _changed_task)
     def ack(self, request: api.QueueAck) -> Command:
-        return AckTask(request.id, request.token, request.result.text)
+        kind = AckWithLongResult if self._is_long(len(request.result.text)) else AckTask
+        return kind(request.id, request.token, request.result.text)
 
     @proposes(api.QueueFail, _changed_task)
     def fail(self, request: api.QueueFail) -> Command:
         pause_ms = request.retry_after.ms if request.retry_after else None
-        return FailTask(request.id, request.token, request.error, pause_ms)
+        kind = FailWithLongError if self._is_long(footprint.of_text(request.error)) else FailTask
+        return kind(request.id, request.token, request.error, pause_ms)
+
+    def _is_long(self, text_bytes: int) -> bool:
+        """Return True for a text that must leave room for other tasks, if all voters know that."""
+        return (
+            text_bytes > SHORT_TEXT_BYTES
+            and self._node.replica.feature_level >= AckWithLongResult.level
+        )
 
     @proposes(api.QueueCancel, _changed_task)
     def cancel(self, request: api.QueueCancel) -> Command:

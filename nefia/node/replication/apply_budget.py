@@ -46,6 +46,9 @@ _EFFORTS: dict[type[Command], Callable[[Any, int], int]] = {
     commands.PushTasks: _push,
     commands.PushBeaconEvent: _push,
     commands.PushClusterEvent: _push,
+    commands.PushPeriod: lambda push, task_effort: (
+        _push(push, task_effort) + push.weight - len(push.tasks)
+    ),
     commands.ClaimTasks: _claim,
     commands.ClaimOldestTasks: _claim,
     commands.ClaimTasksV4: _claim,
@@ -53,7 +56,7 @@ _EFFORTS: dict[type[Command], Callable[[Any, int], int]] = {
     commands.ReleaseClaim: _claim,
     commands.ReleaseDelivery: _claim,
     commands.RestorePart: lambda part, _: (
-        1 + len(part.tasks + part.sessions) // RESTORED_RECORD_BYTES
+        1 + len(part.periods) + len(part.tasks + part.sessions) // RESTORED_RECORD_BYTES
     ),
     commands.TouchSession: lambda _, task_effort: SESSION_EFFORT,
     commands.UpdateSession: lambda _, task_effort: SESSION_EFFORT,

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 import attrs
 import msgspec
 
@@ -9,7 +11,8 @@ from nefia.base.commitment import COMMITMENT_CHARACTERS
 from nefia.base.errors import InvalidArgument
 from nefia.state import limits, validation
 from nefia.state.commands.command import Command
-from nefia.state.records import Session, Statement, Task
+from nefia.state.levels import Since
+from nefia.state.records import Period, Session, Statement, Task
 from nefia.state.validation import (
     at_most,
     between,
@@ -112,7 +115,7 @@ class RestorePart(Command, frozen=True, tag=16):
     """Carries some sessions and tasks of a restore."""
 
     action = "restore_part"
-    may_differ = frozenset({"sessions", "tasks"})
+    may_differ = frozenset({"sessions", "tasks", "periods"})
 
     restore_id: str
     number: int
@@ -121,6 +124,8 @@ class RestorePart(Command, frozen=True, tag=16):
     """A msgpack list of `Session` records."""
     tasks: bytes
     """A msgpack list of `Task` records."""
+    periods: Annotated[tuple[Period, ...], Since(7)] = ()
+    """Each comes with its task, or in an earlier part."""
 
     def check(self) -> None:
         not_empty("restore_id", self.restore_id)
@@ -132,6 +137,9 @@ class RestorePart(Command, frozen=True, tag=16):
             session.check()
         for task in tasks:
             task.check()
+        between("the number of periods", len(self.periods), 0, limits.MAX_PUSH_TASKS)
+        for period in self.periods:
+            period.check()
 
     def records(self) -> tuple[list[Session], list[Task]]:
         """Decode the sessions and tasks. Raises InvalidArgument."""

@@ -104,6 +104,36 @@ class PushClusterEvent(PushTasks, frozen=True, tag=181):
     level = 6
 
 
+class PushPeriod(PushTasks, frozen=True, tag=240):
+    """Pushes the tasks of one period of a schedule (see `records.Period`)."""
+
+    action = "push_period"
+    level = 7
+    may_differ = frozenset({"ends_in_ms"})
+
+    schedule: str
+    ends_in_ms: int
+    """The rest of the period. It is a duration because cluster time is no time of day."""
+    only_newest: bool = False
+    """Cancel the schedule's tasks that have a smaller key and have never been claimed."""
+
+    def check(self) -> None:
+        super().check()
+        for task in self.tasks:
+            not_empty("key", task.key, limits.MAX_KEY_BYTES)
+        if len({task.queue for task in self.tasks}) > 1:
+            raise InvalidArgument("The tasks of a period must be in one queue.")
+        not_empty("schedule", self.schedule, limits.MAX_KEY_BYTES)
+        lasts("ends_in", self.ends_in_ms, 0, limits.MAX_PERIOD_MS)
+
+    @property
+    def weight(self) -> int:
+        return len(self.tasks) + (limits.MAX_SWEPT_TASKS if self.only_newest else 0)
+
+    def content(self) -> object:
+        return super().content(), self.schedule, self.only_newest
+
+
 class ClaimTasks(Command, frozen=True, tag=6):
     """Leases up to `limit` ready tasks to `worker`, the highest priority first."""
 
@@ -218,6 +248,12 @@ class AckAction(AckTask, frozen=True, tag=182):
     level = 6
 
 
+class AckWithLongResult(AckTask, frozen=True, tag=241):
+    """An ack that is refused if its result would take the room that other tasks need to finish."""
+
+    level = 7
+
+
 class FailTask(Command, frozen=True, tag=9):
     """Reports a failed attempt. If `retry_after_ms` is None, the default backoff applies."""
 
@@ -235,6 +271,12 @@ class FailTask(Command, frozen=True, tag=9):
         text_bytes("error", self.error, limits.MAX_ERROR_BYTES)
         if self.retry_after_ms is not None:
             lasts("retry_after", self.retry_after_ms, 0, limits.MAX_DELAY_MS)
+
+
+class FailWithLongError(FailTask, frozen=True, tag=242):
+    """Like `AckWithLongResult`, for an error."""
+
+    level = 7
 
 
 class CancelTask(Command, frozen=True, tag=10):

@@ -21,7 +21,8 @@ from sortedcontainers import SortedList
 from nefia.state import footprint
 from nefia.state.commands import DEFAULT_QUEUE, NO_HOST, OWN_QUEUE_PREFIX, NewTask
 from nefia.state.queue.senders import Senders, is_key_of_a_sender
-from nefia.state.records import QueueRates, Task, TaskState
+from nefia.state.records import Period, QueueRates, Task, TaskState
+from nefia.state.tables import Table
 
 ANY = ""
 """As a queue or host filter, it matches all."""
@@ -95,15 +96,21 @@ def timer_number(timer: Timer) -> int:
 class TaskIndex:
     """The buckets, timers and keys of all tasks."""
 
-    def __init__(self, tasks: Sequence[Task] = (), ready_before: tuple[int, int] = (0, 0)) -> None:
+    def __init__(
+        self,
+        tasks: Sequence[Task] = (),
+        ready_before: tuple[int, int] = (0, 0),
+        periods: Iterable[Period] = (),
+    ) -> None:
         self.ready_before = ready_before
-        """See `Counters.ready_before_ms`. Unlike the other attributes, it is replicated."""
+        """See `Counters.ready_before_ms`. Only it and `periods` are replicated."""
+        self.periods = Table((period.number, period) for period in periods)
         self.everything = Bucket()
         self.timers: SortedList[Timer] = SortedList()
         """The timers of delayed tasks and of leases, in order."""
         self.finished: dict[bool, SortedList[Timer]] = {False: SortedList(), True: SortedList()}
-        """The finished tasks in the order of finishing. Those with a key are under True, because
-        their retention differs."""
+        """The finished tasks in the order of `retained_from_ms`. Those with a key are under True,
+        because their retention differs."""
         self.by_key: dict[tuple[str, str], int] = {}
         """For each queue and key, the number of the task that holds the key or held it last."""
         self.size_bytes = self.largest_bytes = self.content_bytes = 0
@@ -148,6 +155,11 @@ class TaskIndex:
         if stage == READY and (task.run_at_ms, task.number) >= self.ready_before:
             return DELAYED
         return stage
+
+    def retained_from_ms(self, task: Task) -> int:
+        """Return when the retention of a finished task and the memory of its key begin."""
+        period = self.periods.records.get(task.number)
+        return max(task.finished_ms, period.end_ms) if period else task.finished_ms
 
     # Updating the index.
 
@@ -208,6 +220,8 @@ class TaskIndex:
         stage, buckets = self.stage_of(task), self._groups[task.queue, task.host]
         if stage != READY:
             self._cancel_timer(task, stage, buckets)
+        if task.key and self.periods.records.get(task.number):
+            self.periods.remove(task.number)
         block, bit = task.number >> BLOCK_SHIFT, BITS[task.number & BLOCK_MASK]
         for (queue, host), bucket in zip(filters(task.queue, task.host), buckets, strict=True):
             bucket.remove(stage, (-task.priority, task.queue), block, bit)
@@ -284,7 +298,9 @@ class TaskIndex:
             return self.timers, (task.lease_expires_ms << NUMBER_BITS) + task.number
         if stage == DELAYED:
             return self.timers, (task.run_at_ms << NUMBER_BITS) + task.number
-        return self.finished[bool(task.key)], (task.finished_ms << NUMBER_BITS) + task.number
+        if task.key:
+            return self.finished[True], (self.retained_from_ms(task) << NUMBER_BITS) + task.number
+        return self.finished[False], (task.finished_ms << NUMBER_BITS) + task.number
 
     def _buckets_of(self, queue: str, host: str) -> tuple[Bucket, ...]:
         buckets = self._groups.get((queue, host))

@@ -21,7 +21,8 @@ a flooded queue starves no other.
 A key names one task of its queue until `KEY_MEMORY_MS` after that task has finished. A push with a
 key in use returns the existing task unchanged, even if the payload differs: using the key says that
 it is the same task. So a task with a key is kept at least that long. If it is kept longer it loses
-its key, and it cannot be retried while another task has that key.
+its key, and it cannot be retried while another task has that key. For the task of a period, these
+times count from the period's end if that is later.
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import lru_cache
 from hashlib import blake2b
+from itertools import compress, islice
 from sys import intern
 
 from msgspec.structs import replace
@@ -65,6 +67,7 @@ from nefia.state.records import (
     RECORD_OVERHEAD_BYTES,
     Counters,
     Outcome,
+    Period,
     QueueStats,
     Refusal,
     SweepOutcome,
@@ -79,6 +82,8 @@ from nefia.state.validation import task_number
 BACKOFF_MS = (10_000, 300_000, 600_000)
 """The delay after the first failure, the second, and every later one. A brief fault costs seconds,
 and the default three attempts outlast a restart of a service that the task depends on."""
+
+REPLACED = "A newer period has replaced it."
 
 _NAMED_TASKS_TOO_LARGE = Refusal(
     "too_large", f"These tasks take more than {MAX_NAMED_BYTES} bytes together; name fewer at once."
@@ -141,13 +146,15 @@ class Queue:
     `table` is replicated, and so are the values that `Counters` holds. The rest is derived.
     """
 
-    def __init__(self, tasks: Sequence[Task], counters: Counters) -> None:
+    def __init__(
+        self, tasks: Sequence[Task], counters: Counters, periods: Sequence[Period] = ()
+    ) -> None:
         self.table: NumberedTable[Task] = NumberedTable((task.number, task) for task in tasks)
         self.last_task = counters.last_task
         self.last_token = counters.last_token
         self.retention_ms = counters.task_retention_ms
         ready_before = (counters.ready_before_ms, counters.ready_before_task)
-        self.index = TaskIndex(tasks, ready_before)
+        self.index = TaskIndex(tasks, ready_before, periods)
         self._pushed: list[Task] = []
         """Pushed tasks that are not yet in the table and the index (see `flush`)."""
         self.format3 = False
@@ -157,8 +164,10 @@ class Queue:
         self.is_payload_remembered: Callable[[int], bool] = lambda number: False
         """Tells whether the stored answer to a request holds the payload of this task."""
 
-    def insert(self, tasks: Sequence[Task]) -> None:
+    def insert(self, tasks: Sequence[Task], periods: Sequence[Period] = ()) -> None:
         """Add restored tasks whose numbers are not in use."""
+        for period in periods:
+            self.index.periods.put(period.number, period)
         tasks = [interned(task) for task in tasks]
         for task in tasks:
             self.table.put(task.number, task, None)
@@ -167,9 +176,16 @@ class Queue:
     @property
     def footprint_bytes(self) -> int:
         """The bytes that the tasks count against the state limit. Call `flush` first."""
-        index, count = self.index, len(self.table)
-        unfinished = count - len(index.finished[False]) - len(index.finished[True])
-        return footprint.of_tasks(count, unfinished, index.content_bytes, index.buckets)
+        index = self.index
+        periods_bytes = footprint.PERIOD_BYTES * len(index.periods.records)
+        return periods_bytes + footprint.of_tasks(
+            len(self.table), self.unfinished, index.content_bytes, index.buckets
+        )
+
+    @property
+    def unfinished(self) -> int:
+        """The number of pending and leased tasks. Call `flush` first."""
+        return len(self.table) - len(self.index.finished[False]) - len(self.index.finished[True])
 
     def growth_bytes(self, tasks: Sequence[NewTask], now: int) -> int:
         """Return the most that a push of these tasks adds to `footprint_bytes`."""
@@ -204,6 +220,36 @@ class Queue:
             return _NAMED_TASKS_TOO_LARGE
         pushed, changed = zip(*[self._push_one(new, now) for new in tasks], strict=True)
         return TasksOutcome(pushed, changed)
+
+    def push_period(self, command: commands.PushPeriod, now: int) -> Outcome:
+        outcome = self.push(command, now)
+        if not isinstance(outcome, TasksOutcome):
+            return outcome
+        added = list(compress(outcome.tasks, outcome.changed))
+        for task in added:
+            period = Period(task.number, command.schedule, now + command.ends_in_ms)
+            self.index.periods.put(task.number, period)
+        if command.only_newest and added:
+            self.flush()
+            for task in self._outdated(command.schedule, added):
+                self._finish(task, CANCELLED, now, result=b"", error=REPLACED)
+        return outcome
+
+    def _outdated(self, schedule: str, newest: Sequence[Task]) -> list[Task]:
+        """Return the tasks of earlier periods that wait for their first attempt.
+
+        One that waits for another attempt stays. Otherwise a job that always fails might never be
+        dead, and nobody would be told.
+        """
+        newest_keys = {task.host: task.key for task in newest}
+        numbers = self.index.numbers_after(0, newest[0].queue, PENDING, "")
+        outdated = []
+        for number in islice(numbers, MAX_SWEPT_TASKS):
+            task, period = self.table[number], self.index.periods.records.get(number)
+            is_of_schedule = period is not None and period.schedule == schedule
+            if is_of_schedule and not task.token and task.key < newest_keys.get(task.host, ""):
+                outdated.append(task)
+        return outdated
 
     def push_beacon_event(self, command: commands.PushBeaconEvent, now: int) -> Outcome:
         return self.push(commands.PushTasks(self.tasks_of_event(command, now)), now)
@@ -286,7 +332,7 @@ class Queue:
             return None
         self.flush()
         task = self.table[number]
-        released = task.is_finished and task.finished_ms + KEY_MEMORY_MS <= now
+        released = task.is_finished and self.index.retained_from_ms(task) + KEY_MEMORY_MS <= now
         return None if released else task
 
     def claim(self, command: commands.ClaimTasks, now: int) -> Outcome:

@@ -186,6 +186,26 @@ class Task(Value, Record, frozen=True):
         return RECORD_OVERHEAD_BYTES + texts + MAX_JSON_BYTES_PER_CHARACTER * len(self.error)
 
 
+class Period(Value, Record, frozen=True):
+    """Says that a task is the run of a schedule for one period, such as one week.
+
+    The task's retention and the memory of its key begin no earlier than the end of the period. It
+    is a record of its own because few tasks have one, and each field of a task slows all writes.
+    """
+
+    stored = Stored("period", type_byte=170, level=7, key=("number",), restore=Restore.REPLACE)
+
+    number: int
+    """The task's number."""
+    schedule: str
+    end_ms: int
+
+    def check(self) -> None:
+        between("number", self.number, 1, limits.MAX_COUNTED)
+        validation.not_empty("schedule", self.schedule, limits.MAX_KEY_BYTES)
+        between("end_ms", self.end_ms, 0, limits.MAX_TIME_MS)
+
+
 @frozen
 class QueueStats:
     """The number of a queue's tasks in each state, and the age of its backlog."""
