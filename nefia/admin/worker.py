@@ -11,6 +11,7 @@ import uuid
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Literal, TypeVar
 
@@ -38,6 +39,8 @@ T = TypeVar("T")
 WAIT_SECONDS = 20.0
 """How long one claim waits for a task."""
 PAUSE_SECONDS = 1.0
+SHORTEN_AFTER_SECONDS = 0.5
+"""Allows one retry before a short form is stored, in case the leader was only busy."""
 DROPPED = "the result was dropped, since the state was full"
 ERROR_DROPPED = "the error was dropped, since the state was full"
 CERTAIN_SHARE = 0.95
@@ -55,12 +58,24 @@ def _now() -> float:
 
 
 class AttemptFailed(Exception):
-    """Fails an attempt with exactly this error. `retry_after` is that of `Client.fail`."""
+    """Fails an attempt with exactly this error. `retry_after` is that of `Client.fail`.
 
-    def __init__(self, error: str, retry_after: float | None = None) -> None:
+    `short_error` is stored instead if the state has no room for the error.
+    """
+
+    def __init__(self, error: str, retry_after: float | None = None, short_error: str = "") -> None:
         super().__init__(error)
         self.error = error
         self.retry_after = retry_after
+        self.short_error = short_error
+
+
+@dataclass(frozen=True)
+class ShortenableResult:
+    """A result of `do`, with a short form that is stored if the state has no room for it."""
+
+    whole: object
+    short: object
 
 
 class Lease:
@@ -229,32 +244,37 @@ class Worker:
         """Acknowledge finished work in any case.
 
         A result that nefia refuses is sent as text. One that does not fit into the state is
-        dropped.
+        replaced by its short form, or else dropped.
         """
+        short: object = DROPPED
+        patience = self._lease_seconds
+        if isinstance(result, ShortenableResult):
+            result, short, patience = result.whole, result.short, SHORTEN_AFTER_SECONDS
         try:
             try:
-                self._report(partial(self._client.ack, task, result), lease)
+                self._report(partial(self._client.ack, task, result), lease, patience)
             except (InvalidArgument, TooLarge) as refusal:
                 _log.warning("the result of task %s is stored as text: %s", task.id, refusal)
                 self._report(partial(self._client.ack, task, result_text(result)), lease)
         except Overloaded:
-            _log.warning("the result of task %s is dropped, since the state is full", task.id)
-            self._report(partial(self._client.ack, task, DROPPED), lease)
+            _log.warning("the result of task %s is cut, since the state is full", task.id)
+            self._report(partial(self._client.ack, task, short), lease)
 
     def _fail(self, task: Task, failure: AttemptFailed, lease: Lease) -> None:
         fail = partial(self._client.fail, task, retry_after=failure.retry_after)
+        patience = SHORTEN_AFTER_SECONDS if failure.short_error else self._lease_seconds
         try:
-            self._report(partial(fail, shortened_error(failure.error)), lease)
+            self._report(partial(fail, shortened_error(failure.error)), lease, patience)
         except Overloaded:
             _log.warning(
                 "the error of task %s is dropped, since the state is full: %s", task.id, failure
             )
-            self._report(partial(fail, ERROR_DROPPED), lease)
+            self._report(partial(fail, failure.short_error or ERROR_DROPPED), lease)
 
-    def _report(self, answer: Callable[..., Task], lease: Lease) -> None:
-        """Report a result. A full state is retried for one lease only, since it gets space only
-        when tasks finish."""
-        full_until = _now() + self._lease_seconds
+    def _report(self, answer: Callable[..., Task], lease: Lease, patience: float = 0) -> None:
+        """Report a result. A full state is retried only for `patience` seconds, or else for one
+        lease, since it gets space only when tasks finish."""
+        full_until = _now() + (patience or self._lease_seconds)
         self._retry(answer, lambda: lease.held or not self._stopping, full_until)
 
     def _keep_lease(self, task: Task, lease: Lease, finished: threading.Event) -> None:

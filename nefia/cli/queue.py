@@ -4,20 +4,20 @@ from __future__ import annotations
 
 import os
 import socket
-import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, BinaryIO, TypeVar, get_args
+from typing import Any, BinaryIO, get_args
 
 import click
-from msgspec.structs import astuple, replace
+import msgspec
+from msgspec.structs import astuple
 
 from nefia.admin import MAX_LINE_BYTES
 from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS, Answer
 from nefia.admin.task_text import MAX_QUOTED_CHARACTERS
 from nefia.api import queue as api
 from nefia.api.action import Change
-from nefia.api.values import Duration, Json
+from nefia.api.values import Json
 from nefia.base.encodings import decode_text
 from nefia.base.errors import InvalidArgument, NefiaError, TooLarge
 from nefia.cli.completion import queue_names, task_ids
@@ -41,12 +41,10 @@ from nefia.cli.output import (
     show_records,
 )
 from nefia.cli.paging import all_pages, show_list
-from nefia.cli.retries import through_failover
-from nefia.cli.tasks.outcomes import show_outcome, show_outcomes
+from nefia.cli.tasks import failures
+from nefia.cli.tasks.push import push
+from nefia.cli.tasks.result import outcome_text
 from nefia.cli.tasks.work import work
-
-T = TypeVar("T")
-MAX_PERIOD_MS = 24 * 3600 * 1000
 
 
 @click.group(cls=Group)
@@ -64,102 +62,7 @@ def _duration_option(name: str, meaning: str) -> Callable[[F], F]:
     return click.option(name, metavar="DURATION", callback=api_duration, help=meaning)
 
 
-@queue.command()
-@click.argument("payload", callback=json_value, required=False)
-@click.option(
-    "--batch",
-    callback=json_value,
-    metavar="JSON",
-    help="Push several tasks: a JSON list of objects with payload, queue and so on, or - for "
-    "stdin.",
-)
-@click.option(
-    "--queue", shell_complete=queue_names, help='The queue\'s name. By default, "default".'
-)
-@click.option("--host", help="The host that the task is for.")
-@click.option("--priority", type=int, help="Tasks with a higher priority are claimed first.")
-@_duration_option("--delay", "How long the task waits before it can be claimed.")
-@click.option("--key", help="A deduplication key: a second push with it changes nothing.")
-@click.option("--max-attempts", type=int, help="The task is dead after this many attempts.")
-@click.option(
-    "--hosts", metavar="HOST,...", help="Push one task for each of these hosts, with one payload."
-)
-@_duration_option(
-    "--period",
-    "Push one task in each period of this length, however often and on however many nodes this "
-    "runs. It is at most 24h. A period that divides a day counts from midnight UTC.",
-)
-@click.option(
-    "--wait",
-    is_flag=True,
-    help="Wait until the task has finished, for at most --timeout, and print its result.",
-)
-@changing
-@pass_setup
-def push(setup: Setup, /, batch: Any, wait: bool, **params: Any) -> int:
-    """Add a task and print its id.
-
-    PAYLOAD is JSON, or - to read it from stdin.
-
-    With --wait, the exit code is 0 if the task has succeeded, 1 if it has not, and 7 if it is still
-    unfinished after --timeout.
-    """
-    if (batch is None) == (params["payload"] is None):
-        raise click.UsageError("Give either a PAYLOAD or a --batch of tasks.")
-    if batch is not None and (names := given(params)):
-        options = ", ".join(f"--{name.replace('_', '-')}" for name in names)
-        raise click.UsageError(f"--batch excludes {options}: each task has its own settings.")
-    began = time.monotonic()
-    is_retried = wait or params["period"] is not None
-    # The daemon checks each task of a batch.
-    request = _push_request(**params) if batch is None else api.QueuePushMany(batch)
-    if isinstance(request, api.QueuePushMany):
-        pushed = _send_push(setup, request, is_retried)
-        ids = [task.id for task in pushed.result.tasks]
-        if wait:
-            return show_outcomes(setup, ids, began)
-        show(pushed, *ids)
-        return 0
-    answer = _send_push(setup, request, is_retried)
-    task_id = answer.result.task.id
-    if not answer.result.changed:
-        note(f"Task {task_id} has this key already; nothing was changed.")
-    if wait:
-        return show_outcome(setup, task_id, began)
-    show(answer, task_id)
-    return 0
-
-
-def _push_request(
-    hosts: str | None, period: Duration | None, **params: Any
-) -> api.QueuePush | api.QueuePushMany:
-    task = api.QueuePush(**given(params))
-    if period is not None:
-        if period.ms == 0 or period.ms % 1000:
-            raise click.UsageError("--period must be a whole number of seconds, at least 1s.")
-        if period.ms > MAX_PERIOD_MS:
-            raise click.UsageError(
-                "--period must be at most 24h, since a finished task and its key are kept for a "
-                "day. For a weekly job, let the timer fire weekly, and push with --period 24h."
-            )
-        seconds = period.ms // 1000
-        task.key = f"{task.key or task.queue}@{int(time.time()) // seconds * seconds}"
-    if hosts is None:
-        return task
-    if params["host"] is not None:
-        raise click.UsageError("Give either --host or --hosts.")
-    names = dict.fromkeys(name.strip() for name in hosts.split(","))
-    if "" in names:  # The cause is often an unset shell variable.
-        raise click.UsageError("--hosts has an empty name. Write it as web-1,web-2.")
-    shared = api.TaskParams(**given(params))
-    tasks = (replace(shared, host=name, key=task.key and f"{task.key}/{name}") for name in names)
-    return api.QueuePushMany(tuple(tasks))
-
-
-def _send_push(setup: Setup, request: Change[T], is_retried: bool) -> Answer[T]:
-    return through_failover(setup, request) if is_retried else setup.answer(request)
-
-
+queue.add_command(push)
 queue.add_command(work)
 
 
@@ -284,10 +187,10 @@ def _in_state(*states: api.State) -> Callable[[F], F]:
     parameters = (
         click.option("--state", type=click.Choice(states), help="Select all tasks in this state."),
         click.option(
-            "--queue", shell_complete=queue_names, help="With --state: only tasks in this queue."
+            "--queue", shell_complete=queue_names, help="Only the selected tasks in this queue."
         ),
-        click.option("--host", help="With --state: only tasks for this host."),
-        click.option("--dry-run", is_flag=True, help="With --state: only count the tasks."),
+        click.option("--host", help="Only the selected tasks for this host."),
+        click.option("--dry-run", is_flag=True, help="Only count the selected tasks."),
     )
 
     def decorate(function: F) -> F:
@@ -360,11 +263,42 @@ def cancel(setup: Setup, /, **params: Any) -> None:
 
 @queue.command()
 @_one_or_all("dead", "cancelled")
+@click.option(
+    "--failed",
+    is_flag=True,
+    help="Run again the task with this ID, or the tasks of --queue that `queue list --failed` "
+    "shows. A done task runs again as a new task.",
+)
+@click.option(
+    "--payload",
+    callback=json_value,
+    metavar="JSON",
+    help="With --failed: only tasks with this payload. It is needed if their payloads differ.",
+)
 @changing
 @pass_setup
-def retry(setup: Setup, /, **params: Any) -> None:
-    """Requeue a dead or cancelled task, or all of them."""
-    _change_one_or_all(setup, api.QueueRetry, api.QueueRetryAll, "retried", **params)
+def retry(setup: Setup, /, failed: bool, payload: Json | None, **params: Any) -> None:
+    """Requeue a dead or cancelled task, or all of them, or all that have failed."""
+    if failed:
+        _retry_failed(setup, payload, **params)
+    elif payload is not None:
+        raise click.UsageError("--payload needs --failed.")
+    else:
+        _change_one_or_all(setup, api.QueueRetry, api.QueueRetryAll, "retried", **params)
+
+
+def _retry_failed(
+    setup: Setup, payload: Json | None, task_id: str | None, dry_run: bool, **which: Any
+) -> None:
+    if task_id is not None and not (given(which) or payload or dry_run):
+        failures.retry_one(setup, task_id)
+    elif task_id is not None or which["state"] or not which["queue"] or which["host"] == "":
+        raise click.UsageError(
+            "--failed takes either the ID of one task, or a --queue. It takes no --state, and no "
+            "empty --host."
+        )
+    else:
+        failures.retry_all(setup, api.QueueList(**given(which)), payload, dry_run)
 
 
 @queue.command("show")
@@ -381,26 +315,42 @@ def show_one(setup: Setup, /, **params: Any) -> None:
 @click.option("--queue", shell_complete=queue_names, help="Only tasks in this queue.")
 @click.option("--state", type=click.Choice(get_args(api.State)), help="Only tasks in this state.")
 @click.option("--host", help="Only tasks for this host.")
+@click.option(
+    "--failed",
+    is_flag=True,
+    help="Only tasks that are dead, or whose command has not exited with 0. A task is left out if "
+    "the same payload has since been pushed again for its queue and host.",
+)
 @click.option("--limit", type=int, help="Show at most this many tasks.")
 @click.option("--cursor", help="Continue after the previous page, with the cursor that it printed.")
 @reading_state
 @pass_setup
-def list_tasks(setup: Setup, /, limit: int | None, **params: Any) -> None:
+def list_tasks(setup: Setup, /, limit: int | None, failed: bool, **params: Any) -> None:
     """List tasks, oldest first.
 
     A table shows one page. -o json shows all tasks.
     """
-    show_list(setup, api.QueueList(**given(params)), "tasks", limit, _show_page)
+    request = api.QueueList(**given(params))
+    if not failed:
+        show_list(setup, request, "tasks", limit, _show_page)
+        return
+    if request.state or request.cursor or limit is not None:
+        raise click.UsageError("--failed shows all such tasks: omit --state, --limit and --cursor.")
+    page = api.TaskPage(failures.failed_tasks(setup, request), None)
+    if not show_data(msgspec.to_builtins(page)):
+        _show_page(page)
 
 
 def _show_page(page: api.TaskPage) -> None:
     def row(t: api.Task) -> tuple[Cells, Cells]:
         times = (t.lease_expires_at, t.created_at, t.updated_at, t.finished_at)
         narrow = (t.id, t.queue, t.state, t.priority, t.attempt, t.host, t.worker, t.run_at)
-        return narrow, (t.max_attempts, t.key, t.token, *times, t.error, t.payload)
+        wide = (t.max_attempts, t.key, t.token, *times, t.error, t.payload)
+        return (*narrow, outcome_text(t)), wide
 
     wide = "MAX-ATTEMPTS KEY TOKEN LEASE-EXPIRES-AT CREATED-AT UPDATED-AT FINISHED-AT ERROR PAYLOAD"
-    show_records("ID QUEUE STATE PRIORITY ATTEMPT HOST WORKER RUN-AT", wide, map(row, page.tasks))
+    narrow = "ID QUEUE STATE PRIORITY ATTEMPT HOST WORKER RUN-AT RESULT"
+    show_records(narrow, wide, map(row, page.tasks))
 
 
 @queue.command()

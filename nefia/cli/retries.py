@@ -16,9 +16,9 @@ from nefia.cli.output import note
 T = TypeVar("T")
 
 
-def through_failover(setup: Setup, request: Change[T]) -> Answer[T]:
+def through_failover(setup: Setup, request: Change[T], request_id: str = "") -> Answer[T]:
     """Repeat a change for `--timeout`, or 30 s. It keeps its request id, so it happens once."""
-    request_id = setup.request_id or new_request_id()
+    request_id = request_id or setup.request_id or new_request_id()
     must_explain = sys.stderr.isatty()
 
     def attempt() -> Answer[T]:

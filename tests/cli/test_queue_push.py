@@ -7,7 +7,7 @@ import pytest
 
 import nefia
 from nefia.cli import framework
-from nefia.cli.tasks import outcomes
+from nefia.cli.tasks import outcomes, unclaimed
 from tests.cli.fake_daemon import TASK, FakeDaemon, run
 
 PUSHED = {"task": TASK, "changed": True}
@@ -61,6 +61,35 @@ def test_it_waits_through_failovers_and_failed_attempts(tmp_path):
     assert (result.exit_code, json.loads(result.stdout)["task"]["result"]) == (0, 5)
     assert result.stderr.count("attempt 1 of 3") == 1
     assert len({each.request_id for each in daemon.requests if each.action == "queue_push"}) == 1
+
+
+def test_a_failed_attempt_is_shown_even_if_the_next_has_begun(tmp_path):
+    again = [{"task": TASK | {"attempt": each, "error": "no such host"}} for each in (2, 2, 3)]
+    with FakeDaemon(tmp_path, queue_push=PUSHED, queue_get=in_turn(*again, ended())):
+        said = run("queue", "push", "--wait", "1").stderr.splitlines()
+    assert said == [
+        f"Task 12 has failed in attempt {each} of 3, and is running again: no such host"
+        for each in (1, 2)
+    ]
+
+
+@pytest.mark.parametrize(
+    ("run_at", "stats", "notes"),
+    [
+        (TASK["run_at"], {"queues": {"default": {"leased": 0}}}, 1),
+        (TASK["run_at"], nefia.Permission("not on the workers' socket"), 1),
+        (TASK["run_at"], {"queues": {"default": {"leased": 1}}}, 0),
+        ("2999-01-02T03:04:05.006Z", {"queues": {"default": {"leased": 0}}}, 0),
+    ],
+)
+def test_it_says_once_that_no_worker_serves_the_queue(tmp_path, monkeypatch, run_at, stats, notes):
+    monkeypatch.setattr(unclaimed, "PATIENCE_SECONDS", 0.001)
+    waiting = {"task": TASK | {"state": "pending", "attempt": 0, "run_at": run_at}}
+    get = in_turn(*[waiting] * 4, ended())
+    with FakeDaemon(tmp_path, queue_push=PUSHED, queue_get=get, queue_stats=stats):
+        result = run("queue", "push", "--wait", "1")
+    assert result.exit_code == 0
+    assert result.stderr.count("No worker has claimed task 12 from the queue default") == notes
 
 
 def test_a_timeout_says_that_the_task_stays(tmp_path):

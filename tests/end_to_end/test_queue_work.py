@@ -11,6 +11,7 @@ from contextlib import contextmanager
 import pytest
 
 from tests.end_to_end.cluster import PATIENT, all_tasks, new_cluster
+from tests.trials.memory import configure
 from tests.waiting import until
 
 pytestmark = pytest.mark.end_to_end
@@ -153,3 +154,28 @@ def test_as_a_service_it_leaves_all_of_stop_timeout_to_its_commands(tmp_path):
         errors = {task["error"] for task in all_tasks(node)}
     assert float((tmp_path / "stopped").read_text()) >= asked_at + 2
     assert errors == {"stopped, since the worker was stopped"}
+
+
+@pytest.mark.parametrize("retry_on", ["255", "3"])
+def test_a_full_state_costs_output_but_no_exit_code(tmp_path, retry_on):
+    hosts = [f"web-{number}" for number in range(350)]
+    loud = "head -c 15360 /dev/zero | tr '\\0' x; exit 3"
+    with new_cluster(tmp_path, 1, raft=PATIENT) as cluster:
+        configure(cluster.daemons[0], state_limit="16MiB")
+        daemon = cluster.form().wait_leader()
+        work = "work", "--queue=q", "--concurrency=16", "--retry-on", retry_on, "--retry-after=0s"
+        push = "push", "--queue=q", "--hosts", ",".join(hosts), "--wait", "--timeout=4m", "1"
+        argv = daemon.argv("queue", *work, "--", "sh", "-c", loud)
+        with subprocess.Popen(argv, stdout=subprocess.DEVNULL) as worker:
+            try:
+                waited = subprocess.run(daemon.argv("queue", *push), capture_output=True, text=True)
+            finally:
+                worker.kill()
+        tasks = all_tasks(daemon)
+    assert waited.returncode == 1
+    assert "350 of 350 tasks did not succeed" in waited.stderr
+    if retry_on == "3":
+        assert {task["error"].splitlines()[0] for task in tasks} == {"exit code 3"}
+    else:
+        results = {(task["result"]["exit_code"], task["result"]["omitted_bytes"]) for task in tasks}
+        assert results == {(3, 0), (3, 15360)}

@@ -16,7 +16,8 @@ from nefia.base.errors import EXIT_FAILED, NefiaError, NotFound, OutcomeUnknown,
 from nefia.base.text import listed
 from nefia.cli.framework import Setup
 from nefia.cli.output import is_data, json_line, line, note, show_data
-from nefia.cli.tasks.result import CommandResult
+from nefia.cli.tasks.result import CommandResult, has_failed
+from nefia.cli.tasks.unclaimed import UnclaimedTasks
 
 FIRST_PAUSE_SECONDS = 0.05
 MAX_PAUSE_SECONDS = 1.0
@@ -51,8 +52,7 @@ def show_outcomes(setup: Setup, ids: Sequence[str], began: float) -> int:
 
 
 def _has_succeeded(task: Task) -> bool:
-    result = CommandResult.in_task(task)
-    return task.state == "done" and (result is None or result.exit_code == 0)
+    return task.state == "done" and not has_failed(task)
 
 
 def _show(task: Task, prefix: str) -> None:
@@ -87,6 +87,7 @@ class _Follower:
         self._unfinished = dict.fromkeys(ids, 0)
         """For each task, the last attempt whose failure was shown."""
         self._is_cut_off = False
+        self._unclaimed = UnclaimedTasks(setup)
 
     def finished(self) -> Iterator[Answer[OneTask]]:
         """Yield each task once it has finished. Every error says that the tasks were pushed."""
@@ -113,6 +114,7 @@ class _Follower:
             raise
 
     def _look(self) -> Iterator[Answer[OneTask]]:
+        waiting = []
         for task_id in list(self._unfinished):
             remaining = max(self._deadline - time.monotonic(), MIN_ANSWER_SECONDS)
             timeout = min(remaining, DEFAULT_TIMEOUT_SECONDS)
@@ -128,16 +130,22 @@ class _Follower:
             if task.finished_at is not None:
                 del self._unfinished[task_id]
                 yield answer
-            elif task.state == "pending" and task.error:
+            elif task.error:
                 self._show_failed_attempt(task)
+            elif task.state == "pending":
+                waiting.append(task)
+        self._unclaimed.watch(waiting)
 
     def _show_failed_attempt(self, task: Task) -> None:
         """Say why the wait goes on, since the next attempt can be minutes away."""
-        if self._unfinished[task.id] != task.attempt:
-            self._unfinished[task.id] = task.attempt
+        is_running = task.state == "leased"
+        failed = task.attempt - 1 if is_running else task.attempt
+        if self._unfinished[task.id] != failed:
+            self._unfinished[task.id] = failed
+            then = "is running again" if is_running else f"will be retried at {task.run_at}"
             note(
-                f"{_name(task)} has failed in attempt {task.attempt} of {task.max_attempts}, and "
-                f"will be retried at {task.run_at}: {task.error.rstrip()}"
+                f"{_name(task)} has failed in attempt {failed} of {task.max_attempts}, and "
+                f"{then}: {task.error.rstrip()}"
             )
 
     def _how_to_go_on(self) -> str:

@@ -7,12 +7,19 @@ import msgspec
 from nefia.api.queue import Task
 
 
-class CommandResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class CommandResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     exit_code: int
     output: str
     """The end of stdout and stderr together, masked."""
     omitted_bytes: int
     """How much the command has printed before `output`."""
+    is_outcome_unknown: bool = False
+    """The connection to the host was lost after the command may have begun."""
+
+    def without_output(self) -> CommandResult:
+        """Return the part that fits even into a full state."""
+        omitted_bytes = self.omitted_bytes + len(self.output.encode(errors="replace"))
+        return CommandResult(self.exit_code, "", omitted_bytes, self.is_outcome_unknown)
 
     @staticmethod
     def in_task(task: Task) -> CommandResult | None:
@@ -21,3 +28,19 @@ class CommandResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             return msgspec.convert(task.result, CommandResult)
         except msgspec.ValidationError:
             return None
+
+
+def has_failed(task: Task) -> bool:
+    """Return True for a dead task, and for a done one whose command has not exited with 0."""
+    result = CommandResult.in_task(task)
+    return task.state == "dead" or (result is not None and result.exit_code != 0)
+
+
+def outcome_text(task: Task) -> str:
+    """Say in a few words how the command of a done task has ended; "" for other tasks."""
+    result = CommandResult.in_task(task)
+    if result is None:
+        return ""
+    if result.is_outcome_unknown:
+        return "unknown"
+    return f"failed:{result.exit_code}" if result.exit_code else "ok"

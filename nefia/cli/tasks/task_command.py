@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from nefia.admin.worker import CERTAIN_SHARE, AttemptFailed, Lease
+from nefia.admin.worker import CERTAIN_SHARE, AttemptFailed, Lease, ShortenableResult
 from nefia.api.queue import Task
 from nefia.base.command_runner import CommandRunner
 from nefia.base.errors import InvalidArgument
@@ -111,12 +111,12 @@ class TaskCommand:
         if interruption is not None:
             # A command that handles SIGTERM may exit with 0, although its work is not done.
             self._print(task, interruption.reason, None)
-            raise AttemptFailed(_error(interruption.reason, result), interruption.retry_after)
+            raise _failure(interruption.reason, result, interruption.retry_after)
         reason = f"exit code {code}" if code >= 0 else f"killed by {signal_name(-code)}"
         self._print(task, reason, code if code >= 0 else None)
         if self._is_failure(code):
-            raise AttemptFailed(_error(reason, result), self.retry_after)
-        return msgspec.to_builtins(result)
+            raise _failure(reason, result, self.retry_after)
+        return ShortenableResult(*map(msgspec.to_builtins, (result, result.without_output())))
 
     def _input(self, task: Task) -> bytes:
         is_text = self.is_raw and isinstance(task.payload, str)
@@ -192,6 +192,11 @@ def _run_to_its_end(runner: CommandRunner, ended: Future[int]) -> None:
         ended.set_exception(error)
     else:
         ended.set_result(code)
+
+
+def _failure(reason: str, result: CommandResult, retry_after: float | None) -> AttemptFailed:
+    short_error = _error(reason, result.without_output())
+    return AttemptFailed(_error(reason, result), retry_after, short_error)
 
 
 def _error(reason: str, result: CommandResult) -> str:

@@ -1,0 +1,125 @@
+"""`--failed` of `nefia queue list` and `nefia queue retry`.
+
+A worker with `--retry-on` finishes a task whose command has failed, and keeps the exit code in the
+result. So the state alone does not tell which tasks have failed.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from nefia.api import queue as api
+from nefia.api.values import MAX_PAGE_RECORDS, Json
+from nefia.base.errors import Conflict
+from nefia.base.text import listed
+from nefia.cli.framework import Setup
+from nefia.cli.output import json_line, note, show
+from nefia.cli.retries import through_failover
+from nefia.cli.tasks.result import CommandResult, has_failed
+
+MAX_SHOWN_PAYLOAD_CHARACTERS = 80
+
+
+def failed_tasks(setup: Setup, request: api.QueueList) -> list[api.Task]:
+    """Return the failures that still stand, oldest first.
+
+    A failure is settled by a later task with the same queue, host and payload, unless that was
+    cancelled. So a command is not repeated on a host where somebody has already run it again.
+    """
+    standing: dict[tuple[str, str, str], api.Task] = {}
+    for task in _all_tasks(setup, request):
+        work = task.queue, task.host, _payload_text(task.payload)
+        if task.state != "cancelled":
+            standing.pop(work, None)
+        if has_failed(task):
+            standing[work] = task
+    return list(standing.values())
+
+
+def _all_tasks(setup: Setup, request: api.QueueList) -> Iterator[api.Task]:
+    request = replace(request, limit=MAX_PAGE_RECORDS)
+    while True:
+        page = setup.call(request)
+        yield from page.tasks
+        if page.cursor is None:
+            return
+        request = replace(request, cursor=page.cursor)
+
+
+def _payload_text(payload: object) -> str:
+    return json.dumps(payload, sort_keys=True)
+
+
+def retry_one(setup: Setup, task_id: str) -> None:
+    task = setup.call(api.QueueGet(task_id)).task
+    if not has_failed(task):
+        raise Conflict(f"task {task.id} is {task.state}, and has not failed")
+    _run_again(setup, [task])
+
+
+def retry_all(setup: Setup, request: api.QueueList, payload: Json | None, dry_run: bool) -> None:
+    tasks = failed_tasks(setup, request)
+    if payload is not None:
+        wanted = _payload_text(json.loads(payload.text))
+        tasks = [task for task in tasks if _payload_text(task.payload) == wanted]
+    _require_one_payload(tasks)
+    if unknown := [task.id for task in tasks if _may_have_succeeded(task)]:
+        note(
+            f"These tasks are left out, since their commands may have succeeded: {listed(unknown)}."
+            " Look at their hosts, and then use `nefia queue retry --failed ID`."
+        )
+    tasks = [task for task in tasks if not _may_have_succeeded(task)]
+    if dry_run:
+        names = [task.host or task.id for task in tasks]
+        summary = f"{len(tasks)} would run again" + (f": {listed(names)}" if names else "")
+        show({"matched": len(tasks), "affected": 0, "ids": []}, f"Failed tasks: {summary}.")
+    else:
+        _run_again(setup, tasks)
+
+
+def _may_have_succeeded(task: api.Task) -> bool:
+    result = CommandResult.in_task(task)
+    return result is not None and result.is_outcome_unknown
+
+
+def _require_one_payload(tasks: list[api.Task]) -> None:
+    """A queue also holds the failures of other people's commands, and those of yesterday."""
+    payloads = dict.fromkeys(json_line(task.payload) for task in tasks)
+    if len(payloads) > 1:
+        shown = [text[:MAX_SHOWN_PAYLOAD_CHARACTERS] for text in payloads]
+        raise Conflict(
+            f"the failed tasks have {len(payloads)} different payloads: {listed(shown)}",
+            hint="choose one with --payload JSON, or one task by its ID",
+        )
+
+
+def _run_again(setup: Setup, tasks: list[api.Task]) -> None:
+    """Each task is a change of its own. After an error, the same command goes on with the rest."""
+    ids = []
+    for task in tasks:
+        request_id = f"{setup.request_id}/{task.id}" if setup.request_id else ""
+        if task.state == "dead":
+            again = through_failover(setup, api.QueueRetry(task.id), request_id).result.task
+        else:
+            again = through_failover(setup, _copy_of(task), request_id).result.task
+        ids.append(again.id)
+        host = f" for {task.host}" if task.host else ""
+        copy = "" if again.id == task.id else f" as task {again.id}"
+        note(f"Task {task.id}{host} runs again{copy}.")
+    counts = {"matched": len(tasks), "affected": len(ids), "ids": ids}
+    show(counts, f"Failed tasks: {len(ids)} retried.")
+
+
+def _copy_of(task: api.Task) -> api.QueuePush:
+    """A done task keeps its result. The key makes one copy, however many people ask for it."""
+    return api.QueuePush(
+        payload=Json.of(task.payload),
+        queue=task.queue,
+        host=task.host,
+        priority=task.priority,
+        key=f"retry-of-{task.id}",
+        max_attempts=task.max_attempts,
+    )

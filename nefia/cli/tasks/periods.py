@@ -1,0 +1,56 @@
+"""The periods of `nefia queue push --period`: which one a moment belongs to, and when it ends."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import dataclass
+from datetime import date, datetime, timedelta
+from typing import Literal, TypeAlias
+from zoneinfo import ZoneInfo
+
+Unit: TypeAlias = Literal["day", "week", "month"]
+DAY_SECONDS = 24 * 3600
+
+
+@dataclass(frozen=True)
+class Period:
+    name: str
+    """It ends the task's key. The names of a schedule's periods sort in their order."""
+    end: float
+    """In Unix seconds."""
+
+
+def fixed_period(now: float, seconds: int) -> Period:
+    """Return the period of a fixed length. These count from the Unix epoch."""
+    start = int(now) // seconds * seconds
+    return Period(str(start), start + seconds)
+
+
+def calendar_period(now: float, unit: Unit, zone: ZoneInfo) -> Period:
+    """Return the day, the ISO week or the month that the calendar shows in `zone`."""
+    today = datetime.fromtimestamp(now, zone).date()
+    if unit == "day":
+        name, following = today.isoformat(), today + timedelta(days=1)
+    elif unit == "week":
+        year, week, weekday = today.isocalendar()
+        name, following = f"{year}-W{week:02}", today + timedelta(days=8 - weekday)
+    else:
+        name = f"{today.year}-{today.month:02}"
+        following = date(today.year + today.month // 12, today.month % 12 + 1, 1)
+    midnight = datetime(following.year, following.month, following.day, tzinfo=zone)
+    return Period(name, midnight.timestamp())
+
+
+def shifts_into_another_period(now: float, seconds: int) -> bool:
+    """Return True if this time of day, by the machine's clock, lies in another fixed period in
+    summer than in winter. A timer in local time then makes two pushes in one period when the clocks
+    go forward, so one run is lost.
+    """
+    offset = time.localtime(now).tm_gmtoff
+    months = (time.localtime(now + 30 * DAY_SECONDS * month) for month in range(12))
+    shifts = {offset - each.tm_gmtoff for each in months}
+    # A timer that is no longer than the shift has nothing to fire for in the skipped hour.
+    return any(
+        abs(shift) < seconds and fixed_period(now + shift, seconds) != fixed_period(now, seconds)
+        for shift in shifts
+    )

@@ -1,0 +1,209 @@
+"""`nefia queue push`."""
+
+from __future__ import annotations
+
+import math
+import time
+from typing import Any, TypeVar, get_args
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+
+import click
+from msgspec.structs import replace
+
+from nefia.admin.client import Answer
+from nefia.api import queue as api
+from nefia.api.action import Change
+from nefia.api.values import Duration
+from nefia.cli.completion import queue_names
+from nefia.cli.framework import NefiaCommand, Setup, given, pass_setup
+from nefia.cli.options import api_duration, changing, json_value
+from nefia.cli.output import note, show
+from nefia.cli.retries import through_failover
+from nefia.cli.tasks.outcomes import show_outcome, show_outcomes
+from nefia.cli.tasks.periods import (
+    DAY_SECONDS,
+    Period,
+    Unit,
+    calendar_period,
+    fixed_period,
+    shifts_into_another_period,
+)
+
+T = TypeVar("T")
+
+
+def _period(context: click.Context, option: click.Parameter, text: str | None) -> object:
+    if text in get_args(Unit):
+        return text
+    try:
+        return api_duration(context, option, text)
+    except click.BadParameter as error:
+        raise click.BadParameter(f"give day, week, month or a duration: {error.message}") from error
+
+
+def _zone(_: click.Context, __: click.Parameter, name: str | None) -> ZoneInfo | None:
+    if name == "localtime":
+        raise click.BadParameter("Name the zone, such as Europe/Berlin, so that all nodes agree.")
+    try:
+        return None if name is None else ZoneInfo(name)
+    except (ZoneInfoNotFoundError, ValueError, OSError) as error:
+        raise click.BadParameter(
+            f"This machine knows no zone {name!r}. Names look like Europe/Berlin or UTC, and come "
+            "with the package tzdata."
+        ) from error
+
+
+@click.command(cls=NefiaCommand)
+@click.argument("payload", callback=json_value, required=False)
+@click.option(
+    "--batch",
+    callback=json_value,
+    metavar="JSON",
+    help="Push several tasks: a JSON list of objects with payload, queue and so on, or - for "
+    "stdin.",
+)
+@click.option(
+    "--queue", shell_complete=queue_names, help='The queue\'s name. By default, "default".'
+)
+@click.option("--host", help="The host that the task is for.")
+@click.option("--priority", type=int, help="Tasks with a higher priority are claimed first.")
+@click.option(
+    "--delay",
+    metavar="DURATION",
+    callback=api_duration,
+    help="How long the task waits before it can be claimed.",
+)
+@click.option("--key", help="A deduplication key: a second push with it changes nothing.")
+@click.option("--max-attempts", type=int, help="The task is dead after this many attempts.")
+@click.option(
+    "--hosts", metavar="HOST,...", help="Push one task for each of these hosts, with one payload."
+)
+@click.option(
+    "--period",
+    metavar="PERIOD",
+    callback=_period,
+    help="Push one task in each period, however often and on however many nodes this runs. Give "
+    "day, week or month with --zone, or a duration of at most 24h. A duration that divides a day "
+    "counts from midnight UTC.",
+)
+@click.option(
+    "--zone",
+    metavar="NAME",
+    callback=_zone,
+    help="The time zone of the day, week or month, such as Europe/Berlin.",
+)
+@click.option(
+    "--only-newest",
+    is_flag=True,
+    default=None,
+    help="With --period: cancel the tasks of earlier periods that have not begun.",
+)
+@click.option(
+    "--wait",
+    is_flag=True,
+    help="Wait until the task has finished, for at most --timeout, and print its result.",
+)
+@changing
+@pass_setup
+def push(setup: Setup, /, batch: Any, wait: bool, **params: Any) -> int:
+    """Add a task and print its id.
+
+    PAYLOAD is JSON, or - to read it from stdin.
+
+    With --wait, the exit code is 0 if the task has succeeded, 1 if it has not, and 7 if it is still
+    unfinished after --timeout.
+    """
+    if (batch is None) == (params["payload"] is None):
+        raise click.UsageError("Give either a PAYLOAD or a --batch of tasks.")
+    if batch is not None and (names := given(params)):
+        options = ", ".join(f"--{name.replace('_', '-')}" for name in names)
+        raise click.UsageError(f"--batch excludes {options}: each task has its own settings.")
+    began = time.monotonic()
+    is_retried = wait or params["period"] is not None
+    # The daemon checks each task of a batch.
+    request = _request(**params) if batch is None else api.QueuePushMany(batch)
+    if isinstance(request, api.QueuePushMany):
+        pushed = _send(setup, request, is_retried)
+        ids = [task.id for task in pushed.result.tasks]
+        if wait:
+            return show_outcomes(setup, ids, began)
+        show(pushed, *ids)
+        return 0
+    answer = _send(setup, request, is_retried)
+    task_id = answer.result.task.id
+    if not answer.result.changed:
+        note(f"Task {task_id} has this key already; nothing was changed.")
+    if wait:
+        return show_outcome(setup, task_id, began)
+    show(answer, task_id)
+    return 0
+
+
+def _request(
+    hosts: str | None,
+    period: Unit | Duration | None,
+    zone: ZoneInfo | None,
+    only_newest: bool | None,
+    **params: Any,
+) -> api.QueuePush | api.QueuePushMany:
+    task = api.QueuePush(**given(params))
+    if period is not None:
+        _put_into_period(task, period, zone, bool(only_newest))
+    elif zone or only_newest:
+        raise click.UsageError("--zone and --only-newest need --period.")
+    if hosts is None:
+        return task
+    if params["host"] is not None:
+        raise click.UsageError("Give either --host or --hosts.")
+    names = dict.fromkeys(name.strip() for name in hosts.split(","))
+    if "" in names:  # The cause is often an unset shell variable.
+        raise click.UsageError("--hosts has an empty name. Write it as web-1,web-2.")
+    shared = api.TaskParams(**given(params))
+    tasks = (replace(shared, host=name, key=task.key and f"{task.key}/{name}") for name in names)
+    return api.QueuePushMany(tuple(tasks), task.period)
+
+
+def _put_into_period(
+    task: api.QueuePush, length: Unit | Duration, zone: ZoneInfo | None, only_newest: bool
+) -> None:
+    now = time.time()
+    if isinstance(length, Duration):
+        if zone is not None:
+            raise click.UsageError("--zone needs --period day, week or month.")
+        period = _fixed_period(now, length)
+    elif zone is None:
+        raise click.UsageError(
+            f"--period {length} needs a --zone, such as Europe/Berlin or UTC, so that all nodes "
+            f"agree when a {length} begins."
+        )
+    else:
+        period = calendar_period(now, length, zone)
+    schedule = task.key or task.queue
+    task.key = f"{schedule}@{period.name}"
+    # Any key outlasts a period of up to 24h, so that form also works below feature level 7.
+    if zone is not None or only_newest:
+        ends_in = Duration(f"{max(math.ceil(period.end - now), 0)}s")
+        task.period = api.PeriodParams(schedule, ends_in, only_newest)
+
+
+def _fixed_period(now: float, length: Duration) -> Period:
+    seconds, rest_ms = divmod(length.ms, 1000)
+    if not seconds or rest_ms:
+        raise click.UsageError("--period must be a whole number of seconds, at least 1s.")
+    if seconds > DAY_SECONDS:
+        raise click.UsageError(
+            "A duration for --period must be at most 24h. Use --period week or --period month, "
+            "with --zone."
+        )
+    if shifts_into_another_period(now, seconds):
+        remedy = "--period day with --zone" if seconds == DAY_SECONDS else "a timer in UTC"
+        note(
+            f"Warning: periods of {length.text} count in UTC, and this time of day falls into "
+            "another one when this machine's clocks change. A timer in local time then loses a "
+            f"run. Use {remedy}."
+        )
+    return fixed_period(now, seconds)
+
+
+def _send(setup: Setup, request: Change[T], is_retried: bool) -> Answer[T]:
+    return through_failover(setup, request) if is_retried else setup.answer(request)
