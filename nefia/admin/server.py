@@ -51,6 +51,7 @@ from nefia.api.action import Access
 from nefia.base.caller import set_caller
 from nefia.base.errors import NefiaError, NotLeader, Overloaded, Permission, TooLarge
 from nefia.base.fairness import YieldBudget, turn
+from nefia.base.open_files import is_in_reserve
 from nefia.base.streams import peer_uid, receive, send_now
 
 CLAIM = "queue_claim"
@@ -156,16 +157,19 @@ async def serve_workers(
     """
     clients = _Clients(unread, state_limit)
     clients.max_in_flight = 1
+    clients.may_use_reserve = False
     await trio.serve_listeners(partial(_admit, handler, None, clients), [listener])
 
 
 async def _admit(
     handler: Handler, propose: Proposer | None, clients: _Clients, stream: trio.SocketStream
 ) -> None:
-    if len(clients.all) < clients.max_connections:
-        await serve_connection(stream, handler, propose, clients)
+    if len(clients.all) >= clients.max_connections:
+        await _reject(stream, f"has reached its limit of {clients.max_connections} clients")
+    elif not clients.may_use_reserve and is_in_reserve(stream.socket.fileno()):
+        await _reject(stream, "is near its limit on open files")
     else:
-        await _reject(stream, clients.max_connections)
+        await serve_connection(stream, handler, propose, clients)
 
 
 async def serve_connection(
@@ -195,6 +199,8 @@ class _Clients:
         self.lines = YieldBudget(ROUND_BYTES)
         self.waits = trio.Semaphore(WAITS_PER_ROUND)
         self.max_connections = MAX_CONNECTIONS
+        self.may_use_reserve = True
+        """Whether they are served even if few open files are left."""
         self.max_in_flight = MAX_IN_FLIGHT_PER_CONNECTION
         self.parse = parse_request
 
@@ -573,8 +579,8 @@ def _hung_up(stream: trio.abc.Stream) -> bool:
     return any(events & select.POLLHUP for _, events in poll.poll(0))
 
 
-async def _reject(stream: trio.abc.Stream, most: int) -> None:
-    error = Overloaded(f"the daemon has reached its limit of {most} clients")
+async def _reject(stream: trio.abc.Stream, predicate: str) -> None:
+    error = Overloaded(f"the daemon {predicate}")
     async with stream:
         with trio.move_on_after(SEND_TIMEOUT_SECONDS):
             with suppress(trio.BrokenResourceError, trio.ClosedResourceError):

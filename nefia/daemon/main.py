@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 
+from nefia.base import open_files
 from nefia.base.protection import protect_daemon
 from nefia.config import Config
 from nefia.daemon import daemon, logs
@@ -15,5 +16,6 @@ def start(config: Config) -> int:
     require_assertions()
     make_state_dir(config)
     protect_daemon()
+    open_files.raise_limit()
     logs.configure(os.environ)
     return daemon.run(config)

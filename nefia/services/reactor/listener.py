@@ -17,6 +17,7 @@ from wsproto.utilities import ProtocolError
 from nefia.base.clock import LogThrottle, NodeClock, sleep
 from nefia.base.errors import Permission, first_of
 from nefia.base.fairness import YieldBudget
+from nefia.base.open_files import is_in_reserve
 from nefia.base.streams import HandshakeLimiter
 from nefia.config.parsing.reactor_files import Hosts
 from nefia.config.schema.reactor import ReactorConfig
@@ -123,7 +124,7 @@ class Listener:
     async def handle(self, stream: Stream) -> None:
         """Serve one connection until it ends. No error that the other side causes escapes."""
         address = _address_of(stream)
-        if why := self._limit_reached(address):
+        if why := self._limit_reached(stream, address):
             self._report("beacon_turned_away", address, why)
             await trio.aclose_forcefully(stream)
             return
@@ -145,7 +146,9 @@ class Listener:
         await self._budget.spend(FRAME_COST_BYTES + len(message))
         return await self._answer(hosts, message)
 
-    def _limit_reached(self, address: str) -> str | None:
+    def _limit_reached(self, stream: Stream, address: str) -> str | None:
+        if isinstance(stream, trio.SocketStream) and is_in_reserve(stream.socket.fileno()):
+            return "the daemon is near its limit on open files; raise it (ulimit -Hn)"
         if self._connected.total() >= self.config.max_connections:
             return "max_connections is reached"
         if self._connected[address] >= self.config.max_connections_per_address:
