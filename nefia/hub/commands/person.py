@@ -19,7 +19,7 @@ from nefia.cli.paging import all_pages
 from nefia.hub.commands.person_move import move
 from nefia.hub.commands.tunnel.checks import check_name_servers
 from nefia.hub.commands.tunnel.options import NEVER, period_option, service_option
-from nefia.hub.commands.tunnel.requests import NOT_IN_EFFECT, note_obstacles, send
+from nefia.hub.commands.tunnel.requests import note_obstacles, require_in_effect, send
 
 MAX_LIST_CHARACTERS = 1 << 20
 
@@ -90,7 +90,8 @@ def set_person(setup: Setup, /, who: str, unset: tuple[str, ...], **given: Any) 
         asked["unset"] = deleted
     if not asked:
         raise click.UsageError("Give a setting to change, such as --expires 30d.")
-    _report(setup.answer(api.PersonSet(who, **asked)))
+    _report(answer := setup.answer(api.PersonSet(who, **asked)))
+    require_in_effect(setup, in_effect=answer.result.in_effect)
     if given["group"] is not None or "group" in unset:
         check_name_servers(setup, service="")
 
@@ -101,7 +102,8 @@ def set_person(setup: Setup, /, who: str, unset: tuple[str, ...], **given: Any) 
 @pass_setup
 def suspend(setup: Setup, who: str) -> None:
     """End a person's connections, sign-ins and invitations, and keep them out until resume."""
-    _report(setup.answer(api.PersonSuspend(who)))
+    _report(answer := setup.answer(api.PersonSuspend(who)))
+    require_in_effect(setup, in_effect=answer.result.in_effect)
 
 
 @person.command(cls=NefiaCommand)
@@ -110,7 +112,8 @@ def suspend(setup: Setup, who: str) -> None:
 @pass_setup
 def resume(setup: Setup, who: str) -> None:
     """Admit a suspended or removed person again."""
-    _report(setup.answer(api.PersonResume(who)))
+    _report(answer := setup.answer(api.PersonResume(who)))
+    require_in_effect(setup, in_effect=answer.result.in_effect)
 
 
 @person.command(cls=NefiaCommand)
@@ -122,8 +125,9 @@ def remove(setup: Setup, who: str) -> None:
 
     The peers that they have admitted for others, or that have the same owner, are listed and stay.
     """
-    _report(setup.answer(api.PersonRemove(who)))
+    _report(answer := setup.answer(api.PersonRemove(who)))
     note("Their keys are revoked. A peer that was never assigned to them stays, whatever its name.")
+    require_in_effect(setup, in_effect=answer.result.in_effect)
 
 
 @person.command(cls=NefiaCommand)
@@ -140,6 +144,7 @@ def assign(setup: Setup, who: str, device: str, service: str) -> None:
     show(answer, f"{answer.result.peer.name} belongs to {who}.")
     check_name_servers(setup, service, answer.result.peer.public_key)
     note_obstacles(answer.result)
+    require_in_effect(setup, in_effect=answer.result.in_effect)
 
 
 @person.command(cls=NefiaCommand)
@@ -194,8 +199,7 @@ def assign_many(setup: Setup, file: TextIO, service: str, dry_run: bool) -> None
         raise Conflict(f"{len(wrong)} of the devices cannot be assigned", changed=False)
     if not answer.result.changed:
         note("Nothing was changed.")
-    if not answer.result.in_effect:
-        note(NOT_IN_EFFECT)
+    require_in_effect(setup, in_effect=answer.result.in_effect)
 
 
 def _row_of(result: assignments.AssignmentResult) -> tuple[tuple[str | None, ...], tuple[Any]]:
@@ -226,6 +230,7 @@ def unassign(setup: Setup, device: str, service: str) -> None:
     answer = setup.answer(api.PersonAssign(device, service, who=""))
     show(answer, f"{answer.result.peer.name} belongs to nobody.")
     note_obstacles(answer.result)
+    require_in_effect(setup, in_effect=answer.result.in_effect)
 
 
 def _report(answer: Answer[api.PersonDetail]) -> None:
@@ -254,8 +259,6 @@ def _report(answer: Answer[api.PersonDetail]) -> None:
         if detail.same_owner:
             names = ", ".join(detail.same_owner)
             line(f"These peers have the same owner, but do not end with them: {names}.")
-    if not detail.in_effect:
-        note(NOT_IN_EFFECT)
 
 
 def _access_of(device: api.PersonDevice) -> str:

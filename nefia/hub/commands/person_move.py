@@ -21,7 +21,7 @@ from nefia.cli.options import reading, yes_option
 from nefia.cli.output import line, note, show
 from nefia.cli.paging import all_pages
 from nefia.hub.commands.confirmation import confirm
-from nefia.hub.commands.tunnel.requests import NOT_IN_EFFECT
+from nefia.hub.commands.tunnel.requests import require_in_effect
 
 MAX_LIST_BYTES = 32 << 20
 
@@ -80,8 +80,7 @@ def move(
         confirm("Move these people?")
     in_effect = _perform(setup, plan.moves, issuer, new_issuer)
     show(plan, f"People moved to {new_issuer}: {len(plan.moves)}.")
-    if not in_effect:
-        note(NOT_IN_EFFECT)
+    require_in_effect(setup, in_effect=in_effect)
 
 
 def _check_issuer(text: str) -> None:

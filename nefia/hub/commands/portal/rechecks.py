@@ -9,10 +9,10 @@ import click
 from nefia.api import rechecks as api
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import changing, reading, yes_option
-from nefia.cli.output import line, note, show, show_data, show_records
+from nefia.cli.output import line, show, show_data, show_records
 from nefia.cli.paging import all_pages
 from nefia.hub.commands.confirmation import confirm
-from nefia.hub.commands.tunnel.requests import NOT_IN_EFFECT
+from nefia.hub.commands.tunnel.requests import require_in_effect
 
 
 @click.command("rechecks", cls=NefiaCommand)
@@ -46,8 +46,7 @@ def confirm_losses(setup: Setup, yes: bool) -> None:
         confirm("Apply these losses now?")
     answer = setup.answer(api.RecheckConfirm(listed.digest))
     show(answer, f"Losses applied: {answer.result.confirmed}.")
-    if not answer.result.in_effect:
-        note(NOT_IN_EFFECT)
+    require_in_effect(setup, in_effect=answer.result.in_effect)
 
 
 def _show(people: Iterable[api.PersonAtRisk]) -> None:

@@ -16,7 +16,7 @@ from nefia.cli.output import line, note, show_data, show_table
 from nefia.config.tunnel.peer_names import as_stored
 from nefia.hub.commands.tunnel.checks import check_name_servers
 from nefia.hub.commands.tunnel.options import list_option, service_option
-from nefia.hub.commands.tunnel.requests import NOT_IN_EFFECT
+from nefia.hub.commands.tunnel.requests import require_in_effect
 
 NO_GROUP = "(no group)"
 
@@ -143,8 +143,7 @@ def _change(setup: Setup, request: Change[api.AccessResult]) -> None:
         _show_rules(answer.result.access)
         if not answer.result.changed:
             note("Nothing was changed.")
-    if not answer.result.in_effect:
-        note(NOT_IN_EFFECT)
+    require_in_effect(setup, in_effect=answer.result.in_effect)
     check_name_servers(setup, answer.result.access.service)
 
 

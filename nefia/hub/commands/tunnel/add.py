@@ -32,7 +32,13 @@ from nefia.hub.commands.tunnel.options import (
     service_option,
     settings,
 )
-from nefia.hub.commands.tunnel.requests import describe_hub, note_obstacles, send
+from nefia.hub.commands.tunnel.requests import (
+    NOT_IN_EFFECT,
+    describe_hub,
+    note_obstacles,
+    require_in_effect,
+    send,
+)
 
 
 @click.command(cls=NefiaCommand)
@@ -91,6 +97,8 @@ def add(
         if client and not request.client:
             note("Its settings are only in this configuration, since a member runs an old version.")
     note_obstacles(answer.result)
+    if not answer.result.in_effect:
+        note(NOT_IN_EFFECT)
     check_name_servers(setup, hub.service, answer.result.peer.public_key)
 
 
@@ -220,4 +228,5 @@ def rotate(
         note("It is now a peer of the cluster, so its entry in the tunnel's file is ignored.")
     handout.explain(peer)
     note_obstacles(answer.result)
+    require_in_effect(setup, in_effect=answer.result.in_effect)
     check_name_servers(setup, service, answer.result.peer.public_key)

@@ -23,7 +23,7 @@ from nefia.cli.output import (
 )
 from nefia.cli.paging import all_pages
 from nefia.hub.commands.tunnel.options import peer_argument, service_option, with_days
-from nefia.hub.commands.tunnel.requests import NOT_IN_EFFECT
+from nefia.hub.commands.tunnel.requests import require_in_effect
 
 
 @click.command(cls=NefiaCommand)
@@ -38,7 +38,7 @@ def remove(setup: Setup, /, **params: Any) -> None:
     NAME is the peer's name or public key.
     """
     answer = setup.answer(api.TunnelRemove(**params))
-    _show_changed(answer, "removed", " Its key is revoked permanently.")
+    _show_changed(setup, answer, "removed", " Its key is revoked permanently.")
 
 
 @click.command(cls=NefiaCommand)
@@ -48,7 +48,7 @@ def remove(setup: Setup, /, **params: Any) -> None:
 @pass_setup
 def disable(setup: Setup, /, **params: Any) -> None:
     """Block a peer until it is enabled. It keeps its key and its addresses."""
-    _show_changed(setup.answer(api.TunnelDisable(**params)), "disabled")
+    _show_changed(setup, setup.answer(api.TunnelDisable(**params)), "disabled")
 
 
 @click.command(cls=NefiaCommand)
@@ -58,7 +58,7 @@ def disable(setup: Setup, /, **params: Any) -> None:
 @pass_setup
 def enable(setup: Setup, /, **params: Any) -> None:
     """Admit a disabled peer again."""
-    _show_changed(answer := setup.answer(api.TunnelEnable(**params)), "enabled")
+    _show_changed(setup, answer := setup.answer(api.TunnelEnable(**params)), "enabled")
     if answer.result.peer.state == "expired":
         note("The peer has expired. To renew it, run nefia tunnel set with --expires.")
 
@@ -75,11 +75,10 @@ def rename(setup: Setup, /, **params: Any) -> None:
     show(answer, f"The peer is now called {answer.result.peer.name}.")
 
 
-def _show_changed(answer: Answer[api.PeerResult], state: str, more: str = "") -> None:
+def _show_changed(setup: Setup, answer: Answer[api.PeerResult], state: str, more: str = "") -> None:
     done = f"is {state}" if answer.result.changed else f"was {state} already"
     show(answer, f"{answer.result.peer.name} {done}.{more}")
-    if not answer.result.in_effect:
-        note(NOT_IN_EFFECT)
+    require_in_effect(setup, in_effect=answer.result.in_effect)
 
 
 @click.command("list", cls=NefiaCommand)

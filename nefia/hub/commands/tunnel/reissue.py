@@ -14,7 +14,7 @@ from nefia.cli.options import timeout_option
 from nefia.cli.output import is_data, line, note, show, show_data
 from nefia.cli.paging import all_pages
 from nefia.hub.commands.tunnel.options import service_option, valid_option
-from nefia.hub.commands.tunnel.requests import NOT_IN_EFFECT, PORTAL_DOWN, send
+from nefia.hub.commands.tunnel.requests import PORTAL_DOWN, require_in_effect, send
 
 
 @click.command(cls=NefiaCommand)
@@ -46,8 +46,7 @@ def reissue(
     note("Its old key is revoked." if lost else "Its old key works until then.")
     if invited.replaced:
         note("The earlier link for this device no longer works.")
-    if not invited.in_effect:
-        note(NOT_IN_EFFECT)
+    require_in_effect(setup, in_effect=invited.in_effect)
     _note_obstacles([invited])
 
 

@@ -11,7 +11,9 @@ from nefia.admin.client import Answer
 from nefia.api import tunnels as api
 from nefia.api.access import described
 from nefia.api.action import Change
-from nefia.base.errors import Conflict
+from nefia.api.cluster import ServiceList
+from nefia.api.services import AccessNotApplied, PeersNotSet
+from nefia.base.errors import Conflict, NefiaError, ServiceFailed
 from nefia.cli.framework import Setup, new_request_id, with_retries
 from nefia.cli.output import note
 
@@ -34,6 +36,34 @@ def send(setup: Setup, request: Change[R]) -> Answer[R]:
     return with_retries(attempt, setup.timeout, decisive=(Conflict,))
 
 
+def require_in_effect(setup: Setup, *, in_effect: bool) -> None:
+    """End a command that can take access away. Raises ServiceFailed if that access may go on.
+
+    A hub that is down admits nobody, and starts with the change. So that is no failure.
+    """
+    if in_effect:
+        return
+    if why := _why_hub_fails(setup):
+        raise ServiceFailed(
+            f"the hub has not applied this yet, so the earlier access may go on: {why}",
+            changed=True,
+            hint="the hub keeps trying; see nefia cluster status on the leader",
+        )
+    note(NOT_IN_EFFECT)
+
+
+def _why_hub_fails(setup: Setup) -> str:
+    try:
+        services = setup.call(ServiceList()).services
+    except NefiaError as error:
+        return error.message
+    for service in services:
+        for remark in service.detail.remarks if service.detail else ():
+            if remark.code in (PeersNotSet.code(), AccessNotApplied.code()):
+                return remark.message
+    return ""
+
+
 def note_access(result: api.PeerResult | api.PeerFile) -> None:
     """Say what a peer may reach, if its tunnel has access rules."""
     if result.may_reach is UNSET:
@@ -54,5 +84,3 @@ def note_obstacles(result: api.PeerResult) -> None:
         note(f"{name} has expired. To renew it, run nefia tunnel set {name} --expires DURATION.")
     elif result.peer.state == "disabled":
         note(f"{name} is disabled. To admit it, run nefia tunnel enable {name}.")
-    if not result.in_effect:
-        note(NOT_IN_EFFECT)

@@ -24,7 +24,12 @@ from nefia.hub.commands.tunnel.options import (
     service_option,
     settings,
 )
-from nefia.hub.commands.tunnel.requests import describe_hub, note_access, note_obstacles
+from nefia.hub.commands.tunnel.requests import (
+    describe_hub,
+    note_access,
+    note_obstacles,
+    require_in_effect,
+)
 
 
 @click.command("show", cls=NefiaCommand)
@@ -90,6 +95,7 @@ def set_peer(setup: Setup, /, allowed_ips: tuple[str, ...] | None, **asked: Any)
             f"To bind all devices of its owner, later ones too, use nefia person set {peer.person}."
         )
     note_obstacles(answer.result)
+    require_in_effect(setup, in_effect=answer.result.in_effect)
     check_name_servers(setup, request.service, peer.public_key)
 
 
