@@ -41,7 +41,7 @@ def failure_of(failing, lease=HELD):
 
 def test_the_task_arrives_as_data():
     script = 'cat; echo "$NEFIA_TASK_ID $NEFIA_TASK_HOST $NEFIA_TOKEN $NEFIA_ATTEMPT" >&2'
-    result = command(script).run(task(host="$(exit 1)", payload="é `x`"), HELD)
+    result = command(script).run(task(host="$(exit 1)", payload="é `x`"), HELD).whole
     assert result == {"exit_code": 0, "output": '"é `x`"\n12 $(exit 1) 7 1\n', "omitted_bytes": 0}
 
 
@@ -49,13 +49,13 @@ def test_the_task_arrives_as_data():
     ("payload", "text"), [("df -h", "df -h"), ("", ""), ([1], "[1]\n"), (None, "null\n")]
 )
 def test_a_raw_string_has_no_quotes(payload, text):
-    assert command("cat", is_raw=True).run(task(payload=payload), HELD)["output"] == text
+    assert command("cat", is_raw=True).run(task(payload=payload), HELD).whole["output"] == text
 
 
 def test_the_end_of_the_output_is_kept_and_masked(monkeypatch):
     monkeypatch.setenv("API_TOKEN", "correct-horse")
     script = 'head -c 100000 /dev/zero; printf " $API_TOKEN."'
-    result = command(script).run(task(payload="x" * 200_000), HELD)
+    result = command(script).run(task(payload="x" * 200_000), HELD).whole
     assert result["output"].endswith("\0 ***.")
     assert result["omitted_bytes"] == 100_015 - MAX_OUTPUT_BYTES
     error = failure_of(command(f"{script}; exit 3")).error
@@ -77,7 +77,7 @@ def test_a_service_masks_all_of_its_env_and_a_shell_only_what_is_named(monkeypat
 
 def test_only_the_named_exit_codes_and_signals_fail_the_attempt():
     settings = {"retry_on": frozenset({255}), "retry_after": 5}
-    assert command("exit 3", **settings).run(task(), HELD)["exit_code"] == 3
+    assert command("exit 3", **settings).run(task(), HELD).whole["exit_code"] == 3
     failure = failure_of(command("exit 255", **settings))
     assert (failure.error, failure.retry_after) == ("exit code 255", 5)
     assert failure_of(command("kill -9 $$", **settings)).error == "killed by SIGKILL"
@@ -131,7 +131,7 @@ def test_a_command_that_has_exited_is_not_stopped_while_its_output_is_awaited(
         exiting.stop_all()
 
     threading.Thread(target=stop_after_its_exit).start()
-    assert exiting.run(task(), HELD)["exit_code"] == 0
+    assert exiting.run(task(), HELD).whole["exit_code"] == 0
 
 
 def test_a_permanent_error_ends_the_worker_after_its_tasks(tmp_path):
@@ -180,3 +180,11 @@ def test_the_launcher_of_nefia_is_no_configuration_drift(tmp_path):
         Path(path).touch(0o755)
     service = CommandConfig(name="w", run=(launcher, "queue", "work", "--queue=q", "--", job))
     assert list(script_digests(service)) == [job]
+
+
+def test_the_short_forms_keep_the_exit_code_and_fit_into_any_state():
+    short = command("seq 9999; exit 3", retry_on=frozenset()).run(task(), HELD).short
+    assert (short["exit_code"], short["output"]) == (3, "")
+    with pytest.raises(AttemptFailed) as failure:
+        command("seq 9999; exit 3").run(task(), HELD)
+    assert failure.value.short_error == "exit code 3\n[48888 bytes are left out]"
