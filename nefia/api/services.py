@@ -146,6 +146,8 @@ class ServiceStatus(Struct, kw_only=True, omit_defaults=True):
     """How many times in a row it has failed."""
     detail: ServiceDetail | None = None
     """What its kind reports while it runs."""
+    stop_timeout_ms: int | None = None
+    """How long its stop can hold up a switchover. Absent before 0.6.0."""
 
 
 class Flows(Struct):

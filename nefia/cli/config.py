@@ -63,6 +63,7 @@ def check(setup: Setup, file: str | None) -> None:
     from nefia.base.clock import TrioNodeClock
     from nefia.config.files.reading import collect
     from nefia.config.kinds import advice
+    from nefia.config.queue_worker import describe_stops, planned_stop_seconds
     from nefia.config.validation import check_scripts
     from nefia.services import systemd_units
 
@@ -78,11 +79,15 @@ def check(setup: Setup, file: str | None) -> None:
         notes.append(f"A push from here would be refused: {error.message}.")
     warnings = [*check_scripts.warnings(config)]
     verdict = "is valid, but a check cannot work" if warnings else "is correct"
-    show({"file": config.path, "notes": [*warnings, *notes]}, f"{config.path} {verdict}.")
+    stop_ms = round(sum(map(planned_stop_seconds, config.services)) * 1000)
+    found = {"file": config.path, "notes": [*warnings, *notes], "stop_timeout_ms": stop_ms}
+    show(found, f"{config.path} {verdict}.")
     for sentence in warnings:
         note(f"warning: {sentence}")
     for sentence in notes:
         note(sentence)
+    if config.services:
+        note(describe_stops(config.services))
 
 
 _dry_run = click.option(

@@ -27,7 +27,8 @@ def service() -> None:
 def list_(setup: Setup) -> None:
     """List the leader's services in start order.
 
-    Their warnings follow the table. -o wide adds the mechanisms that fence each service.
+    Their warnings follow the table. -o wide adds the mechanisms that fence each service, and how
+    long its stop can hold up a switchover.
     """
     if show_data(answer := setup.answer(ServiceList())):
         return
@@ -35,15 +36,25 @@ def list_(setup: Setup) -> None:
 
     def row(each: ServiceStatus) -> Cells:
         what = (each.name, each.kind, each.state, answer.result.node_id)
-        since, fencing = format_duration(each.since_ms // 1000), [_fencing(each)] * is_wide
+        since = format_duration(each.since_ms // 1000)
+        wide = (_fencing(each), _stop_timeout(each)) if is_wide else ()
         error = f"earlier: {each.error}" if each.error and each.state == "running" else each.error
-        return (*what, since, each.term, each.failures, *fencing, error)
+        return (*what, since, each.term, each.failures, *wide, error)
 
-    headers = f"NAME KIND STATE NODE SINCE TERM FAILURES {'FENCING' * is_wide} ERROR"
+    headers = f"NAME KIND STATE NODE SINCE TERM FAILURES {'FENCING STOP' if is_wide else ''} ERROR"
     show_table(headers.split(), map(row, answer.result.services))
+    total_ms = sum(each.stop_timeout_ms or 0 for each in answer.result.services)
+    if is_wide and total_ms:
+        note(
+            f"The services' stops can hold up a switchover for {format_duration(total_ms / 1000)}."
+        )
     for each in answer.result.services:
         if each.detail and each.detail.warning:
             note(f"Warning about {each.name}: {each.detail.warning}.")
+
+
+def _stop_timeout(service: ServiceStatus) -> str | None:
+    return format_duration(service.stop_timeout_ms / 1000) if service.stop_timeout_ms else None
 
 
 def _fencing(service: ServiceStatus) -> str | None:

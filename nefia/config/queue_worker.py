@@ -7,7 +7,8 @@ from itertools import pairwise, takewhile
 from os.path import basename
 from typing import Protocol
 
-from nefia.config.schema.services import CommandConfig
+from nefia.base.text import format_duration
+from nefia.config.schema.services import CommandConfig, ServiceConfig
 
 RETURN_SECONDS = 1.0
 """What a stopping worker needs to stop its last commands, and to report on their tasks."""
@@ -27,6 +28,17 @@ def planned_stop_seconds(service: _Stoppable) -> float:
     if launcher_of_worker(service):
         return service.stop_timeout + RETURN_SECONDS
     return service.stop_timeout
+
+
+def describe_stops(services: Sequence[ServiceConfig]) -> str:
+    """Say for how long the stops of these services, one after the other, can delay a move."""
+    seconds = {each.name: planned_stop_seconds(each) for each in services}
+    parts = ", ".join(f"{name} {format_duration(each)}" for name, each in seconds.items())
+    total = format_duration(sum(seconds.values()))
+    text = f"The services' stops can hold up a switchover for {total} ({parts})."
+    if any(map(launcher_of_worker, services)):
+        text += " Workers wait for their jobs only while the virtual IPs and tunnels work."
+    return text
 
 
 def is_queue_worker(argv: Sequence[str]) -> bool:

@@ -64,6 +64,16 @@ class Terminate:
 
 
 @frozen
+class Hurry:
+    """Send SIGINT to the commands that the guard has started for a run, after their SIGTERM.
+
+    A queue worker counts it as a second signal. A second SIGTERM could merge with the first.
+    """
+
+    run: int
+
+
+@frozen
 class Kill:
     """Send SIGKILL to all processes of a run."""
 
@@ -139,6 +149,7 @@ Effect: TypeAlias = (
     Spawn
     | CallAction
     | Terminate
+    | Hurry
     | Kill
     | KillAll
     | SetKillTimer

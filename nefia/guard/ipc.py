@@ -15,7 +15,7 @@ from msgspec import Struct
 from nefia.base.accounts import Account
 from nefia.base.errors import NefiaError
 
-VERSION = 9
+VERSION = 10
 """Raise this with every change to a message. `GuardHello` must stay as it is."""
 SOCKET_NAME = "guard.sock"
 LOCK_NAME = "guard.lock"
@@ -131,6 +131,16 @@ class Stop(_Message, frozen=True, tag="stop"):
     reason: str
 
 
+class Interrupt(_Message, frozen=True, tag="interrupt"):
+    """Make a queue worker stop its commands now, return their tasks, and exit.
+
+    It may come before or after the worker's `Stop`. There is no answer.
+    """
+
+    name: str
+    reason: str
+
+
 class Fence(_Message, frozen=True, tag="fence"):
     """End a service by force. There is no answer."""
 
@@ -145,7 +155,7 @@ class Ask(_Message, frozen=True, tag="ask"):
 
 
 ToGuard: TypeAlias = (
-    Configure | Recipients | Begin | Renew | End | Start | Finish | Stop | Fence | Ask
+    Configure | Recipients | Begin | Renew | End | Start | Finish | Stop | Interrupt | Fence | Ask
 )
 
 

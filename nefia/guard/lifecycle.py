@@ -18,6 +18,7 @@ from enum import Enum
 
 from attrs import define, field, frozen
 
+from nefia.config.queue_worker import RETURN_SECONDS
 from nefia.config.schema.top_level import MAX_SERVICES
 from nefia.guard import FOLLOWER, LEFTOVERS_ENVIRONMENT, REASON, ROLE
 from nefia.guard.effects import (
@@ -26,6 +27,7 @@ from nefia.guard.effects import (
     Census,
     EffectQueue,
     FenceResources,
+    Hurry,
     Kill,
     RenewLease,
     Spawn,
@@ -219,6 +221,13 @@ class Lifecycles:
         else:
             service.stop_seqs.append(seq)
             self._stop(service, self._out.now + service.spec.stop_timeout, reason)
+
+    def interrupt(self, name: str, reason: str) -> None:
+        """Stop a queue worker, and leave it only the time to return its tasks."""
+        service = self._services.get(name)
+        if service and service.needs_lease:
+            self._stop(service, self._out.now + RETURN_SECONDS, reason)
+            self._out.add(Hurry(service.run))
 
     def fence(self, name: str) -> None:
         service = self._services.get(name)

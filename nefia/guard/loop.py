@@ -31,6 +31,7 @@ from nefia.guard.effects import (
     Census,
     Effect,
     FenceResources,
+    Hurry,
     Kill,
     KillAll,
     LogEvent,
@@ -56,6 +57,7 @@ from nefia.guard.ipc import (
     FromGuard,
     GuardHello,
     GuardMessageMalformed,
+    Interrupt,
     PlanStatus,
     Recipients,
     Renew,
@@ -280,6 +282,8 @@ class GuardLoop:
                 machine.finish(now, seq, name)
             case Stop(seq, name, reason):
                 machine.stop(now, seq, name, reason)
+            case Interrupt(name, reason):
+                machine.interrupt(now, name, reason)
             case Fence(name):
                 machine.fence(now, name)
             case Ask(only):
@@ -360,6 +364,8 @@ class GuardLoop:
                 self._children.send_to_commands(signal.SIGTERM, run)
             case Terminate(run):
                 self._children.send(signal.SIGTERM, run)
+            case Hurry(run):
+                self._children.send_to_commands(signal.SIGINT, run)
             case Kill(run):
                 self._children.kill(run)
             case KillAll(spared):

@@ -248,6 +248,10 @@ class TenureMachine:
         self._advance_time(now)
         self._holder_of(name).stop(seq, name, reason)
 
+    def interrupt(self, now: float, name: str, reason: str) -> None:
+        self._advance_time(now)
+        self._holder_of(name).interrupt(name, reason)
+
     def fence(self, now: float, name: str) -> None:
         self._advance_time(now)
         self._holder_of(name).fence(name)

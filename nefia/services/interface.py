@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from enum import Enum
-from typing import Protocol, TypeAlias
+from typing import Protocol, TypeAlias, runtime_checkable
 
 import trio
 from attrs import field, frozen
@@ -129,6 +129,14 @@ class GuardedService(Service, Protocol):
 
     async def finish(self) -> None:
         """Run the steps of the start that follow the daemon's own part. Raises ServiceFailed."""
+
+
+@runtime_checkable
+class Interruptible(Protocol):
+    """A service whose planned stop waits for work in progress: a queue worker."""
+
+    def interrupt(self, reason: str) -> None:
+        """Give up that work, without waiting. `stop` may be in progress, or else has to follow."""
 
 
 class HealthSource:

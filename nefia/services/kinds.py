@@ -16,6 +16,7 @@ from attrs import frozen
 from nefia.base.clock import NodeClock
 from nefia.base.streams import Network
 from nefia.config import ServiceConfig
+from nefia.config.queue_worker import is_queue_worker
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.reactor import ReactorConfig
 from nefia.config.schema.services import AddressConfig, CommandConfig, HookConfig, WireguardConfig
@@ -33,6 +34,7 @@ from nefia.services.guarded.external_service import (
     UnitService,
     stray_link,
 )
+from nefia.services.guarded.worker_service import WorkerService
 from nefia.services.interface import GuardedService, Service, Supervisable
 from nefia.services.portal import PortalService
 from nefia.services.virtual_ip.conflict_monitor import AddressMonitor
@@ -79,6 +81,8 @@ class Kind:
     """Removes by force what is neither a process nor a unit. Blocks. Raises OSError."""
     is_kept: bool = False
     """The guard keeps it after a lapse, if nftables holds its lease."""
+    carries_clients: bool = False
+    """Clients reach the leader through it, so nobody is served while it does not work."""
     needs_right_clock: bool = False
     """Its clients refuse a leader whose clock is behind that of the last one."""
     has_leftovers: bool = True
@@ -92,9 +96,10 @@ def kind_of(config: Supervisable) -> Kind:
         return Kind(fences=fencing_status.in_daemon, guarded=None)
     match config:
         case CommandConfig():
+            service = WorkerService if is_queue_worker(config.run) else ProgramService
             return Kind(
                 fences=fencing_status.of_commands,
-                guarded=partial(ProgramService, config),
+                guarded=partial(service, config),
                 ready=config.ready,
             )
         case HookConfig():
@@ -113,6 +118,7 @@ def kind_of(config: Supervisable) -> Kind:
                 ),
                 stray=partial(stray_link, config),
                 is_kept=True,
+                carries_clients=True,
             )
         case AddressConfig():
             return Kind(
@@ -122,6 +128,7 @@ def kind_of(config: Supervisable) -> Kind:
                 watch=lambda monitor: monitor.watch(config),
                 fence_without_guard=partial(remove_by_force, config),
                 is_kept=True,
+                carries_clients=True,
             )
         case SystemdConfig():
             return Kind(

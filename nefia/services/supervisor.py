@@ -3,6 +3,7 @@
 A service that is not ready holds up the later ones, since they may need it. So one that is not
 vital comes last, wherever it is listed. The list of services may change at any time: the services
 that leave it are stopped before the new ones start.
+Queue workers stop before all others, which go on serving while the running jobs finish.
 A service that the guard keeps through a lapse stays running, and the next `run` goes on with it.
 """
 
@@ -10,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Container, Sequence
 from functools import partial
+from typing import TypeAlias
 
 import structlog
 import trio
@@ -20,7 +22,8 @@ from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NotFound, ServiceFailed
 from nefia.config import ServiceConfig
 from nefia.config.queue_worker import planned_stop_seconds
-from nefia.services.interface import HealthSource, Service, ServiceState, Tenure
+from nefia.services.interface import HealthSource, Interruptible, Service, ServiceState, Tenure
+from nefia.services.kinds import kind_of
 
 FIRST_RETRY_SECONDS = 0.5
 MAX_RETRY_SECONDS = 30.0
@@ -37,6 +40,9 @@ REFRESH_SECONDS = 10.0
 """How long a reload waits for the files of one service, since a disk may hang."""
 STABLE_SECONDS = 30.0
 """After running for this long, a service's back-off is reset."""
+
+AwaitOutage: TypeAlias = Callable[[Sequence[Service]], Awaitable[str]]
+"""Waits until one of these running services cannot serve, and returns the reason."""
 
 _log = structlog.get_logger("nefia.services")
 
@@ -85,6 +91,14 @@ class Supervised:
     @property
     def is_vital(self) -> bool:
         return self.service.config.is_vital
+
+    @property
+    def is_worker(self) -> bool:
+        return isinstance(self.service, Interruptible)
+
+    @property
+    def carries_clients(self) -> bool:
+        return kind_of(self.service.config).carries_clients
 
     @property
     def is_as_wanted(self) -> bool:
@@ -145,6 +159,7 @@ class Supervisor:
                 term=each.term or None,
                 error=each.error or self._why_not_launched(each) or None,
                 failures=each.failures,
+                stop_timeout_ms=round(planned_stop_seconds(each.service.config) * 1000),
                 detail=each.service.status() if each.state is ServiceState.RUNNING else None,
             )
             for each in (*self.all, *removed.values())
@@ -343,6 +358,7 @@ class Supervisor:
 
     async def _stop_removed(self) -> None:
         while self._removed:
+            self._removed.sort(key=lambda each: not each.is_worker)
             async with (each := self._removed[0]).task_lock:
                 await self._stop(each, "the configuration has changed")
             del self._removed[0]
@@ -494,12 +510,37 @@ class Supervisor:
 
     # Stopping.
 
-    async def stop(self, reason: str) -> None:
-        """Stop the services gracefully, one by one in reverse order."""
-        for each in (*self._removed, *reversed(self.all)):
+    async def stop(self, reason: str, await_outage: AwaitOutage) -> None:
+        """Stop the services gracefully, one by one in reverse order, but the workers first.
+
+        Workers may finish their jobs only as long as the virtual IPs and tunnels can serve.
+        """
+        services = [*self._removed, *reversed(self.all)]
+        if workers := [each for each in services if each.is_worker]:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._interrupt_at_outage, workers, await_outage)
+                await self._stop_each(workers, reason)
+                nursery.cancel_scope.cancel()
+        await self._stop_each([each for each in services if not each.is_worker], reason)
+        self._removed.clear()
+
+    async def _interrupt_at_outage(
+        self, workers: Sequence[Supervised], await_outage: AwaitOutage
+    ) -> None:
+        needed = [each for each in self.all if each.carries_clients and each.is_wanted]
+        if down := [each.name for each in needed if each.state is not ServiceState.RUNNING]:
+            reason = f"{down[0]} does not run"
+        else:
+            reason = await await_outage([each.service for each in needed])
+        _log.warning("workers_interrupted", reason=reason)
+        for each in workers:
+            assert isinstance(each.service, Interruptible)
+            each.service.interrupt(reason)
+
+    async def _stop_each(self, services: Sequence[Supervised], reason: str) -> None:
+        for each in services:
             if each.state is not ServiceState.STOPPED:
                 await self._stop(each, reason)
-        self._removed.clear()
 
     async def _stop(self, each: Supervised, reason: str) -> None:
         self._enter(each, ServiceState.STOPPING, each.term)

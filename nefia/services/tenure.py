@@ -33,6 +33,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Sequence
 from enum import Enum
+from functools import partial
 
 import structlog
 import trio
@@ -59,6 +60,7 @@ from nefia.services.interface import (
     TenureTask,
 )
 from nefia.services.kinds import kind_of
+from nefia.services.outage import await_outage
 from nefia.services.reports import Reports
 from nefia.services.supervisor import Supervised, Supervisor
 from nefia.services.tenure_deadlines import TenureDeadlines
@@ -427,7 +429,8 @@ class TenureManager(LeaderServices):
         """Stop the services gracefully, and commit that once the guard finds nothing left."""
         assert self._state.planned_stop is not None
         reason = self._state.planned_stop.reason or "planned"
-        await self.supervisor.stop(reason)
+        outage = partial(await_outage, tenure, self._health, self._node.member_health)
+        await self.supervisor.stop(reason, outage)
         self._replica.hold_proposals(HOLD_SECONDS)
         if guard := self._tenure_guard:
             guard.end(reason)

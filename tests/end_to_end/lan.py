@@ -68,6 +68,11 @@ class Lan(Opened):
             words = ("master", "switch") if forwards else ("nomaster",)
             switch.run("ip", "link", "set", port, *words)
 
+    def set_front_cable(self, node, *, is_plugged: bool):
+        """Give the node's eth0 its carrier, or take it."""
+        port = self._ports[self.hosts[node]][self.switch]
+        self.switch.set_port(port, "up" if is_plugged else "down")
+
     def set_mtu(self, node, size):
         """Set the MTU of the node's port for Raft. The switch silently drops larger frames."""
         switch, port = [*self._ports[self.hosts[node]].items()][-1]

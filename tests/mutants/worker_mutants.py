@@ -6,6 +6,7 @@ from tests.mutants.mistakes import Mutant
 
 WORKER = "nefia/admin/worker.py"
 COMMAND = "nefia/cli/tasks/task_command.py"
+JOB_TESTS = "tests/node/test_node_running_job.py"
 PROCESS_TESTS = "tests/end_to_end/test_queue_work.py"
 
 
@@ -35,5 +36,12 @@ WORKER_MUTANTS = (
         "if not lease.held:",
         "if False:",
         f"{PROCESS_TESTS}::test_a_lost_lease_stops_the_command",
+    ),
+    _mutant(
+        "a job prolongs an outage",
+        "nefia/services/supervisor.py",
+        "each.service.interrupt(reason)",
+        "pass",
+        f"{JOB_TESTS}::test_an_outage_ends_a_wait_that_has_begun",
     ),
 )
