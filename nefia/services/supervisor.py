@@ -515,7 +515,7 @@ class Supervisor:
 
         Workers may finish their jobs only as long as the virtual IPs and tunnels can serve.
         """
-        services = [*self._removed, *reversed(self.all)]
+        services = (*self._removed, *reversed(self.all))
         if workers := [each for each in services if each.is_worker]:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._interrupt_at_outage, workers, await_outage)
