@@ -96,6 +96,15 @@ class LogSettings(Struct):
     """How long an entry is kept after its last sighting. Null if the log is off."""
     is_full: bool
     """True if the log has used its share of the state, and so deletes its oldest entries early."""
+    reaches_back_to: str | None = None
+    """When the oldest entry ended. Earlier connections are not in the log. Null if it is empty."""
+
+
+class Erased(Struct):
+    person: str
+    """The person's id."""
+    entries: int
+    """How many entries were deleted."""
 
 
 class LogPage(ReadResult):
@@ -150,6 +159,14 @@ class LogOff(Change[LogSettings]):
     """Switch the connection log off, and delete its entries."""
 
     action = "tunnel_log_off"
+
+
+class LogErase(Change[Erased]):
+    """Delete one person's entries from the connection log of all tunnels (feature level 7)."""
+
+    action = "tunnel_log_erase"
+
+    person: Annotated[Person, Meta(min_length=1)]
 
 
 class PortalLog(WithSecret[LogPage]):

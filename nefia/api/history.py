@@ -502,6 +502,13 @@ class ConnectionLogEnded(Happening, tag="connection_log_ended"):
     group, says = "tunnel", "the connection log is switched off and deleted"
 
 
+class ConnectionsErased(Happening, tag="connections_erased"):
+    group, says = "tunnel", "{count} entries of the person {person} are erased from the log"
+    person: str
+    """The person's id."""
+    count: int
+
+
 class PeersImported(Happening, tag="peers_imported"):
     group, says = "tunnel", "{count} peers are imported into {service}: {names}"
     service: str

@@ -202,6 +202,8 @@ class Machine:
             commands.RecordFiles: self.tunnels.record_files,
             commands.RecordSightings: self._record_sightings,
             commands.SetLogRetention: self.tunnels.connection_log.set_retention,
+            commands.SetLogRetentionV7: self.tunnels.connection_log.set_retention_without_reviving,
+            commands.EraseConnections: self.tunnels.connection_log.erase,
             commands.AddGrant: people.add_grant,
             commands.RevokeGrants: self.tunnels.grants.revoke,
             commands.AddPeerByGrant: visitors.add,

@@ -7,6 +7,8 @@ import pytest
 from nefia.base.errors import InvalidArgument, NotFound
 from nefia.hub.link.device import PeerStatus
 from nefia.hub.link.endpoints import EndpointRecorder
+from nefia.hub.people.roster import Roster
+from nefia.state.tunnels import connection_log
 from tests.hub.actions.conftest import three  # noqa: F401
 from tests.hub.actions.office import PRINTER, new_key, refused
 from tests.portal.web import *  # noqa: F403
@@ -98,6 +100,35 @@ async def test_the_history_has_the_switch_and_none_of_the_entries(office):
     assert "keeps its entries for 30d" in history
     assert "switched off and deleted" in history
     assert "203.0.113.9" not in history
+
+
+async def test_what_was_switched_off_does_not_come_back(office, monkeypatch):
+    monkeypatch.setattr(connection_log, "DELETED_AT_ONCE", 1)
+    await office.ask("tunnel_log_keep", retention="720h")
+    for day in range(12):
+        await hear(office, PRINTER, "198.51.100.7:1", TUESDAY + day * DAY)
+    settings = (await office.tunnel("log"))["log"]
+    assert settings["reaches_back_to"] == "2026-03-03T09:00:00Z"
+    await office.ask("tunnel_log_off")
+    await office.ask("tunnel_log_keep", retention="720h")
+    assert await origins(office) == []
+
+
+@pytest.mark.parametrize("is_forgotten", [False, True])
+async def test_one_persons_entries_are_erased(office, monkeypatch, is_forgotten):
+    monkeypatch.setattr(connection_log, "DELETED_AT_ONCE", 1)
+    await a_week(office)
+    await office.ask("person_remove", who="Anna")
+    if is_forgotten:
+        monkeypatch.setattr(Roster, "everybody", [])
+    assert len(await origins(office, person="Anna")) == 2
+    with pytest.raises(NotFound):
+        await office.ask("tunnel_log_erase", person="Ana")
+    erased = await office.ask("tunnel_log_erase", person="Anna")
+    assert erased["entries"] == 2
+    assert await origins(office) == ["198.51.100.7:1"]
+    history = str(await office.ask("history", limit=1000))
+    assert f"2 entries of the person {erased['person']} are erased" in history
 
 
 async def test_only_administrators_see_the_page(web):

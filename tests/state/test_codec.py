@@ -172,6 +172,8 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.AckWithLongResult("t-1", 7, b"null"),
     c.FailWithLongError("t-1", 7, "exit code 1", None),
     c.RestorePart("r-1", 0, b"\x90", b"\x90", (wire_records.PERIOD,)),
+    c.SetLogRetentionV7(3_600_000),
+    c.EraseConnections(wire_records.IDENTITY),
 )
 
 CHANGE_EXAMPLES = tuple(Change(1_234_567, "r-1", command) for command in COMMAND_EXAMPLES)

@@ -47,6 +47,8 @@ GOOD: list[Command] = [
     commands.AckAction("1", 1, b"null"),
     commands.RemoveMatchingTasks("done"),
     commands.PushPeriod((commands.NewTask(b"1", key="k@1"),), "k", limits.MAX_PERIOD_MS, True),
+    commands.SetLogRetentionV7(0),
+    commands.EraseConnections(Identity.local("Anna")),
     commands.AckWithLongResult("1", 1, b"null"),
     commands.FailWithLongError("1", 1, "e", None),
     commands.AcquireTenure(1),

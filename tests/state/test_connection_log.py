@@ -6,7 +6,7 @@ import pytest
 
 from nefia.api.connection_log import ENTRIES_A_DAY, SILENT_SECONDS
 from nefia.state import commands
-from nefia.state.records import Identity, LoggedConnection, PeerSighting
+from nefia.state.records import Identity, LoggedConnection, PeerSighting, Refusal
 from nefia.state.restore import steps
 from nefia.state.tunnels import connection_log
 from tests.state.state_driver import DAY_MS, HOUR_MS, Driver
@@ -114,6 +114,34 @@ def test_a_shorter_retention_and_switching_off_delete_entries(hub):
     hub.sight()
     assert hub.entries() == []
     assert hub.machine.tunnels.connection_log.footprint_bytes == 0
+
+
+@pytest.mark.parametrize(
+    ("kind", "revived"), [(commands.SetLogRetention, True), (commands.SetLogRetentionV7, False)]
+)
+@pytest.mark.parametrize("shorter_ms", [0, HOUR_MS])
+def test_a_longer_retention_revives_nothing(hub, monkeypatch, kind, revived, shorter_ms):
+    for _ in range(20):
+        hub.sight(after_seconds=7200)
+    hub.wait(HOUR_MS)
+    monkeypatch.setattr(connection_log, "DELETED_AT_ONCE", 3)
+    hub.do(kind(shorter_ms))
+    while isinstance(hub.do(kind(30 * DAY_MS), "request"), Refusal):
+        assert hub.machine.tunnels.connection_log.retention_ms == shorter_ms
+    assert bool(hub.entries()) == revived
+
+
+def test_only_that_persons_entries_are_erased(hub, monkeypatch):
+    monkeypatch.setattr(connection_log, "DELETED_AT_ONCE", 3)
+    hub.sight()
+    hub.do(commands.ChangePerson(ANNA, "Anna"))
+    hub.do(commands.AssignDevice("wg0", LAPTOP, ANNA))
+    for _ in range(5):
+        hub.sight(after_seconds=7200)
+    erasures = [hub.do(commands.EraseConnections(ANNA)) for _ in range(3)]
+    assert [(it.matched, it.affected) for it in erasures] == [(5, 3), (2, 2), (0, 0)]
+    assert [it.identity for it in hub.entries()] == [None]
+    assert hub.restored().digest() == hub.machine.digest()
 
 
 def test_a_device_cannot_push_its_own_past_out_of_the_log(hub, monkeypatch):

@@ -127,6 +127,7 @@ def remove(setup: Setup, who: str) -> None:
     """
     _report(answer := setup.answer(api.PersonRemove(who)))
     note("Their keys are revoked. A peer that was never assigned to them stays, whatever its name.")
+    note("Their logged connections stay. `nefia tunnel log erase WHO` deletes those.")
     require_in_effect(setup, in_effect=answer.result.in_effect)
 
 

@@ -1,9 +1,10 @@
-"""The command that switches the connection log on and off."""
+"""The commands that switch the connection log on and off, and erase a part of it."""
 
 from __future__ import annotations
 
 from nefia.api.connection_log import MAX_RETENTION_MS
 from nefia.state.commands.command import Command
+from nefia.state.records import Identity
 from nefia.state.validation import lasts
 
 
@@ -17,3 +18,21 @@ class SetLogRetention(Command, frozen=True, tag=190):
 
     def check(self) -> None:
         lasts("retention", self.retention_ms, 0, MAX_RETENTION_MS)
+
+
+class SetLogRetentionV7(SetLogRetention, frozen=True, tag=243):
+    """`SetLogRetention` that is refused while it would bring overdue entries back."""
+
+    level = 7
+
+
+class EraseConnections(Command, frozen=True, tag=244):
+    """Deletes some of a person's entries. It is repeated until none are left."""
+
+    action = "erase_connections"
+    level = 7
+
+    identity: Identity
+
+    def check(self) -> None:
+        self.identity.check()

@@ -21,7 +21,7 @@ from sortedcontainers import SortedList
 from nefia.api.connection_log import ENTRIES_A_DAY, ENTRIES_OF_A_DEVICE, SILENT_SECONDS
 from nefia.base.errors import InvalidArgument
 from nefia.state import footprint
-from nefia.state.commands import SetLogRetention
+from nefia.state.commands import EraseConnections, SetLogRetention
 from nefia.state.limits import DAY_MS
 from nefia.state.records import (
     Identity,
@@ -31,10 +31,12 @@ from nefia.state.records import (
     PeerSighting,
     Person,
     Refusal,
+    SweepOutcome,
     TimeOutcome,
     TunnelPeer,
 )
 from nefia.state.tables import KeyedTable
+from nefia.state.tunnels.timelines import Timelines, place_of
 from nefia.state.tunnels.validation import is_host
 
 Place: TypeAlias = tuple[str, str, int]
@@ -62,6 +64,7 @@ class ConnectionLog:
         self.retentions = KeyedTable(LogRetention)
         """It has one record while the log is on."""
         self.footprint_bytes = 0
+        self.timelines = Timelines()
         self._by_device: SortedList[Place] = SortedList()
         self._by_age: SortedList[tuple[int, Place]] = SortedList()
 
@@ -81,6 +84,19 @@ class ConnectionLog:
         elif self.retention_ms:
             self.retentions.remove(())
         return TimeOutcome()
+
+    def set_retention_without_reviving(self, command: SetLogRetention, now: int) -> Outcome:
+        """An overdue entry counts as deleted, so a longer retention must wait until it is gone."""
+        if command.retention_ms > self.retention_ms and self.has_overdue(now):
+            return Refusal("overloaded", "The log's overdue entries are still being deleted.")
+        return self.set_retention(command, now)
+
+    def erase(self, command: EraseConnections, _: int) -> Outcome:
+        """Delete a bounded number of a person's entries. `matched` also counts those that stay."""
+        positions = self.timelines.of(command.identity)
+        for position in positions[:DELETED_AT_ONCE]:
+            self._remove(place_of(position))
+        return SweepOutcome(len(positions), min(len(positions), DELETED_AT_ONCE), None)
 
     def shrink_to(self, room: int) -> None:
         """Delete a bounded number of the oldest entries, until the log fits into `room` bytes."""
@@ -122,9 +138,17 @@ class ConnectionLog:
 
     def move_person(self, old: Identity, new: Identity) -> None:
         """Give a person's entries to their new identity, under which alone they are listed."""
-        for entry in self.table.records.values():
-            if entry.identity == old:
-                self.put(replace(entry, identity=new))
+        for position in self.timelines.of(old):
+            self.put(replace(self.table.records[place_of(position)], identity=new))
+
+    @property
+    def oldest(self) -> LoggedConnection | None:
+        """The entry that is deleted next."""
+        return self.table.records[self._by_age[0][1]] if self._by_age else None
+
+    def has_overdue(self, now: int) -> bool:
+        expiry_ms = self.next_expiry_ms
+        return expiry_ms is not None and expiry_ms <= now
 
     @property
     def next_expiry_ms(self) -> int | None:
@@ -135,8 +159,7 @@ class ConnectionLog:
         if not self.footprint_bytes:
             return True
         for _ in range(DELETED_AT_ONCE):
-            expiry_ms = self.next_expiry_ms
-            if expiry_ms is None or now < expiry_ms:
+            if not self.has_overdue(now):
                 return True
             self._remove(self._by_age[0][1])
         return False
@@ -146,12 +169,14 @@ class ConnectionLog:
         if place in self.table.records:
             self._remove(place)
         self.table.store(entry)
+        self.timelines.add(entry)
         self._by_device.add(place)
         self._by_age.add((entry.seen_ms, place))
         self.footprint_bytes += footprint.of_logged_connection(entry)
 
     def _remove(self, place: Place) -> None:
         entry = self.table.remove(place)
+        self.timelines.remove(entry)
         self._by_device.remove(place)
         self._by_age.remove((entry.seen_ms, place))
         self.footprint_bytes -= footprint.of_logged_connection(entry)

@@ -121,10 +121,35 @@ def off(setup: Setup, yes: bool) -> None:
         line(_described(answer.result))
 
 
+@log.command()
+@click.argument("person", metavar="WHO")
+@yes_option
+@changing
+@pass_setup
+def erase(setup: Setup, person: str, yes: bool) -> None:
+    """Delete one person's entries from the log of all tunnels.
+
+    WHO is the person's id or name. Backups keep the entries of their time.
+    """
+    if not yes:
+        click.confirm(f"Delete the logged connections of {person}?", err=True, abort=True)
+    answer = setup.answer(api.LogErase(person))
+    if not show_data(answer):
+        line(f"Entries erased for {person} ({answer.result.person}): {answer.result.entries}.")
+    note(
+        "Backups and saved snapshots keep their copies. A device of theirs that still connects "
+        "makes new entries."
+    )
+
+
 def _described(settings: api.LogSettings) -> str:
     if settings.retention_ms is None:
         return "The connection log is off. To switch it on: nefia tunnel log keep 30d"
     kept = f"The connection log keeps each entry for {format_days(settings.retention_ms / 1000)}."
     if settings.is_full:
-        return f"{kept} It is full, so it deletes the oldest entries sooner."
+        reach = f" It reaches back to {back}." if (back := settings.reaches_back_to) else ""
+        return (
+            f"{kept} It is full, so it deletes the oldest entries sooner.{reach} A higher "
+            "state_limit makes room."
+        )
     return kept
