@@ -9,7 +9,7 @@ from attrs import evolve
 from msgspec.structs import replace
 
 from nefia.base.errors import DataDamaged, LeaseLost, NotFound
-from nefia.state import commands, records, tables
+from nefia.state import commands, tables
 from nefia.state.commands import (
     AckTask,
     AdvanceTime,
@@ -30,10 +30,12 @@ from nefia.state.records import (
     KINDS,
     Counters,
     DisabledKey,
+    Identity,
     IssuedFile,
     PeerSighting,
     Refusal,
     TimeOutcome,
+    TunnelRecord,
 )
 from tests.hash_seeds import printed_under_hash_seeds
 from tests.state.state_driver import DAY_MS, HOUR_MS, NEW_SESSION, Driver
@@ -156,7 +158,7 @@ def test_kinds_name_the_classes_of_records() -> None:
     driver.do(commands.RecordSightings((PeerSighting("wg0", "A" * 43 + "=", "192.0.2.7:1", 1),)))
     driver.do(commands.PushPeriod((NewTask(b"1", key="k"),), "k", 1))
     for record in RECORDS:
-        if isinstance(record, records.TunnelRecord) and record.stored.level >= 5:
+        if isinstance(record, TunnelRecord) and record.stored.level >= 5:
             driver.machine.tunnels.of(type(record)).store(record)
     records = list(driver.machine.snapshot_records())
     assert {kind for kind, _ in records} == set(KINDS)
@@ -277,7 +279,7 @@ STRANGE: list[Command] = [
     commands.AckAction("-1", 0, b""),
     commands.PushPeriod((NewTask(b"", key=NO_TEXT),), NO_TEXT, -HUGE, only_newest=True),
     commands.SetLogRetentionV7(-HUGE),
-    commands.EraseConnections(records.Identity(NO_TEXT, NO_TEXT)),
+    commands.EraseConnections(Identity(NO_TEXT, NO_TEXT)),
     commands.AckWithLongResult("-1", 0, b""),
     commands.FailWithLongError("3", 3, NO_TEXT, -HUGE),
     commands.RetryTask("\u0663"),
