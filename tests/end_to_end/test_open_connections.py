@@ -6,10 +6,11 @@
 from __future__ import annotations
 
 import os
+import select
 import signal
 import socket
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
@@ -21,7 +22,7 @@ from tests.end_to_end.conversations import Conversation, socket_on, tcp_pair, ud
 from tests.end_to_end.gateways import UNIT
 from tests.end_to_end.office import FAMILIES, IPV4, NefiaOffice, lost_among
 from tests.end_to_end.tunnels import MASQUERADE, PORT, new_pair
-from tests.hosts import TOOLS, needs
+from tests.hosts import TOOLS, Host, needs
 from tests.releases import RELEASES
 from tests.waiting import IN_GUEST, SLOWDOWN, at_leisure
 
@@ -41,6 +42,10 @@ SLOW_SERVICE = {
     "on_promote": ["sleep", "1"],
     "on_demote": ["sleep", "2.5"],
 }
+PUBLISHED_PORTS = """table ip ports { chain in { type nat hook prerouting priority dstnat
+    udp dport 5060 dnat to %s
+    udp dport 5061 dnat to 192.0.2.100
+}; }"""
 
 
 @contextmanager
@@ -83,6 +88,33 @@ def test_all_connections_survive_each_kind_of_failover(tmp_path, nat, rules):
             assert not [code for code in office.remarks() if code.startswith("connection")]
             if event != "power loss":
                 office.repair()
+
+
+def test_a_client_with_a_fixed_port_reaches_the_next_leaders_container(tmp_path):
+    """Each hub's container has another address. The port that leads to the server is copied."""
+    with working(tmp_path, nat=False) as office, ExitStack() as stack:
+        listeners = []
+        for number, hub in enumerate(office.hosts):
+            container, ip = stack.enter_context(Host()), f"172.17.0.{number + 2}"
+            peer = ("peer", "eth0", "netns", str(container.pid))
+            hub.run("ip", "link", "add", "docker0", "up", "type", "veth", *peer)
+            hub.run("ip", "address", "add", "172.17.0.1/16", "dev", "docker0")
+            hub.run("nft", PUBLISHED_PORTS % ip)
+            container.run("sh", "-ec", f"ip address add {ip}/16 dev eth0; ip link set eth0 up")
+            listeners.append(stack.enter_context(socket_on(container, ip, UDP, 5060)))
+        forget_connections(office)
+        client = stack.enter_context(socket_on(office.laptops[0], IPV4.laptop(0), UDP))
+
+        def reaches_container() -> bool:
+            client.sendto(b"?", ("10.77.0.1", 5060))
+            return bool(select.select([listeners[office.active()]], [], [], 0.1)[0])
+
+        at_leisure(reaches_container, "the client reaches the container")
+        client.sendto(b"?", ("10.77.0.1", 5061))
+        office.await_copies(1)
+        office.cause("switchover")
+        at_leisure(reaches_container, "the client reaches the next leader's container")
+        assert any("dport=5061" in it for it in entries_of(office, office.active(), IPV4.laptop(0)))
 
 
 def test_connections_outlast_a_rolling_upgrade_and_a_restart_of_the_tunnel(tmp_path):

@@ -29,6 +29,7 @@ SESSION = (
     "tests/hub/access/test_access_tables.py",
     "tests/hub/answers/test_answer_table.py",
     "tests/hub/connections/test_conntrack.py",
+    "tests/hub/connections/test_inherited_entries.py",
     "tests/end_to_end/test_access.py",
     "tests/end_to_end/test_networkd.py",
     "tests/end_to_end/test_flows.py",

@@ -20,8 +20,8 @@ IPV4_PATH_BYTES, IPV6_PATH_BYTES = 13, 37
 
 SEEN_REPLY, ASSURED = 0x2, 0x4
 """Bits of a connection's `status`."""
-SYN_RECEIVED, ESTABLISHED, LAST_ACK = 2, 3, 6
-"""States of TCP. FIN_WAIT and CLOSE_WAIT, in which one side may still send, are in between."""
+SYN_RECEIVED, ESTABLISHED, CLOSE_WAIT, LAST_ACK = 2, 3, 5, 6
+"""States of TCP. FIN_WAIT is 4. In that state and in CLOSE_WAIT, one side may still send."""
 GATEWAY_LABEL = 126
 """The label of each connection that enters or leaves a replicated tunnel through the hub."""
 HUB_LABEL = 125

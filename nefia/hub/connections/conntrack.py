@@ -34,9 +34,11 @@ from nefia.guard.linux.netlink import (
 from nefia.guard.linux.nftables import nest
 from nefia.hub.connections.connection import (
     ASSURED,
+    CLOSE_WAIT,
     ESTABLISHED,
     IPV4_PATH_BYTES,
     SEEN_REPLY,
+    SYN_RECEIVED,
     Connection,
     Path,
     destination_of,
@@ -64,7 +66,7 @@ _NAT_DESTINATION, _ZONE, _LABELS = 13, 18, 22
 _TCP, _TCP_STATE, _TCP_SCALE_ORIGINAL, _TCP_SCALE_REPLY = 1, 1, 2, 3
 _TCP_FLAGS_ORIGINAL, _TCP_FLAGS_REPLY = 4, 5
 _CONFIRMED = 0x8
-_WINDOW_SCALE, _SACK, _LIBERAL = 0x01, 0x02, 0x08
+_WINDOW_SCALE, _SACK, _CLOSE_BEGUN, _LIBERAL = 0x01, 0x02, 0x04, 0x08
 _LARGEST_SCALE = 14
 _GENERIC_BYTES, _HEADER_BYTES = 4, 16
 _TUPLES = {
@@ -84,17 +86,28 @@ class Change(NamedTuple):
 
 
 class Timeouts(NamedTuple):
-    """The seconds after which the kernel forgets a silent connection."""
+    """The seconds after which the kernel forgets a silent connection, named as its sysctls are."""
 
-    tcp: int = 432_000
-    tcp_opening_or_closing: int = 120
-    udp: int = 30
-    udp_stream: int = 120
+    tcp_timeout_syn_recv: int = 60
+    tcp_timeout_established: int = 432_000
+    tcp_timeout_fin_wait: int = 120
+    tcp_timeout_close_wait: int = 60
+    udp_timeout: int = 30
+    udp_timeout_stream: int = 120
+
+    def of(self, status: int, tcp_state: int) -> int:
+        if not tcp_state:
+            return self.udp_timeout_stream if status & ASSURED else self.udp_timeout
+        by_state = {
+            SYN_RECEIVED: self.tcp_timeout_syn_recv,
+            ESTABLISHED: self.tcp_timeout_established,
+            CLOSE_WAIT: self.tcp_timeout_close_wait,
+        }
+        return by_state.get(tcp_state, self.tcp_timeout_fin_wait)
 
 
 def timeouts() -> Timeouts:
-    names = ("tcp_timeout_established", "tcp_timeout_fin_wait", "udp_timeout", "udp_timeout_stream")
-    return Timeouts(*map(_setting, names, Timeouts()))
+    return Timeouts(*map(_setting, Timeouts._fields, Timeouts()))
 
 
 def capacity() -> int:
@@ -315,12 +328,8 @@ def _range_in(encoded: bytes | None) -> tuple[bytes, bytes] | None:
 
 @cache
 def _state(status: int, tcp_state: int, timeouts: Timeouts) -> bytes:
-    if tcp_state:
-        seconds = timeouts.tcp if tcp_state == ESTABLISHED else timeouts.tcp_opening_or_closing
-    else:
-        seconds = timeouts.udp_stream if status & ASSURED else timeouts.udp
     state = attribute(_STATUS, (status | _CONFIRMED).to_bytes(4))
-    state += attribute(_TIMEOUT, seconds.to_bytes(4))
+    state += attribute(_TIMEOUT, timeouts.of(status, tcp_state).to_bytes(4))
     if tcp_state:
         state += nest(_PROTOCOL_INFO, _tcp_info(tcp_state))
     return state
@@ -334,6 +343,10 @@ def _tcp_info(tcp_state: int) -> bytes:
     after five minutes of rest. With the largest scale it never does, whatever the ends have agreed.
     """
     flags = _LIBERAL | _SACK | _WINDOW_SCALE
+    if tcp_state > ESTABLISHED:
+        # Otherwise the next connection from the same port would take the closed entry over, and
+        # pass the firewall as an established one.
+        flags |= _CLOSE_BEGUN
     flags_and_mask = bytes([flags, flags])
     return nest(
         _TCP,

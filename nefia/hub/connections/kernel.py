@@ -9,6 +9,7 @@ from typing import TypeVar
 
 import trio
 
+from nefia.guard.linux.netlink import NETLINK_ROUTE, Address, Netlink
 from nefia.hub.connections.connection import Connection, Path
 from nefia.hub.connections.conntrack import Conntrack, changes_in
 
@@ -47,3 +48,12 @@ class Kernel:
                 return change(conntrack)
 
         return await trio.to_thread.run_sync(work, abandon_on_cancel=True, limiter=self._changes)
+
+
+def own_networks(moving: frozenset[bytes]) -> frozenset[Address]:
+    """Return the networks of the links that have no `moving` address. Blocks. Raises OSError."""
+    with closing(Netlink(NETLINK_ROUTE)) as netlink:
+        addresses = netlink.dump_addresses()
+    shared = {each.link for each in addresses if each.ip in moving}
+    own = (each for each in addresses if each.link not in shared)
+    return frozenset(Address(each.network, each.prefix, link=0) for each in own)

@@ -6,6 +6,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Callable
 from typing import NamedTuple, TypeVar
 
+from nefia.guard.linux.netlink import Address
 from nefia.hub.connections.connection import Connection, Devices, Path, destination_of, source_of
 
 MAX_COPIES = 131_072
@@ -56,6 +57,10 @@ class Ledger:
         self.devices = Devices()
         self.moving: frozenset[bytes] = frozenset()
         """The hub's addresses that move with the leader."""
+        self.own_networks: frozenset[Address] | None = None
+        """This node's networks to which no address moves, such as Docker's. None if unknown."""
+        self.needs_own_networks = False
+        """True once a connection has depended on them."""
         self.tracked: dict[Path, Connection] = {}
         """All connections of the tunnel's devices, whatever their state."""
         self.copied: dict[Path, Connection] = {}
@@ -133,7 +138,7 @@ class Ledger:
             self._uncount(old)
         if new.holds_its_place:
             self._holding_count += 1
-        if not new.is_worth_copying:
+        if not new.is_worth_copying or self._goes_to_container(new):
             self._withdraw(new)
         elif not self._can_move(new):
             self._staying[path] = destination_of(new.reply)
@@ -153,6 +158,19 @@ class Ledger:
             self._holding_count -= 1
         if source := self._staying.pop(old.original, None):
             _count_down(self.own_sources, source)
+
+    def _goes_to_container(self, connection: Connection) -> bool:
+        """Tell whether DNAT alone sends it into one of `own_networks`.
+
+        The next leader's container may have another address. A client that keeps its port would
+        keep the copy alive, and never reach that container.
+        """
+        target = source_of(connection.reply)
+        is_redirected = target != destination_of(connection.original)
+        if not is_redirected or destination_of(connection.reply) != source_of(connection.original):
+            return False
+        self.needs_own_networks = True
+        return self.own_networks is None or any(it.covers(target) for it in self.own_networks)
 
     def _can_move(self, connection: Connection) -> bool:
         """On another node, a connection with this node's address would hang instead of ending."""

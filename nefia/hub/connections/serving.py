@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Protocol
 
@@ -18,7 +19,7 @@ from nefia.hub.connections import conntrack
 from nefia.hub.connections.connection import Path
 from nefia.hub.connections.copy import Batch, Receipt
 from nefia.hub.connections.feed import Feed
-from nefia.hub.connections.kernel import Kernel
+from nefia.hub.connections.kernel import Kernel, own_networks
 from nefia.hub.connections.ledger import Caps, Ledger, Refusal
 from nefia.hub.connections.tracker import Tracker
 
@@ -82,6 +83,8 @@ class Serving:
                     if self.ledger.tracked or self._refusal != Refusal():
                         self.ledger.caps = self._node.caps()
                         await self.tracker.read_events()
+                    if self.ledger.needs_own_networks:
+                        await self._follow_networks()
                     await tick(self._clock, POLL_SECONDS)
                 nursery.cancel_scope.cancel()
 
@@ -136,6 +139,15 @@ class Serving:
             self._feeds[node_id] = feed
             self._feed_scopes[node_id] = trio.CancelScope()
             nursery.start_soon(_run_in, self._feed_scopes[node_id], feed)
+
+    async def _follow_networks(self) -> None:
+        """Docker makes a network for each Compose project that starts."""
+        look = partial(own_networks, self.ledger.moving)
+        with suppress(OSError):  # The next poll looks again.
+            networks = await trio.to_thread.run_sync(look, abandon_on_cancel=True)
+            if networks != self.ledger.own_networks:
+                self.ledger.own_networks = networks
+                self.tracker.read_again()
 
     def _note(self, path: Path) -> None:
         for feed in self._feeds.values():

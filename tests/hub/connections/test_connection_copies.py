@@ -15,6 +15,7 @@ import trio
 from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import OutcomeUnknown, PeerUnreachable
 from nefia.config.tunnel.wg_quick import WireguardPeer
+from nefia.guard.linux.netlink import Address, packed
 from nefia.hub.connections import conntrack
 from nefia.hub.connections.connection import ASSURED, ESTABLISHED, HUB_LABEL, Connection, Devices
 from nefia.hub.connections.copy import BATCH_SIZE, COPY_CONNECTIONS, Batch, Copy, Receipt
@@ -90,6 +91,25 @@ def test_a_connection_with_the_nodes_own_address_is_not_copied():
     assert [*ledger.copied] == [tcp(1, 0).original, tcp(1, 1).original]
     assert ledger.own_sources == {ip_address(NODE).packed: 1}
     ledger.update(tcp(1, 2, TIME_WAIT, NODE))
+    assert not ledger.own_sources
+
+
+def test_a_connection_that_dnat_sends_to_a_container_is_not_copied():
+    def redirected(port: int, target: str, source: str = "10.77.0.1") -> Connection:
+        original = path(socket.IPPROTO_UDP, "10.77.0.1", port, VIRTUAL_IP, 5060)
+        return Connection(original, path(socket.IPPROTO_UDP, target, 5060, source, port))
+
+    ledger = new_ledger(Caps(10, 10))
+    ledger.add(tcp(1, 0, source="10.77.0.1"))
+    ledger.add(redirected(1, SERVER, VIRTUAL_IP))
+    assert not ledger.needs_own_networks
+    ledger.add(redirected(2, "172.17.0.2"))
+    assert ledger.needs_own_networks
+    assert len(ledger.copied) == 2
+    ledger.own_networks = frozenset([Address(packed("172.17.0.0"), 16, link=0)])
+    ledger.add(redirected(2, "172.17.0.2"))
+    ledger.add(redirected(3, SERVER))
+    assert [int.from_bytes(each[-4:-2]) for each in ledger.copied] == [0, 1, 3]
     assert not ledger.own_sources
 
 

@@ -10,9 +10,11 @@ from contextlib import ExitStack, closing
 import pytest
 from msgspec.structs import replace
 
+from nefia.guard.linux.netlink import packed
 from nefia.hub.connections import conntrack
 from nefia.hub.connections.connection import ESTABLISHED, Connection
 from nefia.hub.connections.conntrack import Conntrack, Timeouts, changes_in, insertion
+from nefia.hub.connections.kernel import own_networks
 from nefia.hub.connections.table import ConnectionsTable, Rules
 from nefia.hub.gateway.nat import Nat, survey
 from nefia.hub.gateway.table import GatewayTable
@@ -88,21 +90,6 @@ def test_an_inserted_copy_carries_on_even_if_the_server_was_too_early(gateway, f
     assert arrives(server)
 
 
-def test_an_inserted_copy_is_kept_for_days_after_a_burst(gateway):
-    peer, server = gateway.connect("IPv4", TCP)
-    [entry] = gateway.entries()
-    assert gateway.kernel.insert([insertion(entry, Timeouts())]) == []
-    for size in (1, 1, 20_000):
-        peer.send(b"x")
-        assert arrives(server)
-        server.sendall(bytes(size))
-        while size:
-            size -= len(peer.recv(size))
-    peer.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
-    listed = gateway.network.hub.run("conntrack", "-L", "-p", "tcp", "--state", "ESTABLISHED")
-    assert int(listed.split()[2]) > 400_000
-
-
 def test_a_whole_batch_of_the_longest_entries_can_be_replaced(gateway):
     """Neither the replacements nor the kernel's refusals may overflow a buffer."""
     gateway.connect("IPv6", TCP, HUB_PORT)
@@ -140,6 +127,11 @@ def test_a_connection_to_the_hub_is_labelled_but_not_for_a_copy(gateway):
         peer.connect((HUB, HUB_PORT))
         [entry] = gateway.entries()
     assert not entry.is_worth_copying
+
+
+def test_a_nodes_own_networks_are_those_of_the_links_without_a_moving_address(gateway):
+    networks = gateway.on_hub(own_networks, frozenset([packed(HUB)]))
+    assert {*map(str, networks)} == {"127.0.0.0/8", "::1/128", "10.1.0.0/24", "fd01::/64"}
 
 
 def test_the_mss_is_clamped_to_the_tunnels_mtu(gateway):
