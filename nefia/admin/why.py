@@ -12,6 +12,8 @@ from typing import TypeAlias
 
 from msgspec import Struct
 
+from nefia.api import faults as found
+from nefia.api.faults import LeaderServices as LeaderServices
 from nefia.api.legacy.status import is_because, remarks_of
 from nefia.api.members import Members
 from nefia.api.remarks.causes import FailedRecently, GaveUpOnService
@@ -22,18 +24,12 @@ from nefia.api.remarks.daemon import (
     RenewalRefused,
     RenewByHand,
 )
-from nefia.api.remarks.standstills import MemberNotStoring
+from nefia.api.remarks.faults import rough_duration
 from nefia.api.services import ServiceStatus
-from nefia.api.status import PeerLink, SnapshotOffer, Status
-from nefia.base.text import format_duration
-
-LeaderServices: TypeAlias = Sequence[ServiceStatus] | None
-"""The leader's services, which a follower has fetched; None if it has not."""
+from nefia.api.status import SnapshotOffer, Status
 
 LAG_ENTRIES = 1000
 """A node that has more committed entries left to apply is reported as lagging."""
-MOVING_MS = 10_000
-"""How long a follower takes a service that has not failed to be part of a switchover."""
 
 
 class Sentence(Struct):
@@ -84,29 +80,13 @@ def degradations(status: Status, leader_services: LeaderServices = None) -> list
 
 
 def faults(status: Status, leader_services: LeaderServices = None) -> list[str]:
-    """Return the problems that are not warnings, and so cannot be ignored.
-
-    A follower leaves out services that are merely moving, so that a switchover raises no alarm.
-    """
-    found = []
-    if status.state in ("Uninitialized", "Removed", "Learner"):
-        found.append(f"{status.node_id} is not a voter: its state is {status.state}")
-    elif status.leader_id is None:
-        found.append("no leader is known")
-    found += [*_unreachable_voters(status), *_logs_in_repair(status)]
-    has_warning = status.evidence.stalled or _not_storing(status)
-    if not (status.healthy or found or has_warning):
-        found.append("not all voters answer")
-    if _disk_hangs(status):
-        found.append(_hung_disk(status))
-    if status.evidence.fitness.fitness == "unfit":
-        found.append(_not_eligible(status))
-    return services_down(status, leader_services, ignore_moving=True) + found
+    """Return the problems that are not warnings, and so cannot be ignored."""
+    return [*map(str, found.faults_of(status, leader_services))]
 
 
 def silent_voters(status: Status) -> list[str]:
     """Return the ids of the voters that do not answer this node."""
-    return [peer.id for peer in _silent_voters(status)]
+    return [peer.id for peer in found.silent_voters(status)]
 
 
 def needs_leader_services(status: Status) -> bool:
@@ -124,47 +104,9 @@ def services_in(members: Members | None, status: Status) -> LeaderServices:
 # Services.
 
 
-def services_down(
-    status: Status, leader_services: LeaderServices = None, *, ignore_moving: bool = False
-) -> list[str]:
+def services_down(status: Status, leader_services: LeaderServices = None) -> list[str]:
     """Return a clause for each service that should run on the leader and does not."""
-    leader = status.leader_id
-    services: Sequence[ServiceStatus]
-    if status.state == "Leader":
-        services, missing = status.services, status.services_left_out
-        ignore_moving = False
-    elif leader_services is not None:
-        services, names = leader_services, {each.name for each in leader_services}
-        missing = [each.name for each in _wanted(status.services) if each.name not in names]
-    else:
-        return []
-    down = [
-        _service_down(each, leader)
-        for each in _wanted(services)
-        if each.state != "running" and not (ignore_moving and _is_moving(each))
-    ]
-    return down + [f"service {name} is down: leader {leader} does not have it" for name in missing]
-
-
-def _wanted(services: Sequence[ServiceStatus]) -> list[ServiceStatus]:
-    """Return the services that no operator has stopped."""
-    return [each for each in services if each.wanted]
-
-
-def _is_moving(service: ServiceStatus) -> bool:
-    """Return whether a service that is not running may be starting or stopping as planned."""
-    state, error = service.state, service.error
-    if error and state in ("waiting", "starting"):
-        return False
-    if state == "stopped" and not error:
-        return True  # A new leader has not begun its tenure, and `since_ms` is from before.
-    # The error of a service that stops, or has just stopped, may be from long ago.
-    return service.since_ms < MOVING_MS
-
-
-def _service_down(service: ServiceStatus, leader: str | None) -> str:
-    error = f": {service.error}" if service.error else ""
-    return f"service {service.name} is down ({service.state} on {leader}){error}"
+    return [*map(str, found.services_down(status, leader_services))]
 
 
 def _service_summary(services: Sequence[ServiceStatus]) -> str:
@@ -227,12 +169,12 @@ def _leading(status: Status) -> Sentences:
         yield _ineligibility(status)
         if is_because(evidence.fitness, FailedRecently):
             yield "It stays the leader as long as its services work."
-    if _disk_hangs(status):
-        yield _fault(_capitalized(_hung_disk(status)))
+    if hung := found.hung_disk(status):
+        yield _fault(_capitalized(str(hung)))
         yield "It keeps the services until other voters show that they could store changes."
     if evidence.decision:
         yield evidence.decision
-    yield from map(_fault, (*_unreachable_voters(status), *_logs_in_repair(status)))
+    yield from map(_fault, (*_unreachable_voters(status), *map(str, found.logs_in_repair(status))))
     yield _failure_tolerance(status)
 
 
@@ -267,7 +209,7 @@ def _readiness(status: Status) -> str:
 
 def _leaderless(status: Status) -> Sentences:
     node, evidence, heard_ms = status.node_id, status.evidence, status.last_contact_ms
-    since = "since it started" if heard_ms is None else f"for {_duration(heard_ms)}"
+    since = "since it started" if heard_ms is None else f"for {rough_duration(heard_ms)}"
     # The node may be alone in a network partition while a majority runs the services.
     services = "The services may be down: " if status.services else ""
     yield f"{services}{node} has had no leader {since}."
@@ -287,7 +229,7 @@ def _leaderless(status: Status) -> Sentences:
         if not evidence.repair.wanted_index:
             yield _stalled_repair(status)
     elif not obstacles and evidence.election is None:
-        timeout = _duration(evidence.heartbeat_timeout_ms)
+        timeout = rough_duration(evidence.heartbeat_timeout_ms)
         yield f"It reaches a majority, so an election should start within {timeout}."
 
 
@@ -299,7 +241,7 @@ def _failure_tolerance(status: Status) -> str:
         return f"The cluster survives the failure of {left} {'voter' if left == 1 else 'voters'}."
     if left == 0:
         return "If another voter fails, the cluster stops."
-    stores_nothing = status.evidence.stalled or _not_storing(status)
+    stores_nothing = status.evidence.stalled or status.evidence.not_storing
     if stores_nothing and len(_reached(status)) >= status.evidence.quorum:
         return "A majority answers, so it stays the leader, and running services are not stopped."
     return "It does not reach a majority, so it accepts no changes and will step down."
@@ -368,9 +310,9 @@ def _obstacles(status: Status) -> Sentences:
         yield _ineligibility(status)
     yield from _corrupt_log(status)
     yield from _repair_progress(status)
-    if _disk_hangs(status):
-        yield _fault(f"{_capitalized(_hung_disk(status))} It can neither vote nor lead.")
-    if node in _not_storing(status):
+    if hung := found.hung_disk(status):
+        yield _fault(f"{_capitalized(str(hung))} It can neither vote nor lead.")
+    if node in evidence.not_storing:
         yield f"{node} stores no new entries, so it could not be elected."
     behind = status.commit_index - status.applied_index
     if behind > LAG_ENTRIES and not _lacks_snapshot(status):
@@ -381,11 +323,6 @@ def _obstacles(status: Status) -> Sentences:
             f"{node} reaches only {len(reached)} of {len(voters)} voters ({_listed(reached)}), and "
             f"an election needs {evidence.quorum}."
         )
-
-
-def _not_storing(status: Status) -> list[object]:
-    code = MemberNotStoring.code()
-    return [each.data.get("node") for each in remarks_of(status) if each.code == code]
 
 
 def _ineligibility(status: Status) -> Sentence | str:
@@ -406,24 +343,7 @@ def _not_eligible(status: Status) -> str:
     return said
 
 
-def _disk_hangs(status: Status) -> bool:
-    evidence = status.evidence
-    pending_ms = evidence.write_out_ms
-    return pending_ms is not None and pending_ms >= evidence.heartbeat_timeout_ms
-
-
-def _hung_disk(status: Status) -> str:
-    pending = _duration(status.evidence.write_out_ms or 0)
-    return f"the disk of {status.node_id} hangs: a write has been pending for {pending}"
-
-
 # Corrupt logs and snapshots.
-
-
-def _logs_in_repair(status: Status) -> list[str]:
-    evidence = status.evidence
-    nodes = [*([status.node_id] if evidence.healing else []), *evidence.healing_members]
-    return [f"{node} is repairing its corrupt log" for node in nodes]
 
 
 def _corrupt_log(status: Status) -> Iterator[str]:
@@ -433,7 +353,7 @@ def _corrupt_log(status: Status) -> Iterator[str]:
     if lost is None or (lost.first == 1 and _lacks_snapshot(status)):
         return
     others = [voter for voter in evidence.voters if voter != node]
-    silent = [peer.id for peer in _silent_voters(status)]
+    silent = [peer.id for peer in found.silent_voters(status)]
     if lost.last is None:
         yield (
             f"The log of {node} is corrupt, and it has lost the record of its votes and "
@@ -519,40 +439,13 @@ def _member_data(member: SnapshotOffer) -> str:
 # Voters that do not answer.
 
 
-def _silent_voters(status: Status) -> list[PeerLink]:
-    """The leader judges by answers to its heartbeats. Other nodes see only their connections."""
-    evidence = status.evidence
-    limit_ms = evidence.heartbeat_timeout_ms
-    silent = []
-    for peer in evidence.peers:
-        heard_ms = peer.heard_ms
-        if status.state == "Leader":
-            answers = heard_ms is not None and heard_ms < limit_ms
-            answers |= peer.id in status.evidence.stalled
-        else:
-            answers = peer.connected
-        if peer.id in evidence.voters and not answers:
-            silent.append(peer)
-    return silent
-
-
 def _unreachable_voters(status: Status) -> list[str]:
-    return [f"{peer.id} ({peer.address}) {_silence(peer)}" for peer in _silent_voters(status)]
-
-
-def _silence(peer: PeerLink) -> str:
-    if peer.connected:
-        heard_ms = peer.heard_ms
-        since = "yet" if heard_ms is None else f"for {_duration(heard_ms)}"
-        return f"is connected, but has not answered {since}"
-    error = peer.error.removeprefix(f"{peer.address}: ")
-    cause = "its daemon was stopped" if peer.said_goodbye else error
-    return f"has been unreachable for {_duration(peer.since_ms)}" + (f": {cause}" if cause else "")
+    return [str(found.unreachable(peer)) for peer in found.silent_voters(status)]
 
 
 def _reached(status: Status) -> list[str]:
     evidence = status.evidence
-    silent = {peer.id for peer in _silent_voters(status)}
+    silent = {peer.id for peer in found.silent_voters(status)}
     known = {peer.id for peer in evidence.peers} | {status.node_id}
     return [voter for voter in evidence.voters if voter in known - silent]
 
@@ -562,12 +455,6 @@ def _reached(status: Status) -> list[str]:
 
 def _listed(ids: Sequence[str]) -> str:
     return ", ".join(ids) or "none"
-
-
-def _duration(ms: float) -> str:
-    """Round long durations to seconds, so that they can be read at a glance."""
-    seconds = max(0.0, ms / 1000)
-    return format_duration(round(seconds) if seconds >= 10 else round(seconds, 2))
 
 
 def _sentence(clause: str) -> str:

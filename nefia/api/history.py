@@ -6,7 +6,7 @@ feature level, because the members below it could not make its sentence.
 
 from __future__ import annotations
 
-from typing import Any, ClassVar, Literal
+from typing import Any, ClassVar, Literal, TypeAlias
 
 from msgspec import Struct, field
 from msgspec.structs import astuple
@@ -301,6 +301,65 @@ class StateFull(Happening, tag="state_full"):
 class CommandFailed(Happening, tag="command_failed"):
     says = "{action} could not be applied, and has changed nothing"
     action: str
+
+
+# Conditions.
+
+OwnEvent: TypeAlias = (
+    Unreachable
+    | Returned
+    | Unfit
+    | FitAgain
+    | DiskLow
+    | MemoryLow
+    | CertificateExpiring
+    | LogWasCorrupted
+    | EntriesLost
+    | FencingFailed
+    | StateFull
+)
+"""The events that say by themselves that a certain condition has begun or ended."""
+ConditionKey: TypeAlias = tuple[str, ...]
+"""A condition's code, and then its subject."""
+
+
+class ConditionChange(Happening):
+    condition: Coded
+    """The fault, warning or notice."""
+    subject: tuple[str, ...]
+    """The names that tell it from other conditions with its code, such as a node and a service."""
+    alerts: bool = False
+    """True if somebody is to be told of this event."""
+    event: OwnEvent | None = None
+    """Always null where it is shown: a condition with an event of its own is shown as that."""
+
+    @property
+    def key(self) -> ConditionKey:
+        return self.condition.code, *self.subject
+
+    @property
+    def stored_kind(self) -> str:
+        return self.event.stored_kind if self.event else self.kind()
+
+
+class ConditionBegan(ConditionChange, tag="condition_began"):
+    """A fault, a warning or a notice that alerts has lasted."""
+
+    since_utc_ms: Size | None = None
+    """Null, unless this event repeats an earlier beginning. Then the time of that one."""
+    has_alerted: bool = False
+    """True if an earlier event has alerted."""
+
+    def __str__(self) -> str:
+        still = "" if self.since_utc_ms is None else "still "
+        return f"{still}{self.condition.level}: {self.condition.message}"
+
+
+class ConditionEnded(ConditionChange, tag="condition_ended"):
+    """The condition is over. It does not alert if it was ignored, or has only expired."""
+
+    def __str__(self) -> str:
+        return f"over: {self.condition.message}"
 
 
 # Services.

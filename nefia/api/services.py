@@ -184,6 +184,7 @@ class WeakFencing(StatusWarning, tag="weak_fencing"):
 class FencingFailed(StatusWarning, tag="fencing_failed"):
     """Services that should be gone may still run on this node."""
 
+    lasts_seconds = 3.0  # After a guard's death, the next has confirmed by then that all is gone.
     services: list[str]
     cause: str
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator
+from collections.abc import Iterable, Iterator
 from typing import TypeVar
 
 from msgspec import UNSET, Struct, UnsetType
@@ -120,6 +120,8 @@ class Evidence(Struct, kw_only=True, omit_defaults=True):
     """The links to the other nodes."""
     stalled: tuple[str, ...] = always_sent(())
     """The members whose disks are stalled."""
+    not_storing: tuple[str, ...] = ()
+    """The members that answer, but have stopped storing new entries."""
     repair: Repair | None = None
     """Present while this node or another waits for a snapshot."""
     decision: str | None = None
@@ -237,6 +239,8 @@ class Status(Struct, kw_only=True, omit_defaults=True):
     """Present on a server after the first push."""
     flows: Flows | None = None
     """Connection tracking, if a service has `flows`."""
+    faults: list[Coded] = []
+    """What fails `status --check` besides the warnings, as far as this node alone can tell."""
     remarks: list[Coded] = []
     """All warnings and notices, with their codes."""
     warnings: list[str] = []
@@ -248,26 +252,19 @@ class Status(Struct, kw_only=True, omit_defaults=True):
     note: str = ""
     """The notices of the services in one line."""
 
-    def add(self, *remarks: Remark | Coded | None) -> None:
-        """Add the warnings and notices that are not there already."""
-        for remark in filter(None, remarks):
-            coded = remark.coded() if isinstance(remark, Remark) else remark
-            if all(coded.message != each.message for each in self.remarks):
-                self.remarks.append(coded)
-        self._list_sentences()
-
-    def ignore(self, codes: Container[str]) -> None:
-        """Show the warnings with these codes as notices."""
-        for each in self.remarks:
-            if each.level == "warning" and each.code in codes:
-                each.level = "ignored"
-        self._list_sentences()
+    def show(self, conditions: Iterable[Coded]) -> None:
+        """Fill in the faults, warnings and notices. Each sentence is shown once."""
+        by_sentence: dict[str, Coded] = {}
+        for each in conditions:
+            by_sentence.setdefault(each.message, each)
+        self.faults = [each for each in by_sentence.values() if each.level == "fault"]
+        self.remarks = [each for each in by_sentence.values() if each.level != "fault"]
+        self.warnings = [each.message for each in self.remarks if each.level == "warning"]
+        self.notices = [each.message for each in self.remarks if each.level != "warning"]
+        self.warning = "; ".join(self.warnings)
+        notes = (each.detail.note for each in self.services if each.detail)
+        self.note = "; ".join(dict.fromkeys(filter(None, notes)))
 
     def find(self, kind: type[R]) -> Iterator[R]:
         """Yield the data of the warnings or notices of one kind, even if they are ignored."""
         return filter(None, (each.read(kind) for each in self.remarks))
-
-    def _list_sentences(self) -> None:
-        self.warnings = [each.message for each in self.remarks if each.level == "warning"]
-        self.notices = [each.message for each in self.remarks if each.level != "warning"]
-        self.warning = "; ".join(self.warnings)

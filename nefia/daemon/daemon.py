@@ -15,7 +15,7 @@ import os
 import secrets
 import signal
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from random import Random
@@ -43,6 +43,7 @@ from nefia.admin.server import serve_admin, serve_workers
 from nefia.admin.worker_gate import WorkerGate
 from nefia.api.action import Request
 from nefia.api.cluster import AddPeer
+from nefia.api.remarks import Remark
 from nefia.api.status import Status
 from nefia.base.clock import BootClock, TrioNodeClock
 from nefia.base.errors import (
@@ -483,8 +484,8 @@ class Daemon:
             if self._http is not None:
                 self._http.meters.attach(node.replica)
             node.annotate, node.resolver = self._annotate, self._resolver
-            if self._credentials is not None:
-                node.health_events.certificate_due = self._credentials.due
+            node.conditions.ignored = self._config.ignore_warnings
+            node.conditions.add_source(self._conditions)
             freeze_objects()
             listeners = await self._listen()
             first_run, self._node = self._node is None, node
@@ -615,6 +616,7 @@ class Daemon:
         if self._node is not None:
             self._node.member_health.update(priority=self._config.priority)
             self._node.limiter.configure(self._config.state_limit)
+            self._node.conditions.ignored = self._config.ignore_warnings
         await self._open_guard()
         await self._portal_socket.follow(self._config)
         await self._worker_socket.follow(self._config.worker_socket, self._sockets_nursery)
@@ -630,19 +632,24 @@ class Daemon:
         return True
 
     def _annotate(self, status: Status) -> None:
-        """Add the state of certificates, connection tracking, virtual IPs, hooks and reloads."""
+        """Add the state of certificates, pushes and connection tracking."""
         if self._credentials is not None:
             status.certificate_expires_at = self._credentials.expires_at
-            status.add(*self._credentials.warnings())
         if self._provisioner is not None:
             self._provisioner.annotate(status)
-        status.add(*self._known_addresses.notices())
-        status.add(self._reloader.warning, self._worker_socket.warning)
-        if self._node is not None and self._node.replica.applier.failure is None:
-            status.add(dead_actions(self._node.replica.applier.machine))
         if self._service_factory is not None:
-            self._service_factory.annotate(status)
-        status.ignore(self._config.ignore_warnings)
+            status.flows = self._service_factory.flows.status()
+
+    def _conditions(self) -> Iterator[Remark | None]:
+        if self._credentials is not None:
+            yield from self._credentials.warnings()
+        if self._provisioner is not None:
+            yield from self._provisioner.remarks()
+        yield from self._known_addresses.notices()
+        yield self._reloader.warning
+        yield self._worker_socket.warning
+        if self._node is not None and self._node.replica.applier.failure is None:
+            yield dead_actions(self._node.replica.applier.machine)
 
     async def stop(self, everything: trio.CancelScope, reason: str) -> None:
         """Stop the services, transfer leadership, say goodbye, and then cancel `everything`."""

@@ -9,7 +9,7 @@ from itertools import dropwhile
 import trio
 
 from nefia.admin.actions.context import Context
-from nefia.api.status import Status
+from nefia.api.remarks import Remark
 from nefia.base.clock import sleep
 from nefia.base.container import is_container
 from nefia.config.schema.services import ServiceConfig, WireguardConfig
@@ -103,6 +103,7 @@ class HubServices:
         self._recall_wanted = trio.Event()
         site.node.returning_members.observers.append(self._reclaim_peers)
         self._uplinks: dict[str, Uplinks] = {}
+        site.node.conditions.add_source(self._remarks)
         site.nursery.start_soon(self._close_uplinks)
         site.nursery.start_soon(self._gateways.run)
         site.nursery.start_soon(self._replication.run)
@@ -163,18 +164,19 @@ class HubServices:
             for each in self._uplinks.values():
                 each.close()
 
-    def annotate(self, status: Status) -> None:
-        status.add(*self._enforcers.remarks(), *self._replication.remarks())
-        status.add(*self._watches.remarks())
+    def _remarks(self) -> Iterator[Remark]:
+        yield from self._enforcers.remarks()
+        yield from self._replication.remarks()
+        yield from self._watches.remarks()
         for name, tunnel in tunnels_of(self._site.node).items():
             config, services = tunnel.config, [*tunnel.store.configured()]
-            status.add(*missing_nat_source(config, services))
+            yield from missing_nat_source(config, services)
             if tunnel.is_up and config.keeps_connections:
                 survey = self._gateways.survey_of(config.interface)
                 exits = self._uplinks[name].exits if name in self._uplinks else set()
                 routed = {each for each in exits if each.version in tunnel.ip_versions}
                 own_sources = self._replication.of(name).own_sources
-                status.add(*notices.of_running(config, services, survey, routed, own_sources))
+                yield from notices.of_running(config, services, survey, routed, own_sources)
 
     def _reclaim_peers(self) -> None:
         """Take back the peers that a returning member may have captured as a stale leader."""

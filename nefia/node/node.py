@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import secrets
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from random import Random
 
 import msgspec
@@ -51,13 +51,17 @@ from nefia.node.cluster.invitations import InvitationRecorder
 from nefia.node.cluster.member_reconciler import MemberReconciler
 from nefia.node.cluster.membership import Membership
 from nefia.node.cluster.split_brain import SplitBrainDetector
+from nefia.node.conditions.member_faults import MemberFaults
+from nefia.node.conditions.recorder import ConditionRecorder
+from nefia.node.conditions.reports import ConditionReports
+from nefia.node.conditions.sources import Conditions
 from nefia.node.fence_proofs import FenceProofs
 from nefia.node.history import EventRecorder
 from nefia.node.housekeeping import Housekeeping
 from nefia.node.leader_services import LeaderServices
 from nefia.node.monitors.clock_skew import ClockJudge, ClockSkewMonitor
 from nefia.node.monitors.config_drift import DriftMonitor
-from nefia.node.monitors.health_events import HealthEvents
+from nefia.node.monitors.dangers import RepairNotice, dangers_of_members
 from nefia.node.monitors.stalled_disks import report_stalls, stalled_disks_warning
 from nefia.node.monitors.standbys import StandbyMonitor
 from nefia.node.monitors.state_digest import DigestChecker
@@ -150,8 +154,7 @@ class Node:
 
     The parts get their dependencies as constructor arguments, in the `_wire_...` methods. Where two
     parts need each other, the earlier one is given a function that looks up the later one. The
-    layers above fill three hooks before `run`: `services`, `annotate` and
-    `health_events.certificate_due`.
+    layers above set `services` and `annotate` before `run`, and add their sources to `conditions`.
     """
 
     def __init__(
@@ -170,10 +173,10 @@ class Node:
         """The services that run while this node leads. By default there are none."""
         self.leader_tasks: list[Callable[[], Awaitable[None]]] = []
         """What features run in each leadership scope. An exception in one ends the daemon."""
-        self.annotators: list[Callable[[Status], None]] = []
-        """They add the warnings of features to a status."""
         self.annotate: Callable[[Status], None] = lambda status: None
         """Adds the daemon's own fields to a status."""
+        self.conditions = Conditions(clock, self._facts)
+        """Everything that is wrong on this node."""
         self.resolver = Resolver(clock)
         """Resolves the members' names. A daemon replaces it with the one that its network uses."""
         self._settings = settings
@@ -338,9 +341,11 @@ class Node:
         self._standbys = StandbyMonitor(
             self._raft, health, self._clock, is_clustered=bool(settings.address)
         )
-        self.health_events = HealthEvents(
-            history, health, self.limiter, self._store, lambda late: self.services.unfenced(late)
+        self._repair_notice = RepairNotice(self._raft, self._clock)
+        self._condition_reports = ConditionReports(
+            self.conditions, self.replica, self._clock, self.calls, health, self.limiter
         )
+        self.conditions.add_source(self._own_conditions)
 
     # Tasks.
 
@@ -367,7 +372,7 @@ class Node:
             nursery.start_soon(self._survey.run)
             nursery.start_soon(self.placement.watch)
             nursery.start_soon(self.failovers.run)
-            nursery.start_soon(self.health_events.examine)
+            nursery.start_soon(self._condition_reports.run)
             nursery.start_soon(self._standbys.run)
             nursery.start_soon(report_stalls, self._raft, self.member_health, self._clock)
             nursery.start_soon(self._state_rebuilder.run)
@@ -409,7 +414,9 @@ class Node:
         if is_resumed and (cause := self._raft.campaign_cause):
             nursery.start_soon(self.history.record_with_retry, Resumed(cause))
         nursery.start_soon(self.failovers.record, term)
-        await self.health_events.report()
+        members = MemberFaults(self._raft, self.member_health, self._clock, self._facts)
+        reports = self._condition_reports
+        await ConditionRecorder(self.history, self.member_health, reports, members).run()
 
     async def leave(self) -> None:
         """Shut down gracefully: stop the services, transfer leadership and tell the peers.
@@ -480,20 +487,9 @@ class Node:
 
     def status(self) -> Status:
         """Return the object of `nefia cluster status -o json`."""
-        now, applier = self._clock.now(), self.replica.applier
-        reachable = followers.counting(self._raft, now) if self.leads else self._connected()
-        stalled = self.member_health.stalled
-        shown = report.status(
-            self._raft,
-            now=now,
-            cluster_id=self.cluster_id,
-            lineage=self._store.identity.lineage,
-            reachable=reachable,
-            stalled=stalled,
-            not_storing=self.member_health.not_storing,
-            digest="" if applier.failure else applier.machine.digest(),
-            peers=self._mesh.status(),
-        )
+        shown, applier = self._facts(), self.replica.applier
+        shown.show(self.conditions.current(shown))
+        shown.digest = "" if applier.failure else applier.machine.digest()
         shown.locked_out = self.is_locked_out
         shown.hint = self.bootstrapper.hint if self.bootstrapper.is_waiting else ""
         room, garbage = self._store.space, self._mesh.garbage
@@ -501,44 +497,60 @@ class Node:
         shown.state_size = self.limiter.status()
         shown.failed_index = applier.machine.failed_index
         shown.garbage = Garbage(garbage.connections, garbage.last)
-        shown.add(
-            stalled_disks_warning(self._raft, stalled),
-            *self._standbys.remarks(),
-            *self.clock_judge.remarks(),
-            *self._warnings(now),
-            self.replica.lease_monitor.notice(now, self._mesh.datagram_answered_at),
-            *report.lowered_priorities(self._raft, reachable),
-        )
-        shown.services = self.services.status()
-        report.copy_service_remarks(shown)
-        missing = self.member_health.missing_services(self.member_health.own)
-        shown.services_left_out = sorted({*missing} - self.member_health.placement.stopped)
         shown.last_failover = self.failovers.last()
         self.placement.annotate(shown)
-        self._snapshot_repair.annotate(shown)
-        for annotate in (*self.annotators, self.annotate):
-            annotate(shown)
+        self.annotate(shown)
         return shown
 
-    def _warnings(self, now: float) -> tuple[Remark | None, ...]:
-        """Return the warnings of all parts. Most are empty."""
-        room = self._store.space
-        return (
-            report.slow_voters_warning(self._raft),
-            *self._survey.warnings(),
-            self.replica.lease_monitor.warning(now),
-            self.replica.lease_monitor.interruptions_warning(now),
-            self.drift_monitor.warning,
-            self.drift_monitor.pin_warning,
-            self.duplicates.warning,
-            self._split_brain.warning,
-            *self._mesh.clone_warnings(),
-            LowDisk(room.free_bytes, room.size_bytes) if room.is_low else None,
-            *self.limiter.warnings(),
-            self.fence_proofs.warning,
-            self._digest_checker.warning,
-            *self.health_events.warnings(),
+    def _facts(self) -> Status:
+        """Return the part of the status from which the faults follow."""
+        health = self.member_health
+        facts = report.status(
+            self._raft,
+            now=self._clock.now(),
+            cluster_id=self.cluster_id,
+            lineage=self._store.identity.lineage,
+            reachable=self._reachable(),
+            stalled=health.stalled,
+            not_storing=health.not_storing,
+            peers=self._mesh.status(),
         )
+        facts.services = self.services.status()
+        missing = health.missing_services(health.own)
+        facts.services_left_out = sorted({*missing} - health.placement.stopped)
+        self._snapshot_repair.annotate(facts)
+        return facts
+
+    def _own_conditions(self) -> Iterator[Remark | None]:
+        """Yield the warnings and notices of this node's parts. Most are None."""
+        now, room, lease = self._clock.now(), self._store.space, self.replica.lease_monitor
+        yield stalled_disks_warning(self._raft, self.member_health.stalled)
+        yield from self._standbys.remarks()
+        yield from self.clock_judge.remarks()
+        yield report.slow_voters_warning(self._raft)
+        yield from self._survey.warnings()
+        yield lease.warning(now)
+        yield lease.interruptions_warning(now)
+        yield self.drift_monitor.warning
+        yield self.drift_monitor.pin_warning
+        yield self.duplicates.warning
+        yield self._split_brain.warning
+        yield from self._mesh.clone_warnings()
+        yield LowDisk(room.free_bytes, room.size_bytes) if room.is_low else None
+        yield from self.limiter.warnings()
+        yield self.fence_proofs.warning
+        yield self._digest_checker.warning
+        yield from self._store.losses
+        yield from dangers_of_members(self.member_health)
+        yield self._repair_notice.current()
+        yield lease.notice(now, self._mesh.datagram_answered_at)
+        yield from report.lowered_priorities(self._raft, self._reachable())
+        yield from self.placement.remarks()
+
+    def _reachable(self) -> frozenset[str]:
+        if self.leads:
+            return followers.counting(self._raft, self._clock.now())
+        return self._connected()
 
     async def list_members(self) -> Members:
         """Return the leader's view of the members, or this node's if the leader does not answer."""
@@ -671,6 +683,7 @@ class Node:
         self.replica.post(lambda now: self._raft.connected(now, peer))
         self.replica.post(self._reconciler.record_met)
         self.member_health.peer_connected(peer)
+        self._condition_reports.peer_connected(peer)
         self.on_peer_refreshed(welcome, round_trip_seconds)
 
     def on_peer_refreshed(self, welcome: Welcome, round_trip_seconds: float) -> None:

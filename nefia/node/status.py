@@ -31,7 +31,6 @@ def status(
     reachable: AbstractSet[str],
     stalled: AbstractSet[str],
     not_storing: AbstractSet[str],
-    digest: str,
     peers: Mapping[str, PeerStatus],
 ) -> Status:
     """Return the core of the status. `reachable` includes this node."""
@@ -61,9 +60,9 @@ def status(
             and raft.hard_state.repair is None
         ),
         last_contact_ms=None if raft.leader else _ms(now - max(raft.heard_at, raft.led_until)),
-        digest=digest,
+        digest="",
         services=[],
-        evidence=_evidence(raft, peers, stalled, now),
+        evidence=_evidence(raft, peers, stalled, not_storing, now),
     )
 
 
@@ -82,7 +81,11 @@ def slow_voters_warning(raft: Raft) -> SlowVoters | None:
 
 
 def _evidence(
-    raft: Raft, peers: Mapping[str, PeerStatus], stalled: AbstractSet[str], now: float
+    raft: Raft,
+    peers: Mapping[str, PeerStatus],
+    stalled: AbstractSet[str],
+    not_storing: AbstractSet[str],
+    now: float,
 ) -> Evidence:
     configuration = raft.log.configuration
     since = raft.durability.in_flight_since
@@ -101,6 +104,7 @@ def _evidence(
         election=_election(raft),
         peers=[_peer(raft, peer, now) for peer in peers.values()],
         stalled=tuple(sorted(stalled)),
+        not_storing=tuple(sorted(not_storing)),
     )
 
 
@@ -212,10 +216,3 @@ def _state(raft: Raft, member: Member, reachable: bool) -> str:
     if not reachable:
         return "Unreachable"
     return "Follower" if member.voter else "Learner"
-
-
-def copy_service_remarks(status: Status) -> None:
-    """Add the notes and warnings in the services' `detail` to those of the status."""
-    details = [each.detail for each in status.services if each.detail]
-    status.add(*(remark for detail in details for remark in detail.remarks))
-    status.note = "; ".join(dict.fromkeys(detail.note for detail in details if detail.note))

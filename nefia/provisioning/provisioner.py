@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 import trio
 
+from nefia.api.remarks import Remark
 from nefia.api.remarks.daemon import PushNotInstalled
 from nefia.api.status import Status
 from nefia.config import Config
@@ -79,8 +80,10 @@ class Provisioner:
 
     def annotate(self, status: Status) -> None:
         status.ca_key_on = self.certificates.holder
-        status.add(*self.certificates.warnings(), *self.statements.warnings())
-        if self.receiver is not None and (versions := self.receiver.versions()):
-            status.config_version = versions
-            if problem := self.receiver.problem:
-                status.add(PushNotInstalled(versions.cluster, problem))
+        status.config_version = self.receiver.versions() if self.receiver else None
+
+    def remarks(self) -> Iterator[Remark]:
+        yield from self.certificates.warnings()
+        yield from self.statements.warnings()
+        if self.receiver and self.receiver.problem and (versions := self.receiver.versions()):
+            yield PushNotInstalled(versions.cluster, self.receiver.problem)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from operator import attrgetter
 from typing import Protocol, TypeAlias
 
@@ -10,8 +10,8 @@ import structlog
 import trio
 from attrs import frozen
 
+from nefia.api.remarks import Remark
 from nefia.api.services import ServiceCannotStart
-from nefia.api.status import Status
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.streams import Network
 from nefia.config import ServiceConfig
@@ -54,8 +54,6 @@ class Extension(Protocol):
 
     def conditions(self, services: Sequence[ServiceConfig]) -> Iterable[Condition]:
         """Return what a node needs in order to run these services well."""
-
-    def annotate(self, status: Status) -> None: ...
 
 
 MakeExtension: TypeAlias = Callable[[Site], Extension]
@@ -119,6 +117,7 @@ class ServiceFactory:
             is_installing,
             lambda configs: [it for each in self._extensions for it in each.conditions(configs)],
         )
+        node.conditions.add_source(self._remarks)
         nursery.start_soon(self._health.run)
         if node.may_lead:
             self._publish_service_names()
@@ -190,15 +189,13 @@ class ServiceFactory:
         made = (each.make(config, parts) for each in self._extensions)
         return next(filter(None, made), None) or kind_of(config).make(parts)
 
-    def annotate(self, status: Status) -> None:
-        """Add what concerns no running service. Each of those has its remarks in its detail."""
-        status.flows = self.flows.status()
-        status.add(*self.flows.remarks(), *self.addresses.remarks())
-        for each in self._extensions:
-            each.annotate(status)
-        status.add(*map(ServiceCannotStart, self._eligibility.problems))
-        status.add(*self._eligibility.remarks())
-        status.add(*self._guard.remarks() if self._guard else ())
+    def _remarks(self) -> Iterator[Remark]:
+        """Yield what concerns no running service. Each of those has its remarks in its detail."""
+        yield from self.flows.remarks()
+        yield from self.addresses.remarks()
+        yield from map(ServiceCannotStart, self._eligibility.problems)
+        yield from self._eligibility.remarks()
+        yield from self._guard.remarks() if self._guard else ()
 
     async def _watch_for_strays(self) -> None:
         """Log once each service that is present although this node is a standby."""

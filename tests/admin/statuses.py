@@ -74,7 +74,7 @@ def status(peers: list[PeerLink], *remarks: Remark, **changes: Any) -> Status:
         services=[],
         evidence=replace(evidence, **inner),
     )
-    shown.add(*remarks)
+    shown.show(each.coded() for each in remarks)
     return replace(shown, **changes)
 
 
@@ -88,7 +88,8 @@ def received(answer: dict[str, Any]) -> Status:
 
 
 def ignoring(shown: Status, *remarks: Remark) -> Status:
-    shown.ignore([each.code() for each in remarks])
+    codes = [each.code() for each in remarks]
+    shown.show(replace(it, level="ignored") if it.code in codes else it for it in shown.remarks)
     return shown
 
 

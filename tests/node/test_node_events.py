@@ -13,8 +13,8 @@ from attrs import evolve
 from nefia.api.remarks.daemon import CertificateNotYetValid
 from nefia.base.errors import Overloaded
 from nefia.config.schema.reactor import EnqueueConfig, ReactorConfig
+from nefia.node.conditions import recorder
 from nefia.node.history import EventRecorder
-from nefia.node.monitors import health_events
 from nefia.raft.lapse import PATIENCE_TIMEOUTS
 from nefia.services.reactor.cluster_events import MEMORY, ClusterEvents
 from nefia.services.reactor.service import Reactor
@@ -181,7 +181,7 @@ async def test_the_problems_of_a_follower(own: Reacting, leader_dies: bool) -> N
         own.cluster.crash("n1")
     own.cluster.disks["n3"].space = DiskSpace(1, 2**30)
     due = CertificateNotYetValid("a long subject\n" * 100)
-    own.cluster.up["n3"].node.health_events.certificate_due = lambda: due
+    own.cluster.up["n3"].node.conditions.add_source(lambda: [due])
     own.links_down["n3"].set(True)
     for name in ("disk_low", "certificate_expiring", "node_unfit"):
         assert await own.hosts(name) == ["n3"]
@@ -196,8 +196,8 @@ async def test_a_leader_that_becomes_ineligible(own: Reacting) -> None:
 async def test_a_lasting_problem_is_repeated_only_as_a_reminder(
     own: Reacting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(health_events, "QUIET_MS", 1000)
-    monkeypatch.setattr(health_events, "REMINDER_SECONDS", 12.0)
+    monkeypatch.setattr(recorder, "REPEAT_MS", 1000)
+    monkeypatch.setattr(recorder, "REMINDER_SECONDS", 12.0)
     own.cluster.disks["n1"].space = DiskSpace(1, 2**30)
     assert await own.hosts("disk_low", 10) == ["n1"]
     assert await own.hosts("disk_low", 10) == ["n1", "n1"]
@@ -206,7 +206,7 @@ async def test_a_lasting_problem_is_repeated_only_as_a_reminder(
 async def test_a_problem_that_returns_soon_and_lasts_is_reported_after_the_quiet_period(
     own: Reacting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(health_events, "QUIET_MS", 12_000)
+    monkeypatch.setattr(recorder, "REPEAT_MS", 12_000)
     for free_bytes in (1, 2**30, 1):
         own.cluster.disks["n1"].space = DiskSpace(free_bytes, 2**30)
         assert await own.hosts("disk_low", 3) == ["n1"]

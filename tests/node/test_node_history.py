@@ -18,7 +18,7 @@ from nefia.base.errors import (
     WouldLoseQuorum,
 )
 from nefia.node.cluster.member_reconciler import MIN_VOTERS_AFTER_CLEANUP
-from nefia.node.monitors.health_events import QUIET_MS
+from nefia.node.conditions.recorder import REPEAT_MS as QUIET_MS
 from nefia.state.cluster.events import shown, what_happened
 from nefia.state.codec import FEATURES
 from nefia.state.commands import RemoveTasks

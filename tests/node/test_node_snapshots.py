@@ -382,7 +382,8 @@ async def test_days_of_rare_writes_leaves_little_behind(
     for chore in (
         "cluster.member_reconciler.CHECK",
         "monitors.config_drift.CHECK",
-        "monitors.health_events.CHECK",
+        "conditions.reports.CHECK",
+        "conditions.recorder.CHECK",
         "monitors.stalled_disks.CHECK",
         "monitors.standbys.CHECK",
         "monitors.state_limit.RETRY",

@@ -43,10 +43,9 @@ def logged(logs, event):
 
 
 def status_of(node):
-    remarks = []
-    status = SimpleNamespace(evidence=SimpleNamespace(decision=None), add=remarks.append)
+    status = SimpleNamespace(evidence=SimpleNamespace(decision=None))
     node.leader_placement.annotate(status)
-    return status.evidence.decision, remarks
+    return status.evidence.decision, [*node.leader_placement.remarks()]
 
 
 # The status.

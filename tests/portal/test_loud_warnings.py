@@ -24,7 +24,7 @@ async def test_a_dead_machine_is_named(unformed):
 async def test_a_warning_is_shown_without_what_a_program_has_printed(web):
     cluster = web.office.cluster
     warning = PeersNotSet("wg0", "wg: hunter2")
-    cluster.up[cluster.leader].node.annotators.append(lambda status: status.add(warning))
+    cluster.up[cluster.leader].node.conditions.add_source(lambda: [warning])
     text = (await (await web.admin()).open("/")).text
     assert str(PeersNotSet("wg0", "[shown only by the nefia command]")) in text
     assert "hunter2" not in text

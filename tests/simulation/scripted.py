@@ -43,7 +43,6 @@ class Script(WrongClocks):
         token, machine = NODE.set(name), self.world.machines[name]
         try:
             status = self.world.up[name].node.status()
-            status.add(*machine.credentials.warnings())
             machine.provisioner.annotate(status)
         finally:
             NODE.reset(token)

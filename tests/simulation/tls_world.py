@@ -227,6 +227,8 @@ class TlsWorld(World):
         machine, lifetimes = self.machines[process.name], SessionLifetimes(DAY_MS, DAY_MS)
         parts = machine.provisioner
         process.actions = make_dispatcher(process.node, lifetimes, process.requeuer, parts)
+        process.node.conditions.add_source(machine.credentials.warnings)
+        process.node.conditions.add_source(parts.remarks)
         self._start_services(process)
         self.on_start(machine)
 

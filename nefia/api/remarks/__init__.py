@@ -1,4 +1,4 @@
-"""Warnings, notices and causes. Each has a stable code, its data, and a sentence made from that.
+"""Faults, warnings, notices and causes. Each has a stable code, data, and a sentence.
 
 `worded.py` and `remark.py` have the base classes. Every other module declares the remarks of one
 layer. Those about services are in `api.services`, beside the details of each kind.
@@ -6,13 +6,14 @@ layer. Those about services are in `api.services`, beside the details of each ki
 
 from __future__ import annotations
 
+from functools import cache
 from importlib import import_module
 from pkgutil import iter_modules
 
 from nefia.api.fields import derived_from
-from nefia.api.remarks.remark import Cause, Coded, Notice, Remark, StatusWarning
+from nefia.api.remarks.remark import Cause, Coded, Fault, Notice, Remark, StatusWarning
 
-__all__ = ["Cause", "Coded", "Notice", "Remark", "StatusWarning", "declared"]
+__all__ = ["Cause", "Coded", "Fault", "Notice", "Remark", "StatusWarning", "declared", "kind_of"]
 
 
 def declared(base: type[Remark]) -> dict[str, type[Remark]]:
@@ -22,3 +23,13 @@ def declared(base: type[Remark]) -> dict[str, type[Remark]]:
         import_module(f"{__name__}.{module.name}")
     found = {kind.code(): kind for kind in derived_from(base) if kind.code()}
     return dict(sorted(found.items()))
+
+
+@cache
+def _conditions() -> dict[str, type[Remark]]:
+    return declared(Fault) | declared(StatusWarning) | declared(Notice)
+
+
+def kind_of(code: str) -> type[Remark] | None:
+    """Return the fault, warning or notice with this code, unless this version does not know it."""
+    return _conditions().get(code)

@@ -13,6 +13,7 @@ from nefia.base.text import listed
 class CertificateNotYetValid(StatusWarning, tag="certificate_not_yet_valid"):
     """This node's certificate, or one above it, begins in the future."""
 
+    lasts_seconds = 0.0
     subject: str
 
     def __str__(self) -> str:
@@ -22,6 +23,7 @@ class CertificateNotYetValid(StatusWarning, tag="certificate_not_yet_valid"):
 class CertificateExpiring(StatusWarning, tag="certificate_expiring"):
     """This node's certificate has under 30 days and a third of its life left."""
 
+    lasts_seconds = 0.0
     subject: str
     expires_at: datetime
 
@@ -33,6 +35,7 @@ class CertificateExpiring(StatusWarning, tag="certificate_expiring"):
 class CertificateExpired(StatusWarning, tag="certificate_expired"):
     """This node's certificate has expired."""
 
+    lasts_seconds = 0.0
     subject: str
     expires_at: datetime
 
@@ -44,6 +47,7 @@ class CertificateExpired(StatusWarning, tag="certificate_expired"):
 class CertificateProvisional(StatusWarning, tag="certificate_provisional"):
     """This node's certificate was renewed without a leader, and lasts an hour."""
 
+    lasts_seconds = 0.0
     expires_at: datetime
     says = (
         "this node has a provisional certificate, with which it gets no pushed files; it is "
@@ -133,6 +137,7 @@ class CaEndsWithinYear(Notice, tag="ca_expires_within_year"):
 class CaExpiring(StatusWarning, tag="ca_expiring"):
     """The CA of this node's certificate has under 30 days and a third of its life left."""
 
+    lasts_seconds = 0.0
     subject: str
     expires_at: datetime
     says = (
@@ -144,6 +149,7 @@ class CaExpiring(StatusWarning, tag="ca_expiring"):
 class CaExpired(StatusWarning, tag="ca_expired"):
     """The CA of this node's certificate has expired."""
 
+    lasts_seconds = 0.0
     subject: str
     expires_at: datetime
     says = (

@@ -47,6 +47,7 @@ def _skew(behind: str, ahead: str, seconds: int) -> str:
 class LowDisk(StatusWarning, tag="low_disk"):
     """The disk with the data directory is nearly full."""
 
+    lasts_seconds = 0.0
     free_bytes: int
     size_bytes: int
 
@@ -76,19 +77,36 @@ class DisksStalled(StatusWarning, tag="disks_stalled"):
 class LostEntries(StatusWarning, tag="entries_lost"):
     """A node has lost acknowledged entries. `record` is a line of this node's `file`."""
 
+    lasts_seconds = 0.0
     says = "{record}. To end this warning, delete {file}"
     record: str
     file: str
 
 
 class MemberKnowsOfLoss(StatusWarning, tag="member_entries_lost"):
+    scope = "cluster"
+    follows_from = ("entries_lost",)
     says = "{node} knows of acknowledged entries that a node has lost; see its status"
     node: str
 
 
 class MemberNotFenced(StatusWarning, tag="member_not_fenced"):
+    scope = "cluster"
+    follows_from = ("fencing_failed",)
     says = "{node} could not fence its services, and may still run some; see its status"
     node: str
+
+
+class LogWasRepaired(Notice, tag="log_was_repaired"):
+    """This node has found corruption in its log at its start, and the others have repaired it."""
+
+    says = "this node's log was corrupt, and was repaired from the other members"
+    remedy = "Check that machine's disk. No data is lost."
+    alerts = True
+    lasts_seconds = 0.0
+
+    def has_lapsed(self, now_utc_ms: int) -> bool:
+        return True
 
 
 # The network and the lease.
@@ -271,6 +289,8 @@ class StateDiverged(StatusWarning, tag="state_differs"):
 class StateNearlyFull(StatusWarning, tag="state_nearly_full"):
     """The state has reached this part of its limit, or of a fixed bound if that is null."""
 
+    scope = "cluster"
+    lasts_seconds = 0.0
     ratio: float
     """1 at the limit."""
     limit_bytes: int | None
@@ -312,6 +332,8 @@ class StateNearlyFull(StatusWarning, tag="state_nearly_full"):
 
 
 class TooLittleMemory(StatusWarning, tag="too_little_memory"):
+    scope = "cluster"
+    lasts_seconds = 0.0
     says = "{node} is too small: {cause}. Give it more memory or lower state_limit"
     node: str
     cause: AnyCause
@@ -360,6 +382,8 @@ def _each(causes: dict[str, AnyCause]) -> str:
 class NoStandbyReady(StatusWarning, tag="no_standby_ready"):
     """No other node is ready to take over, for these causes."""
 
+    scope = "cluster"
+    follows_from = ("member_unreachable", "node_unfit", "disks_stalled", "log_in_repair")
     causes: dict[str, AnyCause]
     """The cause for each other voter, by its id."""
 
@@ -465,6 +489,17 @@ class VirtualIpOnOtherLink(_OtherNetwork, StatusWarning, tag="virtual_ip_on_othe
 
 class VirtualIpNeedsRoute(_OtherNetwork, Notice, tag="virtual_ip_needs_route"):
     says = _DIFFERS + "the virtual IP works only if it is routed to the leader"
+
+
+class SourceFailed(StatusWarning, tag="conditions_unknown"):
+    """A part of the daemon has failed to say what is wrong, so other warnings may be missing."""
+
+    says = "warnings may be missing, because {source} has raised {kind}; see this node's log"
+    remedy = "That is a bug in nefia. Report it, with the traceback from that node's log."
+    source: str
+    """The function."""
+    kind: str
+    """The type of the exception."""
 
 
 class PendingWarning(Notice, tag="pending_warning"):

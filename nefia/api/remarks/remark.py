@@ -1,4 +1,4 @@
-"""The base classes of warnings, notices and causes, and their form in JSON."""
+"""The base classes of faults, warnings, notices and causes, and their form in JSON."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from msgspec import Struct
 
 from nefia.api.remarks.worded import Worded
 
-Level: TypeAlias = Literal["warning", "ignored", "notice", "cause"]
+Level: TypeAlias = Literal["fault", "warning", "ignored", "notice", "cause"]
 R = TypeVar("R", bound="Remark")
 
 
@@ -21,13 +21,35 @@ class Remark(Worded):
     """What the operator should do about it, in plain sentences."""
     alerts: ClassVar[bool] = False
     """Whether somebody is told when it begins and when it ends."""
+    is_outage: ClassVar[bool] = False
+    """Whether clients are not served while it holds."""
+    lasts_seconds: ClassVar[float] = 10.0
+    """It is recorded, and alerts, once it has held for this long. Status shows it at once."""
+    scope: ClassVar[Literal["node", "cluster"]] = "node"
+    """`node` if it is about the member that reports it. `cluster` if it is the same condition
+    whoever reports it, so that a failover neither ends it nor begins it again."""
+    subject_fields: ClassVar[tuple[str, ...]] = ("node", "service")
+    """The fields that tell two such conditions apart, as far as the class has them."""
+    follows_from: ClassVar[tuple[str, ...]] = ()
+    """The codes of the conditions that explain it. While one of those holds, it does not alert."""
+
+    def has_lapsed(self, now_utc_ms: int) -> bool:
+        """Return whether it has ended by age, with nothing repaired. No all-clear is sent then."""
+        return False
 
     def coded(self) -> Coded:
         return Coded(self.code(), self.level, str(self), self.data())
 
 
+class Fault(Remark):
+    """The cluster itself is degraded. It fails `status --check`, and cannot be ignored."""
+
+    level = "fault"
+    alerts = True
+
+
 class StatusWarning(Remark):
-    """A fault that an operator has to fix. It fails `status --check`."""
+    """Something that an operator has to fix. It fails `status --check`."""
 
     level = "warning"
     alerts = True
@@ -46,12 +68,12 @@ class Cause(Remark):
 
 
 class Coded(Struct):
-    """A warning, notice or cause as it is sent. A reader need not know its code to show it."""
+    """A condition or a cause as it is sent. A reader need not know its code to show it."""
 
     code: str
     """Stable across versions. It is empty if an older version has sent only the sentence."""
     level: str
-    """`warning`, `notice`, `cause`, or `ignored` for a warning in `ignore_warnings`."""
+    """`fault`, `warning`, `notice`, `cause`, or `ignored` for a warning in `ignore_warnings`."""
     message: str
     """The sentence, whose wording may change."""
     data: dict[str, Any] = {}

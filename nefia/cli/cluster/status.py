@@ -29,6 +29,7 @@ STATUS_LABEL_WIDTH = 12
 MEMBER_WIDTHS = (8, 17, 10)
 EVENT_COLUMNS = ("at", "kind", "node_id", "term", "asked_by")
 NOT_IN_WIDE = (
+    "faults",
     "remarks",
     "note",
     "notices",

@@ -159,9 +159,10 @@ def _node(status: Status | None) -> Iterator[Metric]:
 
 def _remarks(status: Status) -> Metric:
     remarks = GaugeMetricFamily(
-        "nefia_remarks", "Warnings and notices in this node's status.", labels=["code", "level"]
+        "nefia_remarks", "Faults, warnings and notices on this node.", labels=["code", "level"]
     )
-    counts = collections.Counter((each.code, each.level) for each in status.remarks)
+    conditions = *status.faults, *status.remarks
+    counts = collections.Counter((each.code, each.level) for each in conditions)
     for labels, count in counts.items():
         remarks.add_metric(labels, count)
     return remarks

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from nefia.admin.actions.action import performs
 from nefia.api import provider_change as api
 from nefia.api.history import PersonChanged
+from nefia.api.remarks import Remark
 from nefia.api.remarks.rechecks import PeopleLeftBehind
-from nefia.api.status import Status
 from nefia.base.errors import NotFound
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.rechecks import Rechecks
@@ -24,7 +26,7 @@ class ProviderChange:
         self._rechecks = rechecks
         self._restricted: tuple[PersonRecords, list[Identity]] = ({}, [])
         """Status is asked often and the people are many, so this is kept until one changes."""
-        self._node.annotators.append(self._annotate)
+        self._node.conditions.add_source(self._remarks)
 
     @performs(api.ProviderPreview)
     async def provider_preview(self, request: api.ProviderPreview) -> api.LeftBehind:
@@ -75,10 +77,10 @@ class ProviderChange:
                 await self._hubs.record(PersonChanged(name, old.id, "changed", settings))
             return api.Moved(new.id, await self._hubs.sync_all())
 
-    def _annotate(self, status: Status) -> None:
+    def _remarks(self) -> Iterator[Remark]:
         portal = self._gate.grants.configured() if self._node.leads else None
         if portal and portal.openid and (people := self._restricted_outside(portal.openid.issuer)):
-            status.add(PeopleLeftBehind(*self._gate.provider.named(people)))
+            yield PeopleLeftBehind(*self._gate.provider.named(people))
 
 
 def _is_restricted(person: Person) -> bool:

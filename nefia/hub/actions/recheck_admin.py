@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from hashlib import sha256
 
 from nefia.admin.actions.action import performs
 from nefia.api import rechecks as api
+from nefia.api.remarks import Remark
 from nefia.api.remarks import rechecks as remarks
-from nefia.api.status import Status
 from nefia.base.errors import Conflict
 from nefia.base.text import format_duration
 from nefia.hub.actions.gate import Gate
@@ -24,7 +24,7 @@ class RecheckAdmin:
         self._hubs = gate.hubs
         self._rechecks = rechecks
         self._named = gate.provider.named
-        gate.hubs.node.annotators.append(self._annotate)
+        gate.hubs.node.conditions.add_source(self._remarks)
 
     @performs(api.RecheckList)
     async def recheck_list(self, request: api.RecheckList) -> api.RiskPage:
@@ -85,25 +85,25 @@ class RecheckAdmin:
             until=self._gate.grants.instant(at_risk.ends_ms),
         )
 
-    def _annotate(self, status: Status) -> None:
+    def _remarks(self) -> Iterator[Remark]:
         openid = self._rechecks.openid if self._hubs.node.leads else None
         if openid is None or openid.recheck is None:
             return
         found = self._rechecks.found
         if (seconds := (self._hubs.now() - found.finished_ms) // 1000) > openid.recheck:
-            status.add(remarks.RecheckOverdue(format_duration(seconds)))
+            yield remarks.RecheckOverdue(format_duration(seconds))
         if people := self._active(found.no_token):
-            status.add(remarks.RecheckNoToken(*self._named(people)))
+            yield remarks.RecheckNoToken(*self._named(people))
         if people := self._active(found.causes):
             cause = next(reversed(found.causes.values()))
-            status.add(remarks.RecheckFailed(*self._named(people), cause))
+            yield remarks.RecheckFailed(*self._named(people), cause)
         risks = [*self._rechecks.risks()]
         if held := [each for each in risks if each.risk in api.HELD_RISKS]:
-            status.add(remarks.RecheckGrace(*self._named_with_end(held)))
+            yield remarks.RecheckGrace(*self._named_with_end(held))
         if due := [each for each in risks if each.risk == "unchecked"]:
-            status.add(remarks.RecheckSignInDue(*self._named_with_end(due)))
+            yield remarks.RecheckSignInDue(*self._named_with_end(due))
         if lapsed := [each.who for each in risks if each.risk == "lapsed"]:
-            status.add(remarks.RecheckLapsed(*self._named(lapsed)))
+            yield remarks.RecheckLapsed(*self._named(lapsed))
 
     def _active(self, people: Collection[Identity]) -> list[Identity]:
         return [who for who in people if self._rechecks.standing(who) == "active"]

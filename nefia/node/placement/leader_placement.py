@@ -8,6 +8,7 @@ resign may have neither a lasting lease nor a working disk.
 from __future__ import annotations
 
 import math
+from collections.abc import Iterator
 from contextlib import suppress
 
 import structlog
@@ -80,9 +81,12 @@ class LeaderPlacement:
         has_fault = ability is not Ability.FIT or self._survey.own.has_fault
         if self._raft.leader and (has_fault or isinstance(decision, Move) or decision.awaited):
             status.evidence.decision = str(decision)
-        match decision:
-            case Stay(awaited, seconds) if awaited and seconds and ability is Ability.UNFIT:
-                status.add(TakeoverDelayed(awaited.node_id, math.ceil(seconds)))
+
+    def remarks(self) -> Iterator[TakeoverDelayed]:
+        if self.records.own.ability is Ability.UNFIT:
+            match self.decision:
+                case Stay(awaited, seconds) if awaited and seconds:
+                    yield TakeoverDelayed(awaited.node_id, math.ceil(seconds))
 
     # Resignations.
 

@@ -14,9 +14,12 @@ import structlog
 import trio
 
 from nefia.api import history
+from nefia.api.remarks import Coded, StatusWarning, kind_of
 from nefia.api.remarks.causes import FirstLeader
+from nefia.api.remarks.faults import LogInRepair, MemberUnreachable, NodeUnfit, ServiceDown
 from nefia.base.clock import LogThrottle, NodeClock, sleep
 from nefia.base.errors import InvalidArgument, NefiaError, TooLarge
+from nefia.node.conditions import own_events
 from nefia.node.node import Node
 from nefia.services.interface import Tenure
 from nefia.services.reactor.events import OWN_TYPE_PREFIX, HostEvent
@@ -43,6 +46,11 @@ TYPES = {
     history.StateFull.kind(): ("state_full", "warning"),
     history.LogCorrupted.kind(): ("log_damaged", "error"),
     history.CertificateExpiring.kind(): ("certificate_expiring", "warning"),
+    history.EntriesLost.kind(): ("entries_lost", "error"),
+    history.FencingFailed.kind(): ("fencing_failed", "error"),
+    # Every other fault and warning. Its end has the same severity, to reach the same people.
+    history.ConditionBegan.kind(): ("condition_began", "warning"),
+    history.ConditionEnded.kind(): ("condition_ended", "warning"),
 }
 """The event's type and severity for each kind of history line. Other kinds are not events."""
 
@@ -81,8 +89,32 @@ def event_of(line: Event, cluster_id: str) -> HostEvent:
             data["service"] = service
         case history.Failover(old=old, new=new, downtime_ms=downtime_ms):
             data |= {"from": old, "to": new, "downtime_ms": downtime_ms}
+        case history.ConditionChange(condition=condition, subject=subject):
+            kind = kind_of(condition.code) or StatusWarning
+            data |= {"condition": condition.code, "subject": " ".join(subject)}
+            data["remedy"] = kind.remedy
+            severity = "error" if kind.is_outage else severity
     event_id = f"{cluster_id}-{line.term}-{line.number}"
     return HostEvent(event_id, OWN_TYPE_PREFIX + name, line.node_id or "cluster", severity, data)
+
+
+def is_news(line: Event) -> bool:
+    """Return whether the rules get this line. They hear of each fault once."""
+    if line.kind not in TYPES:
+        return False
+    match what_happened(line):
+        case history.ConditionBegan(condition=condition, alerts=alerts):
+            return alerts and not _has_another_event(condition)
+        case history.ConditionEnded(alerts=alerts):
+            return alerts
+    return True
+
+
+def _has_another_event(condition: Coded) -> bool:
+    if down := condition.read(ServiceDown):
+        return bool(down.error)  # It is a `service_failed`.
+    others = MemberUnreachable.code(), NodeUnfit.code(), LogInRepair.code()
+    return condition.code in others or own_events.beginning_of(condition, "") is not None
 
 
 class ClusterEvents:
@@ -127,7 +159,7 @@ class ClusterEvents:
 
     async def _publish(self, lines: list[Event]) -> None:
         for line in lines:
-            if line.kind in TYPES:
+            if is_news(line):
                 event = event_of(line, self._tenure.cluster_id)
                 try:
                     await self._react(event, msgspec.json.encode(event))

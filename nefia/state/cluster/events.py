@@ -12,7 +12,14 @@ from typing import Union
 
 import msgspec
 
-from nefia.api.history import HAPPENINGS, Failover, Happening, HistoryEvent, Undescribed
+from nefia.api.history import (
+    HAPPENINGS,
+    ConditionChange,
+    Failover,
+    Happening,
+    HistoryEvent,
+    Undescribed,
+)
 from nefia.api.legacy.history import read_detail, released_detail
 from nefia.base.text import format_instant
 from nefia.state.limits import CODED_PREFIX, MAX_CODED_CHARACTERS, MAX_DETAIL_CHARACTERS
@@ -50,7 +57,9 @@ def _decoder() -> msgspec.json.Decoder[Happening]:
 
 
 def what_happened(event: Event) -> Happening:
-    return decode_detail(event.kind, event.node_id, event.detail, event.reason, event.asked_by)
+    """A condition that has an event of its own appears as that event."""
+    what = decode_detail(event.kind, event.node_id, event.detail, event.reason, event.asked_by)
+    return what.event if isinstance(what, ConditionChange) and what.event else what
 
 
 def shown(event: Event) -> HistoryEvent:

@@ -144,7 +144,7 @@ def with_every_warning() -> Status:
         state_size=replace(STATE_SIZE, ratio=0.9, memory_bytes=2**20),
         certificate_expires_at=WEEK,
     )
-    shown.add(*(Coded(code, "warning", code) for code in declared(StatusWarning)))
+    shown.show(Coded(code, "warning", code) for code in declared(StatusWarning))
     return shown
 
 
@@ -160,7 +160,10 @@ def test_every_warning_fires_under_its_code(tmp_path: Path) -> None:
 
 def test_an_ignored_warning_fires_no_other_rule_either(tmp_path: Path) -> None:
     shown = with_every_warning()
-    shown.ignore(declared(StatusWarning).keys() - {"slow_voters"})
+    shown.show(
+        each if each.code == "slow_voters" else replace(each, level="ignored")
+        for each in shown.remarks
+    )
     assert_fires(tmp_path, [[scrape(shown)]], ["NefiaWarning warning slow_voters"])
 
 

@@ -7,12 +7,13 @@ import json
 import pytest
 from msgspec.structs import replace
 
-from nefia.admin.redaction import HIDDEN, redacted
+from nefia.admin.redaction import redacted
 from nefia.api import history
 from nefia.api.cluster import History
 from nefia.api.history import Happening, HistoryEvent, LastFailover
 from nefia.api.legacy.history import released_detail
 from nefia.api.members import Members
+from nefia.api.public import HIDDEN
 from nefia.api.remarks import Coded, causes, node
 from nefia.api.services import DemotionFailed, Flows, FlowsAtRisk, PeersNotSet, ServiceDetail
 from tests.admin.statuses import (
@@ -83,7 +84,7 @@ async def test_no_route_shows_output_from_any_place_or_version() -> None:
         flows=Flows("eth0", None, 0, 0, OUTPUT),
         last_failover=last,
     )
-    leader.add(Coded("of_a_later_version", "warning", OUTPUT + "!", {"text": OUTPUT}))
+    leader.remarks.append(Coded("of_a_later_version", "warning", OUTPUT + "!", {"text": OUTPUT}))
     old = replace(RUNNING, detail=ServiceDetail(warning=OUTPUT, note=OUTPUT))
     members = [member("node-2", fitness="unfit", unfit_because=OUTPUT)]
     events = [event_of(each, is_coded=coded) for each in QUOTING for coded in (True, False)]

@@ -1,0 +1,148 @@
+"""The faults of the cluster itself. They fail `status --check`, and cannot be ignored."""
+
+from __future__ import annotations
+
+import math
+
+from nefia.api.remarks.remark import Coded, Fault
+from nefia.base.text import format_duration
+
+
+def rough_duration(ms: float) -> str:
+    """Round long durations to seconds, so that they can be read at a glance."""
+    seconds = max(0.0, ms / 1000)
+    return format_duration(round(seconds) if seconds >= 10 else round(seconds, 2))
+
+
+class NoLeader(Fault, tag="no_leader"):
+    """This node knows no leader. Unless it is cut off from a majority, no service runs."""
+
+    says = "no leader is known"
+    remedy = (
+        "Start the machines that are down, or repair the network between them. "
+        "`nefia cluster why` says what is missing for an election."
+    )
+    is_outage = True
+    lasts_seconds = math.inf  # Only a leader could record it.
+
+
+class NotAVoter(Fault, tag="not_a_voter"):
+    """This node has not joined a cluster, was removed, or is still catching up."""
+
+    says = "{node} is not a voter: its state is {state}"
+    remedy = "Run `nefia cluster why` on that node. A learner becomes a voter by itself."
+    lasts_seconds = 600.0  # A new member first receives the whole state.
+    node: str
+    state: str
+    """`Uninitialized`, `Removed` or `Learner`."""
+
+
+class MemberUnreachable(Fault, tag="member_unreachable"):
+    """A member does not answer, so the cluster survives one failure less."""
+
+    remedy = (
+        "Check that machine's power and network, and that its daemon runs. If the machine is gone "
+        "for good, replace it."
+    )
+    scope = "cluster"
+    node: str
+    address: str = ""
+    """Its Raft address."""
+    silent_ms: int | None = None
+    """For how long it has been silent. Null if it has never answered."""
+    is_connected: bool = False
+    """True while its connections have not ended, as at first after a loss of power."""
+    is_stopped: bool = False
+    """True if its daemon was stopped."""
+    link_error: str = ""
+    """Why the last attempt to connect has failed."""
+
+    def __str__(self) -> str:
+        who = f"{self.node} ({self.address})" if self.address else self.node
+        silence = "" if self.silent_ms is None else f" for {rough_duration(self.silent_ms)}"
+        if self.is_connected:
+            return f"{who} is connected, but has not answered{silence or ' yet'}"
+        cause = "its daemon was stopped" if self.is_stopped else self.link_error
+        return f"{who} has been unreachable{silence}" + (f": {cause}" if cause else "")
+
+
+class VotersSilent(Fault, tag="voters_silent"):
+    """A voter does not count toward a majority, and this node cannot tell which."""
+
+    says = "not all voters answer"
+    remedy = "Run `nefia cluster members`, and `nefia cluster why` on the leader."
+    scope = "cluster"
+    follows_from = ("member_unreachable", "log_in_repair")
+
+
+class LogInRepair(Fault, tag="log_in_repair"):
+    """A member has found corruption in its log, and fetches the lost entries from the others."""
+
+    says = "{node} is repairing its corrupt log"
+    remedy = (
+        "Delete nothing, and keep all members running. `nefia cluster why` on that node says what "
+        "the repair waits for. Then check its disk."
+    )
+    scope = "cluster"
+    node: str
+
+
+class DiskHangs(Fault, tag="disk_hangs"):
+    """A write to the data directory does not finish."""
+
+    remedy = "Check that machine's storage, and look for a running fsfreeze or backup."
+    follows_from = ("disks_stalled",)
+    node: str
+    pending_ms: int
+    """The age of the write."""
+
+    def __str__(self) -> str:
+        pending = rough_duration(self.pending_ms)
+        return f"the disk of {self.node} hangs: a write has been pending for {pending}"
+
+
+class NodeUnfit(Fault, tag="node_unfit"):
+    """A server could not run the services if it had to."""
+
+    remedy = "Run `nefia cluster why` on that node, and repair what it names."
+    scope = "cluster"
+    node: str
+    cause: Coded
+
+    def __str__(self) -> str:
+        return f"{self.node} is not eligible to lead: {self.cause.message}"
+
+
+class ServiceDown(Fault, tag="service_down"):
+    """A service that no operator has stopped does not run on the leader."""
+
+    remedy = (
+        "`nefia service list` shows the error, and the leader's log has more. Repair the cause; "
+        "nefia keeps trying to start the service."
+    )
+    scope = "cluster"
+    is_outage = True
+    lasts_seconds = 15.0
+    service: str
+    state: str
+    """Its state on the leader."""
+    leader: str
+    error: str = ""
+
+    def __str__(self) -> str:
+        error = f": {self.error}" if self.error else ""
+        return f"service {self.service} is down ({self.state} on {self.leader}){error}"
+
+
+class ServiceMissing(Fault, tag="service_missing"):
+    """The cluster runs a service that the leader's nefia.yaml lacks."""
+
+    says = "service {service} is down: leader {leader} does not have it"
+    remedy = (
+        "Add the service to that node's nefia.yaml and reload it, or move the leadership with "
+        "`nefia cluster transfer-leader`."
+    )
+    scope = "cluster"
+    is_outage = True
+    service: str
+    leader: str

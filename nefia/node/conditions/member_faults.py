@@ -1,0 +1,90 @@
+"""The leader's verdict on whether a member is unreachable or ineligible.
+
+A dead member cannot report that itself, and a follower sees only its own links.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from nefia.api import history as events
+from nefia.api.faults import unreachable
+from nefia.api.remarks.causes import DiskStalled
+from nefia.api.remarks.faults import MemberUnreachable, NodeUnfit
+from nefia.api.status import Status
+from nefia.base.clock import NodeClock
+from nefia.node.cluster import followers
+from nefia.node.conditions.finding import Finding
+from nefia.node.placement.member_health import MemberHealth
+from nefia.raft.core import Raft
+from nefia.raft.leader_preference import UNKNOWN, Ability
+
+SILENT_TIMEOUTS = 5
+"""A member is unreachable after this many heartbeat timeouts, which is longer than a restart."""
+STOPPED_MS = 180_000
+"""A member whose daemon was stopped alerts only after this long: an upgrade or a reboot is over."""
+LACKING_SECONDS = 10.0
+"""A new service reaches the members one by one. Lacking it is a fault only after this long, and so
+is a stalled disk."""
+
+
+class MemberFaults:
+    """Judges the members for one leadership. `read_facts` is that of `Conditions`."""
+
+    def __init__(
+        self, raft: Raft, health: MemberHealth, clock: NodeClock, read_facts: Callable[[], Status]
+    ) -> None:
+        self._raft = raft
+        self._health = health
+        self._clock = clock
+        self._read_facts = read_facts
+        self._unfit_since: dict[str, float] = {}
+
+    def alive(self) -> frozenset[str]:
+        """Return the members that answer, if only to say that their disks have stalled."""
+        return followers.answering(self._raft, self._clock.now()) | self._health.stalled
+
+    def findings(self) -> Iterator[Finding]:
+        alive = self.alive()
+        for node_id in sorted(self._raft.log.configuration.ids):
+            if node_id not in alive:
+                yield self._unreachable(node_id)
+            elif finding := self._unfit(node_id):
+                yield finding
+
+    def is_fit(self, node_id: str) -> bool:
+        """Return whether the member has shown that it is eligible."""
+        health = self._health
+        is_eligible = self._raft.eligibility.get(node_id, UNKNOWN).ability.is_eligible
+        return is_eligible and health.is_examined(node_id) and node_id not in health.stalled
+
+    def _unreachable(self, node_id: str) -> Finding:
+        limit = SILENT_TIMEOUTS * self._raft.options.heartbeat_timeout
+        links = {each.id: each for each in self._read_facts().evidence.peers}
+        fault = unreachable(links[node_id]) if node_id in links else MemberUnreachable(node_id)
+        return Finding(
+            condition=fault.coded(),
+            node_id=node_id,
+            subject=(node_id,),
+            event=events.Unreachable(limit),
+            is_lasting=node_id in followers.silent(self._raft, self._clock.now(), limit),
+            alerts=not fault.is_stopped or (fault.silent_ms or 0) >= STOPPED_MS,
+        )
+
+    def _unfit(self, node_id: str) -> Finding | None:
+        report = self._health.report_of(node_id)
+        eligibility = self._raft.eligibility.get(node_id, UNKNOWN)
+        cause = eligibility.cause if eligibility.ability is Ability.UNFIT else None
+        if report is None or not (cause or node_id in self._health.stalled):
+            self._unfit_since.pop(node_id, None)
+            return None
+        now = self._clock.now()
+        since = self._unfit_since.setdefault(node_id, now)
+        return Finding(
+            condition=NodeUnfit(node_id, (cause or DiskStalled()).coded()).coded(),
+            node_id=node_id,
+            subject=(node_id,),
+            event=events.Unfit(cause or DiskStalled()),
+            is_lasting=bool(cause and report.reason) or now >= since + LACKING_SECONDS,
+            alerts=True,
+        )

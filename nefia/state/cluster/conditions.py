@@ -1,0 +1,96 @@
+"""Reads from the history which conditions are open. The history is their only record.
+
+A condition is open from a `ConditionBegan` to the `ConditionEnded` with the same key. The history
+is bounded, so the leader repeats a beginning before it drops out (`node.conditions.recorder`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from attrs import frozen
+
+from nefia.api import history
+from nefia.api.history import ConditionBegan, ConditionChange, ConditionEnded, ConditionKey
+from nefia.api.remarks import Coded, Fault
+from nefia.api.remarks.faults import MemberUnreachable, NodeUnfit
+from nefia.state.cluster.events import decode_detail
+from nefia.state.records import Event
+
+CONDITIONS_LEVEL = 7
+"""Below this feature level, only the events that earlier releases know are recorded."""
+
+
+@frozen
+class OpenCondition:
+    """A condition that has begun, and not ended."""
+
+    node_id: str
+    """The member that it concerns, or "" if it concerns the whole cluster."""
+    condition: Coded
+    subject: tuple[str, ...]
+    since_utc_ms: int
+    has_alerted: bool
+    """True if somebody was told of it, and so has to be told of its end."""
+    number: int
+    """The number of its newest event."""
+
+
+class OpenConditions:
+    """The open conditions, as far as the events that `read` was given say."""
+
+    def __init__(self) -> None:
+        self.by_key: dict[ConditionKey, OpenCondition] = {}
+        self.newest = 0
+        """The number of the last event that was read."""
+
+    def read(self, lines: Iterable[Event]) -> None:
+        for line in lines:
+            self.newest = line.number
+            what = decode_detail(line.kind, line.node_id, line.detail, line.reason, line.asked_by)
+            match what:
+                case ConditionBegan():
+                    self._begin(line, what)
+                case ConditionEnded():
+                    self.by_key.pop(what.key, None)
+                case history.Removed():
+                    kept = self.by_key.items()
+                    self.by_key = {key: it for key, it in kept if line.node_id not in it.subject}
+                # A leader below `CONDITIONS_LEVEL` records only these beginnings with their ends.
+                case history.Unreachable():
+                    self._begin_unless_open(line, MemberUnreachable(line.node_id))
+                case history.Unfit(cause=cause):
+                    self._begin_unless_open(line, NodeUnfit(line.node_id, cause.coded()))
+                case history.Returned():
+                    self.by_key.pop((MemberUnreachable.code(), line.node_id), None)
+                case history.FitAgain():
+                    self.by_key.pop((NodeUnfit.code(), line.node_id), None)
+
+    def _begin(self, line: Event, began: ConditionBegan) -> None:
+        known = self.by_key.get(began.key)
+        self.by_key[began.key] = OpenCondition(
+            node_id=line.node_id,
+            condition=began.condition,
+            subject=began.subject,
+            since_utc_ms=began.since_utc_ms or line.utc_ms,
+            has_alerted=began.alerts or began.has_alerted or bool(known and known.has_alerted),
+            number=line.number,
+        )
+
+    def _begin_unless_open(self, line: Event, fault: Fault) -> None:
+        began = ConditionBegan(fault.coded(), (line.node_id,))
+        if began.key not in self.by_key:
+            self._begin(line, began)
+
+
+def open_conditions(lines: Iterable[Event]) -> list[OpenCondition]:
+    """Return the conditions that the whole history leaves open, the oldest first."""
+    found = OpenConditions()
+    found.read(lines)
+    return [*found.by_key.values()]
+
+
+def change_of(line: Event) -> ConditionChange | None:
+    """Return the beginning or the end of a condition, if the event is one."""
+    what = decode_detail(line.kind, line.node_id, line.detail, line.reason, line.asked_by)
+    return what if isinstance(what, ConditionChange) else None
