@@ -206,11 +206,11 @@ async def test_a_lasting_problem_is_repeated_only_as_a_reminder(
 async def test_a_problem_that_returns_soon_and_lasts_is_reported_after_the_quiet_period(
     own: Reacting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(recorder, "REPEAT_MS", 12_000)
-    for free_bytes in (1, 2**30, 1):
+    monkeypatch.setattr(recorder, "REPEAT_MS", 30_000)
+    for free_bytes, seconds in ((1, 3), (2**30, 16), (1, 5)):
         own.cluster.disks["n1"].space = DiskSpace(free_bytes, 2**30)
-        assert await own.hosts("disk_low", 3) == ["n1"]
-    assert await own.hosts("disk_low", 8) == ["n1", "n1"]
+        assert await own.hosts("disk_low", seconds) == ["n1"]
+    assert await own.hosts("disk_low", 12) == ["n1", "n1"]
 
 
 async def test_nothing_of_a_lost_tenure_is_reported_in_a_later_term(own: Reacting) -> None:

@@ -186,9 +186,9 @@ class ConditionRecorder:
         if is_of_member and node_id not in self._members.alive():
             self._gone_since.pop(key, None)
             return False
-        if code == MemberUnreachable.code():
+        if is_of_member and code == MemberUnreachable.code():
             return True
-        if code == NodeUnfit.code():
+        if is_of_member and code == NodeUnfit.code():
             return self._members.is_fit(node_id)
         if is_of_member and self._reports.findings_of(node_id) is None:
             return False
@@ -208,6 +208,9 @@ class ConditionRecorder:
         has_lapsed = remark is not None and remark.has_lapsed(self._history.utc_ms())
         alerts = known.has_alerted and last.level != "ignored" and not has_lapsed
         event = own_events.end_of(last, known.node_id)
+        if event and known.node_id not in self._health.members:  # It was removed meanwhile.
+            event = None
+            alerts = False
         await self._record(ConditionEnded(last, known.subject, alerts, event), known.node_id)
 
     # The history.
