@@ -41,7 +41,7 @@ from nefia.hub.actions.rechecks import Rechecks
 from nefia.hub.actions.reissuing import Reissuing
 from nefia.hub.actions.restore import RestoreActions
 from nefia.hub.actions.rule_admin import RuleAdmin
-from nefia.hub.answers.watch import Watches
+from nefia.hub.answers.watches import Watches
 from nefia.hub.connections.replication import Replication
 from nefia.hub.gateway import notices
 from nefia.hub.gateway.keeper import Gateways

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from nefia.hub.answers.watch import POLL_SECONDS
+from nefia.hub.answers.watches import POLL_SECONDS
 from nefia.hub.gateway import keeper
 from tests.end_to_end.cluster import PATIENT, Cluster, Daemon
 from tests.end_to_end.tcp import listen

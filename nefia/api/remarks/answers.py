@@ -7,10 +7,43 @@ from nefia.api.remarks.remark import Notice, StatusWarning
 _NEXT_STEP = "nefia tunnel test shows the step that fails"
 
 
-class NetworkSilent(StatusWarning, tag="tunnel_network_silent"):
-    """Two devices get no answer from two hosts of a network, and nothing else there answers, or
-    nothing but DNS."""
+class DevicesSilent(StatusWarning, tag="tunnel_devices_silent"):
+    """The hub runs, but hears no device. The devices that were connected fell silent together,
+    which points to a fault between them and the hub."""
 
+    remedy = (
+        "If it began with a move, run `nefia cluster transfer-leader` to move the hub away, and "
+        "check whether that node's switch port or hypervisor drops the virtual IP. Otherwise check "
+        "the internet connection, and whether the router still forwards the tunnel's port. The "
+        "warning ends as soon as one device connects."
+    )
+    service: str
+    devices: int
+    """How many devices were connected just before."""
+    after_move: bool
+    """True if no device has connected since the tunnel started on this node."""
+
+    def __str__(self) -> str:
+        if self.after_move:
+            return (
+                f"{self.service}: no device has connected since the hub started on this node, "
+                f"although it had {self.devices} just before; check whether this node's switch "
+                "port or hypervisor drops the virtual IP"
+            )
+        return (
+            f"{self.service}: {self.devices} devices fell silent together, and no device is heard "
+            "any more; check the internet connection, the router and this node's switch port"
+        )
+
+
+class NetworkSilent(StatusWarning, tag="tunnel_network_silent"):
+    """Several devices try again and again to reach hosts of a network. Nothing there answers a new
+    connection, or nothing but DNS."""
+
+    remedy = (
+        "Fix the cause that the warning names. If it names none, run `nefia tunnel test` with a "
+        "host of that network, and check the step that fails."
+    )
     service: str
     target: str
     """The network. `0.0.0.0/0` and `::/0` stand for the addresses outside all other networks."""
@@ -25,8 +58,12 @@ class NetworkSilent(StatusWarning, tag="tunnel_network_silent"):
 
 
 class NameServerSilent(StatusWarning, tag="tunnel_name_server_silent"):
-    """A name server that clients are given answers none of their queries."""
+    """A name server that clients are given answers none of their repeated queries."""
 
+    remedy = (
+        "Check that the name server runs, and that the leader reaches it. `nefia tunnel test` "
+        "shows the step that fails."
+    )
     service: str
     address: str
     why: str
@@ -44,6 +81,10 @@ class HandshakesUnanswered(StatusWarning, tag="tunnel_handshakes_fail"):
     """Two known devices send to the hub's port, and no device gets through to the tunnel or
     completes a handshake."""
 
+    remedy = (
+        "Open the tunnel's UDP port in the leader's firewall. If it is open, check `rp_filter` and "
+        "the route back to the devices."
+    )
     service: str
     port: int
     why: str
@@ -58,8 +99,9 @@ class HandshakesUnanswered(StatusWarning, tag="tunnel_handshakes_fail"):
 
 
 class HostsSilent(Notice, tag="tunnel_hosts_silent"):
-    """A network answers nobody, but too few devices or hosts have waited to tell an outage."""
+    """A network answers nobody, but too few devices have tried too seldom to tell an outage."""
 
+    remedy = "Nothing, if those hosts are switched off. Otherwise run `nefia tunnel test`."
     says = (
         "{service}: at least one client gets no answer from {hosts}; it is not yet clear whether "
         "that is an outage"
@@ -72,6 +114,7 @@ class HostsSilent(Notice, tag="tunnel_hosts_silent"):
 class NotWatched(Notice, tag="tunnel_answers_not_watched"):
     """The kernel refuses the table that counts the clients' questions and answers."""
 
+    remedy = "Run `modprobe -a nf_tables nft_limit` on this node."
     says = (
         "{service}: nefia cannot tell whether its clients get answers, since nftables says: "
         "{error}; run modprobe -a nf_tables nft_limit"

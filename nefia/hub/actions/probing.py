@@ -32,7 +32,12 @@ ABOUT_MEMBER_PORTS = (
 )
 OUTAGE_CODES = {
     each.code()
-    for each in (answers.NetworkSilent, answers.NameServerSilent, answers.HandshakesUnanswered)
+    for each in (
+        answers.NetworkSilent,
+        answers.NameServerSilent,
+        answers.HandshakesUnanswered,
+        answers.DevicesSilent,
+    )
 }
 
 _log = structlog.get_logger()

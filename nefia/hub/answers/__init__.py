@@ -1,13 +1,25 @@
-"""The leader watches whether its clients' new connections and DNS queries get answers.
+"""The leader watches whether its clients reach it, and whether they get answers.
 
 This only warns. It moves nothing, because clients must not be able to cause a failover.
 
-watch          reads the table every few seconds, and makes the warnings
-destinations   lists the networks and name servers that are watched
-table          counts the questions and the answers in the kernel
-link_counter   reads how many packets have really passed the tunnel's link
-devices        says whose question it was, and whether the access rules deny it
-silence        decides when the lack of answers is an outage
-outer_packets  notices that the tunnel's own UDP packets are lost
-causes         looks for a known cause of an outage
+A *question* is a TCP SYN or a DNS query that comes out of the tunnel. An *answer* is a reply to
+one that goes back in.
+
+These modules read the kernel:
+
+watches          runs a watch for each tunnel that is up, every few seconds
+watch            gives one tunnel's readings to the detectors, and words their findings
+reader           keeps the table in the kernel, and reads it
+table            counts the questions and the answers
+link_counter     reads how many packets have really passed the tunnel's link
+causes           looks for a known cause of an outage
+
+These modules decide. They do no I/O and are told the time, so they also run in a simulation:
+
+silent_devices   notices that all devices have gone silent together
+silent_networks  notices that a network or a name server answers nobody
+outer_packets    notices that the tunnel's own UDP packets are lost
+silence          decides when the lack of answers is an outage
+destinations     lists the networks and name servers that are watched
+devices          says whose question it was, and whether the access rules deny it
 """

@@ -1,16 +1,21 @@
 """Notices that a tunnel's own UDP packets are lost.
 
-No question then comes out of the tunnel, or no answer reaches a device. There are two signs:
+If a firewall on the hub closes the tunnel's port, no question comes out of the tunnel, and the
+watch over the networks sees nothing wrong. But the table still sees the encrypted packets arrive.
+There are two signs:
 
-* `LostData`: the devices' packets arrive at this machine, but WireGuard gets none. That shows at
-  once, but only for devices that have a session.
-* `LostHandshakes`: the devices call for a handshake, and none is completed. That also shows if the
-  hub's replies are lost. But a device with a session calls only after 15 s without a reply.
+* `LostData`: the devices' packets arrive at this machine, but WireGuard gets none of them. That
+  shows at once, but only for devices that have a session.
+* `LostHandshakes`: the devices call for a handshake, and no handshake is completed. That also
+  shows if the hub's replies are lost. But a device with a session calls only after 15 s without a
+  reply.
+
+Both keep a `Silence`. Where that class says "host", they give it the device's public address, so
+that the search for a cause can look at the route to that address.
 """
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import ip_address
 
@@ -22,44 +27,51 @@ from nefia.hub.link.endpoints import CONNECTED_SECONDS
 
 
 class LostData:
-    """Its silence has the addresses from which the devices send as its hosts."""
+    """Finds connected devices whose packets reach this machine, but not WireGuard."""
 
     def __init__(self) -> None:
         self.silence = Silence(OF_DATA)
-        self._received = (0, 0)
+        self._link_packets = 0
+        """What the link had received at the last poll. This count is fresh even while wg fails."""
+        self._peer_bytes = 0
+        """What wg had counted for all peers at the last poll. Only this count includes the packets
+        that wireguard-go decrypts and then discards."""
 
     def note(
         self,
         packets: Iterable[OuterPacket],
         peers: Mapping[str, PeerStatus],
-        received_by_link: int,
+        link_packets: int,
         now: float,
+        unix_time: float,
         *,
         has_probes: bool = False,
     ) -> None:
-        """With `has_probes`, the link's count includes a test's packets, and so proves nothing."""
-        if has_probes:
-            self._received = received_by_link, self._received[1]
-        # The link's count is fresh even while wg fails. Only the peers' counts include what
-        # wireguard-go decrypts and then discards.
-        received = received_by_link, sum(each.received_bytes for each in peers.values())
-        if received != self._received:
-            self._received = received
+        """`has_probes` says that `nefia tunnel test` is running.
+
+        The link then counts the test's packets too, so its count proves nothing about the devices.
+        """
+        peer_bytes = sum(each.received_bytes for each in peers.values())
+        link_has_received = link_packets != self._link_packets and not has_probes
+        peers_have_received = peer_bytes != self._peer_bytes
+        self._link_packets = link_packets
+        self._peer_bytes = peer_bytes
+        if link_has_received or peers_have_received:
             self.silence.answered(now)
             return
         self.silence.expire(now)
         for peer, packet in _of_peers(packets, peers):
             # Just after a failover, devices send in sessions that only the old hub knew.
-            if _has_session(peer):
+            if has_session(peer, unix_time):
                 self.silence.asked(peer.public_key, packet.ip, now - packet.age)
 
 
 class LostHandshakes:
-    """Its silence has the addresses from which the devices call as its hosts.
+    """Finds devices that call for a handshake, and never complete it.
 
-    Devices with an old preshared key call in vain too. But their calls reach WireGuard, unlike
-    calls to a closed port. And they had no session just before, unlike a device that has lost the
-    hub's replies.
+    A device with an old preshared key calls in vain too, although the hub works. Two things set
+    that device apart. Its calls reach WireGuard, which calls to a closed port do not. And it had
+    no session just before, which a device that has lost the hub's replies did have.
     """
 
     def __init__(self) -> None:
@@ -72,7 +84,11 @@ class LostHandshakes:
         """The devices that had a session when they began to call, and still wait."""
 
     def note(
-        self, calls: Iterable[OuterPacket], peers: Mapping[str, PeerStatus], now: float
+        self,
+        calls: Iterable[OuterPacket],
+        peers: Mapping[str, PeerStatus],
+        now: float,
+        unix_time: float,
     ) -> None:
         before = self.peers
         self.peers = peers
@@ -85,9 +101,9 @@ class LostHandshakes:
         waiting = [
             (peer, call)
             for peer, call in _of_peers(calls, peers)
-            if time.time() - call.age > peer.latest_handshake + 1  # wg gives whole seconds.
+            if unix_time - call.age > peer.latest_handshake + 1  # wg gives whole seconds.
         ]
-        self._cut_off |= {peer.public_key for peer, _ in waiting if _has_session(peer)}
+        self._cut_off |= {peer.public_key for peer, _ in waiting if has_session(peer, unix_time)}
         others = (peers.keys() & before.keys()) - self._cut_off
         if any(peers[key].received_bytes > before[key].received_bytes for key in others):
             self.silence.answered(now)
@@ -102,10 +118,12 @@ def _of_peers(
 ) -> Iterator[tuple[PeerStatus, OuterPacket]]:
     """Yield each packet that comes from a peer's endpoint, with that peer."""
     by_endpoint = {format_address(str(ip_address(each.ip)), each.port): each for each in packets}
-    for peer in peers.values() if by_endpoint else ():
+    if not by_endpoint:
+        return
+    for peer in peers.values():
         if packet := by_endpoint.get(peer.endpoint):
             yield peer, packet
 
 
-def _has_session(peer: PeerStatus) -> bool:
-    return peer.latest_handshake > time.time() - CONNECTED_SECONDS
+def has_session(peer: PeerStatus, unix_time: float) -> bool:
+    return peer.latest_handshake > unix_time - CONNECTED_SECONDS

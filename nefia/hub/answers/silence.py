@@ -1,9 +1,11 @@
 """Decides when the lack of answers from one destination is an outage.
 
-One device may be misconfigured, and one host may be switched off. So a network is out only if two
-devices get no answer from two of its hosts, and nothing else there answers:
+Ann tries her desktop, which is switched off. Her laptop repeats the SYN for two minutes, and then
+she gives up. Bob does the same with his desktop. That is no outage, although two devices have got
+no answer from two hosts. During a real outage, people and their programs try again and again. So
+this module counts *tries*. A try is a new connection or query. A repeated packet is not one.
 
-    QUIET ── a question waits ──> FEW ── enough devices and hosts have waited ──> OUTAGE
+    QUIET ── a question waits ──> FEW ── enough devices have tried often enough ──> OUTAGE
 
 Any answer leads back to QUIET. So does the end of the questions, after `WINDOW_SECONDS` or, from
 an outage, after `HOLD_SECONDS`.
@@ -12,7 +14,9 @@ an outage, after `HOLD_SECONDS`.
 from __future__ import annotations
 
 import math
+from collections.abc import Hashable
 from enum import Enum, auto
+from typing import NamedTuple, TypeVar
 
 from attrs import define, field, frozen
 
@@ -20,34 +24,54 @@ WINDOW_SECONDS = 60.0
 """Questions that lie further apart do not add up to an outage."""
 HOLD_SECONDS = 600.0
 """People give up during an outage, which must not end its warning at once."""
+FEW_SECONDS = 8.0
+"""How long a single question has to wait before a notice mentions it."""
+TRY_SECONDS = 2.0
+"""A device's new questions within this time are one try. For one click, a browser opens several
+connections, and a resolver asks for several kinds of address."""
 MAX_DEVICES = 64
 MAX_HOSTS_OF_DEVICE = 4
-"""More devices or hosts would prove no more."""
+MAX_FLOWS_OF_DEVICE = 128
+"""More devices, hosts or flows would prove no more."""
 SCAN_TARGETS = 24
 """A source that waits for this many different hosts or ports of a network is scanning it."""
 SAME_SECONDS = 0.1
 """The kernel's clock is coarse, so two readings of one packet's time differ by less than this."""
+
+K = TypeVar("K")
+
+
+class Failures(NamedTuple):
+    """So many devices have each tried so many times, in vain."""
+
+    devices: int
+    tries: int
 
 
 @frozen
 class Threshold:
     """What it takes for an outage."""
 
-    devices: int
+    any_of: tuple[Failures, ...]
+    """The more devices fail, the less often each has to try."""
     hosts: int
-    questions: int
+    """How many different hosts those devices must have asked, since one may be switched off."""
     patience: float
     """For how many seconds nothing must answer after that."""
 
 
-OF_NETWORK = Threshold(devices=2, hosts=2, questions=2, patience=8.0)
-OF_TCP = Threshold(devices=2, hosts=2, questions=2, patience=11.0)
+_REPEATED = (Failures(devices=2, tries=4), Failures(devices=6, tries=2))
+_TWO_DEVICES = (Failures(devices=2, tries=1),)
+
+OF_NETWORK = Threshold(_REPEATED, hosts=2, patience=2.0)
+OF_TCP = Threshold(_REPEATED, hosts=2, patience=4.0)
 """The network still answers queries, which is a reason to wait longer."""
-OF_NAME_SERVER = Threshold(devices=1, hosts=1, questions=2, patience=7.0)
-"""A single query may have been lost, or be a scanner's."""
-OF_HANDSHAKES = Threshold(devices=2, hosts=1, questions=2, patience=7.0)
+OF_NAME_SERVER = Threshold((Failures(devices=1, tries=12), *_REPEATED), hosts=1, patience=2.0)
+"""A working name server is silent about a name whose forwarder is down. One lookup of that name
+may be three queries, so a device that is alone has to go on for much longer."""
+OF_HANDSHAKES = Threshold(_TWO_DEVICES, hosts=1, patience=7.0)
 """The patience covers a second handshake after 5 s."""
-OF_DATA = Threshold(devices=2, hosts=1, questions=2, patience=5.0)
+OF_DATA = Threshold(_TWO_DEVICES, hosts=1, patience=5.0)
 """No reply is awaited. The patience only covers the next reading of the peers' counters."""
 
 
@@ -59,16 +83,47 @@ class Verdict(Enum):
 
 
 @define
+class _Waiting:
+    """The unanswered questions of one device."""
+
+    hosts: dict[bytes, float] = field(factory=dict)
+    """When it last asked each host."""
+    flows: dict[Hashable, float] = field(factory=dict)
+    """When each connection or query was last seen."""
+    tries: list[float] = field(factory=list)
+    """When each try began, oldest first."""
+
+    def asked(self, host: bytes, flow: Hashable, at: float) -> None:
+        is_later = not self.tries or at >= self.tries[-1] + TRY_SECONDS
+        if flow not in self.flows and is_later:
+            self.tries.append(at)
+        _note(self.hosts, host, at, MAX_HOSTS_OF_DEVICE)
+        _note(self.flows, flow, at, MAX_FLOWS_OF_DEVICE)
+        self.tries = [each for each in self.tries if each >= at - WINDOW_SECONDS]
+
+    def forget_before(self, since: float) -> None:
+        self.hosts = {host: at for host, at in self.hosts.items() if at >= since}
+        self.flows = {flow: at for flow, at in self.flows.items() if at >= since}
+        self.tries = [at for at in self.tries if at >= since]
+
+
+def _note(times: dict[K, float], key: K, at: float, most: int) -> None:
+    """Store the key's newest time. If there is no room, the oldest key goes."""
+    times[key] = max(at, times.get(key, at))
+    if len(times) > most:
+        del times[min(times, key=times.__getitem__)]
+
+
+@define
 class Silence:
     """The questions to one destination since its last answer. All times are in seconds."""
 
     threshold: Threshold
     answered_at: float = -math.inf
-    attempts: dict[str, dict[bytes, float]] = field(factory=dict)
-    """By device and host, when it last asked."""
+    waiting: dict[str, _Waiting] = field(factory=dict)
+    """By device."""
     _scanners: dict[str, float] = field(factory=dict)
     """By device, when it was last seen to scan."""
-    _questions: int = 0
     _first_at: float = math.inf
     _enough_at: float = math.inf
     """When the questions reached the threshold."""
@@ -78,28 +133,27 @@ class Silence:
         self.answered_at = now
         self._forget()
 
-    def asked(self, device: str, host: bytes, at: float) -> None:
-        """Note a question. It may be noted again, and may be older than the last answer."""
+    def asked(self, device: str, host: bytes, at: float, flow: Hashable = None) -> None:
+        """Note a question. It may be noted again, and may be older than the last answer.
+
+        `flow` is the same for all packets of one connection or query, such as its ports.
+        """
         if at < self._scanners.get(device, -math.inf) + WINDOW_SECONDS:
             return
-        hosts = self.attempts.get(device, {})
-        if at < max(self.answered_at, hosts.get(host, -math.inf)) + SAME_SECONDS:
+        if at < self.answered_at + SAME_SECONDS:
             return
-        self._last_at = max(self._last_at, at)
-        if host not in hosts and len(hosts) >= MAX_HOSTS_OF_DEVICE:
-            del hosts[min(hosts, key=hosts.__getitem__)]
-        if hosts or len(self.attempts) < MAX_DEVICES:
-            self.attempts[device] = hosts | {host: at}
-        self._questions += 1
         self._first_at = min(self._first_at, at)
+        self._last_at = max(self._last_at, at)
+        if device in self.waiting or len(self.waiting) < MAX_DEVICES:
+            self.waiting.setdefault(device, _Waiting()).asked(host, (host, flow), at)
         if math.isinf(self._enough_at) and self._is_enough():
             self._enough_at = self._last_at
 
     def scans(self, device: str, now: float) -> None:
         """Leave out a device that tries addresses at which nobody is expected."""
         self._scanners[device] = now
-        if device in self.attempts and self.verdict(now) is not Verdict.OUTAGE:
-            del self.attempts[device]
+        if device in self.waiting and self.verdict(now) is not Verdict.OUTAGE:
+            del self.waiting[device]
             if not self._is_enough():
                 self._enough_at = math.inf
 
@@ -111,33 +165,33 @@ class Silence:
             if now > self._last_at + HOLD_SECONDS:
                 self._forget()
             return
-        for device, hosts in [*self.attempts.items()]:
-            self.attempts[device] = {host: at for host, at in hosts.items() if at >= since}
-            if not self.attempts[device]:
-                del self.attempts[device]
-        if not self.attempts:
+        for each in self.waiting.values():
+            each.forget_before(since)
+        self.waiting = {device: each for device, each in self.waiting.items() if each.hosts}
+        if not self.waiting:
             self._forget()
 
     def verdict(self, now: float) -> Verdict:
         if now >= self._enough_at + self.threshold.patience:
             return Verdict.OUTAGE
-        if now >= self._first_at + self.threshold.patience:
+        if now >= self._first_at + FEW_SECONDS:
             return Verdict.FEW
         return Verdict.QUIET
 
     @property
     def hosts(self) -> list[bytes]:
-        return sorted({host for hosts in self.attempts.values() for host in hosts})
+        return sorted({host for each in self.waiting.values() for host in each.hosts})
 
     def _is_enough(self) -> bool:
-        needed = self.threshold
-        if len(self.attempts) < needed.devices or self._questions < needed.questions:
-            return False
-        return len(self.hosts) >= needed.hosts
+        for needed in self.threshold.any_of:
+            failing = [each for each in self.waiting.values() if len(each.tries) >= needed.tries]
+            hosts = {host for each in failing for host in each.hosts}
+            if len(failing) >= needed.devices and len(hosts) >= self.threshold.hosts:
+                return True
+        return False
 
     def _forget(self) -> None:
-        self.attempts = {}
-        self._questions = 0
+        self.waiting = {}
         self._first_at = math.inf
         self._enough_at = math.inf
         self._last_at = -math.inf

@@ -1,7 +1,7 @@
 """The table that counts a tunnel's questions and answers. In nft's words, for `wg0` and IPv4:
 
     table inet nefia_answers/wg0 {
-        set asked/1 { type ipv4_addr . ipv4_addr . inet_proto . inet_service; size 256; ... }
+        set asked/1 { size 256; flags dynamic, timeout; timeout 10s; ... }
         chain arriving {
             type filter hook prerouting priority -2000000000; policy accept;
             iifname "wg0" goto from_peer
@@ -25,7 +25,7 @@
         }
         chain to/1 {
             update @pace/1 { ip saddr limit rate over 4/second burst 32 packets } return
-            update @asked/1 { ip saddr . ip daddr . meta l4proto . th dport }
+            update @asked/1 { ip saddr . ip daddr . meta l4proto . th dport . th sport }
         }
         chain leaving {
             type filter hook postrouting priority 2000000000; policy accept;
@@ -65,6 +65,7 @@ chain on the link itself, would keep an operator's saved ruleset from loading.
 from __future__ import annotations
 
 import socket
+import struct
 from collections.abc import Callable, Collection, Iterator
 from functools import reduce
 from typing import NamedTuple
@@ -100,6 +101,8 @@ _HANDLE, _EXPRESSIONS, _KEY, _EXPIRATION = 3, 4, 1, 5
 _PROTOCOL_TYPE, _PORT_TYPE, _TYPE_BITS = 12, 13, 6
 _FIRST_WORD, _WORD_BYTES = 8, 4
 """The fields of a key follow each other in registers of four bytes, from this one."""
+_PROTOCOL_AND_PORTS = struct.Struct("!B3xH2xH2x")
+"""The end of a question's key."""
 _SOURCE_PORT, _DESTINATION_PORT, _UDP_LENGTH = 0, 2, 4
 _INITIATION_BYTES = 8 + 148
 """The UDP length of the first message of WireGuard's handshake. No other message has it."""
@@ -136,6 +139,8 @@ class Question(NamedTuple):
     host: bytes
     protocol: int
     port: int
+    source_port: int
+    """It tells a new connection or query from a repeated packet."""
     age: float
     """The seconds since it was last seen."""
 
@@ -207,9 +212,8 @@ class AnswerTable(Table):
             return
         size = _version_of(destination.network).size
         for key, age in self._keys(f"asked/{self._destinations.index(destination)}"):
-            rest = key[2 * size :]
-            port = int.from_bytes(rest[_WORD_BYTES : _WORD_BYTES + 2])
-            yield Question(key[:size], key[size : 2 * size], rest[0], port, age)
+            protocol, port, source_port = _PROTOCOL_AND_PORTS.unpack_from(key, 2 * size)
+            yield Question(key[:size], key[size : 2 * size], protocol, port, source_port, age)
 
     def calls(self) -> Iterator[OuterPacket]:
         """Yield the last request for a handshake from each endpoint."""
@@ -277,8 +281,8 @@ class AnswerTable(Table):
             )
         for index, destination in enumerate(watched.destinations):
             version = _version_of(destination.network)
-            types = version.key_type, version.key_type, _PROTOCOL_TYPE, _PORT_TYPE
-            key_bytes = 2 * version.size + 2 * _WORD_BYTES
+            types = version.key_type, version.key_type, _PROTOCOL_TYPE, _PORT_TYPE, _PORT_TYPE
+            key_bytes = 2 * version.size + _PROTOCOL_AND_PORTS.size
             yield self._add_bounded(f"asked/{index}", key_bytes, *types)
             yield self._add_bounded(f"pace/{index}", version.size, version.key_type)
 
@@ -407,7 +411,8 @@ def _note_outer_packets() -> Iterator[bytes]:
 def _note_question(version: Version, name: str) -> bytes:
     addresses, register = _load_addresses(version)
     protocol = nft.expression("meta", number(2, nft.META_PROTOCOL), number(1, register))
-    return addresses + protocol + _load_port(_DESTINATION_PORT, register + 1) + _update(name)
+    ports = _load_port(_DESTINATION_PORT, register + 1) + _load_port(_SOURCE_PORT, register + 2)
+    return addresses + protocol + ports + _update(name)
 
 
 def _is_repeated(version: Version) -> bytes:

@@ -68,13 +68,18 @@ def last_endpoints(memory: EndpointStore) -> dict[str, str]:
     return {**memory.remembered(), **sighted}
 
 
+def recently_connected(sightings: Mapping[str, PeerSighting], unix_time: float) -> set[str]:
+    """Return the keys of the peers that may still have a session, with this hub or the last."""
+    since = unix_time - CONNECTED_SECONDS - HANDSHAKE_SECONDS
+    return {key for key, each in sightings.items() if each.handshake > since}
+
+
 def are_most_unanswered(
     memory: EndpointStore, peers: Mapping[str, PeerStatus], unix_time: float
 ) -> bool:
     """Tell whether a new hub has not heard most of the peers that were connected to the last."""
-    since = unix_time - CONNECTED_SECONDS - HANDSHAKE_SECONDS
-    sightings = memory.sightings()
-    expected = [peers[key] for key in peers.keys() & sightings if sightings[key].handshake > since]
+    connected = recently_connected(memory.sightings(), unix_time)
+    expected = [peers[key] for key in peers.keys() & connected]
     return 2 * sum(not each.latest_handshake for each in expected) > len(expected)
 
 

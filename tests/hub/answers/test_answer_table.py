@@ -7,6 +7,7 @@ import socket
 import struct
 import time
 from contextlib import suppress
+from functools import partial
 from ipaddress import ip_interface
 from pathlib import Path
 
@@ -19,9 +20,11 @@ from nefia.guard.linux.netlink import packed
 from nefia.hub.answers import silence
 from nefia.hub.answers.destinations import MAX_NETWORKS
 from nefia.hub.answers.devices import Devices
+from nefia.hub.answers.reader import Reader
 from nefia.hub.answers.table import AnswerTable, Question
 from nefia.hub.answers.watch import Hub, Watch
 from nefia.hub.link.device import PeerStatus
+from nefia.hub.link.matches import ACK, SYN
 from nefia.hub.peers.admission import Admission, PeerRegistry
 from nefia.state.records import ClientSettings, TunnelDefaults
 from tests.hosts import needs_hosts
@@ -37,6 +40,8 @@ PEERS = {
     for name, ips in ADDRESSES.items()
 }
 NETWORK, NAMES, FEW = "tunnel_network_silent", "tunnel_name_server_silent", "tunnel_hosts_silent"
+BOTH = (ANN, SERVER), (BOB, OTHER_SERVER)
+QUERIES = (ANN, SERVER, 53), (BOB, SERVER, 53)
 KEEPALIVE_BYTES = 32
 SYN_BYTES = 96
 """What WireGuard makes of a SYN."""
@@ -60,19 +65,30 @@ class Site:
             member_ports=frozenset(),
         )
         self.table = AnswerTable("wg0")
-        self.watch = Watch(self.table)
+        self.watch = Watch(Reader(self.table, "wg0"))
         self.now = 1000.0
         self.look()
 
     def look(self, after: float = 60.0) -> dict[str, str]:
         self.now += after
-        remarks = self.network.on(self.network.hub, self.watch.look, self.hub, lambda: self.now)
+        arguments = self.hub, lambda: self.now, time.time()
+        remarks = self.network.on(self.network.hub, self.watch.look, *arguments)
         return {each.code(): str(each) for each in remarks}
 
     def verdict(self) -> dict[str, str]:
         """Return the remarks once the questions so far have waited for long enough."""
         self.look()
-        return self.look(silence.OF_NETWORK.patience)
+        return self.look(silence.FEW_SECONDS)
+
+    def keep_trying(self, *questions: tuple, meanwhile=lambda: None) -> dict[str, str]:
+        """Send each question anew for 15 s, as `send` does, and return the remarks."""
+        self.look()
+        for _ in range(5):
+            for each in questions:
+                self.send(*each)
+            meanwhile()
+            self.look(3)
+        return self.look(silence.FEW_SECONDS)
 
     def send(self, source: str, host: str, port: int = 80) -> None:
         family = socket.AF_INET6 if ":" in source else socket.AF_INET
@@ -93,11 +109,13 @@ class Site:
 
     def accept(self, server: str, client: str, port: int) -> None:
         """Send a SYN-ACK to this port of a client."""
-        family = socket.AF_INET6 if ":" in server else socket.AF_INET
-        kind = (family, socket.SOCK_RAW, socket.IPPROTO_TCP)
-        with self.network.socket(self.network.server, *kind) as raw:
-            raw.bind((server, 0))
-            raw.sendto(struct.pack("!HH8xBB6x", 80, port, 0x50, 0x12), (client, 0))
+        self.send_segment(self.network.server, (server, 80), (client, port), SYN | ACK)
+
+    def send_segment(self, host, source: tuple[str, int], to: tuple[str, int], flags: int) -> None:
+        family = socket.AF_INET6 if ":" in source[0] else socket.AF_INET
+        with self.network.socket(host, family, socket.SOCK_RAW, socket.IPPROTO_TCP) as raw:
+            raw.bind((source[0], 0))
+            raw.sendto(struct.pack("!HH8xBB6x", source[1], to[1], 0x50, flags), (to[0], 0))
 
     def know_endpoints(self, port: int, handshake: int) -> None:
         """Let ann and bob have their endpoints where `call` sends from."""
@@ -109,8 +127,8 @@ class Site:
         self.hub = evolve(self.hub, peers=peers)
 
     def both_ask(self) -> None:
-        self.send(ANN, SERVER)
-        self.send(BOB, OTHER_SERVER)
+        for each in BOTH:
+            self.send(*each)
 
     def fault(self, hook: str, rule: str, host=None) -> None:
         chain = f"chain fault {{ type filter hook {hook}; {rule}; }}"
@@ -141,10 +159,7 @@ def site():
 )
 def test_a_drop_anywhere_in_the_hub_is_an_outage_until_a_host_answers(site, hook, rule):
     site.fault(hook, rule)
-    site.both_ask()
-    site.send(ANN, HUB)
-    site.send(ANN, "10.1.0.1")
-    assert OFFICE in site.verdict()[NETWORK]
+    assert OFFICE in site.keep_trying(*BOTH, (ANN, HUB), (ANN, "10.1.0.1"))[NETWORK]
     site.network.hub.run("nft", "delete table inet fault")
     assert NETWORK in site.look()
     site.send(ANN, SERVER)
@@ -155,10 +170,7 @@ def test_the_answers_that_a_probe_gets_end_no_warning(site):
     probe = "10.77.0.254"
     site.network.peers.run("sh", "-ec", add_addresses(f"{probe}/24"))
     site.fault("forward priority 0", f"ip saddr {{ {ANN}, {BOB} }} drop")
-    site.both_ask()
-    for source in (ANN, BOB):
-        site.send(source, SERVER, 53)
-    assert site.verdict().keys() == {NETWORK, NAMES}
+    assert site.keep_trying(*BOTH, *QUERIES).keys() == {NETWORK, NAMES}
     site.network.on(site.network.hub, site.watch.leave_out, frozenset({packed(probe)}))
     site.send(probe, SERVER)
     with site.network.socket(site.network.server, socket.AF_INET, socket.SOCK_DGRAM) as server:
@@ -184,8 +196,7 @@ def test_the_packets_of_a_probe_do_not_show_that_the_devices_get_through(site):
 def test_answers_that_the_link_drops_are_none(site):
     site.look()
     site.network.hub.run("tc", "qdisc", "replace", "dev", "wg0", "root", "pfifo", "limit", "0")
-    site.both_ask()
-    assert "wg0 does not send them" in site.verdict()[NETWORK]
+    assert "wg0 does not send them" in site.keep_trying(*BOTH)[NETWORK]
     site.network.hub.run("tc", "qdisc", "delete", "dev", "wg0", "root")
     site.send(ANN, SERVER)
     assert not site.look()
@@ -199,23 +210,19 @@ def test_a_repeated_syn_ack_is_no_answer(site, ann, bob, server, other):
     site.accept(server, ann, 4000)
     site.look()
     site.fault("forward priority 0", "iifname wg0 drop")
-    site.send(ann, server)
-    site.send(bob, other)
-    site.accept(server, ann, 4000)
-    assert NETWORK in site.verdict()
+    repeat = partial(site.accept, server, ann, 4000)
+    assert NETWORK in site.keep_trying((ann, server), (bob, other), meanwhile=repeat)
     site.accept(server, ann, 4001)
     assert not site.look()
 
 
 def test_a_name_server_does_not_hide_that_no_connection_opens(site):
     site.fault("forward priority 0", "meta l4proto tcp drop")
-    site.both_ask()
     with site.network.socket(site.network.server, socket.AF_INET, socket.SOCK_DGRAM) as server:
         server.bind((SERVER, 53))
-        for _ in range(2):
-            site.send(ANN, SERVER, 53)
-            server.sendto(*server.recvfrom(100))
-            remarks = site.look(silence.OF_TCP.patience)
+        remarks = site.keep_trying(
+            *BOTH, (ANN, SERVER, 53), meanwhile=lambda: server.sendto(*server.recvfrom(100))
+        )
     assert "only DNS gets through" in remarks[NETWORK]
     site.network.hub.run("nft", "delete table inet fault")
     site.send(ANN, SERVER)
@@ -224,9 +231,8 @@ def test_a_name_server_does_not_hide_that_no_connection_opens(site):
 
 def test_ipv6_is_watched_too(site):
     site.network.hub.run("sysctl", "-qw", "net.ipv6.conf.all.forwarding=0")
-    site.send("fd77::11", "fd01::2")
-    site.send("fd77::12", "fd01::3")
-    assert "from fd01::/64; forwarding is off" in site.verdict()[NETWORK]
+    remarks = site.keep_trying(("fd77::11", "fd01::2"), ("fd77::12", "fd01::3"))
+    assert "from fd01::/64; forwarding is off" in remarks[NETWORK]
     site.network.hub.run("sysctl", "-qw", "net.ipv6.conf.all.forwarding=1")
     site.send("fd77::11", "fd01::2")
     assert not site.look()
@@ -234,28 +240,32 @@ def test_ipv6_is_watched_too(site):
 
 def test_a_hosts_firewall_that_refuses_has_answered(site):
     site.fault("input priority 0", "reject with icmpx admin-prohibited", site.network.server)
-    site.both_ask()
-    assert not site.verdict()
+    assert not site.keep_trying(*BOTH)
+
+
+def test_the_repeated_syn_of_one_connection_is_one_try(site):
+    site.fault("forward priority 0", "drop")
+
+    def repeat():
+        for source, host in BOTH:
+            site.send_segment(site.network.peers, (source, 4000), (host, 3389), SYN)
+
+    assert [*site.keep_trying(meanwhile=repeat)] == [FEW]
 
 
 @pytest.mark.parametrize("questions", [((ANN, 8), (ANN, 9)), ((ANN, 8), (BOB, 8))])
 def test_one_device_or_one_host_is_only_a_notice(site, questions):
-    for source, host in questions:
-        site.send(source, f"10.1.0.{host}")
-    assert [*site.verdict()] == [FEW]
+    remarks = site.keep_trying(*((source, f"10.1.0.{host}") for source, host in questions))
+    assert [*remarks] == [FEW]
 
 
 def test_the_notice_leaves_out_a_host_that_a_warning_names(site):
     site.fault("forward priority 0", "drop")
-    for source in (ANN, BOB):
-        site.send(source, SERVER, 53)
-    assert [*site.verdict()] == [NAMES]
+    assert [*site.keep_trying(*QUERIES)] == [NAMES]
 
 
 def test_a_name_server_has_to_answer_with_more_than_a_refusal(site):
-    site.send(ANN, SERVER, 53)
-    site.send(BOB, SERVER, 53)
-    assert [*site.verdict()] == [NAMES]
+    assert [*site.keep_trying(*QUERIES)] == [NAMES]
     with site.network.socket(site.network.server, socket.AF_INET, socket.SOCK_DGRAM) as server:
         server.bind((SERVER, 53))
         site.send(ANN, SERVER, 53)
@@ -264,24 +274,17 @@ def test_a_name_server_has_to_answer_with_more_than_a_refusal(site):
 
 
 def test_sleeping_peers_are_no_outage_unless_the_hub_passes_nothing_on(site):
-    sleepers = ("10.77.0.20", "10.77.0.21")
-    for source, host in zip((ANN, BOB), sleepers, strict=True):
-        site.send(source, host)
-    assert not site.verdict()
+    to_sleepers = (ANN, "10.77.0.20"), (BOB, "10.77.0.21")
+    assert not site.keep_trying(*to_sleepers)
     site.fault("forward priority 0", "drop")
-    for source, host in zip((ANN, BOB), sleepers, strict=True):
-        site.send(source, host, 81)
-    assert "10.77.0.0/24" in site.verdict()[NETWORK]
+    assert "10.77.0.0/24" in site.keep_trying(*to_sleepers)[NETWORK]
 
 
 def test_what_the_rules_deny_does_not_count(site):
     rules = restriction({f"{ANN}/32": "staff", f"{BOB}/32": "staff"}, f"staff {OFFICE} 22/tcp")
     site.network.put(rules)
     site.hub = evolve(site.hub, admission=Admission(peers=PEERS, restriction=rules))
-    site.both_ask()
-    site.send(ANN, SERVER, 53)
-    site.send(BOB, SERVER, 53)
-    assert not site.verdict()
+    assert not site.keep_trying(*BOTH, *QUERIES)
 
 
 def test_a_change_of_the_rules_does_not_revive_answered_questions(site):
@@ -292,7 +295,7 @@ def test_a_change_of_the_rules_does_not_revive_answered_questions(site):
     rules = restriction({f"{ANN}/32": "staff", f"{BOB}/32": "staff"}, "staff any")
     site.hub = evolve(site.hub, admission=Admission(peers=PEERS, restriction=rules))
     site.look(4)
-    assert not site.look(silence.OF_NETWORK.patience)
+    assert not site.look(silence.FEW_SECONDS)
 
 
 def test_a_scan_is_no_evidence_and_hides_nobody_elses_questions(site):
@@ -300,10 +303,8 @@ def test_a_scan_is_no_evidence_and_hides_nobody_elses_questions(site):
     site.fault("forward priority 0", "drop")
     for port in range(1000, 1400):
         site.send(CAT, SERVER, port)
-    site.send(BOB, OTHER_SERVER)
-    assert [*site.verdict()] == [FEW]
-    site.send(ANN, SERVER)
-    assert NETWORK in site.verdict()
+    assert [*site.keep_trying((CAT, SERVER), (BOB, OTHER_SERVER))] == [FEW]
+    assert NETWORK in site.keep_trying(*BOTH)
 
 
 def test_the_table_returns_after_a_flush_and_a_saved_ruleset_loads_without_the_link(site, tmp_path):
@@ -320,8 +321,7 @@ def test_the_table_returns_after_a_flush_and_a_saved_ruleset_loads_without_the_l
         assert not site.look()
         assert site.network.on(hub, site.table.is_intact)
     site.fault("forward priority 0", "drop")
-    site.both_ask()
-    assert NETWORK in site.verdict()
+    assert NETWORK in site.keep_trying(*BOTH)
     hub.run("nft", "flush ruleset")
     assert NETWORK in site.look(), "no answer has come yet"
 
@@ -332,8 +332,7 @@ def test_the_most_networks_fit(site):
     site.hub = evolve(site.hub, registry=evolve(site.hub.registry, defaults=defaults))
     site.look()
     site.fault("forward priority 0", "drop")
-    site.both_ask()
-    assert OFFICE in site.verdict()[NETWORK]
+    assert OFFICE in site.keep_trying(*BOTH)[NETWORK]
 
 
 def test_an_idle_hub_needs_no_look(site):
@@ -385,6 +384,7 @@ def test_a_question_counts_exactly_if_the_kernel_lets_it_pass(site):
         devices = Devices(PEERS, rules)
         for host in hosts:
             port, name = chance.choice(((53, "udp"), (80, "tcp"), (22, "tcp"), (9700, "tcp")))
-            question = Question(packed(ANN), packed(host), socket.getprotobyname(name), port, 0)
+            protocol = socket.getprotobyname(name)
+            question = Question(packed(ANN), packed(host), protocol, port, 4000, 0)
             passes = site.network.passes(ANN, host, f"{port}/{name}")
             assert bool(devices.asker(question, own, closed)) == passes, (texts, host, port)

@@ -57,33 +57,56 @@ def test_an_answer_counts_for_the_networks_around_it_but_not_for_the_internet():
     assert not everything.covers(inner)
 
 
+def keep_trying(found, device, host, first_at, tries=4):
+    """The tries are 3 s apart, so four of them end 9 s after the first."""
+    for at in range(first_at, first_at + 3 * tries, 3):
+        found.expire(at)
+        found.asked(device, host, at, flow=at)
+
+
 def two_devices(first_at, second_at, *, answered_at=0.0):
     found = Silence(OF_NETWORK, answered_at)
-    found.asked("ann", b"1", first_at)
-    found.expire(second_at)
-    found.asked("bob", b"2", second_at)
+    keep_trying(found, "ann", b"1", first_at)
+    keep_trying(found, "bob", b"2", second_at)
     return found
 
 
-def test_the_patience_begins_with_the_question_that_completes_the_evidence():
+def test_the_patience_begins_with_the_try_that_completes_the_evidence():
     found = two_devices(1, 30)
-    assert found.verdict(29 + OF_NETWORK.patience) is Verdict.FEW
-    assert found.verdict(30 + OF_NETWORK.patience) is Verdict.OUTAGE
+    assert found.verdict(38 + OF_NETWORK.patience) is Verdict.FEW
+    assert found.verdict(39 + OF_NETWORK.patience) is Verdict.OUTAGE
     found.answered(50)
     assert found.verdict(500) is Verdict.QUIET
 
 
-def test_questions_from_before_the_last_answer_or_far_apart_do_not_add_up():
+def test_tries_from_before_the_last_answer_or_far_apart_do_not_add_up():
     assert two_devices(1, 3, answered_at=2).verdict(50) is Verdict.FEW
-    assert two_devices(1, 2 + silence.WINDOW_SECONDS).verdict(100) is Verdict.FEW
+    assert two_devices(1, 55).verdict(100) is Verdict.FEW
+
+
+def test_the_connections_of_one_click_are_one_try():
+    found = Silence(OF_NETWORK)
+    for flow in range(12):
+        found.asked("ann", b"1", flow / 10, flow)
+        found.asked("bob", b"2", flow / 10, flow)
+    assert found.verdict(50) is Verdict.FEW
+
+
+@pytest.mark.parametrize(("tries", "verdict"), [(1, Verdict.FEW), (2, Verdict.OUTAGE)])
+def test_many_devices_need_fewer_tries_but_more_than_one(tries, verdict):
+    found = Silence(OF_NETWORK)
+    for number in range(20):
+        keep_trying(found, f"device-{number}", bytes([number]), 1, tries)
+    assert found.verdict(50) is verdict
 
 
 def test_a_device_that_turns_out_to_scan_is_left_out_for_a_while():
     found = two_devices(1, 2)
-    found.scans("bob", 4)
-    found.asked("bob", b"3", 20)
+    found.scans("bob", 12)
+    keep_trying(found, "bob", b"3", 20)
     assert found.verdict(40) is Verdict.FEW
-    found.asked("bob", b"3", 5 + silence.WINDOW_SECONDS)
+    keep_trying(found, "ann", b"1", 70)
+    keep_trying(found, "bob", b"3", 73)
     assert found.verdict(100) is Verdict.OUTAGE
     found.scans("bob", 100)
     assert found.verdict(100) is Verdict.OUTAGE, "only an answer ends a warning"
@@ -93,25 +116,26 @@ def test_a_warning_outlasts_the_last_question_for_a_while():
     found = two_devices(1, 2)
     found.expire(silence.HOLD_SECONDS)
     assert found.verdict(silence.HOLD_SECONDS) is Verdict.OUTAGE
-    found.expire(silence.HOLD_SECONDS + 3)
-    assert found.verdict(silence.HOLD_SECONDS + 3) is Verdict.QUIET
+    found.expire(silence.HOLD_SECONDS + 12)
+    assert found.verdict(silence.HOLD_SECONDS + 12) is Verdict.QUIET
 
 
-def test_one_query_that_is_read_twice_is_no_outage_of_a_name_server():
+@pytest.mark.parametrize(("tries", "verdict"), [(6, Verdict.FEW), (12, Verdict.OUTAGE)])
+def test_a_device_that_is_alone_has_to_ask_a_name_server_for_long(tries, verdict):
     found = Silence(OF_NAME_SERVER)
-    found.asked("ann", b"1", 1)
-    found.asked("ann", b"1", 1.004)
-    assert found.verdict(50) is Verdict.FEW
-    found.asked("ann", b"1", 6)
-    assert found.verdict(50) is Verdict.OUTAGE
+    keep_trying(found, "ann", b"1", 1, tries)
+    assert found.verdict(50) is verdict
 
 
 def test_its_memory_is_bounded():
     found = Silence(OF_NETWORK)
-    for number in range(3000):
+    for number in range(15_000):
         found.asked(f"device-{number % 100}", number.to_bytes(4), number)
-    assert len(found.attempts) == silence.MAX_DEVICES
-    assert max(map(len, found.attempts.values())) == silence.MAX_HOSTS_OF_DEVICE
+    assert len(found.waiting) == silence.MAX_DEVICES
+    for each in found.waiting.values():
+        assert len(each.hosts) == silence.MAX_HOSTS_OF_DEVICE
+        assert len(each.flows) == silence.MAX_FLOWS_OF_DEVICE
+        assert len(each.tries) == 1
 
 
 @pytest.mark.parametrize(
@@ -140,7 +164,7 @@ def test_two_devices_call_in_vain(were_connected, arriving, is_outage):
             for port, name in enumerate("abc", 1)
         }
         calls = [OuterPacket(bytes([192, 0, 2, 1]), port, now % 5) for port in (1, 2)]
-        handshakes.note(calls, peers, now)
+        handshakes.note(calls, peers, now, time.time())
         verdicts.add(handshakes.silence.verdict(now))
     assert (Verdict.OUTAGE in verdicts) == is_outage
 
@@ -171,6 +195,6 @@ def test_two_devices_send_in_vain(ports, handshake_age, growing, is_outage):
             for port, name in enumerate("ab", 1)
         }
         packets = [OuterPacket(bytes([192, 0, 2, 1]), port, 0.5) for port in ports]
-        data.note(packets, peers, now if growing == "link" else 7, now)
+        data.note(packets, peers, now if growing == "link" else 7, now, time.time())
         verdicts.add(data.silence.verdict(now))
     assert (Verdict.OUTAGE in verdicts) == is_outage

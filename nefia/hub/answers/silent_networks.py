@@ -1,0 +1,132 @@
+"""Notices that a network or a name server answers none of a tunnel's devices."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Collection
+from typing import NamedTuple
+
+from nefia.hub.access.member_ports import MemberPorts
+from nefia.hub.answers import silence
+from nefia.hub.answers.destinations import Destination, Kind
+from nefia.hub.answers.devices import Devices
+from nefia.hub.answers.reader import Reading
+from nefia.hub.answers.silence import Silence, Verdict
+from nefia.hub.answers.table import Question
+from nefia.hub.peers.admission import Admission
+
+THRESHOLDS = {
+    Kind.NAME_SERVER: silence.OF_NAME_SERVER,
+    Kind.PEERS: silence.OF_NETWORK,
+    Kind.NETWORK: silence.OF_NETWORK,
+    Kind.TCP: silence.OF_TCP,
+}
+
+
+class Outage(NamedTuple):
+    destination: Destination
+    example: Question
+    """One of the questions that have got no answer."""
+
+
+class SilentNetworks:
+    """Keeps a `Silence` for each destination, and gives it the questions that are due an answer."""
+
+    def __init__(self) -> None:
+        self.admission: Admission | None = None
+        """The peers and the access rules from which `devices` was made."""
+        self.devices = Devices({}, None)
+        self._silences: dict[Destination, Silence] = {}
+        self._examples: dict[Destination, Question] = {}
+        self._speaks_for: dict[Destination, list[Destination]] = {}
+        """For each destination that has answered, the destinations for which its answers count.
+        An answer from 10.1.0.0/24 also shows that 10.0.0.0/8 is not silent."""
+
+    @property
+    def has_questions(self) -> bool:
+        return any(each.waiting for each in self._silences.values())
+
+    def follow(self, admission: Admission, now: float) -> None:
+        """Take the peers and the access rules that are in force now."""
+        if admission is self.admission:
+            return
+        before = self.admission and self.admission.restriction
+        after = admission.restriction
+        if (before and before.access) != (after and after.access):
+            for each in self._silences.values():
+                each.answered(now)  # The old questions were asked under other rules.
+        self.devices = Devices(admission.peers, after)
+        self.admission = admission
+
+    def watch(self, destinations: Collection[Destination]) -> None:
+        """Judge these destinations from now on.
+
+        A destination that was watched before keeps its questions. A reload of the firewall takes
+        the table away, and may be the very cause of the outage.
+        """
+        if self._silences.keys() == set(destinations):
+            return
+        old = self._silences
+        self._silences = {it: old.get(it) or Silence(THRESHOLDS[it.kind]) for it in destinations}
+        self._examples = {it: asked for it, asked in self._examples.items() if it in self._silences}
+        self._speaks_for = {}
+
+    def note(self, reading: Reading, closed: MemberPorts, clock: Callable[[], float]) -> None:
+        read_at = clock()
+        answered = {outer for inner in reading.answering for outer in self._around(inner)}
+        for destination, found in self._silences.items():
+            if destination in answered:
+                found.answered(read_at)
+                continue
+            found.expire(read_at)
+            if questions := [*reading.questions(destination)]:
+                self._note_questions(destination, questions, reading.watched.own, closed, clock())
+
+    def _around(self, inner: Destination) -> list[Destination]:
+        if inner not in self._speaks_for:
+            self._speaks_for[inner] = [each for each in self._silences if each.covers(inner)]
+        return self._speaks_for[inner]
+
+    def _note_questions(
+        self,
+        destination: Destination,
+        questions: list[Question],
+        own: Collection[bytes],
+        closed: MemberPorts,
+        now: float,
+    ) -> None:
+        found = self._silences[destination]
+        targets = {(each.source, each.host, each.protocol, each.port) for each in questions}
+        target_counts = Counter(source for source, *_ in targets)
+        is_internet = not destination.network.prefixlen  # There, a browser asks as many hosts.
+        for each in sorted(questions, key=lambda question: -question.age):
+            device = self.devices.asker(each, own, closed)
+            if device is None:
+                continue
+            if target_counts[each.source] >= silence.SCAN_TARGETS and not is_internet:
+                found.scans(device, now)
+            else:
+                flow = each.source, each.protocol, each.port, each.source_port
+                found.asked(device, each.host, now - each.age, flow)
+                self._examples[destination] = each
+
+    def outages(self, now: float) -> list[Outage]:
+        """Return the silent destinations. Of a wholly silent network, its TCP is not named too."""
+        silent = self._with_verdict(Verdict.OUTAGE, now)
+        whole = {each.network for each in silent if each.kind is Kind.NETWORK}
+        named = [each for each in silent if each.kind is not Kind.TCP or each.network not in whole]
+        return [Outage(each, self._examples[each]) for each in sorted(named, key=str)]
+
+    def doubtful_hosts(self, now: float) -> list[bytes]:
+        """Return the hosts that give no answer, but are too few for an outage."""
+        hosts: set[bytes] = set()
+        for each in self._with_verdict(Verdict.FEW, now):
+            # Which hosts of the internet somebody visits is nobody's business.
+            if each.kind is not Kind.TCP and each.network.prefixlen:
+                hosts.update(self._silences[each].hosts)
+        for each in self._with_verdict(Verdict.OUTAGE, now):
+            hosts.difference_update(self._silences[each].hosts)
+        return sorted(hosts)
+
+    def _with_verdict(self, verdict: Verdict, now: float) -> list[Destination]:
+        return [each for each in self._examples if self._silences[each].verdict(now) is verdict]
