@@ -50,6 +50,7 @@ from nefia.hub.link.route_watch import RouteWatch
 from nefia.hub.link.routes import Routes, routed_networks
 from nefia.hub.peers import claims
 from nefia.hub.peers.admission import Admission, PeerRegistry, admit, named_endpoints
+from nefia.hub.peers.free_addresses import FreeAddresses
 from nefia.hub.peers.probes import Probes
 from nefia.hub.peers.replicated_state import TunnelStore
 from nefia.services.interface import GuardedService, Service, Tenure
@@ -146,6 +147,7 @@ class Tunnel:
         self.overrides = HookOverrides()
         self._forwarding_off: list[str] = []
         self._recorder = EndpointRecorder(store)
+        self._free_addresses = FreeAddresses(self.config.name)
         self.client_mtu: int | None = None
         """The link's MTU if it is less than usual. Clients get it unless the file has an MTU."""
         self._resolver = Resolver()
@@ -371,6 +373,9 @@ class Tunnel:
                     return ServiceFailed(f"{self.config.name} has stopped: {wrong}")
                 heard, known = self.peer_status.values(), self._admission.known
                 await self._recorder.update(heard, known, self._clock.now())
+                await self._free_addresses.update(
+                    self._hub, self.overrides, self.store.registry(), self._clock.now()
+                )
             elif self._enforcer.is_open:
                 self.fence()
                 return ServiceFailed(f"{self.config.name} has stopped: {self._enforcer.problem}")
@@ -697,6 +702,7 @@ class Tunnel:
         for count, most, what in self.store.usage():
             if count >= NEARLY_FULL * most:
                 yield shown.TunnelsNearlyFull(name, count, most, what)
+        yield from self._free_addresses.notices()
         yield from shown.EndpointsUnresolved.of(name, admitted.unresolved & self._resolver.failed)
         yield from shown.RoutesMissing.of(name, self._routes.missing)
 

@@ -25,6 +25,7 @@ from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.hub.actions import name_servers
 from nefia.hub.hubs import Hubs, hub_of
 from nefia.hub.peers import claims, peer_settings
+from nefia.hub.peers.free_addresses import room_of
 from nefia.hub.people import comparison
 from nefia.hub.people.roster import find_person
 from nefia.state.commands import AddGrant, Command, RevokeGrants
@@ -162,6 +163,9 @@ class GrantActions:
         self._hubs.require_level()
         tunnel, directory = await self._hubs.find(service)
         lifetime_ms = peer_settings.duration_ms("expires", request.expires)
+        now = self._hubs.now()
+        opened = self._node.machine.tunnels.grants.invitations(service, now)
+        waiting = sum(not it.replaces and it.name != as_stored(request.name) for it in opened)
 
         def prepare() -> tuple[tuple[str, ...], Grant]:
             hub = hub_of(tunnel, directory, peer_settings.LEVEL)
@@ -170,7 +174,16 @@ class GrantActions:
             file.check()
             if directory.has_name(request.name):
                 raise refusal("name_taken")
-            return tuple(file.warnings()), Grant(
+            free = room_of(directory, now).free
+            if not free:
+                raise refusal("no_address")
+            warnings = [*file.warnings()]
+            if waiting >= free:
+                warnings.append(
+                    f"{service} has more open invitations ({waiting + 1}) than free addresses "
+                    f"({free}), so the links that are used last will fail"
+                )
+            return tuple(warnings), Grant(
                 *(hash_of(secret), GrantKind.INVITATION, service, as_stored(request.name)),
                 owner=composed(request.owner),
                 group=as_stored(request.group),
@@ -318,6 +331,12 @@ def _for_operator(error: NefiaError, name: str) -> NefiaError:
         case "name_taken":
             hint = f"choose another name, or give it a new key with nefia tunnel reissue {name}"
             return Conflict(f"there is a peer {name} already", hint=hint)
+        case "no_address":
+            hint = (
+                "add a network to the Address in its file, or reuse the addresses of removed "
+                "peers: see nefia tunnel defaults --help"
+            )
+            return Conflict("the tunnel has no free address for another device", hint=hint)
         case "full":
             hint = "revoke some with nefia tunnel uninvite"
             return TooLarge(f"{MAX_INVITATIONS} invitations are open already", hint=hint)

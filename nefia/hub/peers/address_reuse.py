@@ -14,13 +14,21 @@ from nefia.state.tunnels.validation import Span, host_at, span_of
 
 
 def reusable_addresses(directory: PeerDirectory, now: int) -> tuple[str, ...]:
-    """Return for each IP version the address that has been unused the longest, if long enough.
+    """Return for each IP version the address that has been unused the longest, if long enough."""
+    found: dict[bool, str] = {}
+    for address in all_reusable(directory, now):
+        found.setdefault(":" in address, address)
+    return tuple(found.values())
+
+
+def all_reusable(directory: PeerDirectory, now: int) -> list[str]:
+    """Return the addresses that have been unused for long enough, the longest first.
 
     Expired and disabled peers keep theirs, since they may be admitted again.
     """
     registry, defaults = directory.registry, directory.defaults
     if not defaults.reuse_after_ms:
-        return ()
+        return []
 
     def used_until_ms(peer: TunnelPeer) -> float:
         if not (peer.is_removed or peer.is_undone):
@@ -37,12 +45,11 @@ def reusable_addresses(directory: PeerDirectory, now: int) -> tuple[str, ...]:
     taken = {span for span, until_ms in used.items() if until_ms > latest_ms}
     host_masks = {last - first for first, last in taken}
     pools = [*map(span_of, directory.file.networks)]
-    found: dict[bool, str] = {}
+    found = []
     for _, (number, end) in sorted((used[span], span) for span in used.keys() - taken):
         is_assignable = number == end and any(first < number < last for first, last in pools)
         if is_assignable and taken.isdisjoint(
             (number & ~mask, number | mask) for mask in host_masks
         ):
-            address = host_at(number)
-            found.setdefault(":" in address, address)
-    return tuple(found.values())
+            found.append(host_at(number))
+    return found

@@ -112,6 +112,26 @@ async def test_a_known_or_bad_key_is_refused_and_leaves_the_link_open(office):
     await anna.use()
 
 
+async def test_nobody_is_invited_without_a_free_address(office):
+    office.files["wg0"] = parse_tunnel_file(WG0.replace("/27", "/30"))
+    with pytest.raises(Conflict, match="no free address"):
+        await office.tunnel("invite", name="anna")
+    admin = await office.admin()
+    with refused("no_address"):
+        await admin("invite", name="anna")
+    with refused("no_address"):
+        await admin("invite_person", name="anna", new_person="Anna")
+    assert not (await office.tunnel("invitations"))["invitations"]
+
+
+async def test_more_invitations_than_free_addresses_come_with_a_warning(office):
+    office.files["wg0"] = parse_tunnel_file(WG0.replace("/27", "/29"))
+    for name in ("a", "b", "c", "c"):
+        assert "free addresses" not in str(await office.tunnel("invite", name=name))
+    warnings = (await office.tunnel("invite", name="d"))["warnings"]
+    assert "more open invitations (4) than free addresses (3)" in warnings[-1]
+
+
 async def test_a_use_that_cannot_succeed_leaves_the_link_open(office):
     anna, readable = await office.invite("anna"), office.files["wg1"]
     office.files["wg0"] = parse_tunnel_file(WG0.replace("/27", "/30"))
