@@ -53,8 +53,9 @@ class Inputs(NamedTuple):
 
     def watched(self) -> Watched:
         """This goes through the settings of all devices."""
-        settings = (*self.registry.defaults.values(), *self.registry.profiles.values())
-        clients = [each.client for each in settings if each.service == self.service]
+        name = self.service
+        clients = [it.client for it in self.registry.defaults.values() if it.service == name]
+        clients += (it.client for it in self.registry.profiles.values() if it.service == name)
         destinations = destinations_of(
             clients,
             tunnel=[each.network for each in self.file.addresses if each.network.prefixlen],
