@@ -18,13 +18,14 @@ from typing import Any
 import requests
 from acme import challenges, client, crypto_util, errors, messages
 from josepy.b64 import b64encode
+from josepy.json_util import field
 from josepy.jwa import ES256
 from josepy.jwk import JWK
 from requests.adapters import HTTPAdapter
 
 from nefia import __version__
 from nefia.config.schema.portal import AcmeConfig
-from nefia.tls.openssl import ec, serialization
+from nefia.tls.openssl import ec, serialization, x509
 
 REQUEST_SECONDS = 30
 
@@ -41,6 +42,25 @@ def new_key() -> str:
 
 def thumbprint(account_key: str) -> str:
     return b64encode(JWK.load(account_key.encode()).thumbprint()).decode()
+
+
+class _Renewal(messages.NewOrder):
+    """The library's order lacks this field."""
+
+    replaces: str = field("replaces")
+
+
+def _certificate_id(certificate: str) -> str:
+    """Return the name that RFC 9773 gives a certificate, or "" if it can have none."""
+    try:
+        leaf = x509.load_pem_x509_certificate(certificate.encode())
+        issuer = leaf.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value
+    except (ValueError, x509.ExtensionNotFound):
+        return ""
+    if issuer.key_identifier is None:
+        return ""
+    serial = leaf.serial_number.to_bytes(leaf.serial_number.bit_length() // 8 + 1, signed=True)
+    return f"{b64encode(issuer.key_identifier).decode()}.{b64encode(serial).decode()}"
 
 
 class AcmeClient:
@@ -95,10 +115,26 @@ class AcmeClient:
         except errors.ConflictError as known:
             self._net.account = messages.RegistrationResource(uri=known.location, body=new)
 
-    def order(self) -> str:
-        """Return the URL of a new order."""
+    def order(self, certificate: str = "") -> str:
+        """Return the URL of a new order.
+
+        It names the `certificate` that it replaces (RFC 9773), which may exempt it from the CA's
+        rate limits. A CA refuses that for a certificate that another order has replaced, or that it
+        has not issued to this account. A plain order follows then.
+        """
         name = messages.Identifier(typ=messages.IDENTIFIER_FQDN, value=self._host)
-        new = messages.NewOrder(identifiers=[name])
+        if self._has_renewal_info() and (replaced := _certificate_id(certificate)):
+            try:
+                return self._order(_Renewal(identifiers=[name], replaces=replaced))
+            except errors.Error as error:
+                if self.is_transient(error):
+                    raise
+        return self._order(messages.NewOrder(identifiers=[name]))
+
+    def _has_renewal_info(self) -> bool:
+        return "renewalInfo" in self._client.directory.to_partial_json()
+
+    def _order(self, new: messages.NewOrder) -> str:
         return self._post(self._client.directory["newOrder"], new).headers["Location"]
 
     def advance(self, url: str, key: str) -> str:

@@ -167,7 +167,8 @@ class CertificateKeeper:
         await trio.to_thread.run_sync(ca.sign_in, self._state.account_key)
         if not self._is_due(ca.date + PAUSES_SECONDS[-1]):  # The next would be due at once too.
             raise ValueError(f"this node's clock is ahead: the CA has {format_second(ca.date)}")
-        url = self._state.order_url or await trio.to_thread.run_sync(ca.order)
+        present = self._state.certificate
+        url = self._state.order_url or await trio.to_thread.run_sync(ca.order, present)
         # The next leader may go on at once, since that costs no further order.
         await self._save(order_url=url, order_key=self._state.order_key or new_key(), retry_at=0)
         deadline = trio.current_time() + ORDER_SECONDS

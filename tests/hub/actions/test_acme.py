@@ -66,7 +66,7 @@ class World:
         self.accounts.add(key)
         self.step()
 
-    def order(self):
+    def order(self, certificate):
         self.ordered_at.append(self.date)
         self.step()
         return f"order-{len(self.ordered_at)}"
@@ -123,7 +123,7 @@ async def test_deaths_lose_no_certificate_and_escape_no_pause(world):
 
 
 async def test_a_portal_that_dies_at_each_order_pauses_all_the_same(world):
-    def order():
+    def order(certificate):
         world.ordered_at.append(world.date)
         raise Death
 
