@@ -5,14 +5,13 @@ Only a header says what a column is. Without one, each line is one name or one e
 
 from __future__ import annotations
 
-import csv
-import io
 import re
 from collections.abc import Iterator
 
 from attrs import frozen
 
 from nefia.api.tunnels import MAX_OWNER_CHARACTERS
+from nefia.base import spreadsheets
 from nefia.base.text import PEER_NAME
 from nefia.config.tunnel.peer_names import as_name, composed
 from nefia.portal.words import Invalid
@@ -81,13 +80,8 @@ def _table(text: str) -> tuple[list[str], list[tuple[int, list[str]]], list[str]
 
 
 def _rows(text: str, separator: str) -> Iterator[tuple[int, list[str]]]:
-    """Yield the rows that are not empty. A form is too small to exceed the limit of a cell."""
-    reader = csv.reader(io.StringIO(text, newline=None), delimiter=separator, skipinitialspace=True)
-    line = 1
-    for row in reader:
-        if any(cells := [re.sub(r"[^\S\n]+", " ", each).strip() for each in row]):
-            yield line, cells
-        line = reader.line_num + 1
+    for line, cells in spreadsheets.rows(text, separator):
+        yield line, [re.sub(r"[^\S\n]+", " ", each) for each in cells]
 
 
 def _column(heading: str) -> str:

@@ -19,8 +19,8 @@ _ROW = re.compile(r"([^\t;,]*)(?:([\t;,])(.*))?")
 def read(text: str) -> tuple[Assignment, ...]:
     """Return the rows that name a person. Raises InvalidArgument."""
     found: list[Assignment] = []
-    for number, line in enumerate(text.removeprefix("\ufeff").splitlines(), 1):
-        device, person = _cells(number, line)
+    for number, line in enumerate(spreadsheets.lines(text.removeprefix("\ufeff")), 1):
+        device, person = _cells(number, line.removesuffix("\n"))
         is_header = not found and f"{device}, {person}".casefold() == HEADER.casefold()
         if person and not is_header:
             found.append(Assignment(device, person))

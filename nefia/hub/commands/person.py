@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, TextIO, get_args
+from typing import Any, BinaryIO, get_args
 
 import click
 
@@ -10,7 +10,8 @@ from nefia.admin.client import Answer
 from nefia.api import assignments
 from nefia.api import people as api
 from nefia.api.access import described
-from nefia.base.errors import Conflict, InvalidArgument
+from nefia.base.errors import Conflict
+from nefia.base.spreadsheets import read_list
 from nefia.cli.completion import peer_names
 from nefia.cli.framework import Group, NefiaCommand, Setup, pass_setup
 from nefia.cli.options import changing, reading_state, timeout_option
@@ -20,8 +21,6 @@ from nefia.hub.commands.person_move import move
 from nefia.hub.commands.tunnel.checks import check_name_servers
 from nefia.hub.commands.tunnel.options import NEVER, period_option, service_option
 from nefia.hub.commands.tunnel.requests import note_obstacles, require_in_effect, send
-
-MAX_LIST_CHARACTERS = 1 << 20
 
 _who = click.argument("who")
 _device = click.argument("device", shell_complete=peer_names)
@@ -167,12 +166,12 @@ def unassigned(setup: Setup, service: str) -> None:
 
 
 @person.command("assign-many", cls=NefiaCommand)
-@click.argument("file", type=click.File(encoding="utf-8"))
+@click.argument("file", type=click.File("rb"))
 @service_option
 @click.option("--dry-run", is_flag=True, help="Only show what would change.")
 @timeout_option
 @pass_setup
-def assign_many(setup: Setup, file: TextIO, service: str, dry_run: bool) -> None:
+def assign_many(setup: Setup, file: BinaryIO, service: str, dry_run: bool) -> None:
     """Give up to 200 peers to people, and add the people who are missing.
 
     Each line of FILE has a device and a person, with a comma, a semicolon or a tab between them.
@@ -180,13 +179,7 @@ def assign_many(setup: Setup, file: TextIO, service: str, dry_run: bool) -> None
     """
     from nefia.config.tunnel import assignment_list
 
-    try:
-        text = file.read(MAX_LIST_CHARACTERS + 1)
-    except UnicodeDecodeError:
-        raise InvalidArgument("the list is not in UTF-8", hint="save it as CSV UTF-8") from None
-    if len(text) > MAX_LIST_CHARACTERS:
-        raise InvalidArgument("this file is too large to be a list of devices")
-    listed = assignment_list.read(text)
+    listed = assignment_list.read(read_list(file))
     answer = setup.answer(assignments.PersonAssignMany(listed, service, dry_run=True))
     wrong = [each for each in answer.result.results if each.problem]
     if not wrong and not dry_run:

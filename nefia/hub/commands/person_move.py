@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import csv
-import io
-from collections import Counter
 from collections.abc import Iterator
 from typing import BinaryIO
 
@@ -14,16 +11,15 @@ from msgspec import Struct
 from nefia.api.people import Person, PersonList
 from nefia.api.provider_change import PersonMove
 from nefia.api.rechecks import RecheckList
-from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NotFound, TooLarge
-from nefia.base.text import InvalidValue, format_size, listed, printable
+from nefia.base import spreadsheets
+from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NotFound
+from nefia.base.text import InvalidValue, listed, printable
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import reading, yes_option
 from nefia.cli.output import line, note, show
 from nefia.cli.paging import all_pages
 from nefia.hub.commands.confirmation import confirm
 from nefia.hub.commands.tunnel.requests import require_in_effect
-
-MAX_LIST_BYTES = 32 << 20
 
 
 class Move(Struct):
@@ -94,26 +90,31 @@ def _check_issuer(text: str) -> None:
 
 def _read_subjects(file: BinaryIO) -> dict[str, str]:
     """Return each subject's new subject."""
-    data = file.read(MAX_LIST_BYTES + 1)
-    if len(data) > MAX_LIST_BYTES:
-        raise TooLarge(f"the list of subjects is larger than {format_size(MAX_LIST_BYTES)}")
-    try:
-        rows = list(csv.reader(io.StringIO(data.decode("utf-8-sig"), newline="")))
-    except (UnicodeError, csv.Error) as error:
-        raise InvalidArgument(f"the list of subjects is not CSV in UTF-8: {error}") from None
-    pairs = []
-    for number, row in enumerate(rows, 1):
-        cells = [each.strip() for each in row]
-        if len(cells) == 2 and all(cells):
-            pairs.append((cells[0], cells[1]))
-        elif any(cells):
+    text = spreadsheets.read_list(file)
+    new_subjects: dict[str, str] = {}
+    taken: set[str] = set()
+    for number, cells in spreadsheets.rows(text, _separator(text)):
+        if len(cells) != 2 or not all(cells):
             raise InvalidArgument(
-                f"line {number} of the list is not two subjects with a comma between them"
+                f"line {number} of the list is not two subjects",
+                hint="put a comma, a semicolon or a tab between them, the same on every line",
             )
-    for column in zip(*pairs, strict=True):
-        if twice := [printable(each) for each, count in Counter(column).items() if count > 1]:
-            raise InvalidArgument(f"the list names {listed(twice)} more than once")
-    return dict(pairs)
+        old, new = cells
+        if old in new_subjects or new in taken:
+            twice = printable(old if old in new_subjects else new)
+            raise InvalidArgument(f"the list names {twice} more than once")
+        new_subjects[old] = new
+        taken.add(new)
+    return new_subjects
+
+
+def _separator(text: str) -> str:
+    """Return the one that makes two cells of the first row. A subject may contain the others."""
+    for separator in ",;\t":
+        _, cells = next(spreadsheets.rows(text, separator), (0, []))
+        if len(cells) == 2:
+            return separator
+    return ","
 
 
 def _plan(people: list[Person], issuer: str, new_issuer: str, given: dict[str, str] | None) -> Plan:

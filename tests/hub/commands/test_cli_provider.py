@@ -61,9 +61,26 @@ def test_a_list_moves_only_those_on_it(tmp_path):
 
 
 @pytest.mark.parametrize(
+    ("subjects", "new"),
+    [
+        (b"bob;7\r", "7"),
+        (b"bob\t7", "7"),
+        ("bob\t7\r\n".encode("utf-16"), "7"),
+        (b"bob,a;b", "a;b"),
+        (b'bob;"cn=a,ou=b,dc=c"', "cn=a,ou=b,dc=c"),
+    ],
+)
+def test_a_list_is_read_as_spreadsheets_save_it(tmp_path, subjects, new):
+    assert move(tmp_path, "--yes", subjects=subjects)[1] == [("bob", new)]
+
+
+@pytest.mark.parametrize(
     ("subjects", "issuers", "said"),
     [
-        (b"bob;7", (OLD, NEW), "line 1"),
+        (b"bob 7", (OLD, NEW), "line 1"),
+        (b"bob;7\nanna,8", (OLD, NEW), "line 2"),
+        pytest.param(b"," * 200_000, (OLD, NEW), "too long", id="a long line"),
+        pytest.param(b"\n" * 500_001, (OLD, NEW), "500000 lines", id="many lines"),
         (b"bob,7\nanna,7", (OLD, NEW), "7 more than once"),
         (b"bob,7\nbob,8", (OLD, NEW), "bob more than once"),
         (b"b\xf6b,7", (OLD, NEW), "UTF-8"),
