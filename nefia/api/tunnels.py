@@ -205,6 +205,8 @@ class PeerResult(Struct):
     """Present if `if_needed` has found the peer. Only the given parameters are compared."""
     may_reach: tuple[Rule, ...] | UnsetType = UNSET
     """Its access rules. Present after it was added or set, if its tunnel is restricted."""
+    inherited_from: tuple[str, ...] | UnsetType = UNSET
+    """Present if `allowed_ips` has given it an address of removed peers. It names up to five."""
 
 
 class TunnelAdd(NewPeer, Change[PeerResult]):

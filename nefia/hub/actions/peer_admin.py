@@ -35,8 +35,10 @@ from nefia.api.tunnels import (
     TunnelSetDefaults,
 )
 from nefia.base.errors import NefiaError
+from nefia.base.text import MAX_LISTED_KEYS
 from nefia.hub.hubs import Hubs, hub_of
 from nefia.hub.peers import peer_settings
+from nefia.hub.peers.address_reuse import former_holders
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.peer_directory import (
     PeerDirectory,
@@ -129,7 +131,13 @@ class PeerAdmin:
         what: Verb | None = "changed" if asked.public_key in directory.records else "added"
         if directory.only_in_file(asked.public_key):
             what = None  # Version 0.1 imports peer by peer, which would fill the history.
-        return await self._change(tunnel, directory, command, request_id, what)
+        result = await self._change(tunnel, directory, command, request_id, what)
+        if asked.allowed_ips:
+            former = await self._hubs.in_thread(
+                lambda: former_holders(directory, asked.public_key, result.peer.allowed_ips)
+            )
+            result.inherited_from = tuple(former[:MAX_LISTED_KEYS]) or UNSET
+        return result
 
     @performs(TunnelRename)
     async def rename(self, request: TunnelRename) -> PeerResult:

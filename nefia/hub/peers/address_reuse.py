@@ -6,6 +6,7 @@ entry. The state still refuses an address that an active peer has.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from math import inf
 
 from nefia.hub.peers.peer_directory import PeerDirectory
@@ -19,6 +20,19 @@ def reusable_addresses(directory: PeerDirectory, now: int) -> tuple[str, ...]:
     for address in all_reusable(directory, now):
         found.setdefault(":" in address, address)
     return tuple(found.values())
+
+
+def former_holders(directory: PeerDirectory, public_key: str, networks: Iterable[str]) -> list[str]:
+    """Return the names of the removed peers whose addresses this peer would newly get."""
+    present = directory.records.get(public_key)
+    spans = [span_of(each) for each in {*networks} - {*(present.allowed_ips if present else ())}]
+
+    def is_inherited(address: str) -> bool:
+        first, last = span_of(address)
+        return any(start <= last and first <= end for start, end in spans)
+
+    removed = (peer for peer in directory.records.values() if peer.is_removed)
+    return sorted({peer.name for peer in removed if any(map(is_inherited, peer.allowed_ips))})
 
 
 def all_reusable(directory: PeerDirectory, now: int) -> list[str]:

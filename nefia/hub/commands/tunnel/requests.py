@@ -78,6 +78,12 @@ def note_obstacles(result: api.PeerResult) -> None:
     """Say why a peer that was just changed cannot connect, if there is a reason."""
     name = result.peer.name
     note_access(result)
+    if result.inherited_from:
+        note(
+            f"Warning: {name} has an address of the removed {', '.join(result.inherited_from)}. "
+            f"What a server still sends to that address reaches {name}, which can answer it "
+            "whatever its access rules say. End such streams at their servers."
+        )
     if result.peer.person and result.peer.state in ("expired", "disabled"):
         note(f"First see whether its owner has access: nefia person show {result.peer.person}.")
     if result.peer.state == "expired":
