@@ -171,6 +171,11 @@ class Flows(Struct):
 class WeakFencing(StatusWarning, tag="weak_fencing"):
     """Nothing would end the services of a kind in time if the guard froze."""
 
+    remedy = (
+        "`nefia cluster status` on that node says why each mechanism is unavailable. Make one of "
+        "them work, for example by running nefia with its shipped systemd unit."
+    )
+    subject_fields = ("kind",)
     kind: str
     """The kind of service."""
     mechanisms: list[Fencing]
@@ -184,6 +189,10 @@ class WeakFencing(StatusWarning, tag="weak_fencing"):
 class FencingFailed(StatusWarning, tag="fencing_failed"):
     """Services that should be gone may still run on this node."""
 
+    remedy = (
+        "Reboot that node now, unless the services have gone meanwhile: they may run on two nodes. "
+        "Processes in state D point to a hung disk or mount."
+    )
     lasts_seconds = 3.0  # After a guard's death, the next has confirmed by then that all is gone.
     services: list[str]
     cause: str
@@ -201,6 +210,8 @@ class FencingFailed(StatusWarning, tag="fencing_failed"):
 class UnitNotReloaded(StatusWarning, tag="unit_not_reloaded"):
     """A unit's `files` have changed, and its reload has failed."""
 
+    remedy = "Read `journalctl -u UNIT` on that node, correct the unit's files, and reload nefia."
+    subject_fields = ("unit",)
     unit: str
 
     says = (
@@ -212,6 +223,12 @@ class UnitNotReloaded(StatusWarning, tag="unit_not_reloaded"):
 class UnitPartsUnlisted(StatusWarning, tag="unit_parts_unlisted"):
     """A unit's work is done by other units, which are not in `services:`."""
 
+    remedy = (
+        "Add each of the other units to `services:` with `kind: systemd`, before that unit or in "
+        "its place."
+    )
+    scope = "cluster"
+    subject_fields = ("unit",)
     unit: str
     parts: tuple[str, ...]
     """The other units."""
@@ -225,6 +242,12 @@ class UnitPartsUnlisted(StatusWarning, tag="unit_parts_unlisted"):
 class UnitHasTimer(StatusWarning, tag="unit_has_timer"):
     """A timer triggers a unit that stays active, so the job does not run on its schedule."""
 
+    remedy = (
+        "Stop and disable the timer. If the job needs its schedule, take the unit out of "
+        "`services:`, and run it as a scheduled job."
+    )
+    scope = "cluster"
+    subject_fields = ("unit",)
     unit: str
     units: tuple[str, ...]
     """The timers."""
@@ -239,6 +262,8 @@ class UnitHasTimer(StatusWarning, tag="unit_has_timer"):
 class StrayUnitRuns(StatusWarning, tag="stray_unit_runs"):
     """A unit runs on this node without the lease, and systemd does not stop it."""
 
+    remedy = "End the unit on that node with `systemctl kill UNIT`: it may run on two nodes."
+    subject_fields = ("unit",)
     unit: str
     error: str
 
@@ -265,6 +290,10 @@ class UnitUngated(Notice, tag="unit_ungated"):
 class DemotionFailed(StatusWarning, tag="demotion_failed"):
     """A hook's `on_demote` has failed after a crash."""
 
+    remedy = (
+        "Switch the service off by hand on that node, repair its `on_demote`, and then restart "
+        "nefia there."
+    )
     says = (
         "{service} may still be on here, since its on_demote failed after a crash "
         "({error}). Switch it off by hand, and restart nefia to end this warning"
@@ -276,6 +305,7 @@ class DemotionFailed(StatusWarning, tag="demotion_failed"):
 class PromotionNotRecorded(StatusWarning, tag="promotion_not_recorded"):
     """The disk cannot store the record that makes `on_demote` run after a power loss."""
 
+    remedy = "Free or repair the disk with that directory. The daemon keeps trying."
     services: list[str]
     directory: str
     error: str
@@ -291,6 +321,10 @@ class PromotionNotRecorded(StatusWarning, tag="promotion_not_recorded"):
 class CheckCannotStart(StatusWarning, tag="check_cannot_start"):
     """A service's `can_run` command cannot be started on this node, so it counts as failed."""
 
+    remedy = (
+        "Install the `can_run` command on that node, or correct its path and permissions. `nefia "
+        "config check` shows what is missing."
+    )
     service: str
     cause: str
 
@@ -303,6 +337,9 @@ class CheckCannotStart(StatusWarning, tag="check_cannot_start"):
 class ServiceCannotStart(StatusWarning, tag="service_cannot_start"):
     """This node lacks what the portal needs at its next start. It stays eligible to lead."""
 
+    remedy = (
+        "Run `nefia config check` on that node, and supply what it lacks before the next failover."
+    )
     cause: str
 
     says = "a service could not start on this node: {cause}"
@@ -311,6 +348,8 @@ class ServiceCannotStart(StatusWarning, tag="service_cannot_start"):
 class PortalCertificateExpires(StatusWarning, tag="portal_certificate_expires"):
     """The certificate that the portal serves expires soon, or has expired."""
 
+    remedy = "Renew the portal's certificate file, and then run `nefia config push`."
+    scope = "cluster"
     service: str
     file: str
     days: int
@@ -325,6 +364,12 @@ class PortalCertificateExpires(StatusWarning, tag="portal_certificate_expires"):
 class PortalHasNoCertificate(StatusWarning, tag="portal_has_no_certificate"):
     """The portal has not got its first certificate by ACME, so no browser can open it."""
 
+    remedy = (
+        "Check that the portal's name leads to it from the internet, and run `nefia portal renew`, "
+        "which shows the CA's answer."
+    )
+    scope = "cluster"
+    lasts_seconds = 120.0  # The first order takes a while.
     service: str
     why: str
     """Why the last attempt has failed. Empty if none has."""
@@ -337,6 +382,11 @@ class PortalHasNoCertificate(StatusWarning, tag="portal_has_no_certificate"):
 class PortalCertificateNotRenewed(StatusWarning, tag="portal_certificate_not_renewed"):
     """A renewal by ACME has failed or is overdue. The portal serves its old certificate."""
 
+    remedy = (
+        "Check that the portal's name leads to it from the internet, and run `nefia portal renew`, "
+        "which shows the CA's answer."
+    )
+    scope = "cluster"
     says = (
         "{service}: its certificate, which is valid until {expires_at}, was not renewed: {why}; to "
         "try again now, run nefia portal renew"
@@ -349,6 +399,10 @@ class PortalCertificateNotRenewed(StatusWarning, tag="portal_certificate_not_ren
 class PortalSilent(StatusWarning, tag="portal_silent"):
     """The portal's process has stopped reporting that it serves."""
 
+    remedy = (
+        "nefia restarts the portal by itself. If that recurs, read the leader's log, and check its "
+        "load and memory."
+    )
     says = "{service}: it does not answer, and is restarted if that lasts for {seconds:g} s"
     service: str
     seconds: float
@@ -357,6 +411,10 @@ class PortalSilent(StatusWarning, tag="portal_silent"):
 class PortalOverloaded(StatusWarning, tag="portal_overloaded"):
     """Within the last minute, the portal had no room for a visitor, or ended a request for one."""
 
+    remedy = (
+        "Look for a flood of requests, or for a slow OpenID provider. Tunnels are not affected."
+    )
+    scope = "cluster"
     says = (
         "{service}: all its connections were in use, and it has dropped requests; look for a "
         "flood, or for a slow OpenID provider"
@@ -370,6 +428,11 @@ class PortalOverloaded(StatusWarning, tag="portal_overloaded"):
 class AddressConflict(StatusWarning, tag="address_conflict"):
     """Another machine has claimed a virtual IP."""
 
+    remedy = (
+        "Find the machine with that MAC address, and remove the virtual IP there. Keep the virtual "
+        "IP out of every DHCP range."
+    )
+    subject_fields = ("address",)
     says = (
         "the machine with the MAC address {mac} on {interface} has claimed the "
         "virtual IP {address}; remove the address there"
@@ -383,6 +446,10 @@ class AddressConflict(StatusWarning, tag="address_conflict"):
 class StrayAddress(StatusWarning, tag="stray_address"):
     """This node had virtual IPs without running their service, and nefia has removed them."""
 
+    remedy = (
+        "Find out what adds the virtual IP on that node, such as keepalived or the network "
+        "configuration, and switch that off."
+    )
     address: str
     """The first of `count` virtual IPs."""
     interface: str
@@ -400,6 +467,10 @@ class StrayAddress(StatusWarning, tag="stray_address"):
 class StrayAddressStays(StatusWarning, tag="stray_address_stays"):
     """nefia cannot look for stray virtual IPs on this node, or cannot remove one."""
 
+    remedy = (
+        "Look for the virtual IP with `ip address` on that node, and remove it by hand unless the "
+        "node leads."
+    )
     error: str
 
     def __str__(self) -> str:
@@ -409,6 +480,11 @@ class StrayAddressStays(StatusWarning, tag="stray_address_stays"):
 class AddressRestored(StatusWarning, tag="address_restored"):
     """Something else has removed a virtual IP, and nefia has put it back."""
 
+    remedy = (
+        "Find out what removes the address, such as NetworkManager or a DHCP client. Restart each "
+        "hook that adds routes through it."
+    )
+    subject_fields = ("address",)
     says = (
         "something else removed the virtual IP {address}, and nefia put it back with its "
         "`routes`; a route that a hook has added may be gone, so restart that hook"
@@ -419,6 +495,10 @@ class AddressRestored(StatusWarning, tag="address_restored"):
 class FlowsAtRisk(StatusWarning, tag="flows_at_risk"):
     """Connection tracking is not being replicated."""
 
+    remedy = (
+        "Read the error in `nefia cluster status` on that node, and check its conntrackd and the "
+        "interface that carries the flows."
+    )
     says = "connections may not survive a failover, since {error}"
     error: str
 
@@ -455,6 +535,10 @@ class _TunnelList(_TunnelWarning):
 class PeersNotSet(_TunnelWarning, tag="tunnel_peers_not_set"):
     """`wg` or `ip` fails, so changes of the peers do not reach the hub."""
 
+    remedy = (
+        "Read the error in `nefia cluster status` on the leader. If a change of the peers cannot "
+        "wait, move the hub with `nefia cluster transfer-leader`."
+    )
     error: str
 
     def __str__(self) -> str:
@@ -464,6 +548,12 @@ class PeersNotSet(_TunnelWarning, tag="tunnel_peers_not_set"):
 class PeersLeftOut(_TunnelList, tag="tunnel_peers_left_out"):
     """The hub cannot serve some peers, or not at all of their addresses."""
 
+    remedy = (
+        "`nefia cluster status` on the leader names the conflict of each peer. Correct or remove "
+        "those peers."
+    )
+    scope = "cluster"
+
     def __str__(self) -> str:
         return self._says("{}")
 
@@ -471,6 +561,10 @@ class PeersLeftOut(_TunnelList, tag="tunnel_peers_left_out"):
 class AccessNotApplied(StatusWarning, tag="access_not_applied"):
     """The kernel lacks a change of the access rules or of the peers' groups."""
 
+    remedy = (
+        "Read the error in `nefia cluster status` on the leader, and repair nftables there. If the "
+        "change cannot wait, move the hub with `nefia cluster transfer-leader`."
+    )
     says = "{service}: {error}. Until then, the earlier rules apply, and no peer is added"
     service: str
     error: str
@@ -480,6 +574,11 @@ class PeopleUngrouped(_TunnelWarning, tag="access_people_ungrouped"):
     """The portal maps claims to groups, but some people's own devices have none from before, and
     reach what the tunnel's default opens."""
 
+    remedy = (
+        "Give the devices a group with `nefia tunnel set`, or set `openid.fallback_group` for the "
+        "next sign-in."
+    )
+    scope = "cluster"
     people: str
     """The first of them, each with the id that ends the names of the person's devices."""
     count: int
@@ -506,6 +605,11 @@ class GroupLost(_DeviceList, tag="access_group_lost"):
     """Some devices had their group from a former person or from the claims, and reach nothing
     until they get another."""
 
+    remedy = (
+        "Give each device a group with `nefia tunnel set` or `nefia person set`, or disable the "
+        "device."
+    )
+    scope = "cluster"
     problem = (
         "these devices have lost their group, and reach nothing: {}; give each a group with nefia "
         "tunnel set or nefia person set, or disable it"
@@ -516,6 +620,8 @@ class GroupPinned(_DeviceList, tag="access_group_pinned"):
     """Version 0.4.0 or older has deleted the group of some devices of staff. They ignore the
     claims, and get the tunnel's default."""
 
+    remedy = "Run `nefia tunnel set NAME --unset group` for each device, or give it a group."
+    scope = "cluster"
     problem = (
         "an older version has pinned these devices to no group, so they ignore their person's "
         "claims: {}; run nefia tunnel set NAME --unset group, or give each a group"
@@ -526,6 +632,8 @@ class GroupCopied(_DeviceList, tag="access_group_copied"):
     """Some devices store a group that version 0.4.0 has copied from a former person or from the
     claims. No administrator gave it to them."""
 
+    remedy = "Confirm or change each device's group with `nefia tunnel set NAME --group GROUP`."
+    scope = "cluster"
     problem = (
         "these devices keep a group that an older version has copied from a former person or from "
         "the claims: {}; confirm or change it with nefia tunnel set NAME --group GROUP"
@@ -536,6 +644,11 @@ class GroupMissing(_DeviceList, tag="access_group_missing"):
     """Some devices get the tunnel's default, although another device of their person has a
     group."""
 
+    remedy = (
+        "Give each device a group with `nefia tunnel set`, or give its person one with `nefia "
+        "person set`."
+    )
+    scope = "cluster"
     problem = (
         "these devices get the default access, although another device of their person has a "
         "group: {}; give each a group with nefia tunnel set, or the person with nefia person set"
@@ -545,6 +658,11 @@ class GroupMissing(_DeviceList, tag="access_group_missing"):
 class GroupsWithoutRules(_TunnelList, tag="access_groups_without_rules"):
     """Some peers are in a group that no access rule mentions, perhaps because of a typo."""
 
+    remedy = (
+        "Compare the group's name with `nefia tunnel access show`. Correct the peers' group, or "
+        "add a rule for it."
+    )
+    scope = "cluster"
     see = "nefia tunnel access show"
 
     def __str__(self) -> str:
@@ -554,6 +672,11 @@ class GroupsWithoutRules(_TunnelList, tag="access_groups_without_rules"):
 class AccessRulesOrphaned(StatusWarning, tag="access_rules_orphaned"):
     """A tunnel is unrestricted, and there are rules for one that may be its former name."""
 
+    remedy = (
+        "If you have renamed the tunnel, undo that or add the rules again. Delete the old rules "
+        "with `nefia tunnel access off --service NAME`."
+    )
+    scope = "cluster"
     says = (
         "{service} has no access rules, while those of {former} apply to no tunnel. If you have "
         "renamed it, undo that or add the rules again. To delete the old ones, run nefia tunnel "
@@ -567,6 +690,12 @@ class AccessRulesOrphaned(StatusWarning, tag="access_rules_orphaned"):
 class EndpointsUnresolved(_TunnelList, tag="tunnel_endpoints_unresolved"):
     """The host names of some peers cannot be resolved."""
 
+    remedy = (
+        "Correct the host name in each of those peers' endpoints, or repair the leader's name "
+        "servers."
+    )
+    scope = "cluster"
+
     def __str__(self) -> str:
         return self._says("the endpoint {} cannot be resolved")
 
@@ -574,12 +703,19 @@ class EndpointsUnresolved(_TunnelList, tag="tunnel_endpoints_unresolved"):
 class RoutesMissing(_TunnelList, tag="tunnel_routes_missing"):
     """Some networks of peers cannot be routed into the tunnel."""
 
+    remedy = (
+        "Look for another route to that network with `ip route` on the leader. Remove that route, "
+        "or change the peer's networks."
+    )
+
     def __str__(self) -> str:
         return self._says("{} cannot be routed into the tunnel (look for another route to it)")
 
 
 class NatMissing(_TunnelWarning, tag="tunnel_lacks_nat"):
     """The kernel cannot protect the hub's `source` from a masquerade rule."""
+
+    remedy = "Load the kernel module nft_nat on each server."
 
     def __str__(self) -> str:
         return self._says(
@@ -590,6 +726,8 @@ class NatMissing(_TunnelWarning, tag="tunnel_lacks_nat"):
 class SourceMissing(_TunnelWarning, tag="tunnel_source_missing"):
     """Clients use an IP version for which `source` has no address, and may miss a failover."""
 
+    remedy = "Make the tunnel's `source` a list with a virtual IP of each IP version."
+    scope = "cluster"
     ip_version: int
     peers: str
     """The first of their names, in words."""
@@ -605,6 +743,8 @@ class SourceMissing(_TunnelWarning, tag="tunnel_source_missing"):
 class TunnelNeedsRestart(_TunnelWarning, tag="tunnel_needs_restart"):
     """The tunnel's file has changes that a reload cannot apply."""
 
+    remedy = "Run `nefia service restart SERVICE` when a short interruption is acceptable."
+
     def __str__(self) -> str:
         return self._says("the changes in [Interface] need nefia service restart")
 
@@ -612,6 +752,11 @@ class TunnelNeedsRestart(_TunnelWarning, tag="tunnel_needs_restart"):
 class ForwardingOff(_TunnelWarning, tag="tunnel_forwarding_off"):
     """The hub is a gateway, by its setting or its hooks, but the kernel does not forward."""
 
+    remedy = (
+        "Set the sysctls that `nefia cluster status` names to 1 on each server, and keep them in "
+        "/etc/sysctl.d."
+    )
+    is_outage = True
     sysctls: list[str]
     """The settings that must be 1."""
 
@@ -623,6 +768,11 @@ class ForwardingOff(_TunnelWarning, tag="tunnel_forwarding_off"):
 class GatewayWithoutNat(StatusWarning, tag="gateway_without_nat"):
     """The kernel refuses the table that translates addresses for a gateway."""
 
+    remedy = (
+        "Run `modprobe -a nft_chain_nat nft_nat nft_masq nft_ct` on each server, or on the host of "
+        "its container."
+    )
+    is_outage = True
     says = (
         "{service}: what its peers send is not masqueraded, since nftables says: {error}; "
         "run modprobe -a nft_chain_nat nft_nat nft_masq nft_ct"
@@ -634,6 +784,11 @@ class GatewayWithoutNat(StatusWarning, tag="gateway_without_nat"):
 class GatewayBlocked(StatusWarning, tag="gateway_blocked"):
     """A firewall drops what a gateway forwards, and nefia cannot or may not change it."""
 
+    remedy = (
+        "`nefia cluster status` on the leader prints the firewall command. Run it on each node, "
+        "and save it with your rules."
+    )
+    is_outage = True
     service: str
     firewall: str
     """The program or the chain."""
@@ -653,6 +808,11 @@ class GatewayBlocked(StatusWarning, tag="gateway_blocked"):
 class GatewayPassesNothing(StatusWarning, tag="gateway_passes_nothing"):
     """Since the ruleset last changed, a firewall has dropped each new connection of the peers."""
 
+    remedy = (
+        "Unless you deny that traffic on purpose, admit it in the leader's firewall. `nefia "
+        "cluster status` there prints the commands."
+    )
+    is_outage = True
     service: str
     packets: int
     """The packets that have tried to open a connection."""
@@ -671,6 +831,11 @@ class GatewayPassesNothing(StatusWarning, tag="gateway_passes_nothing"):
 class HookNatGone(StatusWarning, tag="tunnel_hook_nat_gone"):
     """The NAT rules that a tunnel's hooks have added are gone, as after a firewall's reload."""
 
+    remedy = (
+        "Run `nefia tunnel gateway SERVICE`, so that nefia keeps the NAT in force. `nefia service "
+        "restart SERVICE` helps until the next reload of the firewall."
+    )
+    is_outage = True
     says = (
         "{service}: the NAT that its hooks set up is gone, so its peers reach no other network. "
         "Run nefia tunnel gateway {service}, and nefia keeps it in force; nefia service restart "
@@ -712,6 +877,11 @@ class PeersCorrected(Notice, tag="tunnel_peers_corrected"):
 class EndpointsNotKept(_TunnelWarning, tag="tunnel_endpoints_not_kept"):
     """The next hub will not know where some peers are."""
 
+    remedy = (
+        "Read the cause in `nefia cluster status` on the leader. Until it is repaired, idle "
+        "devices may have to reconnect by themselves after a failover."
+    )
+    scope = "cluster"
     problem: str
 
     def __str__(self) -> str:
@@ -721,6 +891,8 @@ class EndpointsNotKept(_TunnelWarning, tag="tunnel_endpoints_not_kept"):
 class TunnelsNearlyFull(_TunnelWarning, tag="tunnels_nearly_full"):
     """The tunnels have used most of a limit on peers."""
 
+    remedy = "Remove unused peers with `nefia tunnel remove`."
+    scope = "cluster"
     count: int
     limit: int
     what: str

@@ -13,6 +13,7 @@ from nefia.base.text import listed
 class CertificateNotYetValid(StatusWarning, tag="certificate_not_yet_valid"):
     """This node's certificate, or one above it, begins in the future."""
 
+    remedy = "Synchronize the clocks of that machine and of the issuer with NTP."
     lasts_seconds = 0.0
     subject: str
 
@@ -23,6 +24,10 @@ class CertificateNotYetValid(StatusWarning, tag="certificate_not_yet_valid"):
 class CertificateExpiring(StatusWarning, tag="certificate_expiring"):
     """This node's certificate has under 30 days and a third of its life left."""
 
+    remedy = (
+        "nefia renews its own certificates, so check that the member with the CA key runs. A "
+        "certificate of your own CA has to be replaced by you."
+    )
     lasts_seconds = 0.0
     subject: str
     expires_at: datetime
@@ -35,6 +40,10 @@ class CertificateExpiring(StatusWarning, tag="certificate_expiring"):
 class CertificateExpired(StatusWarning, tag="certificate_expired"):
     """This node's certificate has expired."""
 
+    remedy = (
+        "Check that machine's clock, and start all daemons, so that the member with the CA key "
+        "renews the certificate. If that does not happen, run `nefia cluster why` on that node."
+    )
     lasts_seconds = 0.0
     subject: str
     expires_at: datetime
@@ -47,6 +56,10 @@ class CertificateExpired(StatusWarning, tag="certificate_expired"):
 class CertificateProvisional(StatusWarning, tag="certificate_provisional"):
     """This node's certificate was renewed without a leader, and lasts an hour."""
 
+    remedy = (
+        "Start all members, above all the one with the CA key. The certificate is then replaced by "
+        "itself."
+    )
     lasts_seconds = 0.0
     expires_at: datetime
     says = (
@@ -58,6 +71,11 @@ class CertificateProvisional(StatusWarning, tag="certificate_provisional"):
 class MembersExpired(StatusWarning, tag="members_expired"):
     """Members are running, but cannot connect because their certificates have expired."""
 
+    remedy = (
+        "Check that the member with the CA key runs. If the certificates are not renewed within a "
+        "minute, run `nefia cluster why` on those members."
+    )
+    scope = "cluster"
     members: tuple[str, ...]
     says = (
         "the certificate has expired on {members}; unless it is renewed within a minute, run "
@@ -68,6 +86,7 @@ class MembersExpired(StatusWarning, tag="members_expired"):
 class RenewByHand(StatusWarning, tag="certificate_needs_operator", kw_only=True):
     """This node's certificate has expired, and nefia cannot renew it. `why` prints the commands."""
 
+    remedy = "Run `nefia cluster why` on that node, and then the commands that it prints."
     reason: str
     node: str
     host: str
@@ -137,6 +156,7 @@ class CaEndsWithinYear(Notice, tag="ca_expires_within_year"):
 class CaExpiring(StatusWarning, tag="ca_expiring"):
     """The CA of this node's certificate has under 30 days and a third of its life left."""
 
+    remedy = "Replace the CA with `nefia cert rotate-ca`, or by hand if it is not nefia's own."
     lasts_seconds = 0.0
     subject: str
     expires_at: datetime
@@ -149,6 +169,10 @@ class CaExpiring(StatusWarning, tag="ca_expiring"):
 class CaExpired(StatusWarning, tag="ca_expired"):
     """The CA of this node's certificate has expired."""
 
+    remedy = (
+        "Check the clocks. If they are right, run `nefia cluster why`, which prints the commands "
+        "for a new CA."
+    )
     lasts_seconds = 0.0
     subject: str
     expires_at: datetime
@@ -161,6 +185,7 @@ class CaExpired(StatusWarning, tag="ca_expired"):
 class ClockOverruled(StatusWarning, tag="clock_overruled"):
     """A majority of the voters agree on a time that is over an hour from this machine's."""
 
+    remedy = "Synchronize all clocks with NTP."
     ahead_hours: int
     """It is negative if this machine's clock is behind."""
 
@@ -176,6 +201,7 @@ class ClockOverruled(StatusWarning, tag="clock_overruled"):
 class CertificatesRefused(StatusWarning, tag="certificates_refused"):
     """The mTLS files have changed and are invalid."""
 
+    remedy = "Run `nefia config check` on that node, and correct the files before its next restart."
     reason: str
 
     def __str__(self) -> str:
@@ -185,6 +211,10 @@ class CertificatesRefused(StatusWarning, tag="certificates_refused"):
 class RenewalFailed(StatusWarning, tag="certificate_renewal_failed"):
     """The last attempt to renew this node's certificate has failed. It is repeated."""
 
+    remedy = (
+        "Read the reason in `nefia cluster status` on that node, and check that the member with "
+        "the CA key runs. The renewal is repeated by itself."
+    )
     reason: str
 
     def __str__(self) -> str:
@@ -194,6 +224,10 @@ class RenewalFailed(StatusWarning, tag="certificate_renewal_failed"):
 class RenewalRefused(StatusWarning, tag="certificate_renewal_refused"):
     """This node's certificate is not valid now, and a member knows it as removed or revoked."""
 
+    remedy = (
+        "If that node was removed, stop its daemon or invite it again. Otherwise start all "
+        "members, since one may not know yet that the node was added."
+    )
     reason: str
     says = "the members refuse to renew this node's certificate: {reason}"
 
@@ -201,6 +235,12 @@ class RenewalRefused(StatusWarning, tag="certificate_renewal_refused"):
 class CaKeyMissing(StatusWarning, tag="ca_key_missing"):
     """No reachable member has the CA key."""
 
+    remedy = (
+        "Start the member that has the CA key. If that machine is lost, put the key from a backup "
+        "on another member, or run `nefia cert rotate-ca`."
+    )
+    scope = "cluster"
+    follows_from = ("member_unreachable",)
     file: str
     """The name of the key's file."""
 
@@ -214,6 +254,10 @@ class CaKeyMissing(StatusWarning, tag="ca_key_missing"):
 class RotationFailed(StatusWarning, tag="ca_rotation_failed"):
     """This node's step of a CA rotation has failed. It is repeated."""
 
+    remedy = (
+        "Read the reason in `nefia cluster status` on that node, and repair it. The step is "
+        "repeated by itself."
+    )
     reason: str
 
     def __str__(self) -> str:
@@ -223,6 +267,13 @@ class RotationFailed(StatusWarning, tag="ca_rotation_failed"):
 class RotationInProgress(StatusWarning, tag="ca_rotation_in_progress"):
     """This node has steps of a CA rotation left, and waits for nobody."""
 
+    remedy = (
+        "Keep all members running. If the warning stays for more than some minutes, run `nefia "
+        "cluster status` on each."
+    )
+    scope = "cluster"
+    lasts_seconds = 600.0  # A rotation that works needs no attention.
+
     def __str__(self) -> str:
         return "the CA rotation is in progress, so the old CA is still trusted"
 
@@ -230,6 +281,12 @@ class RotationInProgress(StatusWarning, tag="ca_rotation_in_progress"):
 class RotationWaits(StatusWarning, tag="ca_rotation_waits"):
     """This node's next step of a CA rotation waits for other members."""
 
+    remedy = (
+        "Start each of those members. Remove a member that is gone for good with `nefia cluster "
+        "remove-peer`."
+    )
+    scope = "cluster"
+    lasts_seconds = 600.0
     members: list[str]
     """The members whose steps are missing."""
     expires_at: str | None
@@ -246,6 +303,11 @@ class RotationWaits(StatusWarning, tag="ca_rotation_waits"):
 class RotationUnconfirmed(StatusWarning, tag="ca_rotation_unconfirmed"):
     """Members have become unreachable before they were seen to finish a CA rotation."""
 
+    remedy = (
+        "Start each of those members. Remove a member that is gone for good with `nefia cluster "
+        "remove-peer`."
+    )
+    scope = "cluster"
     members: list[str]
 
     def __str__(self) -> str:
@@ -258,6 +320,11 @@ class RotationUnconfirmed(StatusWarning, tag="ca_rotation_unconfirmed"):
 class RotationLeftOut(StatusWarning, tag="ca_rotation_left_out"):
     """Members cannot connect, because a CA rotation has not certified them."""
 
+    remedy = (
+        "Remove each of those members with `nefia cluster remove-peer`, and invite it again with "
+        "`nefia cluster invite`."
+    )
+    scope = "cluster"
     members: list[str]
 
     def __str__(self) -> str:
@@ -268,6 +335,7 @@ class RotationLeftOut(StatusWarning, tag="ca_rotation_left_out"):
 class WorkerSocketFailed(StatusWarning, tag="worker_socket_failed"):
     """This node could not open the workers' socket. It tries again at each reload."""
 
+    remedy = "Create that directory or correct its permissions, and reload nefia on that node."
     says = "workers cannot connect in {directory}: {error}; fix that, and reload nefia"
     directory: str
     error: str
@@ -276,6 +344,11 @@ class WorkerSocketFailed(StatusWarning, tag="worker_socket_failed"):
 class StatementRefused(StatusWarning, tag="statement_refused"):
     """This node cannot verify or record the cluster's push (`config`) or CA rotation (`ca`)."""
 
+    remedy = (
+        "Read the reason in `nefia cluster status` on that node. If it pins another operator key "
+        "than the others, correct that with `nefia cert operator-key`."
+    )
+    subject_fields = ("kind",)
     kind: str
     reason: str
 
@@ -286,6 +359,10 @@ class StatementRefused(StatusWarning, tag="statement_refused"):
 class PushNotInstalled(StatusWarning, tag="push_not_installed"):
     """This node has failed to install the pushed configuration. It tries again."""
 
+    remedy = (
+        "Read the reason in `nefia cluster status` on that node, and repair it, or push a "
+        "corrected configuration. The node tries again by itself."
+    )
     version: int
     """The version of the push."""
     reason: str
@@ -300,6 +377,10 @@ class PushNotInstalled(StatusWarning, tag="push_not_installed"):
 class ReloadFailed(StatusWarning, tag="reload_failed"):
     """nefia.yaml was invalid at the last reload."""
 
+    remedy = (
+        "Run `nefia config check` on that node, correct nefia.yaml, and reload again. Until then, "
+        "do not restart the daemon: it would not start."
+    )
     errors: list[str]
     """One sentence for each mistake."""
 
@@ -315,6 +396,7 @@ class ReloadFailed(StatusWarning, tag="reload_failed"):
 class ReloadNeedsRestart(StatusWarning, tag="reload_needs_restart"):
     """The services in nefia.yaml do not suit the timeouts that are in force."""
 
+    remedy = "Restart the daemons one by one, or undo the change in nefia.yaml."
     reason: str
 
     def __str__(self) -> str:
@@ -324,6 +406,11 @@ class ReloadNeedsRestart(StatusWarning, tag="reload_needs_restart"):
 class RestartNeeded(StatusWarning, tag="restart_needed"):
     """Keys of nefia.yaml have changed that a reload does not apply."""
 
+    remedy = (
+        "Restart the daemon on that node, or undo the change in nefia.yaml. Restart one node at a "
+        "time."
+    )
+    lasts_seconds = 300.0  # An operator is probably about to restart it.
     keys: list[str]
 
     def __str__(self) -> str:

@@ -11,6 +11,12 @@ class ConfigDrift(StatusWarning, tag="config_drift"):
     """The settings of these members differ from the leader's. `seen_by` is this node, and
     `unpushed` are the files among them that no push copies."""
 
+    remedy = (
+        "Run `nefia config push` on the node with the right configuration. `nefia cluster status` "
+        "names what a push does not copy."
+    )
+    scope = "cluster"
+    lasts_seconds = 300.0  # An operator edits and reloads one node after the other.
     leader: str
     seen_by: str
     keys: dict[str, str]
@@ -47,6 +53,11 @@ class ConfigDrift(StatusWarning, tag="config_drift"):
 class OperatorKeysDiffer(StatusWarning, tag="operator_keys_differ"):
     """The members of each group pin one operator key, and those in `unpinned` none."""
 
+    remedy = (
+        "Run `nefia cert operator-key` on a node with the right key, and the line that it prints "
+        "on the others."
+    )
+    scope = "cluster"
     groups: tuple[tuple[str, ...], ...]
     unpinned: tuple[str, ...]
 

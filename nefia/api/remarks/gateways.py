@@ -71,6 +71,10 @@ class GatewayUnclamped(Notice, tag="gateway_mss_not_clamped"):
 class ConnectionsAtRisk(StatusWarning, tag="connections_at_risk"):
     """This node cannot read a gateway's open connections, or could not take them over."""
 
+    remedy = (
+        "Read the error in `nefia cluster status` on that node, and check that its kernel has the "
+        "module nf_conntrack_netlink."
+    )
     says = "{service}: open connections may not survive a failover, since {error}"
     service: str
     error: str
@@ -79,6 +83,12 @@ class ConnectionsAtRisk(StatusWarning, tag="connections_at_risk"):
 class ConnectionCopyBehind(StatusWarning, tag="connection_copy_behind"):
     """A standby is connected, but its copy of the open connections has been behind for 10 s."""
 
+    remedy = (
+        "Check the link between the leader and that standby, and the standby's load. Postpone "
+        "planned switchovers to it."
+    )
+    scope = "cluster"
+    follows_from = ("member_unreachable",)
     says = (
         "{service}: open connections may not survive a failover to {node}, whose copy is not "
         "current: {cause}"
@@ -110,6 +120,11 @@ class ConnectionsOverCap(Notice, tag="connections_over_cap"):
 class ConnectionsRefused(StatusWarning, tag="connections_refused"):
     """The leader's conntrack table is nearly full, so the gateway refuses some new connections."""
 
+    remedy = (
+        "Find out what opens so many connections on those devices, or raise "
+        "`net.netfilter.nf_conntrack_max` on all nodes."
+    )
+    scope = "cluster"
     says = (
         "{service}: the conntrack table is nearly full, so new connections from {devices} are "
         "refused; find out what opens them, or raise net.netfilter.nf_conntrack_max on all nodes"

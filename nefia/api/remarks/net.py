@@ -8,6 +8,12 @@ from nefia.api.remarks.remark import StatusWarning
 class ClonedNode(StatusWarning, tag="cloned_node"):
     """A second machine, at `host`, runs with a copy of a member's data directory."""
 
+    remedy = (
+        "Stop nefia on the second machine, and empty its data directory. To use that machine, "
+        "invite it under a name of its own."
+    )
+    scope = "cluster"
+    subject_fields = ("node_id",)
     says = (
         "a second machine, at {host}, runs as {node_id}, whose recorded address is "
         "{address}: stop nefia on {host}, and empty its data directory"
@@ -22,6 +28,10 @@ class ClonedNode(StatusWarning, tag="cloned_node"):
 class MemberPortsOpen(StatusWarning, tag="tunnel_reaches_member_ports"):
     """A tunnel without access rules runs although the kernel has refused its table."""
 
+    remedy = (
+        "Use Linux 5.12 or later with nf_tables on that node, or close the members' ports to the "
+        "tunnel in your firewall."
+    )
     says = (
         "the peers of {interface} can reach the members' ports and link-local addresses, since "
         "nftables refuses to close them ({error}); use Linux 5.12 or later with nf_tables, or "

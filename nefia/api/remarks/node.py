@@ -26,6 +26,8 @@ class ClocksDiffer(Notice, tag="clocks_differ"):
 class ClocksStrandClients(StatusWarning, tag="clocks_strand_clients"):
     """Two servers' clocks are over 5 s apart, and WireGuard refuses a handshake from the past."""
 
+    remedy = "Synchronize all clocks with NTP."
+    scope = "cluster"
     behind: str
     ahead: str
     seconds: int
@@ -47,6 +49,7 @@ def _skew(behind: str, ahead: str, seconds: int) -> str:
 class LowDisk(StatusWarning, tag="low_disk"):
     """The disk with the data directory is nearly full."""
 
+    remedy = "Free space on that disk, or enlarge it. Delete nothing in nefia's data directory."
     lasts_seconds = 0.0
     free_bytes: int
     size_bytes: int
@@ -62,6 +65,8 @@ class LowDisk(StatusWarning, tag="low_disk"):
 class DisksStalled(StatusWarning, tag="disks_stalled"):
     """The disks of these members do not finish their writes."""
 
+    remedy = "Check the storage of those machines, and look for a running fsfreeze or backup."
+    scope = "cluster"
     nodes: tuple[str, ...]
     changes_fail: bool
     """True if the leader's disk is among them, or the others are no majority."""
@@ -77,6 +82,10 @@ class DisksStalled(StatusWarning, tag="disks_stalled"):
 class LostEntries(StatusWarning, tag="entries_lost"):
     """A node has lost acknowledged entries. `record` is a line of this node's `file`."""
 
+    remedy = (
+        "Never revert a member to a snapshot of its machine. Check whether recent changes are "
+        "missing, and make them again. Then delete the file that `nefia cluster status` names."
+    )
     lasts_seconds = 0.0
     says = "{record}. To end this warning, delete {file}"
     record: str
@@ -84,6 +93,7 @@ class LostEntries(StatusWarning, tag="entries_lost"):
 
 
 class MemberKnowsOfLoss(StatusWarning, tag="member_entries_lost"):
+    remedy = "Run `nefia cluster status` on that member, and follow its warning `entries_lost`."
     scope = "cluster"
     follows_from = ("entries_lost",)
     says = "{node} knows of acknowledged entries that a node has lost; see its status"
@@ -91,6 +101,10 @@ class MemberKnowsOfLoss(StatusWarning, tag="member_entries_lost"):
 
 
 class MemberNotFenced(StatusWarning, tag="member_not_fenced"):
+    remedy = (
+        "Run `nefia cluster status` on that member. Reboot it if the warning stays: its services "
+        "may run on two nodes."
+    )
     scope = "cluster"
     follows_from = ("fencing_failed",)
     says = "{node} could not fence its services, and may still run some; see its status"
@@ -115,6 +129,12 @@ class LogWasRepaired(Notice, tag="log_was_repaired"):
 class SlowVoters(StatusWarning, tag="slow_voters"):
     """These voters always answer late."""
 
+    remedy = (
+        "Check the links and the load of those voters. If they are just far away, raise the "
+        "timeouts below `cluster.raft` on all nodes."
+    )
+    scope = "cluster"
+    follows_from = ("member_unreachable", "disks_stalled")
     answer_ms: dict[str, int]
     """How long each of them takes to answer."""
     limit_ms: int
@@ -129,6 +149,12 @@ class SlowVoters(StatusWarning, tag="slow_voters"):
 
 
 class LeaderStuck(StatusWarning, tag="leader_stuck"):
+    remedy = (
+        "Run `nefia cluster why` on the leader, and repair the disks or links that it names. "
+        "Running services are not stopped, but nothing can be changed."
+    )
+    scope = "cluster"
+    follows_from = ("disks_stalled",)
     says = (
         "changes fail, because {cause}. {leader} stays the leader unless another node shows that "
         "it could commit"
@@ -141,6 +167,11 @@ class LeaderStuck(StatusWarning, tag="leader_stuck"):
 class LargeMessagesLost(StatusWarning, tag="large_messages_lost"):
     """Only small messages pass between each of these pairs of members."""
 
+    remedy = (
+        "Test the path between those members with `ping -M do -s SIZE`, and lower the MTU of their "
+        "interfaces to what passes."
+    )
+    scope = "cluster"
     links: list[list[str]]
 
     def __str__(self) -> str:
@@ -154,6 +185,7 @@ class LargeMessagesLost(StatusWarning, tag="large_messages_lost"):
 class UdpUnavailable(StatusWarning, tag="udp_unavailable"):
     """The leader's datagrams do not arrive. `port_error` is set if this node cannot listen."""
 
+    remedy = "Open the Raft port for UDP as well as TCP between all members."
     leader: str
     port_error: str
     wait_seconds: float
@@ -170,6 +202,9 @@ class UdpUnavailable(StatusWarning, tag="udp_unavailable"):
 class LeaseTooShort(StatusWarning, tag="lease_too_short"):
     """A shortened `leader_lease` has repeatedly run out, or nearly."""
 
+    remedy = (
+        "Raise the timeouts below `cluster.raft` on all nodes, or remove them to get the defaults."
+    )
     lease_seconds: float
     times: int
     """How often it has run out, or nearly, in the last `within_seconds`."""
@@ -187,6 +222,10 @@ class LeaseTooShort(StatusWarning, tag="lease_too_short"):
 class ServicesInterrupted(StatusWarning, tag="services_interrupted"):
     """This node's lease has lapsed again and again, and each time a service was stopped."""
 
+    remedy = (
+        "Check that node's links to the others and its load, or raise the timeouts below "
+        "`cluster.raft` on all nodes."
+    )
     times: int
     """How often that has happened in the last `within_seconds`."""
     within_seconds: float
@@ -227,6 +266,12 @@ class LeaseReturned(Notice, tag="lease_returned"):
 
 
 class SplitBrain(StatusWarning, tag="split_brain"):
+    remedy = (
+        "Stop the daemons of the nodes that the recovery left out now, and keep them off until "
+        "their data directories are emptied."
+    )
+    scope = "cluster"
+    lasts_seconds = 0.0
     says = (
         "split brain: the nodes that nefia cluster recover left out have a leader (according to "
         "{peers}), so the services may run twice. Stop their daemons, and keep them off until "
@@ -237,6 +282,12 @@ class SplitBrain(StatusWarning, tag="split_brain"):
 
 
 class ReplacedClusterRuns(StatusWarning, tag="replaced_cluster_runs"):
+    remedy = (
+        "Stop the daemon on those peers now, and keep it off until their data directories are "
+        "emptied."
+    )
+    scope = "cluster"
+    lasts_seconds = 0.0
     says = (
         "a running peer ({peers}) belongs to the cluster that nefia restore has replaced, so the "
         "services may run twice. Stop its daemon, and keep it off until its data directory is "
@@ -246,12 +297,22 @@ class ReplacedClusterRuns(StatusWarning, tag="replaced_cluster_runs"):
 
 
 class PeerNotAsked(StatusWarning, tag="peer_not_asked"):
+    remedy = (
+        "Start that peer, or repair the connection to it. If it no longer exists, take it out of "
+        "`peers` in nefia.yaml."
+    )
+    subject_fields = ("peer",)
     says = "cannot ask {peer} whether it has a cluster of its own: {error}"
     peer: str
     error: str
 
 
 class UnprovenCluster(StatusWarning, tag="unproven_cluster"):
+    remedy = (
+        "Run `nefia cluster status` on that peer. If it belongs elsewhere, take it out of `peers` "
+        "in nefia.yaml; otherwise give it a certificate of this cluster's CA."
+    )
+    subject_fields = ("peer",)
     says = "{peer} says that it has a cluster of its own, and cannot prove it: {error}"
     peer: str
     error: str
@@ -260,6 +321,11 @@ class UnprovenCluster(StatusWarning, tag="unproven_cluster"):
 class DuplicateCluster(StatusWarning, tag="duplicate_cluster"):
     """This cluster runs no services, and yields to `other`, which is null if it has another CA."""
 
+    remedy = (
+        "Decide which cluster to keep. On each node of the other one, stop the daemon and move its "
+        "data away; then add the node to the kept cluster."
+    )
+    scope = "cluster"
     own: str
     """The id of this cluster."""
     other: str | None
@@ -278,6 +344,11 @@ class DuplicateCluster(StatusWarning, tag="duplicate_cluster"):
 
 
 class StateDiverged(StatusWarning, tag="state_differs"):
+    remedy = (
+        "Take a backup on each of those nodes, and report the bug. A node that differs from the "
+        "majority repairs itself. Of two members, replace the one whose state is wrong."
+    )
+    scope = "cluster"
     says = "the state of this node differs from that of {nodes}"
     nodes: tuple[str, ...]
     """The voters whose digests differ from this node's."""
@@ -289,6 +360,10 @@ class StateDiverged(StatusWarning, tag="state_differs"):
 class StateNearlyFull(StatusWarning, tag="state_nearly_full"):
     """The state has reached this part of its limit, or of a fixed bound if that is null."""
 
+    remedy = (
+        "`nefia cluster status` says what takes the room, and how to delete it. Or raise "
+        "`state_limit`, if all members have the memory."
+    )
     scope = "cluster"
     lasts_seconds = 0.0
     ratio: float
@@ -332,6 +407,7 @@ class StateNearlyFull(StatusWarning, tag="state_nearly_full"):
 
 
 class TooLittleMemory(StatusWarning, tag="too_little_memory"):
+    remedy = "Give that machine more memory, or lower `state_limit` on all nodes."
     scope = "cluster"
     lasts_seconds = 0.0
     says = "{node} is too small: {cause}. Give it more memory or lower state_limit"
@@ -342,6 +418,11 @@ class TooLittleMemory(StatusWarning, tag="too_little_memory"):
 class StateLimitDiffers(StatusWarning, tag="state_limit_differs"):
     """The `state_limit` in this node's nefia.yaml is not the one in force."""
 
+    remedy = (
+        "Write the same `state_limit` into nefia.yaml on all nodes, and reload them. During an "
+        "upgrade, finish that first."
+    )
+    lasts_seconds = 300.0
     configured_bytes: int
     in_force_bytes: int | None
     """Null if the cluster has no limit."""
@@ -361,6 +442,7 @@ class StateLimitDiffers(StatusWarning, tag="state_limit_differs"):
 class NoStateLimit(StatusWarning, tag="no_state_limit"):
     """An upgraded cluster has no `state_limit`, and is outgrowing this node's memory."""
 
+    remedy = "Set `state_limit` in nefia.yaml on all nodes, and reload them."
     used_bytes: int
     memory_bytes: int
     """The memory that this node may use."""
@@ -382,6 +464,10 @@ def _each(causes: dict[str, AnyCause]) -> str:
 class NoStandbyReady(StatusWarning, tag="no_standby_ready"):
     """No other node is ready to take over, for these causes."""
 
+    remedy = (
+        "Run `nefia cluster why` on the other servers, and repair what it names. Until then, do "
+        "not stop the leader."
+    )
     scope = "cluster"
     follows_from = ("member_unreachable", "node_unfit", "disks_stalled", "log_in_repair")
     causes: dict[str, AnyCause]
@@ -457,6 +543,11 @@ class WeightedCheckFails(Notice, tag="weighted_check_fails"):
 
 
 class NoVirtualIpInterface(StatusWarning, tag="no_virtual_ip_interface"):
+    remedy = (
+        "Bring up that node's interface in the virtual IP's network, or correct the service's "
+        "`interface`."
+    )
+    scope = "cluster"
     says = "{service} cannot run on {node}: {problem}"
     service: str
     node: str
@@ -481,6 +572,11 @@ _DIFFERS = (
 
 
 class VirtualIpOnOtherLink(_OtherNetwork, StatusWarning, tag="virtual_ip_on_other_link"):
+    remedy = (
+        "Correct the service's `interface`, or give the nodes addresses in one network there. Put "
+        "a routed address on `interface: lo`."
+    )
+    scope = "cluster"
     says = _DIFFERS + (
         "clients cannot follow the virtual IP from one to the other. Correct `interface`, or give "
         "the nodes addresses in one network there. Put a routed address on `interface: lo`"

@@ -9,6 +9,11 @@ from nefia.base.text import format_size
 class ActionsDead(StatusWarning, tag="reactor_actions_dead"):
     """Alerts or commands of the Reactor have failed in all their attempts."""
 
+    remedy = (
+        "See the errors with `nefia queue list --queue _reactor --state dead`. Repair the cause, "
+        "and then retry or remove those tasks."
+    )
+    scope = "cluster"
     count: int
     target: str
     """The action of the oldest, as `RULE:NUMBER`."""
@@ -29,6 +34,11 @@ class SenderOverShare(StatusWarning, tag="reactor_sender_over_share"):
     """The Reactor refuses a host's events, because their tasks have used up its share of the
     state."""
 
+    remedy = (
+        "Quieten that host, and delete finished tasks with `nefia queue remove --queue _reactor "
+        "--state done`; or raise `state_limit`."
+    )
+    scope = "cluster"
     host: str
     """The host that was refused last."""
     held_bytes: int

@@ -15,6 +15,11 @@ class _AboutPeople(StatusWarning):
 class RecheckNoToken(_AboutPeople, tag="recheck_no_token"):
     """Some people have access, but no refresh token by which the provider could be asked."""
 
+    remedy = (
+        "Have those people sign in to the portal again. If the warning stays, allow the portal "
+        "offline access at the provider."
+    )
+    scope = "cluster"
     says = (
         "the provider cannot be asked about {people}, for lack of a refresh token; have them sign "
         "in again, and if this warning stays, allow the portal offline access at the provider"
@@ -24,6 +29,11 @@ class RecheckNoToken(_AboutPeople, tag="recheck_no_token"):
 class RecheckFailed(_AboutPeople, tag="recheck_failed"):
     """The provider gave no usable answer about some people, whose access stays for now."""
 
+    remedy = (
+        "See the provider's answers with `nefia portal rechecks`. Check that the leader reaches "
+        "the provider, and that the client's secret is valid."
+    )
+    scope = "cluster"
     says = "the provider could not be asked about {people}, whose access stays for now: {error}"
     error: str
 
@@ -32,6 +42,11 @@ class RecheckGrace(_AboutPeople, tag="recheck_grace"):
     """The provider's answers take access from many people at once, or it refuses a token whose
     successor may have been lost."""
 
+    remedy = (
+        "See why with `nefia portal rechecks`. Repair the cause at the provider, or run `nefia "
+        "portal confirm-losses` if those people should lose access."
+    )
+    scope = "cluster"
     says = (
         "the provider's answers would take access from {people}. That may be a fault, so they keep "
         "their access for a grace period, and the first such period ends at {until}; see why with "
@@ -44,6 +59,11 @@ class RecheckGrace(_AboutPeople, tag="recheck_grace"):
 class RecheckSignInDue(_AboutPeople, tag="recheck_sign_in_due"):
     """The provider cannot be asked about some people, who lose access unless they sign in."""
 
+    remedy = (
+        "Tell the people in `nefia portal rechecks` to sign in, or undo the change of the issuer, "
+        "the client or the tunnel's key."
+    )
+    scope = "cluster"
     says = (
         "without a new sign-in to the portal, access ends for {people}, the first at {until}; tell "
         "them, or undo the change of the issuer, the client or the tunnel's key; nefia portal "
@@ -66,6 +86,8 @@ class RecheckLapsed(Notice, tag="recheck_lapsed"):
 class PeopleLeftBehind(_AboutPeople, tag="people_left_behind"):
     """Some people are suspended or restricted under another issuer than the portal's."""
 
+    remedy = "Carry each suspension or restriction over with `nefia person move`."
+    scope = "cluster"
     says = (
         "the suspension or restriction of {people} belongs to another issuer, so it does not apply "
         "when they sign in at the present issuer; carry it over with nefia person move"
@@ -75,6 +97,8 @@ class PeopleLeftBehind(_AboutPeople, tag="people_left_behind"):
 class RecheckOverdue(StatusWarning, tag="recheck_overdue"):
     """No round through all people has ended within `recheck`."""
 
+    remedy = "Check that the portal runs, and read what it logs. With many people, raise `recheck`."
+    scope = "cluster"
     says = (
         "no recheck of all people has finished for {duration}; see whether the portal runs and "
         "what it logs, or raise recheck"
