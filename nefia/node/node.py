@@ -62,6 +62,7 @@ from nefia.node.leader_services import LeaderServices
 from nefia.node.monitors.clock_skew import ClockJudge, ClockSkewMonitor
 from nefia.node.monitors.config_drift import DriftMonitor
 from nefia.node.monitors.dangers import RepairNotice, dangers_of_members
+from nefia.node.monitors.dead_tasks import DeadTasks
 from nefia.node.monitors.stalled_disks import report_stalls, stalled_disks_warning
 from nefia.node.monitors.standbys import StandbyMonitor
 from nefia.node.monitors.state_digest import DigestChecker
@@ -346,6 +347,7 @@ class Node:
             self.conditions, self.replica, self._clock, self.calls, health, self.limiter
         )
         self.conditions.add_source(self._own_conditions)
+        self.conditions.add_source(DeadTasks(self.replica, self._clock).notices)
 
     # Tasks.
 

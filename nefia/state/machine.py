@@ -564,6 +564,15 @@ class Machine:
         names = [queue] if queue else islice(following, limit)
         return {name: self._queue.stats(name) for name in names}
 
+    def newest_dead_tasks(self) -> list[tuple[Task, bool]]:
+        """See `TaskIndex.newest_dead`."""
+        table = self._queue.table
+        return [(table[number], is_past) for number, is_past in self._queue.index.newest_dead()]
+
+    def expiry_ms_of(self, task: Task) -> int:
+        """Return when a finished task is removed."""
+        return self._queue.expiry_ms_of(task)
+
     def largest_queue(self) -> tuple[str, TaskState] | None:
         """See `TaskIndex.largest_queue`."""
         return self._queue.index.largest_queue()

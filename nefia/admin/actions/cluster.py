@@ -16,10 +16,12 @@ from nefia.admin.views import Views
 from nefia.api import cluster as api
 from nefia.api.action import Done
 from nefia.api.certificates import Invited
+from nefia.api.conditions import Conditions, GetConditions
 from nefia.api.members import Changed, Members, PeerAdded, PeerRemoved, SnapshotTaken, Transferred
 from nefia.api.status import Status
 from nefia.base.errors import InvalidArgument, TLSFailed
 from nefia.base.fairness import turn
+from nefia.state.cluster.conditions import open_conditions
 from nefia.state.cluster.events import shown
 from nefia.state.commands import ApplicationCommand, Command
 from nefia.state.records import ApplicationOutcome
@@ -88,6 +90,11 @@ class ClusterActions:
     async def history(self, request: api.GetHistory) -> api.History:
         machine = await self._context.machine(request)
         return api.History([shown(event) for event in machine.history(request.limit)])
+
+    @performs(GetConditions)
+    async def conditions(self, request: GetConditions) -> Conditions:
+        machine = await self._context.machine(request)
+        return Conditions([each.shown() for each in open_conditions(machine.history_after(0))])
 
     # Members.
 

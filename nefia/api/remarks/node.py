@@ -119,7 +119,7 @@ class LogWasRepaired(Notice, tag="log_was_repaired"):
     alerts = True
     lasts_seconds = 0.0
 
-    def has_lapsed(self, now_utc_ms: int) -> bool:
+    def has_lapsed(self, age_seconds: float) -> bool:
         return True
 
 

@@ -33,8 +33,11 @@ class Remark(Worded):
     follows_from: ClassVar[tuple[str, ...]] = ()
     """The codes of the conditions that explain it. While one of those holds, it does not alert."""
 
-    def has_lapsed(self, now_utc_ms: int) -> bool:
-        """Return whether it has ended by age, with nothing repaired. No all-clear is sent then."""
+    def has_lapsed(self, age_seconds: float) -> bool:
+        """Return whether it ends by itself this long after it was made, with nothing repaired.
+
+        Such an end sends no all-clear.
+        """
         return False
 
     def coded(self) -> Coded:

@@ -63,8 +63,8 @@ class ConditionRecorder:
         self._ends_ms: defaultdict[ConditionKey, list[int]] = defaultdict(list)
         """The cluster times of each condition's recent ends."""
         self._code_seen_at: dict[str, float] = {}
-        self._last_seen: dict[ConditionKey, Coded] = {}
-        """The newest wording of each open condition that this leader has seen."""
+        self._last_seen: dict[ConditionKey, tuple[Coded, int]] = {}
+        """The newest wording of each open condition that this leader has seen, and its time."""
         self._gone_since: dict[ConditionKey, float] = {}
         self._announced_at: dict[ConditionKey, float] = {}
         """When the own event of each present condition was last recorded."""
@@ -85,7 +85,7 @@ class ConditionRecorder:
         for key, finding in findings.items():
             self._gone_since.pop(key, None)
             if known := self._open.by_key.get(key):
-                self._last_seen[key] = finding.condition
+                self._last_seen[key] = finding.condition, self._now_ms
                 await self._continue(finding, known)
             elif finding.is_lasting and not self._is_consequence(finding):
                 await self._begin(finding)
@@ -93,7 +93,8 @@ class ConditionRecorder:
             if key not in findings and self._is_over(key, known) and self._may_end(key):
                 await self._end(key, known)
             elif known.number <= self._open.newest - MAX_EVENTS // 2:
-                await self._repeat(known, self._last_seen.get(key, known.condition), alerts=False)
+                condition, _ = self._last_seen.get(key, (known.condition, known.time_ms))
+                await self._repeat(known, condition, alerts=False)
 
     def _read_history(self) -> None:
         lines = self._replica.applier.machine.history_after(self._open.newest)
@@ -135,7 +136,7 @@ class ConditionRecorder:
                 event = None  # `_announce` repeats it later, if the condition lasts.
                 self._announced_at[finding.key] = -math.inf
             began = ConditionBegan(finding.condition, finding.subject, finding.alerts, event)
-            self._last_seen[finding.key] = finding.condition
+            self._last_seen[finding.key] = finding.condition, self._now_ms
             await self._record(began, self._node_of(finding))
 
     async def _continue(self, finding: Finding, known: OpenCondition) -> None:
@@ -173,7 +174,7 @@ class ConditionRecorder:
         if finding.event is None:
             return False
         wanted = finding.event.stored_kind, self._node_of(finding)
-        since_ms = self._replica.cluster_ms(self._clock.now()) - REPEAT_MS
+        since_ms = self._now_ms - REPEAT_MS
         lines = self._replica.applier.machine.history_after(0)
         return any((it.kind, it.node_id) == wanted and it.time_ms > since_ms for it in lines)
 
@@ -197,15 +198,15 @@ class ConditionRecorder:
         return now >= self._gone_since.setdefault(key, now) + seconds
 
     def _may_end(self, key: ConditionKey) -> bool:
-        now_ms = self._replica.cluster_ms(self._clock.now())
+        now_ms = self._now_ms
         ends_ms = [each for each in self._ends_ms.get(key, ()) if each > now_ms - FLAPPING_MS]
         quiet_seconds = QUIET_SECONDS[min(len(ends_ms), len(QUIET_SECONDS) - 1)]
         return not ends_ms or now_ms >= ends_ms[-1] + 1000 * quiet_seconds
 
     async def _end(self, key: ConditionKey, known: OpenCondition) -> None:
-        last = self._last_seen.get(key, known.condition)
+        last, seen_ms = self._last_seen.get(key, (known.condition, known.time_ms))
         remark = last.read(declaration_of(last))
-        has_lapsed = remark is not None and remark.has_lapsed(self._history.utc_ms())
+        has_lapsed = remark is not None and remark.has_lapsed((self._now_ms - seen_ms) / 1000)
         alerts = known.has_alerted and last.level != "ignored" and not has_lapsed
         event = own_events.end_of(last, known.node_id)
         if event and known.node_id not in self._health.members:  # It was removed meanwhile.
@@ -214,6 +215,10 @@ class ConditionRecorder:
         await self._record(ConditionEnded(last, known.subject, alerts, event), known.node_id)
 
     # The history.
+
+    @property
+    def _now_ms(self) -> int:
+        return self._replica.cluster_ms(self._clock.now())
 
     @property
     def _keeps_conditions(self) -> bool:

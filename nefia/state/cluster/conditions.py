@@ -9,11 +9,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from attrs import frozen
+from msgspec.structs import asdict
 
 from nefia.api import history
+from nefia.api.conditions import Condition
 from nefia.api.history import ConditionBegan, ConditionChange, ConditionEnded, ConditionKey
-from nefia.api.remarks import Coded, Fault
+from nefia.api.remarks import Coded, Fault, StatusWarning, kind_of
 from nefia.api.remarks.faults import MemberUnreachable, NodeUnfit
+from nefia.base.text import format_instant
 from nefia.state.cluster.events import decode_detail
 from nefia.state.records import Event
 
@@ -34,6 +37,18 @@ class OpenCondition:
     """True if somebody was told of it, and so has to be told of its end."""
     number: int
     """The number of its newest event."""
+    time_ms: int
+    """The cluster time of that event."""
+
+    def shown(self) -> Condition:
+        kind = kind_of(self.condition.code) or StatusWarning
+        return Condition(
+            node_id=self.node_id if self.node_id in self.subject else "",
+            since=format_instant(self.since_utc_ms),
+            **asdict(self.condition),
+            remedy=kind.remedy,
+            is_outage=kind.is_outage,
+        )
 
 
 class OpenConditions:
@@ -75,6 +90,7 @@ class OpenConditions:
             since_utc_ms=began.since_utc_ms or line.utc_ms,
             has_alerted=began.alerts or began.has_alerted or bool(known and known.has_alerted),
             number=line.number,
+            time_ms=line.time_ms,
         )
 
     def _begin_unless_open(self, line: Event, fault: Fault) -> None:

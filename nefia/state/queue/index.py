@@ -337,6 +337,16 @@ class TaskIndex:
         """Return the bucket of `queue` and `host`, either of which may be ANY. Do not change it."""
         return self._buckets.get((queue, host), _EMPTY)
 
+    def newest_dead(self) -> Iterator[tuple[int, bool]]:
+        """Yield the number of the newest dead task of each queue and host, and whether a later task
+        for both is done. nefia's own queues are left out."""
+        if not self.everything.at(DEAD):
+            return
+        for (queue, host), bucket in self._buckets.items():
+            dead, done = bucket.at(DEAD), bucket.at(DONE)
+            if dead and ANY not in (queue, host) and not queue.startswith(OWN_QUEUE_PREFIX):
+                yield dead.last(), bool(done) and done.last() > dead.last()
+
     def numbers_after(
         self, number: int, queue: str, state: TaskState | None, host: str
     ) -> Iterator[int]:
@@ -519,6 +529,11 @@ class NumberSet:
         block = self._order[0]
         bits = self._blocks[block]
         return (block << BLOCK_SHIFT) + (bits & -bits).bit_length() - 1
+
+    def last(self) -> int:
+        """Return the largest number. The set must not be empty."""
+        block = self._order[-1]
+        return (block << BLOCK_SHIFT) + self._blocks[block].bit_length() - 1
 
     def above(self, number: int) -> Iterator[int]:
         """Yield the numbers above `number` in order. The set must not change meanwhile."""

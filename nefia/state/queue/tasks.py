@@ -561,6 +561,10 @@ class Queue:
                 return True
         return len(self.index.timers) > most and timer_ms(self.index.timers[most]) <= now
 
+    def expiry_ms_of(self, task: Task) -> int:
+        """Return when a finished task is removed."""
+        return self.index.retained_from_ms(task) + self._kept_ms(bool(task.key))
+
     def _kept_ms(self, has_key: bool) -> int:
         return max(self.retention_ms, KEY_MEMORY_MS) if has_key else self.retention_ms
 

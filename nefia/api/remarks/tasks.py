@@ -1,0 +1,42 @@
+"""The notice about dead tasks."""
+
+from __future__ import annotations
+
+import shlex
+
+from nefia.api.remarks.remark import Notice
+
+
+class TasksDead(Notice, tag="tasks_dead"):
+    """A task has failed its last attempt, and no later task for its queue and host has succeeded.
+    It is a notice, so that it blocks no rolling restart."""
+
+    remedy = (
+        "Read the task's output with `nefia queue show ID`, and repair the cause. Then run "
+        "`nefia queue retry ID`, or `nefia queue remove ID` if the task is no longer needed."
+    )
+    alerts = True
+    scope = "cluster"
+    subject_fields = ("queue",)
+    lasts_seconds = 0.0
+    queue: str
+    task: int
+    """The id of the newest such task."""
+    host: str
+    """Its host. Empty if it was for any worker."""
+    other_hosts: int
+    """How many other hosts have such a task in this queue."""
+    expires_in_seconds: int
+    """When the retention of the last of these tasks ends, and with it this notice."""
+
+    def __str__(self) -> str:
+        host = f" for {self.host}" if self.host else ""
+        more = "1 other host" if self.other_hosts == 1 else f"{self.other_hosts} other hosts"
+        others = f", and so have tasks for {more}" if self.other_hosts else ""
+        return (
+            f"task {self.task}{host} in the queue {shlex.quote(self.queue)} has failed its last "
+            f"attempt{others}; nefia queue show {self.task} prints its output"
+        )
+
+    def has_lapsed(self, age_seconds: float) -> bool:
+        return age_seconds >= self.expires_in_seconds

@@ -1,0 +1,32 @@
+"""`nefia cluster conditions`."""
+
+from __future__ import annotations
+
+import click
+
+from nefia.api.conditions import GetConditions
+from nefia.cli.framework import NefiaCommand, Setup, pass_setup
+from nefia.cli.options import reading_state
+from nefia.cli.output import line, note, show_data
+
+
+@click.command(cls=NefiaCommand)
+@reading_state
+@pass_setup
+def conditions(setup: Setup) -> None:
+    """List what is wrong on any member, and what to do.
+
+    These are the faults and warnings that have lasted, usually for 10 s. Without a leader, --local
+    shows what was recorded last.
+    """
+    answer = setup.answer(GetConditions())
+    if show_data(answer):
+        return
+    for each in answer.result.conditions:
+        line(f"{each.node_id or 'cluster'}: {each.level}: {each.message}")
+        line(f"  code: {each.code}")
+        line(f"  since: {each.since}")
+        if each.remedy:
+            line(f"  what to do: {each.remedy}")
+    if not answer.result.conditions:
+        note("No lasting fault or warning is recorded.")

@@ -1,0 +1,54 @@
+"""Reports the queues whose newest result for some host is a dead task.
+
+The tasks are replicated, so every node reports the same. nefia's own queues have own warnings.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+
+from nefia.api.remarks.tasks import TasksDead
+from nefia.base.clock import NodeClock
+from nefia.node.replication.replica import Replica
+from nefia.state.machine import Machine
+from nefia.state.records import Task
+
+MAX_QUEUES = 16
+"""More queues with dead tasks would crowd other conditions out of a report."""
+
+
+class DeadTasks:
+    def __init__(self, replica: Replica, clock: NodeClock) -> None:
+        self._replica = replica
+        self._clock = clock
+        self._read_at = -1
+        """The applied index at which `_by_queue` was made."""
+        self._by_queue: dict[str, list[tuple[Task, int]]] = {}
+        """Each host's newest dead task, and the cluster time at which it expires."""
+        self._made_good: set[tuple[int, int]] = set()
+        """The number and the end of each dead task after which another has succeeded. That success
+        may expire first, which is no new failure."""
+
+    def notices(self) -> Iterator[TasksDead]:
+        applier = self._replica.applier
+        if applier.failure is None and applier.machine.applied_index != self._read_at:
+            self._read(applier.machine)
+        for queue, dead in sorted(self._by_queue.items())[:MAX_QUEUES]:
+            newest = max((task for task, _ in dead), key=lambda task: task.number)
+            now_ms = self._replica.cluster_ms(self._clock.now())
+            left_ms = max(expires_ms for _, expires_ms in dead) - now_ms
+            yield TasksDead(queue, newest.number, newest.host, len(dead) - 1, left_ms // 1000)
+
+    def _read(self, machine: Machine) -> None:
+        by_queue = defaultdict(list)
+        made_good = set()
+        for task, has_later_success in machine.newest_dead_tasks():
+            death = task.number, task.finished_ms
+            if has_later_success or death in self._made_good:
+                made_good.add(death)
+            else:
+                by_queue[task.queue].append((task, machine.expiry_ms_of(task)))
+        self._read_at = machine.applied_index
+        self._by_queue = by_queue
+        self._made_good = made_good
