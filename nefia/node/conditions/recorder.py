@@ -143,6 +143,8 @@ class ConditionRecorder:
         """A condition that was ignored, or excused as a restart, may have to alert after all."""
         if finding.alerts and finding.is_lasting and not known.has_alerted:
             await self._repeat(known, finding.condition, alerts=True)
+        elif finding.condition.level != known.condition.level:
+            await self._repeat(known, finding.condition, alerts=False)
         self._announced_at.setdefault(finding.key, self._clock.now())
         await self._announce(finding)
 
