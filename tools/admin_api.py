@@ -28,13 +28,19 @@ from nefia.api.action import Access, Done, Request
 from nefia.api.cluster import Watch, Watching
 from nefia.api.history import HAPPENINGS
 from nefia.api.queue import MAX_CLAIM_WAIT_MS, OWN_QUEUE_PREFIX, QueuePush, QueuePushMany, TaskEvent
-from nefia.api.remarks.faults import MemberUnreachable, NodeUnfit, NoLeader
+from nefia.api.remarks.faults import (
+    SLOW_START_SECONDS,
+    MemberUnreachable,
+    NodeUnfit,
+    NoLeader,
+    ServiceDown,
+)
 from nefia.api.sessions import SessionEvent
 from nefia.api.values import MAX_REQUEST_ID_CHARACTERS
 from nefia.api.watch import NodeEvent
 from nefia.base.errors import BY_CODE, EXIT_CODES, EXIT_FAILED
 from nefia.base.text import format_duration
-from nefia.node.conditions.member_faults import SILENT_TIMEOUTS, STOPPED_MS
+from nefia.node.conditions.member_faults import SILENT_TIMEOUTS, STOPPED_SECONDS
 from nefia.node.watchers import MAX_UNREAD_EVENTS, MAX_WATCHERS
 from nefia.state import limits
 from nefia.state.records import MAX_JSON_BYTES_PER_CHARACTER, RECORD_OVERHEAD_BYTES
@@ -123,12 +129,16 @@ _LEVELS = {
     remarks.Cause: "Causes",
 }
 
-_STOPPED = format_duration(STOPPED_MS / 1000)
+_STOPPED = format_duration(STOPPED_SECONDS)
 _OWN_TIMING: dict[type[remarks.Remark], str] = {
     NoLeader: "No leader can record it, so each server alerts by itself.",
     MemberUnreachable: (
         f"It alerts after {SILENT_TIMEOUTS} heartbeat timeouts, or after {_STOPPED} if the "
         "member's daemon was stopped."
+    ),
+    ServiceDown: (
+        f"It alerts after {format_duration(ServiceDown.lasts_seconds)} if the service has an "
+        f"error, and otherwise after {format_duration(SLOW_START_SECONDS)}."
     ),
     NodeUnfit: "It alerts at once if a check fails, and otherwise after 10 s.",
 }

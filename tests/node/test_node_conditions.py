@@ -15,7 +15,7 @@ from nefia.api.public import public
 from nefia.api.remarks import Remark
 from nefia.api.remarks.causes import ChecksFail, FailedCheck
 from nefia.api.remarks.daemon import ReloadFailed
-from nefia.api.remarks.faults import NodeUnfit
+from nefia.api.remarks.faults import NodeUnfit, ServiceDown
 from nefia.api.remarks.rechecks import RecheckOverdue
 from nefia.api.services import FencingFailed
 from nefia.node.conditions import recorder
@@ -123,6 +123,7 @@ async def test_every_condition_of_a_follower_is_recorded(
     for kind in ALERTING.values():
         monkeypatch.setattr(kind, "lasts_seconds", 0.0)
     held = reporting(cluster.up["n2"])
+    await trio.sleep(recorder.AFTERMATH_SECONDS)  # A member that joins is silent at first.
     for group in rounds():
         held[:] = group
         await trio.sleep(6)
@@ -200,15 +201,18 @@ async def test_a_source_that_raises_is_a_warning_and_hides_no_other(alone: Clust
 
 
 @pytest.mark.release
-async def test_a_flapping_warning_is_bounded(alone: Cluster) -> None:
+async def test_a_flapping_warning_is_bounded(
+    alone: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(recorder, "QUIET_SECONDS", (0.0, 60.0, 300.0))
     held = reporting(alone.up["n1"])
-    for _ in range(2 * 3600 // (2 * LASTED)):
+    for _ in range(30):
         held.append(OF_NODE)
         await trio.sleep(LASTED)
         held.clear()
         await trio.sleep(LASTED)
-    assert 10 <= len(changes(alone)) <= 14
-    await trio.sleep(3600)
+    assert 8 <= len(changes(alone)) <= 10  # Without the bound there would be 60.
+    await trio.sleep(300)
     assert told(alone)[-1] == "-reload_failed n1"
 
 
@@ -225,6 +229,17 @@ async def test_an_open_condition_outlives_a_full_history(alone: Cluster) -> None
     await alone.restart("n1")
     await trio.sleep(200)
     assert told(alone) == ["-reload_failed n1"]
+
+
+@pytest.mark.parametrize(("error", "seconds"), [("it has failed", 20), ("", 125)])
+async def test_a_service_without_an_error_gets_time_to_start(
+    alone: Cluster, error: str, seconds: int
+) -> None:
+    reporting(alone.up["n1"], ServiceDown("portal", "starting", "n1", error))
+    await trio.sleep(seconds - 10)
+    assert told(alone) == []
+    await trio.sleep(10)
+    assert told(alone) == ["+service_down"]
 
 
 # Dead tasks.
@@ -275,18 +290,18 @@ async def with_retention(nursery: trio.Nursery, seconds: int) -> Cluster:
 
 
 async def test_the_expiry_of_a_dead_task_sends_no_all_clear(nursery: trio.Nursery) -> None:
-    alone = await with_retention(nursery, 30)
+    alone = await with_retention(nursery, 60)
     await run_task(alone, succeeds=False)
-    await trio.sleep(120)
+    await trio.sleep(150)
     assert isinstance(changes(alone)[-1][1], ConditionEnded)
     assert told(alone) == ["+tasks_dead"]
 
 
 async def test_a_success_that_expires_first_revives_no_dead_task(nursery: trio.Nursery) -> None:
-    alone = await with_retention(nursery, 30)
+    alone = await with_retention(nursery, 60)
     await run_task(alone, succeeds=False, key="kept for a day")
     await run_task(alone, succeeds=True)
-    await trio.sleep(120)
+    await trio.sleep(150)
     assert alone.up["n1"].machine.queue_stats("nightly")["nightly"].done == 0
     assert told(alone) == []
 

@@ -7,6 +7,9 @@ import math
 from nefia.api.remarks.remark import Coded, Fault
 from nefia.base.text import format_duration
 
+SLOW_START_SECONDS = 120.0
+"""A service without an error may just be slow to start or to stop, for this long."""
+
 
 def rough_duration(ms: float) -> str:
     """Round long durations to seconds, so that they can be read at a glance."""
@@ -132,6 +135,9 @@ class ServiceDown(Fault, tag="service_down"):
     def __str__(self) -> str:
         error = f": {self.error}" if self.error else ""
         return f"service {self.service} is down ({self.state} on {self.leader}){error}"
+
+    def has_lasted(self, seconds: float) -> bool:
+        return seconds >= (self.lasts_seconds if self.error else SLOW_START_SECONDS)
 
 
 class ServiceMissing(Fault, tag="service_missing"):

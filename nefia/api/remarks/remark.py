@@ -33,6 +33,10 @@ class Remark(Worded):
     follows_from: ClassVar[tuple[str, ...]] = ()
     """The codes of the conditions that explain it. While one of those holds, it does not alert."""
 
+    def has_lasted(self, seconds: float) -> bool:
+        """Return whether it is recorded after it has held for this long."""
+        return seconds >= self.lasts_seconds
+
     def has_lapsed(self, age_seconds: float) -> bool:
         """Return whether it ends by itself this long after it was made, with nothing repaired.
 

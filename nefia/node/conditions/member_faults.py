@@ -5,6 +5,7 @@ A dead member cannot report that itself, and a follower sees only its own links.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator
 
 from nefia.api import history as events
@@ -21,7 +22,7 @@ from nefia.raft.leader_preference import UNKNOWN, Ability
 
 SILENT_TIMEOUTS = 5
 """A member is unreachable after this many heartbeat timeouts, which is longer than a restart."""
-STOPPED_MS = 180_000
+STOPPED_SECONDS = 180.0
 """A member whose daemon was stopped alerts only after this long: an upgrade or a reboot is over."""
 LACKING_SECONDS = 10.0
 """A new service reaches the members one by one. Lacking it is a fault only after this long, and so
@@ -39,6 +40,8 @@ class MemberFaults:
         self._clock = clock
         self._read_facts = read_facts
         self._unfit_since: dict[str, float] = {}
+        self._stopped_since: dict[str, float] = {}
+        """The link forgets a goodbye when the daemon connects again, before it has answered."""
 
     def alive(self) -> frozenset[str]:
         """Return the members that answer, if only to say that their disks have stalled."""
@@ -46,6 +49,7 @@ class MemberFaults:
 
     def findings(self) -> Iterator[Finding]:
         alive = self.alive()
+        self._stopped_since = {it: at for it, at in self._stopped_since.items() if it not in alive}
         for node_id in sorted(self._raft.log.configuration.ids):
             if node_id not in alive:
                 yield self._unreachable(node_id)
@@ -62,13 +66,16 @@ class MemberFaults:
         limit = SILENT_TIMEOUTS * self._raft.options.heartbeat_timeout
         links = {each.id: each for each in self._read_facts().evidence.peers}
         fault = unreachable(links[node_id]) if node_id in links else MemberUnreachable(node_id)
+        now = self._clock.now()
+        if fault.is_stopped:
+            self._stopped_since.setdefault(node_id, now)
         return Finding(
             condition=fault.coded(),
             node_id=node_id,
             subject=(node_id,),
             event=events.Unreachable(limit),
-            is_lasting=node_id in followers.silent(self._raft, self._clock.now(), limit),
-            alerts=not fault.is_stopped or (fault.silent_ms or 0) >= STOPPED_MS,
+            is_lasting=node_id in followers.silent(self._raft, now, limit),
+            alerts=now >= self._stopped_since.get(node_id, -math.inf) + STOPPED_SECONDS,
         )
 
     def _unfit(self, node_id: str) -> Finding | None:

@@ -135,7 +135,8 @@ class ConditionReports:
             key = Finding.of(condition, node_id, is_lasting=False).key
             if key not in since:
                 since[key] = self._since.get(key, now)
-                is_lasting = now >= since[key] + kind.lasts_seconds
+                remark = condition.read(kind)
+                is_lasting = remark is None or remark.has_lasted(now - since[key])
                 findings.append(Finding.of(condition, node_id, is_lasting=is_lasting))
         self._since = since
         return findings[:MAX_CONDITIONS]
