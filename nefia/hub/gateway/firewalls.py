@@ -7,6 +7,7 @@ from contextlib import suppress
 
 from attrs import define, field, frozen
 
+from nefia.base.container import is_container
 from nefia.base.execute import Execute
 from nefia.guard.linux.nftables import INET, Chain
 from nefia.hub.gateway import chains, firewalld, iptables
@@ -70,6 +71,11 @@ async def admit(
 
 
 async def _admit_to_firewalld(interface: str, run: Execute, found: Findings) -> None:
+    if is_container():
+        # firewalld cannot be asked from there, so only the gateway's counters can tell.
+        found.suspects.insert(0, Obstacle("firewalld", firewalld.command(interface)))
+        found.has_foreign = True
+        return
     try:
         zone = await Firewalld(run).admit(interface)
     except OSError as error:
@@ -84,8 +90,10 @@ async def _admit_to_firewalld(interface: str, run: Execute, found: Findings) -> 
 async def withdraw(interface: str, present: Collection[Chain], run: Execute) -> list[str]:
     """Remove what `admit` has added, and return the errors."""
     tools: list[Iptables | Firewalld] = [Iptables(it, run) for it in _iptables((4, 6), present)]
+    if firewalld.CHAIN in present and not is_container():
+        tools.append(Firewalld(run))
     errors = []
-    for tool in tools + [Firewalld(run)] * (firewalld.CHAIN in present):
+    for tool in tools:
         try:
             await tool.withdraw(interface)
         except OSError as error:

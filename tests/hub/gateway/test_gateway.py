@@ -184,3 +184,16 @@ async def test_a_firewall_that_refuses_is_named_with_its_command(monkeypatch):
         ("iptables-legacy-save: Access denied", "iptables-legacy -I FORWARD -i wg0 -j ACCEPT"),
         ("busctl: Access denied", "firewall-cmd --permanent --new-zone wg0"),
     ]
+
+
+async def test_a_firewalld_that_a_container_cannot_ask_is_only_a_suspect(monkeypatch):
+    async def missing(argv: Sequence[str], _: str) -> str:
+        raise FileNotFoundError(argv[0])
+
+    monkeypatch.setenv("NEFIA_CONTAINER", "1")
+    monkeypatch.setattr(iptables, "legacy_programs", lambda _: [])
+    found = await firewalls.admit("wg0", {4}, [firewalld.CHAIN], missing)
+    assert not found.closed
+    assert found.has_foreign
+    assert [each.command for each in found.suspects] == [firewalld.command("wg0")]
+    assert await firewalls.withdraw("wg0", [firewalld.CHAIN], missing) == []
