@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import pwd
+import sys
 import time
 from collections.abc import Sequence
 from contextlib import AbstractContextManager, suppress
@@ -19,7 +21,7 @@ from nefia.base.secret_files import OversizedFile, read_file
 from nefia.base.text import format_size
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import timeout_option
-from nefia.cli.output import line, note, show_data
+from nefia.cli.output import is_data, line, note, show_data
 from nefia.cli.snapshot import current_snapshot
 from nefia.tls.keystore import CA_KEY, OPERATOR_KEY, OPERATOR_PIN
 
@@ -31,6 +33,8 @@ if TYPE_CHECKING:
 
 MAX_SECRET_BYTES = 64 * 1024
 """The limit on a file with a passphrase or a key."""
+STREAM = "-"
+"""As the name of a backup, this means stdout or stdin."""
 _WITHOUT_BACKUP = "use nefia snapshot save, and copy the files separately"
 
 passphrase_option = click.option(
@@ -42,7 +46,7 @@ passphrase_option = click.option(
 
 
 @click.command(cls=NefiaCommand)
-@click.argument("file", type=click.Path(path_type=Path))
+@click.argument("name", metavar="FILE", type=click.Path(allow_dash=True))
 @click.option(
     "--recipient",
     "recipients",
@@ -55,12 +59,13 @@ passphrase_option = click.option(
 @timeout_option
 @pass_setup
 def backup(
-    setup: Setup, file: Path, recipients: tuple[str, ...], passphrase_file: Path | None
+    setup: Setup, name: str, recipients: tuple[str, ...], passphrase_file: Path | None
 ) -> None:
     """Back up the state, the configuration and all keys to one encrypted FILE.
 
     From it, `nefia restore` builds a first node on a bare machine. Run it as the daemon's user, on
     any node but a witness. An earlier backup in FILE is replaced once the new one is verified.
+    With - for FILE, the backup goes to stdout, and the report to stderr.
     """
     from attrs import evolve
 
@@ -71,14 +76,18 @@ def backup(
 
     if recipients and passphrase_file:
         raise click.UsageError("--recipient and --passphrase-file cannot be used together.")
+    file = None if name == STREAM else Path(name)
     config = setup.load()
-    _require_replaceable(file)
+    if file:
+        _require_replaceable(file)
+    else:
+        _require_free_stdout()
     manifest = _manifest_of(config)
     encrypt = _encryption(recipients, passphrase_file)
     source, saved_ms = current_snapshot(setup, config.data_dir)
     if _is_half_pushed(manifest) or (saved_ms and not _has_pushed_files(setup)):
         manifest = evolve(manifest, lacks_push=True)
-    if (manifest.lacks_push or not saved_ms) and file.exists():
+    if (manifest.lacks_push or not saved_ms) and file and file.exists():
         raise Conflict(
             f"{file} may hold newer data than this node can back up, so it is not replaced",
             hint="run the command on a running node that has caught up, or choose another name",
@@ -89,13 +98,15 @@ def backup(
     file_sets = collect(config, missing_ok=True)
     snapshot = _snapshot(source, saved_ms)
     summary = summarize(snapshot)
-    digest = _write(file, Backup(manifest, snapshot, files, file_sets), encrypt)
+    content = Backup(manifest, snapshot, files, file_sets)
+    digest = _write(file, content, encrypt) if file else _write_to_stdout(content, encrypt)
     named = {path: path in each.entries for each in file_sets for path in each.paths}
     paths = [*files, *(Path(path) for path in named if named[path])]
-    line(f"{file} has the state of {summary.date}, and these files:")
+    say = line if file else note
+    say(f"{file or 'The backup'} has the state of {summary.date}, and these files:")
     for path in paths:
-        line(f"  {path}")
-    line(f"SHA-256: {digest}")
+        say(f"  {path}")
+    say(f"SHA-256: {digest}")
     show_data({"file": file, "date": summary.date, "files": paths, "sha256": digest})
     if missing := [path for path in named if not named[path]]:
         note(f"warning: files: names paths that this node does not have: {', '.join(missing)}.")
@@ -160,6 +171,43 @@ def _write(file: Path, content: Backup, encrypt: Encrypt) -> str:
         target.seek(0)
         if hashlib.file_digest(target, "sha256").digest() != written.digest():
             raise DiskFailed(f"the disk of {file} returned other data than was written", full=False)
+    return written.hexdigest()
+
+
+def _require_free_stdout() -> None:
+    if is_data():
+        raise click.UsageError("With - for FILE, stdout has the backup, so leave out -o.")
+    if sys.stdout.isatty():
+        raise InvalidArgument(
+            "stdout is a terminal, which would garble the backup",
+            hint="redirect it to a file, and give docker exec or ssh no -t",
+        )
+
+
+def _write_to_stdout(content: Backup, encrypt: Encrypt) -> str:
+    """Return the SHA-256 of what was written. Only the receiver can verify its copy."""
+    import hashlib
+
+    from nefia.storage.backup.archive import pack
+
+    written = hashlib.sha256()
+    size_bytes = 0
+
+    def write(part: bytes) -> None:
+        nonlocal size_bytes
+        size_bytes += len(part)
+        _require_small(size_bytes)
+        written.update(part)
+        sys.stdout.buffer.write(part)
+
+    try:
+        encrypt(pack(content, int(time.time())), write)
+        sys.stdout.buffer.flush()
+    except OSError as error:
+        raise DiskFailed(
+            f"the backup is incomplete, since stdout cannot be written: {error.strerror}",
+            full=error.errno == errno.ENOSPC,
+        ) from None
     return written.hexdigest()
 
 

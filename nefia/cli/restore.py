@@ -9,11 +9,12 @@ import pwd
 import re
 import shutil
 import socket
+import sys
 import time
 from collections.abc import Container, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, BinaryIO
 
 import click
 
@@ -31,6 +32,7 @@ from nefia.base.errors import (
 from nefia.base.text import WILDCARDS, format_address, parse_address
 from nefia.cli.backup import (
     MAX_SECRET_BYTES,
+    STREAM,
     passphrase,
     passphrase_option,
     read_limited,
@@ -61,7 +63,7 @@ REPLACED = "before-restore"
 
 
 @click.command(cls=NefiaCommand)
-@click.argument("file", type=click.Path(path_type=Path))
+@click.argument("name", metavar="FILE", type=click.Path(allow_dash=True))
 @click.option(
     "--identity",
     metavar="FILE",
@@ -85,7 +87,7 @@ REPLACED = "before-restore"
 @pass_setup
 def restore(
     setup: Setup,
-    file: Path,
+    name: str,
     identity: Path | None,
     passphrase_file: Path | None,
     addr: str | None,
@@ -97,7 +99,7 @@ def restore(
 
     Use it on a bare machine when all nodes are lost. It writes the configuration, the services'
     files, the keys and the state. It overwrites only what a service's `files:` names, and keeps a
-    copy of that. The old nodes must stay off.
+    copy of that. The old nodes must stay off. With - for FILE, it reads the backup from stdin.
     """
     from attrs import asdict
 
@@ -105,7 +107,9 @@ def restore(
     from nefia.storage.backup.revived_keys import revived_keys
     from nefia.storage.snapshot.backup import summarize
 
-    backup, digest = _open(file, digest, identity, passphrase_file)
+    file = Path("stdin" if name == STREAM else name)
+    with _source(name) as source:
+        backup, digest = _open(source, file, digest, identity, passphrase_file)
     manifest, summary = backup.manifest, summarize(backup.snapshot)
     _show(file, manifest, summary)
     files = with_new_keys(backup, summary, line) | _with_config(backup, addr)
@@ -142,8 +146,26 @@ def restore(
     note(f"Next: {how_to_start()}, then add the other nodes.")
 
 
+@contextmanager
+def _source(name: str) -> Iterator[BinaryIO]:
+    if name != STREAM:
+        with reading(Path(name)), Path(name).open("rb") as file:
+            yield file
+    elif sys.stdin.isatty():
+        raise InvalidArgument(
+            "stdin is a terminal, not a backup",
+            hint="redirect it from the file, and give docker exec -i, but not -t",
+        )
+    else:
+        yield sys.stdin.buffer
+
+
 def _open(
-    file: Path, digest: str | None, identity: Path | None, passphrase_file: Path | None
+    source: BinaryIO,
+    file: Path,
+    digest: str | None,
+    identity: Path | None,
+    passphrase_file: Path | None,
 ) -> tuple[Backup, str]:
     """Return the decrypted backup, and the file's SHA-256."""
     from nefia.storage.backup.archive import unpack
@@ -151,15 +173,14 @@ def _open(
 
     if digest is not None and not re.fullmatch(r"[0-9a-fA-F]{64}", digest.strip()):
         raise InvalidArgument("--sha256 must be the 64 hex digits that nefia backup has printed")
-    with reading(file), file.open("rb") as source:
-        sealed = SealedFile(source, file)
-        try:
-            packed = _decrypt(sealed, file, identity, passphrase_file)
-        except NefiaError:
-            if digest is not None:  # A wrong file explains a wrong key.
-                _require_digest(file, sealed.digest(), digest)
-            raise
-        found = sealed.digest()
+    sealed = SealedFile(source, file)
+    try:
+        packed = _decrypt(sealed, file, identity, passphrase_file)
+    except NefiaError:
+        if digest is not None:  # A wrong file explains a wrong key.
+            _require_digest(file, sealed.digest(), digest)
+        raise
+    found = sealed.digest()
     _require_digest(file, found, digest)
     if digest is None and not sealed.has_passphrase:
         note(

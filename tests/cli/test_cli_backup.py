@@ -503,3 +503,25 @@ def test_a_backup_is_refused(machine: Machine, tmp_path: Path) -> None:
     config = machine.etc / "nefia.yaml"
     config.write_text(config.read_text().replace("  node_id", "  may_lead: false\n  node_id"))
     assert "node-1 is a witness" in told()
+
+
+def test_a_backup_goes_through_stdout_and_stdin(machine: Machine) -> None:
+    recipient = ("--recipient", str(machine.identity.to_public()))
+    with FakeDaemon(machine.root / "state", **follower(), snapshot={"term": 2, "index": 4}):
+        machine.refuses(lambda: run("backup", "-", *recipient, "-o", "json"), "leave out -o")
+        made = run("backup", "-", *recipient)
+    assert made.exit_code == 0, made.stderr
+    digest = hashlib.sha256(made.stdout_bytes).hexdigest()
+    assert f"SHA-256: {digest}" in made.stderr
+    lost = machine.lose()
+    (identity := machine.root.with_name("identity")).write_text(f"{machine.identity}\n")
+
+    def restore(content: bytes):
+        with tempfile.TemporaryFile() as stdin:
+            stdin.write(content)
+            stdin.seek(0)
+            return run("restore", "-", "--identity", str(identity), "--yes", stdin=stdin)
+
+    machine.refuses(lambda: restore(made.stdout_bytes[:-1]), "stdin is corrupt or incomplete")
+    assert f"SHA-256: {digest}" in restore(made.stdout_bytes).stdout
+    assert machine.files()[machine.etc / CA_KEY] == lost[machine.etc / CA_KEY]

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 from collections.abc import Iterable, Iterator
@@ -15,6 +16,7 @@ from typing import BinaryIO
 
 from attrs import frozen
 
+from nefia.base.container import VOLUME, is_container
 from nefia.base.errors import DataDamaged, InvalidArgument, NefiaError, NotFound, Permission
 from nefia.base.text import format_second
 from nefia.state.consistency import checked
@@ -207,4 +209,14 @@ def user_errors(path: Path) -> Iterator[None]:
             hint="Run this command as the user that runs the daemon.",
         ) from error
     except OSError as error:
+        if (
+            error.errno == errno.EROFS
+            and is_container()
+            and not path.resolve().is_relative_to(VOLUME)
+        ):
+            raise InvalidArgument(
+                f"{path} is outside {VOLUME}, and the rest of the container is read-only",
+                hint=f"name a file in {VOLUME}. For a file on the host, nefia backup - writes to "
+                "stdout",
+            ) from error
         raise files.disk_failed(path, error) from error
