@@ -34,6 +34,8 @@ RUN ln -s /usr/local/lib/nefia/bin/nefia /usr/local/bin/nefia \
     && ln -s /data/state /var/lib/nefia \
     && ln -s /data/wireguard /etc/wireguard
 VOLUME /data
+# A relative path in a command means a file in the volume.
+WORKDIR /data
 ENV NEFIA_CONTAINER=1 LANG=C.UTF-8
 ENTRYPOINT ["tini", "--"]
 CMD ["/usr/local/lib/nefia/bin/python", "-P", "-m", "nefia.cli.supervisor"]

@@ -3,8 +3,10 @@
 services:
   nefia:
     container_name: nefia
-    image: localhost/nefia
-    pull_policy: build
+    image: ${NEFIA_IMAGE:-localhost/nefia}:0.6.0
+    # No start asks a registry, which may be down just when it matters. A checkout builds the image
+    # if the machine lacks it.
+    pull_policy: never
     build:
       context: .
       dockerfile: Containerfile
@@ -37,7 +39,8 @@ services:
       - no-new-privileges
     # Niceness counts only within the container. This is about the CPUWeight= of nefia's units.
     cpu_shares: 26000
-    oom_score_adj: -900
+    # nefia's units have -900. With that, an engine that lacks CAP_SYS_RESOURCE starts no container.
+    oom_score_adj: ${NEFIA_OOM_SCORE_ADJ:-0}
     restart: always
     # A leader first hands over, within 10 s. Each service may add its stop_timeout (10 s).
     stop_grace_period: 90s

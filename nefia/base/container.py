@@ -8,6 +8,8 @@ from pathlib import Path
 
 SUPERVISOR_SOCKET = Path("/run/nefia-supervisor.sock")
 """The supervisor receives datagrams there: those of sd_notify(3), and `START`."""
+DAEMON_PID_FILE = SUPERVISOR_SOCKET.with_name("nefia-daemon.pid")
+"""The supervisor writes it, since the image has no program that finds a process."""
 START = b"START=1"
 """Asks the supervisor to start the daemon, unless it runs."""
 VOLUME = "/data"
@@ -31,6 +33,13 @@ def reload_command() -> str:
 
 def stop_command() -> str:
     return "docker compose stop" if is_container() else "systemctl stop nefia"
+
+
+def signal_command(name: str) -> str:
+    """Return what sends a signal to the daemon alone."""
+    if is_container():
+        return f"docker exec nefia sh -c 'kill -{name} $(cat {DAEMON_PID_FILE})'"
+    return f"systemctl kill --kill-whom=main --signal={name} nefia.service"
 
 
 def guard_log_command() -> str:

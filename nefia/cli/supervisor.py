@@ -26,7 +26,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
-from nefia.base.container import START, SUPERVISOR_SOCKET
+from nefia.base.container import DAEMON_PID_FILE, START, SUPERVISOR_SOCKET
 from nefia.base.errors import EXIT_USAGE
 from nefia.base.log_format import LogFormat, choose_log_format
 from nefia.base.system import module_command, signal_name
@@ -66,6 +66,7 @@ class Supervisor:
             "WATCHDOG_USEC": str(round(watchdog_seconds * 1e6)),
         }
         self._messages = _listen(address)
+        self._pid_file = address.with_name(DAEMON_PID_FILE.name)
         self._signals = _receive_signals(signal.SIGCHLD, signal.SIGHUP, *STOP_SIGNALS)
         self._daemon: subprocess.Popen[bytes] | None = None
         self._start_at = math.inf
@@ -87,6 +88,8 @@ class Supervisor:
         while True:
             if self._daemon is None and time.monotonic() >= self._start_at:
                 self._daemon = subprocess.Popen(self._command, env=self._environment)
+                with suppress(OSError):
+                    self._pid_file.write_text(f"{self._daemon.pid}\n")
             self._handle_next_event()
             if self._daemon is None:
                 if self._is_stopping:
@@ -176,6 +179,7 @@ def _log(level: str, event: str, message: str) -> None:
 
 def main() -> int:
     os.dup2(sys.stdout.fileno(), sys.stderr.fileno())  # All of nefia's processes log to stderr.
+    os.chdir("/")  # As under systemd. The image's directory is for the operator's commands.
     os.umask(0)
     for link, mode in DIRECTORIES.items():
         Path(link).resolve().mkdir(mode, exist_ok=True)

@@ -1,15 +1,19 @@
 """In the container image, what needs systemd is refused, and no advice names it."""
 
+import errno
 import json
 import re
+from pathlib import Path
 
 import pytest
 
+import nefia
 from nefia.api.services import OnlyHubReachesPeers
 from nefia.base import container
-from nefia.base.errors import InvalidConfiguration
+from nefia.base.errors import DiskFailed, InvalidArgument, InvalidConfiguration
 from nefia.config import load
 from nefia.config.validation.hook_sandbox import obstacles
+from nefia.storage.snapshot.backup import user_errors
 from tests import ROOT
 
 UNIT = {"name": "web", "kind": "systemd", "unit": "nginx"}
@@ -68,3 +72,25 @@ def test_the_script_and_the_page_have_what_the_hints_name(monkeypatch):
     page = (ROOT / "docs/start/containers.md").read_text()
     for command in (container.reload_command, container.stop_command, container.guard_log_command):
         assert f"`{command()}`" in page
+
+
+def test_compose_and_the_manual_name_the_image_of_this_version():
+    for name in ("compose.yaml", "docs/start/containers.md"):
+        tags = re.findall(r"localhost/nefia}?:(\S+)", (ROOT / name).read_text())
+        assert set(tags) == {nefia.__version__}
+
+
+def test_a_drill_names_a_signal_that_works_there(monkeypatch):
+    monkeypatch.setenv("NEFIA_CONTAINER", "1")
+    assert container.signal_command("STOP") == (
+        "docker exec nefia sh -c 'kill -STOP $(cat /run/nefia-daemon.pid)'"
+    )
+
+
+@pytest.mark.parametrize(
+    ("path", "kind"), [("/var/backups/nefia.age", InvalidArgument), ("/data/a.age", DiskFailed)]
+)
+def test_only_in_the_volume_is_a_read_only_disk_a_failure(monkeypatch, path, kind):
+    monkeypatch.setenv("NEFIA_CONTAINER", "1")
+    with pytest.raises(kind), user_errors(Path(path)):
+        raise OSError(errno.EROFS, "Read-only file system")

@@ -19,6 +19,7 @@ import json
 import os
 import re
 import shlex
+import shutil
 import signal
 import statistics
 import sys
@@ -41,7 +42,8 @@ from tests.admin.statuses import received
 from tests.end_to_end.cluster import PATIENT
 from tests.end_to_end.office import lost_among
 from tests.end_to_end.virtual_ip_watch import has_address
-from tests.manual.pages import blocks, commands
+from tests.hosts import Host
+from tests.manual.pages import blocks, commands, prose
 from tests.portal.browser import Browser
 from tests.portal.provider import CLIENT, SECRET, FakeProvider
 from tests.trials import unit_failovers
@@ -55,9 +57,19 @@ from tests.trials.podman import IMAGE, ContainerHost, build_image
 from tests.waiting import at_leisure, until
 
 PAGE = "docs/start/containers.md"
-PREPARE, UP, SETUP, JOIN, _BUILD, RECREATE, CHECK, TUNNEL_TEST = [
-    command for block in blocks(PAGE) for command, _ in commands(block)
-]
+(
+    (_BUILD, _SAVE),
+    (LOAD,),
+    (PREPARE, UP),
+    (SETUP,),
+    (JOIN,),
+    (RECREATE, CHECK),
+    (BACK_UP,),
+    RECOVER,
+    RESTORE,
+    REMOVE,
+    (TUNNEL_TEST,),
+) = ([command for command, _ in commands(block)] for block in blocks(PAGE))
 INSIDE = "docker exec nefia"
 SETTLE_SECONDS = 660.0
 """A node that fails often is passed over for a while."""
@@ -87,17 +99,23 @@ class Containers(Company):
     def open(self, stack: ExitStack) -> None:
         super().open(stack)
         self.ca_options = self.ca_options.replace("/root/", "/data/")
-        self.nodes = [self._add_node(stack, number) for number in (1, 2, 3)]
+        self.nodes = [self.add_node(stack, f"node-{number}") for number in (1, 2, 3)]
         self.seconds: dict[str, list[float]] = defaultdict(list)
         self.upgrades = 0
         stack.push(self._show_logs)
 
-    def _add_node(self, stack: ExitStack, number: int) -> ContainerHost:
-        host = self.add_host(stack, f"10.99.0.{number}")
-        host.run("ip", "link", "set", "eth0", "address", mac_of(name := f"node-{number}"))
+    def connect(self, name: str, host: Host) -> None:
+        self.switch.plug_in(host, f"10.99.0.{name[-1]}/24")
+        host.run("ip", "link", "set", "eth0", "address", mac_of(name))
         host.run("ip", "route", "add", "default", "via", GATEWAY)
+
+    def add_node(self, stack: ExitStack, name: str) -> ContainerHost:
+        self.connect(name, host := stack.enter_context(Host()))
         host.run("iptables", "-P", "FORWARD", "DROP")  # Docker does this to its host.
         return stack.enter_context(ContainerHost(name, host, self.directory / name, self._image))
+
+    def trust_pebble(self, node: ContainerHost) -> None:
+        shutil.copy(self.pebble.files.ca, node.volume / "pebble.pem")
 
     def _show_logs(self, _kind: object, error: BaseException | None, _trace: object) -> None:
         for node in self.nodes if error else ():
@@ -139,14 +157,20 @@ def is_healthy(node: ContainerHost) -> bool:
     return node.succeeds("podman healthcheck run nefia")
 
 
-def follow_page(company: Containers) -> None:
-    first, *others = company.nodes
+def start_containers(company: Containers) -> None:
+    [up] = re.findall(r"`podman-compose (--podman-run-args\S+ up -d)`", prose(PAGE))
     for node in company.nodes:
         company.type(node, PREPARE)
-        company.type(node, UP, shows=False)
+        company.type(node, f"docker compose {up}", shows=False)
         at_leisure(lambda n=node: "run nefia setup" in n.log(), "it says that it waits")
-    assert not is_healthy(first)
-    company.type(first, f"docker cp {company.pebble.files.ca} nefia:/data/pebble.pem")
+        assert node.inspect("Config.StopTimeout") == "90"
+        assert not is_healthy(node)
+
+
+def set_up_hub(company: Containers) -> None:
+    """Go on from the waiting containers until the laptop reaches the server."""
+    first, *others = company.nodes
+    company.trust_pebble(first)
     told = answer_setup(company, first, SETUP)
     printed = re.findall(JOIN.removeprefix(f"{INSIDE} ").replace("TOKEN", r"\S+"), told)
     for node, command in zip(others, printed, strict=True):
@@ -158,7 +182,6 @@ def follow_page(company: Containers) -> None:
     assert not company.answers()
     company.laptop.run("env", "-C", str(company.directory), *shlex.split(CONNECT))
     company.settled()
-    assert all(map(is_healthy, company.nodes))
     company.say("The laptop reaches the office's server.")
 
 
@@ -234,11 +257,12 @@ def sign_in_by_provider(company: Containers) -> None:
 def work_while_stopped(company: Containers) -> None:
     """A stopped leader leaves nothing on its host, and its files serve another container."""
     node = company.settled()
-    company.type(node, "docker compose stop", shows=False)
+    stop, recover, start = RECOVER
+    company.type(node, stop, shows=False)
     assert node.inspect("State.ExitCode") == "0"
     assert not [each for each in leftovers(node) if re.search(f"nefia|wg0|{VIRTUAL_IP}", each)]
-    assert "is correct" in company.type(node, "docker compose run --rm nefia nefia config check")
-    company.type(node, "docker start nefia", shows=False)
+    assert "is correct" in company.type(node, re.sub("cluster recover.*", "config check", recover))
+    company.type(node, start, shows=False)
     company.settled()
 
 
@@ -343,7 +367,9 @@ def main() -> None:
     options = parser.parse_args()
     store = build_image()
     with scratch() as directory, Containers(directory, store, has_virtual_ip=False) as company:
-        follow_page(company)
+        start_containers(company)
+        set_up_hub(company)
+        assert all(map(is_healthy, company.nodes))
         if options.patient:
             lengthen_timeouts(company)
         try_tunnel_test(company)

@@ -13,13 +13,14 @@ import sys
 from contextlib import ExitStack
 from pathlib import Path
 
+import nefia
 from tests.end_to_end.nspawn import COMMAND_SECONDS, ENVIRONMENT
 from tests.hosts import Host
 from tests.opened import Opened
 from tools.debian_package import ROOT
 from tools.debian_system import system
 
-IMAGE = "localhost/nefia"
+IMAGE = f"localhost/nefia:{nefia.__version__}"
 COMPOSE = "podman-compose==1.3.0"
 """Debian 13 has this version. That of Debian 12 cannot give a container the host's network."""
 CA_BUNDLE = "/etc/ssl/certs/ca-certificates.crt"
@@ -74,9 +75,14 @@ def _compose_beside(store: Path) -> Path:
     return program
 
 
+def debian_for_images() -> Path:
+    """Return the system that stands in for the registry's image of Debian."""
+    return system("trixie", "--skip=cleanup/apt", "--include=ca-certificates")
+
+
 def build_image() -> Path:
     """Build the checkout's image as compose.yaml says, and return the store that has it."""
-    debian = system("trixie", "--skip=cleanup/apt", "--include=ca-certificates")
+    debian = debian_for_images()
     directory = debian.with_name("podman")
     prefix = ("unshare", "--mount", *environment(directory))
     base = f"localhost/{debian.name}"

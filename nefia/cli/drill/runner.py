@@ -15,6 +15,7 @@ from nefia.api.cluster import GetMembers, GetStatus, TransferLeader
 from nefia.api.members import Members
 from nefia.api.services import ServiceStatus
 from nefia.api.status import Status
+from nefia.base.container import is_container, signal_command
 from nefia.base.errors import DrillRefused, NefiaError, OutcomeUnknown, Permission
 from nefia.cli.drill.observers import Observer, Pusher, leader_of, read_node_state
 from nefia.cli.drill.verdict import Acknowledged, Evidence, NodeState, TermLeader
@@ -197,7 +198,7 @@ class DrillRunner:
             self._say(_instructions(drill))
             yield
             if drill.kind is DrillKind.FREEZE:
-                self._say(f"Now resume it:\n  {_signal_command('CONT')}")
+                self._say(f"Now resume it:\n  {signal_command('CONT')}")
             return
         self._acted_at = time.monotonic()
         if drill.kind is DrillKind.TRANSFER:
@@ -335,12 +336,8 @@ def _last_index(view: Members) -> int:
 def _instructions(drill: Drill) -> str:
     what = "Kill" if drill.kind is DrillKind.KILL else "Freeze"
     number = "KILL" if drill.kind is DrillKind.KILL else "STOP"
+    otherwise = f"\nor, without systemd: kill -{number} and the pid of `nefia daemon`."
     return (
         f"{what} the daemon of {drill.before.node_id} now, on its machine ({drill.address}):\n"
-        f"  {_signal_command(number)}\n"
-        f"or, without systemd: kill -{number} and the pid of `nefia daemon`."
+        f"  {signal_command(number)}{'' if is_container() else otherwise}"
     )
-
-
-def _signal_command(number: str) -> str:
-    return f"systemctl kill --kill-whom=main --signal={number} nefia.service"
