@@ -45,7 +45,7 @@ def image_of_checkout(release: str, directory: Path, checkout: Path = ROOT) -> P
         [program] = root.glob("usr/lib/nefia/lib/*/site-packages/nefia")
         shutil.rmtree(program)
         shutil.copytree(checkout / "nefia", program, ignore=shutil.ignore_patterns("__pycache__"))
-        _run_in(root, f"python3 -m compileall -q /{program.relative_to(root)}")
+        run_in(root, f"python3 -m compileall -q /{program.relative_to(root)}")
         for unit in (*checkout.glob("packaging/*.service"), *checkout.glob("packaging/*.socket")):
             # packaging/debian/rules makes the same two changes.
             text = unit.read_text().replace("/usr/local/bin/", "/usr/bin/")
@@ -57,7 +57,7 @@ def image_of_checkout(release: str, directory: Path, checkout: Path = ROOT) -> P
 def with_packages(release: str, name: str, command: str) -> Path:
     """Return a layer in which `command` has installed more packages, to go above the others."""
     base = base_image(release)
-    return _cached(base, name, command.encode(), lambda root: _run_in(root, command))
+    return cached_layer(base, name, command.encode(), lambda root: run_in(root, command))
 
 
 def _installed(release: str, base: Path) -> Path:
@@ -65,30 +65,35 @@ def _installed(release: str, base: Path) -> Path:
 
     def install(root: Path) -> None:
         built = build(ROOT, release, root / "var/tmp")
-        _run_in(root, f"{INSTALL} /var/tmp/{built.name}")
+        run_in(root, f"{INSTALL} /var/tmp/{built.name}")
 
-    return _cached(base, "nefia", b"".join(path.read_bytes() for path in RECIPE), install)
+    return cached_layer(base, "nefia", b"".join(path.read_bytes() for path in RECIPE), install)
 
 
 def _downloaded(base: Path) -> Path:
     command = f"apt-get install --yes --download-only {DOWNLOADED}"
-    return _cached(base, "archives", command.encode(), lambda root: _run_in(root, command))
+    return cached_layer(base, "archives", command.encode(), lambda root: run_in(root, command))
 
 
-def _cached(base: Path, name: str, recipe: bytes, change: Callable[[Path], None]) -> Path:
-    """Return the layer that `change` adds to `base`. It is made once for each `recipe`."""
+def cached_layer(
+    base: Path, name: str, recipe: bytes, change: Callable[[Path], None], below: Path | None = None
+) -> Path:
+    """Return the layer that `change` adds to `base`. It is made once for each `recipe`.
+
+    If `base` is itself a layer, `below` is the system that it goes on.
+    """
     cached = base.with_name(f"{base.name}-{name}-{hashlib.sha256(recipe).hexdigest()[:8]}")
     with base.with_suffix(".lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not cached.exists():
             with tempfile.TemporaryDirectory(dir=base.parent) as directory:
                 root = Path(directory) / "root"
-                with layer(base, root):
+                with layer(Path(f"{base}:{below}") if below else base, root):
                     change(root)
                 root.with_suffix(".above").rename(cached)
     return cached
 
 
-def _run_in(root: Path, command: str) -> None:
+def run_in(root: Path, command: str) -> None:
     argv = ("chroot", root, *ENVIRONMENT, "sh", "-c", command)
     subprocess.run(argv, check=True, stdout=subprocess.DEVNULL)

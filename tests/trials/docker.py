@@ -1,0 +1,243 @@
+"""Debian 13 machines with Docker and Compose, and no registry. It needs root and mmdebstrap.
+
+Each machine runs its own dockerd, in namespaces of its own for the network, mounts, PIDs and
+cgroups. So Docker makes its own firewall rules there, and no other Docker is ever asked.
+
+A machine has no systemd. Booting makes a new network namespace, applies /etc/sysctl.d and then
+starts dockerd, which is the order of a real boot.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import re
+import shlex
+import shutil
+import subprocess
+import tempfile
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+from tests.end_to_end.nspawn import (
+    COMMAND_SECONDS,
+    CONFINED,
+    ENVIRONMENT,
+    WITHHELD,
+    end_group,
+    inner_pid,
+    own_group,
+)
+from tests.hosts import Host
+from tests.opened import Opened
+from tests.trials.images import cached_layer, run_in
+from tests.trials.podman import CA_BUNDLE, NOT_IN_BASE, debian_for_images
+from tests.waiting import at_leisure
+from tools.debian_system import layer, system
+
+PACKAGES = (
+    "docker.io,docker-cli,docker-compose,docker-buildx,ca-certificates,iproute2,iptables,nftables,"
+    "procps,wireguard-tools,wireguard-go,iputils-ping,curl,tini"
+)
+CHECKOUT = "/root/nefia"
+"""Commands on a machine run in this directory."""
+BASE = "docker.io/library/debian:13-slim"
+BUILD_SECONDS = 1200.0
+BOOT = """
+root=$0 disk=$1
+mount --rbind "$root" "$root"
+mount --bind "$disk" "$root/var/lib/docker"
+mount -t proc proc "$root/proc"
+mount -t sysfs -o ro sysfs "$root/sys"
+mount -t cgroup2 cgroup2 "$root/sys/fs/cgroup"
+mount -t tmpfs -o mode=755 tmpfs "$root/run"
+mount -t tmpfs -o mode=755 tmpfs "$root/dev"
+mkdir "$root/dev/net" "$root/dev/pts" "$root/dev/shm" "$root/run/old"
+for device in null zero full random urandom tty net/tun; do
+    cp -a "/dev/$device" "$root/dev/$device"
+done
+mount -t devpts -o newinstance,ptmxmode=666 devpts "$root/dev/pts"
+ln -s pts/ptmx "$root/dev/ptmx"
+ln -s /proc/self/fd "$root/dev/fd"
+ln -s fd/0 "$root/dev/stdin"
+# Only the network's settings are the machine's own.
+mount --bind "$root/proc/sys/net" "$root/proc/sys/net"
+mount --rbind "$root/proc/sys" "$root/proc/sys"
+mount -o remount,bind,ro "$root/proc/sys"
+cd "$root"
+pivot_root . run/old
+umount --lazy /run/old
+mount --make-rshared /
+hostname "$(cat /etc/hostname)"
+sysctl -qw net.ipv4.ip_forward=0  # A new network namespace inherits the value of the first.
+for file in /etc/sysctl.d/*.conf; do [ ! -f "$file" ] || sysctl -qp "$file"; done
+mkdir /sys/fs/cgroup/init
+echo $$ > /sys/fs/cgroup/init/cgroup.procs
+ulimit -Sn 1024
+shift
+exec tini -- "$@"
+"""
+DOCKERD = ("dockerd", "--default-ulimit=nofile=1024:8192")
+"""Like Docker 29, it gives a container 1,024 open files, and lets it take more."""
+
+
+class DockerMachine(Opened):
+    """One machine. `root` is its file system as seen from here, and `host` has its network.
+
+    `connect` plugs the network in at each boot. `disk` is /var/lib/docker.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        directory: Path,
+        connect: Callable[[Host], None] = lambda host: None,
+        disk: Path | None = None,
+    ) -> None:
+        self.name = name
+        self.root = directory / "root"
+        self.disk = disk or directory / "docker"
+        self._connect = connect
+        self._power = ExitStack()
+        self._init = 0
+
+    def open(self, stack: ExitStack) -> None:
+        stack.enter_context(layer(system("trixie", f"--include={PACKAGES}"), self.root))
+        for each in (self.disk, self.root / "var/lib/docker", self.checkout):
+            each.mkdir(parents=True, exist_ok=True)
+        (self.root / "etc/hostname").write_text(f"{self.name}\n")
+        (self.root / "etc/resolv.conf").write_text("nameserver 127.0.0.1\n")
+        stack.callback(self.cut_power)
+        self.boot()
+
+    def boot(self) -> None:
+        """Return once dockerd answers."""
+        self.host = self._power.enter_context(Host())
+        self._connect(self.host)
+        group = Path(tempfile.mkdtemp(prefix=f"nefia-{self.name}-", dir=own_group()))
+        argv = [*self.host.prefix, *ENVIRONMENT, "sh", "-ec", CONFINED, str(group)]
+        argv += ["unshare", "--uts", "--ipc", "setpriv", f"--bounding-set={WITHHELD}"]
+        argv += ["sh", "-ec", BOOT, str(self.root), str(self.disk), *DOCKERD]
+        console = self.root.with_name("console.log")
+        with console.open("ab") as log:
+            process = subprocess.Popen(
+                argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
+            )
+        self._power.callback(process.wait)
+        self._power.callback(end_group, group)
+
+        def answers() -> bool:
+            assert process.poll() is None, console.read_text()
+            # Only the machine's init makes this cgroup, once it has changed its root.
+            with suppress(OSError):
+                pids = map(int, (group / "init/cgroup.procs").read_text().split())
+                self._init = next((pid for pid in pids if inner_pid(pid) == 1), 0)
+            return bool(self._init) and self.succeeds("docker version")
+
+        at_leisure(answers, f"{self.name} has booted", COMMAND_SECONDS)
+
+    @property
+    def is_on(self) -> bool:
+        return bool(self._init)
+
+    def cut_power(self) -> None:
+        """End all processes and the network at once, without a packet."""
+        if self.is_on:
+            self.host.run("ip", "link", "delete", "eth0", check=False)
+        self._init = 0
+        self._power.close()
+
+    @property
+    def prefix(self) -> tuple[str, ...]:
+        """The prefix that runs a command there as root, until the next boot."""
+        assert self.is_on, f"{self.name} is off"
+        enter = ("nsenter", f"--target={self._init}", "--all", "--root", "--wd", *ENVIRONMENT)
+        return (*enter, "setpriv", f"--bounding-set={WITHHELD}", "env", "-C", CHECKOUT)
+
+    def run(
+        self, *argv: str, check: bool = True, seconds: float = COMMAND_SECONDS
+    ) -> subprocess.CompletedProcess[str]:
+        """Run a command there as root. With `check`, a failure raises AssertionError."""
+        done = subprocess.run(
+            (*self.prefix, *argv), input="", capture_output=True, text=True, timeout=seconds
+        )
+        if check and done.returncode:
+            told = f"{self.name}: {' '.join(argv)}: {done.returncode}\n{done.stdout}{done.stderr}"
+            raise AssertionError(told)
+        return done
+
+    def succeeds(self, command: str) -> bool:
+        return self.run(*shlex.split(command), check=False).returncode == 0
+
+    def inspect(self, field: str) -> str:
+        return self.run("docker", "inspect", f"--format={{{{.{field}}}}}", "nefia").stdout.strip()
+
+    def log(self) -> str:
+        """Return what nefia's container has written to stdout."""
+        return self.run("docker", "logs", "nefia", check=False).stdout
+
+    @property
+    def checkout(self) -> Path:
+        return self.root / CHECKOUT.lstrip("/")
+
+    @property
+    def volume(self) -> Path:
+        return self.disk / "volumes/nefia/_data"
+
+    def check_out(self, source: Path) -> None:
+        """Make the machine's checkout a copy of `source`, without the tests."""
+        ignored = shutil.ignore_patterns(".git", ".venv", ".nox", "*cache*", "tests", "fixtures")
+        shutil.rmtree(self.checkout)
+        shutil.copytree(source, self.checkout, ignore=ignored)
+
+
+def build_image(source: Path, directory: Path) -> Path:
+    """Build a checkout's image with Compose, and return the file of `docker save`.
+
+    The machine that builds keeps its disk in the cache, so a second build repeats only what has
+    changed.
+    """
+    disk = debian_for_images().with_name("docker")
+    with disk.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        with DockerMachine("builder", directory / "builder", disk=disk) as builder:
+            builder.check_out(source)
+            _import_base(builder)
+            image = builder.run("docker", "compose", "config", "--images").stdout.strip()
+            # As for an operator with a checkout, the start builds an image that is missing.
+            builder.run("docker", "image", "rm", "--force", image, check=False)
+            builder.run("docker", "compose", "up", "--no-start", seconds=BUILD_SECONDS)
+            builder.run("docker", "compose", "down", "--volumes")
+            builder.run("docker", "save", "--output=/root/image.tar", image)
+            builder.run("docker", "image", "prune", "--force")
+            return shutil.move(builder.root / "root/image.tar", directory / "image.tar")
+
+
+def _import_base(builder: DockerMachine) -> None:
+    """Give the builder a base image that has all that the Containerfile downloads."""
+    recipe = (builder.checkout / "Containerfile").read_text().replace("\\\n", "")
+    packages = " ".join(re.findall(r"--no-install-recommends ([^&\n]+)", recipe)).split()
+    locked = (builder.checkout / "packaging/requirements.txt").read_bytes()
+
+    def install(root: Path) -> None:
+        run_in(root, f"apt-get install --yes --no-install-recommends {' '.join(packages)}")
+
+    def download(root: Path) -> None:
+        (root / "tmp/locked.txt").write_bytes(locked)
+        shutil.copy(CA_BUNDLE, root / "tmp/ca.pem")
+        pip = "/tmp/venv/bin/pip download --no-cache-dir --cert /tmp/ca.pem --dest /wheels"
+        run_in(root, f"python3 -m venv /tmp/venv && {pip} -r /tmp/locked.txt && {pip} hatchling")
+
+    debian = debian_for_images()
+    installed = cached_layer(debian, "image", " ".join(packages).encode(), install)
+    wheels = cached_layer(installed, "wheels", locked, download, below=debian)
+    name = f"localhost/{wheels.name}"
+    if not builder.succeeds(f"docker image inspect {name}"):
+        merged = builder.root.with_name("base")
+        with layer(Path(f"{wheels}:{installed}:{debian}"), merged):
+            left_out = [f"--exclude=./{each}/*" for each in (*NOT_IN_BASE, "tmp")]
+            archive = builder.root / "root/base.tar"
+            subprocess.run(("tar", "-C", merged, *left_out, "-cf", archive, "."), check=True)
+        offline = "--change=ENV PIP_NO_INDEX=1 PIP_FIND_LINKS=/wheels"
+        builder.run("docker", "import", offline, "/root/base.tar", name)
+    builder.run("docker", "tag", name, BASE)
