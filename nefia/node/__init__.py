@@ -6,7 +6,8 @@ cluster/            bootstrap, discovery, membership changes, duplicate clusters
 placement/          keeps the leadership on a node that can run the services
 outages/            records why the leadership has changed, and the services' downtime
 snapshot/           takes, sends, installs and repairs snapshots
-monitors/           background checks that produce warnings and health events
+monitors/           background checks that produce warnings
+conditions/         the one list of faults, warnings and notices, and its record in the history
 leader_services     the node's interface to the services
 fence_proofs        a guard's proof that the previous leader's services are gone
 returning_members   members that a leader hears late in its term

@@ -96,7 +96,7 @@ class BasicReport:
     services: tuple[str, ...] = ()
     """The names of its configured services, in order."""
     problems: dict[str, str] = field(factory=dict)
-    """The detail of each problem, by kind (`node.monitors.health_events`)."""
+    """The detail of each problem, by kind (`node.conditions.own_events`)."""
 
     def __attrs_post_init__(self) -> None:
         texts = (self.reason, *self.problems, *self.problems.values())
