@@ -27,6 +27,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from nefia.admin.socket_file import remove_stale
 from nefia.base.errors import AddressUnavailable, NefiaError, NoDaemon
 from nefia.base.http_server import STALLED_SECONDS, HttpServer
+from nefia.base.privileges import drop_privileges
 from nefia.base.streams import LISTEN_BACKLOG_CONNECTIONS
 from nefia.base.text import format_address, ip_of, parse_address, without_controls
 from nefia.config.parsing import portal_files
@@ -42,7 +43,7 @@ from nefia.config.schema.portal import (
 )
 from nefia.portal.app import create_app
 from nefia.portal.daemon import Daemon, over_socket
-from nefia.portal.process import drop_privileges, hold_socket
+from nefia.portal.process import hold_socket
 from nefia.portal.settings import OpenIdSettings, Settings
 from nefia.tls.https import client_context
 
