@@ -4,6 +4,8 @@ It is a task queue with leases, attempts and dead letters (docs/guides/queue.md)
 claims separately for each target (see `rules`), so one that hangs or fails blocks no other. An
 action is performed at least once: if the leader dies before it acknowledges the task, its successor
 repeats the action.
+
+`nefia.alerts` has an outbox of its own, in another queue.
 """
 
 from __future__ import annotations
@@ -66,9 +68,23 @@ def retry_after_ms(task: Task) -> int:
 
 
 class Outbox:
-    """Claims and performs the outbox's tasks. `worker` is this node's id, as the queue shows it."""
+    """Claims and performs the outbox's tasks. `worker` is this node's id, as the queue shows it.
 
-    def __init__(self, node: Node, clock: NodeClock, worker: str, perform: Perform) -> None:
+    With `in_order`, no task overtakes an earlier one of its target, not even one that fails.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        clock: NodeClock,
+        worker: str,
+        perform: Perform,
+        queue: str = OUTBOX_QUEUE,
+        *,
+        in_order: bool = False,
+    ) -> None:
+        self._queue = queue
+        self._in_order = in_order
         self._node = node
         self._clock = clock
         self._worker = worker
@@ -87,7 +103,10 @@ class Outbox:
         inherited = [task for page in self._pages(TaskState.LEASED) for task in page]
         served: set[str] = set()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._resume_inherited, inherited)
+            if self._in_order:
+                await self._resume_inherited(inherited)
+            else:
+                nursery.start_soon(self._resume_inherited, inherited)
             while True:
                 self._targets_added = trio.Event()
                 for target in sorted(self._targets - served):
@@ -114,13 +133,13 @@ class Outbox:
         cursor: str | None = ""
         while cursor is not None:
             page, cursor = self._node.machine.list_tasks(
-                OUTBOX_QUEUE, state, limit=MAX_PAGE_RECORDS, cursor=cursor
+                self._queue, state, limit=MAX_PAGE_RECORDS, cursor=cursor
             )
             yield page
 
     async def _dispatch(self, target: str, nursery: trio.Nursery) -> None:
         """Claim the tasks of one target, as its workers become free."""
-        free = trio.Semaphore(WORKERS)
+        free = trio.Semaphore(1 if self._in_order else WORKERS)
 
         async def work(task: Task, held_until: float) -> None:
             await self._run_task(task, held_until)
@@ -133,7 +152,7 @@ class Outbox:
     async def _next(self, target: str) -> tuple[Task, float]:
         """Claim the next task. Return it, and the time until which its lease certainly lasts."""
         while True:
-            await self._node.waiters.wait(OUTBOX_QUEUE, (target,), math.inf)
+            await self._node.waiters.wait(self._queue, (target,), math.inf)
             held_until = self._clock.now() + LEASE_SECONDS
             try:
                 if task := await self._claim(target):
@@ -146,7 +165,7 @@ class Outbox:
     async def _claim(self, target: str) -> Task | None:
         claim = ClaimTasks(
             worker=self._worker,
-            queue=OUTBOX_QUEUE,
+            queue=self._queue,
             host=target,
             lease_ms=round(LEASE_SECONDS * 1000),
             limit=1,
@@ -174,7 +193,8 @@ class Outbox:
         if held.cancelled_caught:
             _log.warning("outbox_task_lost", task=task.id, key=task.key)
         if isinstance(answer, FailTask):
-            await sleep(self._clock, FAILURE_PAUSE_SECONDS)
+            pause = retry_after_ms(task) / 1000 if self._in_order else FAILURE_PAUSE_SECONDS
+            await sleep(self._clock, pause)
 
     async def _outcome_of(self, task: Task) -> Command:
         """Perform the action, and return the command that acknowledges or fails its task."""
@@ -198,7 +218,9 @@ class Outbox:
             _log.error("action_given_up", **about, reason=reason[:MAX_LOGGED_CHARACTERS])
         elif self._log_throttle.should_log(task.host):
             _log.warning("action_failed", **about, reason=reason[:MAX_LOGGED_CHARACTERS])
-        failure = FailTask(task.id, task.token, reason, retry_after_ms(task))
+        # A task that is ready again at once stays the first in line. Its worker waits instead.
+        delay_ms = 0 if self._in_order else retry_after_ms(task)
+        failure = FailTask(task.id, task.token, reason, delay_ms)
         if is_last or not is_permanent:
             return failure
         await self._report(failure)  # This stores the reason with the task.
