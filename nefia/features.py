@@ -40,6 +40,7 @@ FEATURES = {
     "cluster": Feature("nefia.cli", ("cluster", "cert", "config", "service", "watch")),
     "backups": Feature("nefia.cli", ("backup", "restore", "snapshot")),
     "queue": Feature("nefia.cli", ("queue", "session", "event")),
+    "alerts": Feature("nefia.cli", ("alerts",)),
     "tools": Feature("nefia.cli", ("bench", "drill", "mcp")),
     "hub": Feature("nefia.hub.commands", ("setup", "tunnel", "portal", "person"), _hub),
 }

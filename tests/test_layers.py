@@ -37,6 +37,7 @@ LAYERS = {
     "nefia.admin": 8,
     "nefia.provisioning": 8,
     "nefia.hub": 9,
+    "nefia.alerts": 9,
     "nefia.features": 10,
     "nefia.daemon": 10,
     "nefia.portal": 10,
@@ -122,6 +123,7 @@ ON_INJECTED_TIME = (
     "nefia.services",
     "nefia.provisioning",
     "nefia.hub",
+    "nefia.alerts",
 )
 WITHOUT_A_NODE = "nefia.storage.recovery"
 """Recovery runs while no daemon does, so it may use the machine's own clock."""

@@ -244,15 +244,22 @@ class SignedPush:
 
     def check(self) -> Answer[PushChecked]:
         """Have the members check the bundle, and show what it would change."""
+        checked = self.check_quietly()
+        if not checked.result.unchanged:
+            _show_changes(self._status.node_id, checked.result)
+            show_left_behind(self._setup, self._config, self._bundle)
+        if absent := ", ".join(checked.result.unreachable):
+            note(f"Not checked on these unreachable members: {absent}.")
+        return checked
+
+    def check_quietly(self) -> Answer[PushChecked]:
         from nefia.config.push.bundle import check_audience
 
         versions = self._status.config_version
         audience = check_audience(self._status.cluster_id or "")
         statement = self._signed(audience, 1 + (versions.cluster if versions else 0))
         try:
-            checked = self._setup.answer(
-                ConfigCheck(statement, *self._source), timeout=PUSH_SECONDS
-            )
+            return self._setup.answer(ConfigCheck(statement, *self._source), timeout=PUSH_SECONDS)
         except OutcomeUnknown:
             raise OutcomeUnknown(
                 "the daemon did not finish the check", changed=False, hint="run the command again"
@@ -263,12 +270,6 @@ class SignedPush:
         except KeyboardInterrupt:
             note("\nInterrupted. Nothing was changed.")
             raise
-        if not checked.result.unchanged:
-            _show_changes(self._status.node_id, checked.result)
-            show_left_behind(self._setup, self._config, self._bundle)
-        if absent := ", ".join(checked.result.unreachable):
-            note(f"Not checked on these unreachable members: {absent}.")
-        return checked
 
     def is_wanted(self, checked: Answer[PushChecked], *, yes: bool, dry_run: bool) -> bool:
         """Return whether to go on, and otherwise show the command's result. Raises if refused."""
@@ -286,6 +287,12 @@ class SignedPush:
         return True
 
     def commit(self, version: int, remark: str) -> Answer[Pushed]:
+        """Install the bundle, and watch whether the services still run."""
+        answer = self.install(version, remark)
+        _watch_services(self._setup)
+        return answer
+
+    def install(self, version: int, remark: str) -> Answer[Pushed]:
         statement = self._signed(self._status.cluster_id or "", version)
         try:
             answer = self._setup.answer(ConfigPush(statement, *self._source), timeout=PUSH_SECONDS)
@@ -309,7 +316,6 @@ class SignedPush:
                 changed=True,
                 hint="fix the causes above, or run nefia config rollback",
             )
-        _watch_services(self._setup)
         return answer
 
 

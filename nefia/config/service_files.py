@@ -15,6 +15,7 @@ from attrs import frozen
 from nefia.base import acl
 from nefia.base.atomic_files import sync_directory
 from nefia.base.errors import InvalidConfiguration, Permission
+from nefia.config import alert_channels
 from nefia.config.kinds import kind_of
 from nefia.config.parsing.reader import yaml_text
 from nefia.config.report import Report
@@ -113,10 +114,16 @@ def files_of(config: Config) -> list[Path]:
 
     These are the files in keys such as `config` and `token_file`, wherever they are. Scripts, and
     the files that commands and hooks name, count only below the configuration directories. What
-    `files:` covers is left to `nefia.config.files`.
+    `files:` covers is left to `nefia.config.files`. The alert channels travel with these files.
     """
     scripts = [path for path in named_paths(config) if os.path.isfile(path) and _is_portable(path)]
-    return _copied(config, files_in_keys(config.services) + scripts)
+    channels = [channels_file(config)] if os.path.isfile(channels_file(config)) else []
+    return _copied(config, files_in_keys(config.services) + scripts + channels)
+
+
+def channels_file(config: Config) -> Path:
+    """Return the path of the file of `nefia alerts`, which need not exist."""
+    return directory_of(config) / alert_channels.FILE_NAME
 
 
 def named_paths(config: Config) -> list[Path]:

@@ -41,6 +41,8 @@ from nefia.admin.protocol import (
 )
 from nefia.admin.server import serve_admin, serve_workers
 from nefia.admin.worker_gate import WorkerGate
+from nefia.alerts.channels import KnownChannels
+from nefia.alerts.feature import Alerts
 from nefia.api.action import Request
 from nefia.api.cluster import AddPeer
 from nefia.api.remarks import Remark
@@ -66,6 +68,7 @@ from nefia.base.threads import in_thread
 from nefia.config import ClusterConfig, Config
 from nefia.config.queue_worker import planned_stop_seconds
 from nefia.config.schema.top_level import WorkerSocketConfig
+from nefia.config.service_files import channels_file
 from nefia.daemon import ports
 from nefia.daemon.known_addresses import KnownAddresses, read_addresses
 from nefia.daemon.known_peers import KnownPeers, known_peers, read_members
@@ -223,6 +226,8 @@ class Daemon:
         self._dispatcher: Dispatcher | None = None
         self._requeuer = ClaimRequeuer(self.answer)
         self._worker_socket = WorkerSocket(self._serve_workers)
+        channels = KnownChannels(channels_file(config) if config.path else None, self._clock)
+        self._alerts = Alerts(config.node_id, self._clock, channels, lambda: self.node)
         self._node: Node | None = None
         self._unavailable: NefiaError = NoLeader("the daemon is starting", hint="retry in a moment")
         self._lifetimes = SessionLifetimes(
@@ -317,6 +322,7 @@ class Daemon:
             nursery.start_soon(self._credentials.run)
         if self._provisioner is not None:
             self._provisioner.start(nursery)
+        nursery.start_soon(self._alerts.run)
         self._started.set()
         _log.info("ready", admin_socket=str(socket_path))
 
@@ -488,6 +494,7 @@ class Daemon:
             node.conditions.add_source(self._conditions)
             freeze_objects()
             listeners = await self._listen()
+            self._alerts.attach(node)
             first_run, self._node = self._node is None, node
             provisioner = self._provisioner
             self._dispatcher = make_dispatcher(node, self._lifetimes, self._requeuer, provisioner)
@@ -628,6 +635,7 @@ class Daemon:
             on_applied()
 
         await self._service_factory.reload(self._config.services, self._guard, on_replaced)
+        await self._alerts.channels.refresh()
         _log.info("configuration_reloaded", services=len(self._config.services))
         return True
 

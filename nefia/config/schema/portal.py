@@ -344,6 +344,10 @@ class PortalConfig(ServiceBase):
         return urlsplit(self.url).hostname or ""
 
     @property
+    def public_name(self) -> str:
+        return self.host
+
+    @property
     def port(self) -> int:
         """The port in `url`."""
         parts = urlsplit(self.url)

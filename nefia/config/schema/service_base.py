@@ -222,6 +222,11 @@ class ServiceBase:
         return []
 
     @property
+    def public_name(self) -> str:
+        """The name by which people reach it, or ""."""
+        return ""
+
+    @property
     def units(self) -> tuple[str, ...]:
         """Its systemd units."""
         return ()

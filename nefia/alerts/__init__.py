@@ -1,0 +1,17 @@
+"""`nefia alerts`: tells a person of failovers and conditions. See docs/operate/alerts.md.
+
+    feature      joins these parts in a daemon
+    channels     keeps the file with the channels in memory
+    reporter     on the leader, turns the history into messages, and queues them
+    courier      on the leader, delivers the queue through the Reactor's outbox
+    heartbeat    on the leader, calls a monitor's URL while the services run
+    lost_quorum  on every server, sends without the queue when nothing can be committed
+    news         picks what somebody has to be told from the history (pure)
+    situation    finds out whether clients are served, and what is still wrong
+    wording      words the messages (pure)
+    message      a message, and what makes its text harmless in a chat (pure)
+    delivery     starts a `sender` for one message
+    sender       the unprivileged process that runs Apprise
+
+The commands are in `nefia.cli.alerts`, and the file is `nefia.config.alert_channels`.
+"""

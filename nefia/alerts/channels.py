@@ -1,0 +1,71 @@
+"""Keeps the channels in memory, so that a daemon whose disk has stalled still knows them."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import trio
+
+from nefia.alerts.delivery import SEND_SECONDS, Delivery
+from nefia.alerts.message import Message
+from nefia.api.remarks.alerts import AlertChannelsUnreadable
+from nefia.base.clock import NodeClock, tick
+from nefia.base.errors import NefiaError, ServiceFailed
+from nefia.base.threads import in_thread
+from nefia.config.alert_channels import MAX_CHANNELS, Channel, Channels, read_channels
+
+READ_SECONDS = 1.0
+"""After this long, the channels of the last read are used."""
+REREAD_SECONDS = 60.0
+"""Without TLS there is no push, and so no reload that would announce a change."""
+START_SECONDS = 15.0
+"""The time for a sender's start, before its own limit counts."""
+
+
+class KnownChannels:
+    """The channels of one daemon, and the way to them. `path` is None without a nefia.yaml."""
+
+    def __init__(self, path: Path | None, clock: NodeClock) -> None:
+        self.now = Channels()
+        self.has_file = False
+        self.changed = trio.Event()
+        """Set and replaced when `now` changes."""
+        self.warning: AlertChannelsUnreadable | None = None
+        self._path = path
+        self._clock = clock
+        self._one_read = trio.CapacityLimiter(1)
+        self._senders = trio.CapacityLimiter(2 * MAX_CHANNELS)
+
+    async def run(self) -> None:
+        while True:
+            await self.refresh()
+            await tick(self._clock, REREAD_SECONDS)
+
+    async def refresh(self) -> Channels:
+        """Read the file again. If it is corrupt or the disk hangs, the known channels stay."""
+        if self._path is not None:
+            with self._clock.deadline_scope(self._clock.now() + READ_SECONDS):
+                try:
+                    self._take(await in_thread(read_channels, self._path, limiter=self._one_read))
+                except NefiaError as error:
+                    self.warning = AlertChannelsUnreadable(str(self._path), error.message)
+        return self.now
+
+    def _take(self, found: Channels | None) -> None:
+        self.warning = None
+        if found != (self.now if self.has_file else None):
+            self.now = found or Channels()
+            self.has_file = found is not None
+            self.changed.set()
+            self.changed = trio.Event()
+
+    async def send(self, channel: Channel, message: Message | None) -> None:
+        """Make one attempt; None is a heartbeat's call. Raises ServiceFailed."""
+        delivery = Delivery(channel.url, message)
+        try:
+            with self._clock.deadline_scope(self._clock.now() + START_SECONDS + SEND_SECONDS):
+                await in_thread(delivery.run, limiter=self._senders)
+                return
+        finally:
+            delivery.kill()
+        raise ServiceFailed("the sender hangs, perhaps because the disk has stalled")

@@ -1,0 +1,59 @@
+"""What alerts add to a daemon.
+
+They are no service, because they must go out just when the services do not run.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import partial
+
+import trio
+
+from nefia.alerts.channels import KnownChannels
+from nefia.alerts.courier import Courier
+from nefia.alerts.heartbeat import Heartbeat
+from nefia.alerts.lost_quorum import LostQuorum
+from nefia.alerts.reporter import Reporter
+from nefia.alerts.wording import is_vital
+from nefia.api.remarks import StatusWarning
+from nefia.base.clock import NodeClock
+from nefia.node.node import Node
+
+
+class Alerts:
+    """It outlives the node's restarts. `node` raises NefiaError while none runs."""
+
+    def __init__(
+        self, node_id: str, clock: NodeClock, channels: KnownChannels, node: Callable[[], Node]
+    ) -> None:
+        self.channels = channels
+        self._clock = clock
+        self._lost_quorum = LostQuorum(node_id, clock, channels, node)
+
+    async def run(self) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.channels.run)
+            nursery.start_soon(self._lost_quorum.run)
+
+    def attach(self, node: Node) -> None:
+        """Give a new node its tasks and warnings, before it runs."""
+        courier = Courier(node, self._clock, self.channels)
+        reporter = Reporter(node, self._clock, self.channels, courier, self._lost_quorum)
+        heartbeat = Heartbeat(self._clock, self.channels, partial(_is_serving, node))
+
+        def warnings() -> Iterator[StatusWarning]:
+            yield from filter(None, [self.channels.warning])
+            yield from courier.warnings()
+            yield from heartbeat.warnings()
+
+        self._lost_quorum.attach(node)
+        node.leader_tasks += [reporter.run, heartbeat.run]
+        node.conditions.add_source(warnings)
+
+
+def _is_serving(node: Node) -> bool:
+    """A failing portal is a warning, but no reason to report the whole site as dead."""
+    services = node.services
+    is_stopped = any(is_vital(each) and not each.wanted for each in services.status())
+    return services.has_tenure and services.has_no_failure and not is_stopped

@@ -1,0 +1,159 @@
+"""On the leader, turns the history into messages, and has the courier queue them.
+
+One fault leaves several lines within seconds: a dead leader is first a failover, and then an
+unreachable member. So the reporter waits until the cluster has settled, and sends them as one.
+
+Its cursor into the history is replicated, and moves only after a message is queued. If the leader
+dies in between, the next one reads the same lines. That may repeat a message, but loses none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+import structlog
+import trio
+
+from nefia.alerts import wording
+from nefia.alerts.channels import KnownChannels
+from nefia.alerts.courier import Courier
+from nefia.alerts.lost_quorum import LostQuorum
+from nefia.alerts.news import is_news, news_in
+from nefia.alerts.situation import situation_of
+from nefia.alerts.wording import is_vital
+from nefia.api.remarks.faults import MemberUnreachable
+from nefia.base.clock import LogThrottle, NodeClock, Stopwatches, sleep
+from nefia.base.errors import NefiaError
+from nefia.node.cluster import followers
+from nefia.node.node import Node
+from nefia.state.cluster.conditions import open_conditions
+from nefia.state.cluster.service_lease import OWN_PREFIX
+from nefia.state.commands import Remember
+from nefia.state.records import Event, unless_refused
+
+MEMORY, CURSOR = f"{OWN_PREFIX}alerts", "history"
+"""The place in the replicated state that holds the number of the last line that was read."""
+LOOK_SECONDS = 1.0
+"""The pause between looks at the history, and between attempts to commit."""
+QUIET_SECONDS = 3.0
+"""A message waits until nothing has been added to it for this long."""
+MAX_WAIT_SECONDS = 15.0
+
+_log = structlog.get_logger("nefia.alerts")
+
+
+class Reporter:
+    """`run` belongs into the leadership scope."""
+
+    def __init__(
+        self,
+        node: Node,
+        clock: NodeClock,
+        channels: KnownChannels,
+        courier: Courier,
+        lost_quorum: LostQuorum,
+    ) -> None:
+        self._lost_quorum = lost_quorum
+        self._node = node
+        self._clock = clock
+        self._channels = channels
+        self._courier = courier
+        self._log_throttle = LogThrottle(clock)
+        self._cursor = 0
+
+    async def run(self) -> None:
+        await self._persist(self._begin)
+        await self._channels.refresh()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._courier.run)
+            nursery.start_soon(self._follow_channels)
+            while True:
+                await self._until_news()
+                await self._persist(self._report)
+
+    async def _persist(self, step: Callable[[], Awaitable[None]]) -> None:
+        while True:
+            try:
+                return await step()
+            except NefiaError as error:
+                if self._log_throttle.should_log(error.code):
+                    _log.warning("alerts_wait", reason=error.message)
+            await sleep(self._clock, LOOK_SECONDS)
+
+    # The cursor.
+
+    async def _begin(self) -> None:
+        """Without a stored cursor, there was no channel during the earlier terms."""
+        lines = (await self._node.replica.inherited_state()).history_after(0)
+        self._cursor = max((it.number for it in lines if it.term < self._node.term), default=0)
+        if (stored := self._stored_cursor()).isdecimal():
+            self._cursor = min(int(stored), lines[-1].number if lines else 0)
+
+    def _stored_cursor(self) -> str:
+        return self._node.machine.service_lease.remembered(MEMORY).get(CURSOR, "")
+
+    async def _follow_channels(self) -> None:
+        """Keep a cursor from the first channel on, and drop it with the last one."""
+        while True:
+            changed = self._channels.changed
+            is_wanted = bool(self._channels.now.for_messages)
+            # A witness has no file, and must leave the cursor to the servers.
+            if self._channels.has_file and is_wanted != bool(self._stored_cursor()):
+                await self._persist(self._store_cursor)
+            await changed.wait()
+
+    async def _store_cursor(self) -> None:
+        value = str(self._cursor) if self._channels.now.for_messages else ""
+        unless_refused(await self._node.replica.change(Remember(MEMORY, CURSOR, value)))
+
+    # The history.
+
+    def _unread(self) -> list[Event]:
+        return self._node.machine.history_after(self._cursor)
+
+    async def _until_news(self) -> None:
+        while not any(map(is_news, lines := self._unread())):
+            self._cursor = lines[-1].number if lines else self._cursor
+            await self._node.replica.applier.applied.wait()
+            await sleep(self._clock, LOOK_SECONDS)
+
+    async def _until_settled(self) -> None:
+        watches = Stopwatches(self._clock)
+        with self._clock.deadline_scope(self._clock.now() + MAX_WAIT_SECONDS):
+            while (
+                watches.held("news", sum(map(is_news, self._unread()))) < QUIET_SECONDS
+                or self._is_moving()
+            ):
+                await sleep(self._clock, LOOK_SECONDS)
+
+    def _is_moving(self) -> bool:
+        """Return whether more of the same fault is about to be recorded."""
+        node = self._node
+        known = open_conditions(node.machine.history_after(0))
+        dead = {it.node_id for it in known if it.condition.code == MemberUnreachable.code()}
+        alive = followers.answering(node.replica.raft, self._clock.now())
+        stalled = node.member_health.stalled
+        is_starting = any(
+            is_vital(each) and each.wanted and each.state != "running" and not each.error
+            for each in node.services.status()
+        )
+        return is_starting or bool(node.configuration.ids - alive - stalled - dead)
+
+    async def _report(self) -> None:
+        """Raises NefiaError."""
+        channels = await self._channels.refresh()
+        if not channels.for_messages:
+            self._cursor = max((line.number for line in self._unread()), default=self._cursor)
+            return
+        # Conditions that came and went with a lost quorum are recorded late, and need no message
+        # beside those about the loss.
+        is_after_loss = await self._lost_quorum.until_over()
+        await self._until_settled()
+        situation = await situation_of(self._node, channels.cluster)
+        lines = self._unread()
+        if news := news_in(lines, skips_passed=is_after_loss):
+            # The term is a part of the key, because `recover` may reuse a line's number.
+            key = f"{self._node.cluster_id}-{lines[-1].term}-{lines[-1].number}"
+            await self._courier.post(wording.report(situation, news), key)
+        self._cursor = lines[-1].number if lines else self._cursor
+        await self._store_cursor()

@@ -1,0 +1,354 @@
+"""`nefia alerts`: adds, lists, tests and removes the channels through which somebody is told."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from itertools import count
+from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
+
+import click
+from msgspec.structs import replace
+
+from nefia.alerts.message import ALERTS_QUEUE, Message
+from nefia.api.cluster import GetStatus
+from nefia.api.queue import QueueList
+from nefia.api.status import Status
+from nefia.base.errors import (
+    Conflict,
+    InvalidArgument,
+    NefiaError,
+    NewerFormat,
+    NotFound,
+    Permission,
+    ServiceFailed,
+    TooLarge,
+)
+from nefia.cli.framework import Group, Setup, pass_setup
+from nefia.cli.output import is_data, line, note, show, show_data, show_error, show_objects
+from nefia.cli.turns import turn_in
+
+if TYPE_CHECKING:
+    from nefia.config import Config
+    from nefia.config.alert_channels import Channel, Channels
+
+FEATURE_LEVEL = 7
+PROMPT = "The URL (it is not shown)"
+MAIL_EXAMPLE = "mailtos://USER:PASSWORD@mail.example.com?to=you@example.com"
+EXAMPLES = "docs/operate/alerts.md has a URL for each common service"
+
+
+@click.group(cls=Group)
+def alerts() -> None:
+    """Have somebody told of failovers and warnings, by mail, chat or push message."""
+
+
+@alerts.command()
+@click.argument("url", required=False)
+@click.option("--name", metavar="NAME", help="The channel's name. Default: that of its service.")
+@click.option(
+    "--heartbeat",
+    is_flag=True,
+    help="Send no messages, but call this HTTP URL each minute while the services run.",
+)
+@click.option(
+    "--cluster",
+    metavar="NAME",
+    help="What all messages call this cluster. Default: the portal's name, or a virtual IP.",
+)
+@pass_setup
+def add(
+    setup: Setup, url: str | None, name: str | None, heartbeat: bool, cluster: str | None
+) -> None:
+    """Send a test message to URL, and from then on report failovers and warnings there.
+
+    URL is one of Apprise, such as mailtos://USER:PASSWORD@mail.example.com?to=you@example.com. It
+    is a secret: leave it out, and it is asked for or read from stdin. It needs root, and the
+    operator key if there are other members.
+    """
+    _config(setup)  # Nobody should type a secret before a refusal.
+    add_channel(setup, _read_url() if url in (None, "-") else url, name, cluster, heartbeat)
+
+
+def add_channel(
+    setup: Setup,
+    url: str,
+    name: str | None = None,
+    cluster: str | None = None,
+    is_heartbeat: bool = False,
+) -> None:
+    """Test the URL, and give it to all servers. Raises NefiaError."""
+    from nefia.config.alert_channels import MAX_CHANNELS, Channel
+    from nefia.config.service_files import directory_of
+
+    url = url.strip()
+    _check(url, name, cluster, is_heartbeat=is_heartbeat)
+    config = _config(setup)
+    status = _status_for_change(setup)
+    with turn_in(directory_of(config)):
+        old = _channels(config)
+        same = next((each for each in old.channels if each.url == url), None)
+        others = [each for each in old.channels if each is not same]
+        if any(each.name == name for each in others):
+            hint = f"choose another --name, or run nefia alerts remove {name} first"
+            raise Conflict(f"the channel {name} exists already", hint=hint)
+        if len(others) >= MAX_CHANNELS:
+            raise TooLarge(f"a cluster has at most {MAX_CHANNELS} channels", hint="remove one")
+        cluster = cluster or old.cluster or _default_name(config, status)
+        try:
+            service = _test(Channel("new", "", url, is_heartbeat), cluster, config.node_id)
+        except ServiceFailed as error:
+            hint = f"correct the URL or the firewall, and try again; {EXAMPLES}"
+            raise ServiceFailed(f"the test has failed: {error.message}", hint=hint) from None
+        name = name or (same.name if same else _free_name(service, others))
+        channel = Channel(name, service, url, is_heartbeat)
+        line("Called the URL once." if is_heartbeat else f"Sent a test message by {service}.")
+        channels = sorted([*others, channel], key=lambda each: each.name)
+        _store(setup, config, status, replace(old, cluster=cluster, channels=tuple(channels)))
+    effect = "is called each minute" if is_heartbeat else "hears of failovers and warnings"
+    show(_shown(channel), f"From now on, the channel {name} {effect}.")
+    if status.warnings and not is_heartbeat:
+        note("It is not told of the warnings that nefia cluster status shows already.")
+
+
+def offer(setup: Setup, *, may_ask: bool) -> None:
+    """End `nefia setup`. The hub works by then, so no mistake here fails that command."""
+    if _channels(setup.load()).for_messages:
+        return
+    note("\nNobody is told yet when a machine fails.")
+    if may_ask and not is_data() and click.confirm("Set up alerts now?", err=True):
+        note(f"Give a URL such as {MAIL_EXAMPLE}, or a chat's webhook. Enter skips this.")
+        while url := click.prompt(PROMPT, "", hide_input=True, show_default=False, err=True):
+            try:
+                add_channel(setup, url)
+            except NefiaError as error:
+                show_error(error)
+            else:
+                return
+    note("nefia alerts add sets that up, by mail, chat or push message.")
+
+
+@alerts.command("list")
+@pass_setup
+def list_(setup: Setup) -> None:
+    """List the channels, with the messages that wait for each. No URL is shown."""
+    channels = _channels(_config(setup)).channels
+    rows = [_shown(each) | _backlog(setup, each) for each in channels]
+    if show_data({"channels": rows}):
+        return
+    if rows:
+        show_objects(rows, ("name", "service", "waiting", "error"))
+    else:
+        note("Nobody is told when something fails. Run nefia alerts add.")
+
+
+@alerts.command()
+@click.argument("name", required=False)
+@pass_setup
+def test(setup: Setup, name: str | None) -> None:
+    """Send a test message from this machine to the channel NAME, or to all channels."""
+    config = _config(setup)
+    known = _channels(config)
+    channels = [_named(known, name)] if name else known.channels
+    if not channels:
+        raise NotFound("there is no channel", hint="run nefia alerts add")
+    failures = []
+    for channel in channels:
+        try:
+            _test(channel, known.cluster, config.node_id)
+        except ServiceFailed as error:
+            failures.append(f"{channel.name}: {error.message}")
+        else:
+            line(f"{channel.name}: {'called' if channel.is_heartbeat else 'sent'}.", flush=True)
+    if failures:
+        raise ServiceFailed(
+            f"the test from {config.node_id} has failed for {'; '.join(failures)}",
+            hint="if a URL has changed, add the new one and remove the channel",
+        )
+    show({"tested": [each.name for each in channels]})
+
+
+@alerts.command()
+@click.argument("name")
+@pass_setup
+def remove(setup: Setup, name: str) -> None:
+    """Remove the channel NAME from all servers."""
+    from nefia.config.service_files import directory_of
+
+    config = _config(setup)
+    status = _status_for_change(setup)
+    with turn_in(directory_of(config)):
+        old = _channels(config)
+        channel = _named(old, name)
+        new = replace(old, channels=tuple(each for each in old.channels if each is not channel))
+        _store(setup, config, status, new)
+    show(_shown(channel), f"Removed the channel {name}.")
+    note("Backups and earlier pushes still hold its URL. If it has leaked, revoke it.")
+    if not new.for_messages:
+        note("Now nobody is told when something fails.")
+
+
+def _read_url() -> str:
+    from nefia.base.secret_files import clean_lines
+    from nefia.config.alert_channels import MAX_FILE_BYTES
+
+    if sys.stdin.isatty():
+        return str(click.prompt(PROMPT, hide_input=True, err=True))
+    lines = [*filter(None, clean_lines(sys.stdin.buffer.read(MAX_FILE_BYTES)))]
+    if len(lines) != 1:
+        raise InvalidArgument(f"stdin has {len(lines)} lines", hint="give one URL")
+    return lines[0]
+
+
+def _check(url: str, name: str | None, cluster: str | None, *, is_heartbeat: bool) -> None:
+    """Raise InvalidArgument, which never quotes the URL."""
+    from nefia.config.alert_channels import MAX_CLUSTER_CHARACTERS, MAX_URL_CHARACTERS, NAME
+
+    if len(url) > MAX_URL_CHARACTERS:
+        raise InvalidArgument(f"the URL is longer than {MAX_URL_CHARACTERS} characters")
+    if not (url.isprintable() and re.match(r"[A-Za-z0-9]+://\S", url)):
+        raise InvalidArgument("that is no URL of the form SERVICE://...", hint=EXAMPLES)
+    if is_heartbeat and not _is_plain_http(url):
+        raise InvalidArgument(
+            "a heartbeat needs an http:// or https:// URL in ASCII, without spaces or a user",
+            hint="copy the ping or push URL from your monitor",
+        )
+    if name is not None and not NAME.match(name):
+        raise InvalidArgument(
+            "--name takes 1 to 63 letters, digits, dots, hyphens and underscores that begin with "
+            "a letter or digit"
+        )
+    if cluster and not (cluster.isprintable() and len(cluster) <= MAX_CLUSTER_CHARACTERS):
+        raise InvalidArgument(f"--cluster takes {MAX_CLUSTER_CHARACTERS} printable characters")
+
+
+def _is_plain_http(url: str) -> bool:
+    try:
+        return bool(re.fullmatch(r"https?://[!-~]+", url)) and urlsplit(url).username is None
+    except ValueError:
+        return False
+
+
+def _config(setup: Setup) -> Config:
+    if os.geteuid() != 0:
+        raise Permission(
+            "only root may manage alerts, since their URLs are secrets",
+            hint="run the command with sudo",
+        )
+    config = setup.load()
+    if not config.cluster.may_lead:
+        raise Conflict(
+            "this node is a witness, which gets no secrets and sends no alerts",
+            hint="run the command on a server",
+        )
+    return config
+
+
+def _status_for_change(setup: Setup) -> Status:
+    status = setup.call(GetStatus())
+    if status.state in ("Uninitialized", "Removed"):
+        raise Conflict("this node belongs to no cluster", hint="run the command on a member")
+    if status.feature_level < FEATURE_LEVEL:
+        raise NewerFormat(
+            "a member runs a version of nefia that has no alerts, or has not been seen yet",
+            hint="upgrade nefia on all members, and restart it",
+        )
+    return status
+
+
+def _channels(config: Config) -> Channels:
+    from nefia.config.alert_channels import Channels, read_channels
+    from nefia.config.service_files import channels_file
+
+    return read_channels(channels_file(config)) or Channels()
+
+
+def _named(known: Channels, name: str) -> Channel:
+    if (channel := known.named(name)) is None:
+        # The argument is not quoted, since it may be a URL.
+        names = ", ".join(each.name for each in known.channels) or "none"
+        raise NotFound(f"no channel has that name; the channels are: {names}")
+    return channel
+
+
+def _default_name(config: Config, status: Status) -> str:
+    from nefia.config.alert_channels import MAX_CLUSTER_CHARACTERS
+
+    names = [each.public_name for each in config.services]
+    names += [ip for each in config.services for ip in each.ips]
+    by_id = f"cluster {(status.cluster_id or '')[:8]}"
+    return next(filter(None, names), by_id)[:MAX_CLUSTER_CHARACTERS]
+
+
+def _free_name(service: str, others: list[Channel]) -> str:
+    base = re.sub(r"[^a-z0-9]", "", service.lower())[:40] or "channel"
+    names = (base if number == 1 else f"{base}-{number}" for number in count(1))
+    return next(name for name in names if all(each.name != name for each in others))
+
+
+def _test(channel: Channel, cluster: str, node_id: str) -> str:
+    """Return the name of the channel's service. Raises ServiceFailed."""
+    from nefia.alerts.delivery import Delivery
+
+    body = f"This test comes from {node_id}. Failovers and warnings will arrive in the same way."
+    message = None if channel.is_heartbeat else Message(f"{cluster}: a test of the alerts", body)
+    return Delivery(channel.url, message).run()
+
+
+def _shown(channel: Channel) -> dict[str, object]:
+    return {"name": channel.name, "service": channel.service, "heartbeat": channel.is_heartbeat}
+
+
+def _backlog(setup: Setup, channel: Channel) -> dict[str, object]:
+    """Return the undelivered messages, as this node knows them. Both are null without a daemon."""
+    try:
+        tasks = [
+            task
+            for state in ("leased", "pending")
+            for task in setup.call(
+                QueueList(ALERTS_QUEUE, state, channel.name), consistency="local"
+            ).tasks
+        ]
+    except NefiaError:
+        return {"waiting": None, "error": None}
+    return {"waiting": len(tasks), "error": next((it.error for it in tasks if it.error), "")}
+
+
+def _store(setup: Setup, config: Config, status: Status, channels: Channels) -> None:
+    """Write the file, and push it. If the push is refused, the file is as before."""
+    from nefia.config.alert_channels import MODE
+    from nefia.config.service_files import channels_file
+    from nefia.tls.keystore import read_file, write_file
+
+    path = channels_file(config)
+    before = read_file(path) if path.exists() else None
+    write_file(path, channels.encode(), MODE)
+    if not (config.cluster.enabled and config.cluster.tls_enabled):
+        if len([*status.evidence.voters, *status.evidence.learners]) > 1:
+            note(f"warning: without TLS there is no push. Copy {path} to the other servers.")
+        return
+    try:
+        _push(setup, config, path.name)
+    except NefiaError as error:
+        if error.changed is False and before is None:
+            path.unlink()
+        elif error.changed is False and before is not None:
+            write_file(path, before, MODE)
+        raise
+
+
+def _push(setup: Setup, config: Config, file_name: str) -> None:
+    from nefia.cli.config import config_to_push, push_of
+
+    push = push_of(setup, config_to_push(setup))
+    checked = push.check_quietly().result
+    changes = (change for each in checked.changes.values() for change in each)
+    if any(f"/{file_name}: " not in change for change in changes):
+        raise Conflict(
+            f"the services of {config.node_id} differ from those in force, and would be pushed too",
+            hint="see nefia config push --dry-run, and push or undo those changes first",
+        )
+    if not checked.unchanged:
+        push.install(checked.version, "")
