@@ -69,7 +69,7 @@ class WebServer(Opened):
     """A Mattermost with one incoming webhook, and a Healthchecks with one check.
 
     By Mattermost's "Incoming webhooks", a client POSTs JSON with `text` to /hooks/KEY, and gets 200
-    and `ok`. A request without a text gets 400. Healthchecks answers a GET of /ping/ID with 200.
+    and `ok`. Healthchecks answers a GET of /ping/ID with 200.
     """
 
     def __init__(self, host: str = "127.0.0.1") -> None:

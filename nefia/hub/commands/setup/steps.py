@@ -20,7 +20,7 @@ from nefia.api.status import Status
 from nefia.api.tunnels import needs_upgrade
 from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError
 from nefia.base.text import parse_address
-from nefia.cli import units
+from nefia.cli import alerts, units
 from nefia.cli.cluster.join import cluster_of, make_directory
 from nefia.cli.framework import Setup
 from nefia.cli.output import note
@@ -63,6 +63,7 @@ def set_up(setup: Setup, answers: Answers) -> None:
             again = "nefia setup with the same options then continues from here"
             error.hint = f"{error.hint or 'correct that'}; {again}"
             raise
+    alerts.offer(setup, may_ask=answers.may_ask)  # It takes a turn of its own.
 
 
 def _require_fit(old: Config, answers: Answers) -> None:

@@ -24,11 +24,6 @@ from nefia.hub.commands.tunnel.requests import describe_hub
 
 CERTIFICATE_SECONDS, POLL_SECONDS = 45.0, 0.3
 CHALLENGE_PORT = 80
-HOW_TO_GET_ALERTS = (
-    "Nobody is told yet when a machine fails. Have your monitoring run nefia cluster status "
-    "--check on every machine, and alert you unless it exits with 0. The manual's page "
-    "Monitoring also has a webhook and rules for Prometheus."
-)
 
 
 def show_summary(
@@ -80,7 +75,6 @@ def show_summary(
         note(f"warning: {warning}")
     note("")
     note_test(setup, tunnel.name)
-    note(f"\n{HOW_TO_GET_ALERTS}")
 
 
 def _join_command(invitation: dict[str, str]) -> str:

@@ -1,0 +1,219 @@
+"""From `nefia setup` to a mail about each kind of outage. It needs root, pebble and a loop device.
+
+    python -m tests.trials.alerts [--release NAME]
+
+Three Debian machines run the shipped units. The mail server is aiosmtpd, with STARTTLS and a login.
+The chat and the heartbeat's monitor are the mocks of `tests.alerts.servers`. All machines' files
+are on one ext4, so that a freeze stalls their whole disks.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import re
+import shutil
+import signal
+import ssl
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+from tests.alerts.servers import HOOK, PASSWORD, PING, Mail, MailServer, WebServer
+from tests.end_to_end.nspawn import COMMAND_SECONDS, Machine
+from tests.end_to_end.test_stalled_disks import frozen
+from tests.services.reactor.certificates import certified
+from tests.trials.company import GATEWAY, NAME, SERVER, Company
+from tests.trials.first_hub import DIALOGUE, JOIN
+from tests.trials.hub import status_of
+from tests.trials.images import image_of_checkout, scratch
+from tests.waiting import until
+
+DISK_BYTES = 2 << 30
+MAIL_SECONDS = 30.0
+"""The goal for the mail about a dead leader."""
+PATIENCE_SECONDS = 240.0
+QUIET_SECONDS = 45.0
+"""No further mail may come within this time. It covers the turns of all three servers."""
+SECRETS = (PASSWORD, HOOK, PING)
+
+
+class Office(Company):
+    """The office's server also runs the mail server, the chat and the monitor."""
+
+    def open(self, stack: ExitStack) -> None:
+        super().open(stack)
+        self.files = certified(self.directory / "mail", SERVER)
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        tls.load_cert_chain(self.files.cert, self.files.key)
+        there = stack.enter_context(ThreadPoolExecutor(1, initializer=self.remote.move_thread_here))
+        self.mail = there.submit(lambda: stack.enter_context(MailServer(SERVER, tls))).result()
+        self.web = there.submit(lambda: stack.enter_context(WebServer(SERVER))).result()
+        self._read = 0
+
+    def add(self, name: str, address: str = "") -> Machine:
+        machine = super().add(name, address)
+        shutil.copy(self.files.ca, machine.root / "usr/local/share/ca-certificates/office.crt")
+        machine.run("update-ca-certificates")
+        return machine
+
+    def switch_on(self, machine: Machine) -> None:
+        super().switch_on(machine)
+        machine.host.run("ip", "route", "replace", "default", "via", GATEWAY)
+
+    def answers(self) -> bool:
+        return True  # No device is connected.
+
+    def mails_until(self, subject: str, quiet_seconds: float = QUIET_SECONDS) -> list[Mail]:
+        """Wait for a mail with this in its subject, and a while longer. Return all new ones."""
+
+        def new() -> list[Mail]:
+            return self.mail.mails[self._read :]
+
+        try:
+            until(lambda: any(subject in it.subject for it in new()), subject, PATIENCE_SECONDS)
+            time.sleep(quiet_seconds)
+        finally:
+            for mail in (mails := new()):
+                self.say(f"a mail, {time.monotonic() - mail.at:.0f} s ago: {mail.subject}")
+                print("".join(f"{'':11}{line}\n" for line in mail.text.splitlines()), flush=True)
+        self._read += len(mails)
+        return mails
+
+
+def converse(machine: Machine, command: str, answers: dict[str, str]) -> str:
+    """Run a command on a terminal, and type each answer once its question is shown."""
+    keyboard, terminal = os.openpty()
+    argv = (*machine.prefix, "sh", "-c", f"exec {command}")
+    with open(keyboard, "r+b", 0) as keys:
+        with open(terminal, "r+b", 0) as tty:
+            process = subprocess.Popen(
+                argv, stdin=tty, stdout=tty, stderr=tty, start_new_session=True
+            )
+        shown, waiting = "", [*answers.items()]
+        while chunk := _read(keys.read):
+            shown += chunk.decode().replace("\r", "")
+            if waiting and waiting[0][0] in shown.rpartition("\n")[2]:
+                time.sleep(0.5)  # A hidden prompt first discards what was typed ahead.
+                keys.write(f"{waiting.pop(0)[1]}\n".encode())
+    print(shown, flush=True)
+    assert (process.wait(COMMAND_SECONDS), waiting) == (0, [])
+    return shown
+
+
+def _read(read: Callable[[int], bytes]) -> bytes:
+    try:
+        return read(4096)
+    except OSError:  # The command has closed its terminal.
+        return b""
+
+
+def set_up(office: Office) -> None:
+    """The mail is set up by the last question of `setup`, before the other machines join."""
+    first, *others = (office.add(f"node-{n}") for n in (1, 2, 3))
+    lines = DIALOGUE.replace("Let's Encrypt", office.pebble.url).splitlines()
+    answers = {question: it.strip() for question, it in (line.rsplit(":", 1) for line in lines)}
+    answers |= {"Set up alerts now? [y/N]": "y", "The URL": office.mail.url()}
+    told = converse(first, f"nefia setup {office.ca_options}", answers)
+    assert PASSWORD not in told
+    joins = re.findall(JOIN.replace("TOKEN", r"\S+"), told)
+    for machine, command in zip(others, joins, strict=True):
+        office.type(machine, command)
+    office.settled()
+    office.type(others[0], f"echo {office.web.chat_url} | nefia alerts add")
+    office.type(others[1], f"echo {office.web.ping_url} | nefia alerts add --heartbeat")
+    assert "mattermost" in office.type(first, "nefia alerts list")
+    office.settled()
+    [test] = office.mails_until("test", 20)
+    assert test.subject == f"{NAME}: a test of the alerts"
+
+
+def lose_leader(office: Office) -> None:
+    leader, posts = office.settled(), len(office.web.posts)
+    began = time.monotonic()
+    office.switch_off(leader)
+    [mail] = office.mails_until(f"{leader.name} is down")
+    office.say(f"RESULT the mail about the leader came after {mail.at - began:.1f} s")
+    assert mail.at - began < MAIL_SECONDS
+    assert f"Clients are served by {office.leader().name}" in mail.text
+    office.switch_on(leader)
+    [_] = office.mails_until("all clear")
+    down, clear = office.web.posts[posts:]
+    office.say(f"the chat has got: {down!r} and {clear!r}")
+    assert "down" in down
+    assert "all clear" in clear
+
+
+def lose_two(office: Office) -> None:
+    leader = office.settled()
+    survivor, other = (each for each in office.machines if each is not leader)
+    began = time.monotonic()
+    office.switch_off(leader)
+    office.switch_off(other)
+    [mail] = office.mails_until(f"{survivor.name} has no leader")
+    office.say(f"RESULT the survivor's mail came after {mail.at - began:.1f} s")
+    assert max(office.web.pings) < began + 5, "the monitor hears of no site that is down"
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(office.switch_on, (leader, other)))
+    assert "all clear" in office.mails_until("all clear")[-1].subject
+    assert max(office.web.pings) > mail.at
+
+
+def stall_disks(office: Office) -> None:
+    """An idle cluster writes nothing, so one change is asked for."""
+    leader = office.settled()
+    term, began = status_of(leader)["term"], time.monotonic()
+    office.say("all disks stall")
+    with frozen(office.directory):
+        office.type(leader, "nefia queue push 1", fails=True)
+        [mail] = office.mails_until("can store no changes")
+    office.say(f"RESULT the mail about the disks came after {mail.at - began:.1f} s")
+    [_] = office.mails_until("all clear")
+    assert status_of(office.settled())["term"] == term
+
+
+def look_for_secrets(office: Office) -> None:
+    for machine in office.machines:
+        journal = machine.run("journalctl", "--no-pager").stdout.encode()
+        stored = [it.read_bytes() for it in machine.root.glob("var/lib/nefia/**/*") if it.is_file()]
+        assert any(b"is down" in each for each in stored), "this finds what the log holds"
+        for secret in SECRETS:
+            assert not any(secret.encode() in each for each in (journal, *stored))
+    told = [*office.web.posts, *(each.text for each in office.mail.mails)]
+    assert not any(secret in text for secret in SECRETS for text in told)
+
+
+@contextmanager
+def own_disk(directory: Path) -> Iterator[Path]:
+    image, mounted = directory / "disk.img", directory / "disk"
+    with image.open("wb") as file:
+        file.truncate(DISK_BYTES)
+    mounted.mkdir()
+    subprocess.run(["mkfs.ext4", "-q", image], check=True)
+    subprocess.run(["mount", "-o", "loop", image, mounted], check=True)
+    try:
+        yield mounted
+    finally:
+        subprocess.run(["umount", "--lazy", mounted], check=True)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="python -m tests.trials.alerts")
+    parser.add_argument("--release", default="bookworm", help="Debian's (default bookworm)")
+    options = parser.parse_args()
+    with scratch() as directory, own_disk(directory) as disk:
+        image = image_of_checkout(options.release, directory)
+        with Office(disk, image) as office:
+            for step in (set_up, lose_leader, lose_two, stall_disks, look_for_secrets):
+                office.say(f"== {step.__name__}")
+                step(office)
+            office.say("All steps have passed.")
+
+
+if __name__ == "__main__":
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("told to end"))  # Clean up on SIGTERM.
+    main()
