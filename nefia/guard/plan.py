@@ -23,6 +23,8 @@ class KernelLock(Enum):
     """Each change of the ruleset takes it."""
     NETWORK = "network"
     """The RTNL lock, which most requests about links, addresses and routes take."""
+    DISK = "disk"
+    """A file system keeps its locks for as long as its disk does not answer."""
 
 
 @frozen

@@ -47,6 +47,7 @@ from nefia.hub.gateway import notices
 from nefia.hub.gateway.keeper import Gateways
 from nefia.hub.gateway.uplinks import Uplinks
 from nefia.hub.hubs import Hubs, tunnels_of
+from nefia.hub.link.foreign_links import ForeignLinks
 from nefia.hub.peers.replicated_state import ReplicaTunnelStore
 from nefia.hub.service import Tunnel
 from nefia.hub.standby import stay_prepared
@@ -96,8 +97,9 @@ class HubServices:
 
     def __init__(self, site: Site) -> None:
         self._site = site
-        self._gateways = Gateways(site.clock)
-        self._enforcers = Enforcers(site.clock, site.nursery, self._member_ports)
+        self._foreign_links = foreign = ForeignLinks()
+        self._gateways = Gateways(site.clock, foreign_links=foreign)
+        self._enforcers = Enforcers(site.clock, site.nursery, self._member_ports, foreign)
         self._watches = Watches(site.clock, partial(tunnels_of, site.node), self._member_ports)
         self._replication = Replication(site.node, site.clock, site.nursery)
         self._recall_wanted = trio.Event()
@@ -155,6 +157,7 @@ class HubServices:
             new = Uplinks(name, self._site.node.replica, self._site.clock)
             yield self._uplinks.setdefault(name, new).condition(services)
         yield from port_check.conditions(self._site.node, services)
+        yield from self._foreign_links.conditions(services)
         yield from forwarding_check.conditions(services)
 
     async def _close_uplinks(self) -> None:

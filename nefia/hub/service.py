@@ -43,6 +43,7 @@ from nefia.hub.link.endpoints import (
     last_endpoints,
     missing_source,
 )
+from nefia.hub.link.foreign_links import require_free_name
 from nefia.hub.link.forwarding import IPV4_FORWARDING, HookNat, forwarding_off, is_gateway
 from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.link.resolver import Resolver
@@ -206,6 +207,7 @@ class Tunnel:
         self._corrections = Corrections(config.name, self._clock)
         try:
             self._file = self._hub = await self._read()
+            await require_free_name(config)  # The access rules would apply to a foreign link.
             with self._enforcer.starting():
                 await self._restrict()  # PreUp may already configure the link.
                 await _hiding_keys(self._inner.start(tenure))

@@ -257,3 +257,13 @@ async def test_the_same_line_continues_after_a_failed_start(elsewhere, monkeypat
     again = await nefia(*elsewhere.words, "--start")
     assert (again.exit_code, start.call_count) == (0, 2)
     assert "has joined already" in again.stdout
+
+
+async def test_nothing_is_written_while_a_link_has_the_tunnels_name(elsewhere):
+    key = "cGFzc3dvcmRwYXNzd29yZHBhc3N3b3JkcGFzc3dvcmQ="
+    text = f"[Interface]\nPrivateKey = {key}\nListenPort = 7\n"
+    write_file(path := elsewhere.shared / "lo.conf", text.encode(), 0o600)
+    elsewhere.configure(services=[{"name": "hub", "kind": "wireguard", "config": str(path)}])
+    result = await elsewhere.join()
+    assert "the cluster's tunnel is lo, but this machine has a lo of its own" in result.stderr
+    assert not any(each.exists() for each in (path, elsewhere.config))

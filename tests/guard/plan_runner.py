@@ -109,14 +109,19 @@ def _plan(values: dict[str, Any]) -> Plan:
     endpoints = values.pop("endpoints", {})
     config = WireguardConfig(name="tunnel", config=Path(values.pop("config")), **values)
     hub = read_tunnel_file(config.config)
-    device = Device(config.interface, round(config.keepalive))
+    device = None
+
+    async def bring_up() -> None:
+        nonlocal device
+        device = Device(config.interface, round(config.keepalive))
+        await device.bring_up(hub)
 
     async def give_peers() -> None:
         wanted = {peer.public_key: peer for peer in read_tunnel_file(config.config).peers}
         await Routes(config.interface, hub, execute).route(routed_networks(hub, wanted.values()))
         await device.set_peers(wanted, await device.read_peers(), endpoints)
 
-    link_comes_up = Do("the daemon's part", lambda: trio.run(device.bring_up, hub))
+    link_comes_up = Do("the daemon's part", lambda: trio.run(bring_up))
     peers_come = Do("the daemon's part", lambda: trio.run(give_peers))
     plan = wireguard.plan_of(config, build_hook_script(config, hub))
 

@@ -20,7 +20,7 @@ from nefia.guard.kinds import wireguard
 from nefia.guard.kinds.wireguard_lease import TunnelLease
 from nefia.guard.linux import nftables
 from nefia.guard.linux.netlink import Netlink
-from nefia.guard.plan import Do, Plan, Run, Step
+from nefia.guard.plan import Plan, Run, Step
 from nefia.services.guarded.hook_script import build_hook_script
 from tests.end_to_end.tunnels import (
     HUB_IN_TUNNEL,
@@ -146,7 +146,7 @@ def test_a_fence_takes_the_tunnel_of_a_broken_start(network: Network) -> None:
 
 @needs_wireguard
 def test_leftovers_of_an_earlier_guard_are_removed(network: Network, tmp_path: Path) -> None:
-    """Its PostDown, which never ran, runs now. A link that is not WireGuard's is removed too."""
+    """Its PostDown, which never ran, runs now. A link without key and address is removed too."""
     text = network.hub_file.read_text()
     hook = f"[Interface]\nPostDown = touch {tmp_path}/cleaned\n"
     network.hub_file.write_text(text.replace("[Interface]\n", hook))
@@ -465,6 +465,7 @@ def test_a_fence_silences_and_does_not_wait_for_the_deletion(
 
     monkeypatch.setattr(TunnelLease, "silence", lambda _lease: calls.append("silence"))
     monkeypatch.setattr(Netlink, "find_link", lambda _netlink, _name: 7)
+    monkeypatch.setattr(wireguard._Link, "claim", lambda link, at: setattr(link, "index", at))
     monkeypatch.setattr(Netlink, "request_gone", delete_slowly)
     plan = plan_of(write_tunnel(tmp_path, {"ListenPort": str(PORT)}))
     for step in plan.stop:
@@ -501,8 +502,7 @@ def test_without_nftables_only_source_is_refused(
     monkeypatch.setattr(nftables, "_socket", no_netfilter)
     path = write_tunnel(tmp_path, {"ListenPort": str(PORT)})
     plan = plan_of(path, source=source)
-    make = plan.start[0]
-    assert isinstance(make, Do)
+    [make] = [each for each in plan.start if "lease" in each.what]
     with pytest.raises(OSError, match="not supported"):
         make.action()
     assert make.may_fail == (source is None)

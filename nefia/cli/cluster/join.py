@@ -303,8 +303,10 @@ def _write_files(
 ) -> None:
     """Write all files, nefia.yaml last. Conflicts and unsafe paths are refused before any write."""
     from nefia.config.service_files import File
+    from nefia.hub.link.joining import require_free_links
     from nefia.provisioning.join_files import JoinedFiles, differs
 
+    require_free_links(answer)
     joined, directory = JoinedFiles.of(answer), config.parent
     for name, content in _operator_files(answer.trust, answer.sealed_key, token).items():
         joined.files[directory / name] = File(content, MODES[name])

@@ -8,6 +8,8 @@ The daemon composes a script that creates the link and runs the hooks
 (`guarded.hook_script`). The guard keeps it in a file that only root can read. So no hook
 shows in a command line, and a later guard can run the right PostDown even if the tunnel's file has
 changed. /run is in memory, so the guard never waits for a disk there.
+
+Only a link that is nefia's own is ever deleted; see `link_owner`.
 """
 
 from __future__ import annotations
@@ -23,8 +25,10 @@ from pathlib import Path
 
 from nefia.config.schema.services import WireguardConfig
 from nefia.guard.ipc import HubFacts, PlanStatus
+from nefia.guard.kinds import link_owner
+from nefia.guard.kinds.link_owner import IN_KERNEL, IN_USERSPACE, MARK
 from nefia.guard.kinds.wireguard_lease import TunnelLease, remove_lease
-from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink, add_link, delete_link
+from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink, add_link, delete_link, set_alias
 from nefia.guard.linux.syscalls import detach_thread_from_files, is_locked
 from nefia.guard.plan import Do, KernelLock, Plan, Run, Step
 from nefia.guard.workers import start_thread
@@ -32,7 +36,9 @@ from nefia.guard.workers import start_thread
 CREATE, POST_UP, PRE_DOWN, POST_DOWN = "create", "post-up", "pre-down", "post-down"
 """The stages of the script."""
 RECORDS = Path("/run/nefia-tunnels")
-_AWAIT_DELETION = 'while ip link show dev "$0" >/dev/null 2>&1; do sleep 0.01; done'
+_IS_MARKED = f'ip link show dev "$0" 2>/dev/null | grep -qx " *alias {MARK}"'
+_RUN_IF_MARKED = f'if {_IS_MARKED}; then exec "$@"; fi'
+_AWAIT_DELETION = f"while {_IS_MARKED}; do sleep 0.01; done"
 
 
 def plan_of(config: WireguardConfig, hub: HubFacts) -> Plan:
@@ -46,6 +52,8 @@ def plan_of(config: WireguardConfig, hub: HubFacts) -> Plan:
     return Plan(
         leftovers=_Leftovers(config),
         start=(
+            # The lease would silence a foreign link that has the same port.
+            Do(f"create {config.interface}", tunnel.link.require_free_name),
             # A kernel without nftables can do without the lease, but cannot pin the source.
             _in_nftables("let nftables hold the lease", tunnel.make_lease, not config.sources),
             Do(f"write {tunnel.record.script}", lambda: tunnel.record.write(hub.script)),
@@ -80,7 +88,7 @@ def _in_nftables(what: str, action: Callable[[], None], may_fail: bool = True) -
 
 def removal_of(config: WireguardConfig) -> Plan:
     """Return a plan that removes what an earlier guard left. Raises OSError without netlink."""
-    link = _Link(config.interface)
+    link = _Link(config.interface, config.config)
     return Plan(leftovers=_Leftovers(config), fence=link.delete, is_present=link.is_present)
 
 
@@ -92,7 +100,7 @@ def abandoned(services: Iterable[object]) -> Iterator[WireguardConfig]:
             interface = script.stem.removeprefix(_prefix())
             with suppress(FileNotFoundError):  # Its guard has just removed it.
                 if interface not in known and not is_locked(script):
-                    config = Path(f"{interface}.conf")
+                    config = RECORDS / f"{interface}.conf"  # There is no such file.
                     yield WireguardConfig(name=f"link {interface}", config=config)
 
 
@@ -150,28 +158,57 @@ def _number_in(path: Path) -> int | None:
 
 
 class _Link:
-    """A tunnel's link. Once its `index` is known, it is found even if it has been renamed."""
+    """A tunnel's link. Once its `index` is known, it is found even if it has been renamed.
 
-    def __init__(self, name: str, index: int | None = None) -> None:
-        self.index = index
+    Any other link with its name counts as present until `claim` has found it to be foreign.
+    """
+
+    def __init__(self, name: str, file: Path) -> None:
+        self.index: int | None = None
+        """The index of the link that is known to be ours."""
+        self._foreign: int | None = None
         self._name = name
+        self._file = file
         self._netlink = Netlink(NETLINK_ROUTE)
         self._deletion: threading.Thread | None = None
 
+    def require_free_name(self) -> None:
+        if self.find() is not None:
+            raise OSError(link_owner.name_is_taken(self._name))
+
     def add(self) -> None:
-        self._netlink.request(add_link(self._name, "wireguard"))
+        self._netlink.request(add_link(self._name, IN_KERNEL))
+        if (index := self.find()) is not None:
+            self._netlink.request_gone(set_alias(index, MARK))
 
     def find(self) -> int | None:
         return self._netlink.find_link(self._name)
 
-    def present_name(self) -> str | None:
-        if self.index is not None:
-            with suppress(OSError):
-                return socket.if_indextoname(self.index)
-        return None if self.find() is None else self._name
+    def present_index(self) -> int | None:
+        if _name_of(self.index):
+            return self.index
+        found = self.find()
+        return None if found == self._foreign else found
 
     def is_present(self) -> bool:
-        return self.present_name() is not None
+        return self.present_index() is not None
+
+    def claim(self, index: int, *, is_recorded: bool = False) -> None:
+        """Mark the link as ours, unless it is foreign. Blocks. Raises OSError.
+
+        A record is older than the mark, but its index may since have gone to any link.
+        """
+        with closing(Netlink(NETLINK_ROUTE)) as netlink:
+            if is_recorded:
+                link = netlink.describe_link(index)
+                is_foreign = link is not None and link.kind not in (IN_KERNEL, IN_USERSPACE)
+            else:
+                is_foreign = link_owner.is_foreign(index, partial(link_owner.hub_in, self._file))
+            if is_foreign:
+                self._foreign = index
+            else:
+                netlink.request_gone(set_alias(index, MARK))
+                self.index = index
 
     def delete(self) -> None:
         """Start deleting the link, and return at once.
@@ -179,13 +216,21 @@ class _Link:
         The link is silent and unlisted within moments. But the kernel then takes about 20 ms to
         free each peer before the call returns, so a thread makes the call.
         """
-        name = self.present_name()
-        if name is None or (self._deletion and self._deletion.is_alive()):
+        index = self.present_index()
+        if index is None or (self._deletion and self._deletion.is_alive()):
             return
-        self._deletion = start_thread(partial(_delete, name))
+        action = _delete if index == self.index else self._delete_unless_foreign
+        self._deletion = start_thread(partial(action, index))
+
+    def _delete_unless_foreign(self, index: int) -> None:
+        with suppress(OSError):  # A link that is still there afterwards is fenced again.
+            self.claim(index)
+            if index == self.index:
+                # This thread may be the last to hold the object, and then closes its socket.
+                start_thread(partial(_delete, index)).join()
 
 
-def _delete(name: str) -> None:
+def _delete(index: int) -> None:
     # Not even SIGKILL interrupts the deletion. A guard that is killed meanwhile must still release
     # its locks at once, because that is what fences its systemd units. From here on, this thread
     # must not use or close a descriptor of the guard's.
@@ -193,7 +238,13 @@ def _delete(name: str) -> None:
         detach_thread_from_files()
     # A link that is still there afterwards is fenced again.
     with suppress(OSError), closing(Netlink(NETLINK_ROUTE)) as netlink:
-        netlink.request_gone(delete_link(name))
+        netlink.request_gone(delete_link(index))
+
+
+def _name_of(index: int | None) -> str | None:
+    with suppress(OSError):
+        return None if index is None else socket.if_indextoname(index)
+    return None
 
 
 def _fail(error: OSError) -> None:
@@ -219,13 +270,18 @@ class _Leftovers:
         interface = self._config.interface
         record = _Record(interface)
         has_record = os.path.exists(record.script)
-        link = _Link(interface, _number_in(record.index) if has_record else None)
-        name = link.present_name()
-        if name is not None:
+        link = _Link(interface, self._config.config)
+        recorded = _number_in(record.index) if has_record else None
+        index = recorded if _name_of(recorded) else link.find()
+        if index is not None and (name := _name_of(index)):
+            claim = partial(link.claim, index, is_recorded=index == recorded)
+            yield Do(f"find out whose {name} is", claim, lock=KernelLock.DISK)
             if has_record:
                 yield record.run(PRE_DOWN, may_fail=True)
-            else:  # The link is from a manual `wg-quick up`, whose PostDown has to run.
-                yield Run(("wg-quick", "down", str(self._config.config)), may_fail=True)
+            else:  # The link may be from a manual `wg-quick up`, whose PostDown has to run.
+                down = ("wg-quick", "down", str(self._config.config))
+                argv = ("bash", "-c", _RUN_IF_MARKED, name, *down)
+                yield Run(argv, may_fail=True, what=" ".join(down))
             yield Do(f"remove the link {name}", link.delete)
             yield Run(("bash", "-c", _AWAIT_DELETION, name), what=f"wait until {name} is gone")
         if has_record:
@@ -247,7 +303,7 @@ class _Tunnel:
     """The link, files and lease of one tunnel, prepared so that fencing is quick."""
 
     def __init__(self, config: WireguardConfig, hub: HubFacts) -> None:
-        self.link = _Link(config.interface)
+        self.link = _Link(config.interface, config.config)
         self.record = _Record(config.interface)
         port = hub.listen_port
         self._lease = None if port is None else TunnelLease(config.interface, port, config.sources)

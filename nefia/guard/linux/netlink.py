@@ -18,7 +18,7 @@ from typing import NamedTuple, TypeAlias
 
 Interface: TypeAlias = IPv4Interface | IPv6Interface
 
-NETLINK_ROUTE, NETLINK_NETFILTER = 0, 12
+NETLINK_ROUTE, NETLINK_NETFILTER, NETLINK_GENERIC = 0, 12, 16
 REQUEST, ACK, DUMP = 0x1, 0x4, 0x300
 REPLACE, CREATE, APPEND = 0x100, 0x400, 0x800
 LINK_EVENTS = 1
@@ -40,7 +40,7 @@ _NEW_LINK, _DELETE_LINK, _GET_LINK, _SET_LINK, _NEW_LINK_PROPERTY = 16, 17, 18, 
 _NEW_ADDRESS, _DELETE_ADDRESS, _GET_ADDRESS = 20, 21, 22
 _NEW_ROUTE, _DELETE_ROUTE = 24, 25
 _LINK_NAME, _BY_FAMILY, _PROPERTIES, _ALTNAME = 3, 26, 52, 53
-_MAC = 1
+_MAC, _ALIAS = 1, 20
 _LINK_INFO, _KIND, _EXCLUSIVE = 18, 1, 0x200
 _UP, _LOWER_UP = 0x1, 0x10000
 _INET_SETTINGS, _PROMOTE_SECONDARIES = 1, 20
@@ -107,6 +107,10 @@ class Link(NamedTuple):
     mac: bytes
     is_up: bool
     has_carrier: bool
+    alias: str = ""
+    """A free text, not a name."""
+    kind: str = ""
+    """Such as "bridge". Empty for hardware."""
 
 
 class Route(NamedTuple):
@@ -158,7 +162,27 @@ def _link_names(attributes: bytes) -> list[str]:
     values = attributes_in(attributes)
     properties = each_attribute(values.get(_PROPERTIES | _NESTED, b""))
     names = [values.get(_LINK_NAME, b""), *(name for kind, name in properties if kind == _ALTNAME)]
-    return [name.rstrip(b"\0").decode(errors="replace") for name in names]
+    return [*map(_text, names)]
+
+
+def _text(value: bytes) -> str:
+    return value.rstrip(b"\0").decode(errors="replace")
+
+
+def _link_in(body: bytes, *, exists: bool) -> Link:
+    _, _, index, flags, _ = _LINK.unpack_from(body)
+    attributes = body[_LINK.size :]
+    values = attributes_in(attributes)
+    return Link(
+        index,
+        exists,
+        _link_names(attributes),
+        mac=values.get(_MAC, b""),
+        is_up=bool(flags & _UP),
+        has_carrier=bool(flags & _LOWER_UP),
+        alias=_text(values.get(_ALIAS, b"")),
+        kind=_text(attributes_in(values.get(_LINK_INFO, b"")).get(_KIND, b"")),
+    )
 
 
 def link_events(data: bytes) -> Iterator[Link | None]:
@@ -167,12 +191,8 @@ def link_events(data: bytes) -> Iterator[Link | None]:
         if kind not in (_NEW_LINK, _DELETE_LINK):
             yield None
             continue
-        family, _, index, flags, _ = _LINK.unpack_from(data, start)
-        if family == socket.AF_UNSPEC:  # A bridge also reports on its ports, with AF_BRIDGE.
-            attributes = data[start + _LINK.size : end]
-            names, mac = _link_names(attributes), attributes_in(attributes).get(_MAC, b"")
-            is_up, has_carrier = bool(flags & _UP), bool(flags & _LOWER_UP)
-            yield Link(index, kind == _NEW_LINK, names, mac, is_up, has_carrier)
+        if data[start] == socket.AF_UNSPEC:  # A bridge also reports on its ports, with AF_BRIDGE.
+            yield _link_in(data[start:end], exists=kind == _NEW_LINK)
 
 
 def each_message(data: bytes | bytearray, size: int) -> Iterator[tuple[int, int, int]]:
@@ -200,10 +220,15 @@ def add_link(name: str, kind: str) -> bytes:
     return message(_NEW_LINK, ACK | CREATE | _EXCLUSIVE, body, info)
 
 
-def delete_link(name: str) -> bytes:
-    """Build an RTM_DELLINK by name, so that it can be built before the interface exists."""
-    body = _LINK.pack(socket.AF_UNSPEC, 0, 0, 0, 0)
-    return message(_DELETE_LINK, ACK, body, attribute(_LINK_NAME, name.encode() + b"\0"))
+def delete_link(link: int) -> bytes:
+    """Delete by the index, since a name may have passed to another interface meanwhile."""
+    return message(_DELETE_LINK, ACK, _LINK.pack(socket.AF_UNSPEC, 0, link, 0, 0))
+
+
+def set_alias(link: int, alias: str) -> bytes:
+    """The kernel ignores an alias in the request that adds an interface."""
+    body = _LINK.pack(socket.AF_UNSPEC, 0, link, 0, 0)
+    return message(_SET_LINK, ACK, body, attribute(_ALIAS, alias.encode()))
 
 
 def set_link_up(link: int) -> bytes:
@@ -340,6 +365,18 @@ class Netlink:
             if kind == _NEW_LINK:
                 index = _LINK.unpack_from(self._answer, start)[2]
         return index
+
+    def describe_link(self, index: int) -> Link | None:
+        """Return None if there is no such interface. Raises OSError."""
+        try:
+            (body,) = self.request(
+                message(_GET_LINK, 0, _LINK.pack(socket.AF_UNSPEC, 0, index, 0, 0))
+            )
+        except OSError as error:
+            if error.errno == errno.ENODEV:
+                return None
+            raise
+        return _link_in(body, exists=True)
 
     def addresses(self) -> list[tuple[int, Interface]]:
         """Return all addresses of this machine, each with its interface index. Raises OSError."""

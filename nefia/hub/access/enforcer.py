@@ -25,6 +25,7 @@ from nefia.hub.access.member_ports import MemberPorts
 from nefia.hub.access.restriction import Restriction
 from nefia.hub.access.tables import AccessTables, explained, interfaces_with_copy
 from nefia.hub.link.device import PeerStatus, link_exists
+from nefia.hub.link.foreign_links import ForeignLinks
 from nefia.services.kernel_events import ruleset_events
 
 POLL_SECONDS = 1.0
@@ -42,8 +43,13 @@ class Enforcer:
     """The rules of one interface. Only the task in `run` commits, so the newest wish wins."""
 
     def __init__(
-        self, interface: str, clock: NodeClock, find_ports: Callable[[], MemberPorts] = frozenset
+        self,
+        interface: str,
+        clock: NodeClock,
+        find_ports: Callable[[], MemberPorts] = frozenset,
+        foreign_links: ForeignLinks | None = None,
     ) -> None:
+        self._foreign_links = foreign_links or ForeignLinks()
         self._interface = interface
         self._clock = clock
         self.find_ports = find_ports
@@ -76,6 +82,10 @@ class Enforcer:
     def is_open(self) -> bool:
         """The tunnel has rules, but the kernel has refused them and has no earlier ones."""
         return bool(self._error and self._wanted and not self._tables.is_in_force)
+
+    @property
+    def _has_link(self) -> bool:
+        return link_exists(self._interface) and not self._foreign_links.includes(self._interface)
 
     @contextmanager
     def starting(self) -> Iterator[None]:
@@ -141,7 +151,7 @@ class Enforcer:
             self._has_ended = True
             with self._clock.deadline_scope(self._clock.now() + SHUTDOWN_SECONDS) as scope:
                 scope.shield = True
-                if self._was_used and not link_exists(self._interface):
+                if self._was_used and not self._has_link:
                     await trio.to_thread.run_sync(self._put, None, None, abandon_on_cancel=True)
             threading.Thread(target=self._tables.close, daemon=True).start()
 
@@ -197,7 +207,7 @@ class Enforcer:
     async def _follow_link(self) -> None:
         """Remove the tables whenever the link is gone, at first those of a killed daemon."""
         while True:
-            while self._is_starting or link_exists(self._interface):
+            while self._is_starting or self._has_link:
                 if self._ports is not None:
                     self._follow_members()
                 await tick(self._clock, POLL_SECONDS)
@@ -224,14 +234,21 @@ class Enforcers:
     """The enforcers of one node. Each outlives its service, which a reload may replace."""
 
     def __init__(
-        self, clock: NodeClock, nursery: trio.Nursery, find_ports: Callable[[], MemberPorts]
+        self,
+        clock: NodeClock,
+        nursery: trio.Nursery,
+        find_ports: Callable[[], MemberPorts],
+        foreign_links: ForeignLinks | None = None,
     ) -> None:
+        self._foreign_links = foreign_links
         self._clock, self._nursery, self._find_ports = clock, nursery, find_ports
         self._by_interface: dict[str, Enforcer] = {}
 
     def of(self, interface: str) -> Enforcer:
         if interface not in self._by_interface:
-            self._by_interface[interface] = Enforcer(interface, self._clock, self._find_ports)
+            self._by_interface[interface] = Enforcer(
+                interface, self._clock, self._find_ports, self._foreign_links
+            )
             self._nursery.start_soon(self._by_interface[interface].run)
         return self._by_interface[interface]
 

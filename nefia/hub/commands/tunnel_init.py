@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from nefia.hub.wg_easy.server import Server
 
 DIRECTORY = Path("/etc/wireguard")
+FIRST_NAME = "wg0"
 FIRST_PORT = 51820
 STOP_WG_EASY = "the clients need this network, so stop wg-easy or whatever else has it"
 
@@ -60,7 +61,7 @@ def _parsed(parse: Callable[[str], Interface]) -> Callable[..., list[Interface]]
 
 
 @click.command(cls=NefiaCommand)
-@click.argument("name", default="wg0")
+@click.argument("name", default=FIRST_NAME)
 @click.option(
     "--virtual-ip",
     metavar="ADDRESS/PREFIX",
@@ -159,6 +160,7 @@ def init(
     services = setup.load_from(path).services if found else ()
     file = directory.absolute() / f"{name}.conf"
     _require_new(file, services, is_import=bool(source), is_gateway=nat or no_nat)
+    _require_free_link(name, key)
     hubs = _hubs(services)
     port = _free_port(port, hubs)
     addresses = _free_addresses(
@@ -207,6 +209,15 @@ def _require_new(
         elif is_gateway and name in _hubs(services):
             hint = f"to make it a gateway, run nefia tunnel gateway {name}"
         raise Conflict(f"{what} exists already", hint=hint)
+
+
+def _require_free_link(name: str, key: str) -> None:
+    from nefia.config.tunnel.wg_quick import TunnelFile
+    from nefia.guard.kinds.link_owner import why_foreign
+
+    with suppress(OSError):  # Only root may read a link's key. The daemon looks again.
+        if why := why_foreign(name, lambda: TunnelFile(private_key=key)):
+            raise Conflict(why, hint="choose another NAME, such as wg1")
 
 
 def _replace(

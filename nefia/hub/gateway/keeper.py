@@ -29,6 +29,7 @@ from nefia.hub.gateway.firewalls import Findings
 from nefia.hub.gateway.nat import Nat, Survey, survey
 from nefia.hub.gateway.table import PREFIX, GatewayTable
 from nefia.hub.link.device import link_exists
+from nefia.hub.link.foreign_links import ForeignLinks
 from nefia.hub.link.forwarding import turn_on
 from nefia.services.kernel_events import ruleset_events
 
@@ -140,7 +141,10 @@ class _Gateway:
 class Gateways:
     """The gateways of one node. No fault of theirs is raised: `remarks` has it."""
 
-    def __init__(self, clock: NodeClock, run: Execute = execute) -> None:
+    def __init__(
+        self, clock: NodeClock, run: Execute = execute, foreign_links: ForeignLinks | None = None
+    ) -> None:
+        self._foreign_links = foreign_links or ForeignLinks()
         self._clock, self._run = clock, run
         self._open: dict[str, _Gateway] = {}
         self._left: dict[str, int] = {}
@@ -223,7 +227,7 @@ class Gateways:
             # A record whose link exists may be another daemon's.
             recorded = {*self._open, *_recorded()}
             for interface in recorded:
-                if not link_exists(interface):
+                if not link_exists(interface) or self._foreign_links.includes(interface):
                     self.close(interface)
             if not (recorded or self._left):
                 return

@@ -103,6 +103,12 @@ def link_exists(interface: str) -> bool:
         return error.errno not in (None, errno.ENODEV)  # Such as too many open files.
 
 
+def link_index(interface: str) -> int | None:
+    with suppress(OSError):
+        return socket.if_nametoindex(interface)
+    return None
+
+
 class Device:
     """One link, for as long as it is up. Only one task may use it at a time.
 
@@ -112,6 +118,7 @@ class Device:
 
     def __init__(self, name: str, keepalive: int, run: Execute = execute) -> None:
         self._name = name
+        self._index = link_index(name)
         self._keepalive = str(keepalive)
         self._run = run
         self.port: int | None = None
@@ -161,6 +168,9 @@ class Device:
         return "" if private_key == _NONE else private_key, int(port)
 
     async def _dump(self) -> str:
+        """Each correction of the peers begins here, and must not reach somebody else's link."""
+        if self._index and link_index(self._name) not in (None, self._index):
+            raise OSError(f"another link has replaced {self._name}")
         return await self._run(("wg", "show", self._name, "dump"), "")
 
     async def set_key(self, private_key: str) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -246,6 +247,8 @@ class TunnelLink(ExternalService[WireguardConfig]):
     """A tunnel's link and hooks. `hub.service` wraps it."""
 
     runs_scripts = True
+    _index: int | None = None
+    """The interface index of the link that the last start has made."""
 
     async def _start(self, start: Start) -> str:
         path = self.config.config
@@ -253,13 +256,21 @@ class TunnelLink(ExternalService[WireguardConfig]):
             hub = build_hook_script(self.config, await self._read(read_tunnel_file, path))
         except (OSError, ValueError) as error:
             return f"{path}: {error}"
-        return await super()._start(replace(start, hub=hub))
+        failure = await super()._start(replace(start, hub=hub))
+        self._index = None
+        with suppress(OSError):
+            self._index = socket.if_nametoindex(self.config.interface)
+        return failure
 
     def _polled_failure(self) -> str:
+        if self.detail.failure:
+            return self.detail.failure
         with suppress(OSError):
-            if not (self.detail.failure or removal_of(self.config).is_present()):
+            if not removal_of(self.config).is_present():
                 return "something else has deleted its interface"
-        return self.detail.failure
+            if self._index not in (None, socket.if_nametoindex(self.config.interface)):
+                return "something else has replaced its interface"
+        return ""
 
 
 def stray_link(config: WireguardConfig) -> str:
@@ -268,7 +279,7 @@ def stray_link(config: WireguardConfig) -> str:
         return ""
     return (
         f"{config.interface} is up on this node, which does not lead; find out who brings it "
-        f"up, and run ip link delete {config.interface}"
+        f"up. If it has the hub's key, run ip link delete {config.interface}"
     )
 
 

@@ -13,6 +13,7 @@ from shlex import join, quote
 from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.wg_quick import TunnelFile, is_name_server
 from nefia.guard.ipc import HubFacts
+from nefia.guard.kinds.link_owner import MARK
 from nefia.guard.kinds.wireguard import CREATE, POST_DOWN, POST_UP, PRE_DOWN
 
 _FUNCTIONS = r"""
@@ -37,13 +38,17 @@ must_run() {
     (($? == 0)) || die "$1 failed"
 }
 may_run() { (eval "$2") || echo "$1 failed" >&2; }
-create_link() {
+add_link() {
     local userspace=${WG_QUICK_USERSPACE_IMPLEMENTATION:-wireguard-go} said
     said=$(ip link add dev "$INTERFACE" type wireguard 2>&1) && return
     [[ -e /sys/module/wireguard ]] && die "$INTERFACE cannot be created: $said"
     command -v "$userspace" >/dev/null ||
         die "$INTERFACE cannot be created ($said), and $userspace is not installed"
     "$userspace" "$INTERFACE" || die "$userspace failed"
+}
+create_link() {
+    add_link
+    ip link set dev "$INTERFACE" alias "$NEFIA_MARK" || die "$INTERFACE cannot be marked"
 }
 # Older versions of wg-quick run PreUp first, so it may delete the link as if it were left over.
 restore_link() {
@@ -67,6 +72,7 @@ def build_hook_script(config: WireguardConfig, hub: TunnelFile) -> HubFacts:
     variables = {
         "INTERFACE": quote(config.interface),
         "CONFIG_FILE": quote(str(config.config)),
+        "NEFIA_MARK": MARK,
         "MTU": hub.mtu or "",
         "TABLE": "" if hub.table == "auto" else quote(hub.table),
         "ADDRESSES": f"({join(map(str, hub.addresses))})",

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import json
+import os
 import socket
 import subprocess
 from collections.abc import Iterable
 from contextlib import suppress
 from ipaddress import ip_address, ip_interface, ip_network
+from itertools import count
+from pathlib import Path
 from typing import Any
 
 from nefia.base.errors import ServiceFailed
@@ -100,6 +103,21 @@ def hub_address_outside(routes: Iterable[str]) -> Interface | None:
         return None
     taken = [*routed, *(each.network for each in own_addresses())]
     return next((it for it in candidates if not any(map(it.network.overlaps, taken))), None)
+
+
+def free_tunnel_name(directory: Path) -> str:
+    """A tunnel of the machine's own has a link, or a file in `directory` while it is down."""
+    from nefia.hub.link.device import link_exists
+
+    names = (f"wg{number}" for number in count())
+    without_file = (each for each in names if not os.path.lexists(directory / f"{each}.conf"))
+    return next(each for each in without_file if not link_exists(each))
+
+
+def free_udp_port(first: int) -> int:
+    from nefia.hub.ports import is_taken
+
+    return next(port for port in count(first) if not is_taken(socket.SOCK_DGRAM, port))
 
 
 def is_answered(address: Interface) -> bool:

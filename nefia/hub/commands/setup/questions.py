@@ -12,10 +12,12 @@ from attrs import define
 
 from nefia.base.errors import InvalidArgument
 from nefia.base.text import format_address, parse_address, quoted
+from nefia.cli.output import note
 from nefia.config.tunnel.client_routes import is_within
+from nefia.hub.commands import tunnel_init
 from nefia.hub.commands.setup import network
 from nefia.hub.commands.tunnel.options import parse_routes
-from nefia.hub.commands.tunnel_init import FIRST_PORT
+from nefia.hub.commands.tunnel_init import FIRST_NAME, FIRST_PORT
 
 RAFT_PORT = 9700
 
@@ -67,7 +69,8 @@ class Answers:
     def tunnel_options(self) -> list[str]:
         question = "The virtual IP, a free address in the same network"
         virtual_ip = self._get("virtual_ip", question, network.parse_virtual_ip)
-        words = [f"--virtual-ip={virtual_ip}", *self._passed("network"), *self.wg_easy_options()]
+        words = [_tunnel_name(), f"--virtual-ip={virtual_ip}"]
+        words += [*self._passed("network"), *self.wg_easy_options()]
         if network.is_floating(virtual_ip):
             words.append(f"--interface={network.uplink_for(virtual_ip)}")
         if self.no_nat:
@@ -81,7 +84,8 @@ class Answers:
             if endpoint := wg_easy.read(self.source, self.env, self.variables).endpoint:
                 self._name(parse_address(endpoint)[0])
             return words  # The clients go on dialling what their files say.
-        words.append(f"--endpoint={format_address(self._name(), FIRST_PORT)}")
+        port = _tunnel_port()
+        words += [f"--port={port}", f"--endpoint={format_address(self._name(), port)}"]
         routes = self.routes(str(virtual_ip.ip))
         if not self.network and (address := network.hub_address_outside(routes)):
             words.append(f"--network={address}")
@@ -141,6 +145,20 @@ class Answers:
         if not self.may_ask:
             raise click.UsageError(f"{_flag(name)} is missing.")
         return click.prompt(question, proposed, value_proc=checked, err=True)
+
+
+def _tunnel_name() -> str:
+    name = network.free_tunnel_name(tunnel_init.DIRECTORY)
+    if name != FIRST_NAME:
+        note(f"This machine has a {FIRST_NAME} of its own, so the hub's tunnel will be {name}.")
+    return name
+
+
+def _tunnel_port() -> int:
+    port = network.free_udp_port(FIRST_PORT)
+    if port != FIRST_PORT:
+        note(f"UDP port {FIRST_PORT} is in use on this machine, so the hub will have {port}.")
+    return port
 
 
 def _flag(name: str) -> str:

@@ -1,0 +1,87 @@
+"""Decides whether a link with a tunnel's name is nefia's to delete.
+
+The name proves nothing: `wg0` may be the administrator's way into the machine. So nefia marks each
+link that it makes. The mark is on the link itself, because a killed container loses its files.
+
+Everything here may wait for the kernel's network lock, or for a disk.
+"""
+
+from __future__ import annotations
+
+from binascii import a2b_base64
+from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
+
+from nefia.config.tunnel.wg_quick import TunnelFile, read_tunnel_file
+from nefia.guard.linux import wireguard
+from nefia.guard.linux.netlink import NETLINK_ROUTE, Link, Netlink
+
+MARK = "nefia"
+"""The alias of nefia's links, which `ip link` shows."""
+IN_KERNEL, IN_USERSPACE = "wireguard", "tun"
+"""The kinds of link that a tunnel can have."""
+
+
+def is_foreign(index: int, hub: Callable[[], TunnelFile]) -> bool:
+    """Return True if the link exists and has to stay. Raises OSError if that cannot be told.
+
+    `hub` is called only for a link that has a key and no mark.
+    """
+    with closing(Netlink(NETLINK_ROUTE)) as netlink:
+        link = netlink.describe_link(index)
+        if link is None or link.alias == MARK:
+            return False
+        addresses = {at.ip for at_index, at in netlink.addresses() if at_index == index}
+    has_address = any(not (ip.version == 6 and ip.is_link_local) for ip in addresses)
+    identity = _identity_of(link)
+    if identity is None:
+        # A tun device that is up belongs to a running program, whose key cannot be seen from here.
+        return has_address or (link.kind == IN_USERSPACE and link.is_up)
+    if not any(identity.private_key):
+        # Without an address either, it is from a start that was cut short, and serves nobody.
+        return has_address
+    # A link with the hub's key would be a second owner. It is from `wg-quick up`, or from a release
+    # that did not mark its links.
+    file = hub()
+    if _hook_sets_key(file):
+        has_port = file.listen_port in (None, identity.port)
+        own = {each.ip for each in file.addresses}
+        return not (has_port and own and own <= addresses)
+    keys = (file.private_key, *file.former_keys)
+    return all(_clamped(a2b_base64(key)) != _clamped(identity.private_key) for key in keys)
+
+
+def why_foreign(interface: str, hub: Callable[[], TunnelFile]) -> str:
+    """Return a clause if somebody else's link has the tunnel's name, or "". Raises OSError."""
+    with closing(Netlink(NETLINK_ROUTE)) as netlink:
+        index = netlink.find_link(interface)
+    return "" if index is None or not is_foreign(index, hub) else name_is_taken(interface)
+
+
+def name_is_taken(interface: str) -> str:
+    return f"this machine has a {interface} of its own, which nefia leaves alone"
+
+
+def hub_in(path: Path) -> TunnelFile:
+    """Read a tunnel's file. One that is lost or wrong matches no link. Raises OSError."""
+    try:
+        return read_tunnel_file(path)
+    except (FileNotFoundError, ValueError):
+        return TunnelFile()
+
+
+def _identity_of(link: Link) -> wireguard.Identity | None:
+    if link.kind == IN_KERNEL:
+        return wireguard.in_kernel(link.number)
+    return wireguard.in_userspace(link.names[0]) if link.kind == IN_USERSPACE else None
+
+
+def _hook_sets_key(file: TunnelFile) -> bool:
+    """Only the running hook knows such a key, so the file's port and addresses stand for it."""
+    return not file.private_key or any("private-key" in hook for hook in file.post_up)
+
+
+def _clamped(key: bytes) -> bytes:
+    """WireGuard sets five bits of a private key when it takes the key (RFC 7748, section 5)."""
+    return bytes([key[0] & 0xF8, *key[1:-1], key[-1] & 0x7F | 0x40])

@@ -1,0 +1,67 @@
+"""Notices a link that has a tunnel's name, but belongs to somebody else.
+
+The node is then not eligible, and none of the tunnel's rules may apply to that link.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from functools import partial
+
+import trio
+
+from nefia.config.schema.services import ServiceConfig, WireguardConfig
+from nefia.guard.kinds import link_owner
+from nefia.hub.link.device import link_index
+from nefia.services.checks.eligibility import Condition
+
+INTERVAL_SECONDS = 3.0
+FAILURES, SUCCESSES = 1, 1
+MAX_THREADS = 2
+"""The most threads that wait for the kernel or a disk at a time."""
+
+
+class ForeignLinks:
+    """What a node has last found out about the links with its tunnels' names."""
+
+    def __init__(self) -> None:
+        self._indexes: dict[str, int] = {}
+        self._threads = trio.CapacityLimiter(MAX_THREADS)
+
+    def includes(self, interface: str) -> bool:
+        """Return True if the link that has this name now was found to be foreign."""
+        return interface in self._indexes and self._indexes[interface] == link_index(interface)
+
+    async def look_for(self, config: WireguardConfig) -> str:
+        """Return a clause if the tunnel's name is taken, or "". Raises OSError."""
+        index = link_index(config.interface)
+        if index is None:
+            await trio.lowlevel.checkpoint()
+            return ""
+        hub = partial(link_owner.hub_in, config.config)
+        is_foreign = await trio.to_thread.run_sync(
+            link_owner.is_foreign, index, hub, abandon_on_cancel=True, limiter=self._threads
+        )
+        if not is_foreign:
+            self._indexes.pop(config.interface, None)
+            return ""
+        self._indexes[config.interface] = index
+        return f"{link_owner.name_is_taken(config.interface)}; give that link another name"
+
+    def conditions(self, services: Sequence[ServiceConfig]) -> Iterator[Condition]:
+        for each in services:
+            if isinstance(each, WireguardConfig):
+                ask = partial(self._ask, each)
+                yield Condition("name", each.name, ask, INTERVAL_SECONDS, FAILURES, SUCCESSES)
+
+    async def _ask(self, config: WireguardConfig) -> str:
+        try:
+            return await self.look_for(config)
+        except OSError:
+            return ""  # A link that is just being deleted causes that. A start reports any other.
+
+
+async def require_free_name(config: WireguardConfig) -> None:
+    """Raises OSError if a foreign link has the tunnel's name."""
+    if why := await ForeignLinks().look_for(config):
+        raise OSError(why)

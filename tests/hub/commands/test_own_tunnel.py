@@ -1,0 +1,44 @@
+"""The commands that make or bring a hub, on a machine that has a tunnel of its own."""
+
+import socket
+
+import pytest
+
+from nefia.config import load
+from nefia.config.tunnel.wg_quick import read_tunnel_file
+from nefia.guard.kinds import link_owner
+from nefia.hub.commands import tunnel_init
+from nefia.hub.commands.setup import questions
+from tests.cli.fake_daemon import run
+from tests.hub.commands.test_cli_setup import OPTIONS, STOPPED
+from tests.hub.commands.test_cli_setup import machine as machine
+
+pytestmark = pytest.mark.release
+
+
+def test_setup_takes_a_free_name_and_port(machine, monkeypatch, tmp_path):
+    """wg0 is up, and wg1 is down but has a file."""
+    monkeypatch.setattr("nefia.hub.link.device.link_exists", "wg0".__eq__)
+    monkeypatch.setattr(tunnel_init, "DIRECTORY", tmp_path)
+    (tmp_path / "wg1.conf").write_text("mine")
+    with socket.socket(type=socket.SOCK_DGRAM) as own:
+        own.bind(("127.0.0.1", 0))
+        taken = own.getsockname()[1]
+        monkeypatch.setattr(questions, "FIRST_PORT", taken)
+        told = machine.set_up(OPTIONS, "--acme")
+    assert STOPPED in told
+    assert "the hub's tunnel will be wg2" in told
+    tunnel = load(machine.config, state_dir="/s", environ={}, is_root=False).services[1]
+    port = read_tunnel_file(tunnel.config).listen_port
+    assert (tunnel.interface, tunnel.endpoint) == ("wg2", f"vpn.example.com:{port}")
+    assert port > taken
+
+
+def test_tunnel_init_refuses_the_name_of_a_link(machine):
+    machine.config.parent.mkdir()
+    machine.config.write_text("{}")
+    places = f"--config={machine.config}", f"--directory={machine.directory}"
+    before = machine.files()
+    told = run("tunnel", "init", "lo", "--endpoint=vpn.example.com:1", *places).output
+    assert link_owner.name_is_taken("lo") in told
+    assert machine.files() == before
