@@ -44,6 +44,7 @@ from nefia.hub.actions.rule_admin import RuleAdmin
 from nefia.hub.answers.watches import Watches
 from nefia.hub.connections.replication import Replication
 from nefia.hub.gateway import notices
+from nefia.hub.gateway.exposure import Exposure
 from nefia.hub.gateway.keeper import Gateways
 from nefia.hub.gateway.uplinks import Uplinks
 from nefia.hub.hubs import Hubs, tunnels_of
@@ -102,6 +103,7 @@ class HubServices:
         self._enforcers = Enforcers(site.clock, site.nursery, self._member_ports, foreign)
         self._watches = Watches(site.clock, partial(tunnels_of, site.node), self._member_ports)
         self._replication = Replication(site.node, site.clock, site.nursery)
+        self._exposure = Exposure(site.clock)
         self._recall_wanted = trio.Event()
         site.node.returning_members.observers.append(self._reclaim_peers)
         self._uplinks: dict[str, Uplinks] = {}
@@ -113,6 +115,8 @@ class HubServices:
         if site.has_guard:
             site.nursery.start_soon(self._enforcers.adopt_leftovers)
             site.nursery.start_soon(stay_prepared, site.node, site.clock)
+        if site.has_guard or is_container():
+            site.nursery.start_soon(self._exposure.run)
         site.nursery.start_soon(self._watches.run)
 
     def _member_ports(self) -> MemberPorts:
@@ -148,6 +152,7 @@ class HubServices:
 
     def configure(self, services: Sequence[ServiceConfig]) -> None:
         self._replication.configure(services)
+        self._exposure.configure(services)
 
     def conditions(self, services: Sequence[ServiceConfig]) -> Iterator[Condition]:
         names = tunnel_names(services)
@@ -171,6 +176,7 @@ class HubServices:
         yield from self._enforcers.remarks()
         yield from self._replication.remarks()
         yield from self._watches.remarks()
+        yield from self._exposure.notices
         for name, tunnel in tunnels_of(self._site.node).items():
             config, services = tunnel.config, [*tunnel.store.configured()]
             yield from missing_nat_source(config, services)

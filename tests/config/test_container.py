@@ -68,7 +68,7 @@ def test_a_warning_about_the_kernel_names_the_step_on_the_host(monkeypatch, sysc
 def test_the_script_and_the_page_have_what_the_hints_name(monkeypatch):
     monkeypatch.setenv("NEFIA_CONTAINER", "1")
     script = (ROOT / "scripts/prepare-host").read_text()
-    assert tuple(re.findall(r"(?m)^(net\.\S+) = 1$", script)) == container.PREPARED_SYSCTLS
+    assert {*re.findall(r"(?m)^(net\.\S+) = 1$", script)} == {*container.PREPARED_SYSCTLS}
     page = (ROOT / "docs/start/containers.md").read_text()
     for command in (container.reload_command, container.stop_command, container.guard_log_command):
         assert f"`{command()}`" in page

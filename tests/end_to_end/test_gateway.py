@@ -103,7 +103,7 @@ def test_a_gateway_is_kept_in_force_and_removed_exactly(site):
         site.daemon.call("service_restart", name="wg0")
         until(lambda: "gateway" not in site.rules(), "so does a start, after a saved ruleset")
         assert "reject" in site.rules().lower()
-        assert hub.run("sysctl", "-n", "net.ipv4.ip_forward") == "1\n"
+        assert hub.run("sysctl", "-n", "net.ipv4.conf.eth0.forwarding") == "1\n"
 
 
 def test_status_gives_the_command_that_opens_a_chain(site):

@@ -19,7 +19,11 @@ from tests.waiting import until
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.netns]
 
-FORWARDING = ("cat", "/proc/sys/net/ipv4/ip_forward", "/proc/sys/net/ipv6/conf/all/forwarding")
+FORWARDING = (
+    "cat",
+    "/proc/sys/net/ipv4/conf/eth0/forwarding",
+    "/proc/sys/net/ipv6/conf/all/forwarding",
+)
 
 
 @needs_wireguard

@@ -50,7 +50,7 @@ PORTS = ("9700/tcp", "9700/udp", f"{PORT}/udp", f"{OPEN}/tcp")
 UFW = "".join(f"ufw allow {port}; " for port in PORTS) + "ufw --force enable"
 ALTERNATIVE = "for t in iptables ip6tables; do update-alternatives --set $t /usr/sbin/$t-{}; done"
 DROP = "iptables -P FORWARD DROP"
-"""Docker does this only if it finds forwarding off, which is not so on a leader."""
+"""Docker does this itself at its first start. At a later one, it finds forwarding on."""
 
 
 @frozen
@@ -174,7 +174,7 @@ def move(hub: Hub, name: str, command: str, before: list[str] | None) -> float:
         assert not [line for line in left if "wg0" in line], left
         assert before in (None, left), {*left} ^ set(before or ())
         assert connects(sender, SERVER[0])
-        assert old.host.run("sysctl", "-n", "net.ipv4.ip_forward") == "1\n"
+        assert old.host.run("sysctl", "-n", "net.ipv4.conf.eth0.forwarding") == "1\n"
     return took
 
 

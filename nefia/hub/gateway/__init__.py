@@ -7,6 +7,7 @@ keeper       keeps all of it in force while a tunnel's link exists, and removes 
 table        nefia's own table: NAT, the MSS clamp, and counters of what the firewalls let through
 nat          finds the links of `nat_source`, and the ports that no peer may get
 notices      says which connections end at a failover, since they have the leader's own address
+exposure     says when the machine forwards for its neighbours too, since no firewall drops that
 uplinks      finds out whether this node has lost the way to the peers' networks
 firewalls    goes through the three below
 iptables     admits the tunnel in FORWARD, where ufw and Docker drop

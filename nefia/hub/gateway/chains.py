@@ -5,8 +5,14 @@ from __future__ import annotations
 import re
 from shlex import quote
 
+import trio
+
 from nefia.base.execute import Execute
+from nefia.guard.linux import nftables as nft
 from nefia.guard.linux.nftables import Chain
+from nefia.hub.access import tables as access
+from nefia.hub.connections.table import NAME as CONNECTIONS_TABLE
+from nefia.hub.gateway.table import PREFIX
 
 FAMILIES = {1: "inet", 2: "ip", 10: "ip6"}
 _COMMENT = re.compile(r' comment ".*"$')
@@ -16,17 +22,34 @@ _NEVER_NEW = re.compile(r"\bct status dnat |\bct state (?!.*(\bnew\b|[!&@]))")
 _FROM_LINK = re.compile(r'\biif(?:name)? "([^"*]+)"')
 
 
+async def of_others() -> list[Chain]:
+    """List the forward chains of other programs. A large ruleset takes a while. Raises OSError."""
+    found = await trio.to_thread.run_sync(nft.base_chains, nft.FORWARD, abandon_on_cancel=True)
+    own = (PREFIX, access.PREFIX, CONNECTIONS_TABLE)
+    return [each for each in found if not each.table.startswith(own)]
+
+
 async def drops(chain: Chain, interface: str, run: Execute) -> bool:
     """Return True if it is certain that no connection from the tunnel passes. Raises OSError."""
-    listing = await run(("nft", "--stateless", "list", "chain", *_name(chain).split()), "")
-    lines = [_COMMENT.sub("", line.strip()) for line in listing.splitlines()]
+    lines = await _listed(chain, run)
     for rule in (line for line in lines if not line.startswith(("type ", "table ", "chain "))):
         if _DROPS_ALL.fullmatch(rule):
             return True
         is_for_others = (link := _FROM_LINK.search(rule)) and link[1] != interface
         if _MAY_ACCEPT.search(rule) and not (is_for_others or _NEVER_NEW.search(rule)):
             return False
-    return "policy drop;" in listing
+    return any("policy drop;" in line for line in lines)
+
+
+async def drops_by_default(chain: Chain, run: Execute) -> bool:
+    """Return True if the chain drops whatever it does not accept. Raises OSError."""
+    lines = await _listed(chain, run)
+    return any("policy drop;" in line or _DROPS_ALL.fullmatch(line) for line in lines)
+
+
+async def _listed(chain: Chain, run: Execute) -> list[str]:
+    listing = await run(("nft", "--stateless", "list", "chain", *_name(chain).split()), "")
+    return [_COMMENT.sub("", line.strip()) for line in listing.splitlines()]
 
 
 def described(chain: Chain) -> str:

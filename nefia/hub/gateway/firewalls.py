@@ -12,7 +12,7 @@ from nefia.base.execute import Execute
 from nefia.guard.linux.nftables import INET, Chain
 from nefia.hub.gateway import chains, firewalld, iptables
 from nefia.hub.gateway.firewalld import Firewalld
-from nefia.hub.gateway.iptables import Iptables
+from nefia.hub.gateway.iptables import Default, Iptables
 
 
 @frozen
@@ -99,6 +99,29 @@ async def withdraw(interface: str, present: Collection[Chain], run: Execute) -> 
         except OSError as error:
             errors += [str(error)] * (not iptables.is_foreign(error))
     return errors
+
+
+async def default_of(version: int, present: Collection[Chain], run: Execute) -> Default:
+    """Return what all firewalls together do with a packet that no rule accepts.
+
+    Raises OSError if one of them cannot be read.
+    """
+    if firewalld.CHAIN in present:
+        return Default(drops=True, has_docker=False)
+    families = (INET, iptables.CHAINS[version].family)
+    others = [each for each in present if each.family in families]
+    found = []
+    for program, chain in _iptables([version], present).items():
+        try:
+            found.append(await Iptables(program, run).default())
+        except OSError as error:
+            if not iptables.is_foreign(error):
+                raise
+        else:
+            others = [each for each in others if each != chain]
+    drops = [each.drops for each in found]
+    drops += [await chains.drops_by_default(each, run) for each in others]
+    return Default(drops=any(drops), has_docker=any(each.has_docker for each in found))
 
 
 def _iptables(versions: Collection[int], present: Collection[Chain]) -> Mapping[str, Chain | None]:

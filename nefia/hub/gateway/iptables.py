@@ -40,6 +40,15 @@ Pause: TypeAlias = Callable[[], Awaitable[None]]
 
 
 @frozen
+class Default:
+    """What FORWARD does with a packet that no rule accepts."""
+
+    drops: bool
+    has_docker: bool
+    """Docker has put its rules into the chain."""
+
+
+@frozen
 class Iptables:
     """One program, such as ip6tables-legacy. Its methods raise OSError."""
 
@@ -66,6 +75,13 @@ class Iptables:
         _, rules = _forward(await self._list())
         for rule in [each for each in rules if each in _rules_of(interface)]:
             await self._run("-D", "FORWARD", *rule.split())
+
+    async def default(self) -> Default:
+        policy, rules = _forward(await self._list())
+        return Default(
+            drops=policy == "DROP" or any(map(_DEFAULT.fullmatch, rules)),
+            has_docker="-j DOCKER-USER" in rules,
+        )
 
     def command(self, interface: str) -> str:
         """Return what admits the tunnel ahead of all other rules."""

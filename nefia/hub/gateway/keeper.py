@@ -21,13 +21,10 @@ from nefia.api.remarks import Remark
 from nefia.api.remarks.gateways import GatewayUnclamped
 from nefia.base.clock import NodeClock, next_tick, sleep
 from nefia.base.execute import Execute, execute
-from nefia.guard.linux import nftables as nft
-from nefia.hub.access import tables as access
-from nefia.hub.connections.table import NAME as CONNECTIONS_TABLE
-from nefia.hub.gateway import firewalls, iptables
+from nefia.hub.gateway import chains, firewalls, iptables
 from nefia.hub.gateway.firewalls import Findings
 from nefia.hub.gateway.nat import Nat, Survey, survey
-from nefia.hub.gateway.table import PREFIX, GatewayTable
+from nefia.hub.gateway.table import GatewayTable
 from nefia.hub.link.device import link_exists
 from nefia.hub.link.foreign_links import ForeignLinks
 from nefia.hub.link.forwarding import turn_on
@@ -296,7 +293,7 @@ class Gateways:
             None if math.isinf(gateway.last_pass) else partial(sleep, self._clock, QUIET_SECONDS)
         )
         with suppress(OSError):
-            present = await _forward_chains()
+            present = await chains.of_others()
             found = await firewalls.admit(
                 gateway.interface, gateway.versions, present, self._timed, quiet
             )
@@ -316,7 +313,7 @@ class Gateways:
 
         try:
             await self._in_order(remove_table)
-            errors = await firewalls.withdraw(interface, await _forward_chains(), self._timed)
+            errors = await firewalls.withdraw(interface, await chains.of_others(), self._timed)
         except OSError as error:
             errors = [str(error)]
         if interface not in self._left:
@@ -337,13 +334,6 @@ class Gateways:
         with self._clock.deadline_scope(self._clock.now() + PROGRAM_SECONDS):
             return await self._run(argv, text)
         raise TimeoutError(f"{argv[0]} has not answered for {PROGRAM_SECONDS:g} s")
-
-
-async def _forward_chains() -> list[nft.Chain]:
-    """List the forward chains of other programs. A large ruleset takes a while."""
-    chains = await trio.to_thread.run_sync(nft.base_chains, nft.FORWARD, abandon_on_cancel=True)
-    own = (PREFIX, access.PREFIX, CONNECTIONS_TABLE)
-    return [each for each in chains if not each.table.startswith(own)]
 
 
 def _record(interface: str) -> Path:

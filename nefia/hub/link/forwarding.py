@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import shutil
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 from itertools import islice
@@ -17,7 +19,11 @@ from nefia.state.tunnels.validation import is_host
 SYSCTLS = Path("/proc/sys/net")
 ROUTES, MAX_ROUTES_READ = Path("/proc/net/route"), 1000
 IPV4_FORWARDING = "net.ipv4.ip_forward"
-_IPV6_SWITCH = "ipv6/conf/all/forwarding"
+RECORDS = Path("/run/nefia-forwarding")
+"""Has a file for each IP version that nefia has turned on. A reboot ends it with the sysctls."""
+DOCKER_DAEMONS = ("dockerd", "/snap/docker/current/bin/dockerd")
+_IPV4_SWITCH, _IPV6_SWITCH = "ipv4/ip_forward", "ipv6/conf/all/forwarding"
+_IPV4_OF_NEW_LINKS = "ipv4/conf/default/forwarding"
 
 
 def turn_on(interface: str, versions: Collection[int]) -> None:
@@ -25,17 +31,56 @@ def turn_on(interface: str, versions: Collection[int]) -> None:
 
     `forwarding_off` finds what the kernel has refused.
     """
-    for path in ("ipv4/ip_forward", f"ipv4/conf/{interface}/forwarding") if 4 in versions else ():
-        _replace(SYSCTLS / path, b"0", b"1")
+    if 4 in versions:
+        if _is_off(_IPV4_SWITCH):
+            _turn_on_ipv4()
+        _replace(SYSCTLS / f"ipv4/conf/{interface}/forwarding", b"0", b"1")
     if 6 in versions and _is_off(_IPV6_SWITCH):
         # With accept_ra=1, a router ignores advertisements, and would lose its default route.
         for each in SYSCTLS.glob("ipv6/conf/*/accept_ra"):
             _replace(each, b"1", b"2")
-        _replace(SYSCTLS / _IPV6_SWITCH, b"0", b"1")
+        _switch_on(_IPV6_SWITCH, 6)
+
+
+def _turn_on_ipv4() -> None:
+    """Docker makes FORWARD drop by default only if it finds net.ipv4.ip_forward off.
+
+    So where Docker may still start, that sysctl is left to it. Each link has a switch of its own,
+    which is all that the kernel asks about a packet.
+    """
+    if not any(map(shutil.which, DOCKER_DAEMONS)):
+        _switch_on(_IPV4_SWITCH, 4)
+    elif _is_off(_IPV4_OF_NEW_LINKS):
+        _switch_on(_IPV4_OF_NEW_LINKS, 4)
+        for each in SYSCTLS.glob("ipv4/conf/*/forwarding"):
+            if each.parent.name != "all":  # That is another name of net.ipv4.ip_forward.
+                _replace(each, b"0", b"1")
+
+
+def _switch_on(path: str, version: int) -> None:
+    with suppress(OSError):
+        (SYSCTLS / path).write_bytes(b"1")
+        RECORDS.mkdir(mode=0o700, exist_ok=True)
+        _record(version).touch()
+
+
+def _record(version: int) -> Path:
+    """Several network namespaces may share /run."""
+    return RECORDS / f"{os.stat('/proc/self/ns/net').st_ino}-ipv{version}"
+
+
+def was_turned_on(version: int) -> bool:
+    """Return whether it is nefia that has turned forwarding on since the machine booted."""
+    return os.path.exists(_record(version))
+
+
+def is_on(version: int) -> bool:
+    switches = (_IPV4_SWITCH, _IPV4_OF_NEW_LINKS) if version == 4 else (_IPV6_SWITCH,)
+    return any(os.path.exists(SYSCTLS / each) and not _is_off(each) for each in switches)
 
 
 def is_ipv4_off() -> bool:
-    return _is_off("ipv4/ip_forward")
+    return _is_off(_IPV4_SWITCH)
 
 
 def _replace(sysctl: Path, old: bytes, new: bytes) -> None:

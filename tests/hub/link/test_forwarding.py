@@ -1,33 +1,76 @@
-"""A gateway needs forwarding on the link by which the replies come, too."""
+"""Forwarding beside Docker, which makes FORWARD drop only if it turns forwarding on itself."""
 
-from __future__ import annotations
+import sys
 
 import pytest
 
-from nefia.config.tunnel.wg_quick import parse_tunnel_file
-from nefia.hub.link import forwarding
+from tests import ROOT
+from tests.hosts import TOOLS, Host, needs
 
-HUB = parse_tunnel_file("[Interface]\nAddress = 10.77.0.1/24\n")
-DEFAULT, NETWORK = "00000000", "00FFFFFF"
+pytestmark = [pytest.mark.netns, needs(*TOOLS, "iptables-nft")]
+
+TURN_ON = "from nefia.hub.link import forwarding; forwarding.turn_on('lo', [4])"
+NOTICES = """
+import trio
+from nefia.base.clock import TrioNodeClock
+from nefia.hub.gateway.exposure import Exposure
+exposure = Exposure(TrioNodeClock())
+exposure._has_gateway = True
+print(*(each.code() for each in trio.run(exposure._find, exposure._versions(), float("inf"))))
+"""
+DOCKER = "iptables-nft -N DOCKER-USER; iptables-nft -A FORWARD -j DOCKER-USER"
+CHAIN = "nft 'table inet t {{ chain c {{ type filter hook forward priority 0; {}; }}; }}'"
+IP_FORWARD = ("cat", "/proc/sys/net/ipv4/ip_forward")
+
+
+@pytest.fixture
+def host():
+    with Host() as host:
+        host.run("sysctl", "-qw", "net.ipv4.ip_forward=0")
+        yield host
+
+
+@pytest.fixture
+def with_docker(tmp_path):
+    (tmp_path / "dockerd").touch(mode=0o755)
+    return "env", f"PATH={tmp_path}:/usr/bin:/usr/sbin:/bin:/sbin"
+
+
+@pytest.mark.quick
+def test_the_links_forward_although_the_sysctl_is_left_to_docker(host, with_docker):
+    host.run("ip", "link", "add", "old", "type", "bridge")
+    host.run(*with_docker, sys.executable, "-c", TURN_ON)
+    host.run("ip", "link", "add", "new", "type", "bridge")
+    switches = [f"/proc/sys/net/ipv4/conf/{each}/forwarding" for each in ("old", "new")]
+    assert host.run(*IP_FORWARD, *switches).split() == ["0", "1", "1"]
 
 
 @pytest.mark.parametrize(
-    ("masks", "named"),
+    ("before", "notice"),
     [
-        ({"off.7": DEFAULT, "on": NETWORK}, ["net.ipv4.conf.off/7.forwarding"]),
-        ({"off.7": NETWORK}, ["net.ipv4.conf.off/7.forwarding"]),
-        ({"on": DEFAULT, "off.7": NETWORK}, []),
-        ({"on": NETWORK, "off.7": NETWORK}, []),
-        ({}, []),
+        ("true", "forwarding_unfiltered"),
+        (CHAIN.format("ct state invalid drop"), "forwarding_unfiltered"),
+        (CHAIN.format("policy drop"), ""),
+        (CHAIN.format("counter reject"), ""),
+        ("sysctl -qw net.ipv4.ip_forward=1", ""),
+        (f"sysctl -qw net.ipv4.ip_forward=1; {DOCKER}", "docker_firewall_off"),
+        (f"sysctl -qw net.ipv4.ip_forward=1; {DOCKER}; iptables-nft -P FORWARD DROP", ""),
     ],
 )
-def test_an_uplink_that_does_not_forward_is_named(tmp_path, monkeypatch, masks, named):
-    for link, value in {"wg0": "1", "on": "1", "off.7": "0"}.items():
-        (tmp_path / "ipv4/conf" / link).mkdir(parents=True)
-        (tmp_path / "ipv4/conf" / link / "forwarding").write_text(value)
-    rows = [f"{link} 0 0 1 0 0 0 {mask} 0 0 0" for link, mask in (masks | {"wg0": NETWORK}).items()]
-    (tmp_path / "route").write_text("\n".join(["Iface Destination", *rows]))
-    monkeypatch.setattr(forwarding, "SYSCTLS", tmp_path)
-    monkeypatch.setattr(forwarding, "ROUTES", tmp_path / "route")
-    assert forwarding.forwarding_off("wg0", HUB, (), gateway=True) == named
-    assert forwarding.forwarding_off("wg0", HUB, (), gateway=False) == []
+def test_a_notice_says_that_nothing_drops(host, before, notice):
+    host.run("sh", "-ec", before)
+    assert host.run(sys.executable, "-c", f"{TURN_ON}{NOTICES}").strip() == notice
+
+
+def test_the_script_takes_back_the_line_that_0_5_has_written(host, with_docker):
+    script, settings = str(ROOT / "scripts/prepare-host"), "/etc/sysctl.d/90-nefia.conf"
+    host.run("mount", "-t", "tmpfs", "tmpfs", "/etc/sysctl.d")
+    host.run("mount", "-t", "tmpfs", "tmpfs", "/etc/modules-load.d")
+    host.run("sh", "-ec", f"echo net.ipv4.ip_forward = 1 > {settings}")
+    assert "Start Docker" in host.run(*with_docker, "sh", "-c", f"{script} 2>&1")
+    assert "ip_forward" not in host.run("cat", settings)
+    assert host.run(*IP_FORWARD) == "0\n"
+    host.run("sh", "-ec", f"sysctl -qw net.ipv4.ip_forward=1; {DOCKER}")
+    assert "firewall is off" in host.run(*with_docker, "sh", "-c", f"{script} 2>&1")
+    host.run(script, "--remove")
+    assert host.run("find", "/etc/sysctl.d", "/etc/modules-load.d", "-type", "f") == ""

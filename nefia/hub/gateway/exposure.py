@@ -1,0 +1,65 @@
+"""Says when a hub's machine also forwards for its neighbours, because no firewall drops that.
+
+nefia adds no rule against it, since it cannot know what else the machine is meant to route.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+
+from nefia.api.remarks import Notice
+from nefia.api.remarks.forwarding import DockerFirewallOff, ForwardingUnfiltered
+from nefia.base.clock import NodeClock, tick
+from nefia.base.container import is_container
+from nefia.base.execute import Execute, execute
+from nefia.config.schema.services import ServiceConfig, WireguardConfig
+from nefia.hub.gateway import chains, firewalls
+from nefia.hub.link import forwarding
+
+POLL_SECONDS = 5.0
+"""How often the sysctls are read, which takes no program."""
+RECHECK_SECONDS = 60.0
+"""The pause between looks at the firewalls, unless a sysctl changes. It also limits one look."""
+
+
+class Exposure:
+    """One node's notices. Forwarding stays on when the hub moves, so a standby has them too."""
+
+    def __init__(self, clock: NodeClock, run: Execute = execute) -> None:
+        self._clock = clock
+        self._run = run
+        self._has_gateway = False
+        self.notices: list[Notice] = []
+
+    def configure(self, services: Sequence[ServiceConfig]) -> None:
+        tunnels = (each for each in services if isinstance(each, WireguardConfig))
+        self._has_gateway = any(each.gateway for each in tunnels)
+
+    async def run(self) -> None:
+        while True:
+            versions, due = self._versions(), self._clock.now() + RECHECK_SECONDS
+            self.notices = await self._find(versions, due) if versions else []
+            while self._clock.now() < due and versions == self._versions():
+                await tick(self._clock, POLL_SECONDS)
+
+    def _versions(self) -> list[int]:
+        """Return the IP versions that are forwarded, on a machine where that may be our doing."""
+        if not (self._has_gateway or is_container()):
+            return []
+        return [each for each in (4, 6) if forwarding.is_on(each)]
+
+    async def _find(self, versions: Sequence[int], deadline: float) -> list[Notice]:
+        """A firewall that cannot be read may well drop, so it gets no notice."""
+        notices: list[Notice] = []
+        with self._clock.deadline_scope(deadline), suppress(OSError):
+            present = await chains.of_others()
+            for version in versions:
+                default = await firewalls.default_of(version, present, self._run)
+                if default.drops:
+                    continue
+                if version == 4 and default.has_docker:
+                    notices.append(DockerFirewallOff(is_container()))
+                elif forwarding.was_turned_on(version) or (version == 4 and is_container()):
+                    notices.append(ForwardingUnfiltered(version))
+        return notices
