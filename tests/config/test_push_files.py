@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from nefia.base.errors import InvalidConfiguration, Permission, TooLarge
+from nefia.base.errors import Conflict, InvalidConfiguration, Permission, TooLarge
 from nefia.config import load
 from nefia.config.push import bundle
 from nefia.config.push.bundle import Bundle, pack
@@ -243,3 +243,15 @@ def test_the_changes_show_no_secrets():
         f"  + PublicKey = {KEYS[1]}",
         "file /token: added (content hidden)",
     } <= set(shown)
+
+
+def test_a_new_tunnel_does_not_replace_the_file_of_the_machines_own(tmp_path):
+    config, path = node(tmp_path), tmp_path / "wg1.conf"
+    own, hub = (f"[Interface]\nPrivateKey = {key}\n".encode() for key in KEYS[:2])
+    plan = PushPlan(config.path.read_text(), {path: File(hub, 0o600)})
+    path.write_bytes(own)
+    with pytest.raises(Conflict, match="not one of this node's services"):
+        plan.writes(config)
+    assert path in plan.writes(node(tmp_path, command("cat", path)))
+    path.write_bytes(hub + b"# It is left from an earlier push.")
+    assert path in plan.writes(config)

@@ -23,7 +23,7 @@ from nefia.config.loader import load
 from nefia.config.parsing.services_block import services_block, services_in, with_services_of
 from nefia.config.parsing.writer import move_paths, with_paths
 from nefia.config.push.bundle import Bundle
-from nefia.config.push.replaced_keys import require_no_replaced_key
+from nefia.config.push.replaced_keys import require_no_own_tunnel, require_no_replaced_key
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import (
     COPIED_MODE,
@@ -147,6 +147,7 @@ class PushPlan:
                     hint="move it away",
                 )
         require_no_replaced_key(config, changed)
+        require_no_own_tunnel(config, changed)
         if self.text != current_text(config):
             own = File.read(config.path, as_is=True)
             mode = own.mode & (self.mode | stat.S_IRWXU)

@@ -1,4 +1,8 @@
-"""Keeps a hub's replaced key, which a thief may have, from coming back with older files."""
+"""The checks of a push that concern tunnels' keys.
+
+A hub's replaced key, which a thief may have, must not come back with older files. And the key of
+a machine's own tunnel must not be lost.
+"""
 
 from __future__ import annotations
 
@@ -9,10 +13,10 @@ from pathlib import Path
 from attrs import evolve
 from msgspec.structs import replace
 
-from nefia.base.errors import InvalidConfiguration
+from nefia.base.errors import Conflict, InvalidConfiguration
 from nefia.config.push.bundle import Bundle
 from nefia.config.schema.top_level import Config
-from nefia.config.service_files import File, directory_of, files_in_keys
+from nefia.config.service_files import File, directory_of, files_in_keys, files_of
 from nefia.config.tunnel.hub_key import HubKeys
 
 
@@ -40,6 +44,19 @@ def require_no_replaced_key(config: Config, arriving: Mapping[Path, File]) -> No
             raise InvalidConfiguration(
                 f"{path} would get a PrivateKey that nefia tunnel replace-key has replaced; push "
                 "from a node that has the new key"
+            )
+
+
+def require_no_own_tunnel(config: Config, arriving: Mapping[Path, File]) -> None:
+    """Raise Conflict if a new tunnel's file would replace that of a tunnel with another key."""
+    known = {os.path.realpath(path) for path in files_of(config)}
+    for path, file in arriving.items():
+        here, new = _keys_at(path).present, HubKeys.of(file.content)
+        is_other = here and here not in (new.present, *new.former)
+        if is_other and os.path.realpath(path) not in known:
+            raise Conflict(
+                f"{path} has the key of a tunnel that is not one of this node's services",
+                hint="give the new tunnel another name, or move that file away",
             )
 
 
