@@ -1,0 +1,123 @@
+"""What can be checked for arm64 on another machine: python -m tests.trials.arm64 [PYTEST ARGS]
+
+As root, with mmdebstrap, qemu-user-static, gcc-aarch64-linux-gnu and libc6-dev-arm64-cross.
+
+1. The lock has an arm64 wheel of each dependency, for the Pythons of Debian 12 and 13.
+2. nefia's numbers and structures for system calls are those of arm64's headers.
+3. Some tests pass with Debian's Python for arm64 in each process that they start. qemu translates
+   its system calls for this machine's kernel, and has no nftables, so no fence in the kernel runs.
+"""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from nefia.base import linux, protection, streams
+from nefia.config.files import view
+from nefia.guard.linux import netlink, syscalls, wireguard
+from nefia.portal import process
+from nefia.services.virtual_ip import claims
+from tests import ROOT, fork_server
+from tools.debian_system import system
+
+GLIBC_OF_PYTHON = {"3.11": 36, "3.13": 41}
+"""The minor version of glibc in the Debian that has each Python."""
+TESTS = ("tests/guard/test_kill_timer.py",)
+HEADERS = """
+stddef.h signal.h sched.h time.h sys/ioctl.h sys/mman.h sys/mount.h sys/prctl.h sys/socket.h
+sys/syscall.h sys/timerfd.h net/if.h linux/capability.h linux/filter.h linux/genetlink.h
+linux/rtnetlink.h linux/wireguard.h
+"""
+CONSTANTS = {
+    linux: "CLONE_NEWNET",
+    protection: "MCL_CURRENT MCL_FUTURE MCL_ONFAULT",
+    view: "CLONE_NEWNS CLONE_NEWUSER MS_BIND MS_REC MS_UNBINDABLE MS_PRIVATE",
+    netlink: "SIOCGIFINDEX",
+    process: "PR_SET_PDEATHSIG PR_SET_DUMPABLE PR_SET_NO_NEW_PRIVS",
+    syscalls: "PR_SET_PDEATHSIG PR_SET_CHILD_SUBREAPER PR_GET_CHILD_SUBREAPER TFD_TIMER_ABSTIME "
+    "TIMER_ABSTIME SIGEV_SIGNAL SCHED_RESET_ON_FORK CLONE_FILES",
+}
+"""Each module has them under the header's name, after an underscore."""
+EXPRESSIONS = {
+    "SYS_pidfd_open": linux._SYS_PIDFD_OPEN,
+    "SO_ATTACH_FILTER": claims._ATTACH_FILTER,
+    "_LINUX_CAPABILITY_VERSION_3": process._CAPABILITY_VERSION_3,
+    "sizeof(struct itimerspec)": syscalls._ITIMERSPEC.size,
+    "sizeof(struct sigevent)": syscalls._SIGEVENT_BYTES,
+    "offsetof(struct sigevent, sigev_signo)": syscalls._SIGEVENT_HEAD.size - 8,
+    "offsetof(struct sigevent, sigev_notify)": syscalls._SIGEVENT_HEAD.size - 4,
+    "sizeof(struct ucred)": streams._UCRED.size,
+    "sizeof(struct ifreq)": netlink._IFREQ.size,
+    "sizeof(struct nlmsghdr)": netlink._HEADER.size,
+    "sizeof(struct nlattr)": netlink._ATTRIBUTE.size,
+    "sizeof(struct ifinfomsg)": netlink._LINK.size,
+    "sizeof(struct ifaddrmsg)": netlink._ADDRESS_HEADER.size,
+    "sizeof(struct rtmsg)": netlink._ROUTE_HEADER.size,
+    "sizeof(struct ifa_cacheinfo)": netlink._LIFETIME.size,
+    "sizeof(struct genlmsghdr)": wireguard._HEADER.size,
+    "IFLA_IFALIAS": netlink._ALIAS,
+    "WGDEVICE_A_PRIVATE_KEY": wireguard._PRIVATE_KEY,
+    "WGDEVICE_A_LISTEN_PORT": wireguard._LISTEN_PORT,
+    "offsetof(struct sock_fprog, filter)": 8,
+    "__BYTE_ORDER__": 1234,
+}
+"""The native formats of `struct` have these sizes on every 64-bit machine."""
+PYTHON = """#!/bin/sh
+export PYTHONHOME={root}/usr PYTHONPATH={checkout}:{packages}
+exec qemu-aarch64-static -L {root} {root}/usr/bin/python3.11 "$@"
+"""
+PROGRAM = """
+import platform, nefia.daemon.startup, nefia.hub.feature, nefia.portal.process
+from nefia.guard.linux import netlink, syscalls
+assert platform.machine() == "aarch64"
+syscalls.verify_timers()
+assert netlink.Netlink(netlink.NETLINK_ROUTE).describe_link(1).names == ["lo"]
+"""
+
+
+def install_wheels(python: str, target: Path) -> None:
+    glibcs = range(17, GLIBC_OF_PYTHON[python] + 1)
+    platforms = ["manylinux2014_aarch64", *(f"manylinux_2_{each}_aarch64" for each in glibcs)]
+    argv = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--require-hashes"]
+    argv += ["--only-binary=:all:", "--no-compile", f"--python-version={python}"]
+    argv += [f"--target={target}", *(f"--platform={each}" for each in platforms)]
+    subprocess.run([*argv, "-r", ROOT / "packaging/requirements.txt"], check=True)
+    print(f"Python {python}: {len([*target.glob('*.dist-info')])} wheels", flush=True)
+
+
+def check_headers() -> None:
+    values = dict(EXPRESSIONS)
+    for module, names in CONSTANTS.items():
+        values |= {name: getattr(module, f"_{name}") for name in names.split()}
+    lines = ["#define _GNU_SOURCE", *(f"#include <{each}>" for each in HEADERS.split())]
+    lines += [f'_Static_assert(({name}) == {value}, "{name}");' for name, value in values.items()]
+    argv = ("aarch64-linux-gnu-gcc", "-fsyntax-only", "-x", "c", "-")
+    subprocess.run(argv, input="\n".join(lines), text=True, check=True)
+    print(f"{len(values)} numbers and sizes are those of the headers", flush=True)
+
+
+def main() -> int:
+    check_headers()
+    root = system("bookworm", "--architectures=arm64", "--variant=extract", "--include=python3")
+    with tempfile.TemporaryDirectory() as name:
+        directory = Path(name)
+        for version in GLIBC_OF_PYTHON:
+            install_wheels(version, directory / version)
+        python = directory / "python"
+        packages = directory / "3.11"
+        python.write_text(PYTHON.format(root=root, checkout=ROOT, packages=packages))
+        python.chmod(0o755)
+        subprocess.run([python, "-c", PROGRAM], check=True)
+        print("The daemon's modules load, and the guard's timers fire", flush=True)
+        sys.executable = str(python)
+        fork_server.PROGRAMS.clear()
+        return pytest.main([*(str(ROOT / each) for each in TESTS), *sys.argv[1:]])
+
+
+if __name__ == "__main__":
+    sys.exit(main())
