@@ -43,6 +43,7 @@ from nefia.hub.actions.restore import RestoreActions
 from nefia.hub.actions.rule_admin import RuleAdmin
 from nefia.hub.answers.watches import Watches
 from nefia.hub.connections.replication import Replication
+from nefia.hub.diverted_ports import DivertedPorts
 from nefia.hub.gateway import notices
 from nefia.hub.gateway.exposure import Exposure
 from nefia.hub.gateway.keeper import Gateways
@@ -107,6 +108,7 @@ class HubServices:
         self._recall_wanted = trio.Event()
         site.node.returning_members.observers.append(self._reclaim_peers)
         self._uplinks: dict[str, Uplinks] = {}
+        self._diverted = DivertedPorts(site.node, site.clock)
         site.node.conditions.add_source(self._remarks)
         site.nursery.start_soon(self._close_uplinks)
         site.nursery.start_soon(self._gateways.run)
@@ -117,6 +119,7 @@ class HubServices:
             site.nursery.start_soon(stay_prepared, site.node, site.clock)
         if site.has_guard or is_container():
             site.nursery.start_soon(self._exposure.run)
+            site.nursery.start_soon(self._diverted.run)
         site.nursery.start_soon(self._watches.run)
 
     def _member_ports(self) -> MemberPorts:
@@ -153,6 +156,7 @@ class HubServices:
     def configure(self, services: Sequence[ServiceConfig]) -> None:
         self._replication.configure(services)
         self._exposure.configure(services)
+        self._diverted.services = services
 
     def conditions(self, services: Sequence[ServiceConfig]) -> Iterator[Condition]:
         names = tunnel_names(services)
@@ -161,8 +165,8 @@ class HubServices:
         for name in names:
             new = Uplinks(name, self._site.node.replica, self._site.clock)
             yield self._uplinks.setdefault(name, new).condition(services)
-        yield from port_check.conditions(self._site.node, services)
         yield from self._foreign_links.conditions(services)
+        yield from port_check.conditions(self._site.node, services, self._diverted)
         yield from forwarding_check.conditions(services)
 
     async def _close_uplinks(self) -> None:
@@ -177,6 +181,7 @@ class HubServices:
         yield from self._replication.remarks()
         yield from self._watches.remarks()
         yield from self._exposure.notices
+        yield from port_check.warnings(self._site.node, self._diverted)
         for name, tunnel in tunnels_of(self._site.node).items():
             config, services = tunnel.config, [*tunnel.store.configured()]
             yield from missing_nat_source(config, services)

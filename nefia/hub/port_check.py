@@ -10,10 +10,12 @@ from functools import partial
 
 import trio
 
+from nefia.api.remarks.ports import PortDiverted
 from nefia.base.text import ip_of, parse_address
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.services import ServiceConfig, WireguardConfig
 from nefia.hub import ports
+from nefia.hub.diverted_ports import DivertedPorts
 from nefia.hub.hubs import tunnels_of
 from nefia.node.node import Node
 from nefia.services.checks.eligibility import Condition
@@ -24,14 +26,23 @@ FAILURES, SUCCESSES = 2, 1
 """A process of the service itself may hold the port for a moment after its stop."""
 
 
-def conditions(node: Node, services: Sequence[ServiceConfig]) -> Iterator[Condition]:
+def conditions(
+    node: Node, services: Sequence[ServiceConfig], diverted: DivertedPorts
+) -> Iterator[Condition]:
     for each in services:
         if isinstance(each, WireguardConfig | PortalConfig):
-            ask = partial(_ask, node, each)
+            ask = partial(_ask, node, each, diverted)
             yield Condition("port", each.name, ask, INTERVAL_SECONDS, FAILURES, SUCCESSES)
 
 
-async def _ask(node: Node, config: WireguardConfig | PortalConfig) -> str:
+def warnings(node: Node, diverted: DivertedPorts) -> Iterator[PortDiverted]:
+    """A service that runs is not stopped for that, since the leader's other services still work."""
+    services = node.services
+    if isinstance(services, TenureManager):
+        yield from (it for it in diverted.found if services.supervisor.is_started(it.service))
+
+
+async def _ask(node: Node, config: WireguardConfig | PortalConfig, diverted: DivertedPorts) -> str:
     await trio.lowlevel.checkpoint()
     # Nothing is awaited from here on, so no start on this node can meet the probe.
     services = node.services
@@ -39,6 +50,8 @@ async def _ask(node: Node, config: WireguardConfig | PortalConfig) -> str:
         return ""
     if _members_share_a_machine(node):
         return ""
+    if lost := [each for each in diverted.found if each.service == config.name]:
+        return str(max(lost, key=lambda each: each.port))
     if isinstance(config, PortalConfig):
         return ports.why_portal_cannot_listen(config)
     tunnel = tunnels_of(node).get(config.name)

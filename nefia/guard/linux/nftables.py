@@ -172,16 +172,18 @@ def generation() -> int:
     return int.from_bytes(attributes_in(answer)[1])
 
 
-def base_chains(hook: int, *, only_dropping: bool = False) -> list[Chain]:
+def base_chains(hook: int, *, only_dropping: bool = False, only_nat: bool = False) -> list[Chain]:
     """Return the chains of all tables that have this hook's number. Raises OSError.
 
-    `only_dropping` leaves out those whose policy is to accept.
+    `only_dropping` leaves out those whose policy is to accept, and `only_nat` those of other types.
     """
     found = []
     request = message(_SUBSYSTEM << 8 | _GET_CHAIN, DUMP, _GENERIC.pack(0, 0, 0))
     for answer in _socket().request(request):
         chain = attributes_in(answer[_GENERIC.size :])
         if only_dropping and chain.get(5) != _DROP.to_bytes(4):
+            continue
+        if only_nat and chain.get(7) != b"nat\0":
             continue
         if attributes_in(chain.get(4, b"")).get(1) == hook.to_bytes(4):
             names = (chain[each].rstrip(b"\0").decode(errors="replace") for each in (1, 3))

@@ -1,0 +1,22 @@
+"""The warning about a port of the hub that leads elsewhere."""
+
+from __future__ import annotations
+
+from nefia.api.remarks.remark import StatusWarning
+
+
+class PortDiverted(StatusWarning, tag="port_diverted"):
+    """DNAT on the leader sends a tunnel's or the portal's port elsewhere, as an ingress does."""
+
+    says = "no client reaches {protocol} port {port} of {service}, since DNAT sends it to {target}"
+    remedy = (
+        "Move the leadership to a node without that rule, with nefia cluster transfer-leader. Then "
+        "let the other program leave the virtual IP alone, or give one of the two another port."
+    )
+    subject_fields = ("service", "port")
+    service: str
+    protocol: str
+    """`TCP` or `UDP`."""
+    port: int
+    target: str
+    """Where the packets go, and the command that shows the rule."""

@@ -1,0 +1,97 @@
+"""Keeps track of the hub's ports that DNAT on this machine takes away."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterator, Sequence
+from contextlib import closing, suppress
+from ipaddress import IPv4Address, IPv6Address, ip_network
+from typing import Literal
+
+import trio
+
+from nefia.api.remarks.ports import PortDiverted
+from nefia.base.clock import NodeClock, tick
+from nefia.base.execute import execute
+from nefia.base.text import ip_of, parse_address
+from nefia.config.schema.portal import PortalConfig
+from nefia.config.schema.services import ServiceConfig
+from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink, unpacked
+from nefia.hub.dnat import Packet, diversions
+from nefia.hub.hubs import tunnels_of
+from nefia.node.node import Node
+
+INTERVAL_SECONDS = 10.0
+LOOK_SECONDS = 10.0
+"""The time limit for reading the rules. After it, the last result stays."""
+
+
+class DivertedPorts:
+    """`found` is about all services, whether or not they run here."""
+
+    def __init__(self, node: Node, clock: NodeClock) -> None:
+        self._node = node
+        self._clock = clock
+        self.services: Sequence[ServiceConfig] = ()
+        self.found: list[PortDiverted] = []
+
+    async def run(self) -> None:
+        while True:
+            await tick(self._clock, INTERVAL_SECONDS)
+            with self._clock.deadline_scope(self._clock.now() + LOOK_SECONDS), suppress(OSError):
+                self.found = await self._look()
+
+    async def _look(self) -> list[PortDiverted]:
+        dialed = [*self._dialed()]
+        if not dialed:
+            return []
+        ips = {ip for *_, ip in dialed}
+        links = await trio.to_thread.run_sync(_links_of, ips, abandon_on_cancel=True)
+        packets = {
+            Packet(protocol, ip, port, links[ip]): service for service, protocol, port, ip in dialed
+        }
+        by_port = {
+            (each.protocol, each.port): PortDiverted(
+                packets[each], each.protocol.upper(), each.port, target
+            )
+            for each, target in (await diversions([*packets], execute)).items()
+        }
+        return [*by_port.values()]
+
+    def _dialed(
+        self,
+    ) -> Iterator[tuple[str, Literal["tcp", "udp"], int, IPv4Address | IPv6Address]]:
+        """Yield each service's name with what its clients dial."""
+        for name, tunnel in tunnels_of(self._node).items():
+            if tunnel.last_file and (port := tunnel.last_file.listen_port):
+                yield from ((name, "udp", port, ip) for ip in self._addresses(""))
+        for each in self.services:
+            if isinstance(each, PortalConfig) and not each.socket_path:
+                host, own = parse_address(each.listen) if each.listen else ("", each.port)
+                for port in (own, each.acme.port) if each.acme else (own,):
+                    yield from ((each.name, "tcp", port, ip) for ip in self._addresses(host))
+
+    def _addresses(self, bound: str) -> list[IPv4Address | IPv6Address]:
+        """Return the first virtual IP of each service, or else this node's own address."""
+        hosts = [bound]
+        if bound in ("", "0.0.0.0", "::"):
+            members = self._node.configuration.members
+            own = [it.address for it in members if it.id == self._node.node_id and it.address]
+            hosts = [ip for each in self.services for ip in each.ips[:1]]
+            hosts = hosts or [parse_address(each)[0] for each in own]
+        return [ip for ip in map(ip_of, hosts) if ip and not ip.is_loopback]
+
+
+def _links_of(
+    ips: set[IPv4Address | IPv6Address],
+) -> dict[IPv4Address | IPv6Address, frozenset[str]]:
+    """Return the interfaces that are in each address's network. Raises OSError."""
+    names = dict(socket.if_nameindex())
+    with closing(Netlink(NETLINK_ROUTE)) as netlink:
+        found = {(it.network, it.prefix, it.link) for it in netlink.dump_addresses()}
+    networks = [
+        (ip_network(f"{unpacked(network)}/{prefix}"), names[link])
+        for network, prefix, link in found
+        if link in names
+    ]
+    return {ip: frozenset(name for network, name in networks if ip in network) for ip in ips}
