@@ -274,7 +274,7 @@ def await_reactor(company: Containers) -> None:
 
 def leftovers(node: ContainerHost) -> set[str]:
     """Return the virtual IP, links, tables and rules of iptables that the host has."""
-    links = re.findall(r"(?m)^\w+", node.host.run("ip", "-brief", "link"))
+    links = re.findall(r"(?m)^(?!veth)\w+", node.host.run("ip", "-brief", "link"))
     tables = node.host.run("nft", "list", "tables").splitlines()
     rules = node.host.run("iptables", "-S", "FORWARD").splitlines()
     addresses = [VIRTUAL_IP] if has_address(node.host, VIRTUAL_IP) else []

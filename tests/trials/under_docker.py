@@ -22,14 +22,20 @@ from contextlib import ExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
 
+from tests.trials.busy_hosts import Surroundings
+from tests.trials.host_record import HostRecord, Phase
+
 import nefia
 from nefia.tls.tunnel_keys import public_key_of
+from tests.end_to_end.tcp import connects
+from tests.hosts import Host
 from tests.hub.wg_easy import data
 from tests.manual.pages import blocks, prose
 from tests.trials import containers as page
 from tests.trials.company import NAME, SERVER
 from tests.trials.containers import INSIDE, Containers, ask, go_through, set_up_hub
 from tests.trials.docker import DockerMachine, build_image
+from tests.trials.first_hub import answer_setup
 from tests.trials.hub import VIRTUAL_IP
 from tests.trials.images import scratch
 from tests.trials.lan_observer import Observer
@@ -40,6 +46,10 @@ LAST_RELEASE = "7d08af81"
 WG_EASY_PAGE = "docs/start/from-wg-easy.md"
 OTHER_IMAGE = "localhost/other"
 """nefia's image under another name, for the machines' own containers. It has wg and Python."""
+OTHER_CONTAINER = (
+    f"docker run -d --name other --restart always {OTHER_IMAGE} python3 -m http.server 80"
+)
+OTHER_ANSWERS = "curl --silent --noproxy * --max-time 2 http://172.17.0.2/"
 WG_EASY = (
     "docker run -d --name wg-easy --restart unless-stopped --publish 51820:51820/udp "
     "--volume /root/.wg-easy:/etc/wireguard --cap-add NET_ADMIN --device /dev/net/tun "
@@ -75,8 +85,40 @@ class Machines(Containers):
     old_checkout: Path
 
     def add_node(self, stack: ExitStack, name: str) -> DockerMachine:
+        if name == "node-1":
+            self._around = stack.enter_context(Surroundings(self.switch))
+            self._records: dict[DockerMachine, HostRecord] = {}
         machine = DockerMachine(name, self.directory / name, partial(self.connect, name))
         return stack.enter_context(machine)
+
+    def connect(self, name: str, host: Host) -> None:
+        super().connect(name, host)
+        self._around.plug_in(host, int(name[-1]))
+
+    def furnish(self, node: DockerMachine, own_tunnel: str = "wg0") -> None:
+        """Give the machine its other work, and record it. Docker has made its rules itself."""
+        number = int(node.name[-1])
+        self._around.boot_script(number, script := node.root / "etc/own-network")
+        script.write_text(script.read_text().replace("wg0", own_tunnel))
+        node.run("sh", "-e", "/etc/own-network")
+        self.type(node, OTHER_CONTAINER, shows=False)
+        address = node.run("docker", "exec", "other", "hostname", "-i").stdout.strip()
+        at_leisure(lambda: connects(node.host, address), "the other container listens")
+        self._records[node] = record = HostRecord(node, self._around.ways(number, address))
+        assert len(record.open_ways) == 2, record.open_ways
+
+    def boot(self, node: DockerMachine) -> None:
+        node.boot()
+        node.run("sh", "-e", "/etc/own-network")
+        at_leisure(lambda: node.succeeds(OTHER_ANSWERS), "the other container listens")
+
+    def violations(self, tunnel: str, phase: Phase = Phase.INSTALLED) -> list[str]:
+        records = (record for node, record in self._records.items() if node.is_on)
+        return [it for record in records for it in record.violations(phase, tunnel, VIRTUAL_IP)]
+
+    def check(self, step: str, tunnel: str = "wg1", phase: Phase = Phase.INSTALLED) -> None:
+        assert not (found := self.violations(tunnel, phase)), "\n".join([f"after {step}:", *found])
+        self.say(f"After {step}, only what the manual lists has changed.")
 
     def load(self, node: DockerMachine, image: Path | None = None) -> None:
         """Give the machine an image, and the two files that go with it, but no checkout."""
@@ -125,7 +167,7 @@ def reboot(company: Machines, node: DockerMachine) -> None:
     company.say(f"{node.name}: its power is cut")
     node.cut_power()
     page.await_successor(company, node)
-    node.boot()
+    company.boot(node)
 
 
 def upgrade(company: Machines, leader: DockerMachine) -> None:
@@ -203,8 +245,7 @@ def remove(company: Machines, node: DockerMachine) -> None:
     assert (
         "nefia" not in node.run("sh", "-c", "docker ps -a; docker images; docker volume ls").stdout
     )
-    assert not [*node.root.glob("etc/*/*nefia*")]
-    assert not [it for it in page.leftovers(node) if re.search(f"nefia|{VIRTUAL_IP}", it)]
+    company.check("the removal", phase=Phase.REMOVED)
 
 
 def restore(company: Machines, node: DockerMachine) -> None:
@@ -225,26 +266,57 @@ def life(company: Machines) -> None:
     first = company.nodes[0]
     company.load_all()
     for node in company.nodes:
+        company.furnish(node)
         company.start(node)
     company.form()
+    company.check("the set-up")
     use_commands(company)
     observer = Observer(company.router, [VIRTUAL_IP])
     for event in (page.kill, reboot):
         go_through(company, observer, event)
+        company.check(f"the {event.__name__}")
     back_up(company, first)
     lose_port_to_ingress(company)
     recover(company)
+    company.check("the recovery")
     remove(company, first)
     restore(company, first)
+    company.check("the restore")
     remove(company, first)
+    first.cut_power()
+    company.boot(first)
+    company.check("the last reboot", phase=Phase.REBOOTED)
 
 
 def from_last_release(company: Machines) -> None:
     company.load_all(company.old_image)
     for node in company.nodes:
+        company.furnish(node, "admin")  # That release would delete a wg0.
         company.start(node, is_old=True)
     company.form()
     go_through(company, Observer(company.router, [VIRTUAL_IP]), upgrade)
+    company.check("the upgrade", "wg0")
+    go_through(company, Observer(company.router, [VIRTUAL_IP]), reboot)
+    company.check("a reboot", "wg0")
+
+
+def harm_of_last_release(company: Machines) -> None:
+    """The check can fail: that release deletes the machine's wg0, and ends Docker's firewall."""
+    node, *others = company.nodes
+    for each in others:
+        each.cut_power()
+    company.load(node, company.old_image)
+    company.furnish(node)
+    company.start(node, is_old=True)
+    company.trust_pebble(node)
+    answer_setup(company, node, page.SETUP)
+    company.say("\n".join(found := company.violations("wg0")))
+    assert "node-1: the way from the administrator into wg0 has closed" in found
+    company.type(node, "docker compose down", shows=False)
+    node.cut_power()
+    company.boot(node)
+    company.say("\n".join(found := company.violations("wg0")))
+    assert "node-1: the way from a neighbour to a container has opened" in found
 
 
 def from_wg_easy(company: Machines) -> None:
@@ -292,6 +364,7 @@ SCENARIOS: dict[str, Callable[[Machines], None]] = {
     "life": life,
     "upgrade": from_last_release,
     "wg-easy": from_wg_easy,
+    "harm": harm_of_last_release,
 }
 
 
