@@ -48,7 +48,7 @@ from tests.portal.browser import Browser
 from tests.portal.provider import CLIENT, SECRET, FakeProvider
 from tests.trials import unit_failovers
 from tests.trials.company import GATEWAY, NAME, SERVER, Company
-from tests.trials.first_hub import CONNECT, answer_setup, invite_laptop
+from tests.trials.first_hub import CONNECT, DIALOGUE, answer_setup, invite_laptop
 from tests.trials.hub import VIRTUAL_IP
 from tests.trials.images import scratch
 from tests.trials.lan_observer import TUNNEL, Observer
@@ -167,11 +167,11 @@ def start_containers(company: Containers) -> None:
         assert not is_healthy(node)
 
 
-def set_up_hub(company: Containers) -> None:
+def set_up_hub(company: Containers, dialogue: str = DIALOGUE) -> None:
     """Go on from the waiting containers until the laptop reaches the server."""
     first, *others = company.nodes
     company.trust_pebble(first)
-    told = answer_setup(company, first, SETUP)
+    told = answer_setup(company, first, SETUP, dialogue)
     printed = re.findall(JOIN.removeprefix(f"{INSIDE} ").replace("TOKEN", r"\S+"), told)
     for node, command in zip(others, printed, strict=True):
         company.type(node, f"{INSIDE} {command}")

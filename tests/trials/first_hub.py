@@ -36,9 +36,11 @@ INSTALL, SETUP, JOIN, CONNECT, SCRIPTED = [c for block in blocks(PAGE) for c, _ 
 APT_OPTIONS = "--yes --no-install-recommends wireguard-go"
 
 
-def answer_setup(company: Company, machine: Machine, command: str = SETUP) -> str:
+def answer_setup(
+    company: Company, machine: Machine, command: str = SETUP, shown: str = DIALOGUE
+) -> str:
     """Run the guided command on a terminal, and return what it has printed."""
-    lines = DIALOGUE.replace("Let's Encrypt", company.pebble.url).splitlines()
+    lines = shown.replace("Let's Encrypt", company.pebble.url).splitlines()
     dialogue = dict(line.rsplit(":", 1) for line in lines)
     company.say(f"{machine.name}# {command}")
     keyboard, terminal = os.openpty()

@@ -22,20 +22,20 @@ from contextlib import ExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
 
-from tests.trials.busy_hosts import Surroundings
-from tests.trials.host_record import HostRecord, Phase
-
 import nefia
 from nefia.tls.tunnel_keys import public_key_of
+from tests.alerts.servers import WebServer
 from tests.end_to_end.tcp import connects
 from tests.hosts import Host
 from tests.hub.wg_easy import data
 from tests.manual.pages import blocks, prose
 from tests.trials import containers as page
+from tests.trials.busy_hosts import Surroundings
 from tests.trials.company import NAME, SERVER
 from tests.trials.containers import INSIDE, Containers, ask, go_through, set_up_hub
 from tests.trials.docker import DockerMachine, build_image
-from tests.trials.first_hub import answer_setup
+from tests.trials.first_hub import DIALOGUE, answer_setup
+from tests.trials.host_record import HostRecord, Phase
 from tests.trials.hub import VIRTUAL_IP
 from tests.trials.images import scratch
 from tests.trials.lan_observer import Observer
@@ -43,6 +43,7 @@ from tests.waiting import at_leisure
 from tools.debian_package import ROOT
 
 LAST_RELEASE = "7d08af81"
+OLD_DIALOGUE = DIALOGUE.partition("Set up alerts")[0]
 WG_EASY_PAGE = "docs/start/from-wg-easy.md"
 OTHER_IMAGE = "localhost/other"
 """nefia's image under another name, for the machines' own containers. It has wg and Python."""
@@ -90,6 +91,11 @@ class Machines(Containers):
             self._records: dict[DockerMachine, HostRecord] = {}
         machine = DockerMachine(name, self.directory / name, partial(self.connect, name))
         return stack.enter_context(machine)
+
+    def open(self, stack: ExitStack) -> None:
+        super().open(stack)
+        with ThreadPoolExecutor(1, initializer=self.remote.move_thread_here) as there:
+            self.chat = there.submit(stack.enter_context, WebServer(SERVER)).result()
 
     def connect(self, name: str, host: Host) -> None:
         super().connect(name, host)
@@ -144,8 +150,8 @@ class Machines(Containers):
         self.type(node, page.UP, shows=False)
         at_leisure(lambda: "run nefia setup" in node.log(), "it says that it waits")
 
-    def form(self) -> None:
-        set_up_hub(self)
+    def form(self, dialogue: str = DIALOGUE) -> None:
+        set_up_hub(self, dialogue)
         if self.is_patient:
             page.lengthen_timeouts(self)
 
@@ -195,6 +201,13 @@ def use_commands(company: Machines) -> None:
     assert "read-only" in refused
     told = company.type(company.standby(), f"{page.TUNNEL_TEST} {SERVER}:80")
     assert re.search(r"(?m)^connect +ok", told)
+
+
+def add_alerts(company: Machines) -> None:
+    adding = f"echo {company.chat.chat_url} | docker exec -i nefia nefia alerts add"
+    company.type(company.settled(), adding)
+    assert company.chat.posts, "no test message has arrived"
+    company.chat.posts.clear()
 
 
 def lose_port_to_ingress(company: Machines) -> None:
@@ -271,12 +284,15 @@ def life(company: Machines) -> None:
     company.form()
     company.check("the set-up")
     use_commands(company)
+    add_alerts(company)
     observer = Observer(company.router, [VIRTUAL_IP])
     for event in (page.kill, reboot):
         go_through(company, observer, event)
         company.check(f"the {event.__name__}")
     back_up(company, first)
     lose_port_to_ingress(company)
+    company.say("\n".join(["The chat has:", *company.chat.posts]))
+    assert company.chat.posts
     recover(company)
     company.check("the recovery")
     remove(company, first)
@@ -293,7 +309,7 @@ def from_last_release(company: Machines) -> None:
     for node in company.nodes:
         company.furnish(node, "admin")  # That release would delete a wg0.
         company.start(node, is_old=True)
-    company.form()
+    company.form(OLD_DIALOGUE)
     go_through(company, Observer(company.router, [VIRTUAL_IP]), upgrade)
     company.check("the upgrade", "wg0")
     go_through(company, Observer(company.router, [VIRTUAL_IP]), reboot)
@@ -309,7 +325,7 @@ def harm_of_last_release(company: Machines) -> None:
     company.furnish(node)
     company.start(node, is_old=True)
     company.trust_pebble(node)
-    answer_setup(company, node, page.SETUP)
+    answer_setup(company, node, page.SETUP, OLD_DIALOGUE)
     company.say("\n".join(found := company.violations("wg0")))
     assert "node-1: the way from the administrator into wg0 has closed" in found
     company.type(node, "docker compose down", shows=False)
