@@ -232,6 +232,14 @@ DEBIAN = (
         ["tests.trials.containers"],
         (*COMPANY, debian("podman"), debian("runc"), debian("iptables")),
     ),
+    *(
+        Stage(
+            f"docker-{name}",
+            [f"tests.trials.under_docker {name}"],
+            (*COMPANY, *HISTORY, debian("conntrack"), debian("openssh-client", "ssh-keygen")),
+        )
+        for name in ("life", "upgrade", "wg-easy", "harm")
+    ),
     Stage("migration", ["tests.trials.from_wg_easy"], COMPANY),
     Stage("installer-python", ["tests.trials.installer_python 3.14"], CONTAINERS),
     *(
