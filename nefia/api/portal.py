@@ -105,6 +105,7 @@ Reason: TypeAlias = Literal[
     "person_exists",
     "known_person",
     "bad_device_group",
+    "name_invited",
 ]
 
 _NAMED = "begins with a letter or digit, and has only letters, digits and ._@-"
@@ -145,6 +146,7 @@ REFUSALS: dict[Reason, tuple[type[errors.NefiaError], str]] = {
     "person_exists": (errors.Conflict, "A person with a group has this name already."),
     "known_person": (errors.Conflict, "A person has this name already. Invite from their page."),
     "bad_device_group": (errors.InvalidArgument, f"A group's name is short, {_NAMED}."),
+    "name_invited": (errors.Conflict, "Another person's open invitation has this name."),
 }
 
 
@@ -336,6 +338,8 @@ class Device(Struct, kw_only=True):
     """Its own expiry, as opposed to one that comes from its person or their sign-ins."""
     signs_in: bool = False
     """Its person signs in at a provider, which need not be the portal's present one."""
+    is_lost: bool = False
+    """It was reported lost, and has got no new key since."""
 
 
 class OwnDevices(Struct):
@@ -390,6 +394,10 @@ class DeviceFile(Struct):
     """What the access rules open to it. Null if the tunnel has none, so that all is open."""
     warnings: tuple[str, ...] = ()
     """Each name server of its file that the access rules drop, with the rule that would open it."""
+    link_expires_at: str | None = None
+    """When the open link for its new file expires. Null if there is none."""
+    traffic_since: str | None = None
+    """When the hub started on this node, and began to count traffic. Null if it is down."""
 
 
 class PortalShow(OnDevice[DeviceFile]):
@@ -453,6 +461,8 @@ class Overview(Struct, kw_only=True):
     """The number of open invitations."""
     warnings: tuple[str, ...] = ()
     """Why a file with the tunnel's defaults may not work as expected."""
+    traffic_since: str | None = None
+    """When the hub started on this node, and began to count traffic. Null if it is down."""
     voters: int = 0
     """The number of voters."""
     down: tuple[str, ...] = ()

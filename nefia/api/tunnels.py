@@ -178,6 +178,9 @@ class Peer(Traffic, kw_only=True):
     """The id of the person whose device it is. `state`, `group` and `expires_at` follow them."""
     outdated: tuple[str, ...] = ()
     """The lines of its file, such as `Endpoint`, whose settings have changed since it was made."""
+    alternates_between: tuple[str, ...] = ()
+    """The endpoints between which it has kept changing in the last five minutes. Several devices
+    then probably use its file."""
 
 
 class Difference(Struct):

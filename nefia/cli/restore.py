@@ -103,6 +103,7 @@ def restore(
     """
     from attrs import asdict
 
+    from nefia.config.schema.portal import PortalConfig
     from nefia.storage.backup.keys import with_new_keys
     from nefia.storage.backup.revived_keys import revived_keys
     from nefia.storage.snapshot.backup import summarize
@@ -144,6 +145,11 @@ def restore(
     note_lacking(config)
     _note_invalid(config, backup.file_sets)
     note(f"Next: {how_to_start()}, then add the other nodes.")
+    if any(isinstance(each, PortalConfig) for each in config.services):
+        note(
+            "The portal's passkeys and sign-ins are not restored. Once nefia runs, this prints a "
+            "new link to sign in: nefia portal login --passkey"
+        )
 
 
 @contextmanager

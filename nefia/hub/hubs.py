@@ -138,6 +138,9 @@ class Hubs:
         )
         if directory := self._directories.get(tunnel.config.name):
             shown.outdated = self.files(tunnel, directory).outdated(peer)
+        if tunnel.is_up:
+            now = self.node.history.clock.now()
+            shown.alternates_between = tunnel.shared_files.endpoints(peer.public_key, now)
         return replace(shown, state=LEFT_OUT) if tunnel.is_left_out(peer.public_key) else shown
 
     def files(self, tunnel: Tunnel, directory: PeerDirectory) -> IssuedFiles:
@@ -177,6 +180,12 @@ class Hubs:
             return heard
         handshake = format_second(last.handshake)
         return replace(heard, endpoint=last.endpoint, latest_handshake=handshake)
+
+    def traffic_since(self, tunnel: Tunnel) -> str | None:
+        """Return when the counters of the peers began. Each start of the hub resets them."""
+        if not tunnel.is_up:
+            return None
+        return format_second(int(time.time() - (self.node.history.clock.now() - tunnel.started_at)))
 
     def now(self) -> int:
         """Return the cluster time. That of the state stands still between changes."""

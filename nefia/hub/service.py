@@ -49,6 +49,7 @@ from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.link.resolver import Resolver
 from nefia.hub.link.route_watch import RouteWatch
 from nefia.hub.link.routes import Routes, routed_networks
+from nefia.hub.link.shared_files import SharedFiles
 from nefia.hub.peers import claims
 from nefia.hub.peers.admission import Admission, PeerRegistry, admit, named_endpoints
 from nefia.hub.peers.free_addresses import FreeAddresses
@@ -135,6 +136,7 @@ class Tunnel:
         self._device_lock, self._sync_lock = trio.Lock(), trio.Lock()
         self.peer_status: Mapping[str, PeerStatus] = {}
         """The link's peers by public key, as last read. The probes are not among them."""
+        self.shared_files = SharedFiles()
         self.probes = Probes(clock)
         self._term = 0
         """The term in which the tunnel was started, or 0 if it is stopped."""
@@ -489,7 +491,8 @@ class Tunnel:
     async def _sync_peers(self) -> None:
         async with self._device_lock:
             found = await self._read_peers()
-            self.peer_status = self.probes.hidden_in(found)
+            before, self.peer_status = self.peer_status, self.probes.hidden_in(found)
+            self.shared_files.update(before, self.peer_status, self._clock.now())
             changed = await self._device.changed_by_others(found)
             if self._corrections.expects_edit(changed):
                 await self._follow_file(found)

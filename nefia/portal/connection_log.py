@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import UTC, date, datetime, time
+from datetime import time
 
 from starlette.responses import Response
 
@@ -12,8 +12,8 @@ from nefia.portal.visit import PAGE_ROWS, Visit
 
 
 async def connections(visit: Visit) -> Response:
-    first_day = _instant(visit.query("from"), time.min)
-    last_day = _instant(visit.query("to"), time.max)
+    first_day = _instant(visit, "from", time.min)
+    last_day = _instant(visit, "to", time.max)
     if first_day and last_day and last_day < first_day:
         raise Problem(400, "The last day is before the first", "Go back, and swap the two days.")
     asked = PortalLog(
@@ -31,11 +31,11 @@ async def connections(visit: Visit) -> Response:
     return visit.page("connections", entries=page.entries, log=page.log, pages=pages)
 
 
-def _instant(day: str, time_of_day: time) -> str:
-    if not day:
+def _instant(visit: Visit, field: str, time_of_day: time) -> str:
+    if not (day := visit.query(field)):
         return ""
     try:
-        return datetime.combine(date.fromisoformat(day), time_of_day, UTC).isoformat()
+        return visit.times.on_day(day, time_of_day).isoformat()
     except ValueError:
         text = "Go back, and enter a date such as 2030-12-31."
         raise Problem(400, "This is not a date", text) from None

@@ -142,7 +142,7 @@ async def device(visit: Visit) -> Response:
     shown = await _shown(visit)
     peer = shown.device.peer
     # The form shows what is set for the device, and not what it has from its person.
-    expires = (shown.device.own_expires_at or "")[:10]
+    expires = visit.times.for_input(shown.device.own_expires_at)
     form = visit.editor(owner=peer.owner, group=shown.device.own_group, expires=expires)
     person = await _person_of(visit, shown.device) if visit.me.is_admin else None
     groups = await visit.groups() if visit.me.is_admin else []
@@ -150,6 +150,8 @@ async def device(visit: Visit) -> Response:
         "device",
         device=shown.device,
         text=shown.config,
+        link_expires_at=shown.link_expires_at,
+        traffic_since=shown.traffic_since,
         may_reach=None if shown.may_reach is None else described(shown.may_reach),
         reaches_nothing=shown.may_reach == (),
         file_warnings=shown.warnings,

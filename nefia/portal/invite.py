@@ -59,7 +59,7 @@ async def _device(visit: Visit, detail: api.PersonDetail | None) -> Response:
             return visit.page("invited", invited=invited, affected=affected)
     form = visit.editor(
         group=person.group if person else "",
-        expires=(person.expires_at or "")[:10] if person else "",
+        expires=visit.times.for_input(person.expires_at) if person else "",
     )
     is_me = person is not None and visit.is_me(person)
     if detail and not (visit.form or is_me):

@@ -48,7 +48,9 @@ async def person(visit: Visit) -> Response:
         detail=detail,
         is_me=visit.is_me(it),
         default=(await visit.site.ask(PortalAccess(visit.secret))).default,
-        form=visit.editor(group=it.group, expires=(it.expires_at or "")[:10], device_limit=limit),
+        form=visit.editor(
+            group=it.group, expires=visit.times.for_input(it.expires_at), device_limit=limit
+        ),
         groups=await visit.groups(),
         wrong=wrong,
     )

@@ -22,6 +22,7 @@ from nefia.base.text import without_controls
 from nefia.portal import words
 from nefia.portal.daemon import Daemon
 from nefia.portal.settings import Settings
+from nefia.portal.times import Times
 
 MAX_FORM_BYTES = 96 << 10
 """The download of a file with 1,000 IPv6 routes has to fit."""
@@ -33,6 +34,7 @@ SIGN_IN_SECONDS = 30 * 24 * 3600
 """How long a browser keeps the cookie. The daemon decides how long the sign-in is valid."""
 SEED = "seed"
 SEED_SECONDS = 30 * 60
+ZONE = "zone"
 NOTICE = "notice"
 NOTICE_SECONDS = 60
 
@@ -85,6 +87,8 @@ class Site:
             "settings": self.settings,
             "version": self._version,
             "words": words,
+            "times": self.times(request),
+            "zone_cookie": self._prefix + ZONE,
             "me": getattr(request.state, "me", None),
             "path": request["path"],
             "asked": request.query_params,
@@ -125,6 +129,9 @@ class Site:
         header = "; ".join(request.headers.getlist("cookie"))
         found = re.search(f"(?:^|; ?){self._prefix}{name}=([^;]*)", header)
         return found[1] if found else ""
+
+    def times(self, request: Request) -> Times:
+        return Times.from_cookie(self.cookie(request, ZONE))
 
     def set_cookie(self, response: Response, name: str, value: str, seconds: int) -> None:
         # A browser would withhold a Strict cookie after the provider's redirect.

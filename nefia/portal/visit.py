@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from datetime import UTC, date, datetime, time
+from datetime import UTC, datetime, time
 from typing import Any
 from urllib.parse import urlencode
 
@@ -16,11 +16,13 @@ from nefia.api.people import Person
 from nefia.api.tunnels import MAX_OWNER_CHARACTERS
 from nefia.api.values import Duration
 from nefia.portal.site import SIGN_IN, Form, Site, is_secret
+from nefia.portal.times import Times
 from nefia.portal.words import NOT_IN_EFFECT, Invalid
 
 PAGE_ROWS = 50
 MAX_SEARCH_CHARACTERS = 255
-MAX_ACCESS_DAYS = 100 * 365
+MAX_ACCESS_DAYS = 10 * 365 - 1
+"""The cluster stores no longer lifetime."""
 
 
 @frozen
@@ -42,6 +44,10 @@ class Visit:
     @property
     def search(self) -> str:
         return self.query("search")[:MAX_SEARCH_CHARACTERS]
+
+    @property
+    def times(self) -> Times:
+        return self.site.times(self.request)
 
     def is_me(self, person: Person) -> bool:
         if self.me.person:
@@ -102,11 +108,11 @@ class Visit:
         return self.form["owner"]
 
     def expires(self) -> Duration | None:
-        """Return the time until the last minute of the chosen day, in UTC."""
+        """Return the time until the last minute of the chosen day."""
         if not self.form["expires"]:
             return None
         try:
-            end = datetime.combine(date.fromisoformat(self.form["expires"]), time(23, 59), UTC)
+            end = self.times.on_day(self.form["expires"], time(23, 59))
         except ValueError:
             raise Invalid("expires", "Enter a date, such as 2030-12-31.") from None
         left = end - datetime.now(UTC)

@@ -37,6 +37,7 @@ _OF_FIELDS = {
     "bad_name": ("name", f"Use a short name of {_NAME_RULE}"),
     "person_exists": ("name", "A person has this name. Choose another, or invite from their page."),
     "name_taken": ("name", "A device has this name already. Choose another."),
+    "name_invited": ("name", "Somebody else's open invitation has this name. Choose another."),
     "bad_key": (
         "public_key",
         "This is not a WireGuard key. A key has 44 characters and ends in =.",
@@ -116,11 +117,15 @@ def mistakes() -> Iterator[dict[str, str]]:
         if not reason or reason in _NOT_OF_FORMS:
             raise
         field, text = _OF_FIELDS.get(reason) or ("", refusal(reason))
+        if free_name := error.details.get("free_name"):
+            text = f"{text.removesuffix('.')}, such as {free_name}."
         wrong[field] = text
 
 
 def state(device: Device) -> tuple[str, str]:
     """Return the tone and the name of a device's state."""
+    if device.is_lost and device.peer.state == "active":
+        return "warn", "Lost"
     if device.connected and device.peer.state == "active":
         return "good", "Connected"
     if device.peer.state == "active" and not device.peer.latest_handshake:
@@ -170,15 +175,6 @@ def size(size_bytes: int) -> str:
     text = format_size(size_bytes)
     number = text.rstrip("KMGTiB")
     return f"{number}\N{NO-BREAK SPACE}{text.removeprefix(number)}"
-
-
-def day(instant: str) -> str:
-    time = datetime.fromisoformat(instant)
-    return f"{time.day} {time:%b %Y}"
-
-
-def minute(instant: str) -> str:
-    return f"{day(instant)}, {datetime.fromisoformat(instant):%H:%M} UTC"
 
 
 def span(seconds: float) -> str:

@@ -52,6 +52,7 @@ class HelpDesk:
                 expired=counts[PeerState.EXPIRED],
                 invitations=len(known.invitations(hub.service, self._hubs.now())),
                 warnings=warnings,
+                traffic_since=self._hubs.traffic_since(tunnel),
                 voters=len(status.evidence.voters),
                 down=tuple(silent_voters(status)),
                 problems=tuple(degradations(redacted(status))),

@@ -7,18 +7,20 @@ from msgspec.structs import replace
 from nefia.admin.actions.action import performs
 from nefia.api import grants
 from nefia.api.people import PortalInvitePerson
-from nefia.api.portal import refusal
-from nefia.config.tunnel.peer_names import as_stored, composed
+from nefia.api.portal import Reason, refusal
+from nefia.config.tunnel.peer_names import as_name, as_stored, composed
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.grants import new_secret
 from nefia.hub.actions.person_admin import PersonAdmin
-from nefia.hub.actions.visit import check, check_settings
+from nefia.hub.actions.visit import Visit, check, check_settings
 from nefia.hub.peers.peer_settings import duration_ms, require_unbound
 from nefia.hub.people.roster import Roster, find_person
 from nefia.state.commands import ChangePerson
 from nefia.state.records import Identity, Person
 from nefia.state.tunnels import rule, validation
 from nefia.state.tunnels.people import People, changed
+
+MAX_PROPOSED_NUMBER = 20
 
 
 class Inviting:
@@ -46,6 +48,7 @@ class Inviting:
             asked = grants.TunnelInvite(
                 request.name, request.valid, request.expires, person.name, request.group
             )
+            await self._require_free_name(visit, as_stored(request.name), person)
             secret = request.new_secret or new_secret()
             invitation, warnings = await self._gate.grants.prepare_invitation(asked, secret)
             if is_changed or request.new_person:
@@ -83,6 +86,27 @@ class Inviting:
         if is_somebody_else or inherits_group or People(tunnels).devices(person.identity):
             raise refusal("known_person")
         return replace(person, name=person.name or name)
+
+    async def _require_free_name(self, visit: Visit, name: str, person: Person) -> None:
+        """A new invitation would end another person's of that name. Propose a name that is free."""
+        opened = visit.rules.tunnels.grants.invitations(visit.grant.service, self._hubs.now())
+        of_others = {each.name for each in opened if each.invitee != person.identity}
+
+        def objection(wanted: str) -> Reason | None:
+            if visit.directory.has_name(wanted):
+                return "name_taken"
+            return "name_invited" if wanted in of_others else None
+
+        def look() -> None:
+            if reason := objection(name):
+                error = refusal(reason)
+                numbered = (f"{name}-{number}" for number in range(2, MAX_PROPOSED_NUMBER))
+                candidates = (as_name(each) for each in (f"{name}-{person.name}", *numbered))
+                free = (each for each in candidates if not objection(each))
+                error.details["free_name"] = next(free, "")
+                raise error
+
+        await self._hubs.in_thread(look)
 
     def _require_room(self, person: Person, device_group: str) -> None:
         """Refuse a link that could not be used. `person` is as the request would leave them."""

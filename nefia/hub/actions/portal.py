@@ -188,7 +188,16 @@ class PortalActions:
             service = visit.directory.service
             warnings = await name_servers.of_device(visit.hubs, service, device.peer.public_key)
             file = await visit.file()
-            return api.DeviceFile(device, file(device.peer, ""), may_reach, warnings)
+            opened = visit.rules.tunnels.grants.invitations(service, self._hubs.now())
+            link = next((it for it in opened if it.replaces == device.peer.public_key), None)
+            return api.DeviceFile(
+                device=device,
+                config=file(device.peer, ""),
+                may_reach=may_reach,
+                warnings=warnings,
+                link_expires_at=self._grants.instant(link.expires_ms) if link else None,
+                traffic_since=self._hubs.traffic_since(visit.tunnel),
+            )
 
     @performs(api.PortalRotate)
     async def portal_rotate(self, request: api.PortalRotate) -> api.Handout:

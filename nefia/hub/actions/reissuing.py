@@ -18,11 +18,11 @@ from nefia.hub.actions.peer_admin import PeerAdmin
 from nefia.hub.hubs import hub_of
 from nefia.hub.peers import locks, peer_settings
 from nefia.hub.peers.known_peer import KnownPeer
+from nefia.hub.peers.lost_keys import KEY_BYTES, new_lost_key
 from nefia.state.records import Grant, GrantKind
 from nefia.state.tunnels import rule
 from nefia.state.tunnels.grants import MAX_INVITATIONS
 
-KEY_BYTES = 32
 _LOCKS = {"routed": "networks are routed to it", "shared": "another tunnel has it too"}
 
 
@@ -74,8 +74,8 @@ class Reissuing:
         key = peer.public_key
         in_effect = True
         if request.lost and not is_retry:
-            key = _key_of_nobody()
-            preshared_key = _key_of_nobody() if peer.has_preshared_key else ""
+            key = new_lost_key()
+            preshared_key = _new_preshared_key() if peer.has_preshared_key else ""
             rotation = TunnelRotate(
                 peer.public_key, service, public_key=key, preshared_key=preshared_key
             )
@@ -116,8 +116,5 @@ class Reissuing:
             raise refusal("full")
 
 
-def _key_of_nobody() -> str:
-    """Return a random key. As a public key, it keeps a peer's place until the link is used."""
-    key = bytearray(secrets.token_bytes(KEY_BYTES))
-    key[-1] &= 127  # A public key has 255 bits (RFC 7748).
-    return b64encode(key).decode()
+def _new_preshared_key() -> str:
+    return b64encode(secrets.token_bytes(KEY_BYTES)).decode()

@@ -25,6 +25,7 @@ from nefia.hub.actions.receipts import Receipts
 from nefia.hub.hubs import Hubs, hub_of, is_connected
 from nefia.hub.peers import locks, peer_settings
 from nefia.hub.peers.known_peer import KnownPeer
+from nefia.hub.peers.lost_keys import is_lost_key
 from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.hub.service import Tunnel
 from nefia.state import commands
@@ -117,6 +118,7 @@ class Visit:
             own_group=group_sources.own_group(profile),
             own_expires_at=self.grants.instant(own_expires_ms) if own_expires_ms else None,
             signs_in=profile.identity is not None and not profile.identity.is_local,
+            is_lost=is_lost_key(peer.public_key),
         )
 
     def changed(self, result: PeerResult) -> Changed:

@@ -2,6 +2,12 @@
 const POLL_MS = 3000;
 const MAX_POLLS = 600;
 const ANSWER_MS = 15000;
+const YEAR_SECONDS = 365 * 24 * 3600;
+
+// The server shows times, and reads days, in this zone.
+const zone = `${Intl.DateTimeFormat().resolvedOptions().timeZone}|${-new Date().getTimezoneOffset()}`;
+const secure = location.protocol === "https:" ? "; Secure" : "";
+document.cookie = `${document.documentElement.dataset.zoneCookie}=${zone}; Path=/; Max-Age=${YEAR_SECONDS}; SameSite=Lax${secure}`;
 
 // The page with a private key must not be reloaded, so it asks whether the device has connected.
 async function watch(status) {

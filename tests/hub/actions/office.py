@@ -24,6 +24,7 @@ from nefia.hub.actions.provider import Provider
 from nefia.hub.hubs import Hubs
 from nefia.hub.link.device import PeerStatus
 from nefia.hub.link.hook_overrides import HookOverrides
+from nefia.hub.link.shared_files import SharedFiles
 from nefia.hub.peers.replicated_state import ReplicaTunnelStore
 from nefia.node.node import Node
 from nefia.state.records import Identity
@@ -121,6 +122,8 @@ class Office:
             sync_peers=sync_peers,
             overrides=self._hooks,
             peer_status=self.heard,
+            shared_files=SharedFiles(),
+            started_at=node.history.clock.now(),
             is_up=self.is_up,
             is_left_out=lambda _: False,
             client_mtu=None,

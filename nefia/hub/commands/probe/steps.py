@@ -161,6 +161,14 @@ class _Path:
             return Step("device", FAILED, f"{device.name} is {state}.", _how_to_admit(device))
         group = f"in the group {device.group}" if device.group else "without a group"
         detail = f"{device.name} is admitted, {group}."
+        if endpoints := device.alternates_between:
+            return Step(
+                "device",
+                OK,
+                f"{detail} But it alternates between {' and '.join(endpoints)}. Several devices "
+                "probably use its file, so each loses packets.",
+                "Give each device a peer of its own, with nefia tunnel invite or nefia tunnel add.",
+            )
         if not device.outdated:
             return Step("device", OK, detail)
         show = self._command("show", device.name)
