@@ -118,7 +118,8 @@ def misuse(command: str) -> str:
 
     Values are ignored, because they may be placeholders.
     """
-    command = re.sub(r"^docker exec (-it )?nefia ", "", command)  # That is the container's name.
+    # In Docker's own arguments, nefia is the container's name.
+    command = re.sub(r'^docker (exec (-it? )?nefia |run .*? nefia\)")', "", command)
     words = shlex.split(command.replace("[--", "--"), comments=True)
     if "--" in words:  # One side of it belongs to another program.
         end = words.index("--")
@@ -127,7 +128,7 @@ def misuse(command: str) -> str:
     for word in words[words.index("nefia") + 1 :] if "nefia" in words else ():
         if word in _ENDS:
             break
-        if word.startswith("-"):
+        if word.startswith("-") and word != "-":
             known = {name for parameter in current.params for name in parameter.opts}
             if word.partition("=")[0].rstrip("]") not in {*known, "--help"}:
                 return f"{current.name} has no option {word}"
