@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -47,6 +47,10 @@ async def test_a_second_persons_phone_leaves_the_first_link_alone(web):
     assert (await use(web, await invite(admin, "search=Tom", name="phone-Tom"))).private_key
 
 
+async def last_moment(web):
+    return datetime.fromisoformat((await web.office.peer("tablet"))["expires_at"])
+
+
 async def test_times_and_days_are_the_browsers(web):
     admin, _ = await web.admin(), await add(web)
     await web.office.ask("tunnel_log_keep", retention="720h")
@@ -58,8 +62,12 @@ async def test_times_and_days_are_the_browsers(web):
     assert not (await admin.open(tuesday)).rows
     assert "4 Mar 2026, 05:00 JST" in (await admin.open(wednesday)).text
     page = await admin.press(await admin.open("/device?name=tablet"), "Save", expires=in_days(9))
-    assert "23:59 JST" in page.text
-    assert page.one(id="expires").attrs["value"] == in_days(9)
+    in_tokyo = await last_moment(web)
+    admin.client.cookies.set("__Host-nefia-zone", "UTC|0")
+    page = await admin.press(page, "Save", expires=in_days(10))
+    assert abs(await last_moment(web) - in_tokyo - timedelta(days=1, hours=9)) < timedelta(
+        minutes=9
+    )
     assert "too far away" in (await admin.press(page, "Save", expires=in_days(4000))).text
 
 
