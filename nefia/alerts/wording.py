@@ -26,9 +26,10 @@ from nefia.config.schema.services import KINDS
 
 MAX_HEADLINE_CHARACTERS = 80
 MAX_SENTENCE_CHARACTERS = 500
-FOOTER_CHARACTERS = 500
-"""The room for the short list of what has not fitted, and for the time."""
-SEE_STATUS = "(see nefia cluster status)"
+MAX_LIST_CHARACTERS = 200
+FOOTER_CHARACTERS = 2 * MAX_LIST_CHARACTERS + 150
+"""The room for the lists of what has not fitted and of what is still wrong, and for the time."""
+SEE_DETAILS = "(see nefia cluster conditions)"
 PUBLIC_ADDRESS = "(a public address)"
 
 _ADDRESS = re.compile(
@@ -107,7 +108,7 @@ def report(situation: Situation, news: News) -> Message:
     while items and sum(map(len, paragraphs)) + len(items[0][1]) <= room:
         paragraphs.append(items.pop(0)[1])
     if items:
-        paragraphs.append(f"{len(items)} more: {_briefly([each for each, _ in items])}.")
+        paragraphs.append(f"{len(items)} more {SEE_DETAILS}: {_briefly([it for it, _ in items])}.")
     told = {(each.node_id, each.condition.code) for each in begun}
     if older := [it for it in situation.open if (it.node_id, it.condition.code) not in told]:
         paragraphs.append(f"Still wrong: {_briefly(older)}.")
@@ -205,7 +206,7 @@ def _sentence(trouble: Trouble) -> str:
         return f"{trouble.node_id} is down"
     said = public(trouble.condition).message
     if said == HIDDEN:  # Only a later version knows its code, or its data have not fitted.
-        said = f"{trouble.condition.code} {SEE_STATUS}"
+        said = f"{trouble.condition.code} {SEE_DETAILS}"
     said = printable(_safe(said), MAX_SENTENCE_CHARACTERS).removesuffix(".")
     is_named = trouble.node_id in re.split(r"[\s,;:']", said)
     return said if is_named or not trouble.node_id else f"{trouble.node_id}: {said}"
@@ -218,7 +219,7 @@ def _briefly(troubles: Sequence[Trouble]) -> str:
         else " on ".join(filter(None, (each.condition.code, each.node_id)))
         for each in troubles
     )
-    return printable(", ".join(dict.fromkeys(names)), FOOTER_CHARACTERS // 2 - 50)
+    return printable(", ".join(dict.fromkeys(names)), MAX_LIST_CHARACTERS)
 
 
 def _safe(text: str) -> str:
@@ -231,7 +232,7 @@ def _safe(text: str) -> str:
             return PUBLIC_ADDRESS if "::" in found[0] or found[0].count(":") > 5 else found[0]
         return found[0] if any(address in each for each in _INTERNAL) else PUBLIC_ADDRESS
 
-    return _ADDRESS.sub(hidden, text).replace(HIDDEN, SEE_STATUS)
+    return _ADDRESS.sub(hidden, text).replace(HIDDEN, SEE_DETAILS)
 
 
 def _duration(seconds: float) -> str:

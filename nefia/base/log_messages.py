@@ -255,15 +255,19 @@ MESSAGES = {
     "beacon_refused": "Refused a Reactor client that has no valid token.",
     "beacon_turned_away": "Refused a Reactor client, to stay within limits.",
     "alert": "A Reactor rule raised an alert.",
-    "action_failed": "A Reactor action failed, and will be retried.",
-    "action_given_up": "A Reactor action failed, and will not be retried.",
-    "outbox_waits": "The Reactor cannot fetch its pending actions; retrying.",
-    "outbox_task_lost": "The Reactor lost its lease on a running action.",
-    "outbox_answer_refused": "Could not record the result of a Reactor action.",
+    "action_failed": "An alert or a Reactor action failed, and will be retried.",
+    "action_given_up": "An alert or a Reactor action failed, and will not be retried.",
+    "outbox_waits": "Cannot fetch the pending alerts or Reactor actions; retrying.",
+    "outbox_task_lost": "Lost the lease on a running alert or Reactor action.",
+    "outbox_answer_refused": "Could not record the result of an alert or a Reactor action.",
     "cluster_event_refused": "The Reactor could not accept one of the cluster's events.",
     "cluster_events_missed": "The Reactor missed events that have left the history.",
     "cluster_events_not_marked": "The Reactor could not save its position in the history.",
     "cluster_events_wait": "The Reactor cannot process the cluster's events yet.",
+    # Alerts.
+    "alerts_wait": "Cannot queue an alert yet; retrying.",
+    "alert_not_sent": "Could not send the alert about a lost quorum.",
+    "heartbeat_failed": "Could not call a heartbeat URL.",
 }
 
 

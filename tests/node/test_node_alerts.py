@@ -6,6 +6,7 @@ from contextlib import suppress
 
 import pytest
 import trio
+from attrs import evolve
 
 from nefia.alerts import courier
 from nefia.alerts.message import ALERTS_QUEUE, Message
@@ -13,9 +14,11 @@ from nefia.alerts.reporter import MEMORY
 from nefia.api.remarks.alerts import AlertChannelFails
 from nefia.api.remarks.node import LowDisk
 from nefia.base.errors import NefiaError
+from nefia.raft.timing import Options
 from nefia.state.records import TaskState
 from tests.alerts.simulated import CHAT, MAIL, MONITOR, Phone
-from tests.node.cluster import Cluster
+from tests.node.cluster import SETTINGS, Cluster
+from tests.node.conditions import ALERTING, reporting, rounds
 from tests.node.service_stubs import ServiceCluster
 
 slow = pytest.mark.release
@@ -45,11 +48,9 @@ async def switch_on(nodes: Cluster, *names: str) -> None:
         await nodes.restart(name)
 
 
-def fill_disk(nodes: Cluster, name: str) -> list[LowDisk]:
+def fill_disk(nodes: Cluster, name: str) -> list:
     """Return the node's warnings. Clearing the list frees the disk."""
-    warnings = [LowDisk(1 << 20, 1 << 34)]
-    nodes.up[name].node.conditions.add_source(lambda: warnings)
-    return warnings
+    return reporting(nodes.up[name], LowDisk(1 << 20, 1 << 34))
 
 
 async def test_a_dead_leader_is_one_message_and_one_all_clear(nodes: Cluster, phone: Phone) -> None:
@@ -98,6 +99,30 @@ async def test_planned_moves_tell_nobody_and_idling_writes_nothing(
     await trio.sleep(70)
     assert phone.sent == []
     assert nodes.up["n1"].raft.commit_index == index
+
+
+@slow
+async def test_every_condition_reaches_a_channel(
+    nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """One node with slow heartbeats makes the long wait cheap. Other tests have `NOT_REPORTED`."""
+    options = Options(heartbeat_timeout=60.0, election_timeout=60.0, leader_lease=30.0)
+    nodes = Cluster(nursery, settings=evolve(SETTINGS, options=options))
+    phone = Phone(nodes)
+    await nodes.form("n1")
+    for kind in ALERTING.values():
+        monkeypatch.setattr(kind, "lasts_seconds", 0.0)
+    held = reporting(nodes.up["n1"])
+    for group in rounds():
+        for condition in group:
+            phone.sent.clear()
+            held.append(condition)
+            await phone.first_message()
+            assert f"[{condition.code()}]" in phone.messages()[0].body
+            held.clear()
+            await trio.sleep(22)
+            has_all_clear = condition.code() != "log_was_repaired"
+            assert phone.titles()[1:] == ["all clear"] * has_all_clear, condition.code()
 
 
 @slow

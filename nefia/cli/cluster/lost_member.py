@@ -89,17 +89,21 @@ def _command_to_end(made: MadeAccess) -> str:
 
 def show_secrets(setup: Setup, node_id: str) -> None:
     """List what a server holds. This node's services stand for those of the lost one."""
+    from nefia.config.service_files import channels_file
+
     held = [
         "the operator key: nefia cert operator-key --replace",
         "the CA key, if cluster-ca-key.pem was on it: nefia cert rotate-ca",
     ]
     try:
-        services = setup.load().services
+        config = setup.load()
     except NefiaError as error:
         held.append(f"the services' keys and tokens, which cannot be listed: {error.message}")
     else:
-        held += [secret for service in services for secret in _secrets_of(service)]
-        if not services:
+        held += [secret for service in config.services for secret in _secrets_of(service)]
+        if config.path and channels_file(config).exists():
+            held.append("the alert channels' URLs: revoke them, then nefia alerts remove and add")
+        if not config.services:
             held.append("the services' keys and tokens, if any: this node has no services")
     _show_list(f"Unless {node_id} was a witness, it held these secrets. Replace them:", held)
     note("Any member also holds all tasks and sessions. See docs/operate/lost-machine.md.")
