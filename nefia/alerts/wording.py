@@ -29,13 +29,15 @@ MAX_SENTENCE_CHARACTERS = 500
 MAX_LIST_CHARACTERS = 200
 FOOTER_CHARACTERS = 2 * MAX_LIST_CHARACTERS + 150
 """The room for the lists of what has not fitted and of what is still wrong, and for the time."""
-SEE_DETAILS = "(see nefia cluster conditions)"
+LEFT_OUT = "[...]"
+SEE_DETAILS = "For the details, run nefia cluster conditions."
 PUBLIC_ADDRESS = "(a public address)"
 
 _ADDRESS = re.compile(
     r"(?<![\w.])\d{1,3}(\.\d{1,3}){3}|(?<![\w:])[23][0-9a-f]{3}(:[0-9a-f]{0,4}){2,7}", re.IGNORECASE
 )
 """Matches IPv4 addresses, and the IPv6 addresses of the internet."""
+_HIDDEN_REASON = re.compile(rf"[:;] {re.escape(HIDDEN)}(?=$|[.;)])| \({re.escape(HIDDEN)}\)")
 _INTERNAL = [
     ipaddress.ip_network(each)
     for each in (
@@ -108,11 +110,12 @@ def report(situation: Situation, news: News) -> Message:
     while items and sum(map(len, paragraphs)) + len(items[0][1]) <= room:
         paragraphs.append(items.pop(0)[1])
     if items:
-        paragraphs.append(f"{len(items)} more {SEE_DETAILS}: {_briefly([it for it, _ in items])}.")
+        paragraphs.append(f"{len(items)} more: {_briefly([each for each, _ in items])}.")
     told = {(each.node_id, each.condition.code) for each in begun}
     if older := [it for it in situation.open if (it.node_id, it.condition.code) not in told]:
         paragraphs.append(f"Still wrong: {_briefly(older)}.")
-    paragraphs.append(f"This was at {format_second(news.utc_ms / 1000)}.")
+    closing = f"This was at {format_second(news.utc_ms / 1000)}."
+    paragraphs.append(f"{closing} {SEE_DETAILS}" if begun or older else closing)
     title = f"{situation.cluster}: {_headline(situation, news, begun)}"
     return Message(title, "\n\n".join(paragraphs), _tone(situation, news))
 
@@ -206,7 +209,7 @@ def _sentence(trouble: Trouble) -> str:
         return f"{trouble.node_id} is down"
     said = public(trouble.condition).message
     if said == HIDDEN:  # Only a later version knows its code, or its data have not fitted.
-        said = f"{trouble.condition.code} {SEE_DETAILS}"
+        said = trouble.condition.code
     said = printable(_safe(said), MAX_SENTENCE_CHARACTERS).removesuffix(".")
     is_named = trouble.node_id in re.split(r"[\s,;:']", said)
     return said if is_named or not trouble.node_id else f"{trouble.node_id}: {said}"
@@ -223,7 +226,7 @@ def _briefly(troubles: Sequence[Trouble]) -> str:
 
 
 def _safe(text: str) -> str:
-    """Hide all public addresses, since any might tell where somebody lives or travels."""
+    """Tidy a public text, and hide all public addresses: any might tell where somebody lives."""
 
     def hidden(found: re.Match[str]) -> str:
         try:
@@ -232,7 +235,9 @@ def _safe(text: str) -> str:
             return PUBLIC_ADDRESS if "::" in found[0] or found[0].count(":") > 5 else found[0]
         return found[0] if any(address in each for each in _INTERNAL) else PUBLIC_ADDRESS
 
-    return _ADDRESS.sub(hidden, text).replace(HIDDEN, SEE_DETAILS)
+    # A hidden reason goes with its punctuation. A hidden name leaves a gap in its sentence.
+    text = _HIDDEN_REASON.sub("", text).replace(HIDDEN, LEFT_OUT)
+    return _ADDRESS.sub(hidden, text)
 
 
 def _duration(seconds: float) -> str:

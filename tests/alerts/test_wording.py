@@ -20,7 +20,9 @@ DEAD = Trouble("node-1", MemberUnreachable("node-1", "10.99.0.1:9700").coded())
 
 
 def service(kind: str, state: str = "running", error: str = "") -> ServiceStatus:
-    return ServiceStatus(name=kind, kind=kind, state=state, since_ms=0, error=error)
+    return ServiceStatus(
+        name=kind, kind=kind, state=state, since_ms=0, term=1, error=error, failures=0
+    )
 
 
 def told(*services: ServiceStatus, older: tuple[Trouble, ...] = (), **news) -> Message:
@@ -41,7 +43,7 @@ def test_a_failover_and_its_dead_machine() -> None:
         "Clients are served by node-2. The services moved from node-1 to node-2 (no heartbeat); "
         "they paused for 1.1 s. If another machine fails, the cluster stops.\n\n"
         f"node-1 is down. {MemberUnreachable.remedy.replace('`', '')} [member_unreachable]\n\n"
-        "This was at 1970-01-01T00:00:00Z.",
+        "This was at 1970-01-01T00:00:00Z. For the details, run nefia cluster conditions.",
         "warning",
     )
 
@@ -81,7 +83,8 @@ def test_no_output_of_a_program_is_sent() -> None:
         ],
     )
     assert "hunter2" not in message.title + message.body
-    assert "node-3: of_a_later_version (see nefia cluster conditions)" in message.body
+    assert "node-3: of_a_later_version. Run nefia cluster why." in message.body
+    assert "service db is down (waiting on node-2). " in message.body
 
 
 @pytest.mark.parametrize(
@@ -110,8 +113,8 @@ def test_a_storm_is_one_message_that_counts_the_rest() -> None:
     begun = [Trouble("", AlertChannelFails(f"chat-{n}", "x" * 400).coded()) for n in range(100)]
     message = told(begun=begun)
     assert message.title.endswith("(and 99 more)")
-    assert "99 more (see nefia cluster conditions): alert_channel_fails." in message.body
-    assert message.body.endswith("Z.")
+    assert "99 more: alert_channel_fails." in message.body
+    assert message.body.endswith("run nefia cluster conditions.")
 
 
 def test_any_text_becomes_inert_and_fits() -> None:
