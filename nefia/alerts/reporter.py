@@ -18,9 +18,10 @@ from nefia.alerts import wording
 from nefia.alerts.channels import KnownChannels
 from nefia.alerts.courier import Courier
 from nefia.alerts.lost_quorum import LostQuorum
+from nefia.alerts.message import Message
 from nefia.alerts.news import is_news, news_in
 from nefia.alerts.situation import situation_of
-from nefia.alerts.wording import is_vital
+from nefia.alerts.wording import News, Situation, is_vital
 from nefia.api.remarks.faults import MemberUnreachable
 from nefia.base.clock import LogThrottle, NodeClock, Stopwatches, sleep
 from nefia.base.errors import NefiaError
@@ -154,6 +155,15 @@ class Reporter:
         if news := news_in(lines, skips_passed=is_after_loss):
             # The term is a part of the key, because `recover` may reuse a line's number.
             key = f"{self._node.cluster_id}-{lines[-1].term}-{lines[-1].number}"
-            await self._courier.post(wording.report(situation, news), key)
+            await self._courier.post(_worded(situation, news), key)
         self._cursor = lines[-1].number if lines else self._cursor
         await self._store_cursor()
+
+
+def _worded(situation: Situation, news: News) -> Message:
+    """A mistake in a sentence would be the same on every leader, and must not end them all."""
+    try:
+        return wording.report(situation, news)
+    except Exception:
+        _log.exception("alert_not_worded")
+        return wording.unworded(situation.cluster)

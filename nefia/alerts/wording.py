@@ -120,6 +120,12 @@ def report(situation: Situation, news: News) -> Message:
     return Message(title, "\n\n".join(paragraphs), _tone(situation, news))
 
 
+def unworded(cluster: str) -> Message:
+    """Stands in for a `report` that has failed."""
+    body = f"A bug keeps nefia from saying what it is. {SEE_DETAILS}"
+    return Message(f"{cluster}: something has happened", body, "warning")
+
+
 def _headline(situation: Situation, news: News, begun: Sequence[Trouble]) -> str:
     if begun:
         more = f" (and {len(begun) - 1} more)" if len(begun) > 1 else ""

@@ -266,6 +266,7 @@ MESSAGES = {
     "cluster_events_wait": "The Reactor cannot process the cluster's events yet.",
     # Alerts.
     "alerts_wait": "Cannot queue an alert yet; retrying.",
+    "alert_not_worded": "Could not word an alert; please report this bug.",
     "alert_not_sent": "Could not send the alert about a lost quorum.",
     "heartbeat_failed": "Could not call a heartbeat URL.",
 }

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import sys
+from contextlib import ExitStack
 from itertools import count
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
@@ -323,23 +324,21 @@ def _store(setup: Setup, config: Config, status: Status, channels: Channels) -> 
     from nefia.tls.keystore import read_file, write_file
 
     path = channels_file(config)
-    before = read_file(path) if path.exists() else None
-    write_file(path, channels.encode(), MODE)
-    if not (config.cluster.enabled and config.cluster.tls_enabled):
-        if len([*status.evidence.voters, *status.evidence.learners]) > 1:
+    with ExitStack() as undo:
+        if path.exists():
+            undo.callback(write_file, path, read_file(path), MODE)
+        else:
+            undo.callback(path.unlink, missing_ok=True)
+        write_file(path, channels.encode(), MODE)
+        if config.cluster.enabled and config.cluster.tls_enabled:
+            _push(setup, config, path.name, undo)
+        elif len([*status.evidence.voters, *status.evidence.learners]) > 1:
             note(f"warning: without TLS there is no push. Copy {path} to the other servers.")
-        return
-    try:
-        _push(setup, config, path.name)
-    except NefiaError as error:
-        if error.changed is False and before is None:
-            path.unlink()
-        elif error.changed is False and before is not None:
-            write_file(path, before, MODE)
-        raise
+        undo.pop_all()
 
 
-def _push(setup: Setup, config: Config, file_name: str) -> None:
+def _push(setup: Setup, config: Config, file_name: str, undo: ExitStack) -> None:
+    """Empties `undo` if the push may go on in the daemon, although this command fails."""
     from nefia.cli.config import config_to_push, push_of
 
     push = push_of(setup, config_to_push(setup))
@@ -350,5 +349,11 @@ def _push(setup: Setup, config: Config, file_name: str) -> None:
             f"the services of {config.node_id} differ from those in force, and would be pushed too",
             hint="see nefia config push --dry-run, and push or undo those changes first",
         )
-    if not checked.unchanged:
+    if checked.unchanged:
+        return
+    try:
         push.install(checked.version, "")
+    except (NefiaError, KeyboardInterrupt) as error:
+        if not isinstance(error, NefiaError) or error.changed:
+            undo.pop_all()
+        raise

@@ -8,7 +8,7 @@ import pytest
 import trio
 from attrs import evolve
 
-from nefia.alerts import courier
+from nefia.alerts import courier, wording
 from nefia.alerts.message import ALERTS_QUEUE, Message
 from nefia.alerts.reporter import MEMORY
 from nefia.api.remarks.alerts import AlertChannelFails
@@ -123,6 +123,16 @@ async def test_every_condition_reaches_a_channel(
             await trio.sleep(22)
             has_all_clear = condition.code() != "log_was_repaired"
             assert phone.titles()[1:] == ["all clear"] * has_all_clear, condition.code()
+
+
+@slow
+async def test_a_mistake_in_the_wording_ends_no_leader(
+    nodes: Cluster, phone: Phone, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(wording, "report", lambda *_: 1 / 0)
+    fill_disk(nodes, "n3")
+    await phone.first_message()
+    assert (phone.titles(), nodes.leader) == (["something has happened"], "n1")
 
 
 @slow
