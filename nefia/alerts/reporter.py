@@ -26,6 +26,7 @@ from nefia.api.remarks.faults import MemberUnreachable
 from nefia.base.clock import LogThrottle, NodeClock, Stopwatches, sleep
 from nefia.base.errors import NefiaError
 from nefia.node.cluster import followers
+from nefia.node.conditions.member_faults import SILENT_TIMEOUTS
 from nefia.node.node import Node
 from nefia.state.cluster.conditions import open_conditions
 from nefia.state.cluster.service_lease import OWN_PREFIX
@@ -38,7 +39,8 @@ LOOK_SECONDS = 1.0
 """The pause between looks at the history, and between attempts to commit."""
 QUIET_SECONDS = 3.0
 """A message waits until nothing has been added to it for this long."""
-MAX_WAIT_SECONDS = 15.0
+MAX_WAIT_SECONDS = 10.0
+"""It waits at most this long, beyond the time in which a dead member is found unreachable."""
 
 _log = structlog.get_logger("nefia.alerts")
 
@@ -120,7 +122,8 @@ class Reporter:
 
     async def _until_settled(self) -> None:
         watches = Stopwatches(self._clock)
-        with self._clock.deadline_scope(self._clock.now() + MAX_WAIT_SECONDS):
+        seconds = SILENT_TIMEOUTS * self._node.options.heartbeat_timeout + MAX_WAIT_SECONDS
+        with self._clock.deadline_scope(self._clock.now() + seconds):
             while (
                 watches.held("news", sum(map(is_news, self._unread()))) < QUIET_SECONDS
                 or self._is_moving()

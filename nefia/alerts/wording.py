@@ -131,7 +131,8 @@ def _headline(situation: Situation, news: News, begun: Sequence[Trouble]) -> str
         more = f" (and {len(begun) - 1} more)" if len(begun) > 1 else ""
         return _name(begun[0]) + more
     if news.failovers:
-        return f"failover to {news.failovers[-1].new}"
+        old, new = news.failovers[0].old, news.failovers[-1].new
+        return f"failover to {new}" if old != new else f"the services were interrupted on {new}"
     if _is_clear(situation):
         return "all clear"
     first = [*news.ended, *news.passed][0]

@@ -1,6 +1,6 @@
 """From `nefia setup` to a mail about each kind of outage. It needs root, pebble and a loop device.
 
-    python -m tests.trials.alerts [--release NAME]
+    python -m tests.trials.alerts [--release NAME] [--patient]
 
 Three Debian machines run the shipped units. The mail server is aiosmtpd, with STARTTLS and a login.
 The chat and the heartbeat's monitor are the mocks of `tests.alerts.servers`. All machines' files
@@ -10,6 +10,7 @@ are on one ext4, so that a freeze stalls their whole disks.
 from __future__ import annotations
 
 import argparse
+import json
 import os
 import re
 import shutil
@@ -24,6 +25,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from tests.alerts.servers import HOOK, PASSWORD, PING, Mail, MailServer, WebServer
+from tests.end_to_end.cluster import PATIENT
 from tests.end_to_end.nspawn import COMMAND_SECONDS, Machine
 from tests.end_to_end.test_stalled_disks import frozen
 from tests.services.reactor.certificates import certified
@@ -35,7 +37,7 @@ from tests.waiting import until
 
 DISK_BYTES = 2 << 30
 MAIL_SECONDS = 30.0
-"""The goal for the mail about a dead leader."""
+"""The goal for the mail about a dead leader, with the default timeouts."""
 PATIENCE_SECONDS = 240.0
 QUIET_SECONDS = 45.0
 """No further mail may come within this time. It covers the turns of all three servers."""
@@ -44,6 +46,8 @@ SECRETS = (PASSWORD, HOOK, PING)
 
 class Office(Company):
     """The office's server also runs the mail server, the chat and the monitor."""
+
+    is_patient = False
 
     def open(self, stack: ExitStack) -> None:
         super().open(stack)
@@ -115,6 +119,9 @@ def _read(read: Callable[[int], bytes]) -> bytes:
 def set_up(office: Office) -> None:
     """The mail is set up by the last question of `setup`, before the other machines join."""
     first, *others = (office.add(f"node-{n}") for n in (1, 2, 3))
+    if office.is_patient:
+        raft = f"cluster:\n  raft: {json.dumps(PATIENT)}\n"
+        (first.root / "etc/nefia/nefia.yaml").write_text(raft)
     lines = DIALOGUE.replace("Let's Encrypt", office.pebble.url).splitlines()
     answers = {question: it.strip() for question, it in (line.rsplit(":", 1) for line in lines)}
     answers |= {"Set up alerts now? [y/N]": "y", "The URL": office.mail.url()}
@@ -138,7 +145,7 @@ def lose_leader(office: Office) -> None:
     office.switch_off(leader)
     [mail] = office.mails_until(f"{leader.name} is down")
     office.say(f"RESULT the mail about the leader came after {mail.at - began:.1f} s")
-    assert mail.at - began < MAIL_SECONDS
+    assert office.is_patient or mail.at - began < MAIL_SECONDS
     assert f"Clients are served by {office.leader().name}" in mail.text
     office.switch_on(leader)
     [_] = office.mails_until("all clear")
@@ -204,10 +211,12 @@ def own_disk(directory: Path) -> Iterator[Path]:
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.trials.alerts")
     parser.add_argument("--release", default="bookworm", help="Debian's (default bookworm)")
+    parser.add_argument("--patient", action="store_true", help="long timeouts, for a busy machine")
     options = parser.parse_args()
     with scratch() as directory, own_disk(directory) as disk:
         image = image_of_checkout(options.release, directory)
         with Office(disk, image) as office:
+            office.is_patient = options.patient
             for step in (set_up, lose_leader, lose_two, stall_disks, look_for_secrets):
                 office.say(f"== {step.__name__}")
                 step(office)
