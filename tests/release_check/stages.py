@@ -227,6 +227,7 @@ DEBIAN = (
     Stage("manual", ["tools.website"]),
     Stage("install", ["tests.trials.install"], AS_ROOT),
     Stage("setup", ["tests.trials.first_hub"], COMPANY),
+    Stage("alerts", ["tests.trials.alerts"], COMPANY),
     Stage(
         "containers",
         ["tests.trials.containers"],
