@@ -41,20 +41,21 @@ from nefia.base.errors import NefiaError
 from tests.admin.statuses import received
 from tests.end_to_end.cluster import PATIENT
 from tests.end_to_end.office import lost_among
+from tests.end_to_end.tcp import connects
 from tests.end_to_end.virtual_ip_watch import has_address
 from tests.hosts import Host
 from tests.manual.pages import blocks, commands, prose
 from tests.portal.browser import Browser
 from tests.portal.provider import CLIENT, SECRET, FakeProvider
 from tests.trials import unit_failovers
-from tests.trials.company import GATEWAY, NAME, SERVER, Company
+from tests.trials.company import GATEWAY, NAME, PUBLIC_IP, SERVER, Company
 from tests.trials.first_hub import CONNECT, DIALOGUE, answer_setup, invite_laptop
 from tests.trials.hub import VIRTUAL_IP
 from tests.trials.images import scratch
 from tests.trials.lan_observer import TUNNEL, Observer
 from tests.trials.laptop_traffic import STREAM, open_connections
 from tests.trials.podman import IMAGE, ContainerHost, build_image
-from tests.waiting import at_leisure, until
+from tests.waiting import until
 
 PAGE = "docs/start/containers.md"
 (
@@ -73,6 +74,8 @@ PAGE = "docs/start/containers.md"
 INSIDE = "docker exec nefia"
 SETTLE_SECONDS = 660.0
 """A node that fails often is passed over for a while."""
+at_leisure = partial(until, seconds=240.0, pause=0.3)
+"""On a busy machine, a container's start can take more than a minute."""
 MORE_SERVICES = """
   - name: job
     kind: command
@@ -95,6 +98,8 @@ RUN sed -i 's/^__version__ = .*/__version__ = "{version}"/' \\
 
 class Containers(Company):
     """The company, whose machines are hosts with a container each."""
+
+    is_patient = False
 
     def open(self, stack: ExitStack) -> None:
         super().open(stack)
@@ -135,7 +140,7 @@ class Containers(Company):
             return bool(members) and all(each["fitness"] == "fit" for each in members)
 
         at_leisure(healthy_leader, "all nodes are healthy")
-        at_leisure(all_are_fit, "all can serve", SETTLE_SECONDS)
+        at_leisure(all_are_fit, "all can serve", seconds=SETTLE_SECONDS)
         at_leisure(self.answers, "the laptop reaches the server")
         return at_leisure(healthy_leader, "all nodes are healthy")
 
@@ -172,12 +177,15 @@ def set_up_hub(company: Containers, dialogue: str = DIALOGUE) -> None:
     first, *others = company.nodes
     company.trust_pebble(first)
     told = answer_setup(company, first, SETUP, dialogue)
+    if company.is_patient:
+        lengthen_timeouts(company, first)
     printed = re.findall(JOIN.removeprefix(f"{INSIDE} ").replace("TOKEN", r"\S+"), told)
     for node, command in zip(others, printed, strict=True):
         company.type(node, f"{INSIDE} {command}")
     [link] = re.findall(rf"https://{NAME}/\S+", told)
     file = company.directory / "laptop.conf"
     file.touch(0o600)
+    at_leisure(lambda: connects(company.laptop, PUBLIC_IP, 443), "the portal listens")
     file.write_text(invite_laptop(company, link))
     assert not company.answers()
     company.laptop.run("env", "-C", str(company.directory), *shlex.split(CONNECT))
@@ -195,13 +203,13 @@ def try_tunnel_test(company: Containers) -> None:
     assert re.search(r"(?m)^connect +ok", told)
 
 
-def lengthen_timeouts(company: Containers) -> None:
-    for node in company.nodes:
-        file = node.volume / "config/nefia.yaml"
-        raft = f"cluster:\n  raft: {json.dumps(PATIENT)}\n"
-        file.write_text(file.read_text().replace("cluster:\n", raft))
-        company.type(node, "docker restart -t 90 nefia", shows=False)
-        at_leisure(lambda n=node: ask(n, "status").get("leader_id"), "it knows the leader")
+def lengthen_timeouts(company: Containers, first: ContainerHost) -> None:
+    """The machines that join get the same timeouts."""
+    file = first.volume / "config/nefia.yaml"
+    raft = f"cluster:\n  raft: {json.dumps(PATIENT)}\n"
+    file.write_text(file.read_text().replace("cluster:\n", raft))
+    company.type(first, "docker restart -t 90 nefia", shows=False)
+    at_leisure(lambda: ask(first, "status").get("is_leader"), "it leads")
 
 
 def add_services(company: Containers) -> None:
@@ -293,7 +301,7 @@ def kill(company: Containers, node: ContainerHost) -> None:
     assert any("table" in each and "nefia" in each for each in leftovers(node))
     began = time.monotonic()
     company.type(node, "docker start nefia", shows=False)
-    until(lambda: ask(node, "status").get("state") == "Follower", "it follows")
+    until(lambda: ask(node, "status").get("state") == "Follower", "it follows", SETTLE_SECONDS)
     assert "portal_socket_failed" not in node.log()
     company.seconds["start, until the node follows"].append(time.monotonic() - began)
 
@@ -367,11 +375,10 @@ def main() -> None:
     options = parser.parse_args()
     store = build_image()
     with scratch() as directory, Containers(directory, store, has_virtual_ip=False) as company:
+        company.is_patient = options.patient
         start_containers(company)
         set_up_hub(company)
         assert all(map(is_healthy, company.nodes))
-        if options.patient:
-            lengthen_timeouts(company)
         try_tunnel_test(company)
         add_services(company)
         sign_in_by_provider(company)

@@ -32,14 +32,13 @@ from tests.manual.pages import blocks, prose
 from tests.trials import containers as page
 from tests.trials.busy_hosts import Surroundings
 from tests.trials.company import NAME, SERVER
-from tests.trials.containers import INSIDE, Containers, ask, go_through, set_up_hub
+from tests.trials.containers import INSIDE, Containers, ask, at_leisure, go_through, set_up_hub
 from tests.trials.docker import DockerMachine, build_image
 from tests.trials.first_hub import DIALOGUE, answer_setup
 from tests.trials.host_record import HostRecord, Phase
 from tests.trials.hub import VIRTUAL_IP
 from tests.trials.images import scratch
 from tests.trials.lan_observer import Observer
-from tests.waiting import at_leisure
 from tools.debian_package import ROOT
 
 LAST_RELEASE = "7d08af81"
@@ -81,7 +80,6 @@ INGRESS = (
 class Machines(Containers):
     """The company, whose machines each have a Docker. `image` is a file of `docker save`."""
 
-    is_patient = False
     old_image: Path
     old_checkout: Path
 
@@ -150,11 +148,6 @@ class Machines(Containers):
         self.type(node, page.UP, shows=False)
         at_leisure(lambda: "run nefia setup" in node.log(), "it says that it waits")
 
-    def form(self, dialogue: str = DIALOGUE) -> None:
-        set_up_hub(self, dialogue)
-        if self.is_patient:
-            page.lengthen_timeouts(self)
-
     def standby(self) -> DockerMachine:
         leader = self.settled()
         return next(node for node in self.nodes if node is not leader)
@@ -181,7 +174,7 @@ def upgrade(company: Machines, leader: DockerMachine) -> None:
     for node in sorted(company.nodes, key=lambda each: each is leader):
         company.type(node, page.PREPARE)
         company.type(node, page.RECREATE, shows=False)
-        at_leisure(partial(node.succeeds, page.CHECK), "the check succeeds", page.SETTLE_SECONDS)
+        at_leisure(partial(node.succeeds, page.CHECK), "the check succeeds")
     versions = {each["version"] for each in ask(leader, "members")["members"]}
     assert versions == {nefia.__version__}
 
@@ -281,7 +274,7 @@ def life(company: Machines) -> None:
     for node in company.nodes:
         company.furnish(node)
         company.start(node)
-    company.form()
+    set_up_hub(company)
     company.check("the set-up")
     use_commands(company)
     add_alerts(company)
@@ -309,7 +302,7 @@ def from_last_release(company: Machines) -> None:
     for node in company.nodes:
         company.furnish(node, "admin")  # That release would delete a wg0.
         company.start(node, is_old=True)
-    company.form(OLD_DIALOGUE)
+    set_up_hub(company, OLD_DIALOGUE)
     go_through(company, Observer(company.router, [VIRTUAL_IP]), upgrade)
     company.check("the upgrade", "wg0")
     go_through(company, Observer(company.router, [VIRTUAL_IP]), reboot)
