@@ -57,6 +57,7 @@ from nefia.services.checks.eligibility import Condition
 from nefia.services.factory import Site
 from nefia.services.kinds import Parts
 from nefia.services.tenure import TenureManager
+from nefia.state.cluster.conditions import open_conditions
 
 RECALL_PAUSES_SECONDS = (0.1, 1.0)
 """The pauses before each packet that calls a tunnel's peers back. The first lets the returning
@@ -102,7 +103,12 @@ class HubServices:
         self._foreign_links = foreign = ForeignLinks()
         self._gateways = Gateways(site.clock, foreign_links=foreign)
         self._enforcers = Enforcers(site.clock, site.nursery, self._member_ports, foreign)
-        self._watches = Watches(site.clock, partial(tunnels_of, site.node), self._member_ports)
+        self._watches = Watches(
+            site.clock,
+            partial(tunnels_of, site.node),
+            self._member_ports,
+            lambda: open_conditions(site.node.machine.history_after(0)),
+        )
         self._replication = Replication(site.node, site.clock, site.nursery)
         self._exposure = Exposure(site.clock)
         self._recall_wanted = trio.Event()

@@ -11,6 +11,9 @@ class DevicesSilent(StatusWarning, tag="tunnel_devices_silent"):
     """The hub runs, but hears no device. The devices that were connected fell silent together,
     which points to a fault between them and the hub."""
 
+    scope = "cluster"
+    is_outage = True
+    lasts_seconds = 0.0
     remedy = (
         "If it began with a move, run `nefia cluster transfer-leader` to move the hub away, and "
         "check whether that node's switch port or hypervisor drops the virtual IP. Otherwise check "
@@ -40,9 +43,12 @@ class NetworkSilent(StatusWarning, tag="tunnel_network_silent"):
     """Several devices try again and again to reach hosts of a network. Nothing there answers a new
     connection, or nothing but DNS."""
 
+    scope = "cluster"
+    is_outage = True
+    subject_fields = ("service", "target")
     remedy = (
-        "Fix the cause that the warning names. If it names none, run `nefia tunnel test` with a "
-        "host of that network, and check the step that fails."
+        "Fix the cause that `nefia cluster status` names. If it names none, run "
+        "`nefia tunnel test` with a host of that network, and check the step that fails."
     )
     service: str
     target: str
@@ -60,6 +66,10 @@ class NetworkSilent(StatusWarning, tag="tunnel_network_silent"):
 class NameServerSilent(StatusWarning, tag="tunnel_name_server_silent"):
     """A name server that clients are given answers none of their repeated queries."""
 
+    scope = "cluster"
+    is_outage = True
+    subject_fields = ("service", "address")
+    follows_from = (NetworkSilent.code(),)
     remedy = (
         "Check that the name server runs, and that the leader reaches it. `nefia tunnel test` "
         "shows the step that fails."
@@ -81,6 +91,8 @@ class HandshakesUnanswered(StatusWarning, tag="tunnel_handshakes_fail"):
     """Two known devices send to the hub's port, and no device gets through to the tunnel or
     completes a handshake."""
 
+    scope = "cluster"
+    is_outage = True
     remedy = (
         "Open the tunnel's UDP port in the leader's firewall. If it is open, check `rp_filter` and "
         "the route back to the devices."

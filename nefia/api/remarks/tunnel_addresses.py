@@ -10,6 +10,7 @@ class NetworkNearlyFull(Notice, tag="tunnel_network_nearly_full"):
     affected. Without a free address, no device can be added or invited."""
 
     alerts = True
+    scope = "cluster"
     remedy = (
         "Let new devices have the addresses of removed ones, with "
         "`nefia tunnel defaults --reuse-addresses-after 90d`. Or add a network to the `Address` in "

@@ -18,6 +18,7 @@ These modules decide. They do no I/O and are told the time, so they also run in 
 
 silent_devices   notices that all devices have gone silent together
 silent_networks  notices that a network or a name server answers nobody
+blocked_ports    recognizes the ports that did not answer while their network worked
 outer_packets    notices that the tunnel's own UDP packets are lost
 silence          decides when the lack of answers is an outage
 destinations     lists the networks and name servers that are watched

@@ -11,6 +11,7 @@ from attrs import field, frozen
 from nefia.config.tunnel.wg_quick import TunnelFile
 from nefia.guard.linux import nftables as nft
 from nefia.guard.linux.netlink import NETLINK_ROUTE, Interface, Netlink, packed
+from nefia.hub.answers.blocked_ports import OpenPorts
 from nefia.hub.answers.destinations import Destination, Kind, destinations_of
 from nefia.hub.answers.link_counter import packets_of
 from nefia.hub.answers.table import AnswerTable, OuterPacket, Question, Watched
@@ -30,10 +31,13 @@ class Reading:
     """The destinations whose answers have gone into the tunnel."""
     questions: Callable[[Destination], Iterable[Question]]
     """Reads a destination's recent questions. That is slow, and needless if it has answered."""
+    open_ports: OpenPorts
     calls: Sequence[OuterPacket]
     data: Sequence[OuterPacket]
     link_packets: int
     """How many packets the tunnel's link has received so far."""
+    is_first: bool = False
+    """The table is new, and so has forgotten which ports are open."""
     is_lost_on_link: bool = False
     """The last answers came, but the link did not send them."""
     has_probes: bool = False
@@ -90,6 +94,8 @@ class Reader:
         self._generation = 0
         """The version of the kernel's ruleset in which the table was last found intact."""
         self._counts = _Counts()
+        self._is_new = False
+        """The table has not been read since it was made."""
         self._is_lost_on_link = False
         self._probes: frozenset[bytes] = frozenset()
         """The addresses that the table leaves out. Only a look finds that a test has ended."""
@@ -120,16 +126,20 @@ class Reader:
         )
         has_questions = self._counts.questions != before.questions
         answering = self._answering(before)
-        return Reading(
+        reading = Reading(
             watched=self._watched,
             answering=answering,
             questions=self._table.questions if has_questions else lambda _: (),
+            open_ports=self._table.open_ports,
             calls=[*self._table.calls()],
             data=[*self._table.data()],
             link_packets=packets_of(self._interface).received,
+            is_first=self._is_new,
             is_lost_on_link=self._is_lost_on_link,
             has_probes=bool(self._probes),
         )
+        self._is_new = False
+        return reading
 
     def _answering(self, before: _Counts) -> list[Destination]:
         new = {it: count - before.answers.get(it, 0) for it, count in self._counts.answers.items()}
@@ -162,6 +172,7 @@ class Reader:
             self._table.make(wanted)
             self._watched = wanted
             self._counts = _Counts(sent=self._counts.sent)
+            self._is_new = True
             self._probes = frozenset()
         return wanted
 

@@ -74,9 +74,13 @@ class SilentDevices:
     """The devices of one run of a tunnel, by public key.
 
     `expected` are the devices that were connected to the previous hub just before `started_at`.
+    `inherited` is an outage that the previous hub has not seen end. A move alone does not end it.
     """
 
-    def __init__(self, expected: Collection[str], started_at: float) -> None:
+    def __init__(
+        self, expected: Collection[str], started_at: float, inherited: Outage | None = None
+    ) -> None:
+        self._inherited = inherited
         self._expected = expected
         self._started_at = started_at
         self._peers: Mapping[str, PeerStatus] = {}
@@ -121,6 +125,8 @@ class SilentDevices:
 
     def _after_move(self, now: float) -> Outage | None:
         """The hub has started here, and none of the previous hub's devices has followed it."""
+        if self._inherited and self._peers:
+            return self._inherited
         missing = sum(key in self._peers for key in self._expected)
         has_one_peer = missing == len(self._peers) == 1  # Such as another site's router.
         is_enough = missing >= DEVICES_AFTER_MOVE or has_one_peer

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import socket
 from collections import Counter
 from collections.abc import Callable, Collection
 from typing import NamedTuple
 
 from nefia.hub.access.member_ports import MemberPorts
 from nefia.hub.answers import silence
+from nefia.hub.answers.blocked_ports import BlockedPorts
 from nefia.hub.answers.destinations import Destination, Kind
 from nefia.hub.answers.devices import Devices
 from nefia.hub.answers.reader import Reading
 from nefia.hub.answers.silence import Silence, Verdict
-from nefia.hub.answers.table import Question
+from nefia.hub.answers.table import HostPort, Question
 from nefia.hub.peers.admission import Admission
 
 THRESHOLDS = {
@@ -38,6 +40,7 @@ class SilentNetworks:
         self.devices = Devices({}, None)
         self._silences: dict[Destination, Silence] = {}
         self._examples: dict[Destination, Question] = {}
+        self._blocked = BlockedPorts()
         self._speaks_for: dict[Destination, list[Destination]] = {}
         """For each destination that has answered, the destinations for which its answers count.
         An answer from 10.1.0.0/24 also shows that 10.0.0.0/8 is not silent."""
@@ -55,6 +58,7 @@ class SilentNetworks:
         if (before and before.access) != (after and after.access):
             for each in self._silences.values():
                 each.answered(now)  # The old questions were asked under other rules.
+            self._blocked = BlockedPorts()
         self.devices = Devices(admission.peers, after)
         self.admission = admission
 
@@ -73,6 +77,8 @@ class SilentNetworks:
 
     def note(self, reading: Reading, closed: MemberPorts, clock: Callable[[], float]) -> None:
         read_at = clock()
+        if reading.is_first:
+            self._blocked = BlockedPorts()
         answered = {outer for inner in reading.answering for outer in self._around(inner)}
         for destination, found in self._silences.items():
             if destination in answered:
@@ -80,7 +86,7 @@ class SilentNetworks:
                 continue
             found.expire(read_at)
             if questions := [*reading.questions(destination)]:
-                self._note_questions(destination, questions, reading.watched.own, closed, clock())
+                self._note_questions(destination, questions, reading, closed, clock())
 
     def _around(self, inner: Destination) -> list[Destination]:
         if inner not in self._speaks_for:
@@ -91,7 +97,7 @@ class SilentNetworks:
         self,
         destination: Destination,
         questions: list[Question],
-        own: Collection[bytes],
+        reading: Reading,
         closed: MemberPorts,
         now: float,
     ) -> None:
@@ -99,16 +105,32 @@ class SilentNetworks:
         targets = {(each.source, each.host, each.protocol, each.port) for each in questions}
         target_counts = Counter(source for source, *_ in targets)
         is_internet = not destination.network.prefixlen  # There, a browser asks as many hosts.
+        blocked = self._blocked_ports(destination, questions, reading)
         for each in sorted(questions, key=lambda question: -question.age):
-            device = self.devices.asker(each, own, closed)
+            device = self.devices.asker(each, reading.watched.own, closed)
             if device is None:
                 continue
             if target_counts[each.source] >= silence.SCAN_TARGETS and not is_internet:
                 found.scans(device, now)
-            else:
+                continue
+            port = _tcp_port_of(each)
+            if port:
+                self._blocked.tried(port, now)
+            if port not in blocked:
                 flow = each.source, each.protocol, each.port, each.source_port
                 found.asked(device, each.host, now - each.age, flow)
                 self._examples[destination] = each
+
+    def _blocked_ports(
+        self, destination: Destination, questions: list[Question], reading: Reading
+    ) -> set[HostPort]:
+        """The table knows the open ports only of networks, and not those of the internet."""
+        if destination.kind not in (Kind.NETWORK, Kind.TCP) or not destination.network.prefixlen:
+            return set()
+        # A reply of the name server does not show that connections get through.
+        answered_at = self._silences[Destination(Kind.TCP, destination.network)].answered_at
+        ports = {port for each in questions if (port := _tcp_port_of(each))}
+        return self._blocked.among(ports, answered_at, reading.open_ports)
 
     def outages(self, now: float) -> list[Outage]:
         """Return the silent destinations. Of a wholly silent network, its TCP is not named too."""
@@ -130,3 +152,8 @@ class SilentNetworks:
 
     def _with_verdict(self, verdict: Verdict, now: float) -> list[Destination]:
         return [each for each in self._examples if self._silences[each].verdict(now) is verdict]
+
+
+def _tcp_port_of(question: Question) -> HostPort | None:
+    is_tcp = question.protocol == socket.IPPROTO_TCP
+    return HostPort(question.host, question.port) if is_tcp else None

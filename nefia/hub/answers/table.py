@@ -42,6 +42,8 @@
             goto to_connection
         }
         chain to_connection { jump networks_by_tcp; goto networks }
+        chain networks_by_tcp { ip saddr 10.1.0.0/16 counter goto note_open }
+        chain note_open { tcp flags & syn == syn update @open/v4 { ip saddr . tcp sport } }
         chain name_servers { ip saddr 10.1.0.53 counter return }
         chain networks { ip saddr @own/v4 accept; ip saddr 10.1.0.0/16 counter accept }
     }
@@ -54,6 +56,9 @@ cannot overflow.
 A server repeats its SYN-ACK for half a minute if the client's ACK is lost, which is just what an
 outage does to the connections that are opening. So only a connection's first SYN-ACK counts. If
 the set of those is full, all count, which can delay a warning but never cause one.
+
+The set `open` has the ports that have accepted a connection, for `blocked_ports.py`. It leaves out
+the internet, whose hosts would fill it, and would tell what people visit.
 
 The set `probes` has the addresses of `nefia tunnel test`. Each chain that counts answers begins by
 leaving those out, since a test can get answers while no device does.
@@ -88,6 +93,9 @@ MAX_QUESTIONS = 256
 ACCEPTED_SECONDS = 20
 """How long a SYN-ACK is remembered. Linux pauses for up to 16 s before it repeats one."""
 MAX_ACCEPTED = 4096
+OPEN_SECONDS = 14 * 24 * 3600
+"""How long a port is remembered after it has last accepted a connection."""
+MAX_OPEN = 4096
 PACE_PER_SECOND, PACE_BURST = 4, 32
 """How many questions of one source address to one destination are noted."""
 
@@ -113,6 +121,7 @@ _REFUSALS = {IPV4: ((3, 3), (3, 10), (3, 13)), IPV6: ((1, 1), (1, 4))}
 """ICMP's types and codes for "port unreachable" and "prohibited"."""
 _COUNT_QUESTION = "count_question"
 _COUNT_OUTER = "count_outer"
+_NOTE_OPEN = "note_open"
 
 
 @frozen
@@ -130,6 +139,13 @@ class Watched:
         """The destinations, and each network's TCP, which shares that network's set."""
         networks = (each.network for each in self.destinations if each.kind is Kind.NETWORK)
         return (*self.destinations, *(Destination(Kind.TCP, each) for each in networks))
+
+
+class HostPort(NamedTuple):
+    """A TCP port of a host, whose address is packed."""
+
+    host: bytes
+    port: int
 
 
 class Question(NamedTuple):
@@ -215,6 +231,16 @@ class AnswerTable(Table):
             protocol, port, source_port = _PROTOCOL_AND_PORTS.unpack_from(key, 2 * size)
             yield Question(key[:size], key[size : 2 * size], protocol, port, source_port, age)
 
+    def open_ports(self) -> set[HostPort] | None:
+        """Return the ports that have accepted a connection, or None if too many have to tell."""
+        found = {
+            HostPort(key[: each.size], int.from_bytes(key[each.size : each.size + 2]))
+            for each in (IPV4, IPV6)
+            for key, _ in self._keys(f"open/{each.name}")
+        }
+        # A set that has been full may have turned a port away, and lost an old one since.
+        return found if len(found) < MAX_OPEN // 2 else None
+
     def calls(self) -> Iterator[OuterPacket]:
         """Yield the last request for a handshake from each endpoint."""
         return self._outer_packets("calls")
@@ -278,6 +304,13 @@ class AnswerTable(Table):
                 *(address, address, _PORT_TYPE, _PORT_TYPE),
                 most=MAX_ACCEPTED,
                 seconds=ACCEPTED_SECONDS,
+            )
+            yield self._add_bounded(
+                f"open/{version.name}",
+                size + _WORD_BYTES,
+                *(address, _PORT_TYPE),
+                most=MAX_OPEN,
+                seconds=OPEN_SECONDS,
             )
         for index, destination in enumerate(watched.destinations):
             version = _version_of(destination.network)
@@ -376,6 +409,7 @@ def _on_the_way_out(watched: Watched, link: str) -> dict[str, list[bytes]]:
         Kind.PEERS.value: [*_except_probes(Version.source)],
         Kind.NETWORK.value: [*to_probe, *from_hub],
         Kind.TCP.value: [*to_probe, *from_hub],
+        _NOTE_OPEN: [*_note_open_ports()],
     }
     counter = nft.expression("counter")
     for kind, network in watched.destinations:
@@ -388,7 +422,8 @@ def _on_the_way_out(watched: Watched, link: str) -> dict[str, list[bytes]]:
         else:
             chains[kind.value].append(is_from + counter + _go("", _RETURN))
         if kind is Kind.NETWORK:
-            chains[Kind.TCP.value].append(is_from + counter + _go("", _RETURN))
+            then = _go(_NOTE_OPEN) if network.prefixlen else _go("", _RETURN)
+            chains[Kind.TCP.value].append(is_from + counter + then)
     return chains
 
 
@@ -406,6 +441,14 @@ def _note_outer_packets() -> Iterator[bytes]:
         yield is_call + sender + _update(f"calls/{version.name}")
         is_data = _has_length(UNEQUAL, _INITIATION_BYTES) + _is_own(version, version.destination())
         yield is_data + sender + _update(f"data/{version.name}")
+
+
+def _note_open_ports() -> Iterator[bytes]:
+    for version in (IPV4, IPV6):
+        is_accepted = matches.has_tcp_flags(SYN, among=SYN) + nft.is_family(version.family)
+        after_address = _FIRST_WORD + version.size // _WORD_BYTES
+        port = version.source() + _load_port(_SOURCE_PORT, after_address)
+        yield is_accepted + port + _update(f"open/{version.name}")
 
 
 def _note_question(version: Version, name: str) -> bytes:

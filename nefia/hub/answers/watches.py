@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 
@@ -15,12 +15,13 @@ from nefia.api.remarks import answers as shown
 from nefia.base.clock import NodeClock, tick
 from nefia.hub.access.member_ports import MemberPorts
 from nefia.hub.answers.reader import Reader
-from nefia.hub.answers.silent_devices import SilentDevices
+from nefia.hub.answers.silent_devices import Outage, SilentDevices
 from nefia.hub.answers.table import AnswerTable
 from nefia.hub.answers.watch import Hub, Watch, all_remarks
 from nefia.hub.link.device import link_exists
 from nefia.hub.link.endpoints import recently_connected
 from nefia.hub.service import Tunnel
+from nefia.state.cluster.conditions import OpenCondition
 
 POLL_SECONDS = 3.0
 """The same as other periodic tasks have, so that an idle daemon wakes no more often."""
@@ -47,10 +48,12 @@ class Watches:
         clock: NodeClock,
         find_tunnels: Callable[[], Mapping[str, Tunnel]],
         find_ports: Callable[[], MemberPorts],
+        find_open: Callable[[], Iterable[OpenCondition]],
     ) -> None:
         self._clock = clock
         self._find_tunnels = find_tunnels
         self._find_ports = find_ports
+        self._find_open = find_open
         self._tables: dict[str, AnswerTable] = {}
         """The tables that the kernel may have, by interface."""
         self._configured: set[str] = set()
@@ -100,10 +103,18 @@ class Watches:
         table = self._tables.setdefault(interface, AnswerTable(interface))
         watch = Watch(Reader(table, interface))
         expected = recently_connected(tunnel.store.sightings(), time.time())
-        run = _Run(tunnel.started_at, watch, SilentDevices(expected, tunnel.started_at))
+        devices = SilentDevices(expected, tunnel.started_at, self._open_outage(tunnel.config.name))
+        run = _Run(tunnel.started_at, watch, devices)
         self._runs[interface] = run
         tunnel.probes.announce = partial(self._leave_out_probes, tunnel, watch)
         return run
+
+    def _open_outage(self, service: str) -> Outage | None:
+        for each in self._find_open():
+            warning = each.condition.read(shown.DevicesSilent)
+            if warning and warning.service == service:
+                return Outage(warning.devices, warning.after_move)
+        return None
 
     async def _remove(self, interface: str) -> None:
         table = self._tables[interface]

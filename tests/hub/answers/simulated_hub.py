@@ -18,8 +18,8 @@ from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer
 from nefia.hub.answers.destinations import Destination, Kind
 from nefia.hub.answers.reader import Inputs, Reading
-from nefia.hub.answers.silent_devices import SilentDevices
-from nefia.hub.answers.table import KEPT_SECONDS, OuterPacket, Question, Watched
+from nefia.hub.answers.silent_devices import Outage, SilentDevices
+from nefia.hub.answers.table import KEPT_SECONDS, HostPort, OuterPacket, Question, Watched
 from nefia.hub.answers.watch import Hub, Watch, all_remarks
 from nefia.hub.answers.watches import POLL_SECONDS
 from nefia.hub.link.device import PeerStatus
@@ -46,6 +46,7 @@ class SimulatedReader:
         self._answering: set[Destination] = set()
         self._sets: dict[object, dict[tuple, float]] = {}
         """The table's sets, with the time at which each element was last updated."""
+        self._open_ports: set[HostPort] = set()
         self.link_packets = 0
 
     def add(self, name: object, key: tuple) -> None:
@@ -65,6 +66,8 @@ class SimulatedReader:
             self.add(each, key)
         if is_answered:
             self._answering.update(asked)
+        if is_answered and not is_query and network.network.prefixlen:
+            self._open_ports.add(HostPort(host.packed, key[3]))
 
     def _elements(self, name: object) -> Iterator[tuple]:
         now = self._clock()
@@ -84,6 +87,7 @@ class SimulatedReader:
             watched=self._watched,
             answering=answering,
             questions=lambda to: [Question(*each) for each in self._elements(to)],
+            open_ports=lambda: self._open_ports,
             calls=[OuterPacket(*each) for each in self._elements("calls")],
             data=[OuterPacket(*each) for each in self._elements("data")],
             link_packets=self.link_packets,
@@ -99,10 +103,10 @@ class SimulatedReader:
 class Run:
     """One run of the tunnel on one node."""
 
-    def __init__(self, watched: Watched, expected: set[str], clock: Callable[[], float]) -> None:
-        self.reader = SimulatedReader(watched, clock)
+    def __init__(self, reader: SimulatedReader, devices: SilentDevices) -> None:
+        self.reader = reader
         self.watch = Watch(self.reader)
-        self.devices = SilentDevices(expected, clock())
+        self.devices = devices
         self.remarks: list[Remark] = []
 
 
@@ -127,6 +131,8 @@ class SimulatedHub:
         self._sightings: dict[str, PeerSighting] = {}
         self._called: set[str] = set()
         """The devices to which this run sends keepalives, since it knew where they were."""
+        self._open_outage: Outage | None = None
+        """What the cluster's history would say."""
         self.run: Run | None = None
         self.start()
 
@@ -148,7 +154,8 @@ class SimulatedHub:
         hub = self._hub
         watched = Inputs("wg0", hub.file, hub.registry, [TUNNEL, OFFICE], False).watched()
         expected = recently_connected(self._sightings, MONDAY + self._clock())
-        self.run = Run(watched, expected, self._clock)
+        devices = SilentDevices(expected, self._clock(), self._open_outage)
+        self.run = Run(SimulatedReader(watched, self._clock), devices)
         self._peers = {name: _unheard(name, it.endpoint) for name, it in self._peers.items()}
         self._called = set(self._sightings)
 
@@ -194,6 +201,7 @@ class SimulatedHub:
         peers = dict(self._peers)
         unix_time = MONDAY + self._clock()
         run.devices.note(peers, self._clock(), unix_time)
+        self._open_outage = run.devices.outage
         if not run.remarks and run.watch.is_idle(self._hub.admission):
             run.watch.skip_look(peers)
         else:

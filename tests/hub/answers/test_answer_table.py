@@ -253,6 +253,25 @@ def test_the_repeated_syn_of_one_connection_is_one_try(site):
     assert [*site.keep_trying(meanwhile=repeat)] == [FEW]
 
 
+@pytest.mark.parametrize("then", ["nothing", "they have accepted", "the table is flushed"])
+@pytest.mark.parametrize(
+    "questions", [BOTH, (("fd77::11", "fd01::2"), ("fd77::12", "fd01::3"))], ids=["IPv4", "IPv6"]
+)
+def test_ports_that_were_silent_while_the_network_worked_do_not_count(site, questions, then):
+    site.fault("input priority 0", "tcp dport 80 drop", site.network.server)
+    for source, host in questions:
+        site.send(source, host)
+    site.look()
+    site.send(*questions[0], 81)  # The host refuses it, which is an answer.
+    if then == "they have accepted":
+        for source, host in questions:
+            site.accept(host, source, 4000)
+    site.look()
+    if then == "the table is flushed":
+        site.network.hub.run("nft", "flush ruleset")
+    assert (NETWORK in site.keep_trying(*questions)) == (then != "nothing")
+
+
 @pytest.mark.parametrize("questions", [((ANN, 8), (ANN, 9)), ((ANN, 8), (BOB, 8))])
 def test_one_device_or_one_host_is_only_a_notice(site, questions):
     remarks = site.keep_trying(*((source, f"10.1.0.{host}") for source, host in questions))

@@ -66,6 +66,18 @@ def test_devices_that_are_cut_off_together_alert_within_five_minutes(has_moved, 
     assert office.active, "no all-clear comes while nobody is heard"
 
 
+def test_a_move_gives_no_all_clear_while_nobody_is_heard():
+    office, _ = connected(3, working=True)
+    office.is_cut_off = True
+    office.run(office.now + 900)
+    office.move_hub()
+    office.run(office.now + 900)
+    assert office.active == {SILENT}
+    office.is_cut_off = False
+    office.run(office.now + 30)
+    assert not office.active
+
+
 def test_a_second_cut_alerts_too():
     office, _ = connected(3, working=True)
     for _ in range(2):
@@ -160,6 +172,36 @@ def test_a_firewall_that_blocks_only_new_connections_alerts(every, within):
             office.at(office.now + delay, each.look_up)
             office.at(office.now + delay, each.visit, host)
     assert codes(office, within) == [NETWORK]
+
+
+def keep_visiting(office, devices, hosts, port, seconds):
+    for delay in range(0, seconds, 5):
+        for device, host in zip(devices, hosts, strict=True):
+            office.at(office.now + delay, device.visit, host, port, gives_up_after=2)
+
+
+def test_probes_that_were_blocked_by_day_are_no_fault_at_night():
+    office, devices = connected(2)
+    hosts = [office.host("printer"), office.host("wiki")]
+    for each in hosts:
+        each.block(161)
+    keep_visiting(office, devices, hosts, 161, 900)
+    office.at(office.now + 7, devices[0].visit, hosts[1])
+    assert not codes(office, 600)
+    office.blocks_new_connections = True
+    keep_visiting(office, devices, hosts, 443, 60)
+    assert codes(office, 30) == [NETWORK], "one port has worked, and the other is new"
+
+
+def test_a_short_outage_does_not_hide_a_long_one():
+    office, devices = connected(2)
+    hosts = [office.host("files"), office.host("wiki")]
+    keep_visiting(office, devices, hosts, 443, 120)
+    for is_blocked, seconds in ((True, 8), (False, 12), (True, 30)):
+        assert not codes(office, 0)
+        office.blocks_new_connections = is_blocked
+        office.run(office.now + seconds)
+    assert codes(office, 0) == [NETWORK]
 
 
 @pytest.mark.parametrize(("count", "within"), [(1, 45), (2, 20)])
