@@ -1,8 +1,8 @@
-"""Break a client's path in each of the ways in `rows.py`, and see whether status warns.
+"""Break a client's path in each of the ways in `rows.py`, and see whether somebody is told.
 
     python -m tests.trials.paths [ROW ...] [--list]
 
-It needs root, and takes about a minute for each row.
+It needs root, and takes about two minutes for each row.
 """
 
 from __future__ import annotations
@@ -19,9 +19,12 @@ from pathlib import Path
 from tests.trials.paths import more_rows  # noqa: F401 (importing it adds its rows)
 from tests.trials.paths.office import SERVERS, Office
 from tests.trials.paths.rows import ROWS, Row
+from tests.waiting import until
 
 RECENT_SECONDS = 4.0
 """Each client has finished a question to each target within this time."""
+ALERT_SECONDS = 60.0
+"""The time limit from a warning in status to its message in the chat."""
 
 
 def outcome(office: Office, row: Row) -> str:
@@ -32,12 +35,20 @@ def outcome(office: Office, row: Row) -> str:
         is_expected = row.warns in warnings and row.says in warnings[row.warns]
         if is_expected or (warnings and not row.warns):
             said = warnings[row.warns] if is_expected else "; ".join(warnings.values())
-            return f"status warns after {waited:.0f} s: {said}"
+            alert = await_alert(office, {row.warns} if is_expected else set(warnings))
+            return f"status warns after {waited:.0f} s, and {alert}: {said}"
         time.sleep(0.5)
     gets_through = office.gets_through(time.monotonic() - RECENT_SECONDS)
     assert not row.warns, f"the expected warning is not among {office.warnings()}"
     assert gets_through, "the clients get no answers, and status does not warn"
     return "new connections get answers"
+
+
+def await_alert(office: Office, codes: set[str]) -> str:
+    """Wait until the chat has been told of one of these warnings. Raises AssertionError."""
+    began = time.monotonic()
+    until(lambda: codes & office.alerted(), f"the chat is told of {codes}", ALERT_SECONDS)
+    return f"the chat is told {time.monotonic() - began:.0f} s later"
 
 
 def failed_step(office: Office) -> tuple[str, str]:

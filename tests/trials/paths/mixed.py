@@ -24,7 +24,12 @@ from tests.trials.paths.office import NAME_SERVER, OFFICE, PROGRAM, SERVERS, TUN
 from tests.waiting import at_leisure
 
 PHASE_SECONDS = 25.0
-CODES = ("tunnel_network_silent", "tunnel_name_server_silent", "tunnel_handshakes_fail")
+CODES = (
+    "tunnel_network_silent",
+    "tunnel_name_server_silent",
+    "tunnel_handshakes_fail",
+    "tunnel_devices_silent",
+)
 USUAL = (*(f"tcp:{each}:80" for each in SERVERS), f"dns:{NAME_SERVER}")
 SWITCHED_OFF = "tcp:198.51.100.60:445"
 
@@ -123,6 +128,7 @@ def run(office: Office, minutes: float, seed: int) -> int:
         done[phase.__name__] += 1
         wrong += len(found)
         print(f"{phase.__name__}: {'; '.join(found) or 'no warning'}", flush=True)
+    assert not office.alerted() & set(CODES), f"the chat was told {office.chat.posts}"
     office.inside.run("ip", "link", "set", "switch", "down")
     at_leisure(lambda: CODES[0] in office.warnings(), "status warns of a real outage")
     print(f"{wrong} false warnings in {minutes:g} minutes, with seed {seed}: {dict(done)}")

@@ -3,7 +3,7 @@
     ann 192.0.2.101 ┬─ eth0  node-1..3  eth1 ─ the office 198.51.100.0/24
     bob 192.0.2.102 ┘  192.0.2.1-3      198.51.100.1-3      .50 and .51  TCP at port 80
                        virtual IP .10                       .53          the name server
-                       eth2 10.231.7.1-3 is for Raft
+                       eth2 10.231.7.1-3 is for Raft. A chat at .200 gets the alerts
 
 The tunnel is `wg0` at UDP port 51820. In it, the hub is 10.77.0.1/24, ann is .2 and bob is .3. Both
 are given the office's network and its name server. Once a second, each connects to both servers
@@ -19,9 +19,12 @@ import re
 import signal
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
+from nefia.config import alert_channels
+from tests.alerts.servers import WebServer
 from tests.end_to_end.cluster import PATIENT, Cluster, Daemon
 from tests.end_to_end.tunnels import HUB_IN_TUNNEL, PORT, new_pair, write_tunnel
 from tests.hosts import Host, Switch
@@ -31,6 +34,7 @@ from tests.waiting import at_leisure
 VIRTUAL_IP, TUNNEL = "192.0.2.10", "10.77.0.0/24"
 OFFICE, NAME_SERVER = "198.51.100.0/24", "198.51.100.53"
 SERVERS = ("198.51.100.50", "198.51.100.51")
+CHAT = "10.231.7.200"
 PROGRAM = (sys.executable, "-I", "-S", str(Path(__file__).with_name("programs.py")))
 
 
@@ -49,6 +53,8 @@ class Machine(Host):
 
 class Node(Machine):
     daemon: Daemon
+    outside_port: str
+    """The port of the switch `outside` that leads to its eth0."""
 
     def nefia(self, words: str) -> str:
         """Run a command of nefia, which must succeed."""
@@ -105,6 +111,7 @@ class Office(Opened):
         self.start_name_server()
         own = {"PrivateKey": new_pair().private, "ListenPort": str(PORT)}
         self.file = write_tunnel(self._directory, own | {"Address": f"{HUB_IN_TUNNEL}/24"})
+        self.chat = self._start_chat(private)
         self.nodes = [self._node(number, private) for number in range(1, self._count + 1)]
         self.cluster = stack.enter_context(Cluster([each.daemon for each in self.nodes])).form()
         self.leader = self.serving()
@@ -117,9 +124,21 @@ class Office(Opened):
         self.ann, self.bob = self.add_client("ann"), self.add_client("bob")
         self.await_health()
 
+    def _start_chat(self, switch: Switch) -> WebServer:
+        """The nodes share the file that `nefia alerts add` would push, since they have no TLS."""
+        host = self._stack.enter_context(Machine())
+        switch.plug_in(host, f"{CHAT}/24")
+        with ThreadPoolExecutor(1, initializer=host.move_thread_here) as there:
+            chat = there.submit(self._stack.enter_context, WebServer(CHAT)).result()
+        channel = alert_channels.Channel("chat", "Mattermost", chat.chat_url)
+        file = self._directory / alert_channels.FILE_NAME
+        file.touch(mode=alert_channels.MODE)
+        file.write_bytes(alert_channels.Channels(cluster="office", channels=(channel,)).encode())
+        return chat
+
     def _node(self, number: int, private: Switch) -> Node:
         node = self._stack.enter_context(Node())
-        self.outside.plug_in(node, f"192.0.2.{number}/24")
+        node.outside_port = self.outside.plug_in(node, f"192.0.2.{number}/24")
         self.inside.plug_in(node, f"198.51.100.{number}/24", "eth1")
         private.plug_in(node, f"10.231.7.{number}/24", "eth2")
         node.sh("sysctl -qw net.ipv4.ip_forward=1")
@@ -191,6 +210,12 @@ class Office(Opened):
 
     def warnings(self) -> dict[str, str]:
         return {code: said for node in self.nodes for code, said in node.warnings().items()}
+
+    def alerted(self) -> set[str]:
+        """Return the codes of the conditions whose beginning the chat was told."""
+        lines = (line for post in self.chat.posts for line in post.splitlines())
+        begun = (each for each in lines if not each.startswith("No longer true"))
+        return {found[1] for each in begun if (found := re.search(r"\[(\w+)\]$", each))}
 
     def await_health(self) -> None:
         since = time.monotonic()

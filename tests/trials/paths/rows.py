@@ -8,10 +8,11 @@ A row gets a fresh hub whose clients get through. It breaks something, yields, a
         yield
         office.leader.sh("ip route delete blackhole 198.51.100.48/28")
 
-The trial watches the clients meanwhile. While they get no answers, status has to warn within 20 s.
-The row also passes if they get through again by then, because nefia has repaired the fault or has
-moved the hub. Then `nefia tunnel test ann 198.51.100.50:80` runs on a standby, and has to name the
-row's step. After the repair, the clients have to get through, and all warnings have to end.
+The trial watches the clients meanwhile. While they get no answers, status has to warn within 20 s,
+and the warning has to reach the chat. The row also passes if they get through again by then,
+because nefia has repaired the fault or has moved the hub. Then `nefia tunnel test ann
+198.51.100.50:80` runs on a standby, and has to name the row's step. After the repair, the clients
+have to get through, and all warnings have to end.
 
 All hosts share one kernel. Change only what belongs to a network namespace, and so neither
 `nf_conntrack_max` nor the limits of the neighbour table.
@@ -26,7 +27,7 @@ from collections.abc import Callable, Iterator
 
 from attrs import frozen
 
-from tests.trials.paths.office import NAME_SERVER, OFFICE, TUNNEL, Office
+from tests.trials.paths.office import NAME_SERVER, OFFICE, TUNNEL, VIRTUAL_IP, Office
 from tests.waiting import at_leisure
 
 
@@ -69,7 +70,7 @@ def table(chain: str) -> str:
 
 NO_TABLE = "nft delete table inet fault"
 NETWORK, NAMES = "tunnel_network_silent", "tunnel_name_server_silent"
-OUTER = "tunnel_handshakes_fail"
+OUTER, SILENT = "tunnel_handshakes_fail", "tunnel_devices_silent"
 
 
 @row("name server", "dns", warns=NAMES, says="no route to 10.8.1.3", stays=True)
@@ -125,6 +126,19 @@ def the_replies_are_lost_beyond_the_hub(office):
     yield
     for each in others:
         each.sh(NO_TABLE)
+
+
+@row("link", "handshake", warns=SILENT, says="drops the virtual IP", seconds=45)
+def the_switch_port_of_the_next_hub_drops_the_virtual_ip(office):
+    """A hypervisor's filter does this to an address that it has not assigned to the machine."""
+    successor = office.standbys[0]
+    port = successor.outside_port
+    drops = (f"iifname {port} {each} {VIRTUAL_IP} drop" for each in ("ip saddr", "arp saddr ip"))
+    chain = f"type filter hook prerouting priority 0; {'; '.join(drops)}"
+    office.outside.run("nft", f"table bridge fault {{ chain fault {{ {chain}; }}; }}")
+    office.leader.daemon.ask("transfer_leader", timeout=30, to=successor.daemon.node_id)
+    yield
+    office.outside.run("nft", "delete table bridge fault")
 
 
 @row("route", "dns", warns=NETWORK, says="does not lead into wg0", stays=True)
