@@ -237,6 +237,13 @@ def _failure_tolerance(status: Status) -> str:
     left = status.failure_tolerance
     if len(status.evidence.voters) == 1:
         return "It is the only voter, so there is no failover."
+    survived = status.service_tolerance
+    if status.services and survived is not None and survived < left:
+        failures = "no failure" if survived == 0 else f"the failure of only {survived}"
+        return (
+            f"{left} more of its voters may fail, but the services survive {failures}, since too "
+            "few nodes could take over."
+        )
     if left > 0:
         return f"The cluster survives the failure of {left} {'voter' if left == 1 else 'voters'}."
     if left == 0:

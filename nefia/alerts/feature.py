@@ -49,6 +49,7 @@ class Alerts:
 
         self._lost_quorum.attach(node)
         node.leader_tasks += [reporter.run, heartbeat.run]
+        node.alert_channels = lambda: len(self.channels.now.for_messages)
         node.conditions.add_source(warnings)
 
 

@@ -106,6 +106,10 @@ Reason: TypeAlias = Literal[
     "known_person",
     "bad_device_group",
     "name_invited",
+    "maintenance_off",
+    "other_drained",
+    "indispensable",
+    "drained_by_operator",
 ]
 
 _NAMED = "begins with a letter or digit, and has only letters, digits and ._@-"
@@ -147,6 +151,19 @@ REFUSALS: dict[Reason, tuple[type[errors.NefiaError], str]] = {
     "known_person": (errors.Conflict, "A person has this name already. Invite from their page."),
     "bad_device_group": (errors.InvalidArgument, f"A group's name is short, {_NAMED}."),
     "name_invited": (errors.Conflict, "Another person's open invitation has this name."),
+    "maintenance_off": (
+        errors.Permission,
+        "Maintenance is not enabled here. An operator can set the portal's maintenance: true.",
+    ),
+    "other_drained": (errors.Conflict, "Another machine is in maintenance. End that first."),
+    "indispensable": (
+        errors.Conflict,
+        "The VPN would stop without this machine, since too few of the others are ready.",
+    ),
+    "drained_by_operator": (
+        errors.Permission,
+        "An operator has begun this maintenance, and ends it with nefia cluster resume.",
+    ),
 }
 
 
@@ -463,6 +480,8 @@ class Overview(Struct, kw_only=True):
     """Why a file with the tunnel's defaults may not work as expected."""
     traffic_since: str | None = None
     """When the hub started on this node, and began to count traffic. Null if it is down."""
+    service_tolerance: int = 0
+    """How many machines may fail while the hub goes on."""
     voters: int = 0
     """The number of voters."""
     down: tuple[str, ...] = ()

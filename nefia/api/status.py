@@ -215,6 +215,9 @@ class Status(Struct, kw_only=True, omit_defaults=True):
     """The services on this node."""
     evidence: Evidence
     """The facts behind `nefia cluster why`."""
+    service_tolerance: int | None = None
+    """How many nodes may fail, whichever they are, while the services go on. Unlike
+    `failure_tolerance`, it also needs nodes that could take over. Absent before 0.6.0."""
     locked_out: bool = False
     """A member has refused this node's key as revoked."""
     hint: str = ""

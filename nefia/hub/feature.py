@@ -28,6 +28,7 @@ from nefia.hub.actions.grants import GrantActions
 from nefia.hub.actions.help_desk import HelpDesk
 from nefia.hub.actions.inviting import Inviting
 from nefia.hub.actions.lost_machine import LostMachine
+from nefia.hub.actions.machines import MachineActions
 from nefia.hub.actions.passkeys import PasskeyActions
 from nefia.hub.actions.peer_admin import PeerAdmin
 from nefia.hub.actions.peer_import import PeerImport
@@ -92,6 +93,7 @@ def owners(context: Context) -> list[object]:
         AcmeActions(gate),
         LostMachine(hubs, grants),
         HelpDesk(gate, lookup),
+        MachineActions(gate),
     ]
 
 

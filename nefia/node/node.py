@@ -67,6 +67,7 @@ from nefia.node.monitors.stalled_disks import report_stalls, stalled_disks_warni
 from nefia.node.monitors.standbys import StandbyMonitor
 from nefia.node.monitors.state_digest import DigestChecker
 from nefia.node.monitors.state_limit import StateLimiter
+from nefia.node.monitors.takeover import Takeover
 from nefia.node.outages.failovers import FailoverRecorder
 from nefia.node.outages.resignations import Resignations
 from nefia.node.placement.detours import Detours
@@ -174,6 +175,8 @@ class Node:
         """The services that run while this node leads. By default there are none."""
         self.leader_tasks: list[Callable[[], Awaitable[None]]] = []
         """What features run in each leadership scope. An exception in one ends the daemon."""
+        self.alert_channels: Callable[[], int] = lambda: 0
+        """Returns how many channels hear of this node's alerts."""
         self.annotate: Callable[[Status], None] = lambda status: None
         """Adds the daemon's own fields to a status."""
         self.conditions = Conditions(clock, self._facts)
@@ -492,6 +495,7 @@ class Node:
         shown, applier = self._facts(), self.replica.applier
         shown.show(self.conditions.current(shown))
         shown.digest = "" if applier.failure else applier.machine.digest()
+        shown.service_tolerance = self.takeover.tolerance()
         shown.locked_out = self.is_locked_out
         shown.hint = self.bootstrapper.hint if self.bootstrapper.is_waiting else ""
         room, garbage = self._store.space, self._mesh.garbage
@@ -503,6 +507,10 @@ class Node:
         self.placement.annotate(shown)
         self.annotate(shown)
         return shown
+
+    @property
+    def takeover(self) -> Takeover:
+        return self._standbys.takeover
 
     def _facts(self) -> Status:
         """Return the part of the status from which the faults follow."""

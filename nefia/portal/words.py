@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 from attrs import define
 
 from nefia.api import access
+from nefia.api.machines import Machine
 from nefia.api.people import LOST, Person, PersonDevice
 from nefia.api.portal import REFUSALS, Device
 from nefia.base.errors import NefiaError
@@ -72,6 +73,7 @@ STANDINGS = {
     "refused": "Refused",
     "expired": "Expired",
 }
+ROLES = {"hub": "Hub", "standby": "Standby", "witness": "Witness", "joining": "Joining"}
 BARRED = {
     "suspended": "An administrator has ended this person's access. None of their devices, "
     "sign-ins or invitations works.",
@@ -131,6 +133,13 @@ def state(device: Device) -> tuple[str, str]:
     if device.peer.state == "active" and not device.peer.latest_handshake:
         return "new", "Never used"
     return _STATES.get(device.peer.state, ("warn", device.peer.state))
+
+
+def machine_state(machine: Machine) -> tuple[str, str]:
+    """Return the tone and the name of a machine's state."""
+    if machine.is_drained:
+        return "warn", "Off for maintenance" if machine.is_down else "In maintenance"
+    return ("bad", "Down") if machine.is_down else ("good", "Up")
 
 
 def reach(rules: tuple[access.Rule, ...] | None) -> str:

@@ -24,6 +24,7 @@ REFUSED_MODULES = {
     "grants",
     "name_servers",
     "lost_machine",
+    "machines",
     "passkeys",
     "people",
     "portal",

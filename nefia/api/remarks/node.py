@@ -488,6 +488,20 @@ class NoStandby(Notice, tag="no_standby"):
         return f"no other node is meant to take over ({_each(self.causes)})"
 
 
+class DrainForgotten(Notice, tag="drain_forgotten"):
+    """Drains have left no standby for a day. The services stop if the leader fails."""
+
+    remedy = "Once their maintenance is over, run nefia cluster resume NODE for these nodes."
+    alerts = True
+    scope = "cluster"
+    lasts_seconds = 0.0
+    nodes: tuple[str, ...]
+    """The drained servers."""
+
+    def __str__(self) -> str:
+        return f"no node has been able to take over for a day; drained: {', '.join(self.nodes)}"
+
+
 class TooFewVoters(Notice, tag="too_few_voters"):
     """A failover needs three voters."""
 

@@ -11,6 +11,7 @@ from attrs import field, frozen
 from nefia.base.text import PEER_NAME, InvalidValue, format_address, ip_of
 from nefia.config.schema.keys import (
     BIND_ADDRESS,
+    BOOLEAN,
     PATH,
     TEXT,
     Kind,
@@ -327,6 +328,12 @@ class PortalConfig(ServiceBase):
             "",
             "Sign-in by OpenID Connect, with which staff manage their own devices.",
         ),
+    )
+    maintenance: bool = setting(
+        BOOLEAN,
+        False,
+        "Lets its administrators [drain one machine at a time](../guides/portal-machines.md), "
+        "while the others can serve.",
     )
 
     @property

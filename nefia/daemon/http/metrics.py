@@ -132,6 +132,8 @@ def _node(status: Status | None) -> Iterator[Metric]:
     fit = status.evidence.fitness.fitness in ("fit", "suspect")
     yield _gauge("fit", "Whether this node is eligible to lead.", fit)
     yield _gauge("failure_tolerance", "Voters that may still fail.", status.failure_tolerance)
+    survived = status.service_tolerance or 0
+    yield _gauge("service_tolerance", "Node failures that the services survive.", survived)
     yield _gauge("term", "The Raft term; each election raises it.", status.term)
     yield _gauge("commit_index", "The commit index of the log.", status.commit_index)
     yield _gauge("applied_index", "The applied index of the log.", status.applied_index)

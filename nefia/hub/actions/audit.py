@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from msgspec.structs import replace
+
 from nefia.admin.actions.action import performs
 from nefia.api import audit as api
 from nefia.api.access import AccessRules, AccessShow
-from nefia.api.history import HistoryEvent
+from nefia.api.history import Drained, HistoryEvent, Undrained
 from nefia.config.tunnel.peer_names import composed
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.rule_admin import RuleAdmin
@@ -17,6 +19,8 @@ from nefia.state.tables import page_of
 
 SHOWN_KINDS = ("tunnel", "portal")
 """Other events may quote the output of programs, or an operator's reasons."""
+DRAINS = {Drained.code(), Undrained.code()}
+"""These are shown too, without their reasons."""
 
 
 class Audit:
@@ -43,9 +47,15 @@ def _page(events: Sequence[Event], service: str, asked: api.PortalHistory) -> ap
         return is_own and any(text in each.casefold() for each in (event.detail, event.asked_by))
 
     older = (each for each in reversed(events) if not asked.cursor or _cursor(each) < asked.cursor)
-    found = (each for each in older if each.kind in SHOWN_KINDS and passes(shown(each)))
+    found = (each for each in older if _is_shown(each) and passes(shown(each)))
     page, more = page_of(found, asked.limit)
-    return api.EventPage([*map(shown, page)], _cursor(page[-1]) if more else None)
+    lines = [shown(it) if it.kind in SHOWN_KINDS else replace(shown(it), reason="") for it in page]
+    return api.EventPage(lines, _cursor(page[-1]) if more else None)
+
+
+def _is_shown(event: Event) -> bool:
+    is_drain = event.kind == Drained.kind() and shown(event).code in DRAINS
+    return is_drain or event.kind in SHOWN_KINDS
 
 
 def _cursor(event: Event) -> str:

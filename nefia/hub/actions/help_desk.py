@@ -45,6 +45,7 @@ class HelpDesk:
                 up=hub.up,
                 endpoint=hub.endpoint,
                 failure_tolerance=status.failure_tolerance,
+                service_tolerance=status.service_tolerance or 0,
                 last_failover=status.last_failover,
                 peers=counts.total() - counts[PeerState.REMOVED],
                 connected=len(connected),

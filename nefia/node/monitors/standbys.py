@@ -13,8 +13,9 @@ from collections.abc import Iterator
 
 import trio
 
-from nefia.api.remarks import Cause, Remark, causes
+from nefia.api.remarks import Remark, causes
 from nefia.api.remarks.node import (
+    DrainForgotten,
     NodeSuspect,
     NoStandby,
     NoStandbyReady,
@@ -25,11 +26,11 @@ from nefia.api.remarks.node import (
 from nefia.base.clock import NodeClock, next_tick
 from nefia.node.cluster import followers
 from nefia.node.monitors.standstills import Standstills
+from nefia.node.monitors.takeover import Takeover
 from nefia.node.monitors.virtual_ip_networks import misplaced
 from nefia.node.placement.member_health import MemberHealth
 from nefia.raft.core import Raft
-from nefia.raft.leader_preference import UNKNOWN, Ability
-from nefia.raft.quorum import majority
+from nefia.raft.leader_preference import UNKNOWN
 
 CHECK_SECONDS = 2.0
 LASTING_SECONDS = 10.0
@@ -38,6 +39,9 @@ LASTING_SECONDS = 10.0
 Subject = tuple[str, str]
 """Identifies a fault while its wording changes. For a virtual IP it is the service and the node.
 For a takeover it is "" and the silent voters, so a node that returns has time for its checks."""
+FORGOTTEN_DRAIN: Subject = "", " drained"
+MAINTENANCE_SECONDS = 24 * 3600.0
+"""How long drains may leave no standby before somebody is told."""
 
 
 class StandbyMonitor:
@@ -51,6 +55,7 @@ class StandbyMonitor:
         self._clock = clock
         self._is_clustered = is_clustered
         self._standstills = Standstills(health)
+        self.takeover = Takeover(raft, health, clock)
         self._since: dict[Subject, float] = {}
         """When each current fault was first seen."""
 
@@ -72,8 +77,11 @@ class StandbyMonitor:
         now = self._clock.now()
         yield from self._standstills.warnings()
         for subject, remark in self._findings():
-            is_new = subject and now < self._since.get(subject, now) + LASTING_SECONDS
-            yield PendingWarning(remark.coded()) if is_new else remark
+            seconds = now - self._since.get(subject, now) if subject else math.inf
+            if subject != FORGOTTEN_DRAIN:
+                yield PendingWarning(remark.coded()) if seconds < LASTING_SECONDS else remark
+            elif seconds >= MAINTENANCE_SECONDS:
+                yield remark
 
     def _findings(self) -> Iterator[tuple[Subject | None, Remark]]:
         """Yield each finding with its subject, or with None if it is no fault."""
@@ -94,14 +102,10 @@ class StandbyMonitor:
         return self._raft.log.configuration.voters - {self._raft.node_id}
 
     def _takeover(self) -> Iterator[tuple[Subject | None, Remark]]:
-        health, others = self._health, sorted(self._others)
-        cannot_vote = {each: why for each in others if (why := self._why_no_vote(each))}
-        reasons = {each: cannot_vote.get(each) or self._why_no_leader(each) for each in others}
-        standbys = [each for each in others if self._is_meant_to_serve(each)]
-        ready = [each for each in standbys if not reasons[each]]
-        if len(others) > 1:  # One other voter is no majority by design.
-            for each in ready:
-                reasons[each] = self._why_no_majority(each, self._others - cannot_vote.keys())
+        health, others, takeover = self._health, sorted(self._others), self.takeover
+        reasons = takeover.obstacles()
+        servers = [each for each in others if not takeover.is_witness(each)]
+        standbys = [each for each in servers if each not in health.placement.drained]
         said = {each: why for each, why in reasons.items() if why}
         if standbys and all(reasons[each] for each in standbys):
             silent = self._others - followers.answering(self._raft, self._clock.now())
@@ -112,52 +116,9 @@ class StandbyMonitor:
             yield None, TooFewVoters(len(others) + 1)
         elif not standbys:
             yield None, NoStandby(said)
+            if servers:
+                yield FORGOTTEN_DRAIN, DrainForgotten(tuple(servers))
         else:
             for each, why in said.items():
-                if each not in cannot_vote and not self._is_witness(each):
+                if each in servers and not takeover.why_no_vote(each):
                     yield None, StandbyNotReady(each, why)
-
-    def _is_witness(self, node_id: str) -> bool:
-        return self._raft.eligibility.get(node_id, UNKNOWN).ability is Ability.WITNESS
-
-    def _is_meant_to_serve(self, node_id: str) -> bool:
-        return not self._is_witness(node_id) and node_id not in self._health.placement.drained
-
-    def _why_no_vote(self, node_id: str) -> Cause | None:
-        """Return why the voter would be of no use in an election, or None."""
-        raft, now = self._raft, self._clock.now()
-        if node_id in self._health.stalled:
-            return causes.DiskStalled()
-        if node_id not in followers.answering(raft, now):
-            return causes.NotAnswering()
-        if node_id not in followers.counting(raft, now):
-            return causes.RepairingLog()
-        if node_id in self._health.not_storing:
-            return causes.NotStoring()  # It could vote, but the next leader could not commit.
-        return None
-
-    def _why_no_leader(self, node_id: str) -> Cause | None:
-        """Return why a voter that answers would not run the services reliably, or None."""
-        assert self._raft.leader is not None
-        if self._is_witness(node_id):
-            return causes.OnlyVotes()
-        if node_id in self._raft.leader.repairs.repairing:
-            return causes.RepairingLog()
-        cause = self._raft.eligibility.get(node_id, UNKNOWN).cause
-        if isinstance(cause, causes.FailedRecently):  # It would take over, and needs no repair.
-            cause = None
-        return cause or (None if self._health.is_examined(node_id) else causes.ChecksRunning())
-
-    def _why_no_majority(self, node_id: str, working: frozenset[str]) -> Cause | None:
-        """Return why the voter could not be elected without the leader, or None."""
-        electors = {each for each in working if self._are_connected(each, node_id)}
-        needed = majority(self._raft.log.configuration.voters)
-        if len(electors) >= needed:
-            return None
-        cut_off = tuple(sorted(working - electors))
-        return causes.TooFewVotes(self._raft.node_id, len(electors), needed, cut_off)
-
-    def _are_connected(self, one: str, other: str) -> bool:
-        """A member of an earlier version does not say whom it reaches, and is trusted."""
-        reports = ((self._health.report_of(one), other), (self._health.report_of(other), one))
-        return not any(report and peer in report.unreached for report, peer in reports)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
+
 import trio
 
 from nefia.api.cluster import ServiceChanged
@@ -14,7 +16,7 @@ from nefia.node.leader_services import require_fenced
 from nefia.node.placement.leader_placement import LeaderPlacement
 from nefia.node.placement.leadership_transfer import LeadershipTransfer
 from nefia.node.placement.picture import Move
-from nefia.state.cluster.placement import DRAINED, FAULTS, PASSED_OVER, STOPPED, YES
+from nefia.state.cluster.placement import BY_PORTAL, DRAINED, FAULTS, PASSED_OVER, STOPPED, YES
 from nefia.state.commands import Remember
 
 MOVE_SECONDS = 30.0
@@ -73,7 +75,12 @@ class PlacementRequests:
         self._require_member(node_id)
         raft = self._replica.raft
         command = Remember(DRAINED, node_id, YES)
-        if not await self._set(command, Drained(node_id), reason, needs_another=not force):
+
+        def require_another() -> None:
+            if not force:
+                followers.require_other_eligible(raft, self._transfers.clock.now(), node_id)
+
+        if not await self._set(command, Drained(node_id), reason, require_another):
             return Changed(False)
         services = self._transfers.services()
         term = raft.term
@@ -89,6 +96,24 @@ class PlacementRequests:
         self._require_member(node_id)
         return Changed(await self._set(Remember(DRAINED, node_id, ""), Undrained(node_id), reason))
 
+    def drains(self) -> Mapping[str, str]:
+        """Return the drained nodes, each with `YES` or `BY_PORTAL`."""
+        return self._replica.applier.machine.service_lease.remembered(DRAINED)
+
+    async def set_by_portal(
+        self, node_id: str, *, is_drained: bool, require: Callable[[], None]
+    ) -> Changed:
+        """Drain or resume a member, unless `require` raises. No other drain comes in between.
+
+        It does not wait for the services to move, since the portal is one of them.
+        """
+        self._require_member(node_id)
+        if is_drained:
+            command, what = Remember(DRAINED, node_id, BY_PORTAL), Drained(node_id)
+            return Changed(await self._set(command, what, "", require))
+        resumption = Remember(DRAINED, node_id, "")
+        return Changed(await self._set(resumption, Undrained(node_id), "", require))
+
     async def set_service_running(self, name: str, *, runs: bool, reason: str) -> ServiceChanged:
         """Start or stop a service, on this and all later leaders. Raises NotFound."""
         self._replica.require_leader()
@@ -100,16 +125,20 @@ class PlacementRequests:
         return ServiceChanged(changed, services.view(name))
 
     async def _set(
-        self, command: Remember, what: Happening, reason: str, *, needs_another: bool = False
+        self,
+        command: Remember,
+        what: Happening,
+        reason: str,
+        require: Callable[[], None] = lambda: None,
     ) -> bool:
         """Commit a request and record it in the history. Return False if it is in force already."""
         async with self._lock:
             in_force = (await self._replica.read()).service_lease.remembered(command.service)
             if (command.key in in_force) == bool(command.value):
+                if command.value == YES and in_force[command.key] == BY_PORTAL:
+                    await self._records.commit(command)  # The portal must not undo an operator.
                 return False
-            if needs_another:
-                now = self._transfers.clock.now()
-                followers.require_other_eligible(self._replica.raft, now, command.key)
+            require()
             await self._records.commit(command)
             node_id = command.key if command.service == DRAINED else None
             await self._transfers.history.record(what, node_id, reason)

@@ -2,6 +2,8 @@
 const POLL_MS = 3000;
 const MAX_POLLS = 600;
 const ANSWER_MS = 15000;
+const MOVE_POLL_MS = 1000;
+const MOVE_POLLS = 60;
 const YEAR_SECONDS = 365 * 24 * 3600;
 
 // The server shows times, and reads days, in this zone.
@@ -52,3 +54,26 @@ for (const form of document.querySelectorAll("[action='/download']")) {
     if (isUp) form.submit();
   };
 }
+
+// The portal moves with the hub, so the answer to this form may never come.
+for (const form of document.querySelectorAll("[data-leaves]")) {
+  form.onsubmit = async (event) => {
+    event.preventDefault();
+    form.querySelector("button").disabled = true;
+    form.querySelector("[role=status]").hidden = false;
+    const ask = (url, options) => fetch(url, { cache: "no-store", signal: AbortSignal.timeout?.(POLL_MS), ...options });
+    const body = new URLSearchParams(new FormData(form));
+    const answer = await ask(location.href, { method: "POST", body, redirect: "manual" }).catch(() => null);
+    if (answer?.status >= 400 && answer.status < 500) return location.reload();
+    for (let polls = 0; polls < MOVE_POLLS; polls++) {
+      const { hub } = await ask("/machines/hub").then((r) => r.json()).catch(() => ({}));
+      if (hub && hub !== form.dataset.leaves) break;
+      await new Promise((resume) => setTimeout(resume, MOVE_POLL_MS));
+    }
+    location.assign("/machines");
+  };
+}
+
+// On a phone the tabs scroll sideways.
+const tab = document.querySelector("nav [aria-current]");
+if (tab) tab.parentElement.scrollLeft = tab.offsetLeft - tab.offsetWidth;

@@ -18,7 +18,8 @@ from nefia.state.commands import Remember
 from nefia.state.limits import HOUR_MS, MAX_TIME_MS, SECOND_MS
 
 DRAINED = f"{OWN_PREFIX}drained"
-"""The keys are the nodes that an operator has drained."""
+"""The keys are the drained nodes. A value is `YES`, or `BY_PORTAL` if the portal may resume it."""
+BY_PORTAL = "portal"
 STOPPED = f"{OWN_PREFIX}stopped"
 """The keys are the services that an operator has stopped, on whichever node leads."""
 FAULTS = f"{OWN_PREFIX}faults"

@@ -1,0 +1,75 @@
+"""The cluster's machines, as the portal's administrators see and maintain them."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+from msgspec import Meta, Struct
+
+from nefia.api.conditions import Condition
+from nefia.api.history import HistoryEvent
+from nefia.api.members import Changed
+from nefia.api.portal import Reason, WithSecret
+
+MAX_FAILOVERS = 5
+
+
+class Machine(Struct, kw_only=True):
+    """One member of the cluster."""
+
+    id: str
+    """Its node id."""
+    role: Literal["hub", "standby", "witness", "joining"]
+    """`hub` for the leader, and `joining` for a member that does not vote yet."""
+    version: str | None
+    """Its version of nefia, if it is connected."""
+    is_down: bool
+    """It does not answer the leader."""
+    is_drained: bool
+    """It is in maintenance."""
+    obstacle: str | None
+    """Why it could not take over now. Null if it could, and for the leader."""
+    cannot_switch: Reason | None
+    """Why the portal can neither begin nor end its maintenance now."""
+
+
+class Machines(Struct, kw_only=True):
+    """It holds nothing that a program has printed, and no operator's reasons."""
+
+    machines: list[Machine]
+    """Sorted by id."""
+    service_tolerance: int
+    """How many machines may fail while the hub goes on."""
+    conditions: list[Condition]
+    """What is wrong, oldest first. Ignored warnings are left out."""
+    failovers: list[HistoryEvent]
+    """The last five failovers and switchovers, newest first."""
+    alert_channels: int
+    """How many channels get the alerts."""
+    do_alerts_fail: bool
+    """A channel keeps failing, or the channels cannot be loaded."""
+
+
+class PortalMachines(WithSecret[Machines]):
+    """Show the machines and their faults. For administrators."""
+
+    action = "portal_machines"
+    reads_only = True
+
+
+class OnMachine(WithSecret[Changed]):
+    id: Annotated[str, Meta(min_length=1, max_length=255)]
+    """The member's node id."""
+
+
+class PortalDrain(OnMachine):
+    """Begin a machine's maintenance. For administrators, if the portal has `maintenance: true`. It
+    is refused while another member is drained, and if the hub could not go on without this one."""
+
+    action = "portal_drain"
+
+
+class PortalResume(OnMachine):
+    """End a maintenance that `portal_drain` has begun."""
+
+    action = "portal_resume"

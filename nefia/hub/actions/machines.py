@@ -1,0 +1,117 @@
+"""Shows the machines to the portal's administrators, and lets them maintain one at a time."""
+
+from __future__ import annotations
+
+from itertools import islice
+
+from msgspec.structs import replace
+
+from nefia.admin.actions.action import performs
+from nefia.admin.redaction import redacted
+from nefia.api import machines as api
+from nefia.api.cluster import History
+from nefia.api.conditions import Condition
+from nefia.api.history import Failover, HistoryEvent
+from nefia.api.members import Changed, Member
+from nefia.api.portal import Reason, refusal
+from nefia.api.public import public
+from nefia.api.remarks import Cause, Coded
+from nefia.api.remarks.alerts import AlertChannelFails, AlertChannelsUnreadable
+from nefia.config.schema.portal import PortalConfig
+from nefia.hub.actions.gate import Gate
+from nefia.state.cluster.conditions import open_conditions
+from nefia.state.cluster.events import shown
+from nefia.state.cluster.placement import BY_PORTAL
+from nefia.state.records import Event
+
+ALERT_FAULTS = {AlertChannelFails.code(), AlertChannelsUnreadable.code()}
+
+
+class MachineActions:
+    def __init__(self, gate: Gate) -> None:
+        self._gate = gate
+        self._node = gate.hubs.node
+
+    @performs(api.PortalMachines)
+    async def portal_machines(self, request: api.PortalMachines) -> api.Machines:
+        async with self._gate.turn(request):
+            await self._gate.admin(request.secret)
+            node = self._node
+            members = (await node.list_members()).members
+            portal, _ = self._gate.grants.portal()
+            obstacles = node.takeover.obstacles()
+            events = node.machine.history_after(0)
+            conditions = [_public(each.shown()) for each in open_conditions(events)]
+            return api.Machines(
+                machines=[self._machine(it, obstacles.get(it.id), portal) for it in members],
+                service_tolerance=node.takeover.tolerance(),
+                conditions=[each for each in conditions if each.level != "ignored"],
+                failovers=_last_failovers(events),
+                alert_channels=node.alert_channels(),
+                do_alerts_fail=any(each.code in ALERT_FAULTS for each in conditions),
+            )
+
+    def _machine(self, member: Member, obstacle: Cause | None, portal: PortalConfig) -> api.Machine:
+        machine = api.Machine(
+            id=member.id,
+            role="standby",
+            version=member.version,
+            is_down=not member.reachable,
+            is_drained=member.id in self._node.placement_requests.drains(),
+            obstacle=public(obstacle.coded()).message if obstacle else None,
+            cannot_switch=self._objection(member.id, portal),
+        )
+        if member.local:
+            machine.role = "hub"
+        elif not member.voter:
+            machine.role = "joining"
+            machine.obstacle = "it does not vote yet"
+        elif self._node.takeover.is_witness(member.id):
+            machine.role = "witness"
+        return machine
+
+    @performs(api.PortalDrain)
+    async def portal_drain(self, request: api.PortalDrain) -> Changed:
+        return await self._switch(request, is_drained=True)
+
+    @performs(api.PortalResume)
+    async def portal_resume(self, request: api.PortalResume) -> Changed:
+        return await self._switch(request, is_drained=False)
+
+    async def _switch(self, request: api.OnMachine, *, is_drained: bool) -> Changed:
+        async with self._gate.visit(request, admin=True) as visit:
+            if not visit.portal.maintenance:
+                raise refusal("maintenance_off")
+
+            def require() -> None:
+                if reason := self._objection(request.id, visit.portal):
+                    raise refusal(reason)
+
+            return await self._node.placement_requests.set_by_portal(
+                request.id, is_drained=is_drained, require=require
+            )
+
+    def _objection(self, node_id: str, portal: PortalConfig) -> Reason | None:
+        """Say why this member cannot be drained now, or resumed if it is drained."""
+        drains, takeover = self._node.placement_requests.drains(), self._node.takeover
+        if not portal.maintenance:
+            return "maintenance_off"
+        if node_id in drains:
+            return None if drains[node_id] == BY_PORTAL else "drained_by_operator"
+        if drains:
+            return "other_drained"
+        # Maintenance is for switching the machine off, so its vote must not be needed either.
+        is_leader = node_id == self._node.node_id
+        is_spare = takeover.tolerance() > 0 if is_leader else takeover.is_majority_without(node_id)
+        return None if is_spare else "indispensable"
+
+
+def _public(condition: Condition) -> Condition:
+    coded = public(Coded(condition.code, condition.level, condition.message, condition.data))
+    return replace(condition, message=coded.message, data=coded.data)
+
+
+def _last_failovers(events: list[Event]) -> list[HistoryEvent]:
+    recent = (shown(each) for each in reversed(events) if each.kind == Failover.kind())
+    last = redacted(History(list(islice(recent, api.MAX_FAILOVERS)))).events
+    return [replace(each, reason="") for each in last]

@@ -1,0 +1,117 @@
+"""Judges who could take over from the leader, and so how many failures the services survive.
+
+A majority is not enough for that. With both standbys drained, the cluster survives its leader, but
+the services do not. The leader knows best, and a follower judges by what it has heard.
+"""
+
+from __future__ import annotations
+
+from nefia.api.remarks import Cause, causes
+from nefia.base.clock import NodeClock
+from nefia.node.cluster import followers
+from nefia.node.placement.member_health import MemberHealth
+from nefia.raft.core import Raft
+from nefia.raft.leader_preference import UNKNOWN, Ability
+from nefia.raft.quorum import majority
+
+
+class Takeover:
+    def __init__(self, raft: Raft, health: MemberHealth, clock: NodeClock) -> None:
+        self._raft = raft
+        self._health = health
+        self._clock = clock
+
+    def tolerance(self) -> int:
+        """Return how many nodes may fail, whichever they are, while the services go on."""
+        if self._raft.leader_id is None:
+            return 0
+        working = self._working()
+        # The leader's failure costs a standby no elector. Each further failure may cost one.
+        margins = sorted(
+            (
+                len(self._electors(each, working)) - self._quorum + 1
+                for each, obstacle in self.obstacles().items()
+                if obstacle is None
+            ),
+            reverse=True,
+        )
+        # To survive n failures takes n standbys, each of which can be elected after n failures.
+        return sum(margin >= count for count, margin in enumerate(margins, 1))
+
+    def is_majority_without(self, node_id: str) -> bool:
+        """Tell whether enough voters work for that member to be switched off."""
+        return len((self._working() | {self._raft.leader_id}) - {node_id}) >= self._quorum
+
+    def obstacles(self) -> dict[str, Cause | None]:
+        """Return for each voter but the leader why it could not take over, or None if it could."""
+        working = self._working()
+        found = {}
+        for each in sorted(self._others):
+            found[each] = self.why_no_vote(each) or self._why_no_leader(each)
+            if len(self._others) > 1:  # One other voter is no majority by design.
+                found[each] = found[each] or self._why_no_majority(each, working)
+        return found
+
+    @property
+    def _others(self) -> frozenset[str]:
+        return self._raft.log.configuration.voters - {self._raft.leader_id}
+
+    @property
+    def _quorum(self) -> int:
+        return majority(self._raft.log.configuration.voters)
+
+    def _working(self) -> frozenset[str]:
+        return frozenset(each for each in self._others if not self.why_no_vote(each))
+
+    def is_witness(self, node_id: str) -> bool:
+        return self._raft.eligibility.get(node_id, UNKNOWN).ability is Ability.WITNESS
+
+    def why_no_vote(self, node_id: str) -> Cause | None:
+        """Return why the voter would be of no use in an election, or None."""
+        raft, now = self._raft, self._clock.now()
+        if raft.leader:
+            answering, counting = followers.answering(raft, now), followers.counting(raft, now)
+        else:
+            answering = counting = frozenset({raft.node_id, *self._health.connected()})
+        if node_id in self._health.stalled:
+            return causes.DiskStalled()
+        if node_id not in answering:
+            return causes.NotAnswering()
+        if node_id not in counting:
+            return causes.RepairingLog()
+        if node_id in self._health.not_storing:
+            return causes.NotStoring()  # It could vote, but the next leader could not commit.
+        return None
+
+    def _why_no_leader(self, node_id: str) -> Cause | None:
+        """Return why a voter that answers would not run the services reliably, or None."""
+        if self.is_witness(node_id):
+            return causes.OnlyVotes()
+        if self._is_repairing(node_id):
+            return causes.RepairingLog()
+        cause = self._raft.eligibility.get(node_id, UNKNOWN).cause
+        if isinstance(cause, causes.FailedRecently):  # It would take over, and needs no repair.
+            cause = None
+        return cause or (None if self._health.is_examined(node_id) else causes.ChecksRunning())
+
+    def _is_repairing(self, node_id: str) -> bool:
+        raft = self._raft
+        if raft.leader:
+            return node_id in raft.leader.repairs.repairing
+        return node_id == raft.node_id and raft.hard_state.repair is not None
+
+    def _why_no_majority(self, node_id: str, working: frozenset[str]) -> Cause | None:
+        """Return why the voter could not be elected without the leader, or None."""
+        electors = self._electors(node_id, working)
+        if len(electors) >= self._quorum:
+            return None
+        cut_off = tuple(sorted(working - electors))
+        return causes.TooFewVotes(self._raft.leader_id or "", len(electors), self._quorum, cut_off)
+
+    def _electors(self, node_id: str, working: frozenset[str]) -> set[str]:
+        return {each for each in working if self._are_connected(each, node_id)}
+
+    def _are_connected(self, one: str, other: str) -> bool:
+        """A member of an earlier version does not say whom it reaches, and is trusted."""
+        reports = ((self._health.report_of(one), other), (self._health.report_of(other), one))
+        return not any(report and peer in report.unreached for report, peer in reports)

@@ -1,0 +1,122 @@
+"""The page Machines, and maintenance without a shell."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+from attrs import evolve
+
+from nefia.api.remarks.alerts import AlertChannelFails
+from nefia.api.services import PeersNotSet
+from tests.hub.actions.office import PORTAL, refused
+from tests.portal.web import *  # noqa: F403
+
+
+@pytest.fixture
+async def three(unformed):
+    unformed.portal = evolve(PORTAL, maintenance=True)
+    await unformed.cluster.form("n1", "n2", "n3")
+    await trio.sleep(1)
+    return Web(unformed)  # noqa: F405
+
+
+async def maintain(admin, name):
+    return await admin.press(await admin.open(f"/machine/maintain?id={name}"), "Begin maintenance")
+
+
+async def test_a_dead_machine_is_shown_with_its_remedy_and_its_failover(three):
+    admin, cluster = await three.admin(), three.office.cluster
+    page = await admin.open("/machines")
+    assert "survives the failure of 1 machine" in page.text
+    assert page.text.count("It can take over.") == 2
+    assert "No channel is set up" in page.text
+
+    cluster.crash("n1")
+    await trio.sleep(40)
+    page = await admin.open("/machines")
+    assert "n1Standby Down It cannot take over: it does not answer" in page.text
+    assert "The VPN stops if the hub's machine fails now." in page.text
+    assert "n1" in page.one(id="warnings").text
+
+
+async def test_two_forgotten_drains_survive_nothing(three):
+    admin = await three.admin()
+    assert "Survives 1 node failure" in (await admin.open("/")).text
+    for name in ("n2", "n3"):
+        await three.office.ask("drain", id=name, reason="hunter2")
+    await trio.sleep(1)
+    assert "One node failure would stop it" in (await admin.open("/")).text
+    assert (await three.office.ask("status"))["failure_tolerance"] == 1
+    history = str(await (await three.office.admin())("history"))
+    assert "n2 is drained" in history
+    assert "hunter2" not in history
+
+
+async def test_nothing_that_a_program_has_printed_is_shown(three):
+    warnings = [PeersNotSet("wg0", "wg: hunter2"), AlertChannelFails("mail", "refused")]
+    three.office.cluster.up["n1"].node.conditions.add_source(lambda: warnings)
+    await trio.sleep(40)
+    page = await (await three.admin()).open("/machines")
+    assert " ".join(PeersNotSet.remedy.split()) in page.text
+    assert "Alerts are failing" in page.text
+    assert "hunter2" not in str(await (await three.office.admin())("machines"))
+
+
+async def test_each_machine_is_maintained_in_turn(three):
+    admin, office = await three.admin(), three.office
+    for name in ("n2", "n3", "n1"):
+        await maintain(admin, name)
+        await office.cluster.until(lambda: office.cluster.leader not in (None, name))  # noqa: B023
+        other = "n2" if name != "n2" else "n3"
+        page = await admin.open(f"/machine/maintain?id={other}")
+        assert "Another machine is in maintenance" in page.text
+        await admin.press(await admin.open(f"/machine/resume?id={name}"), "End maintenance")
+        await trio.sleep(1)
+    assert (await admin.open("/history")).text.count("is drained desk (portal") == 3
+
+
+async def test_the_daemon_refuses_what_would_end_the_service(three):
+    office = three.office
+    admin = await office.admin()
+    office.cluster.crash("n3")
+    await trio.sleep(5)
+    for name in ("n1", "n2"):
+        with refused("indispensable"):
+            await admin("drain", id=name)
+    assert (await admin("drain", id="n3"))["changed"]
+
+
+async def test_two_requests_at_once_drain_one_machine(three):
+    office = three.office
+    secret = (await office.admin()).secret
+    calls = [
+        office.cluster.begin("n1", "portal_drain", secret=secret, id=it) for it in ("n2", "n3")
+    ]
+    await office.cluster.until(lambda: all(each.over for each in calls))
+    assert len(office.cluster.up["n1"].node.placement_requests.drains()) == 1
+
+
+@pytest.mark.parametrize("is_portal_first", [False, True])
+async def test_the_portal_ends_no_operators_drain(three, is_portal_first):
+    admin = await three.office.admin()
+    if is_portal_first:
+        await admin("drain", id="n2")
+    await three.office.ask("drain", id="n2")
+    await admin("drain", id="n2")
+    with refused("drained_by_operator"):
+        await admin("resume", id="n2")
+
+
+async def test_staff_and_strangers_get_nothing_and_root_must_enable_it(three):
+    office = three.office
+    staff, admin = await office.sign_in("bob"), await office.admin()
+    stranger = await office.invite("laptop")
+    for action, params in (("machines", {}), ("drain", {"id": "n2"}), ("resume", {"id": "n2"})):
+        with refused("not_allowed"):
+            await staff(action, **params)
+        with refused("signed_out"):
+            await stranger(action, **params)
+    office.portal = PORTAL
+    with refused("maintenance_off"):
+        await admin("drain", id="n2")
+    assert "Maintain" not in (await (await three.admin()).open("/machines")).text
