@@ -6,6 +6,7 @@ import trio
 from nefia.node.placement.lease_trial import LeaseTrial
 from nefia.node.placement.round_trips import RoundTrips
 from nefia.node.placement.survey_messages import Ping, Pong
+from nefia.state.cluster.placement import Faults
 from tests.node.staged import StagedNode
 
 
@@ -41,15 +42,15 @@ class Member(StagedNode):
     def __init__(self, nursery, *members, round_trip=0.01):
         super().__init__(*members)
         self.setback = 0
-        self.outlasted = []
+        self.results = []
         round_trips = RoundTrips(self.mesh, self.clock)
         self.trial = LeaseTrial(
-            self.raft,
+            self.health,
             self.mesh,
             round_trips,
             self.clock,
             lambda: self.setback,
-            self.outlasted.append,
+            self.results.append,
         )
 
         async def answer(peer, ping):
@@ -59,6 +60,10 @@ class Member(StagedNode):
         if round_trip is not None:
             self.mesh.on_note = lambda *note: nursery.start_soon(answer, *note)
         nursery.start_soon(self.trial.run)
+
+    @property
+    def outlasted(self):
+        return [setback for setback in self.results if setback]
 
     async def hear_of(self, *setbacks, seconds=1.0):
         for self.setback in setbacks:
@@ -117,6 +122,43 @@ async def test_a_member_that_has_stood_still_would_have_lost_its_lease(nursery):
     await member.hear_of(1, seconds=1.05)
     trio.lowlevel.current_clock().jump(0.32)
     await member.hear_of(2, 3)
+    assert member.outlasted == [3]
+
+
+async def test_a_result_is_withdrawn_at_the_next_break_and_at_the_end_of_the_trial(nursery):
+    member = Member(nursery)
+    await member.hear_of(1, 2, seconds=1.05)
+    trio.lowlevel.current_clock().jump(0.6)
+    await member.hear_of(2, 3, 4, 0)
+    assert member.results == [2, 0, 4, 0]
+
+
+@pytest.mark.parametrize(("seconds_ago", "outlasted"), [(60, [4]), (3600, [2, 3, 4])])
+async def test_each_recent_fault_adds_a_setback_to_outlast(nursery, seconds_ago, outlasted):
+    member = Member(nursery)
+    member.set_faults("a", Faults(2, member.now_ms - 1000 * seconds_ago))
+    await member.hear_of(1, 2, 3, 4)
+    assert member.outlasted == outlasted
+
+
+@pytest.mark.parametrize(
+    ("silent", "outlasted"), [("b", [2]), ("c", [2]), ("cd", []), ("be", [2]), ("ce", [2])]
+)
+async def test_a_witness_must_hear_a_server_to_pass_the_lead_to(nursery, silent, outlasted):
+    member = Member(nursery, "abcde")
+    member.report("ae", may_lead=False)
+    member.follow("b")
+    member.mesh.last_heard.update(dict.fromkeys(silent, -5))
+    await member.hear_of(1, 2)
+    assert member.outlasted == outlasted
+
+
+async def test_a_witness_allows_for_the_faults_of_the_server(nursery):
+    member = Member(nursery)
+    member.report("a", may_lead=False)
+    member.follow("b")
+    member.set_faults("c", Faults(1, member.now_ms))
+    await member.hear_of(1, 2, 3)
     assert member.outlasted == [3]
 
 

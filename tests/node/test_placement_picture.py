@@ -168,3 +168,11 @@ async def test_the_target_of_a_detour_has_five_seconds_to_catch_up():
     assert (await node.picture(at=1)).onward == "c"
     assert (await node.picture(at=6 - MOMENT)).onward == "c"
     assert (await node.picture(at=6)).onward == ""
+
+
+async def test_a_fault_counts_before_slow_disks_have_committed_it():
+    node = Observer()
+    node.replica.commit_seconds = 2
+    await node.records.note_fault("b", is_suspect=False)
+    assert node.placement.faults == {}
+    assert (await node.b()).faults.count == 1

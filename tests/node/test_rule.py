@@ -11,13 +11,13 @@ from nefia.api.remarks import causes
 from nefia.node.placement.picture import Move, Picture, Stay, Voter
 from nefia.node.placement.rule import NEVER, decide, seconds_until_switchover
 from nefia.raft.leader_preference import Ability, Eligibility, FailedChecks
-from nefia.state.cluster.placement import Faults
+from nefia.state.cluster.placement import FAULT_EXPIRY_MS, Faults
 
 pytestmark = pytest.mark.slow
 
 FIT, UNFIT = Eligibility(), Eligibility(Ability.UNFIT)
 STALLED = causes.WriteStalled()
-NOW_MS = 1_000_000
+NOW_MS = 10_000_000
 
 
 def decision(own, *others, **facts):
@@ -138,6 +138,7 @@ CLOCK_BEHIND = Eligibility(Ability.SUSPECT, cause=causes.ClockWrong(-90))
 LOWERED = Eligibility(priority=30, failed=FailedChecks(weight=50))
 LACKS_A_FILE = Eligibility(Ability.UNFIT, failed=FailedChecks(obstacles=1))
 ONE_FAULT, TWO_FAULTS, MANY_FAULTS = (Faults(count, NOW_MS) for count in (1, 2, 9))
+EXPIRED_FAULTS = Faults(9, NOW_MS - FAULT_EXPIRY_MS)
 
 
 @pytest.mark.parametrize(
@@ -150,6 +151,12 @@ ONE_FAULT, TWO_FAULTS, MANY_FAULTS = (Faults(count, NOW_MS) for count in (1, 2, 
         (CLOCK_BEHIND, Voter("b", FIT), 0),
         (CLOCK_BEHIND, Voter("b", FIT, faults=ONE_FAULT), 15),
         (CLOCK_BEHIND, Voter("b", FIT, is_passed_over=True), NEVER),
+        (CLOCK_BEHIND, Voter("b", FIT, faults=EXPIRED_FAULTS), 0),
+        (LACKS_A_FILE, Voter("b", UNFIT, faults=EXPIRED_FAULTS), 0),
+        (SUSPECT, Voter("b", FIT), 0),
+        (SUSPECT, Voter("b", FIT, faults=Faults(1, NOW_MS - 5_000)), 10),
+        (SUSPECT, Voter("b", FIT, faults=TWO_FAULTS), 60),
+        (SUSPECT, Voter("b", FIT, faults=EXPIRED_FAULTS), 0),
         (UNFIT, Voter("b", SUSPECT, faults=MANY_FAULTS, is_passed_over=True), 0),
         (Eligibility(Ability.DRAINED), Voter("b", Eligibility(Ability.DRAINED, 90)), NEVER),
         (SUSPECT, Voter("b", evolve(SUSPECT, priority=90)), NEVER),

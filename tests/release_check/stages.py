@@ -133,7 +133,8 @@ DAEMONS = (
         "placement",
         [
             "tests.trials.eligibility --count {1|3|20} clients frozen one successor drain newest "
-            "preferred {|kills|kills flapping}"
+            "preferred {|kills|kills flapping}",
+            "tests.trials.pauses_in_turn",
         ],
         NETWORK,
         alone=True,

@@ -11,7 +11,6 @@ from nefia.node.placement.records import PlacementRecords
 from nefia.node.placement.results import Results
 from nefia.raft.leader import Leader
 from nefia.raft.leader_preference import UNKNOWN, Eligibility
-from nefia.state.cluster.placement import Faults
 
 RECHECK_SECONDS = 5.0
 """The longest that a transfer waits for this node and its successor to run `can_run` again."""
@@ -69,7 +68,7 @@ class Evidence:
                 steady_seconds=self._steady_seconds(leader, node_id, is_steady=is_steady),
                 obstacle=obstacle,
                 offers=offers.get(node_id, ()),
-                faults=self._health.placement.faults.get(node_id, Faults()),
+                faults=self._records.faults_of(node_id),
                 is_passed_over=node_id in self._health.placement.passed_over,
                 has_overtaken=node_id in self._records.overtakers,
                 given_up=frozenset(self._health.failed_services(node_id)),

@@ -4,18 +4,29 @@ Once the leader announces a setback (`results`), each member pings the voters as
 would. When the next setback is announced, a member that has had a majority ever since the previous
 one has *outlasted* it. The fault then lies with the leader or its links. If the switch between all
 nodes drops packets, or all links are equally slow, nobody outlasts anything, and the leader stays.
+
+Suppose that two servers pause now and then, as overcommitted virtual machines do. Three things keep
+the lead from going back and forth between them:
+
+* Their witness outlasts every pause, but would only pass the lead on. So it passes the trial only
+  if it has also heard the server that would get the lead from it, without a break.
+* One server may be spared for a while, by luck. So each recent fault of a member, such as a
+  resignation, adds one to the setbacks that it has to outlast in a row.
+* A member withdraws its result at its next break.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 
 import trio
 
 from nefia.base.clock import NodeClock, tick
 from nefia.net.mesh import Mesh
+from nefia.node.placement.member_health import MemberHealth
 from nefia.node.placement.round_trips import RoundTrips
-from nefia.raft.core import Raft
+from nefia.raft.leader_preference import UNKNOWN, Ability
 from nefia.raft.quorum import majority
 
 GAP_LEASES = 0.7
@@ -23,23 +34,28 @@ GAP_LEASES = 0.7
 
 
 class LeaseTrial:
-    """`newest_setback` returns what the leader announces now, or 0."""
+    """`newest_setback` returns what the leader announces now, or 0.
+
+    `on_result` gets each new value of `Reach.outlasted`.
+    """
 
     def __init__(
         self,
-        raft: Raft,
+        health: MemberHealth,
         mesh: Mesh,
         round_trips: RoundTrips,
         clock: NodeClock,
         newest_setback: Callable[[], int],
-        on_outlasted: Callable[[int], None],
+        on_result: Callable[[int], None],
     ) -> None:
-        self._raft = raft
+        self._health = health
+        self._raft = health.replica.raft
         self._mesh = mesh
         self._round_trips = round_trips
         self._clock = clock
         self._newest_setback = newest_setback
-        self._on_outlasted = on_outlasted
+        self._on_result = on_result
+        self._outlasted = 0
         self._wanted = trio.Event()
 
     def begin(self) -> None:
@@ -50,25 +66,57 @@ class LeaseTrial:
         while True:
             await self._wanted.wait()
             await self._try_while_there_are_setbacks()
+            self._report(0)
             self._wanted = trio.Event()
 
     async def _try_while_there_are_setbacks(self) -> None:
-        began_at = polled_at = self._clock.now()
+        began_at = self._clock.now()
+        polled_at = began_at
         judged = 0
-        has_held = False  # Nobody was watching during the first setback.
+        # How many setbacks have been announced since each voter's last break.
+        announced: Counter[str] = Counter()
         while setback := self._newest_setback():
-            if not self._poll(began_at, polled_at):
-                has_held = False
+            steady = self._poll(began_at, polled_at)
+            announced = Counter({voter: announced[voter] for voter in steady})
             if setback > judged:
-                if has_held:
-                    self._on_outlasted(setback)
                 judged = setback
-                has_held = True
+                announced.update(self._health.members)
+            self._report(judged if self._has_passed(announced) else 0)
             polled_at = self._clock.now()
             await tick(self._clock, self._raft.options.heartbeat_interval)
 
-    def _poll(self, began_at: float, polled_at: float) -> bool:
-        """Ping the voters, and return whether a leader in this place would still have its lease."""
+    def _report(self, outlasted: int) -> None:
+        if outlasted != self._outlasted:
+            self._outlasted = outlasted
+            self._on_result(outlasted)
+
+    def _has_passed(self, announced: Counter[str]) -> bool:
+        def has_outlasted_enough(voter: str) -> bool:
+            outlasted = announced[voter] - 1  # The first one was over when it was announced.
+            return outlasted > self._health.recent_faults(voter)
+
+        if not has_outlasted_enough(self._raft.node_id):
+            return False
+        return any(map(has_outlasted_enough, self._servers_after_resignation()))
+
+    def _servers_after_resignation(self) -> list[str]:
+        """Return the voters that might run the services if the leader resigned for this node."""
+        raft = self._raft
+        voters = raft.log.configuration.voters.intersection(self._health.connected())
+        abilities = {
+            voter: min(raft.eligibility.get(voter, UNKNOWN).ability, Ability.SUSPECT)
+            for voter in (voters - {raft.leader_id}) | {raft.node_id}
+        }
+        best = max(abilities.values())
+        if abilities[raft.node_id] == best:
+            return [raft.node_id]
+        return [voter for voter, ability in abilities.items() if ability == best]
+
+    def _poll(self, began_at: float, polled_at: float) -> list[str]:
+        """Ping the voters. Return this node and those that answer in time, if they are a majority.
+
+        A leader in this place would then still have its lease.
+        """
         raft = self._raft
         voters = raft.log.configuration.voters | {raft.node_id}
         others = sorted(voters - {raft.node_id})
@@ -78,7 +126,9 @@ class LeaseTrial:
         heard = {peer for peer, at in self._mesh.poll().items() if max(at, began_at) >= since}
         timely = [peer for peer in others if peer in heard and self._is_near(peer, began_at)]
         has_stood_still = polled_at < since
-        return not has_stood_still and 1 + len(timely) >= majority(voters)
+        if has_stood_still or 1 + len(timely) < majority(voters):
+            return []
+        return [raft.node_id, *timely]
 
     def _is_near(self, peer: str, began_at: float) -> bool:
         """A steady stream of answers keeps up no lease if each of them is late."""

@@ -40,7 +40,7 @@ from nefia.raft.leader_preference import (
     Eligibility,
     FailedChecks,
 )
-from nefia.state.cluster.placement import AUTO_FAILURES, PlacementState
+from nefia.state.cluster.placement import AUTO_FAILURES, Faults, PlacementState
 from nefia.state.cluster.service_lease import ServiceLease
 
 SEND_SECONDS = 2.0
@@ -487,6 +487,11 @@ class MemberHealth:
         if faults is None:
             return 0.0
         return (faults.suspect_until_ms - self.replica.cluster_ms(self._clock.now())) / 1000
+
+    def recent_faults(self, node_id: str) -> int:
+        """Return how many of the member's faults still count."""
+        faults = self.placement.faults.get(node_id, Faults())
+        return faults.counted(self.replica.cluster_ms(self._clock.now()))
 
     def _next_change(self) -> float:
         """Return when the next suspicion ends, on the node's clock."""

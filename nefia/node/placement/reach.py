@@ -116,7 +116,7 @@ class ReachSurvey:
         self._wake = trio.Event()
         self._round_trips = RoundTrips(mesh, clock)
         self._lease_trial = LeaseTrial(
-            raft, mesh, self._round_trips, clock, self._newest_setback, self._on_outlasted
+            health, mesh, self._round_trips, clock, self._newest_setback, self._on_outlasted
         )
         self._write_wanted = trio.Event()
         self._writing_since = math.inf

@@ -94,6 +94,8 @@ class PlacementRecords:
         """The voters for which `Voter.has_overtaken` holds."""
         self._term = term
         self._blamed_predecessor = ""
+        self._noted: dict[str, Faults] = {}
+        """The faults that this leader has recorded, or has tried to."""
         self._was_eligible: dict[str, bool] = {}
         """For each member, whether it was eligible at the last `update`."""
         self._unblamed: set[str] = set()
@@ -124,6 +126,12 @@ class PlacementRecords:
         # Failures do not count while a push is installed, since that may be their remedy.
         return services.has_no_failure or services.is_held
 
+    def faults_of(self, node_id: str) -> Faults:
+        """Return the node's faults, including one that slow disks have not yet let commit."""
+        committed = self.health.placement.faults.get(node_id, Faults())
+        noted = self._noted.get(node_id, committed)
+        return noted if noted.at_ms > committed.at_ms else committed
+
     # Writing.
 
     async def write(self, *commands: Remember) -> None:
@@ -152,6 +160,7 @@ class PlacementRecords:
                 return
             faults = evolve(faults, count=faults.count - 1)
         more = faults.with_another(now_ms, is_suspect=is_suspect)
+        self._noted[node_id] = more
         commands = [Remember(FAULTS, node_id, text_of(more))]
         if node_id in (placement.served, self.raft.node_id):
             # The node that was preferred to the others has failed, so priorities count again.

@@ -206,13 +206,15 @@ def seconds_until_switchover(picture: Picture, voter: Voter) -> float:
 
 
 def _wait_for_fitter_voter(picture: Picture, voter: Voter) -> float:
-    """A fitter voter takes over at once, whatever its past, with two exceptions."""
+    """A fitter voter takes over at once, whatever its past, with three exceptions."""
     leader = picture.leader.eligibility
     if leader.ability is voter.eligibility.ability is Ability.UNFIT:
         return _wait_among_unfit(picture, voter)
-    if isinstance(leader.cause, causes.ClockWrong) and not picture.has_trouble:
+    if picture.has_trouble:
+        return NOW
+    if isinstance(leader.cause, causes.ClockWrong):
         return _wait_for_right_clock(picture, voter)
-    return NOW
+    return _wait_for_suspect_leader(picture, voter)
 
 
 def _wait_among_unfit(picture: Picture, voter: Voter) -> float:
@@ -220,7 +222,7 @@ def _wait_among_unfit(picture: Picture, voter: Voter) -> float:
 
     So from its second fault on, it must have been the better one for 4 s, then 8 s, and so on.
     """
-    steady_for = min(2.0**voter.faults.count, MAX_STEADY_SECONDS)
+    steady_for = min(2.0 ** voter.faults.counted(picture.now_ms), MAX_STEADY_SECONDS)
     return min(_wait_until_steady(voter, steady_for), _back_off(picture, voter))
 
 
@@ -228,9 +230,22 @@ def _wait_for_right_clock(picture: Picture, voter: Voter) -> float:
     """The leader's clock is behind, but its services run. That is not worth a risk."""
     if voter.is_passed_over:
         return NEVER
-    if voter.faults.count:
+    if voter.faults.counted(picture.now_ms):
         return _wait_for_failback(picture, voter)
     return NOW
+
+
+def _wait_for_suspect_leader(picture: Picture, voter: Voter) -> float:
+    """The leader is suspect, but nothing has failed on it. It may still be starting its services.
+
+    Suppose that the voter has just lost the lead because its link flaps. It is fit, since a cut
+    makes nobody suspect, and yet it must not get the lead straight back. It waits until its fault
+    is as old as its failback delay.
+    """
+    if not voter.faults.counted(picture.now_ms):
+        return NOW
+    delay_ms = voter.faults.failback_delay_ms(picture.now_ms)
+    return max((voter.faults.at_ms + delay_ms - picture.now_ms) / 1000, NOW)
 
 
 def _is_worth_trying(picture: Picture, voter: Voter) -> bool:
@@ -285,7 +300,7 @@ def _wait_until_steady(voter: Voter, seconds: float) -> float:
 
 def _back_off(picture: Picture, voter: Voter) -> float:
     """Return the rest of a delay that begins at the voter's last fault. One fault is forgiven."""
-    if voter.faults.count <= 1:
+    if voter.faults.counted(picture.now_ms) <= 1:
         return NOW
     seconds_since_fault = (picture.now_ms - voter.faults.at_ms) / 1000
     return max(_limited_delay(picture, voter) - seconds_since_fault, NOW)
