@@ -384,7 +384,7 @@ class Caller:
             self._drops_large = now - self._stalled_at < BLACK_HOLE_SECONDS
             self._stalled_at = now
             self.redial()
-            self._context.on_connect_failed()
+            self._context.events.on_connect_failed()
             for pending in [*self._begun.values()]:
                 if self._drops_large and len(pending.request) > SMALL_BYTES:
                     self._lose(pending, _BLACK_HOLE)

@@ -67,6 +67,9 @@ class MeshEvents(Protocol):
         """Accept the snapshot that `peer` offers. Raises NefiaError to refuse, or Malformed."""
         ...
 
+    def on_connect_failed(self) -> None:
+        """Calls do not get through to a peer that answers on its lanes."""
+
     def on_note(self, peer: str, note: bytes) -> None:
         """Take a note that was sent with `Mesh.send_note`. Raising Malformed closes the lane."""
 
@@ -147,8 +150,6 @@ class MeshContext(DialContext):
     transport_timeout_seconds: float
     keeps_calls_open: bool
     """False if `max_pool` leaves no lasting connection for calls, which then close when idle."""
-    on_connect_failed: Callable[[], None]
-    """See `Mesh.on_connect_failed`."""
     serials: Iterator[int] = field(factory=lambda: count(1))
     """Numbers this node's connections for calls."""
 

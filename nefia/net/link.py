@@ -196,7 +196,7 @@ class Link:
         if type(error) is not PeerUnreachable or not self.channels:
             return error
         if self.heard_at > began:  # Lanes stay up for a while in a partition too.
-            self._context.on_connect_failed()
+            self._context.events.on_connect_failed()
         message = error.message.removesuffix(ASK_FOR_TLS)
         if self.heard_at > began + MIN_BLOCKED_SECONDS:
             message += ", although the existing connections work; suspect the MTU"

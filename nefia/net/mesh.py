@@ -52,8 +52,6 @@ class Mesh:
         random: Random,
         trust: Callable[[], Trust] = Trust,
     ) -> None:
-        self.on_connect_failed: Callable[[], None] = lambda: None
-        """Called when calls do not get through to a peer that answers on its lanes."""
         self._context = MeshContext(
             clock=clock,
             network=network,
@@ -64,7 +62,6 @@ class Mesh:
             lane_count=min(max_pool, len(Lane)),
             transport_timeout_seconds=transport_timeout_seconds,
             keeps_calls_open=max_pool > len(Lane),
-            on_connect_failed=lambda: self.on_connect_failed(),
         )
         self._links: dict[str, Link] = {}
         self._callee = Callee(self._context, self._links)

@@ -71,6 +71,7 @@ from nefia.node.monitors.takeover import Takeover
 from nefia.node.outages.failovers import FailoverRecorder
 from nefia.node.outages.resignations import Resignations
 from nefia.node.placement.detours import Detours
+from nefia.node.placement.findings import Findings
 from nefia.node.placement.leader_placement import LeaderPlacement
 from nefia.node.placement.leadership_transfer import LeadershipTransfer
 from nefia.node.placement.member_health import HealthReport, MemberHealth
@@ -197,6 +198,7 @@ class Node:
         """The key of this node that a member last refused as revoked."""
         self._offset_ms, self._offset_read_at = 0, -math.inf
         """The cached result of `wall_offset_ms`, and the pass in which it was read."""
+        self._findings = Findings(raft, clock)
         self._wire_network(network, random, machine.machine_name)
         self._wire_replication(machine, answer)
         self._wire_snapshots()
@@ -251,6 +253,7 @@ class Node:
             lead=self._lead,
             on_lease_renewed=lambda lease_end: self.services.renewed(lease_end),
             on_configuration=self._on_configuration,
+            why_stuck=self._findings.why_stuck,
         )
         self.forwarder = Forwarder(replica, clock, self.calls, answer)
         self.watchers = Watchers(replica)
@@ -313,25 +316,23 @@ class Node:
 
     def _wire_placement(self) -> None:
         clock, mesh, replica = self._clock, self._mesh, self.replica
+        findings = self._findings
         own = HealthReport(priority=self._settings.priority, may_lead=self.may_lead)
         self.member_health = MemberHealth(
-            replica, clock, mesh.calls, mesh.met, own, on_change=self._on_eligibility
+            replica, findings, clock, mesh.calls, mesh.met, own, on_change=self._on_eligibility
         )
         self.drift_monitor.attach(self.member_health, mesh.met, self.forwarder, mesh.calls)
         self.failovers = FailoverRecorder(
             self.history, self.member_health, lambda: self.services, self.calls
         )
-        self._survey = survey = ReachSurvey(
-            self._raft, self.member_health, self._store, mesh, clock
-        )
-        self._resignations = Resignations(self.history, self.calls, survey.why_no_commit)
-        replica.why_stuck = survey.why_stuck
+        self._survey = ReachSurvey(findings, self.member_health, self._store, mesh, clock)
+        self._resignations = Resignations(self.history, self.calls, findings.why_no_commit)
         self._transfers = LeadershipTransfer(
-            replica, clock, self.history, lambda: self.services, self._resignations.note, survey
+            replica, clock, self.history, lambda: self.services, self._resignations.note, findings
         )
         detours = Detours(self.member_health, clock, mesh.calls, self.options)
         records = PlacementRecords(replica, self.member_health, clock, lambda: self.services)
-        self.placement = LeaderPlacement(self._transfers, records, detours)
+        self.placement = LeaderPlacement(self._transfers, records, self._survey, detours)
         self.placement_requests = PlacementRequests(self.placement, self._transfers)
         self.fence_proofs = FenceProofs(replica, clock, self.udp_port)
         self.returning_members = ReturningMembers(self._raft)
@@ -538,7 +539,7 @@ class Node:
         yield from self._standbys.remarks()
         yield from self.clock_judge.remarks()
         yield report.slow_voters_warning(self._raft)
-        yield from self._survey.warnings()
+        yield from self._findings.warnings(self.member_health.stalled)
         yield lease.warning(now)
         yield lease.interruptions_warning(now)
         yield self.drift_monitor.warning
@@ -678,6 +679,9 @@ class Node:
 
     def on_note(self, peer: str, note: bytes) -> None:
         self._survey.receive(peer, note)
+
+    def on_connect_failed(self) -> None:
+        self._survey.on_connect_failed()
 
     def on_other_cluster(self, peer: str, address: str) -> None:
         self.prober.meet(peer, address)

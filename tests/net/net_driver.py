@@ -53,6 +53,7 @@ class Recorder:
         self.neighbours: dict[str, str] = {}
         self.requests: list[tuple[str, bytes]] = []
         self.adopted: list[str] = []
+        self.failed_connects = 0
         self.locked_out_by: list[tuple[int, int]] = []
         self.before_receive: Callable[[Sequence[Message]], Awaitable[None]] | None = None
         self.answering: Callable[[str, bytes], Awaitable[bytes]] | None = None
@@ -103,6 +104,9 @@ class Recorder:
     def on_peer_connected(self, peer: str, welcome: Welcome, round_trip_seconds: float) -> None:
         assert welcome.node_id == peer
         self.met.append(peer)
+
+    def on_connect_failed(self) -> None:
+        self.failed_connects += 1
 
     def on_note(self, peer: str, note: bytes) -> None:
         pass

@@ -277,8 +277,6 @@ async def test_a_stall_of_one_connection_fails_no_call(autojump_clock, meshes, w
 @pytest.mark.parametrize("large", ["request", "answer"])
 async def test_a_black_hole_fails_only_the_large_call(autojump_clock, meshes, large):
     one, two = await pair(meshes)
-    suspicions = []
-    one.mesh.on_connect_failed = lambda: suspicions.append(True)
 
     async def answer(peer, request):
         return bytes(9 * MTU) if request == b"large" else b"small"
@@ -292,7 +290,7 @@ async def test_a_black_hole_fails_only_the_large_call(autojump_clock, meshes, la
     assert await one.ask("two", b"later", 0.1) == b"small"
     assert isinstance(lost[0], OutcomeUnknown)
     assert "suspect the MTU" in lost[0].message
-    assert suspicions
+    assert one.events.failed_connects
 
 
 async def test_a_call_that_is_alone_blocks_nothing(autojump_clock, meshes):

@@ -18,9 +18,11 @@ from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import NotLeader, OutcomeUnknown
 from nefia.node.leader_services import LeaderServices
 from nefia.node.monitors.lease_monitor import LeaseMonitor
+from nefia.node.placement.findings import Findings
 from nefia.node.placement.member_health import REPORTS, HealthReport, MemberHealth
 from nefia.node.placement.reach import ReachSurvey
 from nefia.node.placement.records import PlacementRecords
+from nefia.node.placement.results import Results
 from nefia.node.placement.survey_messages import NOTES, Reach
 from nefia.raft.configuration import Configuration, Member
 from nefia.raft.progress import Progress
@@ -262,8 +264,10 @@ class StagedNode:
         self.services = StagedServices()
         self.sync_seconds = 0.0
         self.eligibility_changes = []
+        self.findings = Findings(self.raft, self.clock)
         self.health = MemberHealth(
             self.replica,
+            self.findings,
             self.clock,
             self.mesh.calls,
             self.mesh.met,
@@ -271,10 +275,11 @@ class StagedNode:
             lambda *change: self.eligibility_changes.append(change),
         )
         disk = SimpleNamespace(test_write=self._sync)
-        self.survey = ReachSurvey(self.raft, self.health, disk, self.mesh, self.clock)
+        self.survey = ReachSurvey(self.findings, self.health, disk, self.mesh, self.clock)
         self.records = PlacementRecords(
             self.replica, self.health, self.clock, lambda: self.services
         )
+        self.results = Results(self.records, self.findings, self.survey.hears, self.clock)
         for peer in peers:
             self.report(peer)
         self.health.reload_state()
@@ -303,7 +308,7 @@ class StagedNode:
         """Let these members finish a survey."""
         for name in names:
             if name == "a":
-                self.survey.own = evolve(self.survey.own, **result)
+                self.findings.own = evolve(self.findings.own, **result)
             else:
                 self.survey.receive(name, NOTES.encode(Reach(**result)))
 

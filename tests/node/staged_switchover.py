@@ -39,10 +39,10 @@ class SwitchingNode(StagedNode):
             self.history,
             lambda: self.services,
             self.reasons.append,
-            self.survey,
+            self.findings,
         )
         detours = Detours(self.health, self.clock, self.mesh.calls, self.raft.options)
-        self.leader_placement = LeaderPlacement(self.transfers, self.records, detours)
+        self.leader_placement = LeaderPlacement(self.transfers, self.records, self.survey, detours)
         self.requests = PlacementRequests(self.leader_placement, self.transfers)
         self.mesh.calls.members = self._fetch
         self.raft.transfer = self._transfer

@@ -327,9 +327,9 @@ async def test_a_leader_in_doubt_looks_at_its_results_more_often(nursery, arrang
     await trio.sleep(0.001)
     node.progress["b"].replied_at = 0
     await trio.sleep_until(10 + seconds - 0.001)
-    assert node.survey.lagging == frozenset()
+    assert node.leader_placement._results.symptoms.lagging == frozenset()
     await trio.sleep(0.002)
-    assert node.survey.lagging == {"b"}
+    assert node.leader_placement._results.symptoms.lagging == {"b"}
 
 
 @pytest.mark.parametrize(("lapse", "is_stuck"), [(SimpleNamespace(), True), (None, False)])
@@ -341,4 +341,4 @@ async def test_the_symptoms_outlast_a_lapse_but_not_the_term(nursery, lapse, is_
     node.raft.lapse = lapse
     node.follow(None, TERM)
     await trio.sleep(0.01)
-    assert node.survey.own.is_stuck == is_stuck
+    assert node.findings.own.is_stuck == is_stuck

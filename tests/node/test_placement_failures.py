@@ -7,7 +7,7 @@ import trio
 
 from nefia.api.remarks import causes
 from nefia.node.placement.failures import Failure, Failures
-from nefia.node.placement.results import Results
+from nefia.node.placement.results import Symptoms
 from nefia.raft.leader_preference import Eligibility
 from tests.node.staged import MOMENT, StagedNode
 
@@ -18,15 +18,14 @@ STALLED = causes.WriteStalled()
 class Judged(StagedNode):
     def __init__(self, *members, **timeouts):
         super().__init__(*members, **timeouts)
-        self.results = Results(self.records, self.survey, self.clock)
-        self.failures = Failures(self.raft, self.results, self.survey, self.clock)
+        self.failures = Failures(self.raft, self.results, self.findings, self.clock)
 
     @property
     def failure(self):
         return self.failures.find(self.leader)
 
     def get_stuck(self):
-        self.survey.set_symptoms(frozenset(), is_stuck=True, has_lasted=False, lapse=0)
+        self.results.symptoms = Symptoms(stuck_since=trio.current_time())
 
     async def pass_surveys(self, names, until):
         """Let these members pass a survey now, each second, and at the time `until`."""
@@ -121,7 +120,7 @@ async def test_an_offer_must_have_stood_when_the_leaders_survey_failed(offered_a
     node = Judged()
     node.get_stuck()
     node.surveyed("a", can_commit=False)
-    node.survey.began_at = 0
+    node.findings.began_at = 0
     await trio.sleep(offered_at)
     await node.pass_surveys("b", until=2)
     assert node.failure.unaffected == unaffected

@@ -173,5 +173,5 @@ async def test_a_survey_tells_the_leader_which_setback_the_member_has_outlasted(
     for setback in (40, 50):
         node.surveyed("b", lapse=setback)
         await trio.sleep(0.15)
-    assert node.survey.own.outlasted == 50
-    assert ("b", node.survey.own) in node.mesh.notes
+    assert node.findings.own.outlasted == 50
+    assert ("b", node.findings.own) in node.mesh.notes

@@ -8,6 +8,7 @@ import trio
 from nefia.api.remarks import causes
 from nefia.node.placement.evidence import Evidence
 from nefia.node.placement.picture import Picture, Voter
+from nefia.node.placement.results import Symptoms
 from nefia.raft.leader_preference import Eligibility, FailedChecks
 from nefia.state.cluster.placement import PASSED_OVER, YES, Faults
 from nefia.state.commands import Remember
@@ -19,7 +20,10 @@ FIT = Eligibility()
 class Observer(StagedNode):
     def __init__(self, *members):
         super().__init__(*members)
-        self.evidence = Evidence(self.records, self.survey, self.clock)
+        self.evidence = Evidence(self.records, self.results, self.findings, self.clock)
+
+    def lag(self, names):
+        self.results.symptoms = Symptoms(lagging=frozenset(names))
 
     async def picture(self, at=0):
         await trio.sleep_until(at)
@@ -68,7 +72,7 @@ FLAWS = {
     "three late answers": (lambda node: node.progress["b"].answer_seconds.extend([1] * 3), False),
     "two late answers": (lambda node: node.progress["b"].answer_seconds.extend([1] * 2), True),
     "short log": (lambda node: setattr(node.progress["b"], "match_index", 1), True),
-    "stores nothing": (lambda node: setattr(node.survey, "lagging", frozenset("b")), True),
+    "stores nothing": (lambda node: node.lag("b"), True),
     "unchecked": (lambda node: node.report("b", is_examined=False), True),
     "cannot commit": (lambda node: node.surveyed("b", can_commit=False), True),
 }
@@ -111,7 +115,7 @@ async def test_the_picture_of_a_slow_leader_has_the_offers_even_from_behind_a_bl
     node.raft.writing_since = -1
     node.raft.commit_index += 1
     node.surveyed("a", sync_ms=2000, black_holes=("b",))
-    node.survey.stuck_since = 0
+    node.results.symptoms = Symptoms(stuck_since=0)
     for at in (0, 1):
         await trio.sleep_until(at)
         node.surveyed("bc", offers=FIT.fitness)

@@ -8,6 +8,7 @@ from structlog.testing import capture_logs
 
 from nefia.base.errors import PeerUnreachable
 from nefia.net.call import UnknownCall
+from nefia.node.placement.results import Symptoms
 from nefia.node.placement.survey_messages import (
     MAX_NAMED,
     NOTES,
@@ -56,15 +57,16 @@ class Surveyor(StagedNode):
         return answer
 
     async def result(self, after=0.3):
-        self.mesh.on_connect_failed()
+        self.survey.on_connect_failed()
         await trio.sleep(after)
-        return self.survey.own
+        return self.findings.own
 
     def state_told_to(self, peer):
         return self.mesh.calls.handlers[PROBE](peer, Probe(b""))
 
     def symptoms(self, lagging="", *, is_stuck=False):
-        self.survey.set_symptoms(frozenset(lagging), is_stuck=is_stuck, has_lasted=False, lapse=0)
+        stuck_since = trio.current_time() if is_stuck else math.inf
+        self.survey.announce(Symptoms(stuck_since, lagging=frozenset(lagging)))
 
 
 # The result.
@@ -108,7 +110,7 @@ async def test_an_entry_that_arrives_during_the_survey_counts_for_the_election(n
     await node.result()
     node.raft.log.last_index += 1
     await trio.sleep(0.5)
-    assert node.survey.own.offers == FIT
+    assert node.findings.own.offers == FIT
 
 
 async def test_a_witness_offers_the_best_server_that_it_reaches_besides_the_leader(nursery):
@@ -140,13 +142,13 @@ async def test_two_lost_probes_show_a_black_hole_and_one_answer_ends_it(nursery)
     with capture_logs() as logs:
         assert (await node.result(after=3.24)).black_holes == ()
         await trio.sleep(0.06)
-        assert node.survey.own.black_holes == ("c",)
+        assert node.findings.own.black_holes == ("c",)
         await trio.sleep(10)
     assert [(it["event"], it["peer"]) for it in logs] == [("large_messages_lost", "c")]
     assert node.raft.eligibility["a"].ability is Ability.FIT  # It still reaches a majority.
     node.answers.clear()
     await trio.sleep(5)
-    assert node.survey.own == Reach(offers=FIT)
+    assert node.findings.own == Reach(offers=FIT)
 
 
 async def test_a_node_behind_a_black_hole_becomes_suspect(nursery):
@@ -159,7 +161,7 @@ async def test_one_lost_probe_is_enough_if_entries_are_lost_too(nursery):
     node = Surveyor(nursery, c=LOST)
     node.symptoms(lagging="c")
     await trio.sleep(1.8)
-    assert node.survey.own.black_holes == ("c",)
+    assert node.findings.own.black_holes == ("c",)
 
 
 @pytest.mark.parametrize(("answer", "last_heard"), [(REFUSED, math.inf), (LOST, 0.25)])
@@ -169,7 +171,7 @@ async def test_a_refusal_or_a_dead_link_is_no_black_hole(nursery, answer, last_h
     node.symptoms(lagging="c")
     for _ in range(10):
         await trio.sleep(0.5)
-        assert node.survey.own.black_holes == ()
+        assert node.findings.own.black_holes == ()
 
 
 async def test_a_black_hole_is_forgotten_when_the_member_disconnects(nursery):
@@ -177,7 +179,7 @@ async def test_a_black_hole_is_forgotten_when_the_member_disconnects(nursery):
     await node.result(after=4)
     del node.mesh.levels["c"]
     await trio.sleep(10)
-    assert node.survey.own.black_holes == ()
+    assert node.findings.own.black_holes == ()
 
 
 @pytest.mark.parametrize(
@@ -217,7 +219,7 @@ async def test_surveys_repeat_until_the_report_of_a_fault_has_expired(nursery, f
     node.surveyed("b", **fault)
     await trio.sleep(1)
     node.surveyed("c")
-    node.mesh.on_connect_failed()  # Neither of these shortens the pause.
+    node.survey.on_connect_failed()  # Neither of these shortens the pause.
     await trio.sleep(60)
     assert node.probed_at == [1.25, 3.5, 5.75, 8]
 
@@ -245,7 +247,7 @@ async def test_the_leaders_own_symptoms_begin_a_survey(nursery, symptom, at):
     node.symptoms(**symptom)
     await trio.sleep(0.3)
     assert node.probed_at == [at]
-    assert node.survey.began_at == at
+    assert node.findings.began_at == at
 
 
 @pytest.mark.parametrize(("is_stuck", "notes"), [(True, 5), (False, 0)])
@@ -285,9 +287,9 @@ async def test_a_test_write_may_take_three_syncs_of_the_slowest_disk_that_works(
 async def test_a_write_to_the_log_gets_twice_the_time_of_a_test_write():
     node = StagedNode()
     node.raft.writing_since = -1 + MOMENT
-    assert not node.survey.is_disk_stalled
+    assert not node.findings.is_disk_stalled
     node.raft.writing_since = -1
-    assert node.survey.is_disk_stalled
+    assert node.findings.is_disk_stalled
 
 
 async def test_a_disk_is_tested_once_for_each_probe(nursery):
@@ -298,7 +300,7 @@ async def test_a_disk_is_tested_once_for_each_probe(nursery):
     await trio.sleep(1)
     node.sync_seconds = 0.1
     await trio.sleep(60)
-    assert node.survey.own.sync_ms == 2000
+    assert node.findings.own.sync_ms == 2000
     assert node.state_told_to("b") == SOUND
 
 

@@ -7,7 +7,8 @@ import trio
 
 from nefia.api.remarks.causes import EntriesNotStored, NoWorkingMajority
 from nefia.api.remarks.node import LargeMessagesLost, LeaderStuck
-from nefia.node.placement.reach import Heard
+from nefia.node.placement.findings import Heard
+from nefia.node.placement.results import Symptoms
 from nefia.node.placement.survey_messages import NOTES, Level4Reach, Ping, Pong, Reach
 from nefia.raft.leader_preference import Ability, Eligibility
 from tests.node.staged import MOMENT, StagedNode, configuration_of
@@ -20,16 +21,16 @@ async def test_a_result_is_ignored_once_the_next_two_are_overdue(timeout, second
     node = StagedNode(heartbeat_timeout=timeout)
     node.survey.receive("b", NOTES.encode(Level4Reach(stalled=("c",))))
     await trio.sleep(seconds)
-    assert node.survey.heard == {"b": Heard(Reach(stalled=("c",)), 0, math.inf)}
+    assert node.findings.heard == {"b": Heard(Reach(stalled=("c",)), 0, math.inf)}
     await trio.sleep(MOMENT)
-    assert node.survey.heard == {}
+    assert node.findings.heard == {}
 
 
 async def test_only_members_are_heard_and_answered():
     node = StagedNode()
     node.surveyed("bcd")
     node.raft.log.configuration = configuration_of("abd")
-    assert list(node.survey.heard) == ["b"]
+    assert list(node.findings.heard) == ["b"]
     for name in "bc":
         node.survey.receive(name, NOTES.encode(Ping(5)))
     assert node.mesh.notes == [("b", Pong(5))]
@@ -41,7 +42,7 @@ async def test_an_offer_stands_until_a_result_has_none_or_comes_late():
     async def since(at, offers=FIT):
         await trio.sleep_until(at)
         node.surveyed("b", offers=offers)
-        return node.survey.heard["b"].offers_since
+        return node.findings.heard["b"].offers_since
 
     assert await since(1) == 1
     assert await since(2.5) == 1
@@ -53,19 +54,11 @@ async def test_an_offer_stands_until_a_result_has_none_or_comes_late():
     assert await since(10.25) == 10.25
 
 
-async def test_the_leader_is_stuck_from_the_first_look_that_found_it_so():
-    node = StagedNode()
-    for at, is_stuck, since in [(1, True, 1), (2, True, 1), (3, False, math.inf), (4, True, 4)]:
-        await trio.sleep_until(at)
-        node.survey.set_symptoms(frozenset(), is_stuck=is_stuck, has_lasted=False, lapse=0)
-        assert node.survey.stuck_since == since
-
-
 async def test_new_symptoms_are_told_once():
     node = StagedNode("ab")
     for is_new in (True, False):
         changed = node.health.changed
-        node.survey.set_symptoms(frozenset("b"), is_stuck=True, has_lasted=True, lapse=9)
+        node.survey.announce(Symptoms(0, has_lasted=True, lagging=frozenset("b"), setback=9))
         assert changed.is_set() == is_new
     assert node.mesh.notes == [("b", Reach(is_stuck=True, has_lasted=True, lapse=9))]
 
@@ -74,8 +67,8 @@ async def test_the_reason_why_a_member_could_not_commit_names_only_members():
     node = StagedNode()
     node.surveyed("b", can_commit=False, black_holes=("x", "c", "a"), stalled=("c", "y"))
     node.surveyed("c", black_holes=("b",))
-    assert node.survey.why_no_commit("b") == NoWorkingMajority("b", ("a", "c"), ("c",))
-    assert node.survey.why_no_commit("c") is None
+    assert node.findings.why_no_commit("b") == NoWorkingMajority("b", ("a", "c"), ("c",))
+    assert node.findings.why_no_commit("c") is None
 
 
 async def test_stalled_disks_make_nobody_suspect_since_they_hinder_all():
@@ -98,8 +91,10 @@ async def test_a_follower_warns_of_a_stuck_leader_with_its_cause(result, cause):
     node = StagedNode()
     node.follow("b")
     node.surveyed("b", **result)
-    assert node.survey.why_stuck() == cause
-    assert list(node.survey.warnings()) == ([LeaderStuck("b", cause)] if cause else [])
+    assert node.findings.why_stuck() == cause
+    assert list(node.findings.warnings(node.health.stalled)) == (
+        [LeaderStuck("b", cause)] if cause else []
+    )
 
 
 @pytest.mark.parametrize(("stalled", "warns"), [("cd", True), ("b", False), ("cde", False)])
@@ -108,23 +103,25 @@ async def test_a_stuck_leader_gets_no_warning_if_stalled_disks_explain_it(stalle
     node.follow("b")
     node.surveyed("b", is_stuck=True, can_commit=False)
     node.report(stalled, is_stalled=True)
-    assert bool(list(node.survey.warnings())) == warns
+    assert bool(list(node.findings.warnings(node.health.stalled))) == warns
 
 
 async def test_each_link_with_a_black_hole_is_named_once():
     node = StagedNode()
     node.surveyed("a", black_holes=("c",))
     node.surveyed("c", black_holes=("a", "b", "removed"))
-    assert list(node.survey.warnings()) == [LargeMessagesLost([["a", "c"], ["b", "c"]])]
+    assert list(node.findings.warnings(node.health.stalled)) == [
+        LargeMessagesLost([["a", "c"], ["b", "c"]])
+    ]
 
 
 async def test_an_election_may_wait_for_its_winner_and_any_other_working_disk():
     node = StagedNode("abcd", "e")
-    assert node.survey.slowest_sync_to_elect("b") == 0
+    assert node.findings.slowest_sync_to_elect("b") == 0
     for name, sync_ms in {"a": 2400, "b": 10, "c": 2000, "d": 3000, "e": 2400}.items():
         node.surveyed(name, sync_ms=sync_ms)
-    assert node.survey.slowest_sync_to_elect("b") == 2
-    assert node.survey.slowest_sync_to_elect("d") == 3
+    assert node.findings.slowest_sync_to_elect("b") == 2
+    assert node.findings.slowest_sync_to_elect("d") == 3
 
 
 @pytest.mark.parametrize(("sync_ms", "seconds"), [(2500, 2.5), (2501, 0)])
@@ -132,4 +129,4 @@ async def test_no_time_is_allowed_if_the_others_cannot_elect_anybody(sync_ms, se
     node = StagedNode()
     node.surveyed("b", sync_ms=1000)
     node.surveyed("c", sync_ms=sync_ms)
-    assert node.survey.slowest_sync_to_elect_another() == seconds
+    assert node.findings.slowest_sync_to_elect_another() == seconds

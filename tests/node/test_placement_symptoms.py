@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from nefia.node.placement.results import Results
+from nefia.node.placement.results import Symptoms
 from nefia.node.placement.survey_messages import Reach
 from nefia.raft.progress import Mode
 from nefia.state.commands import AcquireTenure, ReleaseTenure
@@ -14,15 +14,12 @@ from tests.node.staged import MOMENT, TERM, StagedNode
 
 
 class Watched(StagedNode):
-    def __init__(self, *members, **timeouts):
-        super().__init__(*members, **timeouts)
-        self.results = Results(self.records, self.survey, self.clock)
-
     async def look(self, at=0):
         """Observe the results at that time, and return what the other members are told."""
         await trio.sleep_until(at)
         self.results.observe(self.leader)
-        return self.survey.own
+        self.survey.announce(self.results.symptoms)
+        return self.findings.own
 
     def start_nothing(self):
         self.services.is_serving = self.services.has_tenure = False
@@ -43,7 +40,7 @@ async def test_a_leader_with_nothing_to_commit_has_no_symptoms():
     node = Watched()
     await node.look()
     assert await node.look(at=60) == Reach()
-    assert node.survey.lagging == frozenset()
+    assert node.results.symptoms.lagging == frozenset()
 
 
 @pytest.mark.parametrize("timeout", [1, 2])
@@ -67,9 +64,9 @@ async def test_a_follower_lags_if_it_answers_and_stores_nothing_for_a_second():
     await node.look()
     node.progress["c"].match_index = 51
     await node.look(at=0.9 - MOMENT)
-    assert node.survey.lagging == frozenset()
+    assert node.results.symptoms.lagging == frozenset()
     await node.look(at=0.9)
-    assert node.survey.lagging == {"b"}
+    assert node.results.symptoms.lagging == {"b"}
 
 
 @pytest.mark.parametrize(("mute", "is_stuck"), [("b", False), ("bc", True)])
@@ -79,7 +76,7 @@ async def test_voters_that_answer_only_heartbeats_could_store_no_change(mute, is
     for name in mute:
         node.progress[name].replied_at = 0
     assert (await node.look()).is_stuck == is_stuck
-    assert node.survey.lagging == set(mute)
+    assert node.results.symptoms.lagging == set(mute)
 
 
 async def test_silent_voters_are_left_to_the_lease():
@@ -87,7 +84,7 @@ async def test_silent_voters_are_left_to_the_lease():
     node.silence("bc")
     node.progress["b"].replied_at = -5
     assert await node.look() == Reach()
-    assert node.survey.lagging == frozenset()
+    assert node.results.symptoms.lagging == frozenset()
 
 
 async def test_a_slow_write_keeps_the_leader_stuck_until_the_next_could_have_shown():
@@ -113,7 +110,7 @@ async def test_only_an_ineligible_leader_waits_for_a_voter_to_store_the_term(may
     node.progress["b"].heard_at = node.progress["c"].heard_at = -math.inf
     node.mesh.last_heard["c"] = -math.inf
     await node.look()
-    assert node.survey.lagging == awaited
+    assert node.results.symptoms.lagging == awaited
 
 
 # Outages.
@@ -192,7 +189,7 @@ async def test_the_symptoms_end_with_the_term():
     node.start_nothing()
     assert await node.look(at=4) == Reach(is_stuck=True, has_lasted=True, lapse=102)
     node.results.forget()
-    assert (node.survey.own, node.survey.lagging) == (Reach(), frozenset())
+    assert node.results.symptoms == Symptoms()
     assert await node.look() == Reach()
 
 
@@ -258,3 +255,11 @@ async def test_lapses_do_not_count_while_any_leader_would_have_to_wait():
     node.remember(AcquireTenure(TERM - 1))
     node.leader.predecessors_end_at = 30
     assert (await node.look()).lapse == 0
+
+
+async def test_the_leader_is_stuck_from_the_first_look_that_found_it_so():
+    node = Watched()
+    for at, is_stuck, since in [(1, True, 1), (2, True, 1), (3, False, math.inf), (4, True, 4)]:
+        node.surveyed("a", can_commit=not is_stuck, black_holes=("b", "c"))
+        await node.look(at)
+        assert node.results.symptoms.stuck_since == since

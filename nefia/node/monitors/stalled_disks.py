@@ -28,7 +28,7 @@ async def report_stalls(raft: Raft, health: MemberHealth, clock: NodeClock) -> N
 
 
 def stalled_disks_warning(raft: Raft, stalled: AbstractSet[str]) -> DisksStalled | None:
-    """If changes fail only because other voters are cut off too, `placement.reach` says so."""
+    """If changes fail only because other voters are cut off too, the survey says so."""
     if not stalled:
         return None
     voters = raft.log.configuration.voters

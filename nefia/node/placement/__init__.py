@@ -8,6 +8,7 @@ What is known:
     records              the faults that the cluster remembers against each member
     results              what the leader achieves: commits, and services that run steadily
     reach                the survey, in which each member tests whether it could commit
+    findings             what the surveys of all members have found
     survey_messages      what the members send each other for it
     lease_trial          each member's test of whether it could keep a lease
     round_trips          the delay of the links, for those two tests

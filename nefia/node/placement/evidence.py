@@ -5,8 +5,8 @@ from __future__ import annotations
 from nefia.base.clock import NodeClock, Stopwatches
 from nefia.node.cluster import followers
 from nefia.node.placement.failures import Failures
+from nefia.node.placement.findings import Findings
 from nefia.node.placement.picture import Picture, Voter
-from nefia.node.placement.reach import ReachSurvey
 from nefia.node.placement.records import PlacementRecords
 from nefia.node.placement.results import Results
 from nefia.raft.leader import Leader
@@ -27,20 +27,21 @@ class Evidence:
     member's health changes, and at least once a second.
     """
 
-    def __init__(self, records: PlacementRecords, survey: ReachSurvey, clock: NodeClock) -> None:
-        self.results = Results(records, survey, clock)
+    def __init__(
+        self, records: PlacementRecords, results: Results, findings: Findings, clock: NodeClock
+    ) -> None:
+        self._results = results
         self._records = records
         self._raft = records.raft
         self._health = records.health
-        self._survey = survey
+        self._findings = findings
         self._clock = clock
-        self._failures = Failures(self._raft, self.results, survey, clock)
+        self._failures = Failures(self._raft, results, findings, clock)
         self._timers = Stopwatches(clock)
 
     def forget(self) -> None:
         """Note that the term is over."""
-        self.results.forget()
-        self._failures = Failures(self._raft, self.results, self._survey, self._clock)
+        self._failures = Failures(self._raft, self._results, self._findings, self._clock)
         self._timers = Stopwatches(self._clock)
 
     def picture(self, leader: Leader) -> Picture:
@@ -49,14 +50,14 @@ class Evidence:
         failure = self._failures.find(leader)
         offers = self._failures.offers(leader, failure)
         heard = self._heard(leader)
-        behind = self._survey.lagging | followers.late(raft)
+        behind = self._results.symptoms.lagging | followers.late(raft)
         caught_up = (heard & followers.caught_up(raft, now)) - behind
         own = self._records.own
 
         def voter(node_id: str) -> Voter:
             eligibility = own if node_id == raft.node_id else raft.eligibility.get(node_id, UNKNOWN)
             progress = leader.progress.get(node_id)
-            obstacle = self._survey.why_no_commit(node_id)
+            obstacle = self._findings.why_no_commit(node_id)
             is_ready = node_id in caught_up and self._health.is_examined(node_id) and not obstacle
             is_steady = is_ready and _is_as_good(eligibility, own)
             return Voter(
@@ -96,9 +97,9 @@ class Evidence:
         if now >= leader.began_at + self._raft.options.leader_lease:
             heard &= followers.counting(self._raft, now)
         # A slow disk is worth waiting for, but a stalled one is not.
-        heard |= self.results.storing_the_term().difference(self._survey.own.stalled)
+        heard |= self._results.storing_the_term().difference(self._findings.own.stalled)
         too_far = followers.late(self._raft, TOO_FAR_ANSWERS)
-        return heard.difference(self._survey.own.black_holes, too_far)
+        return heard.difference(self._findings.own.black_holes, too_far)
 
     def _steady_seconds(self, leader: Leader, node_id: str, *, is_steady: bool) -> float:
         """A cut between two pictures changes `heard_since`, and so restarts the stopwatch too."""

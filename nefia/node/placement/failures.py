@@ -12,7 +12,7 @@ from attrs import frozen
 from nefia.api.remarks import Cause, causes
 from nefia.base.clock import NodeClock, Stopwatches
 from nefia.node.cluster import followers
-from nefia.node.placement.reach import ReachSurvey
+from nefia.node.placement.findings import Findings
 from nefia.node.placement.results import Results
 from nefia.raft.core import Raft
 from nefia.raft.leader import Leader
@@ -36,10 +36,10 @@ class Failure:
 class Failures:
     """The judge of one term."""
 
-    def __init__(self, raft: Raft, results: Results, survey: ReachSurvey, clock: NodeClock) -> None:
+    def __init__(self, raft: Raft, results: Results, findings: Findings, clock: NodeClock) -> None:
         self._raft = raft
         self._results = results
-        self._survey = survey
+        self._findings = findings
         self._clock = clock
         self._patience = results.patience
         self._timers = Stopwatches(clock)
@@ -61,7 +61,7 @@ class Failures:
         overtaken_seconds = self._timers.held("overtaken", [written] if is_overtaken else None)
         if not raft.disk_is_stalled:
             return None
-        if self._survey.is_disk_stalled:
+        if self._findings.is_disk_stalled:
             return Failure(causes.WriteStalled(), self._steady_offerers())
         if overtaken_seconds >= self._patience / 2 and self._is_slower_than_majority():
             return Failure(causes.WriteStalled(), self._steady_offerers(), is_only_slow=True)
@@ -70,19 +70,20 @@ class Failures:
     def _is_slower_than_majority(self) -> bool:
         """Equal disks overtake each other too, if their writes begin at different times."""
         voters = self._raft.log.configuration.voters
-        quick_ms = self._survey.own.sync_ms - 1000 * self._patience / 2
-        quicker = {peer for peer, it in self._survey.heard.items() if it.reach.sync_ms <= quick_ms}
+        quick_ms = self._findings.own.sync_ms - 1000 * self._patience / 2
+        quicker = {
+            peer for peer, it in self._findings.heard.items() if it.reach.sync_ms <= quick_ms
+        }
         return len(quicker & voters) >= majority(voters)
 
     def _no_commits(self) -> Failure | None:
         """Changes wait, and the leader's own survey finds no majority that could store them."""
-        survey = self._survey
-        cause = survey.why_no_commit(self._raft.node_id)
-        if not (survey.own.is_stuck and cause):
+        cause = self._findings.why_no_commit(self._raft.node_id)
+        if not (self._results.symptoms.is_stuck and cause):
             return None
         # When a shared fault ends, a member's survey may succeed before the leader repeats its own.
         # So an offer counts only if it already stood when the leader's survey failed.
-        latest = survey.began_at + self._patience / 2
+        latest = self._findings.began_at + self._patience / 2
         earlier = [peer for peer in self._steady_offerers() if self._offers_since(peer) <= latest]
         return Failure(causes.CannotCommit(cause), earlier)
 
@@ -93,7 +94,7 @@ class Failures:
         one. It has then passed its `lease_trial`.
         """
         setbacks = self._results.setbacks_too_many()
-        heard = self._survey.heard
+        heard = self._findings.heard
         unaffected = [peer for peer in heard if heard[peer].reach.outlasted in setbacks]
         if leader.lapse is None or not unaffected:
             return None
@@ -109,7 +110,7 @@ class Failures:
         if not self._results.is_idle:
             return None
         seconds = IDLE_TIMEOUTS * self._raft.options.heartbeat_timeout
-        seconds += IDLE_SYNCS * self._survey.sync_seconds
+        seconds += IDLE_SYNCS * self._findings.sync_seconds
         seconds *= 2 ** min(self._results.idle_terms, MAX_DOUBLINGS)
         return Failure(causes.ServiceNotWorking(), self._offerers_for(seconds))
 
@@ -121,11 +122,11 @@ class Failures:
         return self._offerers_for(self._patience)
 
     def _offerers_for(self, seconds: float) -> list[str]:
-        heard = self._survey.heard
+        heard = self._findings.heard
         return [peer for peer in heard if heard[peer].at - self._offers_since(peer) >= seconds]
 
     def _offers_since(self, peer: str) -> float:
-        return max(self._survey.heard[peer].offers_since, self._survey.stuck_since)
+        return max(self._findings.heard[peer].offers_since, self._results.symptoms.stuck_since)
 
     def offers(self, leader: Leader, failure: Failure | None) -> dict[str, tuple[int, ...]]:
         """Return `Voter.offers` for each voter that the leader could tell to campaign now."""
@@ -134,7 +135,7 @@ class Failures:
             return {}
         reachable = followers.caught_up(self._raft, self._clock.now(), 0)
         offers = {}
-        for peer, heard in self._survey.heard.items():
+        for peer, heard in self._findings.heard.items():
             team = (peer, *heard.reach.presumed)
             if peer in unaffected and reachable.issuperset(team):
                 # A voter of an earlier version does not say how long its log is. If it is the
@@ -146,6 +147,6 @@ class Failures:
     def _awaits_more_offers(self, unaffected: list[str]) -> bool:
         """The best voter may not be the first whose offer counts, so the rest get a moment."""
         seconds = self._timers.held("offers", bool(unaffected))
-        heard = self._survey.heard
+        heard = self._findings.heard
         are_more_coming = any(heard[peer].reach.offers for peer in heard if peer not in unaffected)
         return are_more_coming and seconds < self._patience / 4

@@ -25,7 +25,9 @@ from nefia.node.placement.detours import Detours
 from nefia.node.placement.evidence import Evidence
 from nefia.node.placement.leadership_transfer import TRANSFER_SECONDS, LeadershipTransfer, allowance
 from nefia.node.placement.picture import Move, Stay
+from nefia.node.placement.reach import ReachSurvey
 from nefia.node.placement.records import PlacementRecords
+from nefia.node.placement.results import Results
 from nefia.node.placement.rule import decide
 from nefia.raft.leader import Leader
 from nefia.raft.leader_preference import Ability
@@ -46,7 +48,11 @@ class LeaderPlacement:
     """Start `watch` on every node, and `run` in the leadership scope."""
 
     def __init__(
-        self, transfers: LeadershipTransfer, records: PlacementRecords, detours: Detours
+        self,
+        transfers: LeadershipTransfer,
+        records: PlacementRecords,
+        survey: ReachSurvey,
+        detours: Detours,
     ) -> None:
         self.records = records
         self.switchovers = 0
@@ -54,10 +60,12 @@ class LeaderPlacement:
         self._transfers = transfers
         self._detours = detours
         self._clock = transfers.clock
-        self._survey = transfers.survey
+        self._survey = survey
+        self._findings = transfers.findings
         self._replica = records.replica
         self._raft = records.raft
-        self._evidence = Evidence(records, transfers.survey, self._clock)
+        self._results = Results(records, self._findings, survey.hears, self._clock)
+        self._evidence = Evidence(records, self._results, self._findings, self._clock)
 
     @property
     def decision(self) -> Move | Stay:
@@ -78,7 +86,7 @@ class LeaderPlacement:
         """Add the decision to a leader's status, unless all is as it should be."""
         decision = self.decision
         ability = self.records.own.ability
-        has_fault = ability is not Ability.FIT or self._survey.own.has_fault
+        has_fault = ability is not Ability.FIT or self._findings.own.has_fault
         if self._raft.leader and (has_fault or isinstance(decision, Move) or decision.awaited):
             status.evidence.decision = str(decision)
 
@@ -94,9 +102,10 @@ class LeaderPlacement:
         """Watch the results whenever this node leads, and resign if the rule says so."""
         while True:
             leader = await self._until_leading()
-            self._evidence.results.observe(leader)
-            leader.head_start = allowance(self._survey.slowest_sync_to_elect_another())
-            if self._survey.own.has_fault:
+            self._results.observe(leader)
+            self._survey.announce(self._results.symptoms)
+            leader.head_start = allowance(self._findings.slowest_sync_to_elect_another())
+            if self._findings.own.has_fault:
                 self._resign_if_due(leader)
             looks = CLOSE_LOOKS if self._is_in_doubt(leader) else CALM_LOOKS
             pause = self._raft.options.heartbeat_timeout / looks
@@ -106,6 +115,8 @@ class LeaderPlacement:
     async def _until_leading(self) -> Leader:
         while self._raft.leader is None:
             if self._raft.lapse is None:
+                self._results.forget()
+                self._survey.announce(self._results.symptoms)
                 self._evidence.forget()
             await self._replica.noticed.wait()
         return self._raft.leader
@@ -115,13 +126,13 @@ class LeaderPlacement:
         timeout = self._raft.options.heartbeat_timeout
         is_new = now - leader.began_at < timeout
         is_write_slow = now - self._raft.writing_since >= timeout / 2
-        return is_new or is_write_slow or self._survey.own.has_fault
+        return is_new or is_write_slow or self._findings.own.has_fault
 
     def _resign_if_due(self, leader: Leader) -> None:
         move = self.decision
         if isinstance(move, Move) and move.is_resignation and not leader.transfer_sent:
             _log.warning("leader_cannot_commit", to=move.to.node_id, reason=str(move.cause))
-            seconds = allowance(self._survey.slowest_sync_to_elect(move.to.node_id))
+            seconds = allowance(self._findings.slowest_sync_to_elect(move.to.node_id))
             self._replica.resign(move.cause, move.to.node_id, seconds)
 
     # Switchovers.

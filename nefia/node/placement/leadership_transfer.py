@@ -23,7 +23,7 @@ from nefia.base.errors import (
 from nefia.node.cluster import followers
 from nefia.node.history import EventRecorder
 from nefia.node.leader_services import LeaderServices, services_stopped
-from nefia.node.placement.reach import MAX_SYNC_SECONDS, SYNCS_PER_WRITE, ReachSurvey
+from nefia.node.placement.findings import MAX_SYNC_SECONDS, SYNCS_PER_WRITE, Findings
 from nefia.node.replication.replica import Replica
 from nefia.raft.leader_preference import UNKNOWN, rank, successor_among
 from nefia.raft.quorum import majority
@@ -51,7 +51,7 @@ class LeadershipTransfer:
     services: Callable[[], LeaderServices]
     note_reason: Callable[[Cause], None]
     """Keeps the reason for the successor, in case its event is not committed."""
-    survey: ReachSurvey
+    findings: Findings
 
     async def transfer(
         self,
@@ -132,7 +132,7 @@ class LeadershipTransfer:
                 hint="see nefia cluster members -o wide",
             )
         if raft.commit_index < enough:
-            raise _no_quorum(self.survey.why_stuck() or "no majority stores new entries")
+            raise _no_quorum(self.findings.why_stuck() or "no majority stores new entries")
         if able:
             self._require_able(target, enough)
         return target, enough
@@ -172,10 +172,10 @@ class LeadershipTransfer:
     def _able_to_lead(self, enough: int) -> list[str]:
         """Return the voters that have reached `enough`, except those that could not commit."""
         caught_up = followers.caught_up(self.replica.raft, self.clock.now(), enough)
-        return [voter for voter in caught_up if not self.survey.why_no_commit(voter)]
+        return [voter for voter in caught_up if not self.findings.why_no_commit(voter)]
 
     def _why_behind(self, to: str | None) -> str:
-        if cause := self.survey.why_stuck() or self.survey.why_no_commit(to or ""):
+        if cause := self.findings.why_stuck() or self.findings.why_no_commit(to or ""):
             return str(cause)
         if (successor := to or self._successor(0)) in self._stalled:
             return f"the disk has stalled on {successor}"

@@ -28,6 +28,7 @@ from nefia.net.call import Call
 from nefia.net.calls import Calls
 from nefia.net.handshake import MAX_TIME_MS, Welcome
 from nefia.node.cluster import followers
+from nefia.node.placement.findings import Findings
 from nefia.node.replication.replica import Replica
 from nefia.raft.configuration import Configuration
 from nefia.raft.leader_preference import (
@@ -202,6 +203,7 @@ class MemberHealth:
     def __init__(
         self,
         replica: Replica,
+        findings: Findings,
         clock: NodeClock,
         calls: Calls,
         met: Callable[[str], Welcome | None],
@@ -219,9 +221,8 @@ class MemberHealth:
         """The last known leader other than a witness. Drift is measured against it."""
         self.drift_of: Callable[[str], str] = lambda node_id: ""
         """Returns `Eligibility.drift`. `node.monitors.config_drift` sets it."""
-        self.handicap_of: Callable[[str], Cause | None] = lambda node_id: None
-        """Returns why the member's links make it a bad leader. `reach` sets it."""
         self.replica = replica
+        self._findings = findings
         self._clock = clock
         self._calls = calls
         self._met = met
@@ -462,7 +463,7 @@ class MemberHealth:
             return Ability.UNFIT, causes.LacksServices(tuple(missing))
         if report.is_not_applying and node_id != self.replica.raft.leader_id:
             return Ability.UNFIT, NOT_APPLYING  # A leader could not finish a switchover.
-        if handicap := self.handicap_of(node_id):
+        if handicap := self._findings.handicap_of(node_id):
             return Ability.SUSPECT, handicap
         if failed := self.failed_services(node_id):
             return Ability.SUSPECT, causes.GaveUpOnService(failed[0], AUTO_FAILURES)

@@ -22,11 +22,14 @@ from __future__ import annotations
 
 import math
 from collections import deque
+from collections.abc import Callable
+
+from attrs import frozen
 
 from nefia.base.clock import NodeClock, Stopwatches
 from nefia.node.cluster import followers
 from nefia.node.monitors.lease_monitor import MAX_RETURNS, WARN_AFTER
-from nefia.node.placement.reach import ReachSurvey
+from nefia.node.placement.findings import Findings
 from nefia.node.placement.records import PlacementRecords
 from nefia.raft.leader import Leader
 from nefia.raft.leader_preference import UNKNOWN
@@ -43,10 +46,39 @@ SUSPICIOUS_OUTAGE_TIMEOUTS = 3
 """An outage of this many heartbeat timeouts begins a survey, whatever its cause."""
 
 
-class Results:
-    """This node's results as the leader. They outlast a lapse, but not the term."""
+@frozen
+class Symptoms:
+    """What is wrong with the leader's results. The defaults mean that all is well."""
 
-    def __init__(self, records: PlacementRecords, survey: ReachSurvey, clock: NodeClock) -> None:
+    stuck_since: float = math.inf
+    """Since when changes or the services have been waiting for too long."""
+    has_lasted: bool = False
+    """True if nothing has been committed for `LASTING_TIMEOUTS`."""
+    lagging: frozenset[str] = frozenset()
+    """The members that are alive, but store none of the entries that they lack."""
+    setback: int = 0
+    """The newest setback if the next one could move the lead, or else 0."""
+
+    @property
+    def is_stuck(self) -> bool:
+        return self.stuck_since < math.inf
+
+
+class Results:
+    """This node's results as the leader. They outlast a lapse, but not the term.
+
+    `hears` returns whether a member answers pings.
+    """
+
+    def __init__(
+        self,
+        records: PlacementRecords,
+        findings: Findings,
+        hears: Callable[[str], bool],
+        clock: NodeClock,
+    ) -> None:
+        self.symptoms = Symptoms()
+        """What `observe` has last found."""
         self.patience = PATIENCE_TIMEOUTS * records.raft.options.heartbeat_timeout
         """The seconds after which a wait for a commit or for an answer is too long."""
         self.is_idle = False
@@ -55,7 +87,8 @@ class Results:
         """How many terms in a row have ended while this node was idle."""
         self._records = records
         self._raft = records.raft
-        self._survey = survey
+        self._findings = findings
+        self._hears = hears
         self._clock = clock
         self._timers = Stopwatches(clock)
         self._disk_stalled_at = -math.inf
@@ -64,7 +97,7 @@ class Results:
         self._lapses_in_outage: deque[int] = deque(maxlen=MAX_RETURNS)
 
     def observe(self, leader: Leader) -> None:
-        """Look at the results, and tell the survey.
+        """Look at the results, and update `symptoms`.
 
         Call it twice in each heartbeat timeout, and more often just after the term has begun or
         resumed.
@@ -75,11 +108,14 @@ class Results:
         if self._clock.now() - raft.writing_since >= raft.options.heartbeat_timeout:
             self._disk_stalled_at = self._clock.now()
         without_commit = self._seconds_stuck_at(raft.node_id, raft.commit_index)
-        self._survey.set_symptoms(
-            self._lagging(leader),
-            is_stuck=self._is_stuck(leader, without_commit),
+        stuck_since = math.inf
+        if self._is_stuck(leader, without_commit):
+            stuck_since = min(self.symptoms.stuck_since, self._clock.now())
+        self.symptoms = Symptoms(
+            stuck_since=stuck_since,
             has_lasted=without_commit >= LASTING_TIMEOUTS * raft.options.heartbeat_timeout,
-            lapse=self._setback_to_announce(),
+            lagging=self._lagging(leader),
+            setback=self._setback_to_announce(),
         )
 
     def forget(self) -> None:
@@ -89,7 +125,7 @@ class Results:
         self.is_idle = False
         self._timers = Stopwatches(self._clock)
         self._end_outage()
-        self._survey.set_symptoms(frozenset(), is_stuck=False, has_lasted=False, lapse=0)
+        self.symptoms = Symptoms()
 
     # Commits.
 
@@ -106,7 +142,7 @@ class Results:
             return True
         if self._clock.now() - self._disk_stalled_at <= 1.5 * self.patience:
             return True  # The write may have ended, but the next one may be as slow.
-        return self._survey.own.is_handicapped  # Forwarded changes may not even arrive.
+        return self._findings.own.is_handicapped  # Forwarded changes may not even arrive.
 
     def _needs_mute_voters(self, leader: Leader) -> bool:
         """Return whether the majority that keeps up the lease could not store an entry."""
@@ -144,7 +180,7 @@ class Results:
         """
         if self._records.own.ability.is_eligible:
             return set()
-        pinged = set(filter(self._survey.hears, self._records.health.connected()))
+        pinged = set(filter(self._hears, self._records.health.connected()))
         return pinged - followers.answering(self._raft, self._clock.now())
 
     # Services.

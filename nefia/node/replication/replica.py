@@ -92,6 +92,7 @@ class Replica:
         lead: Lead,
         on_lease_renewed: Callable[[float], None],
         on_configuration: Callable[[Configuration], None],
+        why_stuck: Callable[[], Cause | None],
     ) -> None:
         self.raft = raft
         raft.why_unsupported = applier.decoder.why_unsupported
@@ -110,7 +111,7 @@ class Replica:
         """Set, and replaced, at each notice of the core. Unlike `changed`, it ignores writes."""
         self.notice_observers: list[Callable[[Notice], None]] = []
         """Called with each notice of the core."""
-        self.why_stuck: Callable[[], Cause | None] = lambda: None
+        self.why_stuck = why_stuck
         """Returns why nothing is committed, if that is known, for the errors of changes."""
         self.lease_monitor = LeaseMonitor(raft.options.leader_lease)
         self._losses = LossMonitor(raft, store, applier.machine)
