@@ -20,6 +20,7 @@ MAX_ACCEPTING = 1000
 MAX_WAITING_DATAGRAMS = 256
 FIRST_RESEND_SECONDS = 0.2
 FIRST_SYN_RESEND_SECONDS = 1.0
+PACKET_BYTES = 1500
 
 
 def next_resend(lost_at: float, first_seconds: float) -> float:
@@ -29,6 +30,33 @@ def next_resend(lost_at: float, first_seconds: float) -> float:
         seconds *= 2
         when += seconds
     return when
+
+
+@define(eq=False)
+class Bottleneck:
+    """One direction of a narrow link, with a queue in front of it, as in a modem.
+
+    The senders fill the queue, like TCP that reacts only to loss. What does not fit waits in their
+    sockets, where a single packet of another connection overtakes it.
+    """
+
+    bytes_per_second: float
+    queue_seconds: float
+    _busy_until: float = field(default=-math.inf, init=False)
+
+    @property
+    def is_full(self) -> bool:
+        return self._busy_until > trio.current_time() + self.queue_seconds
+
+    def send(self, size_bytes: int) -> float:
+        """Return how long these bytes need to pass."""
+        now = trio.current_time()
+        own_seconds = size_bytes / self.bytes_per_second
+        wait_seconds = max(self._busy_until - now, 0.0)
+        self._busy_until = now + wait_seconds + own_seconds
+        if size_bytes <= PACKET_BYTES:
+            wait_seconds = min(wait_seconds, self.queue_seconds)
+        return wait_seconds + own_seconds
 
 
 @define(eq=False)
@@ -103,6 +131,7 @@ class _Pipe(_Waiting):
         if hub.backs_off and self.lost_at is None and is_lost:
             self.lost_at = now
         when = now + hub.latency(self.source, self.target) + hub.resend_seconds()
+        when += sum(each.send(len(data)) for each in hub.bottlenecks(self.source, self.target))
         if self.arriving:
             when = max(when, self.arriving[-1][0])
         self.data += data
@@ -258,6 +287,8 @@ class MemoryNetwork:
         self.jitter_seconds = jitter_seconds
         self.delays: dict[tuple[str, str], tuple[float, float]] = {}
         """What a slow link adds to the delay and to the jitter, by (from, to). `heal` leaves it."""
+        self.narrow: dict[str, tuple[Bottleneck, Bottleneck]] = {}
+        """The way out and the way in of each node that is behind a narrow link."""
         self.listeners: dict[str, MemoryListener] = {}
         self.silent: set[tuple[str, str]] = set()
         self.mtus: dict[tuple[str, str], float] = {}
@@ -303,6 +334,20 @@ class MemoryNetwork:
         old_seconds, old_jitter = self.delays.get((source, target), (0.0, 0.0))
         self.delays[source, target] = old_seconds + seconds, old_jitter + jitter
 
+    def narrow_down(self, node: str, bytes_per_second: float, queue_seconds: float) -> None:
+        """Put the node behind a narrow link, until `narrow` is cleared."""
+        way_out = Bottleneck(bytes_per_second, queue_seconds)
+        way_in = Bottleneck(bytes_per_second, queue_seconds)
+        self.narrow[node] = way_out, way_in
+
+    def bottlenecks(self, source: str, target: str) -> list[Bottleneck]:
+        found = []
+        if source in self.narrow:
+            found.append(self.narrow[source][0])
+        if target in self.narrow:
+            found.append(self.narrow[target][1])
+        return found
+
     def _is_lost(self) -> bool:
         return bool(self.loss) and self.random.random() < self.loss
 
@@ -322,10 +367,12 @@ class MemoryNetwork:
         target, port = address.partition(":")[0], self.ports.get(address)
         if port is None or self.blocks_udp or self.is_cut(source, target) or self._is_lost():
             return
-        if (source, target) in self.no_udp:
+        bottlenecks = self.bottlenecks(source, target)
+        if (source, target) in self.no_udp or any(each.is_full for each in bottlenecks):
             return
         if self.carries(source, target, len(data)) and len(port.arriving) < MAX_WAITING_DATAGRAMS:
             when = trio.current_time() + self.latency(source, target)
+            when += sum(each.send(len(data)) for each in bottlenecks)
             heapq.heappush(port.arriving, (when, self.datagram_count, data))
             port.wake_at(when)
 

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from itertools import permutations
+from itertools import pairwise, permutations
+from unittest.mock import patch
 
 import pytest
 import trio
 
+from nefia.net.transfer import BLOCK_BYTES
+from nefia.node.placement.records import ONE_FAULT_MS
 from tests.simulation.availability.faults import Fault, Kind
 from tests.simulation.availability.oracle import Oracle
 from tests.simulation.availability.schedule import Availability
@@ -64,6 +67,25 @@ async def bounce(world: FaultyWorld) -> None:
         await world.order(old, "transfer_leader", to=new)
 
 
+async def circulate(world: FaultyWorld) -> None:
+    """No node is able under this fault, so only the number of moves is judged."""
+    world.faults.append(Fault(Kind.TURNS, ("n1", "n2", "n3"), seconds=0.6, pause=1.0))
+    await pass_around(world, ["n1", "n2", "n3", "n1", "n2"])
+
+
+async def hand_back(world: FaultyWorld) -> None:
+    world.faults.append(Fault(Kind.PAUSES, ("n1",), seconds=0.6, pause=1.0))
+    world.faults.append(Fault(Kind.SLOW, ("n2",), seconds=0.01))
+    world.disks["n2"].sync_seconds = 0.01  # This excuses a move from n2, but not one to n1.
+    await pass_around(world, ["n1", "n2", "n1"])
+
+
+async def pass_around(world: FaultyWorld, names: list[str]) -> None:
+    for old, new in pairwise(names):
+        await trio.sleep(0.2)
+        await world.order(old, "transfer_leader", to=new)
+
+
 async def interrupt(world: FaultyWorld) -> None:
     world.faults.append(Fault(Kind.FLAP, pairs=(("n1", "n2"), ("n1", "n3")), seconds=0.7))
     service = world.services.guards["n1"].services[0]
@@ -81,6 +103,8 @@ async def interrupt(world: FaultyWorld) -> None:
         (commit_nothing, "nothing commits for 5.0 s"),
         (start_late, "no services for 2.0 s"),
         (bounce, "the lead bounces back to n1"),
+        (circulate, "the lead circulates, in 4 moves"),
+        (hand_back, "n2 hands the lead straight back to n1"),
         (interrupt, "n1 is interrupted 5 times"),
     ],
 )
@@ -132,17 +156,57 @@ BRIEF_PAUSES = Fault(Kind.PAUSES, ("n2",), seconds=0.25, pause=0.4)
     ],
 )
 def test_a_new_leader_that_never_starts_its_services_gives_way(faults: list[Fault]) -> None:
+    assert "n2" in leaders_under(faults)
+
+
+@pytest.mark.release
+def test_two_servers_that_pause_in_turn_beside_a_witness_keep_their_roles() -> None:
+    pauses = Fault(Kind.TURNS, ("n1", "n2"), seconds=0.6, pause=1.5)
+    assert leaders_under([pauses], witness="n3") == ["n1"]
+
+
+@pytest.mark.release
+def test_a_suspect_successor_with_a_slow_disk_does_not_return_the_lead_to_a_flapping_node() -> None:
+    async def suspect(world: FaultyWorld) -> None:
+        records = world.up["n1"].node.placement.records
+        for _ in range(2):  # The second fault makes it suspect for 30 s.
+            await trio.sleep(ONE_FAULT_MS / 1000 + 0.2)
+            await records.note_fault("n2", is_suspect=True)
+
+    slow = Fault(Kind.SLOW, ("n1", "n2", "n3"), seconds=1.0)
+    flap = Fault(Kind.FLAP, pairs=delay_of("n1", 0).pairs, seconds=2.0, pause=4.0)
+    leaders = leaders_under([slow, flap], witness="n3", prepare=suspect)
+    assert leaders.index("n2") == len(leaders) - 1
+
+
+@pytest.mark.release
+def test_large_changes_to_a_member_behind_a_narrow_link_move_nothing() -> None:
+    narrow = Fault(Kind.NARROW, ("n3",), seconds=0.5, pause=1.0, megabits=5.0)
+    assert leaders_under([narrow]) == ["n1"]
+
+
+def leaders_under(faults: list[Fault], witness: str = "", prepare=None) -> list[str]:
+    """Let the oracle judge these faults, and return the leader of each term."""
+    leaders = []
+
     class Played(Availability):
         async def _phases(self, world) -> None:
-            await self._form(world)
-            await self._settle()
-            oracle = Oracle(world)
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(oracle.run)
-                for fault in faults:
-                    world.inflict(fault, nursery)
-                await oracle.satisfied()
-                nursery.cancel_scope.cancel()
-            assert "n2" in world.checkers.leaders.values()
+            world.network.blocks_udp = False
+            if witness:
+                world.witnesses.add(witness)
+            with patch("nefia.net.transfer.BLOCK_BYTES", BLOCK_BYTES):
+                await self._form(world)
+                await self._settle()
+                if prepare:
+                    await prepare(world)
+                oracle = Oracle(world)
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(oracle.run)
+                    for fault in faults:
+                        world.inflict(fault, nursery)
+                    await oracle.satisfied()
+                    nursery.cancel_scope.cancel()
+            leaders.extend(name for _, name in sorted(world.checkers.leaders.items()))
 
     assert not simulate(PLAIN_SEED, SECONDS, of=Played).violation
+    return leaders

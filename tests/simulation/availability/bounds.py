@@ -28,6 +28,10 @@ MAX_CUTS = 4
 """So many cuts may interrupt the services of one node, if another would do better."""
 MAX_TURNS = 2
 """The lead bounces if it comes to one node more often than this under the same faults."""
+MAX_MOVES = 3
+"""Leaders may choose to move the lead to another server this often under the same faults."""
+RETURN_SECONDS = 15.0
+"""For this long, an able leader does not return the lead to a faulty node that has lost it."""
 
 
 def round_trip_limit(options: Options) -> float:
@@ -52,10 +56,12 @@ class Bounds:
     """The slowest start of the services."""
     restarted_sync: float = 0.0
     """A sync on the slowest disk of a node that has been restarted."""
+    bulk: float = 0.0
+    """The time in which the narrowest link carries a large change to all other voters."""
 
     @property
     def _slowness(self) -> float:
-        return SYNCS * self.sync + ROUND_TRIPS * self.round_trip
+        return SYNCS * self.sync + ROUND_TRIPS * self.round_trip + self.bulk
 
     @property
     def writes(self) -> float:

@@ -26,6 +26,8 @@ WEIGHTS = dict.fromkeys(Kind, 1) | {
     Kind.RESTARTED: 0,
     Kind.SWITCHOVER: 3,
     Kind.PAUSES: 2,
+    Kind.TURNS: 3,
+    Kind.NARROW: 2,
     Kind.SLOW_START: 2,
     Kind.SLOW: 4,
     Kind.CUT: 3,
@@ -50,8 +52,12 @@ CUT_SECONDS: Ranges = (
     (0.9, 2.0),
 )
 PAUSE_SECONDS: Ranges = ((SINGLE_CUT_PAUSE_SECONDS, 4.0),)
+TURN_PAUSE_SECONDS = (0.5, 2.0)
+"""These are short, because it takes many rounds of pauses to see the lead circulate."""
 ROUND_TRIP_SECONDS: Ranges = ((0.02, 0.3), (0.3, 0.6), (0.3, 0.6), (0.6, 1.5))
 START_SECONDS: Ranges = ((0.1, 1.0), (1.0, 5.0))
+QUEUE_SECONDS: Ranges = ((0.02, 0.3), (0.3, 1.0))
+MEGABITS = (2.0, 5.0, 10.0)
 
 MAX_SYNC_SECONDS = 2.4
 """A disk that needs more than 2.5 s, on its node's clock, is documented to count as stalled."""
@@ -63,7 +69,12 @@ def draw_kind(random: Random) -> Kind:
 
 
 def draw_fault(
-    random: Random, kind: Kind, victim: str, names: Sequence[str], options: Options
+    random: Random,
+    kind: Kind,
+    victim: str,
+    names: Sequence[str],
+    servers: Sequence[str],
+    options: Options,
 ) -> Fault:
     """Return a fault of `victim`, or now and then one that others have as well or instead."""
 
@@ -81,6 +92,17 @@ def draw_fault(
             return Fault(kind, (victim,))
         case Kind.PAUSES:
             return Fault(kind, (victim,), seconds=time(CUT_SECONDS), pause=time(PAUSE_SECONDS))
+        case Kind.TURNS:
+            nodes = tuple(random.choice([servers, servers, [victim, random.choice(others)]]))
+            # A shorter pause costs no lease, and after a longer one, Raft decides alone.
+            lapse = random.uniform(options.leader_lease, options.heartbeat_timeout)
+            seconds = random.choice([lapse, lapse, time(CUT_SECONDS)])
+            return Fault(kind, nodes, seconds=seconds, pause=random.uniform(*TURN_PAUSE_SECONDS))
+        case Kind.NARROW:
+            nodes = tuple(random.choice([[victim], [random.choice(others)], some, names]))
+            pause = random.uniform(*random.choice(PAUSE_SECONDS))
+            megabits = random.choice(MEGABITS)
+            return Fault(kind, nodes, seconds=time(QUEUE_SECONDS), pause=pause, megabits=megabits)
         case Kind.SLOW_START:
             return Fault(kind, nodes, seconds=time(START_SECONDS))
         case Kind.SLOW:

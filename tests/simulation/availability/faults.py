@@ -17,6 +17,8 @@ class Kind(StrEnum):
     """An operator sends the lead to a node, whatever its faults."""
     FREEZE = "freeze"
     PAUSES = "pausing daemon"
+    TURNS = "pauses in turn of"
+    """Several daemons pause, one after the other, as on an overcommitted host."""
     UNFIT = "failed check"
     SLOW_START = "slow start"
     STALLED = "stalled disk"
@@ -24,6 +26,8 @@ class Kind(StrEnum):
     CUT = "cut"
     FLAP = "flapping link"
     DELAY = "delay"
+    NARROW = "narrow link of"
+    """The nodes' links have a bandwidth and a queue, and a client keeps making large changes."""
     MTU = "loss of large packets"
     UDP = "loss of UDP"
     TCP = "loss of TCP"
@@ -39,15 +43,28 @@ class Fault:
     nodes: tuple[str, ...] = ()
     pairs: tuple[Pair, ...] = ()
     seconds: float = 0.0
-    """The length of a sync, a start, a recurring cut or freeze, or what a round trip gains."""
+    """The length of a sync, a start, a queue, a recurring cut or freeze, or an added round trip."""
     pause: float = 0.0
-    """The time between two cuts or freezes."""
+    """The time between two cuts, freezes or large changes."""
     jitter: float = 0.0
     """The most that a round trip gains besides `seconds`."""
+    megabits: float = 0.0
+    """What a narrow link carries in a second."""
+
+    @property
+    def bytes_per_second(self) -> float:
+        return self.megabits * 1e6 / 8
+
+    @property
+    def round_seconds(self) -> float:
+        """The time after which a recurring fault has met each of its nodes or links."""
+        turns = len(self.nodes) if self.kind is Kind.TURNS else 1
+        return turns * (self.seconds + self.pause)
 
     def touches(self, one: str, other: str) -> bool:
         """Return whether the fault affects the link between two nodes."""
-        if self.kind is Kind.PAUSES:  # To the others, this looks like a flapping link.
+        # To the other nodes, a pausing daemon looks like a flapping link.
+        if self.kind in (Kind.PAUSES, Kind.TURNS, Kind.NARROW):
             return one != other and (one in self.nodes or other in self.nodes)
         return (one, other) in self.pairs or (other, one) in self.pairs
 
@@ -55,6 +72,8 @@ class Fault:
         both = [f"{a}-{b}" for a, b in self.pairs if (b, a) in self.pairs and a < b]
         one_way = [f"{a}>{b}" for a, b in self.pairs if (b, a) not in self.pairs]
         words = [self.kind, *self.nodes, *both, *one_way]
+        if self.megabits:
+            words.append(f"{self.megabits:g} Mbit/s, queue")
         if self.seconds:
             words.append(f"{self.seconds:.3f} s")
         if self.jitter:

@@ -8,7 +8,8 @@ from collections import Counter, defaultdict
 import trio
 
 from nefia.state.cluster.placement import FIRST_SUSPICION_MS
-from tests.simulation.availability.bounds import MAX_CUTS, MAX_TURNS
+from tests.simulation.availability.bounds import MAX_CUTS, MAX_MOVES, MAX_TURNS, RETURN_SECONDS
+from tests.simulation.availability.faults import Kind
 from tests.simulation.availability.truth import Truth, conditions_of
 from tests.simulation.availability.world import LARGE_BYTES, FaultyWorld
 from tests.simulation.checkers import Violation
@@ -44,6 +45,13 @@ class Oracle:
         self._asked_at: dict[tuple[str, int], float] = {}
         self._cuts: dict[str, set[int]] = defaultdict(set)
         self._turns = Counter([world.checkers.leaders[self._term]])
+        self._server = world.checkers.leaders[self._term]
+        """The last leader, not counting the ineligible ones that only pass the lead on."""
+        self._is_forced = False
+        """True if an election has followed a timeout since that leader's."""
+        self._lost_lead_at: dict[str, float] = {}
+        self._moves = 0
+        self._moved_at = now
         self._can_work = True
         self._note_reasons()
         world.journal.record("-", f"truth: {self._truth}")
@@ -75,8 +83,11 @@ class Oracle:
     def _has_seen_enough(self) -> bool:
         truth = self._truth
         # The last cut that may interrupt, and one more.
-        flapping = max(((MAX_CUTS + 1) * (f.seconds + f.pause) for f in truth.flaps), default=0.0)
+        flapping = max(((MAX_CUTS + 1) * f.round_seconds for f in truth.flaps), default=0.0)
         seconds = trio.current_time() - self._changed_at
+        rounds = (each.round_seconds for each in truth.flaps if each.kind is Kind.TURNS)
+        if trio.current_time() < self._moved_at + MAX_CUTS * max(rounds, default=0.0):
+            return False  # The lead may be about to move again.
         if not self._can_work:
             return seconds >= STAY_SECONDS + (0 if self._may_move else truth.bounds.services)
         stay = RELAPSE_SECONDS if truth.is_unsteady and self._has_stopped else STAY_SECONDS
@@ -124,6 +135,26 @@ class Oracle:
             if self._can_work or not self._truth.is_unsteady:
                 self._turns[new] += 1
                 self._require(self._turns[new] <= MAX_TURNS, f"the lead bounces back to {new}")
+            self._is_forced |= term not in self._world.handed_terms
+            if new in self._truth.eligible:
+                self._check_move(new)
+
+    def _check_move(self, new: str) -> None:
+        """Judge the moves that leaders have chosen. These count even if no node is able."""
+        now = trio.current_time()
+        old = self._server
+        is_chosen = new != old and not self._is_forced and not self._world.switchovers
+        self._server = new
+        self._is_forced = False
+        self._lost_lead_at[old] = now
+        if not is_chosen:
+            return
+        self._moves += 1
+        self._moved_at = now
+        self._require(self._moves <= MAX_MOVES, f"the lead circulates, in {self._moves} moves")
+        if old in self._truth.able and new not in self._truth.able:
+            has_waited = now >= self._lost_lead_at.get(new, -math.inf) + RETURN_SECONDS
+            self._require(has_waited, f"{old} hands the lead straight back to {new}")
 
     # A majority that can work does.
 

@@ -208,7 +208,9 @@ class Availability(Simulation):
     def _add_fault(self, kind: Kind, nursery: trio.Nursery) -> None:
         world = self.world
         victim = self._draw_victim(kind)
-        fault = draw_fault(self.random, kind, victim, world.names, world.options_of(victim))
+        servers = sorted(world.named() - world.witnesses)
+        options = world.options_of(victim)
+        fault = draw_fault(self.random, kind, victim, world.names, servers, options)
         self._victims.append(victim)
         world.inflict(fault, nursery)
 

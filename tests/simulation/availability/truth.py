@@ -1,8 +1,8 @@
 """Works out which nodes could work, from the faults and from what Raft permits.
 
-Some links neither work nor fail for certain, such as one that flaps, or whose round trip is above
-the documented limit. A promise never relies on them: a node is *able* if it can do without them,
-and nobody would do better only if that also holds with them.
+Some links neither work nor fail for certain, such as one that flaps, one whose queue large changes
+fill, or one whose round trip is above the documented limit. A promise never relies on them: a node
+is *able* if it can do without them, and nobody would do better only if that also holds with them.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from tests.simulation.availability.bounds import (
     round_trip_limit,
 )
 from tests.simulation.availability.faults import Fault, Kind
-from tests.simulation.availability.world import FaultyWorld
+from tests.simulation.availability.world import BULK_BYTES, FaultyWorld
 from tests.simulation.daemon_world import Pair
 
 SEVERING = frozenset({Kind.CUT, Kind.TCP, Kind.PORT})
@@ -55,8 +55,9 @@ class Truth:
             round_trip=self._longest_round_trip(),
             start=max((each.seconds for each in self._of(Kind.SLOW_START)), default=0.0),
             restarted_sync=max(map(world.sync_seconds, restarted), default=0.0),
+            bulk=self._bulk_seconds(),
         )
-        self.flaps = self._of(Kind.FLAP, Kind.PAUSES)
+        self.flaps = self._of(Kind.FLAP, Kind.PAUSES, Kind.TURNS, Kind.NARROW)
         """The faults that recur."""
         has_far_link = any(self._is_too_far(*pair) for pair in self._slow_links())
         self.is_unsteady = bool(self.flaps) or has_far_link
@@ -104,6 +105,10 @@ class Truth:
         limited = (min(round_trip(a, b), self._limit(a)) for a, b in self._slow_links())
         return max(limited, default=0.0)
 
+    def _bulk_seconds(self) -> float:
+        narrowest = min((each.bytes_per_second for each in self._of(Kind.NARROW)), default=math.inf)
+        return (len(self._voters) - 1) * BULK_BYTES / narrowest
+
     def _outlasts(self, fault: Fault, cut_seconds: float) -> bool:
         """Return whether a promise about cuts of up to this length holds for a recurring fault."""
         is_single = fault.pause >= SINGLE_CUT_PAUSE_SECONDS
@@ -112,7 +117,7 @@ class Truth:
     def _carries_heartbeats(self, leader: str, other: str) -> bool:
         faults = [each for each in self._between(leader, other) if each.kind is not Kind.MTU]
         match faults:
-            case [Fault(kind=Kind.FLAP | Kind.PAUSES) as fault]:
+            case [Fault(kind=Kind.FLAP | Kind.PAUSES | Kind.TURNS) as fault]:
                 return self._outlasts(fault, HARMLESS_CUT_SECONDS)
             case _:
                 is_steady = all(each.kind in (Kind.UDP, Kind.DELAY) for each in faults)

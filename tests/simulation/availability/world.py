@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import math
-from itertools import count
+from itertools import count, cycle
 
 import trio
 from attrs import evolve
 
+from nefia.api.remarks.causes import ToldToCampaign
 from nefia.base.errors import NefiaError
+from nefia.raft.effects import Notice, Role, RoleChanged
 from nefia.raft.timing import Options
-from tests.node.cluster import SETTINGS
+from tests.node.cluster import SETTINGS, Process
 from tests.node.service_stubs import Life
 from tests.simulation.availability.faults import Fault, Kind
 from tests.simulation.daemon_journal import Journal
@@ -19,6 +21,8 @@ from tests.simulation.daemon_world import SERVICES, World
 
 MTU_BYTES = 1400
 LARGE_BYTES = 3000
+BULK_BYTES = 250_000
+"""The size of the changes that fill the queue of a narrow link."""
 START_SECONDS = 0.01
 """How long a service takes to start, without a fault."""
 NOTICE_SECONDS = 0.1
@@ -38,7 +42,9 @@ class FaultyWorld(World):
         self.switchovers = 0
         """How many switchovers an operator is waiting for."""
         self.cuts = 0
-        """How often a flapping link has dropped, or a daemon has paused."""
+        """How often a flapping link has dropped, a daemon has paused, or a queue was filled."""
+        self.handed_terms: set[int] = set()
+        """The terms that a switchover or a resignation has begun, and not a timeout."""
         self._pushes = count()
 
     def options_of(self, name: str) -> Options:
@@ -53,6 +59,15 @@ class FaultyWorld(World):
 
     # Results.
 
+    def _watch_leaderships(self, process: Process) -> None:
+        super()._watch_leaderships(process)
+        process.node.replica.notice_observers.append(self._note_handed_term)
+
+    def _note_handed_term(self, notice: Notice) -> None:
+        match notice:
+            case RoleChanged(new=Role.CANDIDATE, reason=ToldToCampaign()):
+                self.handed_terms.add(notice.term)
+
     def serving(self) -> set[Life]:
         return {life for life in self.services.lives.running() if life.service in SERVICES}
 
@@ -62,11 +77,12 @@ class FaultyWorld(World):
         lives = self.serving()
         return next(iter(lives)).node if len(lives) == len(SERVICES) else None
 
-    async def write(self, name: str | None, size_bytes: int) -> bool:
+    async def write(self, name: str | None, size_bytes: int, **params: str) -> bool:
         """Return whether the node acknowledges a change of this size."""
         if name not in self.up or name in self.paused:
             return False
         args = {"payload": "x" * size_bytes, "request_id": f"push {next(self._pushes)}"}
+        args |= params
         said = await self.call(name, "probe", "queue_push", args, self.settings.apply_timeout)
         return said is not None and bool(said["ok"])
 
@@ -79,15 +95,24 @@ class FaultyWorld(World):
         self.faults.append(fault)
         for name in fault.nodes:
             self._break_node(fault, name)
+        self._break_links(fault)
         match fault.kind:
-            case Kind.CUT:
-                self.block(fault.pairs)
             case Kind.FLAP:
                 nursery.start_soon(self._flap, fault)
             case Kind.SWITCHOVER:
                 nursery.start_soon(self._switch_over, *fault.nodes)
-            case Kind.PAUSES:
+            case Kind.PAUSES | Kind.TURNS:
                 nursery.start_soon(self._keep_pausing, fault)
+            case Kind.NARROW:
+                nursery.start_soon(self._keep_filling_queues, fault)
+
+    def _break_links(self, fault: Fault) -> None:
+        match fault.kind:
+            case Kind.CUT:
+                self.block(fault.pairs)
+            case Kind.NARROW:
+                for name in fault.nodes:
+                    self.network.narrow_down(name, fault.bytes_per_second, fault.seconds)
             case Kind.DELAY:
                 self._delay(fault)
             case Kind.MTU:
@@ -144,8 +169,7 @@ class FaultyWorld(World):
             await trio.sleep(fault.pause)
 
     async def _keep_pausing(self, fault: Fault) -> None:
-        (name,) = fault.nodes
-        while True:
+        for name in cycle(fault.nodes):
             if name in self.up and name not in self.paused:
                 self.cuts += 1
                 self.journal.record(name, f"pause {self.cuts}, for {fault.seconds:.2f} s")
@@ -154,6 +178,13 @@ class FaultyWorld(World):
             if name in self.paused and name not in self.nodes_with(Kind.FREEZE):
                 self.resume(name)
                 self._break_again(name)
+            await trio.sleep(fault.pause)
+
+    async def _keep_filling_queues(self, fault: Fault) -> None:
+        while True:
+            self.cuts += 1
+            self.journal.record("-", f"large change {self.cuts}")
+            await self.write(self.leader, BULK_BYTES, key="bulk")  # The state keeps only one.
             await trio.sleep(fault.pause)
 
     async def start_again(self, name: str) -> None:
@@ -178,6 +209,7 @@ class FaultyWorld(World):
         self.apply_blocks()
         self.network.open_firewalls()
         self.network.delays.clear()
+        self.network.narrow.clear()
         for pair in list(self.network.mtus):
             self.network.set_mtu(*pair, math.inf)
         for name in self.names:
