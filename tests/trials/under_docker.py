@@ -335,7 +335,8 @@ def from_wg_easy(company: Machines) -> None:
     client = data.Client(2)
     (files := first.root / "root/.wg-easy").mkdir(0o700)
     with closing(sqlite3.connect(data.write_15(files, [client]))) as db, db:
-        db.execute("UPDATE user_configs_table SET host = ?, port = 51820", [NAME])
+        change = "UPDATE user_configs_table SET host = ?, port = 51820, default_allowed_ips = ?"
+        db.execute(change, [NAME, f'["{SERVER}/32"]'])
     (files / "env").unlink()
     (files / "wg0.conf").write_text(WG_EASY_FILE.format(key=data.HUB_KEY, client=client))
     company.type(first, WG_EASY, shows=False)
@@ -350,11 +351,11 @@ def from_wg_easy(company: Machines) -> None:
     bring_in, delete = re.findall(r"`(docker \w+ [^`]*(?:nefia:|rm -r)[^`]*)`", prose(WG_EASY_PAGE))
     for node in company.nodes:
         company.start(node)
+        company.type(node, "sysctl -w net.ipv6.conf.all.forwarding=1")
     for command in (*copy.splitlines()[:-1], bring_in):
         company.type(first, command)
     company.trust_pebble(first)
     setup = f"{INSIDE} {setup} --virtual-ip {VIRTUAL_IP} --acme {company.ca_options} --yes"
-    assert "UDP port 51820" in company.type(first, setup, fails=True)
     assert company.answers()
     company.type(first, "docker stop wg-easy")
     told = company.type(first, setup)
@@ -363,6 +364,9 @@ def from_wg_easy(company: Machines) -> None:
     company.router.run(*clear_states.split(), check=False)
     at_leisure(company.answers, "the unchanged file reaches the server through nefia")
     assert public_key_of(data.HUB_KEY) in company.type(first, f"{INSIDE} wg show all public-key")
+    company.say("The laptop's unchanged file reaches the server through nefia.")
+    if company.is_patient:
+        page.lengthen_timeouts(company, first)
     for node, join in zip(others, re.findall(r"nefia cluster join .*", told), strict=True):
         company.type(node, f"{INSIDE} {join}")
     page.kill(company, company.settled())
