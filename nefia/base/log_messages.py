@@ -80,6 +80,7 @@ MESSAGES = {
     "peer_connected": "Connected to a peer.",
     "peer_disconnected": "The connection to a peer ended.",
     "peer_redialled": "Replaced a connection that stayed silent after a network interruption.",
+    "bbr_unavailable": "BBR is unavailable, so large messages may congest a narrow link.",
     "peer_unreachable": "Cannot connect to a peer.",
     "peer_lost": "A peer's daemon is gone.",
     "peer_refused": "Refused a connection from another node.",

@@ -95,13 +95,18 @@ class TcpNetwork:
             sock.setsockopt(socket.IPPROTO_TCP, option, value)
 
 
+def socket_of(stream: Stream) -> trio.socket.SocketType | None:
+    """Return the socket beneath a stream and its TLS, or None in a simulation."""
+    inner = getattr(stream, "transport_stream", stream)
+    return inner.socket if isinstance(inner, trio.SocketStream) else None
+
+
 def remote_name(stream: Stream) -> str:
     """Return the remote `host:port` for messages, or "unknown" if the stream is not over TCP."""
-    inner = getattr(stream, "transport_stream", stream)
-    if not isinstance(inner, trio.SocketStream):
+    if (connection := socket_of(stream)) is None:
         return "unknown"
     try:
-        host, port = inner.socket.getpeername()[:2]
+        host, port = connection.getpeername()[:2]
     except OSError:
         return "unknown"
     return format_address(host, port)

@@ -83,6 +83,7 @@ from nefia.daemon.runtime import (
 from nefia.daemon.startup import take_deferred_reload
 from nefia.daemon.worker_socket import WorkerSocket
 from nefia.features import daemon_parts
+from nefia.net.congestion import why_no_bbr
 from nefia.net.dialer import look
 from nefia.net.handshake import LocalIdentity
 from nefia.net.interfaces import DialContext
@@ -291,6 +292,8 @@ class Daemon:
 
     async def start(self, nursery: trio.Nursery) -> None:
         """Start all parts, and return when the node answers requests. Raises NefiaError."""
+        if self._config.cluster.enabled and (reason := why_no_bbr()):
+            _log.info("bbr_unavailable", reason=reason)
         socket_path = self._config.state_dir / SOCKET_NAME
         await nursery.start(
             lambda task_status: serve_admin(

@@ -6,6 +6,7 @@ lane only listens. A third connection carries all calls to that peer, and their 
 A node uses `mesh.Mesh` and implements `interfaces.MeshEvents`.
 
     channel        one connection and its frames
+    congestion     what the kernel does and knows about a narrow link
     handshake      the handshake's values and rules (pure)
     trust          which certificates are accepted for which node (pure)
     interfaces     what the mesh needs from its node, and the events that it reports
@@ -13,6 +14,7 @@ A node uses `mesh.Mesh` and implements `interfaces.MeshEvents`.
     acceptor       the accepting side, and its limits
     link           the connections to one peer, and its addresses
     lane           one of those connections, with reconnection
+    repeats        keeps entries that are still on their way from being sent again
     call           the declaration of a call between members
     calls          how a node serves and makes calls
     caller         the calling side of their connection, and its replacement

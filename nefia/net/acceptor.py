@@ -299,6 +299,8 @@ class Acceptor:
             raise Disconnected(late.message)
         if self._is_stranger(inbound.peer):
             inbound.channel.on_data = partial(self._bound_strangers, inbound.peer)
+        if (inbound.hello.purpose, inbound.hello.lane) != (RAFT, Lane.CONTROL):
+            inbound.channel.prepare_for_bulk()
         try:
             with inbound.scope:
                 await self._purposes[inbound.hello.purpose](inbound)

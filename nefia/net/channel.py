@@ -25,6 +25,7 @@ from nefia.base.streams import (
     receive,
     send_now,
 )
+from nefia.net import congestion
 from nefia.state.codec import Malformed
 
 MAX_FRAME_BYTES = 8 * 1024 * 1024
@@ -176,6 +177,7 @@ class Channel:
         self._posted = trio.Event()
         self._written = trio.Event()
         self._writing = False
+        self._writing_bytes = 0
 
     @property
     def certificate(self) -> PeerCertificate | None:
@@ -186,6 +188,21 @@ class Channel:
     def unfinished_bytes(self) -> int:
         """The buffered bytes of an incomplete frame."""
         return self._reader.held_bytes
+
+    def undelivered_bytes(self) -> int:
+        """Return how much is queued here, or in the kernel, or under way."""
+        return (
+            self._queue_bytes + self._writing_bytes + congestion.unacknowledged_bytes(self._stream)
+        )
+
+    def queue_seconds(self) -> float:
+        """Return how long the latest packets and their acknowledgements have waited on the way."""
+        return congestion.queue_seconds(self._stream)
+
+    def prepare_for_bulk(self) -> None:
+        """Keep large frames from delaying other connections' packets. Both ends call it."""
+        congestion.use_bbr(self._stream)
+        congestion.limit_window(self._stream)
 
     def datagram_path(self) -> DatagramPath | None:
         return datagram_path(self._stream)
@@ -244,8 +261,10 @@ class Channel:
             self._queue = []
             self._queue_bytes = 0
             self._writing = True
+            self._writing_bytes = len(data)
             await self._send_all(data)
             self._writing = False
+            self._writing_bytes = 0
             self._written.set()
             self._written = trio.Event()
 

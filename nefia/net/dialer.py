@@ -132,6 +132,7 @@ async def _handshake(channel: Channel, hello: Hello, address: str) -> Welcome:
                 raise error_of(refusal, address)
     if hello.purpose != RAFT:  # On a lane, only small frames come back.
         channel.set_limit(MAX_FRAME_BYTES)
+        channel.prepare_for_bulk()
     return answer
 
 

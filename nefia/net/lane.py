@@ -14,13 +14,15 @@ from nefia.base.clock import tick
 from nefia.base.errors import NefiaError
 from nefia.net.bypass import DATAGRAM_LEVEL, Bypass
 from nefia.net.channel import TERM_BYTES, Channel, Disconnected, FrameKind, run_until_disconnected
+from nefia.net.congestion import LongestQueue
 from nefia.net.datagram_keys import SendingKey
 from nefia.net.dialer import PeerRefused, hello_to, reach
 from nefia.net.handshake import RAFT, VersionMismatch, Welcome, decode
 from nefia.net.interfaces import MeshContext, PeerTarget
 from nefia.net.liveness import LivenessDetector
+from nefia.net.repeats import RepeatFilter
 from nefia.raft.messages import AppendEntries, Message
-from nefia.state.codec import Malformed
+from nefia.state.codec import MESSAGES, Malformed
 
 FIRST_BACKOFF_SECONDS = 0.002
 """The first backoff is short because a killed process's connections close slightly before its port
@@ -64,6 +66,7 @@ class LaneOwner(Protocol):
     leaving: bool
     liveness: LivenessDetector
     bypass: Bypass
+    queue: LongestQueue
 
     def address(self, failures: int) -> str: ...
     def attempt_failed(self, address: str, error: NefiaError) -> None: ...
@@ -98,12 +101,25 @@ class DialledLane:
         self._incarnation = ""
         self._asked_at: float | None = None
         """When this connection was asked for a welcome that has not come yet."""
+        self._repeats = RepeatFilter(lambda: 0, context.clock)
         self._key: SendingKey | None = None
         """The key that `channel` has sent, until an answer shows that the peer has it."""
         self._dialling = trio.CancelScope()
         self._replacement_wanted = trio.Event()
         self._replacement_failed: trio.Event | None = None
         """The outcome of the latest dial for a replacement of `channel`, if there was one."""
+
+    def send(self, message: Message) -> bool:
+        """Queue `message`. Return False if the lane is down or full."""
+        if self.channel is None:
+            return False
+        if not (type(message) is AppendEntries and message.entries):
+            return self.channel.post(FrameKind.MESSAGE, MESSAGES.encode(message))
+        if (needed := self._repeats.needed_part(message)) is None:
+            return True
+        if is_posted := self.channel.post(FrameKind.MESSAGE, MESSAGES.encode(needed)):
+            self._repeats.note_sent(needed)
+        return is_posted
 
     def ping(self) -> None:
         if self.channel and self.channel.post(FrameKind.PING) and self.pinged_at is None:
@@ -213,6 +229,9 @@ class DialledLane:
         me = self._context.local()
         self.channel, self._replacement_wanted = channel, trio.Event()
         self._asked_at = self._key = None
+        self._repeats = RepeatFilter(channel.undelivered_bytes, self._context.clock)
+        if self._number == self._context.lane_count - 1:  # The last lane carries the entries.
+            channel.prepare_for_bulk()
         self._set_pinged_at(None)
         self.knows_datagrams = min(me.features, welcome.features) >= DATAGRAM_LEVEL
         if self._number == Lane.CONTROL:
@@ -292,6 +311,7 @@ class DialledLane:
             self._key = None
         if self._number == Lane.CONTROL and self.pinged_at is not None:
             bypass.measured(channel.heard_at - self.pinged_at)
+            self._link.queue.note(channel.queue_seconds())
         self._set_pinged_at(None)
 
     async def _ping(self, channel: Channel) -> None:

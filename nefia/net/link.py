@@ -15,6 +15,7 @@ from nefia.net.bypass import DATAGRAM_MESSAGES, Bypass
 from nefia.net.caller import Caller
 from nefia.net.channel import Channel, Disconnected, FrameKind
 from nefia.net.clones import CloneTracker
+from nefia.net.congestion import LongestQueue
 from nefia.net.dialer import PeerRefused, probe
 from nefia.net.handshake import Hello, KeyRevoked, OtherLineage, Rejection, Welcome, differ
 from nefia.net.interfaces import MeshContext, PeerTarget
@@ -73,6 +74,8 @@ class Link:
         self.reached_at = target.address
         """The address at which the peer was last reached."""
         self.clones = CloneTracker(context.clock)
+        self.queue = LongestQueue(context.clock)
+        """How long the heartbeats, or their answers, have waited in the network."""
         self.shared_level = 0
         """The feature level that both sides knew when a lane last came up."""
         self.caller = Caller(self, context)
@@ -146,9 +149,7 @@ class Link:
         """Queue `message` on its lane. Return False if that lane is down or full."""
         if type(message) in DATAGRAM_MESSAGES:
             return self._send_datagram(message)
-        lane = self._lanes[min(lane_of(message), len(self._lanes) - 1)]
-        channel = lane.channel
-        return channel is not None and channel.post(FrameKind.MESSAGE, MESSAGES.encode(message))
+        return self._lanes[min(lane_of(message), len(self._lanes) - 1)].send(message)
 
     def _send_datagram(self, message: Message) -> bool:
         """Send `message` by datagram, and also on the control lane if it matters without UDP."""

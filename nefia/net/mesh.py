@@ -150,6 +150,10 @@ class Mesh:
         """Return when `peer` last answered on a lane that is still up, or -infinity."""
         return self._links[peer].heard_at if peer in self._links else -math.inf
 
+    def queue_seconds(self) -> dict[str, float]:
+        """Return the longest that packets to and from each peer have lately waited in queues."""
+        return {peer: link.queue.seconds for peer, link in self._links.items()}
+
     @property
     def datagram_answered_at(self) -> float:
         """When any peer last answered by datagram, or -infinity."""

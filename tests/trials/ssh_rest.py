@@ -54,8 +54,8 @@ def survivors(office: NefiaOffice, count: int, rest_seconds: int) -> int:
         for number, event in enumerate(EVENTS):
             if number:
                 office.repair()
-            for _ in range(number, count, len(EVENTS)):
-                sessions.append(stack.enter_context(ssh(office, "sh", "-tt")))
+            share = range(number, count, len(EVENTS))
+            sessions += [stack.enter_context(ssh(office, "sh", "-tt")) for _ in share]
             office.await_endpoints(1)
             office.await_copies(len(sessions))
             office.cause(event)

@@ -1,0 +1,39 @@
+"""Debian has BBR only as a module, and allows it only to processes with CAP_NET_ADMIN."""
+
+import subprocess
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+
+from tests.end_to_end.cluster import Cluster
+from tests.hosts import Hosts
+from tests.kernel.unit_hub import UnitHub, needs_guest
+from tests.waiting import at_leisure
+
+pytestmark = needs_guest
+
+ASK = "from nefia.net.congestion import why_no_bbr; print(why_no_bbr(), end='')"
+
+
+def why_not_without_capabilities() -> str:
+    argv = ["setpriv", "--bounding-set=-all", "--inh-caps=-all", sys.executable, "-c", ASK]
+    return subprocess.check_output(argv, text=True)
+
+
+def test_the_shipped_unit_gets_bbr_for_its_entries(tmp_path):
+    if not Path("/sys/module/tcp_bbr").exists():  # An earlier test's daemon may have loaded it.
+        assert "tcp_bbr" in why_not_without_capabilities()
+    with Hosts(2) as hosts, ExitStack() as stack:
+        nodes = [
+            UnitHub(tmp_path, f"node-{number}", f"{ip}:9700")
+            for number, ip in enumerate(hosts.addresses, 1)
+        ]
+        for node, host in zip(nodes, hosts.all, strict=True):
+            node.install(host, stack)
+        stack.enter_context(Cluster(nodes)).form()
+
+        def uses_both() -> bool:
+            return {"bbr", "cubic"} <= {*hosts.all[0].run("ss", "-Hti", "dport = :9700").split()}
+
+        at_leisure(uses_both, "the entries have BBR, and the heartbeats CUBIC")
+    assert "CAP_NET_ADMIN" in why_not_without_capabilities()
