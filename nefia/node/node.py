@@ -323,7 +323,7 @@ class Node:
         )
         self.drift_monitor.attach(self.member_health, mesh.met, self.forwarder, mesh.calls)
         self.failovers = FailoverRecorder(
-            self.history, self.member_health, lambda: self.services, self.calls
+            self.history, self.member_health, lambda: self.services, self.calls, mesh.queue_seconds
         )
         self._survey = ReachSurvey(findings, self.member_health, self._store, mesh, clock)
         self._resignations = Resignations(self.history, self.calls, findings.why_no_commit)

@@ -372,6 +372,16 @@ class LeadershipLost(Cause, tag="leadership_lost"):
     says = "leadership was lost"
 
 
+class LinkCongested(Cause, tag="link_congested"):
+    """Packets between two members have waited in a queue for a good part of the lease."""
+
+    says = "the link between {node} and {peer} was congested (packets waited {seconds:.2f} s)"
+    node: str
+    peer: str
+    seconds: float
+    """By how much a round trip was longer than on the idle link."""
+
+
 class BySwitchover(Cause, tag="switchover"):
     says = "switchover ({cause})"
     cause: AnyCause

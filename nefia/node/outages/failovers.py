@@ -8,12 +8,13 @@ downtime counts from the last heartbeat that any member received from it.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 
 import structlog
 import trio
 from attrs import define, frozen
+from msgspec.structs import replace
 
 from nefia.api.history import (
     Elected,
@@ -40,6 +41,11 @@ from nefia.state.records import Event
 ASK_SECONDS = 0.5
 PATIENCE_SECONDS = 60.0
 """If the services do not all run this long after their start, the record is written anyway."""
+CONGESTED_LEASES = 0.4
+"""A link is congested if packets wait for this fraction of the lease. The lease ends at 0.8, but
+the kernel's average lags behind a queue that grows."""
+CONGESTION_LEVEL = 7
+"""The members below this feature level do not know `LinkCongested`."""
 
 _log = structlog.get_logger("nefia.node")
 
@@ -91,7 +97,9 @@ class FailoverRecorder:
         member_health: MemberHealth,
         services: Callable[[], LeaderServices],
         calls: Calls,
+        queue_seconds: Callable[[], Mapping[str, float]],
     ) -> None:
+        self._queue_seconds = queue_seconds
         self._history = history
         self._replica = history.replica
         self._clock = history.clock
@@ -181,14 +189,15 @@ class FailoverRecorder:
     async def record(self, term: int) -> None:
         """Record how the services come to run here, each time that this node leads `term`."""
         health = self._member_health
+        queues = self._queue_seconds()  # They may be forgotten by the time that the services run.
         if health.own.may_lead and not (health.own.services or health.placement.services):
             await self._lead_without_services()
         elif await self._is_described(term):
-            await self._record_outage(term)
+            await self._record_outage(term, queues)
         else:
-            await self._record_takeover(term)
+            await self._record_takeover(term, queues)
 
-    async def _record_takeover(self, term: int) -> None:
+    async def _record_takeover(self, term: int, queues: Mapping[str, float]) -> None:
         """In a new term, wait until the services run here, and record from where they came."""
         await self._await_services(term)
         if self._replica.feature_level < LAST_SEEN.level:
@@ -200,7 +209,7 @@ class FailoverRecorder:
         node_id = self._replica.raft.node_id
         failover = describe(self._events(), sightings, node_id, term, [] if is_up else down)
         if failover is not None:
-            await self._write(failover)
+            await self._write(failover, queues)
         self._described_term = term
 
     async def _is_described(self, term: int) -> bool:
@@ -209,7 +218,7 @@ class FailoverRecorder:
         last = _newest(self._events(), Failover)
         return term in (self._described_term, last and last.term)
 
-    async def _record_outage(self, term: int) -> None:
+    async def _record_outage(self, term: int, queues: Mapping[str, float]) -> None:
         """In a resumed term, record the lapse if it kept the services down as a failover would."""
         health, raft, last = self._member_health, self._replica.raft, self._sightings.get(term)
         if last is None or last.is_open:
@@ -219,9 +228,11 @@ class FailoverRecorder:
         seconds = self._sightings[term].at - last.at
         if seconds >= raft.options.heartbeat_timeout:
             lost, downtime_ms = causes.LeadershipLost(), round(seconds * 1000)
-            await self._write(Failover(raft.node_id, raft.node_id, (lost,), downtime_ms))
+            await self._write(Failover(raft.node_id, raft.node_id, (lost,), downtime_ms), queues)
 
-    async def _write(self, failover: Failover) -> None:
+    async def _write(self, failover: Failover, queues: Mapping[str, float]) -> None:
+        if self._replica.feature_level >= CONGESTION_LEVEL:
+            failover = with_congestion(failover, queues, self._replica.raft.options.leader_lease)
         before = _newest(self._events(), Failover)
         _log.warning("failover", summary=str(failover))
         while not await self._history.record(failover):
@@ -291,6 +302,32 @@ def describe(
         downtime_ms=_downtime_ms(sightings) if sightings else None,
         down=tuple(down),
     )
+
+
+def with_congestion(failover: Failover, queues: Mapping[str, float], lease: float) -> Failover:
+    """Put a congested link before the causes, if it can explain them.
+
+    `queues` are the new leader's, by peer. If the services have moved, only its link to the old
+    leader counts.
+    """
+    peers = [*queues] if failover.old == failover.new else [failover.old]
+    seconds, peer = max(((queues.get(each, 0.0), each) for each in peers), default=(0.0, ""))
+    if seconds < CONGESTED_LEASES * lease or not _is_silence(failover.causes[0]):
+        return failover
+    congested = causes.LinkCongested(failover.new, peer, round(seconds, 2))
+    return replace(failover, causes=(congested, *failover.causes))
+
+
+def _is_silence(cause: Cause) -> bool:
+    """Return whether late packets can have led to this cause of a failover."""
+    match cause:
+        case causes.ByResignation():
+            return _is_silence(cause.cause)
+        case causes.NoHeartbeat() | causes.LeadershipLost() | causes.LeaderGaveUp():
+            return True
+        case causes.MajoritySilent() | causes.MajorityReturned() | causes.TenureExpired():
+            return True
+    return isinstance(cause, causes.CannotCommit)
 
 
 def _downtime_ms(sightings: Sequence[LastSeen]) -> int:
