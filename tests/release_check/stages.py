@@ -158,6 +158,21 @@ DAEMONS = (
         (*NETWORK, debian("openssh-server", "sshd"), debian("openssh-client", "ssh")),
     ),
     Stage(
+        "ssh-rest",
+        ["tests.trials.ssh_rest {--unacknowledged 30|--unacknowledged 30|}"],
+        (*NETWORK, debian("openssh-server", "sshd"), debian("openssh-client", "ssh")),
+    ),
+    Stage(
+        "narrow-link",
+        [
+            "tests.trials.narrow_link {--narrow all|}",
+            "{|tests.trials.narrow_link --narrow all --delay-ms 10}",
+            "tests.trials.narrow_link --upload",
+        ],
+        NETWORK,
+        alone=True,
+    ),
+    Stage(
         "browser",
         [
             "tests.trials.portal --rounds {1|6}",
