@@ -158,12 +158,12 @@ DAEMONS = (
         (*NETWORK, debian("openssh-server", "sshd"), debian("openssh-client", "ssh")),
     ),
     Stage(
-        "ssh-rest",
+        "rest",
         ["tests.trials.ssh_rest {--unacknowledged 30|--unacknowledged 30|}"],
         (*NETWORK, debian("openssh-server", "sshd"), debian("openssh-client", "ssh")),
     ),
     Stage(
-        "narrow-link",
+        "narrow",
         [
             "tests.trials.narrow_link {--narrow all|}",
             "{|tests.trials.narrow_link --narrow all --delay-ms 10}",

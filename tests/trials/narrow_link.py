@@ -29,10 +29,10 @@ from random import Random
 from nefia.base.errors import NefiaError
 from tests.end_to_end.cluster import Cluster
 from tests.end_to_end.conversations import socket_on, tcp_pair
+from tests.end_to_end.delay_line import delay_line
 from tests.end_to_end.office import Node
 from tests.hosts import Host, Switch
 from tests.opened import Opened
-from tests.trials.delay_line import delay_line
 from tests.waiting import at_leisure
 
 BUFFER = "500ms"
