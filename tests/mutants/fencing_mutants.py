@@ -14,6 +14,7 @@ KERNEL = "tests/guard/test_kernel_lease.py::"
 LOCKS = "tests/guard/test_kernel_locks.py::"
 WATCHDOG = "tests/guard/test_watchdog.py::"
 FENCING = "tests/guard/test_address_fencing.py::"
+OWNER = "tests/guard/test_link_owner.py::"
 GATES = "tests/services/test_unit_gates.py::"
 
 _mutant = partial(split_brain, "fencing")
@@ -201,5 +202,26 @@ FENCING_MUTANTS = (
         "table.remove(netlink, strays)",
         "pass",
         "tests/end_to_end/test_virtual_ips.py::test_a_standby_loses_its_copies_and_a_renamed_interface_its_addresses",
+    ),
+    _mutant(
+        "an unmarked link with the hub's key stays",
+        "nefia/guard/kinds/link_owner.py",
+        "keys = (file.private_key, *file.former_keys)",
+        "keys = file.former_keys",
+        OWNER + "test_an_unmarked_link_with_the_hubs_key_goes",
+    ),
+    _mutant(
+        "a link's mark does not count",
+        "nefia/guard/kinds/link_owner.py",
+        "if link is None or link.alias == MARK:",
+        "if link is None:",
+        OWNER + "test_the_mark_outlasts_the_records_and_the_key",
+    ),
+    _mutant(
+        "a link with the tunnel's name is taken for the hub",
+        "nefia/guard/kinds/wireguard.py",
+        "            if is_foreign:\n",
+        "            if False:\n",
+        OWNER + "test_a_foreign_tunnel_outlasts_the_clean_up_a_start_and_a_fence",
     ),
 )
