@@ -16,8 +16,9 @@ from contextlib import closing, suppress
 
 from nefia.guard.linux import nftables as nft
 from nefia.guard.linux.netlink import CREATE, NETLINK_NETFILTER, Netlink, attribute
-from nefia.guard.linux.nftables import Table, nest, number, table_name
+from nefia.guard.linux.nftables import nest, number, table_name
 from nefia.hub.access.layout import HOOKS, AddressSet, Layout, named
+from nefia.hub.link.kept_table import KeptTable
 
 PREFIX = "nefia_access"
 PRIORITY = -10_010
@@ -53,31 +54,29 @@ class _Socket(Netlink):
             self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _MAX_BATCH_BYTES)
 
 
-class _Table(Table):
+class _Table(KeptTable):
     """One of the two tables, which remembers what it has."""
 
     def __init__(self, name: str, priority: int, flags: int = 0) -> None:
         super().__init__(name)
         self._priority, self._flags = priority, flags
         self.layout: Layout | None = None
-        self._identity = b""
 
     def put(self, layout: Layout, through: Netlink) -> None:
         """Make this the content, atomically. Nothing is committed if it is so already."""
-        if self.layout is not None and self._is_intact(self.layout):
+        rules = sum(map(len, layout.chains.values()))
+        if self.layout is not None and self.is_intact():
             with suppress(OSError):  # Somebody may have changed the elements of the plain table.
                 if self.layout != layout:
                     through.request(nft.batch(*self._changes(self.layout, layout)))
+                if self.layout.chains != layout.chains:
+                    self.remember(rules)
                 self.layout = layout
                 return
-        self._identity = b""
+        self.forget()
         through.request(nft.batch(*self.replacement(layout)))
-        self.layout, self._identity = layout, self.describe()
-
-    def _is_intact(self, layout: Layout) -> bool:
-        if not self._identity or self._identity != self.describe():
-            return False
-        return bool(self._flags) or len(self.rules()) == sum(map(len, layout.chains.values()))
+        self.layout = layout
+        self.remember(rules)
 
     def replacement(self, layout: Layout) -> Iterator[bytes]:
         # Only a new table can get an owner.
@@ -157,7 +156,7 @@ class AccessTables:
         """Delete both tables, even a copy that an earlier daemon or a saved ruleset has left."""
         self.close()
         if self._copy.layout is not None or not nft.why_unusable():
-            nft.delete_table(self._copy)
+            self._copy.remove()
         self._copy.layout = None
 
     def close(self) -> None:

@@ -79,10 +79,11 @@ from attrs import frozen
 
 from nefia.guard.linux import nftables as nft
 from nefia.guard.linux.netlink import CREATE, attribute, attributes_in, each_attribute
-from nefia.guard.linux.nftables import EQUAL, REGISTER, UNEQUAL, Table, nest, number, table_name
+from nefia.guard.linux.nftables import EQUAL, REGISTER, UNEQUAL, nest, number, table_name
 from nefia.hub.access.layout import DNS_PORT, IPV4, IPV6, Version, named
 from nefia.hub.answers.destinations import Destination, Kind, Network
 from nefia.hub.link import matches
+from nefia.hub.link.kept_table import KeptTable
 from nefia.hub.link.matches import ACK, RST, SYN
 
 PREFIX = "nefia_answers/"
@@ -105,7 +106,7 @@ _FIRST, _LAST = -2_000_000_000, 2_000_000_000
 _NEW_CHAIN, _NEW_SET = 3, 9
 _EXPIRES_AND_IS_DYNAMIC, _UPDATE, _OVER = 0x30, 1, 1
 _JUMP, _GOTO, _RETURN = -3, -4, -5
-_HANDLE, _EXPRESSIONS, _KEY, _EXPIRATION = 3, 4, 1, 5
+_EXPRESSIONS, _KEY, _EXPIRATION = 4, 1, 5
 _PROTOCOL_TYPE, _PORT_TYPE, _TYPE_BITS = 12, 13, 6
 _FIRST_WORD, _WORD_BYTES = 8, 4
 """The fields of a key follow each other in registers of four bytes, from this one."""
@@ -169,26 +170,18 @@ class OuterPacket(NamedTuple):
     age: float
 
 
-class AnswerTable(Table):
+class AnswerTable(KeptTable):
     """All methods raise OSError. Only those that change the table wait for others' commits."""
 
     def __init__(self, interface: str) -> None:
         super().__init__(PREFIX + table_name(interface).removeprefix(table_name("")))
         self._link = interface
         self._destinations: tuple[Destination, ...] = ()
-        self._made: list[bytes] | None = None
 
     def make(self, watched: Watched) -> None:
         """Replace the table, whose counters then start at 0."""
-        self._made = None
         self._destinations = watched.judged
-        messages = [self.replace(), *self._content(watched)]
-        for batch in _batches(messages):
-            nft.commit(batch)
-        found = self._identity()
-        # Another flush may have come at once, and its result must not be taken for the table.
-        if len(found) == 1 + sum(map(nft.count_rules, messages)):
-            self._made = found
+        self.make_from(*_batches([self.replace(), *self._content(watched)]))
 
     def leave_out(self, probes: Collection[bytes]) -> None:
         """Count nothing for these packed addresses, until the next call or `make`."""
@@ -198,13 +191,6 @@ class AnswerTable(Table):
                 for each in (IPV4, IPV6)
             )
         )
-
-    def is_intact(self) -> bool:
-        return self._made == self._identity()
-
-    def remove(self) -> None:
-        self._made = None
-        nft.delete_table(self)
 
     def question_count(self) -> int:
         """Return how many questions have come so far, which takes one short query."""
@@ -266,10 +252,6 @@ class AnswerTable(Table):
                 expression = attributes_in(listed)
                 if expression[1] == b"counter\0":
                     yield int.from_bytes(attributes_in(expression[2])[2])
-
-    def _identity(self) -> list[bytes]:
-        """Return the handles of the table and its rules, which the kernel never reuses."""
-        return [self.describe(), *(attributes_in(rule)[_HANDLE] for rule in self.rules())]
 
     def _content(self, watched: Watched) -> Iterator[bytes]:
         """Yield the messages in an order in which nothing refers to what is missing.

@@ -40,9 +40,10 @@ from ipaddress import ip_network
 from attrs import frozen
 
 from nefia.guard.linux import nftables as nft
-from nefia.guard.linux.nftables import UNEQUAL, Table
+from nefia.guard.linux.nftables import UNEQUAL
 from nefia.hub.connections.connection import GATEWAY_LABEL, HUB_LABEL
 from nefia.hub.link import matches
+from nefia.hub.link.kept_table import KeptTable
 
 NAME = "nefia_connections"
 _BEFORE_ACCESS_RULES = -10_020
@@ -67,21 +68,17 @@ class ConnectionsTable:
     """Its methods raise OSError. `put` waits for other programs' commits."""
 
     def __init__(self) -> None:
-        self._table = Table(NAME)
-        self._made: tuple[Rules, bytes, int] | None = None
-        """What `put` has made, with the table's handle and the number of its rules."""
+        self._table = KeptTable(NAME)
+        self._rules: Rules | None = None
 
     def put(self, rules: Rules | None) -> None:
         """Make these the rules, or remove the table. Nothing is committed if that is so already."""
         table = self._table
         if rules is None:
-            self._made = None
-            nft.delete_table(table)
-        elif self._made != (rules, table.describe(), len(table.rules())):
-            self._made = None
-            messages = table.replace() + b"".join(self._chains(rules))
-            nft.commit(messages)
-            self._made = rules, table.describe(), nft.count_rules(messages)
+            table.remove()
+        elif rules != self._rules or not table.is_intact():
+            table.make_from(table.replace() + b"".join(self._chains(rules)))
+        self._rules = rules
 
     def _chains(self, rules: Rules) -> Iterator[bytes]:
         table = self._table

@@ -48,9 +48,10 @@ from collections.abc import Iterator
 
 from nefia.guard.linux import nftables as nft
 from nefia.guard.linux.netlink import IPV4_BYTES, attribute, attributes_in
-from nefia.guard.linux.nftables import REGISTER, UNEQUAL, Table, number, table_name
+from nefia.guard.linux.nftables import REGISTER, UNEQUAL, number, table_name
 from nefia.hub.gateway.nat import Translation
 from nefia.hub.link import matches
+from nefia.hub.link.kept_table import KeptTable
 
 PREFIX = "nefia_gateway/"
 _COUNTING = {"arrived": -10_000, "passed": 10_000}
@@ -60,7 +61,7 @@ _FIRST_PORT, _LAST_PORT = 1024, 65_535
 _FIRST_PORT_REGISTER, _LAST_PORT_REGISTER = 2, 3
 _SOURCE_NAT, _FULLY_RANDOM = 0, 0x10
 _ROUTE_MSS, _TO_NETWORK_ORDER, _TCP_OPTION, _MSS_OPTION = 3, 1, 1, b"\2"
-_HANDLE, _EXPRESSIONS = 3, 4
+_EXPRESSIONS = 4
 _PORT = struct.Struct(">H")
 
 
@@ -68,44 +69,38 @@ class GatewayTable:
     """All methods raise OSError. `make` and `remove` wait for other programs' commits."""
 
     def __init__(self, interface: str) -> None:
-        self._table = Table(PREFIX + table_name(interface).removeprefix(table_name("")))
+        self._table = KeptTable(PREFIX + table_name(interface).removeprefix(table_name("")))
         self._interface = interface
         self._leaves = matches.comes_from(interface) + matches.goes_to(interface, UNEQUAL)
-        self._made: tuple[Translation | None, list[bytes]] | None = None
+        self._made_for: Translation | None = None
         self.why_unclamped = ""
         """Why the kernel has refused to clamp the MSS, or ""."""
 
     def has(self, translation: Translation | None) -> bool:
         """Tell whether the kernel still has the table that `make` made for this translation."""
-        return self._made == (translation, self._identity())
+        return self._made_for == translation and self._table.is_intact()
 
     def make(self, translation: Translation | None) -> None:
         """`translation` is None for a gateway without NAT."""
-        messages = [self._table.replace(), *self._counters()]
+        messages = b"".join([self._table.replace(), *self._counters()])
         if translation is not None:
-            messages += self._translation(translation)
+            messages += b"".join(self._translation(translation))
+        clamp = b"" if self.why_unclamped else b"".join(self._clamp())
         try:
-            nft.commit(*messages, *(() if self.why_unclamped else self._clamp()))
+            self._table.make_from(messages + clamp)
         except OSError as error:
             # From Linux 7.1, an unprivileged container may not write into packets.
-            nft.commit(*messages)
+            self._table.make_from(messages)
             self.why_unclamped = error.strerror or str(error)
-        found = self._identity()
-        # Another flush may have come at once, and its result must not be taken for the table.
-        self._made = (translation, found) if len(found) > len(_COUNTING) else None
+        self._made_for = translation
 
     def remove(self) -> None:
-        nft.delete_table(self._table)
+        self._table.remove()
 
     def counts(self) -> tuple[int, int]:
         """Return the packets that tried to open a connection, and those of them that passed."""
         arrived, passed = (sum(map(_packets, self._table.rules(chain))) for chain in _COUNTING)
         return arrived, passed
-
-    def _identity(self) -> list[bytes]:
-        """Return the handles of the table and its rules, which the kernel never reuses."""
-        rules = map(attributes_in, self._table.rules())
-        return [self._table.describe(), *(rule[_HANDLE] for rule in rules)]
 
     def _counters(self) -> Iterator[bytes]:
         is_not_icmp = (
