@@ -25,6 +25,7 @@ SESSION = (
     "tests/guard/test_address.py",
     "tests/guard/test_address_fencing.py",
     "tests/guard/test_wireguard.py",
+    "tests/guard/test_link_owner.py",
     "tests/guard/test_tunnel_source.py",
     "tests/hub/access/test_access_tables.py",
     "tests/hub/answers/test_answer_table.py",

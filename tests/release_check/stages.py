@@ -17,6 +17,7 @@ from tests.release_check.needs import (
     SPIN,
     SUITE,
     debian,
+    library,
 )
 from tests.release_check.stage import Stage, shards
 
@@ -90,6 +91,16 @@ TESTS = (
         SUITE,
     ),
     Stage("i386", [f"tests.trials.i386 {PLUGIN} --quiet {{-k kill_timer|}}"], NETWORK + IMAGES),
+    Stage(
+        "arm64",
+        [f"tests.trials.arm64 {PLUGIN} --quiet"],
+        (
+            *IMAGES,
+            debian("qemu-user-static", "qemu-aarch64-static"),
+            debian("gcc-aarch64-linux-gnu", "aarch64-linux-gnu-gcc"),
+            library("libc6-dev-arm64-cross"),
+        ),
+    ),
 )
 
 SIMULATIONS = (
@@ -282,6 +293,11 @@ DEBIAN = (
         "machines-services", [f"{SCENARIOS} {{services.reload|services tunnel units}}"], CONTAINERS
     ),
     Stage("firewalls", ["tests.trials.firewalls {ufw|}"], CONTAINERS),
+    Stage(
+        "guest",
+        ["tests.trials.good_guest", "tests.trials.good_guest --from 7d08af81"],
+        CONTAINERS + HISTORY,
+    ),
     Stage("fleet", ["tests.trials.fleet"], CONTAINERS),
     Stage("socket", ["tests.trials.worker_socket"], CONTAINERS),
     Stage("schedule", ["tests.trials.scheduled_jobs --rounds {1|2|10}"], CONTAINERS),

@@ -35,6 +35,7 @@ from tests.waiting import at_leisure
 
 RELEASE, CONTAINER, NAME = "bookworm", "172.17.0.2", "vpn.example.com"
 SECONDS = 180.0
+DPKG_STATUS = "var/lib/dpkg/status"
 OWN_UNIT = """
 [Unit]
 Before=nefia-guard.service nefia.service
@@ -62,8 +63,9 @@ sysctl -qw net.netfilter.nf_conntrack_events=2
 
 
 class Trial:
-    def __init__(self, hub: Hub, stack: ExitStack, checkout: Path) -> None:
+    def __init__(self, hub: Hub, stack: ExitStack, checkout: Path, entry: str) -> None:
         self.hub = hub
+        self._entry = entry
         self.violations: list[str] = []
         self._checkout = checkout
         self._around = stack.enter_context(Surroundings(hub.switch))
@@ -78,7 +80,9 @@ class Trial:
         self._around.boot_script(number, machine.root / "etc/own-network")
         (machine.root / "etc/systemd/system/own-network.service").write_text(OWN_UNIT)
         shutil.copy(self._checkout / "scripts/prepare-host", machine.root / "root")
-        # Docker's layer hides the account that the package has made.
+        # Docker's layer hides the package's entry in dpkg's database, and its account.
+        with (machine.root / DPKG_STATUS).open("a") as status:
+            status.write(self._entry)
         machine.run("/var/lib/dpkg/info/nefia.postinst", "configure")
         machine.run("systemctl", "enable", "--now", "own-network")
         listen(container := self._containers[machine.name])
@@ -184,8 +188,15 @@ class Trial:
     def remove(self) -> None:
         self.hub.type(self.hub.machines[-1], "/root/prepare-host --remove")
         for machine in self.hub.machines:
-            self.hub.type(machine, "apt-get purge --yes nefia", shows=False)
+            self.hub.type(machine, "dpkg --purge nefia")
+            self.hub.type(machine, f"rm -rf /etc/nefia /etc/wireguard/{self._tunnel}.conf")
         self.check("the removal", Phase.REMOVED)
+
+
+def _entry_of_package(image: Path) -> str:
+    files = (Path(layer, DPKG_STATUS) for layer in str(image).split(":"))
+    entries = next(filter(Path.exists, files)).read_text().split("\n\n")
+    return next(f"{each}\n\n" for each in entries if each.startswith("Package: nefia\n"))
 
 
 def _checkout_of(commit: str, directory: Path) -> Path:
@@ -210,7 +221,7 @@ def main() -> int:
             image_of_checkout(RELEASE, directory, first),
         )
         hub = stack.enter_context(Hub(directory, Path(":".join(map(str, layers)))))
-        trial = Trial(hub, stack, checkout)
+        trial = Trial(hub, stack, checkout, _entry_of_package(layers[1]))
         trial.set_up(names_tunnel=bool(options.old))
         if options.old:
             trial.upgrade()
