@@ -220,7 +220,10 @@ def main() -> int:
             with_packages(RELEASE, "firewalls", INSTALL),
             image_of_checkout(RELEASE, directory, first),
         )
-        hub = stack.enter_context(Hub(directory, Path(":".join(map(str, layers)))))
+        image = Path(":".join(map(str, layers)))
+        # After a kill of both the daemon and the guard, the kernel lists the silenced virtual IP
+        # for some seconds more. The hub's watch would take that for a second owner.
+        hub = stack.enter_context(Hub(directory, image, has_virtual_ip=False))
         trial = Trial(hub, stack, checkout, _entry_of_package(layers[1]))
         trial.set_up(names_tunnel=bool(options.old))
         if options.old:
