@@ -108,7 +108,7 @@ def restore(
     from nefia.storage.backup.revived_keys import revived_keys
     from nefia.storage.snapshot.backup import summarize
 
-    file = Path("stdin" if name == STREAM else name)
+    file = Path("the input" if name == STREAM else name)  # Only messages use it.
     with _source(name) as source:
         backup, digest = _open(source, file, digest, identity, passphrase_file)
     manifest, summary = backup.manifest, summarize(backup.snapshot)

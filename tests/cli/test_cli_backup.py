@@ -522,6 +522,6 @@ def test_a_backup_goes_through_stdout_and_stdin(machine: Machine) -> None:
             stdin.seek(0)
             return run("restore", "-", "--identity", str(identity), "--yes", stdin=stdin)
 
-    machine.refuses(lambda: restore(made.stdout_bytes[:-1]), "stdin is corrupt or incomplete")
+    machine.refuses(lambda: restore(made.stdout_bytes[:-1]), "input is corrupt or incomplete")
     assert f"SHA-256: {digest}" in restore(made.stdout_bytes).stdout
     assert machine.files()[machine.etc / CA_KEY] == lost[machine.etc / CA_KEY]

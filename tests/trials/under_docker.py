@@ -205,11 +205,11 @@ def add_alerts(company: Machines) -> None:
 
 def lose_port_to_ingress(company: Machines) -> None:
     leader, standby = company.settled(), company.standby()
-    for node in (standby, leader):
+    for node, words in ((standby, "TCP port 443"), (leader, "port_diverted")):
         for rule in INGRESS:
             company.type(node, f"iptables -t nat {rule}")
         began = time.monotonic()
-        at_leisure(lambda n=node: "TCP port 443" in str(ask(n, "status")), "status warns")
+        at_leisure(lambda n=node, w=words: w in str(ask(n, "status")), "status warns")
         company.say(f"{node.name} has noticed after {time.monotonic() - began:.0f} s.")
         company.type(node, page.CHECK, fails=True)
     assert ask(leader, "status")["is_leader"]
