@@ -88,7 +88,8 @@ def execute(
     The output and the exit code are the command's own. If ssh or nefia fails, the exit code is 255.
     Stopping this command or ssh does not stop the remote command.
     """
-    from nefia.cli.sessions.execution import EXIT_SSH_FAILED, run_in_session
+    from nefia.cli.sessions.execution import run_in_session
+    from nefia.cli.sessions.ssh import EXIT_SSH_FAILED
 
     try:
         return run_in_session(setup, session_id, command, ssh_config)

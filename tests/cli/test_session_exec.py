@@ -93,6 +93,14 @@ def test_the_directory_is_stored_however_the_command_ends(remote, shell, command
     assert remote.session["cwd"] == "/usr"
 
 
+@pytest.mark.skipif(not shutil.which("pgrep"), reason="needs pgrep")
+@pytest.mark.parametrize("shell", SHELLS)
+def test_no_shell_of_nefia_has_the_command_in_its_arguments(remote, monkeypatch, shell):
+    monkeypatch.setenv("SHELL", shutil.which(shell))
+    assert remote.run("pgrep", "-f", f"stopped-program-{os.getpid()}") == (1, "", "")
+    assert remote.run("printenv", "_N") == (1, "", "")
+
+
 def test_the_sessions_user_shell_and_root_apply(remote):
     remote.session |= {"user": "ada", "shell": "bash", "root": "/usr", "cwd": "share"}
     assert remote.run("echo $0 $PWD") == (0, "bash /usr/share\n", "")

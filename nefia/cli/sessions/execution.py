@@ -15,8 +15,6 @@ from nefia.cli.retries import through_failover
 from nefia.cli.sessions.remote_line import NO_DIRECTORY, directory_of, ssh_arguments
 from nefia.cli.sessions.ssh import new_marker, run_ssh
 
-EXIT_SSH_FAILED = 255
-"""ssh's own exit code for a failure. nefia uses it too, since all others are the command's."""
 EXIT_BY_SIGNAL = 128
 TOUCH_SECONDS = 20.0
 """A third of the shortest idle timeout."""

@@ -5,6 +5,9 @@ any shell, so that line only decodes a script for `sh`. The script changes the d
 the command in the session's shell. That shell leaves its last directory in a temporary file, which
 none of the command's redirections can disturb. The script then reports the directory on stderr,
 between two copies of a random marker.
+
+Each shell gets its script in the variable `_N`. As an argument, the script would make
+`pgrep -f NAME` find that shell, and `pkill -f NAME` kill it.
 """
 
 from __future__ import annotations
@@ -26,6 +29,8 @@ _NEEDS_ESCAPE = re.compile(rb"[^ -~]|['\\!%]")
 _UNSAFE_NAME = re.compile(r"""^-|[\s'"`$;&<>|(){}*?!#]|\\$""")
 """ssh before 9.6 copies such names unquoted into a ProxyCommand, which runs on this machine."""
 
+_DECODE = '_N=$(printf "$1"); export _N; exec sh -c "$2"'
+_EVALUATE = 'eval "$_N"'
 _RETURN = 'cd "$NEFIA_CWD" || exit 255; '
 """A shell's start-up file may have left the directory."""
 _SAVE_DIRECTORY = '{ pwd >|"$NEFIA_CWD_FILE"; } 2>/dev/null'
@@ -38,8 +43,8 @@ NEFIA_CWD_FILE=$(mktemp -p /dev/shm 2>/dev/null || mktemp 2>/dev/null || echo /d
 export NEFIA_CWD_FILE NEFIA_CWD="$PWD"
 set -- {shell}
 case ${{1##*/}} in
-    sh|ash|bash|dash|ksh*|mksh|zsh) "$1" -c {in_posix_shell} ;;
-    fish) "$1" -c {in_fish} ;;
+    sh|ash|bash|dash|ksh*|mksh|zsh) _N={in_posix_shell} "$1" -c 'eval "$_N"' ;;
+    fish) _N={in_fish} "$1" -c 'eval $_N' ;;
     *) "$1" -c {command} ;;
 esac
 set -- "$?" "$(cat "$NEFIA_CWD_FILE"; echo .)"
@@ -53,38 +58,42 @@ def ssh_arguments(
     session: Session, words: Sequence[str], marker: str, ssh_config: str | None
 ) -> list[str]:
     """Return the whole command. Raises InvalidArgument for a host or user that is not safe."""
-    for label, name in (("host", session.host), ("user", session.user)):
-        if _UNSAFE_NAME.search(name):
-            raise InvalidArgument(
-                f"the session's {label} {quoted(name)} has a character that a shell or ssh would "
-                "interpret",
-                hint="use a plain name, which ssh's configuration can map to another",
-            )
+    require_plain_name("the session's host", session.host)
+    require_plain_name("the session's user", session.user)
     # A terminal would mix stderr, and so the report, into stdout.
     arguments = ["ssh", "-T", "-o", "RemoteCommand=none"]
     if ssh_config is not None:
         arguments += ["-F", ssh_config]
     if session.user:
         arguments += ["-l", session.user]
-    return [*arguments, "--", session.host, _for_any_shell(_script(session, words, marker))]
+    return [*arguments, "--", session.host, for_any_shell(_script(session, words, marker))]
+
+
+def require_plain_name(what: str, name: str) -> None:
+    """Raise InvalidArgument for a host or user that is not safe to give to ssh."""
+    if _UNSAFE_NAME.search(name):
+        raise InvalidArgument(
+            f"{what} {quoted(name)} has a character that a shell or ssh would interpret",
+            hint="use a plain name, which ssh's configuration can map to another",
+        )
 
 
 def _script(session: Session, words: Sequence[str], marker: str) -> str:
-    command = words[0] if len(words) == 1 else " ".join(map(_word, words))
+    command = words[0] if len(words) == 1 else " ".join(map(word, words))
     # The trap sees an `exit`. The last commands see the end of a command that has its own trap.
     in_posix_shell = (
-        f"{_RETURN}trap {_word(_SAVE_DIRECTORY)} EXIT; eval {_word(' ' + command)}; "
+        f"unset _N; {_RETURN}trap {word(_SAVE_DIRECTORY)} EXIT; eval {word(' ' + command)}; "
         f'{{ set +x -- "$?"; }} 2>/dev/null; {_SAVE_DIRECTORY}; exit "$1"'
     )
     directory = directory_of(session)
     return _SCRIPT.format(
-        marker=_word(marker),
-        enter=f"cd {_word(directory)}" if directory else "true",
-        no_directory=_word(NO_DIRECTORY.decode()),
-        shell=_word(session.shell) if session.shell else '"${SHELL:-sh}"',
-        in_posix_shell=_word(in_posix_shell),
-        in_fish=_word(_RETURN + _IN_FISH + command),
-        command=_word(command),
+        marker=word(marker),
+        enter=f"cd {word(directory)}" if directory else "true",
+        no_directory=word(NO_DIRECTORY.decode()),
+        shell=word(session.shell) if session.shell else '"${SHELL:-sh}"',
+        in_posix_shell=word(in_posix_shell),
+        in_fish=word(f"set -e _N; {_RETURN}{_IN_FISH}{command}"),
+        command=word(command),
     )
 
 
@@ -95,13 +104,19 @@ def directory_of(session: Session) -> str:
     return os.path.join(".", path) if path else ""
 
 
-def _word(text: str) -> str:
+def word(text: str) -> str:
     """Quote for POSIX shells and fish, which differ about a backslash between single quotes."""
     if _PLAIN_WORD.fullmatch(text):
         return text
     return "'" + re.sub(r"['\\]", r"'\\\g<0>'", text) + "'"
 
 
-def _for_any_shell(script: str) -> str:
-    encoded = _NEEDS_ESCAPE.sub(lambda found: b"\\%03o" % ord(found[0]), os.fsencode(script))
-    return f"""exec sh -c 'eval "$(printf "$1")"' sh '{encoded.decode()}'"""
+def escaped(script: bytes) -> bytes:
+    """Return one line that `printf` turns into the script, and that any shell can quote."""
+    return _NEEDS_ESCAPE.sub(lambda found: b"\\%03o" % ord(found[0]), script)
+
+
+def for_any_shell(script: str) -> str:
+    """Return a line with which any login shell runs the script in `sh`."""
+    line = escaped(os.fsencode("unset _N; " + script)).decode()
+    return f"exec sh -c '{_DECODE}' sh '{line}' '{_EVALUATE}'"

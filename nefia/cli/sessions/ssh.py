@@ -13,6 +13,8 @@ from contextlib import ExitStack, suppress
 from nefia.base.errors import InvalidArgument, TooLarge
 from nefia.base.linux import pidfd_open
 
+EXIT_SSH_FAILED = 255
+"""ssh's own exit code for a failure. nefia uses it too, since all others are the command's."""
 STDERR = 2
 READ_BYTES = 64 * 1024
 MAX_LAST_READS = 16
