@@ -2,6 +2,13 @@
 
 The runner blocks, so each caller gives it a thread. Only the guard starts commands in another way,
 because it must never block and has no threads (`guard.linux.processes`).
+
+What becomes of the processes that a command has started depends on how it ends:
+
+* If it is stopped, or has failed and will be repeated, all are killed, and `run` waits until they
+  are gone. Otherwise they would work beside the next attempt. `keeper` explains how they are found.
+* In any other case only its process group is killed. A process that has left the group, such as
+  `ssh-agent`, is meant to stay.
 """
 
 from __future__ import annotations
@@ -13,20 +20,34 @@ import subprocess
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack, suppress
-from functools import partial
+from contextlib import ExitStack, closing
 from io import FileIO
 
+from nefia.base import keeper, procfs
 from nefia.base.accounts import Account, become
 from nefia.base.linux import pidfd_open
+from nefia.base.procfs import Process
 from nefia.base.program_output import MAX_OUTPUT_BYTES
-from nefia.base.protection import is_protected
 
 PIPE_BYTES = 64 * 1024
+SETTLE_SECONDS = 0.1
+"""How long after a command's exit a process that it has just started gets to leave its group."""
+
+
+class Dialogue:
+    """Decides when a command gets its input, and what counts as its output."""
+
+    @property
+    def is_input_due(self) -> bool:
+        return True
+
+    def filter(self, chunk: bytes) -> bytes:
+        """Return the output to keep of a chunk that has been read."""
+        return chunk
 
 
 class CommandRunner:
-    """One run of a command, in a process group of its own that is killed when the command exits."""
+    """One run of a command, with all processes that it starts."""
 
     def __init__(
         self,
@@ -35,60 +56,118 @@ class CommandRunner:
         account: Account | None = None,
         text: bytes = b"",
         max_output_bytes: int = MAX_OUTPUT_BYTES,
+        dialogue: Dialogue | None = None,
     ) -> None:
         """Without an `account`, the command runs as this process does. `text` is its input."""
         self.output = b""
         """The end of what the command has printed so far."""
         self.printed_bytes = 0
         self.has_exited = False
-        """True from the command's exit on, even while `run` waits for the rest of the output."""
+        """True from the command's exit on, even while `run` waits for its other processes."""
+        self.killed: list[Process] = []
+        """The processes that have outlived a command which ended by itself, and were killed."""
+        self.remaining: list[Process] = []
+        """The processes that have outlived such a command, and were left running."""
         self._max_output_bytes = max_output_bytes
         self._argv, self._environment, self._account, self._text = argv, environment, account, text
+        self._dialogue = dialogue or Dialogue()
         self._lock = threading.Lock()
-        self._pid: int | None = None
-        """The PID of the running command. It is cleared before the command is reaped, so it is
-        never another process's."""
+        self._keeper: int | None = None
+        """The keeper's PID. It is cleared before the keeper is reaped, so it is never another's."""
+        self._pid = 0
+        """The command's PID, which is also the ID of its process group."""
+        self._is_terminated = False
         self._is_killed = False
 
     def run(
-        self, output_seconds: float = 0.0, on_start: Callable[[int], None] = lambda pid: None
+        self,
+        output_seconds: float = 0.0,
+        on_start: Callable[[int], None] = lambda pid: None,
+        is_repeated: Callable[[int], bool] = lambda code: False,
     ) -> int:
         """Return the exit code, which is negative for a signal. Raises the errors of `Popen`.
 
         A child that holds the output open gets `output_seconds` more after the command's exit.
-        `on_start` gets the command's PID, which is also the ID of its process group.
+        `on_start` gets the command's PID. `is_repeated` says whether another attempt may follow
+        that exit code.
         """
-        with ExitStack() as pipes:
-            (its_input, stdin), (stdout, its_output) = self._pipe(pipes), self._pipe(pipes)
-            with its_input, its_output:
-                process = self._start(its_input, its_output)
-            with process:
-                self._pid = process.pid
-                try:
-                    on_start(process.pid)
-                    if self._is_killed:
-                        self.kill()
-                    self._communicate(process.pid, stdin, stdout.fileno(), output_seconds)
-                finally:
+        with ExitStack() as stack:
+            (its_input, stdin), (stdout, its_output) = self._pipe(stack), self._pipe(stack)
+            reports, its_reports = _pipe(stack)
+            with its_input, its_output, its_reports:
+                process = stack.enter_context(self._start(its_input, its_output, its_reports))
+            stack.callback(self._dismiss_keeper, process)
+            try:
+                self._pid = _read_report(reports)
+                self._keeper = process.pid
+                ended = stack.enter_context(closing(_Ending(process.pid)))
+                on_start(self._pid)
+                if self._is_killed:
                     self.kill()
-                    with self._lock:
-                        self._pid = None
-        return process.returncode
+                elif self._is_terminated:
+                    self.terminate()
+                code = self._communicate(reports, stdin, stdout)
+                self._read_rest(stdout, time.monotonic() + output_seconds)
+                if self._is_terminated or self._is_killed:
+                    self._await_all(ended, stdout)
+                elif not ended.wait(min(output_seconds, SETTLE_SECONDS)):
+                    self._handle_leftovers(ended, stdout, kills_all=is_repeated(code))
+            except BaseException:
+                self.kill()
+                raise
+        return code
+
+    def terminate(self) -> bool:
+        """Send SIGTERM to all its processes, or do so once it runs. Any thread may call this.
+
+        `run` then waits for all of them, so `kill` has to follow if they take too long. Returns
+        False, and does nothing, if the command has already exited.
+        """
+        with self._lock:
+            if self.has_exited:
+                return False
+            self._is_terminated = True
+        self._send(signal.SIGTERM)
+        return True
+
+    def kill(self) -> None:
+        """Kill all its processes, or do so as soon as it runs. Any thread may call this."""
+        self._is_killed = True
+        self._send(signal.SIGKILL)
+
+    def processes(self) -> list[Process]:
+        """Return its processes that still run. Any thread may call this."""
+        with self._lock:
+            found = procfs.descendants(self._keeper) if self._keeper else ()
+            return [each for each in found if not each.has_ended]
+
+    def _send(self, number: signal.Signals) -> None:
+        with self._lock:
+            if self._keeper is not None:
+                groups = keeper.groups_below(self._keeper)
+                if not self.has_exited:
+                    groups.add(self._pid)  # /proc may hide the processes of another user.
+                keeper.signal_groups(groups, number)
+
+    # The start.
 
     def _pipe(self, stack: ExitStack) -> tuple[FileIO, FileIO]:
         """Return both ends of a pipe that the command may open again, as /dev/stdout for one."""
-        read, write = os.pipe()
-        ends = stack.enter_context(FileIO(read)), stack.enter_context(FileIO(write, "w"))
+        ends = _pipe(stack)
         if self._account is not None and os.geteuid() == 0:
-            os.fchown(read, self._account.uid, -1)
+            os.fchown(ends[0].fileno(), self._account.uid, -1)
         return ends
 
-    def _start(self, stdin: FileIO, output: FileIO) -> subprocess.Popen[bytes]:
-        account, prepare = self._account, None
-        if is_protected():
-            prepare = partial(become, account)
-            if os.geteuid() == 0:
-                account = None  # Popen would switch to it too early for `become`.
+    def _start(self, stdin: FileIO, output: FileIO, reports: FileIO) -> subprocess.Popen[bytes]:
+        """Start the keeper and the command. The result is the keeper."""
+        parent = os.getpid()
+
+        def prepare() -> None:
+            keeper.fork_command(reports.fileno(), parent)
+            become(self._account)
+
+        # Only root can switch. For any other user, Popen fails unless the account is its own.
+        required = self._account if os.geteuid() != 0 else None
         try:
             return subprocess.Popen(
                 self._argv,
@@ -97,60 +176,43 @@ class CommandRunner:
                 stderr=output,
                 start_new_session=True,
                 env=self._environment,
-                user=account.uid if account else None,
-                group=account.gid if account else None,
-                extra_groups=[] if account and os.geteuid() == 0 else None,
+                user=required.uid if required else None,
+                group=required.gid if required else None,
                 preexec_fn=prepare,
             )
         except subprocess.SubprocessError:
-            raise PermissionError("its user, group or priority cannot be set") from None
+            raise PermissionError("no process can be made with its user and priority") from None
 
-    def kill(self) -> None:
-        """Kill the process group, or do so as soon as it exists. Any thread may call this."""
-        self._is_killed = True
-        self.send(signal.SIGKILL)
+    # While the command runs.
 
-    def send(self, number: signal.Signals) -> None:
-        """Send a signal to the process group, if it exists. Any thread may call this."""
+    def _communicate(self, reports: FileIO, stdin: FileIO, output: FileIO) -> int:
+        """Write the input and collect the output until the command exits. Return its exit code."""
+        os.set_blocking(stdin.fileno(), False)
+        poll = select.poll()
+        poll.register(output, select.POLLIN)
+        poll.register(reports, select.POLLIN)
+        while True:
+            if self._text and self._dialogue.is_input_due:
+                poll.register(stdin, select.POLLOUT)
+            ready = dict(poll.poll())
+            if reports.fileno() in ready:
+                break
+            if ready.pop(output.fileno(), None) and not self._read(output):
+                poll.unregister(output)
+            if ready and not self._write(stdin):
+                poll.unregister(stdin)
+                stdin.close()
+        code = _read_report(reports)
         with self._lock:
-            if self._pid is not None:
-                # The group may be empty, or its remaining processes may belong to another user.
-                with suppress(ProcessLookupError, PermissionError):
-                    os.killpg(self._pid, number)
+            self.has_exited = True
+        return code
 
-    def _communicate(self, pid: int, stdin: FileIO, output: int, output_seconds: float) -> None:
-        """Write the input and collect the output until the command exits."""
-        exited = pidfd_open(pid)
-        poll = select.poll()
-        poll.register(output, select.POLLIN)
-        poll.register(exited, select.POLLIN)
-        if self._text:
-            os.set_blocking(stdin.fileno(), False)
-            poll.register(stdin, select.POLLOUT)
-        try:
-            while exited not in (ready := dict(poll.poll())):
-                if ready.pop(output, None) and not self._read(output):
-                    poll.unregister(output)
-                if ready and not self._write(stdin):
-                    poll.unregister(stdin)
-                    stdin.close()
-        finally:
-            os.close(exited)
-        self.has_exited = True
-        self._read_rest(output, time.monotonic() + output_seconds)
-
-    def _read_rest(self, output: int, deadline: float) -> None:
-        poll = select.poll()
-        poll.register(output, select.POLLIN)
-        while poll.poll(max(deadline - time.monotonic(), 0) * 1000) and self._read(output):
-            if time.monotonic() >= deadline:
-                return
-
-    def _read(self, output: int) -> bool:
+    def _read(self, output: FileIO) -> bool:
         """Return whether more output may follow."""
-        chunk = os.read(output, PIPE_BYTES)
-        self.printed_bytes += len(chunk)
-        self.output = (self.output + chunk)[-self._max_output_bytes :]
+        chunk = os.read(output.fileno(), PIPE_BYTES)
+        kept = self._dialogue.filter(chunk)
+        self.printed_bytes += len(kept)
+        self.output = (self.output + kept)[-self._max_output_bytes :]
         return bool(chunk)
 
     def _write(self, stdin: FileIO) -> bool:
@@ -158,5 +220,66 @@ class CommandRunner:
         try:
             self._text = self._text[stdin.write(self._text) or 0 :]
         except BrokenPipeError:  # Not every command reads its input.
-            return False
+            self._text = b""
         return bool(self._text)
+
+    # After its exit.
+
+    def _read_rest(self, output: FileIO, deadline: float) -> None:
+        poll = select.poll()
+        poll.register(output, select.POLLIN)
+        while poll.poll(max(deadline - time.monotonic(), 0) * 1000) and self._read(output):
+            if time.monotonic() >= deadline:
+                return
+
+    def _handle_leftovers(self, ended: _Ending, output: FileIO, *, kills_all: bool) -> None:
+        found = self.processes()
+        if kills_all:
+            self.killed = found
+            self.kill()
+        else:
+            self.killed = [each for each in found if each.group == self._pid]
+            self.remaining = [each for each in found if each.group != self._pid]
+            keeper.signal_groups({self._pid}, signal.SIGKILL)
+        if self._is_killed:
+            self._await_all(ended, output)
+
+    def _await_all(self, ended: _Ending, output: FileIO) -> None:
+        """Wait until no process is left. One that cannot be killed may still do its work."""
+        while not ended.wait(keeper.KILL_AGAIN_SECONDS):
+            if self._is_killed:
+                self.kill()
+            self._read_rest(output, 0)  # A full pipe would block a process that is cleaning up.
+        self._read_rest(output, 0)
+
+    def _dismiss_keeper(self, process: subprocess.Popen[bytes]) -> None:
+        with self._lock:
+            self._keeper = None
+        process.kill()
+
+
+class _Ending:
+    """Tells when a keeper has exited, and with it all its descendants."""
+
+    def __init__(self, pid: int) -> None:
+        self._fd = pidfd_open(pid)
+        self._poll = select.poll()
+        self._poll.register(self._fd, select.POLLIN)
+
+    def wait(self, seconds: float) -> bool:
+        return bool(self._poll.poll(seconds * 1000))
+
+    def close(self) -> None:
+        os.close(self._fd)
+
+
+def _pipe(stack: ExitStack) -> tuple[FileIO, FileIO]:
+    read, write = os.pipe()
+    return stack.enter_context(FileIO(read)), stack.enter_context(FileIO(write, "w"))
+
+
+def _read_report(reports: FileIO) -> int:
+    if data := reports.read(keeper.REPORT.size):
+        number: int = keeper.REPORT.unpack(data)[0]
+        return number
+    raise ChildProcessError(f'its parent process "{keeper.TITLE}" was killed')

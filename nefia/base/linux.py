@@ -1,13 +1,19 @@
-"""System calls that `os` lacks in a Python built for old versions of Linux, such as conda's."""
+"""System calls that `os` lacks, at least in a Python built for old Linux, such as conda's."""
 
 from __future__ import annotations
 
 import ctypes
 import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
 
 # The same on all architectures but Alpha and MIPS. glibc has a wrapper only since 2.36.
 _SYS_PIDFD_OPEN = 434
 _CLONE_NEWNET = 0x40000000
+# linux/prctl.h
+_PR_SET_PDEATHSIG = 1
+_PR_SET_CHILD_SUBREAPER, _PR_GET_CHILD_SUBREAPER = 36, 37
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -30,6 +36,36 @@ def unshare_network() -> None:
 def enter_network(descriptor: int) -> None:
     """Move this thread into the network namespace of this descriptor. Raises OSError."""
     checked(_libc.setns(descriptor, _CLONE_NEWNET))
+
+
+def become_subreaper() -> None:
+    """Make orphaned descendants children of this process instead of init."""
+    checked(_libc.prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0))
+
+
+@contextmanager
+def orphans_not_adopted() -> Iterator[None]:
+    """Undo `become_subreaper` during the block."""
+    before = ctypes.c_int()
+    checked(_libc.prctl(_PR_GET_CHILD_SUBREAPER, ctypes.byref(before), 0, 0, 0))
+    checked(_libc.prctl(_PR_SET_CHILD_SUBREAPER, 0, 0, 0, 0))
+    try:
+        yield
+    finally:
+        checked(_libc.prctl(_PR_SET_CHILD_SUBREAPER, before.value, 0, 0, 0))
+
+
+def set_process_title(title: str) -> None:
+    """Replace the name and the command line that ps shows. Raises OSError."""
+    Path("/proc/self/comm").write_bytes(title.encode())
+    fields = Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()
+    start, end = map(int, fields[45:47])  # arg_start and arg_end: proc_pid_stat(5)
+    ctypes.memmove(start, title.encode().ljust(end - start, b"\0"), end - start - 1)
+
+
+def signal_at_parents_death(number: int) -> None:
+    """Have the kernel send this signal when the thread that has forked this process ends."""
+    checked(_libc.prctl(_PR_SET_PDEATHSIG, number, 0, 0, 0))
 
 
 def checked(result: int) -> int:

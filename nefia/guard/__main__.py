@@ -24,6 +24,8 @@ import msgspec
 
 from nefia.base.errors import EXIT_FAILED, EXIT_USAGE
 from nefia.base.footprint import freeze_objects
+from nefia.base.linux import become_subreaper
+from nefia.base.procfs import exiting
 from nefia.base.protection import avoid_oom_killer, lock_memory
 from nefia.base.system import notify_manager
 from nefia.config import ServiceConfig
@@ -44,8 +46,7 @@ from nefia.guard.linux.processes import (
     kill_leftovers,
     recorded_cgroup,
 )
-from nefia.guard.linux.procfs import exiting
-from nefia.guard.linux.syscalls import become_subreaper, raise_priority, verify_timers
+from nefia.guard.linux.syscalls import raise_priority, verify_timers
 from nefia.guard.logger import GuardLog
 from nefia.guard.loop import GuardLoop
 from nefia.guard.watchdog import Watchdog

@@ -11,7 +11,7 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-from nefia.guard.linux.procfs import started_at
+from nefia.base.procfs import started_at
 
 RECORD_NAME = "promoted-hooks"
 """The daemon's record in the state directory."""

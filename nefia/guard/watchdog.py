@@ -24,6 +24,7 @@ from functools import partial
 from pathlib import Path
 from typing import NoReturn
 
+from nefia.base.linux import orphans_not_adopted, set_process_title
 from nefia.base.protection import lock_memory
 from nefia.guard.kinds import systemd
 from nefia.guard.linux import cgroups
@@ -31,9 +32,7 @@ from nefia.guard.linux.processes import MAX_KILL_PASSES, Children, kill_leftover
 from nefia.guard.linux.syscalls import (
     BootTimer,
     boottime,
-    orphans_not_adopted,
     raise_priority,
-    set_process_title,
     signal_on_close,
 )
 from nefia.guard.logger import GuardLog

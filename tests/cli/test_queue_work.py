@@ -2,6 +2,7 @@
 
 import json
 import os
+import signal
 import threading
 import time
 from pathlib import Path
@@ -12,7 +13,7 @@ import pytest
 import nefia
 from nefia.admin.worker import AttemptFailed
 from nefia.cli.tasks import task_command
-from nefia.cli.tasks.task_command import MAX_OUTPUT_BYTES, TaskCommand, mask_for
+from nefia.cli.tasks.task_command import MAX_OUTPUT_BYTES, Secrets, TaskCommand
 from nefia.config.schema.services import CommandConfig
 from nefia.guard.ipc import Start
 from nefia.guard.kinds.factory import plan_of
@@ -25,7 +26,7 @@ HELD = SimpleNamespace(held=True)
 
 def command(script, **settings):
     usual = dict.fromkeys(("time_limit", "retry_on", "retry_after"))
-    usual |= {"mask": mask_for(os.environ, ()), "is_raw": False, "lease_seconds": 1}
+    usual |= {"secrets": Secrets(os.environ, ()), "is_raw": False, "lease_seconds": 1}
     return TaskCommand(**{"argv": ("sh", "-c", script)} | usual | settings)
 
 
@@ -60,19 +61,20 @@ def test_the_end_of_the_output_is_kept_and_masked(monkeypatch):
     assert result["omitted_bytes"] == 100_015 - MAX_OUTPUT_BYTES
     error = failure_of(command(f"{script}; exit 3")).error
     assert error.startswith(f"exit code 3\n[{result['omitted_bytes']} bytes are left out]\n")
-    assert error.endswith("\0 ***.")
+    assert "\0 ***.\n[*** stands for text from the value of API_TOKEN. " in error
+    assert result["masked"] == ("API_TOKEN",)
 
 
 def test_a_service_masks_all_of_its_env_and_a_shell_only_what_is_named(monkeypatch):
     monkeypatch.setenv("PATH", "/usr/local/bin")
     environment = {"PATH": "/usr/local/bin", "DSN": "postgres://secret"}
     environment["PASSWORD_STORE_DIR"] = "/usr/local/bin"
-    text = "/usr/local/bin postgres://secret"
-    assert mask_for(environment, ()).output(text) == text
-    assert mask_for(environment, ["DSN"]).output(text) == "/usr/local/bin ***"
+    text = b"/usr/local/bin postgres://secret"
+    assert Secrets(environment, ()).mask(text) == (text.decode(), ())
+    assert Secrets(environment, ["DSN"]).mask(text) == ("/usr/local/bin ***", ("DSN",))
     del environment["PASSWORD_STORE_DIR"]
     in_service = environment | {"NEFIA_SERVICE_RUN": "1"}
-    assert mask_for(in_service, ()).output(text) == "/usr/local/bin ***"
+    assert Secrets(in_service, ()).mask(text) == ("/usr/local/bin ***", ("DSN",))
 
 
 def test_only_the_named_exit_codes_and_signals_fail_the_attempt():
@@ -132,6 +134,48 @@ def test_a_command_that_has_exited_is_not_stopped_while_its_output_is_awaited(
 
     threading.Thread(target=stop_after_its_exit).start()
     assert exiting.run(task(), HELD).whole["exit_code"] == 0
+
+
+def test_an_attempt_waits_until_the_same_worker_has_stopped_the_last_one(tmp_path):
+    log = tmp_path / "log"
+    log.touch()
+    worker = command(
+        f"trap 'sleep 0.2; echo ended >>{log}; exit' TERM; echo begun >>{log}; "
+        '[ "$NEFIA_ATTEMPT" = 2 ] || while :; do sleep 0.02; done',
+        lease_seconds=1000,
+    )
+    lease = SimpleNamespace(held=True)
+    first = threading.Thread(target=failure_of, args=(worker, lease))
+    first.start()
+    until(log.read_text, "the first attempt runs")
+    lease.held = False
+    worker.run(task(attempt=2), HELD)
+    first.join()
+    assert log.read_text().split() == ["begun", "ended", "begun"]
+
+
+def test_a_success_names_what_was_killed_and_what_remains(capsys):
+    script = (
+        "runs() { until grep -qx $1 /proc/$!/comm; do :; done; echo $!; }; "
+        "nohup sleep 1000 >/dev/null 2>&1 & runs sleep; "
+        "setsid tail -f /dev/null >/dev/null 2>&1 & runs tail"
+    )
+    result = command(script).run(task(), HELD).whole
+    killed, remaining = map(int, result["output"].split())
+    os.kill(remaining, signal.SIGKILL)
+    names = f"sleep (pid {killed})", f"tail (pid {remaining})"
+    assert (result["exit_code"], *result["killed"], *result["remaining"]) == (0, *names)
+    assert "exit code 0; killed: {}; remaining: {}".format(*names) in capsys.readouterr().out
+
+
+def test_a_failed_result_has_only_the_fields_that_every_release_reads(monkeypatch):
+    """The `--wait` of 0.5.0 takes a result with another field for a success."""
+    monkeypatch.setenv("BACKUP_KEY", "/var/backups/database")
+    script = "echo cannot reach database; exit 3"
+    result = command(script, retry_on=frozenset()).run(task(), HELD).whole
+    assert result.keys() == {"exit_code", "output", "omitted_bytes"}
+    assert result["output"].startswith("cannot reach ***\n[*** stands for")
+    assert "-- env NAME=value" in result["output"]
 
 
 def test_a_permanent_error_ends_the_worker_after_its_tasks(tmp_path):

@@ -11,7 +11,8 @@ from unittest.mock import Mock
 import pytest
 from attrs import evolve
 
-from nefia.guard.linux import processes, procfs
+from nefia.base import procfs
+from nefia.guard.linux import processes
 
 
 def test_a_descendant_that_the_list_misses_still_counts(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,6 +6,8 @@ from tests.mutants.mistakes import Mutant
 
 WORKER = "nefia/admin/worker.py"
 COMMAND = "nefia/cli/tasks/task_command.py"
+RUNNER = "nefia/base/command_runner.py"
+ATTEMPT_TESTS = "tests/base/test_attempts.py"
 JOB_TESTS = "tests/node/test_node_running_job.py"
 PROCESS_TESTS = "tests/end_to_end/test_queue_work.py"
 
@@ -43,5 +45,34 @@ WORKER_MUTANTS = (
         "each.service.interrupt(reason)",
         "pass",
         f"{JOB_TESTS}::test_an_outage_ends_a_wait_that_has_begun",
+    ),
+    _mutant(
+        "an orphan leaves its attempt",
+        "nefia/base/keeper.py",
+        "    become_subreaper()\n",
+        "",
+        f"{ATTEMPT_TESTS}::test_a_stopped_command_loses_all_its_processes",
+    ),
+    _mutant(
+        "a failed attempt keeps its daemons",
+        RUNNER,
+        "kills_all=is_repeated(code)",
+        "kills_all=False",
+        f"{ATTEMPT_TESTS}::test_a_failure_that_is_repeated_loses_all_its_processes",
+    ),
+    _mutant(
+        "two threads run one task",
+        COMMAND,
+        "with turn:",
+        "if turn:",
+        "tests/cli/test_queue_work.py"
+        "::test_an_attempt_waits_until_the_same_worker_has_stopped_the_last_one",
+    ),
+    _mutant(
+        "a host gets the command before it has answered",
+        "nefia/cli/tasks/remote.py",
+        "return self.may_have_begun",
+        "return True",
+        "tests/cli/test_queue_work_ssh.py::test_a_host_that_has_not_answered_never_gets_the_command",
     ),
 )

@@ -121,6 +121,7 @@ SPIN = (debian("spin"), debian("gcc"), library("libc6-dev"))
 SUITE = (
     *NETWORK,
     *SPIN,
+    debian("openssh-server", "sshd"),
     debian("chromium"),
     debian("groff-base", "groff"),
     debian("pebble"),

@@ -151,6 +151,7 @@ DAEMONS = (
         alone=True,
     ),
     Stage("addresses", ["tests.trials.virtual_ips --count {2|5|20} many services frozen"], NETWORK),
+    Stage("running-job", ["tests.trials.running_job --rounds {3|5|20}"], NETWORK),
     Stage("tunnels", ["tests.trials.tunnel_peers --trials {1|5|20} --peers {50|1000}"], NETWORK),
     Stage(
         "paths-broken",
@@ -301,6 +302,7 @@ DEBIAN = (
     Stage("fleet", ["tests.trials.fleet"], CONTAINERS),
     Stage("socket", ["tests.trials.worker_socket"], CONTAINERS),
     Stage("schedule", ["tests.trials.scheduled_jobs --rounds {1|2|10}"], CONTAINERS),
+    Stage("attempts", ["tests.trials.attempts", "{|tests.trials.attempts --docker}"], CONTAINERS),
     *shards(
         "kernel",
         4,

@@ -55,7 +55,12 @@ async def abandon_one(checks: Checks, path: Path) -> int:
 
 
 async def helper_of(checks: Checks) -> int:
-    return int((await ask(checks, "echo $PPID; false")).rpartition(" ")[2])
+    """The helper is the parent of the check's keeper."""
+    return int(
+        (await ask(checks, "cut -d')' -f2 /proc/$PPID/stat | cut -d' ' -f3; false")).rpartition(
+            " "
+        )[2]
+    )
 
 
 async def test_an_abandoned_check_does_not_fail_the_next(checks: Checks, tmp_path: Path) -> None:

@@ -70,7 +70,11 @@ def _show(task: Task, prefix: str) -> None:
         note(f"{_name(task)}: the first {result.omitted_bytes} bytes of output are left out.")
     for text in result.output.removesuffix("\n").split("\n") if result.output else ():
         line(prefix + text.removesuffix("\r"), flush=True)
-    if result.exit_code:
+    for sentence in result.notes():
+        note(f"{_name(task)}: {sentence}")
+    if result.is_outcome_unknown:
+        note(f"{_name(task)} has an unknown outcome, and is not retried. Check the host.")
+    elif result.exit_code:
         note(f"{_name(task)} has ended with exit code {result.exit_code}.")
 
 

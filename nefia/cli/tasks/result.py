@@ -14,7 +14,39 @@ class CommandResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
     omitted_bytes: int
     """How much the command has printed before `output`."""
     is_outcome_unknown: bool = False
-    """The connection to the host was lost after the command may have begun."""
+    """With `--ssh`: the command may have begun, and its host has not reported its end."""
+    killed: tuple[str, ...] = ()
+    """The processes that still ran at the command's exit, and were killed, as "sleep (pid 12)"."""
+    remaining: tuple[str, ...] = ()
+    """The processes that had left the command's process group, and were left running."""
+    masked: tuple[str, ...] = ()
+    """The variables whose values were replaced in `output`."""
+
+    def notes(self) -> list[str]:
+        """Return what a reader of the output has to know, in sentences."""
+        notes = []
+        if self.killed:
+            notes.append(
+                f"Still running at the command's exit, and killed: {', '.join(self.killed)}. "
+                "A script must wait for the work that it puts in the background."
+            )
+        if self.remaining:
+            notes.append(f"Left running: {', '.join(self.remaining)}.")
+        if self.masked:
+            notes.append(
+                f"*** stands for text from the value of {', '.join(self.masked)}. "
+                "To keep a harmless value readable, set it for the command alone: "
+                "-- env NAME=value COMMAND"
+            )
+        return notes
+
+    def with_notes_as_output(self) -> CommandResult:
+        """Return the result with its notes at the end of the output, instead of in fields."""
+        output = self.output
+        if notes := self.notes():
+            lines = [output.removesuffix("\n")] if output else []
+            output = "\n".join([*lines, *(f"[{each}]" for each in notes), ""])
+        return CommandResult(self.exit_code, output, self.omitted_bytes, self.is_outcome_unknown)
 
     def without_output(self) -> CommandResult:
         """Return the part that fits even into a full state."""

@@ -3,31 +3,36 @@
 from __future__ import annotations
 
 import json
+import logging
 import math
 import os
 import re
-import signal
 import sys
 import threading
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from concurrent.futures import Future, wait
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
+from weakref import WeakValueDictionary
 
 import msgspec
+from msgspec.structs import replace
 
 from nefia.admin.worker import CERTAIN_SHARE, AttemptFailed, Lease, ShortenableResult
 from nefia.api.queue import Task
 from nefia.base.command_runner import CommandRunner
 from nefia.base.errors import InvalidArgument
+from nefia.base.procfs import Process
 from nefia.base.program_output import Mask
 from nefia.base.system import signal_name
-from nefia.base.text import format_duration
+from nefia.base.text import format_duration, printable
 from nefia.cli.output import is_data, json_line, write_data
+from nefia.cli.sessions.ssh import EXIT_SSH_FAILED
+from nefia.cli.tasks.remote import RemoteCommand
 from nefia.cli.tasks.result import CommandResult
 from nefia.guard.commands import environment_for
-from nefia.guard.linux.processes import MARK, OWN_VARIABLES
+from nefia.guard.linux.processes import EXIT_NOT_RUN, MARK, OWN_VARIABLES
 from nefia.guard.linux.syscalls import GroupDeathSignal
 
 MAX_OUTPUT_BYTES = 15 * 1024
@@ -37,6 +42,12 @@ OUTPUT_SECONDS = 0.1
 """How long the output of an ended command may still arrive, such as through `tee`."""
 TIME_LIMIT_GRACE_SECONDS = 5.0
 SHUTDOWN_GRACE_SECONDS = 0.3
+HANG_UP_SECONDS = 0.5
+"""How long ssh may go on after its command's end. A daemon on the host can keep it for ever."""
+KILL_SECONDS = 5.0
+"""A process that outlives SIGKILL by this long is reported."""
+MAX_NAMED = 5
+"""The most processes or variables of one kind that a result names."""
 
 _SET_BY_INTERPRETERS = ("LC_CTYPE", "PWD", "OLDPWD", "SHLVL", "_")
 """Python and a wrapping shell add these to a service's environment."""
@@ -44,12 +55,28 @@ _SECRET_NAME = re.compile(
     r"(SECRET|TOKEN|PASSWORD|PASSWD|PASSPHRASE|CREDENTIAL|KEY)S?$", re.IGNORECASE
 )
 
-
-def mask_for(environment: Mapping[str, str], named: Collection[str]) -> Mask:
-    return Mask((name, environment[name]) for name in masked_variables(environment, named))
+_log = logging.getLogger("nefia.worker")
 
 
-def masked_variables(environment: Mapping[str, str], named: Collection[str]) -> list[str]:
+class Secrets:
+    """The variables whose values are kept out of the stored output."""
+
+    def __init__(self, environment: Mapping[str, str], named: Collection[str]) -> None:
+        self.names = _masked_variables(environment, named)
+        self._all = Mask((name, environment[name]) for name in self.names)
+        self._each = {name: Mask([(name, environment[name])]) for name in self.names}
+
+    def mask(self, output: bytes) -> tuple[str, tuple[str, ...]]:
+        """Return the masked output, and the variables whose values it had."""
+        text = output.decode(errors="replace")
+        masked = self._all.output(text)
+        if masked == text:
+            return text, ()
+        found = [name for name, mask in self._each.items() if mask.output(text) != text]
+        return masked, _first(found)
+
+
+def _masked_variables(environment: Mapping[str, str], named: Collection[str]) -> list[str]:
     """Return the names of the variables that may hold a secret.
 
     In a service of nefia, those are all of its `env`. Elsewhere the environment is full of paths
@@ -77,8 +104,9 @@ class TaskCommand:
     """The command and its settings, which are options of `nefia queue work`. Threads share it."""
 
     argv: tuple[str, ...]
-    mask: Mask
+    secrets: Secrets
     is_raw: bool
+    is_ssh: bool = False
     time_limit: float | None
     lease_seconds: float
     retry_on: frozenset[int] | None
@@ -87,36 +115,74 @@ class TaskCommand:
     """Only the main thread can ask for the output format."""
     _must_stop: threading.Event = field(default_factory=threading.Event)
     _printing: threading.Lock = field(default_factory=threading.Lock)
+    _turns: WeakValueDictionary[str, threading.Lock] = field(default_factory=WeakValueDictionary)
+    """By task ID, the lock of the attempt that runs."""
+    _choosing: threading.Lock = field(default_factory=threading.Lock)
+    """Guards `_turns`."""
 
     def stop_all(self) -> None:
         """Stop the running commands, and return their tasks."""
         self._must_stop.set()
 
     def run(self, task: Task, lease: Lease) -> object:
-        """Return the task's result, or raise AttemptFailed. This is the function of a `Worker`."""
+        """Return the task's result, or raise AttemptFailed. This is the function of a `Worker`.
+
+        Another thread may still be stopping an earlier attempt of the task, as after a freeze of
+        the worker, or after a cancellation and a retry. This attempt waits for that one.
+        """
+        with self._choosing:
+            turn = self._turns.setdefault(task.id, threading.Lock())
+        with turn:
+            if interruption := self._interruption(lease, math.inf):
+                raise self._not_run(task, interruption.reason, interruption.retry_after)
+            return self._attempt(task, lease)
+
+    def _attempt(self, task: Task, lease: Lease) -> object:
+        try:
+            remote = RemoteCommand(task) if self.is_ssh else None
+        except InvalidArgument as error:
+            raise self._not_run(task, error.message, self.retry_after) from None
         runner = CommandRunner(
-            self.argv, _environment(task), text=self._input(task), max_output_bytes=MAX_OUTPUT_BYTES
+            (*self.argv, *remote.arguments) if remote else self.argv,
+            _environment(task),
+            text=remote.input if remote else self._input(task),
+            max_output_bytes=MAX_OUTPUT_BYTES,
+            dialogue=remote,
         )
         ended: Future[int] = Future()
-        threading.Thread(target=_run_to_its_end, args=(runner, ended), daemon=True).start()
-        interruption = self._supervise(runner, ended, lease)
+        threading.Thread(target=self._run_to_its_end, args=(runner, ended), daemon=True).start()
+        interruption = self._supervise(task, runner, ended, lease, remote)
         try:
-            code = ended.result()
+            result = self._result(runner, ended.result())
         except OSError as error:
             reason = f"{self.argv[0]} cannot be run: {error.strerror or error}"
-            self._print(task, reason, None)
-            raise AttemptFailed(reason, self.retry_after) from None
-        omitted_bytes = runner.printed_bytes - len(runner.output)
-        result = CommandResult(code, self.mask.output(runner.output), omitted_bytes)
+            if remote is None or not remote.may_have_begun:
+                raise self._not_run(task, reason, self.retry_after) from None
+            return self._finish_unknown(task, reason, self._result(runner, EXIT_SSH_FAILED))
+        if remote is not None:
+            return self._finish_remote(task, result, interruption, remote)
         if interruption is not None:
             # A command that handles SIGTERM may exit with 0, although its work is not done.
-            self._print(task, interruption.reason, None)
-            raise _failure(interruption.reason, result, interruption.retry_after)
-        reason = f"exit code {code}" if code >= 0 else f"killed by {signal_name(-code)}"
-        self._print(task, reason, code if code >= 0 else None)
-        if self._is_failure(code):
-            raise _failure(reason, result, self.retry_after)
-        return ShortenableResult(*map(msgspec.to_builtins, (result, result.without_output())))
+            raise self._fail(task, interruption.reason, result, interruption.retry_after)
+        return self._finish(task, result)
+
+    def _run_to_its_end(self, runner: CommandRunner, ended: Future[int]) -> None:
+        """Nobody would extend the lease of a killed worker, so its commands die with it.
+
+        The command's keeper sees to that. The death signal is for a kill that hits the keeper too.
+        """
+
+        def arm(group: int) -> None:
+            with suppress(ProcessLookupError):  # A quick command has already ended.
+                death_signal.arm(group)
+
+        try:
+            with closing(GroupDeathSignal()) as death_signal:
+                code = runner.run(OUTPUT_SECONDS, arm, self._is_failure)
+        except Exception as error:
+            ended.set_exception(error)
+        else:
+            ended.set_result(code)
 
     def _input(self, task: Task) -> bytes:
         is_text = self.is_raw and isinstance(task.payload, str)
@@ -124,21 +190,35 @@ class TaskCommand:
         return text.encode(errors="backslashreplace")  # JSON allows a lone surrogate.
 
     def _supervise(
-        self, runner: CommandRunner, ended: Future[int], lease: Lease
+        self,
+        task: Task,
+        runner: CommandRunner,
+        ended: Future[int],
+        lease: Lease,
+        remote: RemoteCommand | None,
     ) -> _Interruption | None:
-        """Wait until the command has ended. Return why it was stopped, if it was."""
+        """Wait until the attempt's processes have ended. Return why it was stopped, if it was."""
         deadline = time.monotonic() + (self.time_limit or math.inf)
         first = None
         kill_at = math.inf
-        while not wait([ended], LOOK_SECONDS).done and not runner.has_exited:
+        while not wait([ended], LOOK_SECONDS).done and time.monotonic() < kill_at:
+            if first is None and runner.has_exited:
+                break
             # A later interruption may be more urgent than the first.
             if interruption := self._interruption(lease, deadline):
-                if first is None:
+                if first is None and runner.terminate():
                     first = interruption
-                    runner.send(signal.SIGTERM)
                 kill_at = min(kill_at, time.monotonic() + interruption.grace_seconds)
-            if time.monotonic() >= kill_at:
-                runner.kill()
+            if remote is not None and remote.exit_code is not None:
+                kill_at = min(kill_at, time.monotonic() + HANG_UP_SECONDS)
+        if time.monotonic() >= kill_at:
+            runner.kill()
+        if not wait([ended], KILL_SECONDS).done:
+            _log.warning(
+                "task %s is held until these processes end, which cannot be killed: %s",
+                task.id,
+                ", ".join(_named(runner.processes())),
+            )
         return first
 
     def _interruption(self, lease: Lease, deadline: float) -> _Interruption | None:
@@ -156,18 +236,74 @@ class TaskCommand:
         return None
 
     def _is_failure(self, code: int) -> bool:
-        if code <= 0 or self.retry_on is None:
-            return code != 0
-        return code in self.retry_on
+        if code > 0 and self.retry_on is not None:
+            return code in self.retry_on
+        return code != 0
 
-    def _print(self, task: Task, outcome: str, exit_code: int | None) -> None:
+    # The outcome.
+
+    def _result(self, runner: CommandRunner, code: int) -> CommandResult:
+        output, masked = self.secrets.mask(runner.output)
+        return CommandResult(
+            exit_code=code,
+            output=output,
+            omitted_bytes=runner.printed_bytes - len(runner.output),
+            killed=_named(runner.killed),
+            remaining=_named(runner.remaining),
+            masked=masked,
+        )
+
+    def _finish(self, task: Task, result: CommandResult) -> object:
+        """Judge a command that has ended by itself."""
+        code = result.exit_code
+        reason = _describe(code)
+        self._print(task, reason, code if code >= 0 else None, result)
+        if self._is_failure(code):
+            raise _failure(reason, result, self.retry_after)
+        return _stored(result)
+
+    def _finish_remote(
+        self,
+        task: Task,
+        result: CommandResult,
+        interruption: _Interruption | None,
+        remote: RemoteCommand,
+    ) -> object:
+        """Fail the attempt only if the command has certainly not begun, or `--retry-on` says so."""
+        result = replace(result, killed=(), remaining=())  # They are ssh's own, such as a proxy.
+        if remote.exit_code is not None:
+            return self._finish(task, replace(result, exit_code=remote.exit_code))
+        reason = interruption.reason if interruption else f"ssh: {_describe(result.exit_code)}"
+        if remote.may_have_begun:
+            return self._finish_unknown(task, reason, result)
+        retry_after = interruption.retry_after if interruption else self.retry_after
+        raise self._fail(task, f"{reason}; the command has not begun", result, retry_after)
+
+    def _finish_unknown(self, task: Task, reason: str, result: CommandResult) -> object:
+        self._print(task, f"{reason}; the outcome is unknown", None, result)
+        return _stored(replace(result, exit_code=EXIT_SSH_FAILED, is_outcome_unknown=True))
+
+    def _fail(
+        self, task: Task, reason: str, result: CommandResult, retry_after: float | None
+    ) -> AttemptFailed:
+        self._print(task, reason, None, result)
+        return _failure(reason, result, retry_after)
+
+    def _not_run(self, task: Task, reason: str, retry_after: float | None) -> AttemptFailed:
+        return self._fail(task, reason, CommandResult(EXIT_NOT_RUN, "", 0), retry_after)
+
+    def _print(self, task: Task, outcome: str, code: int | None, result: CommandResult) -> None:
         """Log how a command has ended. A closed stdout must not cost the task its result."""
-        fields = {"id": task.id, "host": task.host, "attempt": task.attempt}
-        event = json_line(fields | {"exit_code": exit_code, "outcome": outcome})
+        event = {"id": task.id, "host": task.host, "attempt": task.attempt}
+        event |= {"exit_code": code, "outcome": outcome}
         host = f" for {task.host}" if task.host else ""
         text = f"Task {task.id}{host}, attempt {task.attempt}: {outcome}"
+        for what, names in (("killed", result.killed), ("remaining", result.remaining)):
+            if names:
+                event[what] = names
+                text += f"; {what}: {', '.join(names)}"
         with self._printing, suppress(OSError):
-            write_data(event if self._is_json else text)
+            write_data(json_line(event) if self._is_json else text)
             sys.stdout.flush()
 
 
@@ -183,15 +319,24 @@ def _environment(task: Task) -> dict[str, str]:
     }
 
 
-def _run_to_its_end(runner: CommandRunner, ended: Future[int]) -> None:
-    """Nobody would extend the lease of a killed worker, so its commands die with it."""
-    try:
-        with closing(GroupDeathSignal()) as death_signal:
-            code = runner.run(OUTPUT_SECONDS, on_start=death_signal.arm)
-    except Exception as error:
-        ended.set_exception(error)
-    else:
-        ended.set_result(code)
+def _describe(code: int) -> str:
+    return f"exit code {code}" if code >= 0 else f"killed by {signal_name(-code)}"
+
+
+def _named(processes: Sequence[Process]) -> tuple[str, ...]:
+    """Name processes without their arguments, which may hold secrets."""
+    return _first([f"{printable(each.name)} (pid {each.pid})" for each in processes])
+
+
+def _first(names: Sequence[str]) -> tuple[str, ...]:
+    more = len(names) - MAX_NAMED
+    return (*names[:MAX_NAMED], f"{more} more") if more > 0 else tuple(names)
+
+
+def _stored(result: CommandResult) -> ShortenableResult:
+    # The `--wait` of 0.5.0 takes a result with fields that it does not know for a success.
+    whole = result.with_notes_as_output() if result.exit_code else result
+    return ShortenableResult(*map(msgspec.to_builtins, (whole, result.without_output())))
 
 
 def _failure(reason: str, result: CommandResult, retry_after: float | None) -> AttemptFailed:
@@ -203,6 +348,6 @@ def _error(reason: str, result: CommandResult) -> str:
     lines = [reason]
     if result.omitted_bytes:
         lines.append(f"[{result.omitted_bytes} bytes are left out]")
-    if result.output:
-        lines.append(result.output)
+    if output := result.with_notes_as_output().output:
+        lines.append(output)
     return "\n".join(lines)

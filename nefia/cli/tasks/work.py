@@ -59,11 +59,18 @@ def _exit_codes(
 )
 @click.option("--raw", is_flag=True, help="Pass a payload that is a string as text, not as JSON.")
 @click.option(
+    "--ssh",
+    "is_ssh",
+    is_flag=True,
+    help="COMMAND is ssh with its options. Run each payload with it on the task's host, and retry "
+    "only if the payload has not begun.",
+)
+@click.option(
     "--retry-on",
     metavar="CODE,...",
     callback=_exit_codes,
     help="Only these exit codes fail the attempt, and any other is the task's result. By "
-    "default, all but 0 fail it.",
+    "default, all but 0 fail it; with --ssh, none does.",
 )
 @click.option(
     "--retry-after",
@@ -109,7 +116,7 @@ def work(setup: Setup, /, command: tuple[str, ...], **options: Any) -> None:
     from nefia.admin.typed_client import Client
     from nefia.admin.worker import Worker
     from nefia.cli.tasks.pool import Pool
-    from nefia.cli.tasks.task_command import TaskCommand, mask_for, masked_variables
+    from nefia.cli.tasks.task_command import Secrets, TaskCommand
 
     if not options["queue"]:  # The cause is often an unset shell variable.
         raise click.UsageError("--queue must not be empty.")
@@ -118,17 +125,22 @@ def work(setup: Setup, /, command: tuple[str, ...], **options: Any) -> None:
             f'"{command[0]}" is not a program that this user can run',
             hint="give the program and each argument as a word of its own, or use sh -c",
         )
+    secrets = Secrets(os.environ, options["masked"])
+    retry_on = options["retry_on"]
+    if options["is_ssh"] and retry_on is None:
+        retry_on = frozenset()
     task_command = TaskCommand(
         argv=command,
-        mask=mask_for(os.environ, options["masked"]),
+        secrets=secrets,
+        is_ssh=options["is_ssh"],
         is_raw=options["raw"],
         time_limit=options["time_limit"] or None,
         lease_seconds=options["lease"],
-        retry_on=options["retry_on"],
+        retry_on=retry_on,
         retry_after=options["retry_after"],
     )
-    if masked := masked_variables(os.environ, options["masked"]):
-        note(f"In the commands' output, *** replaces the values of {', '.join(masked)}.")
+    if secrets.names:
+        note(f"In the commands' output, *** replaces the values of {', '.join(secrets.names)}.")
     client = Client(setup.socket_path())
     workers = [
         Worker(

@@ -22,16 +22,17 @@ from typing import NoReturn
 
 from attrs import define, field
 
+from nefia.base import procfs
 from nefia.base.accounts import become
+from nefia.base.procfs import Process
 from nefia.base.program_output import MAX_OUTPUT_BYTES, Mask
 from nefia.config.schema.service_base import SET_BY_NEFIA
 from nefia.guard import STATE_DIR, STOP_TIMEOUT
 from nefia.guard.commands import environment_for
 from nefia.guard.effects import Spawn
 from nefia.guard.ipc import LOCK_NAME
-from nefia.guard.linux import cgroups, procfs
+from nefia.guard.linux import cgroups
 from nefia.guard.linux.cgroups import ServiceGroups
-from nefia.guard.linux.procfs import Process
 from nefia.guard.linux.syscalls import GroupDeathSignal, boottime, die_with
 
 OWN_VARIABLES = frozenset({*SET_BY_NEFIA, STOP_TIMEOUT, STATE_DIR})
@@ -233,20 +234,7 @@ class Children:
 
     def _descendants(self) -> Iterator[Process]:
         """Yield the descendants outside the services' cgroups, parents before their children."""
-        children_of = procfs.children_finder(self._pid)
-        seen = {self._pid}
-        parents = [self._pid, self._pid]  # The second visit finds orphans adopted meanwhile.
-        while parents:
-            for process in children_of(parents.pop()):
-                # A process that was reaped since the listing has no parent, or its PID was
-                # reused.
-                if process.parent in seen and process.pid not in seen:
-                    seen.add(process.pid)
-                    if self._groups and self._groups.holds(process.pid):
-                        continue
-                    if not process.has_ended:
-                        parents.append(process.pid)
-                    yield process
+        return procfs.descendants(self._pid, self._groups.holds if self._groups else None)
 
     def _attributed(self) -> dict[Process, int | None]:
         """Return the run of each living descendant outside the services' cgroups."""

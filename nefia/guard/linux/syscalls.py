@@ -1,4 +1,4 @@
-"""Linux calls that Python 3.11 lacks: timers on CLOCK_BOOTTIME, and prctl."""
+"""Linux calls that Python 3.11 lacks: timers on CLOCK_BOOTTIME, and signals at a death."""
 
 from __future__ import annotations
 
@@ -10,16 +10,13 @@ import select
 import signal
 import struct
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
 
-from nefia.base.linux import checked
+from nefia.base.linux import checked, signal_at_parents_death
 from nefia.base.protection import GUARD_NICENESS, set_niceness
 
-# linux/prctl.h, linux/timerfd.h, linux/time.h, linux/sched.h, asm-generic/siginfo.h
-_PR_SET_PDEATHSIG = 1
-_PR_SET_CHILD_SUBREAPER, _PR_GET_CHILD_SUBREAPER = 36, 37
+# linux/timerfd.h, linux/time.h, linux/sched.h, asm-generic/siginfo.h
 _TFD_TIMER_ABSTIME = _TIMER_ABSTIME = 1
 _TFD_FLAGS = os.O_NONBLOCK | os.O_CLOEXEC
 _SIGEV_SIGNAL = 0
@@ -119,31 +116,6 @@ def verify_timers() -> None:
         raise OSError("the timer that kills a frozen guard does not fire on this machine")
 
 
-def become_subreaper() -> None:
-    """Make orphaned descendants children of this process instead of init."""
-    checked(_libc.prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0))
-
-
-@contextmanager
-def orphans_not_adopted() -> Iterator[None]:
-    """Undo `become_subreaper` during the block."""
-    before = ctypes.c_int()
-    checked(_libc.prctl(_PR_GET_CHILD_SUBREAPER, ctypes.byref(before), 0, 0, 0))
-    checked(_libc.prctl(_PR_SET_CHILD_SUBREAPER, 0, 0, 0, 0))
-    try:
-        yield
-    finally:
-        checked(_libc.prctl(_PR_SET_CHILD_SUBREAPER, before.value, 0, 0, 0))
-
-
-def set_process_title(title: str) -> None:
-    """Replace the name and the command line that ps shows. Raises OSError."""
-    Path("/proc/self/comm").write_bytes(title.encode())
-    fields = Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()
-    start, end = map(int, fields[45:47])  # arg_start and arg_end: proc_pid_stat(5)
-    ctypes.memmove(start, title.encode().ljust(end - start, b"\0"), end - start - 1)
-
-
 def signal_on_close(pipe_end: int, owner: int, number: signal.Signals) -> None:
     """Have the kernel signal `owner`, as kill(2) takes it, when the pipe's other end closes."""
     fcntl.fcntl(pipe_end, fcntl.F_SETOWN, owner)
@@ -153,7 +125,7 @@ def signal_on_close(pipe_end: int, owner: int, number: signal.Signals) -> None:
 
 def die_with(parent: int) -> None:
     """Have the kernel kill this child when its parent dies, however it dies."""
-    checked(_libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0))
+    signal_at_parents_death(signal.SIGKILL)
     if os.getppid() != parent:
         os._exit(1)  # The parent died before the prctl.
 

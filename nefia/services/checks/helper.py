@@ -65,7 +65,7 @@ class _Slot:
         _reply(request["seq"], self._result(request))
 
     def kill(self) -> None:
-        """Kill the running check with its process group."""
+        """Kill the running check with all processes that it has started."""
         if self._runner is not None:
             self._runner.kill()
 

@@ -31,6 +31,7 @@ from nefia.api.remarks import Remark
 from nefia.api.services import ServiceDetail
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import GuardLost
+from nefia.base.procfs import still_runs
 from nefia.base.program_output import Mask
 from nefia.config import ServiceConfig
 from nefia.guard.identity import identity_of
@@ -55,7 +56,6 @@ from nefia.guard.ipc import (
     ToGuard,
 )
 from nefia.guard.kinds.factory import to_section
-from nefia.guard.linux.procfs import still_runs
 from nefia.guard.state_machine import FENCE_AT, FENCE_TAKES, KEPT_BUDGET, extension_of
 from nefia.services import fencing_status, systemd_units
 from nefia.services.guard_client.connection import (

@@ -61,7 +61,7 @@ class ActionFailed(NefiaError):
 
 
 class Commands:
-    """Runs each command in a process group of its own, which is killed when the command exits."""
+    """Runs the commands of actions. A failed one loses all its processes before it is retried."""
 
     def __init__(self, clock: NodeClock) -> None:
         self.mask = Mask(())
@@ -134,7 +134,8 @@ class Commands:
                 token.run_sync_soon(ended.set)
 
         # Unlike `to_thread.run_sync`, this takes no thread from the limit that the daemon shares.
-        trio.lowlevel.start_thread_soon(partial(runner.run, OUTPUT_SECONDS), deliver)
+        run = partial(runner.run, OUTPUT_SECONDS, is_repeated=lambda code: code != 0)
+        trio.lowlevel.start_thread_soon(run, deliver)
         try:
             await ended.wait()
         finally:

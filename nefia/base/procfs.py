@@ -20,6 +20,8 @@ class Process:
     """A process as /proc/PID/stat describes it."""
 
     pid: int
+    name: str
+    """The name of its program, which the kernel cuts to 15 bytes."""
     parent: int
     group: int
     session: int
@@ -64,7 +66,27 @@ def variable(pid: int, name: str) -> str:
     return ""
 
 
-def children_finder(root: int) -> Callable[[int], Iterable[Process]]:
+def descendants(root: int, is_skipped: Callable[[int], bool] | None = None) -> Iterator[Process]:
+    """Yield the descendants of a subreaper, parents before their children.
+
+    A PID for which `is_skipped` is true is left out, with all processes below it.
+    """
+    children_of = _children_finder(root)
+    seen = {root}
+    parents = [root, root]  # The second visit finds orphans adopted meanwhile.
+    while parents:
+        for process in children_of(parents.pop()):
+            # A process that was reaped since the listing has no parent, or its PID was reused.
+            if process.parent in seen and process.pid not in seen:
+                seen.add(process.pid)
+                if is_skipped and is_skipped(process.pid):
+                    continue
+                if not process.has_ended:
+                    parents.append(process.pid)
+                yield process
+
+
+def _children_finder(root: int) -> Callable[[int], Iterable[Process]]:
     """Return a function that lists the children of a process, for one walk down from `root`."""
     if root == os.getpid() and not has_children():  # That spares a walk through each thread.
         return lambda _: ()
@@ -109,10 +131,12 @@ def _read_processes(names: Iterable[str]) -> Iterator[Process]:
             with suppress(OSError):
                 text = _stat_of(name)
                 # The name, in parentheses, may hold anything.
-                fields = text[text.rindex(b")") + 2 :].split()
+                head, _, rest = text.rpartition(b")")
+                fields = rest.split()
                 state, threads = fields[0], int(fields[17])
                 yield Process(
                     pid=int(name),
+                    name=head.partition(b"(")[2].decode(errors="replace"),
                     parent=int(fields[1]),
                     group=int(fields[2]),
                     session=int(fields[3]),
