@@ -163,6 +163,7 @@ class Company(Opened):
         self.desk.run("sh", "-ec", "\n".join(more))
         inside.plug_in(server, f"{SERVER}/24")
         listen(server, WEB, SSH)
+        self.server = server
         self.provider = self._make_provider(self.directory / "provider", provider)
         self.tls = _certify(self.nodes / "tls", self.portal_host)
         self._open_browser(stack)
