@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import shutil
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -115,9 +116,9 @@ def in_containers(options: argparse.Namespace) -> Iterator[list[Node]]:
             name, address = f"node-{number}", f"10.99.0.{number}"
             connect = partial(switch.plug_in, address=f"{address}/24")
             machine = stack.enter_context(DockerMachine(name, directory / name, connect))
-            (machine.checkout / "compose.yaml").write_text((ROOT / "compose.yaml").read_text())
-            (machine.checkout / "nefia.tar").hardlink_to(image)
-            machine.run("sh", "-ec", "docker load --input nefia.tar; docker compose up -d")
+            shutil.copy(ROOT / "compose.yaml", machine.checkout)
+            shutil.copy(image, machine.checkout / "nefia.tar")
+            machine.run("sh", "-ec", "docker load -i nefia.tar; rm nefia.tar; docker compose up -d")
             cluster = {"enabled": True, "node_id": name, "bind_addr": f"{address}:9700"}
             cluster |= {"advertise_addr": f"{address}:9700"}
             cluster |= {"raft": PATIENT} if options.patient else {}
