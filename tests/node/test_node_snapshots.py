@@ -382,11 +382,11 @@ async def test_days_of_rare_writes_leaves_little_behind(
     for chore in (
         "cluster.member_reconciler.CHECK",
         "monitors.config_drift.CHECK",
-        "conditions.reports.CHECK",
+        "conditions.reports.IDLE_CHECK",
         "conditions.recorder.CHECK",
         "monitors.stalled_disks.CHECK",
         "monitors.standbys.CHECK",
-        "monitors.state_limit.RETRY",
+        "monitors.state_limit.MEMORY",
         "cluster.duplicate_cluster.ASK",
         "fence_proofs.GREETING",
     ):

@@ -31,6 +31,8 @@ from nefia.state.cluster.conditions import CONDITIONS_LEVEL
 from nefia.state.codec import Malformed
 
 CHECK_SECONDS = 2.0
+IDLE_CHECK_SECONDS = 4.0
+"""The interval while nothing is about to become lasting. Asking all sources takes a millisecond."""
 SEND_SECONDS = 2.0
 MAX_CONDITIONS = 64
 """The most conditions that a member reports. Its own status shows all."""
@@ -95,10 +97,12 @@ class ConditionReports:
 
     async def run(self) -> None:
         """Keep the leader informed until cancelled."""
+        findings: list[Finding] = []
         while True:
-            await tick(self._clock, CHECK_SECONDS)
+            is_idle = all(each.is_lasting for each in findings)
+            await tick(self._clock, IDLE_CHECK_SECONDS if is_idle else CHECK_SECONDS)
             findings = self._examine()
-            self._findings[self._raft.node_id] = self._raft.term, findings
+            self._store(self._raft.node_id, self._raft.term, findings)
             self._tell_all_members(findings)
             await self._tell_leader(findings)
 
@@ -150,7 +154,7 @@ class ConditionReports:
 
     async def _tell_leader(self, findings: list[Finding]) -> None:
         leader, term = self._raft.leader_id, self._raft.term
-        summary = leader, term, [(each.key, each.is_lasting, each.alerts) for each in findings]
+        summary = leader, term, _summary(findings)
         if summary == self._sent or not leader or not self._calls.knows(leader, REPORT_CONDITIONS):
             return
         report = Report(term, [Reported(shortened(it.condition), it.is_lasting) for it in findings])
@@ -162,12 +166,20 @@ class ConditionReports:
             _log.debug("conditions_not_told", peer=leader, reason=error.message)
 
     def _receive(self, peer: str, report: Report) -> bool:
-        self._findings[peer] = (
-            report.term,
-            [
-                Finding.of(shortened(each.condition), peer, is_lasting=each.is_lasting)
-                for each in report.conditions
-                if each.condition.code not in JUDGED_BY_LEADER
-            ],
-        )
+        findings = [
+            Finding.of(shortened(each.condition), peer, is_lasting=each.is_lasting)
+            for each in report.conditions
+            if each.condition.code not in JUDGED_BY_LEADER
+        ]
+        self._store(peer, report.term, findings)
         return True
+
+    def _store(self, node_id: str, term: int, findings: list[Finding]) -> None:
+        _, former = self._findings.get(node_id, (None, []))
+        self._findings[node_id] = term, findings
+        if _summary(findings) != _summary(former):
+            self._health.notify()  # This wakes the recorder.
+
+
+def _summary(findings: list[Finding]) -> list[tuple[ConditionKey, bool, bool]]:
+    return [(each.key, each.is_lasting, each.alerts) for each in findings]

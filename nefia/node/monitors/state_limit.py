@@ -112,7 +112,8 @@ class StateLimiter:
             changed = self._member_health.changed
             with suppress(NefiaError):  # The leader is busy, and retries.
                 await self._set_limit()
-            with self._clock.deadline_scope(next_tick(self._clock, RETRY_SECONDS)):
+            seconds = MEMORY_SECONDS if self._wanted() is None else RETRY_SECONDS
+            with self._clock.deadline_scope(next_tick(self._clock, seconds)):
                 await changed.wait()
 
     async def _set_limit(self) -> None:
