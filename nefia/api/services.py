@@ -325,6 +325,7 @@ class CheckCannotStart(StatusWarning, tag="check_cannot_start"):
         "Install the `can_run` command on that node, or correct its path and permissions. `nefia "
         "config check` shows what is missing."
     )
+    follows_from = ("node_unfit",)
     service: str
     cause: str
 

@@ -58,6 +58,8 @@ MESSAGES = {
     "weighted_check_changed": "A weighted check has changed this node's priority.",
     "fitness_changed": "This node's eligibility to lead changed.",
     "fitness_not_told": "Could not send this node's eligibility to a peer.",
+    "conditions_not_told": "Could not send this node's conditions to the leader.",
+    "conditions_unknown": "A part of the daemon failed to list its conditions. This is a bug.",
     "event_not_recorded": "Could not record an event in the history.",
     # Members.
     "cluster_initialized": "Created a new cluster.",

@@ -30,7 +30,7 @@ from tests.node.conditions import ALERTING, NOT_REPORTED, changes, example, repo
 
 OF_NODE = ReloadFailed(["a mistake"])
 OF_CLUSTER = RecheckOverdue("2h")
-LASTED = 16
+LASTED = 18
 """By then a condition has been recorded as begun, or as ended."""
 FULL, ROOMY = DiskSpace(1, 2**30), DiskSpace(2**30, 2**30)
 
@@ -364,6 +364,16 @@ async def test_a_stopped_daemon_alerts_only_if_it_stays_away(cluster: Cluster) -
     assert told(cluster) == ["+member_unreachable n2"]
     heard = heard_by_reactor(cluster, start)
     assert heard == ["member_unreachable", "member_returned", "member_unreachable"]
+
+
+@pytest.mark.release
+async def test_a_stalled_disk_is_told_once(cluster: Cluster) -> None:
+    start = newest(cluster)
+    cluster.disks["n2"].stall()
+    await cluster.push("n1", "work")
+    await trio.sleep(45)
+    assert told(cluster) == ["+node_unfit n2"]
+    assert heard_by_reactor(cluster, start) == ["node_unfit"]
 
 
 @pytest.mark.release

@@ -363,6 +363,7 @@ class PushNotInstalled(StatusWarning, tag="push_not_installed"):
         "Read the reason in `nefia cluster status` on that node, and repair it, or push a "
         "corrected configuration. The node tries again by itself."
     )
+    follows_from = ("node_unfit",)
     version: int
     """The version of the push."""
     reason: str

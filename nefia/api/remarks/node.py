@@ -66,6 +66,7 @@ class DisksStalled(StatusWarning, tag="disks_stalled"):
     """The disks of these members do not finish their writes."""
 
     remedy = "Check the storage of those machines, and look for a running fsfreeze or backup."
+    follows_from = ("node_unfit",)
     scope = "cluster"
     nodes: tuple[str, ...]
     changes_fail: bool
@@ -561,6 +562,7 @@ class NoVirtualIpInterface(StatusWarning, tag="no_virtual_ip_interface"):
         "Bring up that node's interface in the virtual IP's network, or correct the service's "
         "`interface`."
     )
+    follows_from = ("node_unfit",)
     scope = "cluster"
     says = "{service} cannot run on {node}: {problem}"
     service: str
