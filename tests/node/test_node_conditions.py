@@ -72,6 +72,12 @@ def test_a_declaration_names_only_what_exists() -> None:
             assert {*kind.subject_fields} <= {*kind.__struct_fields__}, code
 
 
+def test_a_condition_about_another_member_is_the_same_whoever_reports_it() -> None:
+    naming = {code for code, kind in ALERTING.items() if "node" in kind.__struct_fields__}
+    about_itself = {"disk_hangs", "not_a_voter", "certificate_needs_operator"}
+    assert {code for code in naming if ALERTING[code].scope == "node"} == about_itself
+
+
 @pytest.mark.parametrize("text", ["x" * 5000, "\x01" * 5000, "\udcff\n"], ids=len)
 def test_any_condition_fits_an_event_and_can_be_worded_from_it(text: str) -> None:
     for code, kind in ALERTING.items():

@@ -470,7 +470,13 @@ class NoStandbyReady(StatusWarning, tag="no_standby_ready"):
         "not stop the leader."
     )
     scope = "cluster"
-    follows_from = ("member_unreachable", "node_unfit", "disks_stalled", "log_in_repair")
+    follows_from = (
+        "member_unreachable",
+        "node_unfit",
+        "disks_stalled",
+        "log_in_repair",
+        "member_not_storing",
+    )
     causes: dict[str, AnyCause]
     """The cause for each other voter, by its id."""
 

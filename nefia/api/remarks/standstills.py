@@ -17,6 +17,7 @@ class MemberNotStoring(StatusWarning, tag="member_not_storing"):
         "version of nefia that any member runs. If it logs nothing, check the link between it and "
         "the leader."
     )
+    scope = "cluster"
     node: str
 
 
@@ -28,4 +29,6 @@ class MemberNotApplying(StatusWarning, tag="member_not_applying"):
         "log; see the log of its daemon"
     )
     remedy = "Read the log of that member's daemon, check its disk, and then restart the daemon."
+    scope = "cluster"
+    follows_from = ("node_unfit",)
     node: str
