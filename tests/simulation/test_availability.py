@@ -9,7 +9,6 @@ import pytest
 import trio
 
 from nefia.net.transfer import BLOCK_BYTES
-from nefia.node.placement.records import ONE_FAULT_MS
 from tests.simulation.availability.faults import Fault, Kind
 from tests.simulation.availability.oracle import Oracle
 from tests.simulation.availability.schedule import Availability
@@ -166,17 +165,27 @@ def test_two_servers_that_pause_in_turn_beside_a_witness_keep_their_roles() -> N
 
 
 @pytest.mark.release
-def test_a_suspect_successor_with_a_slow_disk_does_not_return_the_lead_to_a_flapping_node() -> None:
-    async def suspect(world: FaultyWorld) -> None:
-        records = world.up["n1"].node.placement.records
-        for _ in range(2):  # The second fault makes it suspect for 30 s.
-            await trio.sleep(ONE_FAULT_MS / 1000 + 0.2)
-            await records.note_fault("n2", is_suspect=True)
+def test_a_suspect_successor_with_a_slow_disk_does_not_hand_the_lead_straight_back() -> None:
+    leaders = []
 
-    slow = Fault(Kind.SLOW, ("n1", "n2", "n3"), seconds=1.0)
-    flap = Fault(Kind.FLAP, pairs=delay_of("n1", 0).pairs, seconds=2.0, pause=4.0)
-    leaders = leaders_under([slow, flap], witness="n3", prepare=suspect)
-    assert leaders.index("n2") == len(leaders) - 1
+    class Played(Availability):
+        async def _phases(self, world) -> None:
+            world.network.blocks_udp = False
+            world.witnesses.add("n3")
+            await self._form(world)
+            await self._settle()
+            await world.up["n1"].node.placement.records.note_fault("n2", is_suspect=True)
+            await trio.sleep(0.2)
+            world.inflict(Fault(Kind.SLOW, ("n2", "n3"), seconds=1.0), world.nursery)
+            cut = world.block(delay_of("n1", 0).pairs)
+            await world.wait_for(lambda: world.leader == "n2", SECONDS)
+            world.unblock(cut)
+            await trio.sleep(SECONDS)
+            leaders.extend(world.checkers.leaders.values())
+            assert world.owner == "n2"
+
+    assert not simulate(PLAIN_SEED, SECONDS, of=Played).violation
+    assert leaders == ["n1", "n2"]
 
 
 @pytest.mark.release
@@ -185,7 +194,7 @@ def test_large_changes_to_a_member_behind_a_narrow_link_move_nothing() -> None:
     assert leaders_under([narrow]) == ["n1"]
 
 
-def leaders_under(faults: list[Fault], witness: str = "", prepare=None) -> list[str]:
+def leaders_under(faults: list[Fault], witness: str = "") -> list[str]:
     """Let the oracle judge these faults, and return the leader of each term."""
     leaders = []
 
@@ -197,8 +206,6 @@ def leaders_under(faults: list[Fault], witness: str = "", prepare=None) -> list[
             with patch("nefia.net.transfer.BLOCK_BYTES", BLOCK_BYTES):
                 await self._form(world)
                 await self._settle()
-                if prepare:
-                    await prepare(world)
                 oracle = Oracle(world)
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(oracle.run)
