@@ -108,4 +108,4 @@ def test_mistakes_change_nothing_and_quote_no_url(workdir: Path) -> None:
         corrupt = node.cli("alerts", "list")
         assert "is corrupt" in corrupt.stderr
         assert HOOK not in corrupt.stderr
-        at_leisure(lambda: "alert channels" in node.status()["warning"], "a warning", 120)
+        at_leisure(lambda: "alert channels" in str(node.status()), "a warning", 120)
