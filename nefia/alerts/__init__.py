@@ -6,6 +6,7 @@
     courier      on the leader, delivers the queue through the Reactor's outbox
     heartbeat    on the leader, calls a monitor's URL while the services run
     lost_quorum  on every server, sends without the queue when nothing can be committed
+    servers      finds the other members that could send
     news         picks what somebody has to be told from the history (pure)
     situation    finds out whether clients are served, and what is still wrong
     wording      words the messages (pure)

@@ -1,6 +1,9 @@
 """Delivers the queue of messages through the Reactor's outbox, in order for each channel.
 
-A task holds a message and the name of its channel. The URL stays in the leader's file.
+A task holds a message and the name of its channel. The URL stays in the servers' files.
+
+A fault that cuts the leader off from its clients may also cut it off from the channel. So the
+leader leaves every second attempt to another server.
 """
 
 from __future__ import annotations
@@ -13,9 +16,12 @@ import trio
 
 from nefia.alerts.channels import KnownChannels
 from nefia.alerts.message import ALERTS_QUEUE, Message
+from nefia.alerts.servers import ALERTS_LEVEL, other_servers
 from nefia.api.remarks.alerts import AlertChannelFails
 from nefia.base.clock import NodeClock
-from nefia.base.errors import InvalidArgument
+from nefia.base.errors import Conflict, InvalidArgument, NefiaError, ServiceFailed
+from nefia.config.alert_channels import Channel
+from nefia.net.call import Call
 from nefia.node.node import Node
 from nefia.services.reactor.outbox import Outbox
 from nefia.services.reactor.rules import ActionRequest
@@ -26,17 +32,37 @@ from nefia.state.records import Task, TaskState, unless_refused
 
 FAILING_MS = 120_000
 """A channel keeps failing once a message has waited this long."""
+ERRAND_SECONDS = 70.0
+"""It exceeds the limit that the other server has for its attempt."""
 MAX_WAITING = 50
 """The most messages that wait for one channel. A newer one replaces the oldest."""
 
 
+class Errand(msgspec.Struct, frozen=True):
+    channel: str
+    message: bytes
+    """A `Message` in JSON."""
+
+
+SEND_FOR_LEADER = Call(
+    221, Errand, bool, level=ALERTS_LEVEL, max_bytes=32 * 1024, witness_may_ask=False, waits=True
+)
+
+
 class Courier:
-    """The queue of one node. Only `warnings` may be called unless the node leads."""
+    """The queue of one node. `post` and `run` are for the leader."""
 
     def __init__(self, node: Node, clock: NodeClock, channels: KnownChannels) -> None:
         self._node = node
         self._clock = clock
         self._channels = channels
+
+    async def send_for_leader(self, peer: str, errand: Errand) -> bool:
+        """Answer `SEND_FOR_LEADER`. Raises NefiaError."""
+        if peer != self._node.leader_id:
+            raise Conflict(f"{peer} is not the leader")
+        await self._channels.send(*await self._unpacked(errand))
+        return True
 
     async def post(self, message: Message, key: str) -> None:
         """Queue the message for every channel, once for each `key`. Raises NefiaError."""
@@ -73,15 +99,28 @@ class Courier:
 
     async def _send(self, request: ActionRequest, task: Task) -> dict[str, Any]:
         """See `outbox.Perform`."""
-        channel = (await self._channels.refresh()).named(task.host)
-        if channel is None or channel.is_heartbeat:
-            raise InvalidArgument("the channel has been removed")
+        errand = Errand(task.host, bytes(request.event))
+        channel, message = await self._unpacked(errand)
+        servers = other_servers(self._node)
+        if task.attempt % 2 or not servers:
+            await self._channels.send(channel, message)
+            return {"sent_by": self._node.node_id}
+        server = servers[task.attempt // 2 % len(servers)]
         try:
-            message = msgspec.json.decode(request.event, type=Message)
-        except msgspec.MsgspecError:
+            await self._node.calls.ask(server, SEND_FOR_LEADER, errand, ERRAND_SECONDS)
+        except NefiaError as error:  # An InvalidArgument would cancel the task.
+            raise ServiceFailed(error.message) from None
+        return {"sent_by": server}
+
+    async def _unpacked(self, errand: Errand) -> tuple[Channel, Message]:
+        """Raises InvalidArgument."""
+        channel = (await self._channels.refresh()).named(errand.channel)
+        if channel is None or channel.is_heartbeat:
+            raise InvalidArgument(f"{self._node.node_id} has no such channel")
+        try:
+            return channel, msgspec.json.decode(errand.message, type=Message)
+        except (ValueError, msgspec.MsgspecError):
             raise InvalidArgument("the task holds no message") from None
-        await self._channels.send(channel, message)
-        return {"sent": True}
 
     def warnings(self) -> Iterator[AlertChannelFails]:
         replica = self._node.replica

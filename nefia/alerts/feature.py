@@ -11,7 +11,7 @@ from functools import partial
 import trio
 
 from nefia.alerts.channels import KnownChannels
-from nefia.alerts.courier import Courier
+from nefia.alerts.courier import SEND_FOR_LEADER, Courier
 from nefia.alerts.heartbeat import Heartbeat
 from nefia.alerts.lost_quorum import LostQuorum
 from nefia.alerts.reporter import Reporter
@@ -48,6 +48,7 @@ class Alerts:
             yield from heartbeat.warnings()
 
         self._lost_quorum.attach(node)
+        node.calls.serve(SEND_FOR_LEADER, courier.send_for_leader)
         node.leader_tasks += [reporter.run, heartbeat.run]
         node.alert_channels = lambda: len(self.channels.now.for_messages)
         node.conditions.add_source(warnings)

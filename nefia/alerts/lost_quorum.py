@@ -18,6 +18,7 @@ from attrs import define, field
 from nefia.alerts import wording
 from nefia.alerts.channels import KnownChannels
 from nefia.alerts.message import Message
+from nefia.alerts.servers import ALERTS_LEVEL, other_servers
 from nefia.alerts.situation import situation_of
 from nefia.base.clock import NodeClock, sleep, tick
 from nefia.base.errors import NefiaError
@@ -44,7 +45,7 @@ class ToldWanted(msgspec.Struct, frozen=True):
     channel: str
 
 
-HAS_TOLD = Call(220, ToldWanted, bool, level=7, max_bytes=256, witness_may_ask=False)
+HAS_TOLD = Call(220, ToldWanted, bool, level=ALERTS_LEVEL, max_bytes=256, witness_may_ask=False)
 """Asks whether a member has reported its present loss of the quorum to this channel."""
 
 
@@ -169,23 +170,17 @@ class LostQuorum:
             return False
         return True
 
-    def _other_servers(self) -> list[str]:
-        """Return the connected members that have channels. Raises like `node`."""
-        health = self._node().member_health
-        reports = {each: health.report_of(each) for each in health.connected(HAS_TOLD.level)}
-        return [each for each, report in reports.items() if report and report.may_lead]
-
     def _turn(self) -> int:
         """Return how many servers come before this one. A leader knows the most, so it is first."""
         try:
-            servers, leader = [self._node_id, *self._other_servers()], self._node().leader_id
+            servers, leader = [self._node_id, *other_servers(self._node())], self._node().leader_id
         except NefiaError:
             return 0
         return sorted(servers, key=lambda each: (each != leader, each)).index(self._node_id)
 
     async def _has_another_told(self, channel: Channel) -> bool:
         try:
-            calls, servers = self._node().calls, self._other_servers()
+            calls, servers = self._node().calls, other_servers(self._node())
         except NefiaError:
             return False
         for server in servers:

@@ -136,6 +136,19 @@ async def test_a_mistake_in_the_wording_ends_no_leader(
 
 
 @slow
+async def test_a_standby_sends_for_a_leader_that_reaches_no_channel(
+    nodes: Cluster, phone: Phone
+) -> None:
+    phone.broken.add("n1")
+    fill_disk(nodes, "n1")
+    assert await phone.first_message() < 20
+    await trio.sleep(3)
+    [sent] = phone.sent
+    assert (nodes.leader, sent.sender) == ("n1", "n3")
+    assert "[low_disk]" in sent.message.body
+
+
+@slow
 async def test_a_warning_of_a_standby_begins_and_ends(nodes: Cluster, phone: Phone) -> None:
     warnings = fill_disk(nodes, "n3")
     await phone.first_message()
@@ -254,7 +267,7 @@ async def test_stalled_disks_are_one_message(nodes: Cluster, phone: Phone, mute:
     """If the first server reaches no channel, the next one takes its turn."""
     phone.broken.add(mute)
     await stall(nodes, *nodes.disks)
-    await trio.sleep(200)
+    await trio.sleep(110)  # All three servers have had their turns.
     [sent] = phone.sent
     assert sent.sender == ("n2" if mute else "n1")
     assert sent.message.title == "office: the cluster can store no changes"
@@ -263,7 +276,7 @@ async def test_stalled_disks_are_one_message(nodes: Cluster, phone: Phone, mute:
     phone.broken.clear()
     for disk in nodes.disks.values():
         disk.release()
-    await trio.sleep(60)
+    await trio.sleep(45)
     assert phone.titles()[1:] == ["all clear"]
 
 
