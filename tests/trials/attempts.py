@@ -14,6 +14,7 @@ import json
 import shutil
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from itertools import pairwise
@@ -111,28 +112,35 @@ def in_containers(options: argparse.Namespace) -> Iterator[list[Node]]:
     with scratch() as directory, ExitStack() as stack:
         image = build_image(ROOT, directory)
         switch = stack.enter_context(Switch())
-        nodes = []
+        machines = {}
         for number in (1, 2, 3):
             name, address = f"node-{number}", f"10.99.0.{number}"
             connect = partial(switch.plug_in, address=f"{address}/24")
-            machine = stack.enter_context(DockerMachine(name, directory / name, connect))
+            machines[address] = stack.enter_context(DockerMachine(name, directory / name, connect))
+
+        def start(address: str) -> Node:
+            machine = machines[address]
             shutil.copy(ROOT / "compose.yaml", machine.checkout)
             shutil.copy(image, machine.checkout / "nefia.tar")
             machine.run("sh", "-ec", "docker load -i nefia.tar; rm nefia.tar; docker compose up -d")
-            cluster = {"enabled": True, "node_id": name, "bind_addr": f"{address}:9700"}
+            cluster = {"enabled": True, "node_id": machine.name, "bind_addr": f"{address}:9700"}
             cluster |= {"advertise_addr": f"{address}:9700"}
             cluster |= {"raft": PATIENT} if options.patient else {}
             config = f"cluster: {json.dumps(cluster)}\n{services()}"
             (machine.volume / "config/nefia.yaml").write_text(config)
             run = partial(machine.run, "docker", "exec", "nefia")
-            nodes.append(Node(run, machine.volume / "state", machine.volume / "jobs", "/data/jobs"))
-            if number == 1:
+            if machine.name == "node-1":
                 run("nefia", "cluster", "init")
             machine.run("docker", "restart", "nefia")
-            at_leisure(partial(nodes[-1].ask, "status"), "the daemon answers")
-            if number > 1:
-                at_leisure(lambda: nodes[0].ask("status").get("is_leader"), "the first one leads")
-                nodes[0].shell(f"nefia cluster add-peer --id {name} --addr {address}:9700")
+            node = Node(run, machine.volume / "state", machine.volume / "jobs", "/data/jobs")
+            at_leisure(partial(node.ask, "status"), "the daemon answers")
+            return node
+
+        with ThreadPoolExecutor() as pool:
+            nodes = [*pool.map(start, machines)]
+        for address, machine in [*machines.items()][1:]:
+            at_leisure(lambda: nodes[0].ask("status").get("is_leader"), "the first one leads")
+            nodes[0].shell(f"nefia cluster add-peer --id {machine.name} --addr {address}:9700")
         yield nodes
 
 
@@ -204,7 +212,11 @@ class Trial:
             assert self.is_quiet(ids[name]) == (name not in DETACHED), name
             column[name] = "".join(said) or "done"
         self.leader().shell("nefia service restart jobs")
-        at_leisure(lambda: all(map(self.is_quiet, ids.values())), "they end with the service")
+        # Without cgroups, the guard cannot tell which service a process without its mark is from.
+        marked = [task_id for name, task_id in ids.items() if "env -i" not in name]
+        at_leisure(lambda: all(map(self.is_quiet, marked)), "they end with the service")
+        self.leader().shell("nefia cluster transfer-leader")
+        at_leisure(lambda: all(map(self.is_quiet, ids.values())), "all end with the tenure")
         return column
 
     def failure(self) -> dict[str, str]:
