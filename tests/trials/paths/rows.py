@@ -180,7 +180,8 @@ def the_conntrack_table_is_full(office):
     targets = office.ann.targets
     for each in office.clients:
         each.ask()
-    office.leader.sh(f"conntrack --delete --orig-src {TUNNEL}")
+    # It fails if an entry expires just before its deletion.
+    office.leader.run("conntrack", "--delete", "--orig-src", TUNNEL, check=False)
     pid = office.leader.keep(sys.executable, "-m", "tests.trials.paths.fill_conntrack")
     read = "sysctl -n net.netfilter.nf_conntrack_count net.netfilter.nf_conntrack_max"
     at_leisure(lambda: len({*office.leader.sh(read).split()}) == 1, "the table is full")
