@@ -117,5 +117,5 @@ def test_the_mark_outlasts_the_records_and_the_key(network: Network) -> None:
     host.run("rm", "-r", "/run/nefia-tunnels")
     write_tunnel(network.hub_file.parent, {"PrivateKey": new_pair().private})
     with hub(network) as run:
-        run("leftovers")
+        run("fence")  # The clean-up has wg-quick too, which would hide a failure.
     assert described(host) == ""
