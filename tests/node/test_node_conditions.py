@@ -136,7 +136,7 @@ async def test_every_condition_of_a_follower_is_recorded(
         held.clear()
         await trio.sleep(recorder.AFTERMATH_SECONDS + 4)
     begun = {each.split()[0][1:] for each in told(cluster) if each.startswith("+")}
-    assert begun == ALERTING.keys() - {*NOT_REPORTED}
+    assert begun == ALERTING.keys() - {*NOT_REPORTED, "tasks_dead"}
 
 
 # One node.
@@ -288,10 +288,10 @@ async def test_an_earlier_success_excuses_nothing_and_many_hosts_alert_once(alon
     assert "for 2 other hosts" in notice
 
 
-async def with_retention(nursery: trio.Nursery, seconds: int) -> Cluster:
+async def with_retention(nursery: trio.Nursery, seconds: int, *others: str) -> Cluster:
     retention = type(SETTINGS.retention)(seconds * 1000, 60_000)
     nodes = Cluster(nursery, settings=evolve(SETTINGS, retention=retention))
-    await nodes.form("n1")
+    await nodes.form("n1", *others)
     return nodes
 
 
@@ -301,6 +301,18 @@ async def test_the_expiry_of_a_dead_task_sends_no_all_clear(nursery: trio.Nurser
     await trio.sleep(150)
     assert isinstance(changes(alone)[-1][1], ConditionEnded)
     assert told(alone) == ["+tasks_dead"]
+
+
+@pytest.mark.release
+async def test_a_followers_late_report_makes_no_all_clear_of_an_expiry(
+    nursery: trio.Nursery,
+) -> None:
+    nodes = await with_retention(nursery, 60, "n2", "n3")
+    reporting(nodes.up["n2"], example(ALERTING["tasks_dead"]))  # It lags, and still has the task.
+    await run_task(nodes, succeeds=False)
+    await trio.sleep(150)
+    assert isinstance(changes(nodes)[-1][1], ConditionEnded)
+    assert told(nodes) == ["+tasks_dead"]
 
 
 async def test_a_success_that_expires_first_revives_no_dead_task(nursery: trio.Nursery) -> None:

@@ -28,6 +28,8 @@ class Remark(Worded):
     scope: ClassVar[Literal["node", "cluster"]] = "node"
     """`node` if it is about the member that reports it. `cluster` if it is the same condition
     whoever reports it, so that a failover neither ends it nor begins it again."""
+    is_replicated: ClassVar[bool] = False
+    """Whether every member reads it from the replicated state. Then only the leader reports it."""
     subject_fields: ClassVar[tuple[str, ...]] = ("node", "service")
     """The fields that tell two such conditions apart, as far as the class has them."""
     follows_from: ClassVar[tuple[str, ...]] = ()

@@ -17,6 +17,7 @@ class TasksDead(Notice, tag="tasks_dead"):
     )
     alerts = True
     scope = "cluster"
+    is_replicated = True
     subject_fields = ("queue",)
     lasts_seconds = 0.0
     queue: str

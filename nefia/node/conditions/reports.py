@@ -136,6 +136,8 @@ class ConditionReports:
             kind = declaration_of(condition)
             if not kind.alerts or condition.code in JUDGED_BY_LEADER:
                 continue
+            if kind.is_replicated and self._raft.leader_id != node_id:
+                continue  # The data of a report are not renewed, and would outlive the leader's.
             key = Finding.of(condition, node_id, is_lasting=False).key
             if key not in since:
                 since[key] = self._since.get(key, now)
