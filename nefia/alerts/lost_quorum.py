@@ -70,6 +70,8 @@ class LostQuorum:
         self._channels = channels
         self._node = node
         self._commit_index = 0
+        self._was_lost = False
+        """The result of the last check. A loss outlasts it by `BACK_SECONDS`."""
         self._loss: _Loss | None = None
 
     def attach(self, node: Node) -> None:
@@ -106,7 +108,8 @@ class LostQuorum:
                 since = None
                 await self._channels.changed.wait()
             await tick(self._clock, CHECK_SECONDS)
-            if self._is_lost() != is_lost:
+            self._was_lost = self._is_lost()
+            if self._was_lost != is_lost:
                 since = None
             elif since is None:
                 since = self._clock.now()
@@ -140,7 +143,7 @@ class LostQuorum:
             if await self._has_another_told(channel):
                 loss.unreported.discard(channel.name)
                 return
-            if await self._send(channel, self._message(loss)):
+            if self._was_lost and await self._send(channel, self._message(loss)):
                 loss.unreported.discard(channel.name)
                 loss.told.add(channel.name)
             pause = RETRY_SECONDS

@@ -254,6 +254,19 @@ async def test_a_short_loss_is_left_to_the_leader(nodes: Cluster, phone: Phone) 
     assert "they paused for" in message.body
 
 
+@slow
+async def test_a_retry_reports_no_loss_that_is_over(nodes: Cluster, phone: Phone) -> None:
+    phone.broken.add(MAIL.name)
+    for name in ("n1", "n2"):
+        cut_power(nodes, name)
+    await trio.sleep(82)  # The first attempt has failed, and the second is due in about 15 s.
+    await switch_on(nodes, "n1", "n2")
+    phone.broken.clear()
+    await trio.sleep(60)
+    [message] = phone.messages()
+    assert "they paused for" in message.body
+
+
 async def stall(nodes: Cluster, *names: str) -> None:
     for name in names:
         nodes.disks[name].stall()
