@@ -28,6 +28,8 @@ class KnownChannels:
     def __init__(self, path: Path | None, clock: NodeClock) -> None:
         self.now = Channels()
         self.has_file = False
+        self.are_known = path is None
+        """False until a read has succeeded. Until then, an empty `now` says nothing."""
         self.changed = trio.Event()
         """Set and replaced when `now` changes."""
         self.warning: AlertChannelsUnreadable | None = None
@@ -53,6 +55,7 @@ class KnownChannels:
 
     def _take(self, found: Channels | None) -> None:
         self.warning = None
+        self.are_known = True
         if found != (self.now if self.has_file else None):
             self.now = found or Channels()
             self.has_file = found is not None

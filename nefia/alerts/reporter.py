@@ -24,7 +24,7 @@ from nefia.alerts.situation import situation_of
 from nefia.alerts.wording import News, Situation, is_vital
 from nefia.api.remarks.faults import MemberUnreachable
 from nefia.base.clock import LogThrottle, NodeClock, Stopwatches, sleep
-from nefia.base.errors import NefiaError
+from nefia.base.errors import NefiaError, ServiceFailed
 from nefia.node.cluster import followers
 from nefia.node.conditions.member_faults import SILENT_TIMEOUTS
 from nefia.node.node import Node
@@ -146,6 +146,8 @@ class Reporter:
     async def _report(self) -> None:
         """Raises NefiaError."""
         channels = await self._channels.refresh()
+        if not self._channels.are_known:
+            raise ServiceFailed("the file with the channels cannot be read")
         if not channels.for_messages:
             self._cursor = max((line.number for line in self._unread()), default=self._cursor)
             return

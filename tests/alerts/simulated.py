@@ -34,6 +34,7 @@ class Phone:
         self.sent: list[Sent] = []
         self.broken: set[str] = set()
         """The channels that accept nothing, and the nodes that reach no channel."""
+        self.is_file_readable = True
         self.alerts: dict[str, Alerts] = {}
         self._cluster = cluster
         self._started, cluster.started = cluster.started, self._attach
@@ -69,11 +70,13 @@ class Phone:
 class _Channels(KnownChannels):
     def __init__(self, phone: Phone, process: Process) -> None:
         super().__init__(None, process.clock)
+        self.are_known = False
         self._phone, self._process = phone, process
 
     async def refresh(self) -> Channels:
         await trio.lowlevel.checkpoint()
-        self._take(self._phone.file if self._process.node.may_lead else None)
+        if self._phone.is_file_readable:
+            self._take(self._phone.file if self._process.node.may_lead else None)
         return self.now
 
     async def send(self, channel: Channel, message: Message | None) -> None:

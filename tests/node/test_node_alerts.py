@@ -224,6 +224,21 @@ async def test_a_new_channel_hears_nothing_of_the_past(nodes: Cluster, phone: Ph
     assert phone.sent == []
 
 
+@slow
+async def test_news_waits_until_the_leader_can_read_its_channels(
+    nodes: Cluster, phone: Phone
+) -> None:
+    phone.is_file_readable = False
+    for name in ("n3", "n2", "n1"):
+        await nodes.restart(name)
+    fill_disk(nodes, "n3")
+    await trio.sleep(25)
+    assert phone.sent == []
+    phone.is_file_readable = True
+    await phone.first_message()
+    assert "[low_disk]" in phone.messages()[0].body
+
+
 # A lost quorum.
 
 
