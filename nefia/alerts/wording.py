@@ -16,7 +16,7 @@ from attrs import frozen
 from nefia.alerts.message import MAX_BODY_CHARACTERS, Message, Tone
 from nefia.api.history import Failover
 from nefia.api.public import HIDDEN, public, public_data
-from nefia.api.remarks import Coded, kind_of
+from nefia.api.remarks import Coded, Remark, kind_of
 from nefia.api.remarks.faults import MemberUnreachable, ServiceDown
 from nefia.api.remarks.node import DisksStalled
 from nefia.api.services import ServiceStatus
@@ -55,14 +55,18 @@ class Trouble:
     condition: Coded
 
     @property
+    def kind(self) -> type[Remark]:
+        """A code that only a later version knows declares nothing."""
+        return kind_of(self.condition.code) or Remark
+
+    @property
     def is_dead_machine(self) -> bool:
         return self.condition.code == MemberUnreachable.code()
 
     @property
     def is_outage(self) -> bool:
         """Whether a service that is down is an outage depends on the service: see `is_vital`."""
-        kind = kind_of(self.condition.code)
-        return kind is not None and kind.is_outage and kind is not ServiceDown
+        return self.kind.is_outage and self.kind is not ServiceDown
 
 
 @frozen(kw_only=True)
@@ -90,11 +94,19 @@ class News:
     passed: Sequence[Trouble] = ()
     """These have both begun and ended."""
 
+    @property
+    def unproven(self) -> list[Trouble]:
+        """Those that may have ended only because no client tries any more."""
+        return [each for each in (*self.ended, *self.passed) if each.kind.needs_traffic]
+
 
 def report(situation: Situation, news: News) -> Message:
     """Return the one message for all of the news."""
     begun = sorted(news.begun, key=lambda each: (not each.is_outage, not each.is_dead_machine))
-    opening = [_service(situation), *map(_move, news.failovers[-2:])]
+    opening = [
+        _service(situation, is_unproven=bool(news.unproven)),
+        *map(_move, news.failovers[-2:]),
+    ]
     if situation.is_last_majority and not _is_outage(situation):
         opening.append("If another machine fails, the cluster stops.")
     items = [
@@ -133,6 +145,8 @@ def _headline(situation: Situation, news: News, begun: Sequence[Trouble]) -> str
     if news.failovers:
         old, new = news.failovers[0].old, news.failovers[-1].new
         return f"failover to {new}" if old != new else f"the services were interrupted on {new}"
+    if news.unproven:
+        return f"no longer seen: {_name(news.unproven[0])}"
     if _is_clear(situation):
         return "all clear"
     first = [*news.ended, *news.passed][0]
@@ -156,8 +170,13 @@ def _down(situation: Situation) -> list[ServiceStatus]:
     return [each for each in down if is_vital(each) or each.error]
 
 
+def _outages(situation: Situation) -> list[Trouble]:
+    """A dead member's conditions stay open, but only the leader serves clients."""
+    return [it for it in situation.open if it.is_outage and it.node_id in ("", situation.leader)]
+
+
 def _is_outage(situation: Situation) -> bool:
-    return any(each.is_outage for each in situation.open) or any(map(is_vital, _down(situation)))
+    return bool(_outages(situation)) or any(map(is_vital, _down(situation)))
 
 
 def _is_clear(situation: Situation) -> bool:
@@ -165,16 +184,20 @@ def _is_clear(situation: Situation) -> bool:
     return not (situation.open or is_down or situation.is_last_majority)
 
 
-def _service(situation: Situation) -> str:
-    """Say whether clients are served."""
+def _service(situation: Situation, *, is_unproven: bool = False) -> str:
+    """Say whether clients are served. See `News.unproven`."""
     leader, down = situation.leader, _down(situation)
     names = ", ".join(each.name for each in down)
     if any(map(is_vital, down)):
         if all(each.state != "running" for each in situation.services):
             return f"Clients are NOT served: no service runs on the leader {leader}."
         return f"Clients are NOT fully served. Not running on the leader {leader}: {names}."
-    if _is_outage(situation):
+    if outages := _outages(situation):
+        if all(each.kind.is_partial for each in outages):
+            return f"Some clients are not served, although {leader} leads."
         return f"Clients are NOT served, although {leader} leads."
+    if is_unproven:
+        return f"{leader} leads, and no client is seen to fail."
     if down:
         return f"Clients are served by {leader}, but {names} does not run."
     return f"Clients are served by {leader}." if situation.services else f"{leader} leads."
@@ -191,18 +214,24 @@ def _move(failover: Failover) -> str:
 
 
 def _beginning(trouble: Trouble) -> str:
-    kind = kind_of(trouble.condition.code)
-    remedy = kind.remedy.replace("`", "") if kind else ""
+    remedy = trouble.kind.remedy.replace("`", "")
     return f"{_sentence(trouble)}. {remedy or 'Run nefia cluster why.'} [{trouble.condition.code}]"
 
 
 def _passing(trouble: Trouble) -> str:
+    if trouble.kind.needs_traffic:
+        return _end(trouble)
     return f"For a short time only: {_sentence(trouble)}. [{trouble.condition.code}]"
 
 
 def _end(trouble: Trouble) -> str:
     if trouble.is_dead_machine:
         return f"{trouble.node_id} is back."
+    if trouble.kind.needs_traffic:
+        return (
+            f"No longer seen: {_sentence(trouble)}. Either it works again, or nobody has tried "
+            f"since. To find out, run nefia tunnel test. [{trouble.condition.code}]"
+        )
     return f"No longer true: {_sentence(trouble)}. [{trouble.condition.code}]"
 
 

@@ -12,8 +12,9 @@ from nefia.alerts.wording import News, Situation, Trouble
 from nefia.api.history import Failover
 from nefia.api.remarks import Coded, causes, kind_of
 from nefia.api.remarks.alerts import AlertChannelFails
+from nefia.api.remarks.answers import NetworkSilent
 from nefia.api.remarks.faults import MemberUnreachable, NodeUnfit, ServiceDown
-from nefia.api.services import ServiceStatus
+from nefia.api.services import GatewayWithoutNat, ServiceStatus
 from tests.node.conditions import rounds
 
 DEAD = Trouble("node-1", MemberUnreachable("node-1", "10.99.0.1:9700").coded())
@@ -64,6 +65,22 @@ def test_it_begins_with_whether_clients_are_served(tunnel, portal, error, openin
     assert (message.tone == "failure") == (tunnel != "running")
 
 
+def test_the_outage_of_a_dead_member_is_none_for_the_clients() -> None:
+    older = (Trouble("node-1", GatewayWithoutNat("wg0", "no module").coded()),)
+    message = told(older=older, begun=[DEAD])
+    assert message.body.startswith("Clients are served by node-2.")
+    assert message.tone == "warning"
+
+
+def test_a_silent_network_hits_some_clients_and_its_end_proves_nothing() -> None:
+    silent = Trouble("", NetworkSilent("wg0", "10.1.0.0/24", "").coded())
+    assert told(begun=[silent]).body.startswith("Some clients are not served")
+    for message in (told(ended=[silent]), told(passed=[silent])):
+        assert message.title.startswith("office: no longer seen: wg0: its clients get no answer")
+        assert "nobody has tried since" in message.body
+        assert "are served" not in message.body
+
+
 def test_all_clear_is_said_only_if_nothing_is_wrong() -> None:
     assert told(ended=[DEAD]).title == "office: all clear"
     assert told(service("wireguard", "waiting"), ended=[DEAD]).title == "office: node-1 is back"
@@ -101,12 +118,12 @@ def test_each_condition_is_sent_with_its_code_and_remedy() -> None:
     examples = [each.coded() for group in rounds() for each in group]
     assert len(examples) > 100
     for condition in examples:
-        trouble, kind = Trouble("node-3", condition), kind_of(condition.code)
+        trouble, kind = Trouble("node-2", condition), kind_of(condition.code)
         began, ended = told(begun=[trouble]), told(ended=[trouble])
         assert kind.remedy.replace("`", "")[:30] in began.body
         assert f"[{condition.code}]" in began.body
-        assert ("NOT served" in began.body) == trouble.is_outage
-        assert ended.title == "office: all clear"
+        assert ("NOT served" in began.body) == (trouble.is_outage and not kind.is_partial)
+        assert (ended.title == "office: all clear") != kind.needs_traffic
 
 
 def test_a_storm_is_one_message_that_counts_the_rest() -> None:

@@ -121,8 +121,10 @@ async def test_every_condition_reaches_a_channel(
             assert f"[{condition.code()}]" in phone.messages()[0].body
             held.clear()
             await trio.sleep(22)
-            has_all_clear = condition.code() != "log_was_repaired"
-            assert phone.titles()[1:] == ["all clear"] * has_all_clear, condition.code()
+            ends = [each.partition(":")[0] for each in phone.titles()[1:]]
+            end = "no longer seen" if condition.needs_traffic else "all clear"
+            has_end = condition.code() != "log_was_repaired"
+            assert ends == [end] * has_end, condition.code()
 
 
 @slow

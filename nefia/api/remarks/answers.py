@@ -45,6 +45,8 @@ class NetworkSilent(StatusWarning, tag="tunnel_network_silent"):
 
     scope = "cluster"
     is_outage = True
+    is_partial = True
+    needs_traffic = True
     subject_fields = ("service", "target")
     remedy = (
         "Fix the cause that `nefia cluster status` names. If it names none, run "
@@ -68,6 +70,8 @@ class NameServerSilent(StatusWarning, tag="tunnel_name_server_silent"):
 
     scope = "cluster"
     is_outage = True
+    is_partial = True
+    needs_traffic = True
     subject_fields = ("service", "address")
     follows_from = (NetworkSilent.code(),)
     remedy = (
@@ -93,6 +97,7 @@ class HandshakesUnanswered(StatusWarning, tag="tunnel_handshakes_fail"):
 
     scope = "cluster"
     is_outage = True
+    needs_traffic = True
     remedy = (
         "Open the tunnel's UDP port in the leader's firewall. If it is open, check `rp_filter` and "
         "the route back to the devices."

@@ -23,6 +23,11 @@ class Remark(Worded):
     """Whether somebody is told when it begins and when it ends."""
     is_outage: ClassVar[bool] = False
     """Whether clients are not served while it holds."""
+    is_partial: ClassVar[bool] = False
+    """Whether such an outage hits only the clients that need one network or server."""
+    needs_traffic: ClassVar[bool] = False
+    """Whether only the clients' attempts show it. Then it also ends when nobody tries any more, or
+    when the hub moves, so its end is no all-clear."""
     lasts_seconds: ClassVar[float] = 10.0
     """It is recorded, and alerts, once it has held for this long. Status shows it at once."""
     scope: ClassVar[Literal["node", "cluster"]] = "node"
