@@ -564,10 +564,13 @@ class Machine:
         names = [queue] if queue else islice(following, limit)
         return {name: self._queue.stats(name) for name in names}
 
-    def newest_dead_tasks(self) -> list[tuple[Task, bool]]:
+    def newest_dead_tasks(self) -> list[tuple[Task, Task | None]]:
         """See `TaskIndex.newest_dead`."""
         table = self._queue.table
-        return [(table[number], is_past) for number, is_past in self._queue.index.newest_dead()]
+        return [
+            (table[dead], None if done is None else table[done])
+            for dead, done in self._queue.index.newest_dead()
+        ]
 
     def expiry_ms_of(self, task: Task) -> int:
         """Return when a finished task is removed."""

@@ -251,11 +251,16 @@ async def test_a_service_without_an_error_gets_time_to_start(
 # Dead tasks.
 
 
-async def run_task(cluster: Cluster, *, succeeds: bool, host: str = "web", **more: object) -> str:
+async def run_task(
+    cluster: Cluster, *, succeeds: bool, host: str = "web", result: object = None, **more: object
+) -> str:
     await cluster.push("n1", "job", queue="nightly", host=host, max_attempts=1, **more)
     claim = await cluster.ask("n1", "queue_claim", queue="nightly", host=host, worker="w")
     lease = {"id": claim["task"]["id"], "token": claim["task"]["token"]}
-    await cluster.ask("n1", "queue_ack" if succeeds else "queue_fail", **lease)
+    if succeeds:
+        await cluster.ask("n1", "queue_ack", result=result, **lease)
+    else:
+        await cluster.ask("n1", "queue_fail", **lease)
     return lease["id"]
 
 
@@ -274,6 +279,19 @@ async def test_a_dead_task_alerts_until_it_is(alone: Cluster, how: str) -> None:
         await alone.ask("n1", "queue_remove", ids=[task])
     else:
         await run_task(alone, succeeds=True)
+    await trio.sleep(LASTED)
+    assert told(alone) == ["+tasks_dead", "-tasks_dead"]
+
+
+@pytest.mark.parametrize(
+    "success", [{"exit_code": 0}, "any other result"], ids=["command", "other"]
+)
+async def test_a_later_command_that_fails_excuses_nothing(alone: Cluster, success: object) -> None:
+    await run_task(alone, succeeds=False)
+    await run_task(alone, succeeds=True, result={"exit_code": 3, "output": "", "omitted_bytes": 0})
+    await trio.sleep(LASTED)
+    assert told(alone) == ["+tasks_dead"]
+    await run_task(alone, succeeds=True, result=success)
     await trio.sleep(LASTED)
     assert told(alone) == ["+tasks_dead", "-tasks_dead"]
 

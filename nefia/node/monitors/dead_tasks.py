@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator
 
+import msgspec
+
 from nefia.api.remarks.tasks import TasksDead
 from nefia.base.clock import NodeClock
 from nefia.node.replication.replica import Replica
@@ -16,6 +18,18 @@ from nefia.state.records import Task
 
 MAX_QUEUES = 16
 """More queues with dead tasks would crowd other conditions out of a report."""
+
+
+class _Result(msgspec.Struct):
+    exit_code: int = 0
+
+
+def _has_succeeded(done: Task) -> bool:
+    """`queue work` with `--ssh` or `--retry-on` stores a command's failure as the result."""
+    try:
+        return msgspec.json.decode(done.result, type=_Result).exit_code == 0
+    except msgspec.DecodeError:  # Other workers store what they like.
+        return True
 
 
 class DeadTasks:
@@ -43,9 +57,9 @@ class DeadTasks:
     def _read(self, machine: Machine) -> None:
         by_queue = defaultdict(list)
         made_good = set()
-        for task, has_later_success in machine.newest_dead_tasks():
+        for task, later in machine.newest_dead_tasks():
             death = task.number, task.finished_ms
-            if has_later_success or death in self._made_good:
+            if death in self._made_good or (later is not None and _has_succeeded(later)):
                 made_good.add(death)
             else:
                 by_queue[task.queue].append((task, machine.expiry_ms_of(task)))

@@ -337,15 +337,15 @@ class TaskIndex:
         """Return the bucket of `queue` and `host`, either of which may be ANY. Do not change it."""
         return self._buckets.get((queue, host), _EMPTY)
 
-    def newest_dead(self) -> Iterator[tuple[int, bool]]:
-        """Yield the number of the newest dead task of each queue and host, and whether a later task
-        for both is done. nefia's own queues are left out."""
+    def newest_dead(self) -> Iterator[tuple[int, int | None]]:
+        """Yield the number of the newest dead task of each queue and host, and that of the newest
+        done task for both if it is later. nefia's own queues are left out."""
         if not self.everything.at(DEAD):
             return
         for (queue, host), bucket in self._buckets.items():
             dead, done = bucket.at(DEAD), bucket.at(DONE)
             if dead and ANY not in (queue, host) and not queue.startswith(OWN_QUEUE_PREFIX):
-                yield dead.last(), bool(done) and done.last() > dead.last()
+                yield dead.last(), done.last() if done and done.last() > dead.last() else None
 
     def numbers_after(
         self, number: int, queue: str, state: TaskState | None, host: str
