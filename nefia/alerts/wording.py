@@ -37,7 +37,9 @@ _ADDRESS = re.compile(
     r"(?<![\w.])\d{1,3}(\.\d{1,3}){3}|(?<![\w:])[23][0-9a-f]{3}(:[0-9a-f]{0,4}){2,7}", re.IGNORECASE
 )
 """Matches IPv4 addresses, and the IPv6 addresses of the internet."""
-_HIDDEN_REASON = re.compile(rf"[:;] {re.escape(HIDDEN)}(?=$|[.;)])| \({re.escape(HIDDEN)}\)")
+_HIDDEN_REASON = re.compile(
+    rf"([:;]|, since|, because) {re.escape(HIDDEN)}(?=$| ?[.;)])| \({re.escape(HIDDEN)}\)"
+)
 _INTERNAL = [
     ipaddress.ip_network(each)
     for each in (

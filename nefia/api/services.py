@@ -566,7 +566,10 @@ class AccessNotApplied(StatusWarning, tag="access_not_applied"):
         "Read the error in `nefia cluster status` on the leader, and repair nftables there. If the "
         "change cannot wait, move the hub with `nefia cluster transfer-leader`."
     )
-    says = "{service}: {error}. Until then, the earlier rules apply, and no peer is added"
+    says = (
+        "{service}: a change of access is not in force, since {error}. Until it is, the earlier "
+        "rules apply, and no peer is added"
+    )
     service: str
     error: str
 
@@ -775,7 +778,7 @@ class GatewayWithoutNat(StatusWarning, tag="gateway_without_nat"):
     )
     is_outage = True
     says = (
-        "{service}: what its peers send is not masqueraded, since nftables says: {error}; "
+        "{service}: what its peers send is not masqueraded, since nftables refuses: {error}; "
         "run modprobe -a nft_chain_nat nft_nat nft_masq nft_ct"
     )
     service: str
@@ -802,7 +805,7 @@ class GatewayBlocked(StatusWarning, tag="gateway_blocked"):
         what = f"has refused to admit them ({self.error})" if self.error else "drops their packets"
         return (
             f"{self.service}: its peers reach no other network, since {self.firewall} {what}. "
-            f"Run this on each node, and save it with your rules: {self.command}"
+            f"Admit them on each node, and save that with your rules: {self.command}"
         )
 
 
@@ -821,10 +824,10 @@ class GatewayPassesNothing(StatusWarning, tag="gateway_passes_nothing"):
     """For each firewall that may be the cause, the shell command that admits them."""
 
     def __str__(self) -> str:
-        remedies = [f"For {name}, run: {command}" for name, command in self.commands.items()]
+        remedies = [f"Admit them in {name}: {command}" for name, command in self.commands.items()]
         return (
             f"{self.service}: a firewall has dropped all {self.packets} attempts of its peers to "
-            "reach other networks. Unless you deny them on purpose, admit them. "
+            "reach other networks. That is a fault unless you deny them on purpose. "
             f"{' . '.join(remedies) or 'See nft list ruleset'}"
         )
 
@@ -886,7 +889,7 @@ class EndpointsNotKept(_TunnelWarning, tag="tunnel_endpoints_not_kept"):
     problem: str
 
     def __str__(self) -> str:
-        return self._says(self.problem)
+        return self._says(f"idle devices may have to reconnect, since {self.problem}")
 
 
 class TunnelsNearlyFull(_TunnelWarning, tag="tunnels_nearly_full"):

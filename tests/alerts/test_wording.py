@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from random import Random
 
 import pytest
@@ -124,6 +125,14 @@ def test_each_condition_is_sent_with_its_code_and_remedy() -> None:
         assert f"[{condition.code}]" in began.body
         assert ("NOT served" in began.body) == (trouble.is_outage and not kind.is_partial)
         assert (ended.title == "office: all clear") != kind.needs_traffic
+
+
+def test_a_hidden_text_leaves_no_broken_sentence() -> None:
+    broken = re.compile(r"(since|because|^node-3:) \[\.\.\.\]|says;|, run\.|Run this")
+    for each in (each for group in rounds() for each in group):
+        sentence = told(begun=[Trouble("node-3", each.coded())]).body.split("\n\n")[1]
+        sentence = sentence.partition(each.remedy.replace("`", ""))[0]
+        assert not broken.search(sentence), sentence
 
 
 def test_a_storm_is_one_message_that_counts_the_rest() -> None:

@@ -205,7 +205,10 @@ class CertificatesRefused(StatusWarning, tag="certificates_refused"):
     reason: str
 
     def __str__(self) -> str:
-        return f"{self.reason}; the previous certificates are still in use"
+        return (
+            f"the new certificates are refused: {self.reason}; "
+            "the previous certificates are still in use"
+        )
 
 
 class RenewalFailed(StatusWarning, tag="certificate_renewal_failed"):
