@@ -106,6 +106,7 @@ class HubServices:
         self._gateways = Gateways(site.clock, foreign_links=foreign)
         self._enforcers = Enforcers(site.clock, site.nursery, self._member_ports, foreign)
         self._watches = Watches(
+            site.node.node_id,
             site.clock,
             partial(tunnels_of, site.node),
             self._member_ports,

@@ -21,21 +21,24 @@ class DevicesSilent(StatusWarning, tag="tunnel_devices_silent"):
         "warning ends as soon as one device connects."
     )
     service: str
+    leader: str
+    """The node on which the hub runs."""
     devices: int
     """How many devices were connected just before."""
     after_move: bool
-    """True if no device has connected since the tunnel started on this node."""
+    """True if no device has connected since the tunnel started on that node."""
 
     def __str__(self) -> str:
         if self.after_move:
             return (
-                f"{self.service}: no device has connected since the hub started on this node, "
-                f"although it had {self.devices} just before; check whether this node's switch "
+                f"{self.service}: no device has connected since the hub started on {self.leader}, "
+                f"although it had {self.devices} just before; check whether that node's switch "
                 "port or hypervisor drops the virtual IP"
             )
         return (
             f"{self.service}: {self.devices} devices fell silent together, and no device is heard "
-            "any more; check the internet connection, the router and this node's switch port"
+            "any more; check the internet connection, the router and the switch port of "
+            f"{self.leader}"
         )
 
 

@@ -121,9 +121,11 @@ class Watch:
         return shown.NetworkSilent(hub.config.name, str(outage.destination.network), why)
 
 
-def all_remarks(service: str, of_look: list[Remark], devices: SilentDevices) -> list[Remark]:
+def all_remarks(
+    service: str, node_id: str, of_look: list[Remark], devices: SilentDevices
+) -> list[Remark]:
     """Add the warning about silent devices, unless their packets are seen to arrive in vain."""
     outage = devices.outage
     if outage is None or any(isinstance(each, shown.HandshakesUnanswered) for each in of_look):
         return of_look
-    return [shown.DevicesSilent(service, outage.devices, outage.is_after_move), *of_look]
+    return [shown.DevicesSilent(service, node_id, outage.devices, outage.is_after_move), *of_look]

@@ -45,11 +45,13 @@ class Watches:
 
     def __init__(
         self,
+        node_id: str,
         clock: NodeClock,
         find_tunnels: Callable[[], Mapping[str, Tunnel]],
         find_ports: Callable[[], MemberPorts],
         find_open: Callable[[], Iterable[OpenCondition]],
     ) -> None:
+        self._node_id = node_id
         self._clock = clock
         self._find_tunnels = find_tunnels
         self._find_ports = find_ports
@@ -67,7 +69,7 @@ class Watches:
     def remarks(self) -> Iterator[Remark]:
         for tunnel in self._running().values():
             if run := self._run_of(tunnel):
-                yield from all_remarks(tunnel.config.name, run.remarks, run.devices)
+                yield from all_remarks(tunnel.config.name, self._node_id, run.remarks, run.devices)
 
     async def run(self) -> None:
         try:

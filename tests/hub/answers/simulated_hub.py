@@ -206,7 +206,7 @@ class SimulatedHub:
             run.watch.skip_look(peers)
         else:
             run.remarks = run.watch.look(evolve(self._hub, peers=peers), self._clock, unix_time)
-        return all_remarks("wg0", run.remarks, run.devices)
+        return all_remarks("wg0", "node-1", run.remarks, run.devices)
 
 
 def _unheard(name: str, endpoint: str) -> PeerStatus:
