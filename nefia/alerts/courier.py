@@ -15,8 +15,8 @@ import msgspec
 import trio
 
 from nefia.alerts.channels import KnownChannels
-from nefia.alerts.message import ALERTS_QUEUE, Message
-from nefia.alerts.servers import ALERTS_LEVEL, other_servers
+from nefia.alerts.message import ALERTS_LEVEL, ALERTS_QUEUE, Message
+from nefia.alerts.servers import other_servers
 from nefia.api.remarks.alerts import AlertChannelFails
 from nefia.base.clock import NodeClock
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, ServiceFailed

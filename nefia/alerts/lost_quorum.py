@@ -17,8 +17,8 @@ from attrs import define, field
 
 from nefia.alerts import wording
 from nefia.alerts.channels import KnownChannels
-from nefia.alerts.message import Message
-from nefia.alerts.servers import ALERTS_LEVEL, other_servers
+from nefia.alerts.message import ALERTS_LEVEL, Message
+from nefia.alerts.servers import other_servers
 from nefia.alerts.situation import situation_of
 from nefia.base.clock import NodeClock, sleep, tick
 from nefia.base.errors import NefiaError

@@ -8,6 +8,7 @@ from msgspec import Struct
 
 from nefia.base.text import printable
 
+ALERTS_LEVEL = 7
 ALERTS_QUEUE = "_alerts"
 """Holds the messages until they are sent. A task's host is its channel."""
 MAX_TITLE_CHARACTERS = 140

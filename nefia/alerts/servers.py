@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
+from nefia.alerts.message import ALERTS_LEVEL
 from nefia.node.node import Node
-
-ALERTS_LEVEL = 7
 
 
 def other_servers(node: Node) -> list[str]:

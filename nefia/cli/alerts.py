@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 import click
 from msgspec.structs import replace
 
-from nefia.alerts.message import ALERTS_QUEUE, Message
+from nefia.alerts.message import ALERTS_LEVEL, ALERTS_QUEUE, Message
 from nefia.api.cluster import GetStatus
 from nefia.api.queue import QueueList
 from nefia.api.status import Status
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from nefia.config import Config
     from nefia.config.alert_channels import Channel, Channels
 
-FEATURE_LEVEL = 7
+LATER = "nefia alerts add sets that up, by mail, chat or push message."
 PROMPT = "The URL (it is not shown)"
 MAIL_EXAMPLE = "mailtos://USER:PASSWORD@mail.example.com?to=you@example.com"
 EXAMPLES = "docs/operate/alerts.md has a URL for each common service"
@@ -116,6 +116,15 @@ def add_channel(
 
 def offer(setup: Setup, *, may_ask: bool) -> None:
     """End `nefia setup`. The hub works by then, so no mistake here fails that command."""
+    try:
+        _offer(setup, may_ask=may_ask)
+    except NefiaError as error:
+        note(f"\nwarning: the alerts may not work: {error.message}")
+    except (click.Abort, KeyboardInterrupt):
+        note(f"\n{LATER}")
+
+
+def _offer(setup: Setup, *, may_ask: bool) -> None:
     if _channels(setup.load()).for_messages:
         return
     note("\nNobody is told yet when a machine fails.")
@@ -128,7 +137,7 @@ def offer(setup: Setup, *, may_ask: bool) -> None:
                 show_error(error)
             else:
                 return
-    note("nefia alerts add sets that up, by mail, chat or push message.")
+    note(LATER)
 
 
 @alerts.command("list")
@@ -251,7 +260,7 @@ def _status_for_change(setup: Setup) -> Status:
     status = setup.call(GetStatus())
     if status.state in ("Uninitialized", "Removed"):
         raise Conflict("this node belongs to no cluster", hint="run the command on a member")
-    if status.feature_level < FEATURE_LEVEL:
+    if status.feature_level < ALERTS_LEVEL:
         raise NewerFormat(
             "a member runs a version of nefia that has no alerts, or has not been seen yet",
             hint="upgrade nefia on all members, and restart it",
@@ -324,31 +333,40 @@ def _store(setup: Setup, config: Config, status: Status, channels: Channels) -> 
     from nefia.tls.keystore import read_file, write_file
 
     path = channels_file(config)
+    can_push = config.cluster.enabled and config.cluster.tls_enabled
+    if can_push:
+        _require_nothing_to_push(setup, config)
     with ExitStack() as undo:
         if path.exists():
             undo.callback(write_file, path, read_file(path), MODE)
         else:
             undo.callback(path.unlink, missing_ok=True)
         write_file(path, channels.encode(), MODE)
-        if config.cluster.enabled and config.cluster.tls_enabled:
-            _push(setup, config, path.name, undo)
+        if can_push:
+            _push(setup, undo)
         elif len([*status.evidence.voters, *status.evidence.learners]) > 1:
             note(f"warning: without TLS there is no push. Copy {path} to the other servers.")
         undo.pop_all()
 
 
-def _push(setup: Setup, config: Config, file_name: str, undo: ExitStack) -> None:
+def _require_nothing_to_push(setup: Setup, config: Config) -> None:
+    """A push carries all of this node's files, and must change only the channels."""
+    from nefia.cli.config import config_to_push, push_of
+
+    checked = push_of(setup, config_to_push(setup)).check_quietly().result
+    if any(checked.changes.values()):
+        raise Conflict(
+            f"the services of {config.node_id} differ from those in force, and would be pushed too",
+            hint="see nefia config push --dry-run, and push or undo those changes first",
+        )
+
+
+def _push(setup: Setup, undo: ExitStack) -> None:
     """Empties `undo` if the push may go on in the daemon, although this command fails."""
     from nefia.cli.config import config_to_push, push_of
 
     push = push_of(setup, config_to_push(setup))
     checked = push.check_quietly().result
-    changes = (change for each in checked.changes.values() for change in each)
-    if any(f"/{file_name}: " not in change for change in changes):
-        raise Conflict(
-            f"the services of {config.node_id} differ from those in force, and would be pushed too",
-            hint="see nefia config push --dry-run, and push or undo those changes first",
-        )
     if checked.unchanged:
         return
     try:
