@@ -21,7 +21,7 @@ def news_in(lines: Sequence[Event], *, skips_passed: bool = False) -> News | Non
     begun: dict[ConditionKey, Trouble] = {}
     ended: dict[ConditionKey, Trouble] = {}
     passed: dict[ConditionKey, Trouble] = {}
-    lines = [*filter(is_news, lines)]
+    lines = [*filter(is_alerting, lines)]
     for line in lines:
         if isinstance(what := what_happened(line), Failover):
             failovers.append(what)
@@ -48,7 +48,7 @@ def news_in(lines: Sequence[Event], *, skips_passed: bool = False) -> News | Non
     )
 
 
-def is_news(line: Event) -> bool:
+def is_alerting(line: Event) -> bool:
     if isinstance(what := what_happened(line), Failover):
         return bool(what.down) or not all(map(_is_planned, what.causes))
     change = change_of(line)

@@ -19,7 +19,7 @@ from nefia.alerts.channels import KnownChannels
 from nefia.alerts.courier import Courier
 from nefia.alerts.lost_quorum import LostQuorum
 from nefia.alerts.message import Message
-from nefia.alerts.news import is_news, news_in
+from nefia.alerts.news import is_alerting, news_in
 from nefia.alerts.situation import situation_of
 from nefia.alerts.wording import News, Situation, is_vital
 from nefia.api.remarks.faults import MemberUnreachable
@@ -115,7 +115,7 @@ class Reporter:
         return self._node.machine.history_after(self._cursor)
 
     async def _until_news(self) -> None:
-        while not any(map(is_news, lines := self._unread())):
+        while not any(map(is_alerting, lines := self._unread())):
             self._cursor = lines[-1].number if lines else self._cursor
             await self._node.replica.applier.applied.wait()
             await sleep(self._clock, LOOK_SECONDS)
@@ -125,7 +125,7 @@ class Reporter:
         seconds = SILENT_TIMEOUTS * self._node.options.heartbeat_timeout + MAX_WAIT_SECONDS
         with self._clock.deadline_scope(self._clock.now() + seconds):
             while (
-                watches.held("news", sum(map(is_news, self._unread()))) < QUIET_SECONDS
+                watches.held("news", sum(map(is_alerting, self._unread()))) < QUIET_SECONDS
                 or self._is_moving()
             ):
                 await sleep(self._clock, LOOK_SECONDS)

@@ -67,7 +67,8 @@ class ConditionRecorder:
         """The newest wording of each open condition that this leader has seen, and its time."""
         self._gone_since: dict[ConditionKey, float] = {}
         self._announced_at: dict[ConditionKey, float] = {}
-        """When the own event of each present condition was last recorded."""
+        """When the own event of each present or open condition was last recorded. The event of a
+        condition that is missing here is due."""
 
     async def run(self) -> None:
         while True:
@@ -81,10 +82,13 @@ class ConditionRecorder:
         findings = self._findings()
         now = self._clock.now()
         self._code_seen_at |= {each.condition.code: now for each in findings.values()}
-        self._announced_at = {key: at for key, at in self._announced_at.items() if key in findings}
+        for key in self._announced_at.keys() - findings.keys() - self._open.by_key.keys():
+            del self._announced_at[key]
         for key, finding in findings.items():
             self._gone_since.pop(key, None)
             if known := self._open.by_key.get(key):
+                if key not in self._last_seen:  # A predecessor has announced it.
+                    self._announced_at[key] = now
                 self._last_seen[key] = finding.condition, self._now_ms
                 await self._continue(finding, known)
             elif finding.is_lasting and not self._is_consequence(finding):
@@ -134,7 +138,9 @@ class ConditionRecorder:
             event = finding.event
             if not is_judged and self._is_recent(finding):
                 event = None  # `_announce` repeats it later, if the condition lasts.
-                self._announced_at[finding.key] = -math.inf
+                self._announced_at.pop(finding.key, None)
+            else:
+                self._announced_at[finding.key] = self._clock.now()
             began = ConditionBegan(finding.condition, finding.subject, finding.alerts, event)
             self._last_seen[finding.key] = finding.condition, self._now_ms
             await self._record(began, self._node_of(finding))
@@ -145,7 +151,6 @@ class ConditionRecorder:
             await self._repeat(known, finding.condition, alerts=True)
         elif finding.condition.level != known.condition.level:
             await self._repeat(known, finding.condition, alerts=False)
-        self._announced_at.setdefault(finding.key, self._clock.now())
         await self._announce(finding)
 
     async def _repeat(self, known: OpenCondition, condition: Coded, *, alerts: bool) -> None:
