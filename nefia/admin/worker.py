@@ -249,7 +249,9 @@ class Worker:
         short: object = DROPPED
         patience = self._lease_seconds
         if isinstance(result, ShortenableResult):
-            result, short, patience = result.whole, result.short, SHORTEN_AFTER_SECONDS
+            short = result.short
+            patience = SHORTEN_AFTER_SECONDS
+            result = result.whole
         try:
             try:
                 self._report(partial(self._client.ack, task, result), lease, patience)
@@ -271,7 +273,9 @@ class Worker:
             )
             self._report(partial(fail, failure.short_error or ERROR_DROPPED), lease)
 
-    def _report(self, answer: Callable[..., Task], lease: Lease, patience: float = 0) -> None:
+    def _report(
+        self, answer: Callable[..., Task], lease: Lease, patience: float | None = None
+    ) -> None:
         """Report a result. A full state is retried only for `patience` seconds, or else for one
         lease, since it gets space only when tasks finish."""
         full_until = _now() + (patience or self._lease_seconds)

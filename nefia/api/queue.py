@@ -60,6 +60,15 @@ OnlyQueue: TypeAlias = Annotated[str, Meta(description="Only the tasks in this q
 OnlyHost: TypeAlias = Annotated[str, Meta(description="Only the tasks for this host.")]
 
 
+def lease_expiry(worker: str) -> str:
+    """Return the error of an attempt whose worker has vanished. Log entries depend on its text."""
+    return f'The lease of worker "{worker}" has expired.'
+
+
+def is_lease_expiry(error: str) -> bool:
+    return error == lease_expiry(error.partition('"')[2].rpartition('"')[0])
+
+
 # Results.
 
 

@@ -178,6 +178,7 @@ MESSAGES = {
     "check_helper_lost": "The process that runs health checks ended.",
     "checks_cannot_run": "Cannot run health checks.",
     "links_not_watched": "Cannot monitor the network interfaces.",
+    "workers_interrupted": "This leader cannot serve, so its workers interrupt their commands.",
     "worker_socket_failed": "The workers' socket cannot be opened, so the daemon runs without it.",
     "unit_ungated": "A systemd unit was removed from services:, and can start without the lease.",
     "stray_unit_stopped": "Stopped a systemd unit that ran on this node without the lease.",

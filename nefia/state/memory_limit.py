@@ -15,7 +15,7 @@ A change that adds nothing is always admitted. A state can be larger than its li
 limit was lowered or the state was restored. The reserves then start above the state, so that it can
 be drained, and come down with it (`StateLimit.excess_bytes`).
 
-Long results and errors leave `FINISHING_BYTES` of the reserve for each unfinished task, so that
+Long results and errors leave up to `FINISHING_BYTES` for each unfinished task, so that
 accepted work can finish even if the output of its first tasks has filled the state.
 
 The events of beacons are new work, and have two more bounds, so that no sender can stop the queue.
@@ -215,7 +215,8 @@ class Budget:
             if _is_essential(command):
                 return None
             most_bytes = 1
-        if most_bytes <= self.spare_bytes:
+        # A long error can be refused below the limit, so spare room says nothing about it.
+        if most_bytes <= self.spare_bytes and type(command) is not commands.FailWithLongError:
             self.spare_bytes -= most_bytes
         elif refusal := self._exact_refusal(command, limit, has_id, now):
             return refusal
@@ -355,7 +356,11 @@ def _ceiling(command: Command, limit: StateLimit, unfinished: int) -> int:
     """Return the size up to which a command that is not essential may grow the state."""
     if type(command) in _LONG_TEXTS:
         kept_bytes = FINISHING_BYTES * (unfinished - 1)
-        return max(limit.limit_bytes, _work_ceiling(limit) - kept_bytes)
+        # Few tasks need all of that. So a large backlog costs no result below the limit. Errors
+        # stop sooner, since each of a task's attempts may bring one.
+        is_error = type(command) is commands.FailWithLongError
+        least_bytes = limit.limit_bytes // 2 if is_error else limit.limit_bytes
+        return max(least_bytes, _work_ceiling(limit) - kept_bytes)
     if type(command) in _ONGOING_WORK:
         return _work_ceiling(limit)
     if type(command) is commands.PushClusterEvent:

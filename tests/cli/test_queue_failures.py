@@ -4,6 +4,9 @@ import json
 
 import pytest
 
+from nefia.admin.worker import DROPPED
+from nefia.api.queue import lease_expiry
+from nefia.cli.tasks.result import OUTCOME_UNKNOWN
 from tests.cli.fake_daemon import TASK, FakeDaemon, run
 
 
@@ -17,7 +20,7 @@ FLEET = [
     task(1, "fine"),
     task(2, "failed", exit_code=3),
     task(3, "unreachable", "dead"),
-    task(4, "rebooted", exit_code=255, is_outcome_unknown=True),
+    task(4, "rebooted", exit_code=255, output=OUTCOME_UNKNOWN),
     task(5, "repaired", exit_code=1),
     task(6, "repaired"),
     task(7, "being-repaired", exit_code=1),
@@ -79,6 +82,35 @@ def test_one_runs_again_by_its_id(tmp_path):
         assert "has not failed" in run("queue", "retry", "--failed", "1").stderr
         assert run("queue", "retry", "--failed", "4").exit_code == 0
     assert changes(daemon) == [("rebooted", "retry-of-4")]
+
+
+@pytest.mark.parametrize(
+    "unknown",
+    [
+        task(1, "a", "dead") | {"error": lease_expiry("node-1:7")},
+        task(1, "a") | {"result": DROPPED},
+    ],
+)
+def test_a_crash_or_a_dropped_result_repeats_no_reboot(tmp_path, unknown):
+    with daemon_with(tmp_path, [unknown]) as daemon:
+        assert run("queue", "list", "--failed").stdout.split()[-1] == "unknown"
+        assert "may have succeeded" in run("queue", "retry", "--failed", "--queue=fleet").stderr
+    assert changes(daemon) == []
+
+
+def test_another_schedule_settles_nothing_and_a_copy_keeps_its_period(tmp_path):
+    tasks = [task(1, "", exit_code=1) | {"key": "backup@2026-03"}, task(2, "") | {"key": "poll@7"}]
+    with daemon_with(tmp_path, tasks) as daemon:
+        run("queue", "retry", "--failed", "--queue=fleet")
+    assert changes(daemon) == [("", "backup@2026-03/retry-of-1")]
+
+
+@pytest.mark.parametrize(("state", "said"), [("cancelled", "1 retried"), ("done", "0 retried")])
+def test_an_earlier_copy_is_requeued_or_named(tmp_path, state, said):
+    with daemon_with(tmp_path, FLEET) as daemon:
+        daemon.answers["queue_push"] = {"task": task(99, "failed", state), "changed": False}
+        assert said in run("queue", "retry", "--failed", "2").stdout
+    assert ("99" in changes(daemon)) == (state == "cancelled")
 
 
 def test_different_commands_must_be_told_apart(tmp_path):

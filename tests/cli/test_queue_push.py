@@ -6,6 +6,7 @@ import time
 import pytest
 
 import nefia
+from nefia.admin.worker import DROPPED
 from nefia.cli import framework
 from nefia.cli.tasks import outcomes, unclaimed
 from tests.cli.fake_daemon import TASK, FakeDaemon, run
@@ -40,6 +41,7 @@ def ran(exit_code, output, omitted_bytes=0):
         (ended(result=ran(0, "end\n", 9)), 0, "end\n", "first 9 bytes"),
         (ended(result=ran(3, "")), 1, "", "exit code 3"),
         (ended("dead", error="exit code 2\nno such file\n"), 1, "", "dead: exit code 2\nno such"),
+        (ended(result=DROPPED), 1, "", "unknown outcome: the result was dropped"),
         (ended("cancelled"), 1, "", "is cancelled."),
         (nefia.NotFound("There is no task 12."), 1, "", "The change was made."),
     ],

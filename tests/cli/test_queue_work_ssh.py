@@ -8,6 +8,7 @@ import shutil
 import pytest
 
 from nefia.admin.worker import AttemptFailed
+from nefia.cli.tasks.result import OUTCOME_UNKNOWN
 from tests.cli.test_queue_work import HELD, command, task
 from tests.cli.test_session_exec import AWKWARD, SHELLS
 
@@ -55,7 +56,7 @@ def test_a_host_that_has_not_answered_never_gets_the_command(tmp_path, script):
 )
 def test_a_command_whose_end_is_not_reported_is_not_repeated(worker, payload):
     result = result_of(worker(), payload)
-    assert (result["exit_code"], result["is_outcome_unknown"]) == (255, True)
+    assert (result["exit_code"], result["output"].endswith(OUTCOME_UNKNOWN)) == (255, True)
 
 
 def test_retry_on_names_exit_codes_of_the_command():

@@ -9,6 +9,7 @@ from contextlib import ExitStack
 import pytest
 from ruamel.yaml import YAML
 
+from nefia.cli.tasks.result import OUTCOME_UNKNOWN
 from tests.end_to_end.cluster import PATIENT, new_cluster
 from tests.hosts import TOOLS, Host, needs
 from tests.manual.pages import blocks
@@ -87,7 +88,7 @@ def fleet(tmp_path_factory):
 @pytest.mark.parametrize("command", [DROP, "sleep 1000"], ids=["dropped", "time limit"])
 def test_a_command_whose_connection_ends_runs_once(fleet, command):
     result = fleet.result_of_one_run(*fleet.push(f"echo so far; sleep 1; {command}; sleep 5"))
-    assert (result["exit_code"], result["is_outcome_unknown"]) == (255, True)
+    assert (result["exit_code"], result["output"].endswith(OUTCOME_UNKNOWN)) == (255, True)
     assert result["output"].startswith("so far\n")
 
 

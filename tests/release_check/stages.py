@@ -189,9 +189,16 @@ DAEMONS = (
         [
             "tests.trials.portal --rounds {1|6}",
             "tests.trials.portal_help_desk",
+            "tests.trials.portal_machines",
             "tests.trials.portal_passkeys",
         ],
-        (*NETWORK, debian("chromium"), *OIDC_PROVIDER),
+        (
+            *NETWORK,
+            debian("chromium"),
+            debian("openssh-server", "sshd"),
+            debian("openssh-client", "ssh"),
+            *OIDC_PROVIDER,
+        ),
     ),
     Stage(
         "acme",

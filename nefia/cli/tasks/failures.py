@@ -18,20 +18,22 @@ from nefia.base.text import listed
 from nefia.cli.framework import Setup
 from nefia.cli.output import json_line, note, show
 from nefia.cli.retries import through_failover
-from nefia.cli.tasks.result import CommandResult, has_failed
+from nefia.cli.tasks.result import has_failed, may_have_succeeded
 
 MAX_SHOWN_PAYLOAD_CHARACTERS = 80
+RETRY_OF = "/retry-of-"
 
 
 def failed_tasks(setup: Setup, request: api.QueueList) -> list[api.Task]:
     """Return the failures that still stand, oldest first.
 
-    A failure is settled by a later task with the same queue, host and payload, unless that was
-    cancelled. So a command is not repeated on a host where somebody has already run it again.
+    A failure is settled by a later task with the same queue, host, schedule and payload, unless
+    that was cancelled. So a command is not repeated where somebody has already run it again.
     """
-    standing: dict[tuple[str, str, str], api.Task] = {}
+    standing: dict[tuple[str, ...], api.Task] = {}
     for task in _all_tasks(setup, request):
-        work = task.queue, task.host, _payload_text(task.payload)
+        schedule = task.key.partition("@")[0] if "@" in task.key else ""
+        work = task.queue, task.host, schedule, _payload_text(task.payload)
         if task.state != "cancelled":
             standing.pop(work, None)
         if has_failed(task):
@@ -66,23 +68,18 @@ def retry_all(setup: Setup, request: api.QueueList, payload: Json | None, dry_ru
         wanted = _payload_text(json.loads(payload.text))
         tasks = [task for task in tasks if _payload_text(task.payload) == wanted]
     _require_one_payload(tasks)
-    if unknown := [task.id for task in tasks if _may_have_succeeded(task)]:
+    if unknown := [task.id for task in tasks if may_have_succeeded(task)]:
         note(
             f"These tasks are left out, since their commands may have succeeded: {listed(unknown)}."
             " Look at their hosts, and then use `nefia queue retry --failed ID`."
         )
-    tasks = [task for task in tasks if not _may_have_succeeded(task)]
+    tasks = [task for task in tasks if not may_have_succeeded(task)]
     if dry_run:
         names = [task.host or task.id for task in tasks]
         summary = f"{len(tasks)} would run again" + (f": {listed(names)}" if names else "")
         show({"matched": len(tasks), "affected": 0, "ids": []}, f"Failed tasks: {summary}.")
     else:
         _run_again(setup, tasks)
-
-
-def _may_have_succeeded(task: api.Task) -> bool:
-    result = CommandResult.in_task(task)
-    return result is not None and result.is_outcome_unknown
 
 
 def _require_one_payload(tasks: list[api.Task]) -> None:
@@ -100,26 +97,38 @@ def _run_again(setup: Setup, tasks: list[api.Task]) -> None:
     """Each task is a change of its own. After an error, the same command goes on with the rest."""
     ids = []
     for task in tasks:
-        request_id = f"{setup.request_id}/{task.id}" if setup.request_id else ""
-        if task.state == "dead":
-            again = through_failover(setup, api.QueueRetry(task.id), request_id).result.task
-        else:
-            again = through_failover(setup, _copy_of(task), request_id).result.task
-        ids.append(again.id)
         host = f" for {task.host}" if task.host else ""
+        again, is_new = _requeue(setup, task)
         copy = "" if again.id == task.id else f" as task {again.id}"
-        note(f"Task {task.id}{host} runs again{copy}.")
+        if is_new:
+            ids.append(again.id)
+            note(f"Task {task.id}{host} runs again{copy}.")
+        else:
+            note(f"Task {task.id}{host} was retried already{copy}, which is {again.state}.")
     counts = {"matched": len(tasks), "affected": len(ids), "ids": ids}
     show(counts, f"Failed tasks: {len(ids)} retried.")
 
 
+def _requeue(setup: Setup, task: api.Task) -> tuple[api.Task, bool]:
+    """Return the task that does the work again, and whether it does so because of this call."""
+    request_id = f"{setup.request_id}/{task.id}" if setup.request_id else ""
+    if task.state != "done":
+        return through_failover(setup, api.QueueRetry(task.id), request_id).result.task, True
+    pushed = through_failover(setup, _copy_of(task), request_id).result
+    if pushed.task.state in ("dead", "cancelled"):
+        return _requeue(setup, pushed.task)
+    return pushed.task, pushed.changed
+
+
 def _copy_of(task: api.Task) -> api.QueuePush:
     """A done task keeps its result. The key makes one copy, however many people ask for it."""
+    # A scheduled job finds its period at the start of its key.
+    period = task.key.partition(RETRY_OF)[0] if "@" in task.key else ""
     return api.QueuePush(
         payload=Json.of(task.payload),
         queue=task.queue,
         host=task.host,
         priority=task.priority,
-        key=f"retry-of-{task.id}",
+        key=f"{period}{RETRY_OF}{task.id}".removeprefix("/"),
         max_attempts=task.max_attempts,
     )

@@ -16,7 +16,7 @@ from nefia.base.errors import EXIT_FAILED, NefiaError, NotFound, OutcomeUnknown,
 from nefia.base.text import listed
 from nefia.cli.framework import Setup
 from nefia.cli.output import is_data, json_line, line, note, show_data
-from nefia.cli.tasks.result import CommandResult, has_failed
+from nefia.cli.tasks.result import OUTCOME_UNKNOWN, CommandResult, has_failed, may_have_succeeded
 from nefia.cli.tasks.unclaimed import UnclaimedTasks
 
 FIRST_PAUSE_SECONDS = 0.05
@@ -63,12 +63,16 @@ def _show(task: Task, prefix: str) -> None:
     if is_data():
         return
     result = CommandResult.in_task(task)
+    if result is None and may_have_succeeded(task):
+        note(f"{_name(task)} has an unknown outcome: {task.result}.")
+        return
     if result is None:
         line(prefix + json_line(task.result), flush=True)
         return
     if result.omitted_bytes:
         note(f"{_name(task)}: the first {result.omitted_bytes} bytes of output are left out.")
-    for text in result.output.removesuffix("\n").split("\n") if result.output else ():
+    output = result.output.removesuffix(OUTCOME_UNKNOWN)
+    for text in output.removesuffix("\n").split("\n") if output else ():
         line(prefix + text.removesuffix("\r"), flush=True)
     for sentence in result.notes():
         note(f"{_name(task)}: {sentence}")

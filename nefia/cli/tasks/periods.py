@@ -30,10 +30,12 @@ def calendar_period(now: float, unit: Unit, zone: ZoneInfo) -> Period:
     """Return the day, the ISO week or the month that the calendar shows in `zone`."""
     today = datetime.fromtimestamp(now, zone).date()
     if unit == "day":
-        name, following = today.isoformat(), today + timedelta(days=1)
+        name = today.isoformat()
+        following = today + timedelta(days=1)
     elif unit == "week":
         year, week, weekday = today.isocalendar()
-        name, following = f"{year}-W{week:02}", today + timedelta(days=8 - weekday)
+        name = f"{year}-W{week:02}"
+        following = today + timedelta(days=8 - weekday)
     else:
         name = f"{today.year}-{today.month:02}"
         following = date(today.year + today.month // 12, today.month % 12 + 1, 1)

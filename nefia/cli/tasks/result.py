@@ -4,7 +4,12 @@ from __future__ import annotations
 
 import msgspec
 
-from nefia.api.queue import Task
+from nefia.admin.worker import DROPPED
+from nefia.api.queue import Task, is_lease_expiry
+
+OUTCOME_UNKNOWN = "[The outcome is unknown: the host has not reported the command's end.]\n"
+"""With `--ssh`, it ends the output of a command that may have begun. It is no field, because the
+`--wait` of 0.5.0 takes a result with a field that it does not know for a success."""
 
 
 class CommandResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -13,14 +18,22 @@ class CommandResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
     """The end of stdout and stderr together, masked."""
     omitted_bytes: int
     """How much the command has printed before `output`."""
-    is_outcome_unknown: bool = False
-    """With `--ssh`: the command may have begun, and its host has not reported its end."""
     killed: tuple[str, ...] = ()
     """The processes that still ran at the command's exit, and were killed, as "sleep (pid 12)"."""
     remaining: tuple[str, ...] = ()
     """The processes that had left the command's process group, and were left running."""
     masked: tuple[str, ...] = ()
     """The variables whose values were replaced in `output`."""
+
+    @property
+    def is_outcome_unknown(self) -> bool:
+        return self.exit_code != 0 and self.output.endswith(OUTCOME_UNKNOWN)
+
+    def with_unknown_outcome(self, exit_code: int) -> CommandResult:
+        output = self.with_notes_as_output().output
+        if output and not output.endswith("\n"):
+            output += "\n"
+        return CommandResult(exit_code, output + OUTCOME_UNKNOWN, self.omitted_bytes)
 
     def notes(self) -> list[str]:
         """Return what a reader of the output has to know, in sentences."""
@@ -46,12 +59,13 @@ class CommandResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
         if notes := self.notes():
             lines = [output.removesuffix("\n")] if output else []
             output = "\n".join([*lines, *(f"[{each}]" for each in notes), ""])
-        return CommandResult(self.exit_code, output, self.omitted_bytes, self.is_outcome_unknown)
+        return CommandResult(self.exit_code, output, self.omitted_bytes)
 
     def without_output(self) -> CommandResult:
         """Return the part that fits even into a full state."""
-        omitted_bytes = self.omitted_bytes + len(self.output.encode(errors="replace"))
-        return CommandResult(self.exit_code, "", omitted_bytes, self.is_outcome_unknown)
+        kept = OUTCOME_UNKNOWN if self.is_outcome_unknown else ""
+        omitted_bytes = self.omitted_bytes + len(self.output.encode(errors="replace")) - len(kept)
+        return CommandResult(self.exit_code, kept, omitted_bytes)
 
     @staticmethod
     def in_task(task: Task) -> CommandResult | None:
@@ -63,16 +77,26 @@ class CommandResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
 
 
 def has_failed(task: Task) -> bool:
-    """Return True for a dead task, and for a done one whose command has not exited with 0."""
+    """Return True for a dead task, and for a done one that is not known to have succeeded."""
     result = CommandResult.in_task(task)
-    return task.state == "dead" or (result is not None and result.exit_code != 0)
+    if result is not None:
+        return result.exit_code != 0
+    return task.state == "dead" or task.result == DROPPED
+
+
+def may_have_succeeded(task: Task) -> bool:
+    """Return True if nobody has reported how the task's last attempt has ended."""
+    result = CommandResult.in_task(task)
+    if result is not None:
+        return result.is_outcome_unknown
+    return task.result == DROPPED or (task.state == "dead" and is_lease_expiry(task.error))
 
 
 def outcome_text(task: Task) -> str:
-    """Say in a few words how the command of a done task has ended; "" for other tasks."""
+    """Say in a few words how the task's command has ended; "" if its state says enough."""
+    if may_have_succeeded(task):
+        return "unknown"
     result = CommandResult.in_task(task)
     if result is None:
         return ""
-    if result.is_outcome_unknown:
-        return "unknown"
     return f"failed:{result.exit_code}" if result.exit_code else "ok"

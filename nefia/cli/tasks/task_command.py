@@ -156,9 +156,12 @@ class TaskCommand:
             result = self._result(runner, ended.result())
         except OSError as error:
             reason = f"{self.argv[0]} cannot be run: {error.strerror or error}"
-            if remote is None or not remote.may_have_begun:
-                raise self._not_run(task, reason, self.retry_after) from None
-            return self._finish_unknown(task, reason, self._result(runner, EXIT_SSH_FAILED))
+            if isinstance(error, ChildProcessError):  # The command has run, but its keeper is gone.
+                reason = f"{self.argv[0]} was stopped: {error}"
+            result = self._result(runner, EXIT_NOT_RUN)
+            if remote is not None and remote.may_have_begun:
+                return self._finish_unknown(task, reason, result)
+            raise self._fail(task, reason, result, self.retry_after) from None
         if remote is not None:
             return self._finish_remote(task, result, interruption, remote)
         if interruption is not None:
@@ -281,7 +284,7 @@ class TaskCommand:
 
     def _finish_unknown(self, task: Task, reason: str, result: CommandResult) -> object:
         self._print(task, f"{reason}; the outcome is unknown", None, result)
-        return _stored(replace(result, exit_code=EXIT_SSH_FAILED, is_outcome_unknown=True))
+        return _stored(result.with_unknown_outcome(EXIT_SSH_FAILED))
 
     def _fail(
         self, task: Task, reason: str, result: CommandResult, retry_after: float | None

@@ -35,6 +35,7 @@ from sys import intern
 
 from msgspec.structs import replace
 
+from nefia.api.queue import lease_expiry
 from nefia.state import commands, footprint, format3
 from nefia.state.commands import DEFAULT_QUEUE, NewTask
 from nefia.state.limits import (
@@ -589,7 +590,7 @@ class Queue:
 
     def _lose_lease(self, task: Task, now: int) -> None:
         """End an expired lease. The attempt counts. The token stays, to answer a late worker."""
-        error = f'The lease of worker "{task.worker}" has expired.'
+        error = lease_expiry(task.worker)
         if task.attempt >= task.max_attempts:
             end = DEAD
             self._replace(
