@@ -16,7 +16,8 @@ limit was lowered or the state was restored. The reserves then start above the s
 be drained, and come down with it (`StateLimit.excess_bytes`).
 
 Long results and errors leave up to `FINISHING_BYTES` for each unfinished task, so that
-accepted work can finish even if the output of its first tasks has filled the state.
+accepted work can finish even if the output of its first tasks has filled the state. If a push itself
+fills it, and all its attempts fail, the last tasks wait until the first request ids expire.
 
 The events of beacons are new work, and have two more bounds, so that no sender can stop the queue.
 Their tasks together get half of the limit. A sender gets no more than what is left of that half: if
@@ -215,8 +216,7 @@ class Budget:
             if _is_essential(command):
                 return None
             most_bytes = 1
-        # A long error can be refused below the limit, so spare room says nothing about it.
-        if most_bytes <= self.spare_bytes and type(command) is not commands.FailWithLongError:
+        if most_bytes <= self.spare_bytes:
             self.spare_bytes -= most_bytes
         elif refusal := self._exact_refusal(command, limit, has_id, now):
             return refusal
@@ -356,11 +356,8 @@ def _ceiling(command: Command, limit: StateLimit, unfinished: int) -> int:
     """Return the size up to which a command that is not essential may grow the state."""
     if type(command) in _LONG_TEXTS:
         kept_bytes = FINISHING_BYTES * (unfinished - 1)
-        # Few tasks need all of that. So a large backlog costs no result below the limit. Errors
-        # stop sooner, since each of a task's attempts may bring one.
-        is_error = type(command) is commands.FailWithLongError
-        least_bytes = limit.limit_bytes // 2 if is_error else limit.limit_bytes
-        return max(least_bytes, _work_ceiling(limit) - kept_bytes)
+        # No ceiling may lie below the limit, or `spare_bytes` would admit what others refuse.
+        return max(limit.limit_bytes, _work_ceiling(limit) - kept_bytes)
     if type(command) in _ONGOING_WORK:
         return _work_ceiling(limit)
     if type(command) is commands.PushClusterEvent:

@@ -8,8 +8,7 @@ import pytest
 
 from nefia.state import commands as c
 from nefia.state.records import Refusal, TaskState
-from tests.state.state_driver import Driver
-from tests.state.test_memory_limit import MIB, limited, new_id, reloaded
+from tests.state.test_memory_limit import MIB, limited, new_id
 
 OUTPUT = "x" * 15 * 1024
 LONG = json.dumps({"exit_code": 3, "output": OUTPUT, "omitted_bytes": 0}).encode()
@@ -48,21 +47,9 @@ def test_every_task_is_done(hosts):
 
 
 def test_every_task_has_all_its_attempts():
-    assert getattr(work(1000, *failures(c.FailWithLongError)), TaskState.DEAD) == 1000
+    assert getattr(work(700, *failures(c.FailWithLongError)), TaskState.DEAD) == 700
 
 
 @pytest.mark.parametrize("reports", [acks(c.AckTask), failures(c.FailTask)])
 def test_without_the_kept_room_the_queue_stalls(reports):
     assert work(350, *reports).pending > 0
-
-
-def test_a_node_that_has_just_started_refuses_the_same_error():
-    """Only the other one knows that the state has room to spare."""
-    driver = limited(16 * MIB)
-    for _ in range(3):
-        driver.do(c.PushTasks((c.NewTask(b"1"),) * 1000))
-    task = driver.claim()
-    driver.push()
-    started = Driver(reloaded(driver.machine), driver.now_ms)
-    failure = c.FailWithLongError(task.id, task.token, OUTPUT, 0)
-    assert driver.refused(failure) == started.refused(failure) == "overloaded"
