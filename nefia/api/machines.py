@@ -29,7 +29,7 @@ class Machine(Struct, kw_only=True):
     """It is in maintenance."""
     obstacle: str | None
     """Why it could not take over now. Null if it could, and for the leader."""
-    cannot_switch: Reason | None
+    maintenance_refusal: Reason | None
     """Why the portal can neither begin nor end its maintenance now."""
 
 
@@ -38,6 +38,10 @@ class Machines(Struct, kw_only=True):
 
     machines: list[Machine]
     """Sorted by id."""
+    allows_maintenance: bool
+    """The portal has `maintenance: true`."""
+    are_conditions_complete: bool
+    """False below feature level 7, where most warnings are not recorded."""
     service_tolerance: int
     """How many machines may fail while the hub goes on."""
     conditions: list[Condition]

@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+from unittest.mock import patch
+
 import pytest
 import trio
 from attrs import evolve
 
+from nefia.api.history import Failover
 from nefia.api.remarks.alerts import AlertChannelFails
+from nefia.api.remarks.causes import Requested
 from nefia.api.services import PeersNotSet
+from nefia.hub.actions import machines
+from nefia.node.cluster import followers
+from nefia.state.records import Event
 from tests.hub.actions.office import PORTAL, refused
 from tests.portal.web import *  # noqa: F403
 
@@ -84,6 +91,21 @@ async def test_the_daemon_refuses_what_would_end_the_service(three):
         with refused("indispensable"):
             await admin("drain", id=name)
     assert (await admin("drain", id="n3"))["changed"]
+
+
+async def test_the_hub_is_not_drained_while_its_standbys_catch_up(three, monkeypatch):
+    admin = await three.office.admin()
+    monkeypatch.setattr(followers, "caught_up", lambda *_: frozenset())
+    with refused("indispensable"):
+        await admin("drain", id="n1")
+
+
+def test_a_failover_is_shown_without_the_operators_reason():
+    what = Failover("n1", "n2", (Requested("hunter2"),), 1000)
+    with patch.object(machines, "what_happened", lambda _: what):
+        event = machines._public_failover(Event(3, 9, 2, "failover", "n2", "", "hunter2", 5, 5))
+    assert "n1 to n2" in event.detail
+    assert "hunter2" not in repr(event)
 
 
 async def test_two_requests_at_once_drain_one_machine(three):

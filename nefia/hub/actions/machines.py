@@ -7,20 +7,19 @@ from itertools import islice
 from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
-from nefia.admin.redaction import redacted
 from nefia.api import machines as api
-from nefia.api.cluster import History
 from nefia.api.conditions import Condition
 from nefia.api.history import Failover, HistoryEvent
 from nefia.api.members import Changed, Member
 from nefia.api.portal import Reason, refusal
-from nefia.api.public import public
+from nefia.api.public import public, public_data
 from nefia.api.remarks import Cause, Coded
 from nefia.api.remarks.alerts import AlertChannelFails, AlertChannelsUnreadable
+from nefia.api.remarks.causes import IsDrained, Requested
 from nefia.config.schema.portal import PortalConfig
 from nefia.hub.actions.gate import Gate
-from nefia.state.cluster.conditions import open_conditions
-from nefia.state.cluster.events import shown
+from nefia.state.cluster.conditions import CONDITIONS_LEVEL, open_conditions
+from nefia.state.cluster.events import shown, what_happened
 from nefia.state.cluster.placement import BY_PORTAL
 from nefia.state.records import Event
 
@@ -44,6 +43,8 @@ class MachineActions:
             conditions = [_public(each.shown()) for each in open_conditions(events)]
             return api.Machines(
                 machines=[self._machine(it, obstacles.get(it.id), portal) for it in members],
+                allows_maintenance=portal.maintenance,
+                are_conditions_complete=node.replica.feature_level >= CONDITIONS_LEVEL,
                 service_tolerance=node.takeover.tolerance(),
                 conditions=[each for each in conditions if each.level != "ignored"],
                 failovers=_last_failovers(events),
@@ -59,8 +60,10 @@ class MachineActions:
             is_down=not member.reachable,
             is_drained=member.id in self._node.placement_requests.drains(),
             obstacle=public(obstacle.coded()).message if obstacle else None,
-            cannot_switch=self._objection(member.id, portal),
+            maintenance_refusal=self._objection(member.id, portal),
         )
+        if isinstance(obstacle, IsDrained):  # Its own words speak of an operator.
+            machine.obstacle = "it is in maintenance"
         if member.local:
             machine.role = "hub"
         elif not member.voter:
@@ -72,13 +75,13 @@ class MachineActions:
 
     @performs(api.PortalDrain)
     async def portal_drain(self, request: api.PortalDrain) -> Changed:
-        return await self._switch(request, is_drained=True)
+        return await self._set_drained(request, is_drained=True)
 
     @performs(api.PortalResume)
     async def portal_resume(self, request: api.PortalResume) -> Changed:
-        return await self._switch(request, is_drained=False)
+        return await self._set_drained(request, is_drained=False)
 
-    async def _switch(self, request: api.OnMachine, *, is_drained: bool) -> Changed:
+    async def _set_drained(self, request: api.OnMachine, *, is_drained: bool) -> Changed:
         async with self._gate.visit(request, admin=True) as visit:
             if not visit.portal.maintenance:
                 raise refusal("maintenance_off")
@@ -103,7 +106,7 @@ class MachineActions:
         # Maintenance is for switching the machine off, so its vote must not be needed either.
         is_leader = node_id == self._node.node_id
         is_spare = takeover.tolerance() > 0 if is_leader else takeover.is_majority_without(node_id)
-        return None if is_spare else "indispensable"
+        return None if is_spare and takeover.can_another_serve(node_id) else "indispensable"
 
 
 def _public(condition: Condition) -> Condition:
@@ -112,6 +115,13 @@ def _public(condition: Condition) -> Condition:
 
 
 def _last_failovers(events: list[Event]) -> list[HistoryEvent]:
-    recent = (shown(each) for each in reversed(events) if each.kind == Failover.kind())
-    last = redacted(History(list(islice(recent, api.MAX_FAILOVERS)))).events
-    return [replace(each, reason="") for each in last]
+    recent = (each for each in reversed(events) if each.kind == Failover.kind())
+    return [_public_failover(each) for each in islice(recent, api.MAX_FAILOVERS)]
+
+
+def _public_failover(event: Event) -> HistoryEvent:
+    what = public_data(what_happened(event))
+    if isinstance(what, Failover):
+        causes = (Requested() if isinstance(each, Requested) else each for each in what.causes)
+        what = replace(what, causes=tuple(causes))
+    return replace(shown(event), detail=str(what), reason="", data=what.data())

@@ -42,6 +42,10 @@ class Takeover:
         """Tell whether enough voters work for that member to be switched off."""
         return len((self._working() | {self._raft.leader_id}) - {node_id}) >= self._quorum
 
+    def can_another_serve(self, node_id: str) -> bool:
+        """Tell on the leader whether another node is eligible, and has caught up with the log."""
+        return bool(followers.eligible(self._raft, self._clock.now()) - {node_id})
+
     def obstacles(self) -> dict[str, Cause | None]:
         """Return for each voter but the leader why it could not take over, or None if it could."""
         working = self._working()
