@@ -3,11 +3,13 @@
 from datetime import UTC, datetime
 
 import pytest
+from msgspec.structs import astuple
 
 from nefia.base.errors import InvalidArgument, NotFound
 from nefia.hub.link.device import PeerStatus
 from nefia.hub.link.endpoints import EndpointRecorder
 from nefia.hub.people.roster import Roster
+from nefia.state.records import Identity, Person
 from nefia.state.tunnels import connection_log
 from tests.hub.actions.conftest import three  # noqa: F401
 from tests.hub.actions.office import PRINTER, new_key, refused
@@ -129,6 +131,13 @@ async def test_one_persons_entries_are_erased(office, monkeypatch, is_forgotten)
     assert await origins(office) == ["198.51.100.7:1"]
     history = str(await office.ask("history", limit=1000))
     assert f"2 entries of the person {erased['person']} are erased" in history
+
+
+async def test_a_newcomer_is_not_taken_for_a_forgotten_namesake(office, monkeypatch):
+    await a_week(office)
+    monkeypatch.setattr(Roster, "everybody", [Person(*astuple(Identity.local("Anna")), "Anna")])
+    with refused("namesakes"):
+        await office.ask("tunnel_log_erase", person="Anna")
 
 
 async def test_only_administrators_see_the_page(web):

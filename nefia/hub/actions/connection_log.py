@@ -60,15 +60,20 @@ class ConnectionLogActions:
                 hint="upgrade all members first",
             )
         identity = await self._identity_of(request.person)
+        # The history comes first, so that no entry can be gone without a record of that.
+        await self._hubs.record(
+            ConnectionsErased(identity.id, len(self._log.timelines.of(identity)))
+        )
         count = 0
         while True:
-            step = await self._hubs.context.commit(EraseConnections(identity), "")
+            try:
+                step = await self._hubs.context.commit(EraseConnections(identity), "")
+            except NefiaError as error:
+                raise error.with_unknown_outcome() from None
             assert isinstance(step, SweepOutcome)
             count += step.affected
             if step.affected == step.matched:
-                break
-        await self._hubs.record(ConnectionsErased(identity.id, count))
-        return api.Erased(identity.id, count)
+                return api.Erased(identity.id, count)
 
     @property
     def _log(self) -> ConnectionLog:
@@ -116,21 +121,21 @@ class ConnectionLogActions:
 
     async def _identity_of(self, who: str) -> Identity:
         """The log also knows people whose devices are gone, and whom the hub has forgotten."""
+        records = self._log.table.records
+        newest = self._log.timelines.people()
+        if by_id := [each for each in newest if each.id == who]:
+            return by_id[0]
+        found = {it for it in newest if records[place_of(newest[it])].person_name == composed(who)}
         try:
-            return (await find_person(self._hubs, who)).identity
+            person = await find_person(self._hubs, who)
+            found = {person.identity} if person.id == who else found | {person.identity}
         except NotFound:
-            records = self._log.table.records
-            found = [
-                identity
-                for identity, newest in self._log.timelines.people().items()
-                if composed(who) in (identity.id, records[place_of(newest)].person_name)
-            ]
             if not found:
                 raise
         if len(found) > 1:
             hint = f"give one of their ids: {listed(sorted(each.id for each in found))}"
             raise Conflict(f"{len(found)} people are called {who}", hint=hint, reason="namesakes")
-        return found[0]
+        return found.pop()
 
     async def _page(self, directory: PeerDirectory, asked: Asked) -> api.LogPage:
         async with self._searching:
