@@ -125,5 +125,6 @@ def advice(config: Config) -> Iterator[str]:
             yield (
                 f"{service.name} runs nefia queue work through {service.run[0]}, so a stop also "
                 "sends SIGTERM to the tasks' commands, and one that then exits with 0 counts as "
-                "done. Begin run with nefia itself, and put variables into env."
+                "done. nefia also cannot interrupt its jobs when this node cannot serve. Begin run "
+                "with nefia itself, and put variables into env."
             )

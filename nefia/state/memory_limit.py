@@ -16,8 +16,8 @@ limit was lowered or the state was restored. The reserves then start above the s
 be drained, and come down with it (`StateLimit.excess_bytes`).
 
 Long results and errors leave up to `FINISHING_BYTES` for each unfinished task, so that
-accepted work can finish even if the output of its first tasks has filled the state. If a push itself
-fills it, and all its attempts fail, the last tasks wait until the first request ids expire.
+accepted work can finish even if the output of its first tasks has filled the state. If a push
+itself fills it, and all attempts fail, the last tasks wait until the first request ids expire.
 
 The events of beacons are new work, and have two more bounds, so that no sender can stop the queue.
 Their tasks together get half of the limit. A sender gets no more than what is left of that half: if

@@ -69,10 +69,10 @@ _is_printable: ContextVar[Callable[[str], bool]] = ContextVar("is_printable", de
 
 @contextmanager
 def as_older_members_check() -> Iterator[None]:
-    """Make `printable` as strict as a member below `FIXED_CHARACTERS_LEVEL` is.
+    """Make `printable` refuse what this Python does not know, as 0.5.0 did.
 
-    Such a member refuses an entry with a character that its Python does not know, and then stops
-    following. So its leader must not propose one. Replicas never check in this way.
+    A member below `FIXED_CHARACTERS_LEVEL` stops following at such a character, so its leader must
+    not propose one. That protects it if its Python is no older. Replicas never check in this way.
     """
     token = _is_printable.set(str.isprintable)
     try:

@@ -61,9 +61,8 @@ class ConnectionLogActions:
             )
         identity = await self._identity_of(request.person)
         # The history comes first, so that no entry can be gone without a record of that.
-        await self._hubs.record(
-            ConnectionsErased(identity.id, len(self._log.timelines.of(identity)))
-        )
+        entries = len(self._log.timelines.of(identity))
+        await self._hubs.record(ConnectionsErased(identity.id, entries))
         count = 0
         while True:
             try:
