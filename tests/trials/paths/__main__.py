@@ -16,6 +16,7 @@ import tempfile
 import time
 from pathlib import Path
 
+from nefia.api.remarks import kind_of
 from tests.trials.paths import more_rows  # noqa: F401 (importing it adds its rows)
 from tests.trials.paths.office import SERVERS, Office
 from tests.trials.paths.rows import ROWS, Row
@@ -45,10 +46,14 @@ def outcome(office: Office, row: Row) -> str:
 
 
 def await_alert(office: Office, codes: set[str]) -> str:
-    """Wait until the chat has been told of one of these warnings. Raises AssertionError."""
+    """Wait until the chat has been told of one of these warnings. Raises AssertionError.
+
+    A warning that follows from another condition is told as that condition.
+    """
+    codes = codes | {cause for code in codes for cause in kind_of(code).follows_from}
     began = time.monotonic()
-    until(lambda: codes & office.alerted(), f"the chat is told of {codes}", ALERT_SECONDS)
-    return f"the chat is told {time.monotonic() - began:.0f} s later"
+    told = until(lambda: codes & office.alerted(), f"the chat is told of {codes}", ALERT_SECONDS)
+    return f"the chat is told of {', '.join(sorted(told))} {time.monotonic() - began:.0f} s later"
 
 
 def failed_step(office: Office) -> tuple[str, str]:
