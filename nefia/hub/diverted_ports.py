@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from ipaddress import IPv4Address, IPv6Address, ip_network
 from typing import Literal
@@ -22,6 +22,7 @@ from nefia.hub.hubs import tunnels_of
 from nefia.node.node import Node
 
 INTERVAL_SECONDS = 10.0
+MAX_ADDRESSES = 64
 LOOK_SECONDS = 10.0
 """The time limit for reading the rules. After it, the last result stays."""
 
@@ -50,13 +51,7 @@ class DivertedPorts:
         packets = {
             Packet(protocol, ip, port, links[ip]): service for service, protocol, port, ip in dialed
         }
-        by_port = {
-            (each.protocol, each.port): PortDiverted(
-                packets[each], each.protocol.upper(), each.port, target
-            )
-            for each, target in (await diversions([*packets], execute)).items()
-        }
-        return [*by_port.values()]
+        return lost_ports(packets, await diversions([*packets], execute))
 
     def _dialed(
         self,
@@ -64,22 +59,36 @@ class DivertedPorts:
         """Yield each service's name with what its clients dial."""
         for name, tunnel in tunnels_of(self._node).items():
             if tunnel.last_file and (port := tunnel.last_file.listen_port):
-                yield from ((name, "udp", port, ip) for ip in self._addresses(""))
+                ips = self._addresses(tunnel.config.sources)
+                yield from ((name, "udp", port, ip) for ip in ips)
         for each in self.services:
             if isinstance(each, PortalConfig) and not each.socket_path:
                 host, own = parse_address(each.listen) if each.listen else ("", each.port)
+                ips = self._addresses([] if host in ("", "0.0.0.0", "::") else [host])
                 for port in (own, each.acme.port) if each.acme else (own,):
-                    yield from ((each.name, "tcp", port, ip) for ip in self._addresses(host))
+                    yield from ((each.name, "tcp", port, ip) for ip in ips)
 
-    def _addresses(self, bound: str) -> list[IPv4Address | IPv6Address]:
-        """Return the first virtual IP of each service, or else this node's own address."""
-        hosts = [bound]
-        if bound in ("", "0.0.0.0", "::"):
-            members = self._node.configuration.members
-            own = [it.address for it in members if it.id == self._node.node_id and it.address]
-            hosts = [ip for each in self.services for ip in each.ips[:1]]
-            hosts = hosts or [parse_address(each)[0] for each in own]
-        return [ip for ip in map(ip_of, hosts) if ip and not ip.is_loopback]
+    def _addresses(self, named: Sequence[str]) -> list[IPv4Address | IPv6Address]:
+        """Return those that a service names, or else the virtual IPs, or else this node's own."""
+        members = self._node.configuration.members
+        own = [it.address for it in members if it.id == self._node.node_id and it.address]
+        hosts = named or [ip for each in self.services for ip in each.ips]
+        hosts = hosts or [parse_address(each)[0] for each in own]
+        return [ip for ip in map(ip_of, hosts[:MAX_ADDRESSES]) if ip and not ip.is_loopback]
+
+
+def lost_ports(services: Mapping[Packet, str], targets: Mapping[Packet, str]) -> list[PortDiverted]:
+    """Return the ports that are diverted at all of their addresses of one IP version.
+
+    A web server may have port 443 of one virtual IP, while clients dial another for the portal.
+    """
+    open_ports = {(it.protocol, it.port, it.ip.version) for it in services if it not in targets}
+    lost = {
+        (it.protocol, it.port): PortDiverted(services[it], it.protocol.upper(), it.port, target)
+        for it, target in targets.items()
+        if (it.protocol, it.port, it.ip.version) not in open_ports
+    }
+    return [*lost.values()]
 
 
 def _links_of(

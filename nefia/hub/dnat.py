@@ -110,8 +110,8 @@ async def diversions(packets: Sequence[Packet], run: Execute) -> dict[Packet, st
                 text = await run(listing, "")
                 parse = _from_nft if listing[0] == "nft" else _from_iptables
                 chains = await trio.to_thread.run_sync(parse, text, abandon_on_cancel=True)
-            except (OSError, ValueError):
-                continue
+            except (OSError, ValueError, LookupError, TypeError, AttributeError):
+                continue  # Another program's rules, in whatever form, must not stop the daemon.
             command = " ".join(word for word in listing if not word.startswith("--"))
             for packet in (each for each in packets if each.ip.version == version):
                 rule = _follow(chains, start, packet)
@@ -203,9 +203,11 @@ def _from_nft(text: str) -> Chains:
     return chains
 
 
-def _nft_rule(statements: Sequence[dict[str, Any]]) -> Rule:
+def _nft_rule(statements: Sequence[dict[str, Any] | str]) -> Rule:
     matches: list[Match] = []
-    for kind, body in (item for each in statements for item in each.items()):
+    for each in statements:
+        # nft prints a statement that has no form in JSON as a string.
+        [(kind, body)] = each.items() if isinstance(each, dict) else [("unknown", each)]
         match kind, body:
             case "match", _:
                 matches += _nft_matches(body)

@@ -8,8 +8,10 @@ from ipaddress import ip_address
 
 import pytest
 import trio
+from attrs import evolve
 
 from nefia.base.execute import execute
+from nefia.hub.diverted_ports import lost_ports
 from nefia.hub.dnat import Packet, diversions
 from tests.hosts import Host, needs
 
@@ -57,6 +59,7 @@ NFT = {
     "meta nfproto ipv6 jump other": "",
     "udp dport 443 redirect to :8443": "",
     "ct mark 1 jump other": "",
+    "tcp dport 22 jump { counter; }; jump other": ":8443",
 }
 
 
@@ -91,3 +94,11 @@ def test_rules_of_nftables() -> None:
             chain = f"chain inbound {{ type nat hook prerouting priority dstnat; {rules}; }}"
             host.run("nft", f"flush ruleset\ntable inet own {{\n{other}\n{chain}\n}}")
             assert target_on(host) == target, rules
+
+
+def test_a_port_is_lost_only_if_no_address_of_an_ip_version_has_it() -> None:
+    web, ipv6 = (evolve(PORTAL, ip=ip_address(ip)) for ip in ("10.99.0.11", "fd00::10"))
+    services = dict.fromkeys((PORTAL, web, ipv6), "portal")
+    assert lost_ports(services, {web: "10.42.0.7"}) == []
+    [lost] = lost_ports(services, dict.fromkeys((PORTAL, web), "10.42.0.7"))
+    assert (lost.service, lost.port, lost.target) == ("portal", 443, "10.42.0.7")

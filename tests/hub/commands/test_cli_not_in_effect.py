@@ -37,7 +37,7 @@ def test_it_fails_if_the_device_may_still_be_admitted(tmp_path, command, service
     with FakeDaemon(tmp_path, **COMMANDS[command], service_list=services):
         result = run(*command.split())
     assert result.exit_code == EXIT_FAILED
-    assert "the earlier access may go on: Too many" in result.stderr
+    assert "former rights may still hold: Too many" in result.stderr
     assert "The change was made." in result.stderr
 
 

@@ -45,7 +45,7 @@ def require_in_effect(setup: Setup, *, in_effect: bool) -> None:
         return
     if why := _why_hub_fails(setup):
         raise ServiceFailed(
-            f"the hub has not applied this yet, so the earlier access may go on: {why}",
+            f"the hub has not applied this yet, so the former rights may still hold: {why}",
             changed=True,
             hint="the hub keeps trying; see nefia cluster status on the leader",
         )
