@@ -9,6 +9,9 @@ this module counts *tries*. A try is a new connection or query. A repeated packe
 
 Any answer leads back to QUIET. So does the end of the questions, after `WINDOW_SECONDS` or, from
 an outage, after `HOLD_SECONDS`.
+
+In a small office, people try only every few minutes. Such slow tries add up too, but have to be for
+more hosts than are likely to be switched off.
 """
 
 from __future__ import annotations
@@ -21,7 +24,8 @@ from typing import NamedTuple, TypeVar
 from attrs import define, field, frozen
 
 WINDOW_SECONDS = 60.0
-"""Questions that lie further apart do not add up to an outage."""
+"""Questions that lie further apart do not add up to an outage, unless they are for many hosts."""
+SLOW_WINDOW_SECONDS = 600.0
 HOLD_SECONDS = 600.0
 """People give up during an outage, which must not end its warning at once."""
 FEW_SECONDS = 8.0
@@ -32,7 +36,8 @@ connections, and a resolver asks for several kinds of address."""
 MAX_DEVICES = 64
 MAX_HOSTS_OF_DEVICE = 4
 MAX_FLOWS_OF_DEVICE = 128
-"""More devices, hosts or flows would prove no more."""
+MAX_TRIES_OF_DEVICE = 12
+"""More devices, hosts, flows or tries would prove no more."""
 SCAN_TARGETS = 24
 """A source that waits for this many different hosts or ports of a network is scanning it."""
 SAME_SECONDS = 0.1
@@ -46,6 +51,9 @@ class Failures(NamedTuple):
 
     devices: int
     tries: int
+    hosts: int
+    """How many different hosts those devices must have asked, since some may be switched off."""
+    within: float = WINDOW_SECONDS
 
 
 @frozen
@@ -54,24 +62,36 @@ class Threshold:
 
     any_of: tuple[Failures, ...]
     """The more devices fail, the less often each has to try."""
-    hosts: int
-    """How many different hosts those devices must have asked, since one may be switched off."""
     patience: float
     """For how many seconds nothing must answer after that."""
 
+    @property
+    def window(self) -> float:
+        """For how many seconds a question can matter."""
+        return max(each.within for each in self.any_of)
 
-_REPEATED = (Failures(devices=2, tries=4), Failures(devices=6, tries=2))
-_TWO_DEVICES = (Failures(devices=2, tries=1),)
 
-OF_NETWORK = Threshold(_REPEATED, hosts=2, patience=2.0)
-OF_TCP = Threshold(_REPEATED, hosts=2, patience=4.0)
+_TO_NETWORK = (
+    Failures(devices=2, tries=4, hosts=2),
+    Failures(devices=6, tries=2, hosts=2),
+    Failures(devices=2, tries=3, hosts=4, within=SLOW_WINDOW_SECONDS),
+)
+_TO_NAME_SERVER = (
+    Failures(devices=1, tries=12, hosts=1),
+    Failures(devices=2, tries=4, hosts=1),
+    Failures(devices=6, tries=2, hosts=1),
+)
+_TWO_DEVICES = (Failures(devices=2, tries=1, hosts=1),)
+
+OF_NETWORK = Threshold(_TO_NETWORK, patience=2.0)
+OF_TCP = Threshold(_TO_NETWORK, patience=4.0)
 """The network still answers queries, which is a reason to wait longer."""
-OF_NAME_SERVER = Threshold((Failures(devices=1, tries=12), *_REPEATED), hosts=1, patience=2.0)
+OF_NAME_SERVER = Threshold(_TO_NAME_SERVER, patience=2.0)
 """A working name server is silent about a name whose forwarder is down. One lookup of that name
 may be three queries, so a device that is alone has to go on for much longer."""
-OF_HANDSHAKES = Threshold(_TWO_DEVICES, hosts=1, patience=7.0)
+OF_HANDSHAKES = Threshold(_TWO_DEVICES, patience=7.0)
 """The patience covers a second handshake after 5 s."""
-OF_DATA = Threshold(_TWO_DEVICES, hosts=1, patience=5.0)
+OF_DATA = Threshold(_TWO_DEVICES, patience=5.0)
 """No reply is awaited. The patience only covers the next reading of the peers' counters."""
 
 
@@ -96,10 +116,12 @@ class _Waiting:
     def asked(self, host: bytes, flow: Hashable, at: float) -> None:
         is_later = not self.tries or at >= self.tries[-1] + TRY_SECONDS
         if flow not in self.flows and is_later:
-            self.tries.append(at)
+            self.tries = [*self.tries, at][-MAX_TRIES_OF_DEVICE:]
         _note(self.hosts, host, at, MAX_HOSTS_OF_DEVICE)
         _note(self.flows, flow, at, MAX_FLOWS_OF_DEVICE)
-        self.tries = [each for each in self.tries if each >= at - WINDOW_SECONDS]
+
+    def has_tried(self, times: int, since: float) -> bool:
+        return len(self.tries) >= times and self.tries[-times] >= since
 
     def forget_before(self, since: float) -> None:
         self.hosts = {host: at for host, at in self.hosts.items() if at >= since}
@@ -166,7 +188,7 @@ class Silence:
                 self._forget()
             return
         for each in self.waiting.values():
-            each.forget_before(since)
+            each.forget_before(now - self.threshold.window)
         self.waiting = {device: each for device, each in self.waiting.items() if each.hosts}
         if not self.waiting:
             self._forget()
@@ -174,7 +196,7 @@ class Silence:
     def verdict(self, now: float) -> Verdict:
         if now >= self._enough_at + self.threshold.patience:
             return Verdict.OUTAGE
-        if now >= self._first_at + FEW_SECONDS:
+        if self._first_at + FEW_SECONDS <= now <= self._last_at + WINDOW_SECONDS:
             return Verdict.FEW
         return Verdict.QUIET
 
@@ -184,9 +206,10 @@ class Silence:
 
     def _is_enough(self) -> bool:
         for needed in self.threshold.any_of:
-            failing = [each for each in self.waiting.values() if len(each.tries) >= needed.tries]
-            hosts = {host for each in failing for host in each.hosts}
-            if len(failing) >= needed.devices and len(hosts) >= self.threshold.hosts:
+            since = self._last_at - needed.within
+            failing = [it for it in self.waiting.values() if it.has_tried(needed.tries, since)]
+            hosts = {host for each in failing for host, at in each.hosts.items() if at >= since}
+            if len(failing) >= needed.devices and len(hosts) >= needed.hosts:
                 return True
         return False
 

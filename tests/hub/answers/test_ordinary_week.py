@@ -300,15 +300,12 @@ def test_an_ordinary_week_sends_no_alert(company: Company) -> None:
     assert Week(company).office.run(until=WEEK) == []
 
 
-MISSED = pytest.mark.xfail(strict=True, reason="no alert, although five devices try eight hosts")
-
-
 @pytest.mark.parametrize(
     ("company", "fault", "code"),
     [
         (SMALL, "is_cut_off", "tunnel_devices_silent"),
         (LARGER, "is_cut_off", "tunnel_devices_silent"),
-        pytest.param(SMALL, "blocks_new_connections", "tunnel_network_silent", marks=MISSED),
+        (SMALL, "blocks_new_connections", "tunnel_network_silent"),
         (LARGER, "blocks_new_connections", "tunnel_network_silent"),
     ],
     ids=["small-cut-off", "larger-cut-off", "small-firewall", "larger-firewall"],

@@ -84,6 +84,18 @@ def test_tries_from_before_the_last_answer_or_far_apart_do_not_add_up():
     assert two_devices(1, 55).verdict(100) is Verdict.FEW
 
 
+@pytest.mark.parametrize(
+    ("hosts", "pause", "is_outage"), [(4, 240, True), (3, 240, False), (4, 360, False)]
+)
+def test_slow_tries_add_up_only_if_they_are_for_many_hosts(hosts, pause, is_outage):
+    found = Silence(OF_NETWORK)
+    for number in range(12):
+        at = number * pause // 2
+        found.expire(at)
+        found.asked(("ann", "bob")[number % 2], bytes([number % hosts]), at, flow=number)
+    assert (found.verdict(at + 10) is Verdict.OUTAGE) == is_outage
+
+
 def test_the_connections_of_one_click_are_one_try():
     found = Silence(OF_NETWORK)
     for flow in range(12):
@@ -135,7 +147,7 @@ def test_its_memory_is_bounded():
     for each in found.waiting.values():
         assert len(each.hosts) == silence.MAX_HOSTS_OF_DEVICE
         assert len(each.flows) == silence.MAX_FLOWS_OF_DEVICE
-        assert len(each.tries) == 1
+        assert len(each.tries) == silence.MAX_TRIES_OF_DEVICE
 
 
 @pytest.mark.parametrize(
