@@ -28,6 +28,7 @@ from nefia.hub.peers.issued_files import IssuedFiles
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.peer_directory import FilePeers, PeerDirectory
 from nefia.hub.peers.peer_search import LEFT_OUT
+from nefia.hub.people.index import PeopleIndex
 from nefia.hub.service import Tunnel, tunnels_among
 from nefia.net.resolver import hosts_of
 from nefia.node.node import Node
@@ -59,6 +60,8 @@ class Hubs:
         self._threads = trio.CapacityLimiter(MAX_THREADS)
         self._directories: dict[str, PeerDirectory] = {}
         """The last of each tunnel. The pages of a list and the parts of an import share one."""
+        self.people_index: PeopleIndex | None = None
+        """The last one, which the next `Roster` may share."""
 
     def tunnels(self) -> dict[str, Tunnel]:
         return tunnels_of(self.node)

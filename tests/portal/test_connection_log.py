@@ -116,13 +116,17 @@ async def test_what_was_switched_off_does_not_come_back(office, monkeypatch):
     assert await origins(office) == []
 
 
+def nobody(_, who):
+    raise NotFound(f"there is no person {who}")
+
+
 @pytest.mark.parametrize("is_forgotten", [False, True])
 async def test_one_persons_entries_are_erased(office, monkeypatch, is_forgotten):
     monkeypatch.setattr(connection_log, "DELETED_AT_ONCE", 1)
     await a_week(office)
     await office.ask("person_remove", who="Anna")
     if is_forgotten:
-        monkeypatch.setattr(Roster, "everybody", [])
+        monkeypatch.setattr(Roster, "find", nobody)
     assert len(await origins(office, person="Anna")) == 2
     with pytest.raises(NotFound):
         await office.ask("tunnel_log_erase", person="Ana")
@@ -135,7 +139,7 @@ async def test_one_persons_entries_are_erased(office, monkeypatch, is_forgotten)
 
 async def test_a_newcomer_is_not_taken_for_a_forgotten_namesake(office, monkeypatch):
     await a_week(office)
-    monkeypatch.setattr(Roster, "everybody", [Person(*astuple(Identity.local("Anna")), "Anna")])
+    monkeypatch.setattr(Roster, "find", lambda *_: Person(*astuple(Identity.local("Anna")), "Anna"))
     with refused("namesakes"):
         await office.ask("tunnel_log_erase", person="Anna")
 
