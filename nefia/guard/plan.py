@@ -24,7 +24,7 @@ class KernelLock(Enum):
     NETWORK = "network"
     """The RTNL lock, which most requests about links, addresses and routes take."""
     DISK = "disk"
-    """A file system keeps its locks for as long as its disk does not answer."""
+    """Reading a file waits for as long as its disk does not answer."""
 
 
 @frozen

@@ -25,5 +25,8 @@ async def _ask() -> str:
     await trio.lowlevel.checkpoint()
     if forwarding.is_ipv4_off():
         sysctl = forwarding.IPV4_FORWARDING
-        return f"{sysctl} is 0; {how_to_turn_on([sysctl])}"
+        return (
+            f"{sysctl} is 0; {how_to_turn_on([sysctl])}. That leaves it to an installed Docker, so "
+            "start Docker, or set it in /etc/sysctl.d"
+        )
     return ""

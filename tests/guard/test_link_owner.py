@@ -66,11 +66,11 @@ def test_a_tunnel_that_has_replaced_the_hub_outlasts_its_fence(
         (ADD_LINK, False),
         (f"{ADD_LINK}; ip address add 10.5.0.1/24 dev wg0", True),
         (f"{ADD_LINK}; wg genkey | wg set wg0 private-key /dev/stdin", True),
-        ("ip link add wg0 type bridge; ip address add 10.5.0.1/24 dev wg0", True),
+        ("ip link add wg0 type bridge", True),
         ("ip tuntap add wg0 mode tun; ip link set wg0 up", True),
     ],
 )
-def test_a_link_stays_if_it_has_a_key_or_an_address(
+def test_a_link_stays_unless_it_is_an_empty_tunnel(
     network: Network, script: str, stays: bool
 ) -> None:
     network.hubs[0].run("sh", "-ec", script)
@@ -119,3 +119,25 @@ def test_the_mark_outlasts_the_records_and_the_key(network: Network) -> None:
     with hub(network) as run:
         run("fence")  # The clean-up has wg-quick too, which would hide a failure.
     assert described(host) == ""
+
+
+@pytest.mark.release
+def test_a_link_that_may_be_the_hub_keeps_its_lease(network: Network) -> None:
+    """A container of 0.5.0 has left it, and the tunnel's file is lost."""
+    host = network.hubs[0]
+    with hub(network) as run, hub(network) as next_guard:
+        run("start")
+        assert next_guard("present")  # The runner has read the file by now.
+        host.run("sh", "-ec", "rm -r /run/nefia-tunnels; ip link set wg0 alias ''")
+        network.hub_file.unlink()
+        next_guard("leftovers")
+        assert described(host)
+        assert "nefia_wg0" in host.run("nft", "list", "tables")
+
+
+@pytest.mark.release
+def test_the_mark_comes_back_after_a_hooks_alias(network: Network) -> None:
+    with_hooks(network, "PostUp = ip link set %i alias office")
+    with hub(network) as run:
+        run("start")
+        assert "alias nefia" in described(network.hubs[0])

@@ -159,7 +159,7 @@ def test_leftovers_of_an_earlier_guard_are_removed(network: Network, tmp_path: P
         assert run("present") is False
         assert (tmp_path / "cleaned").exists()
         assert network.hubs[0].run("nft", "list", "tables") == ""
-        network.hubs[0].run("ip", "link", "add", "wg0", "type", "bridge")
+        network.hubs[0].run("ip", "tuntap", "add", "wg0", "mode", "tun")
         run("leftovers")
         assert run("present") is False
         run("start")

@@ -49,5 +49,5 @@ def test_a_tunnel_that_is_up_is_named_with_the_remedy() -> None:
         host.run("ip", "link", "add", "wg0", "type", "bridge")
         tunnel = host.run(sys.executable, "-c", FOUND)
         assert tunnel.startswith("wg0 is up on this node, which does not lead")
-        host.run(*tunnel.partition("and run ")[2].split())
+        host.run(*tunnel.partition(", run ")[2].split())
         assert host.run(sys.executable, "-c", FOUND) == "\n"

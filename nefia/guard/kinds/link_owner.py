@@ -23,6 +23,10 @@ IN_KERNEL, IN_USERSPACE = "wireguard", "tun"
 """The kinds of link that a tunnel can have."""
 
 
+class OwnerUnknown(OSError):
+    """The link has a key, but the tunnel's file cannot say whether it is the hub's."""
+
+
 def is_foreign(index: int, hub: Callable[[], TunnelFile]) -> bool:
     """Return True if the link exists and has to stay. Raises OSError if that cannot be told.
 
@@ -32,12 +36,14 @@ def is_foreign(index: int, hub: Callable[[], TunnelFile]) -> bool:
         link = netlink.describe_link(index)
         if link is None or link.alias == MARK:
             return False
+        if link.kind not in (IN_KERNEL, IN_USERSPACE):
+            return True
         addresses = {at.ip for at_index, at in netlink.addresses() if at_index == index}
     has_address = any(not (ip.version == 6 and ip.is_link_local) for ip in addresses)
     identity = _identity_of(link)
     if identity is None:
         # A tun device that is up belongs to a running program, whose key cannot be seen from here.
-        return has_address or (link.kind == IN_USERSPACE and link.is_up)
+        return has_address or link.is_up
     if not any(identity.private_key):
         # Without an address either, it is from a start that was cut short, and serves nobody.
         return has_address
@@ -45,7 +51,8 @@ def is_foreign(index: int, hub: Callable[[], TunnelFile]) -> bool:
     # that did not mark its links.
     file = hub()
     if _hook_sets_key(file):
-        has_port = file.listen_port in (None, identity.port)
+        hook_sets_port = any("listen-port" in hook for hook in (*file.pre_up, *file.post_up))
+        has_port = hook_sets_port or file.listen_port in (None, identity.port)
         own = {each.ip for each in file.addresses}
         return not (has_port and own and own <= addresses)
     keys = (file.private_key, *file.former_keys)
@@ -64,17 +71,17 @@ def name_is_taken(interface: str) -> str:
 
 
 def hub_in(path: Path) -> TunnelFile:
-    """Read a tunnel's file. One that is lost or wrong matches no link. Raises OSError."""
+    """Read a tunnel's file. Raises OSError, which is OwnerUnknown if it is lost or wrong."""
     try:
         return read_tunnel_file(path)
     except (FileNotFoundError, ValueError):
-        return TunnelFile()
+        raise OwnerUnknown(f"{path} is missing or has a mistake") from None
 
 
 def _identity_of(link: Link) -> wireguard.Identity | None:
     if link.kind == IN_KERNEL:
         return wireguard.in_kernel(link.number)
-    return wireguard.in_userspace(link.names[0]) if link.kind == IN_USERSPACE else None
+    return wireguard.in_userspace(link.names[0])
 
 
 def _hook_sets_key(file: TunnelFile) -> bool:

@@ -49,6 +49,8 @@ def plan_of(config: WireguardConfig, hub: HubFacts) -> Plan:
         return (tunnel.record.run(name, may_fail=may_fail),) if name in hub.stages else ()
 
     add = Do(f"create {config.interface}", tunnel.link.add, lock=KernelLock.NETWORK)
+    # A hook may set an alias of its own.
+    mark = Do(f"mark {config.interface}", tunnel.link.mark, True, KernelLock.NETWORK)
     return Plan(
         leftovers=_Leftovers(config),
         start=(
@@ -62,6 +64,7 @@ def plan_of(config: WireguardConfig, hub: HubFacts) -> Plan:
         ),
         finish=(
             *stage(POST_UP),
+            *([mark] if POST_UP in hub.stages else []),
             _in_nftables("follow the port that PostUp set", tunnel.follow_port, may_fail=False),
         ),
         # The fence deletes the link. It queues behind the removal of addresses, which would
@@ -167,6 +170,8 @@ class _Link:
         self.index: int | None = None
         """The index of the link that is known to be ours."""
         self._foreign: int | None = None
+        self.may_be_hub = False
+        """A link was left alone only because its owner is unknown, so the lease has to stay."""
         self._name = name
         self._file = file
         self._netlink = Netlink(NETLINK_ROUTE)
@@ -196,19 +201,32 @@ class _Link:
     def claim(self, index: int, *, is_recorded: bool = False) -> None:
         """Mark the link as ours, unless it is foreign. Blocks. Raises OSError.
 
-        A record is older than the mark, but its index may since have gone to any link.
+        `is_recorded` means that an earlier guard has noted this index as the tunnel's. That counts
+        instead of the mark, which releases before 0.6 did not set.
         """
         with closing(Netlink(NETLINK_ROUTE)) as netlink:
             if is_recorded:
                 link = netlink.describe_link(index)
                 is_foreign = link is not None and link.kind not in (IN_KERNEL, IN_USERSPACE)
             else:
-                is_foreign = link_owner.is_foreign(index, partial(link_owner.hub_in, self._file))
+                is_foreign = self._has_to_stay(index)
             if is_foreign:
                 self._foreign = index
             else:
                 netlink.request_gone(set_alias(index, MARK))
                 self.index = index
+
+    def _has_to_stay(self, index: int) -> bool:
+        try:
+            return link_owner.is_foreign(index, partial(link_owner.hub_in, self._file))
+        except link_owner.OwnerUnknown:
+            self.may_be_hub = True
+            return True
+
+    def mark(self) -> None:
+        if self.index is not None:
+            with closing(Netlink(NETLINK_ROUTE)) as netlink:
+                netlink.request_gone(set_alias(self.index, MARK))
 
     def delete(self) -> None:
         """Start deleting the link, and return at once.
@@ -226,7 +244,8 @@ class _Link:
         with suppress(OSError):  # A link that is still there afterwards is fenced again.
             self.claim(index)
             if index == self.index:
-                # This thread may be the last to hold the object, and then closes its socket.
+                # `_delete` gives up the guard's descriptors, and this thread may still have to
+                # close this object's socket. So the deletion gets a thread of its own.
                 start_thread(partial(_delete, index)).join()
 
 
@@ -293,7 +312,7 @@ class _Leftovers:
             yield Do(f"remove {record.script}", record.remove, may_fail=True)
 
         def remove_lease_if_silent() -> None:
-            if not link.is_present():
+            if not (link.is_present() or link.may_be_hub):
                 remove_lease(interface)
 
         yield _in_nftables("remove the lease from nftables", remove_lease_if_silent)

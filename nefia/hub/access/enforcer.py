@@ -93,6 +93,7 @@ class Enforcer:
         self._is_starting = True
         try:
             yield
+            self._foreign_links.adopt(self._interface)
         finally:
             self._is_starting = False
 

@@ -26,18 +26,25 @@ class ForeignLinks:
 
     def __init__(self) -> None:
         self._indexes: dict[str, int] = {}
+        self._started: dict[str, int | None] = {}
         self._threads = trio.CapacityLimiter(MAX_THREADS)
+
+    def adopt(self, interface: str) -> None:
+        """Take the link that this daemon has just started for its own, whatever becomes of it."""
+        self._started[interface] = link_index(interface)
 
     def includes(self, interface: str) -> bool:
         """Return True if the link that has this name now was found to be foreign."""
-        return interface in self._indexes and self._indexes[interface] == link_index(interface)
+        found = self._indexes.get(interface)
+        return found not in (None, self._started.get(interface)) and found == link_index(interface)
 
     async def look_for(self, config: WireguardConfig) -> str:
         """Return a clause if the tunnel's name is taken, or "". Raises OSError."""
         index = link_index(config.interface)
-        if index is None:
+        if index in (None, self._started.get(config.interface)):
             await trio.lowlevel.checkpoint()
             return ""
+        assert index is not None
         hub = partial(link_owner.hub_in, config.config)
         is_foreign = await trio.to_thread.run_sync(
             link_owner.is_foreign, index, hub, abandon_on_cancel=True, limiter=self._threads
@@ -58,7 +65,7 @@ class ForeignLinks:
         try:
             return await self.look_for(config)
         except OSError:
-            return ""  # A link that is just being deleted causes that. A start reports any other.
+            return ""  # The link may be the hub, so its rules stay. A start reports the error.
 
 
 async def require_free_name(config: WireguardConfig) -> None:

@@ -25,5 +25,6 @@ def require_free_links(answer: JoinAnswer) -> None:
             if why := why_foreign(name, hub):
                 raise Conflict(
                     f"the cluster's tunnel is {name}, but {why}",
-                    hint=f"give this machine's {name} another name, and run the command again",
+                    hint=f"give this machine's {name} another name, and run the command again; "
+                    "it reuses the pending key, which is all that it has written",
                 )

@@ -70,7 +70,9 @@ def test_the_script_takes_back_the_line_that_0_5_has_written(host, with_docker):
     assert "Start Docker" in host.run(*with_docker, "sh", "-c", f"{script} 2>&1")
     assert "ip_forward" not in host.run("cat", settings)
     assert host.run(*IP_FORWARD) == "0\n"
-    host.run("sh", "-ec", f"sysctl -qw net.ipv4.ip_forward=1; {DOCKER}")
+    host.run("sysctl", "-qw", "net.ipv4.ip_forward=1")
+    assert "Start Docker" in host.run(*with_docker, "sh", "-c", f"{script} 2>&1")
+    host.run("sh", "-ec", DOCKER)
     assert "firewall is off" in host.run(*with_docker, "sh", "-c", f"{script} 2>&1")
     host.run(script, "--remove")
     assert host.run("find", "/etc/sysctl.d", "/etc/modules-load.d", "-type", "f") == ""

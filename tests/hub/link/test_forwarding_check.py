@@ -18,7 +18,9 @@ async def test_a_container_is_ineligible_until_its_host_forwards(tmp_path, monke
     switch.parent.mkdir()
     [condition] = forwarding_check.conditions([tunnel(gateway=True)])
     switch.write_text("0\n")
-    assert await condition.ask() == "net.ipv4.ip_forward is 0; run scripts/prepare-host on the host"
+    why = await condition.ask()
+    assert why.startswith("net.ipv4.ip_forward is 0; run scripts/prepare-host on the host")
+    assert "start Docker" in why
     switch.write_text("1\n")
     assert await condition.ask() == ""
 
