@@ -61,6 +61,11 @@ def test_the_table_tells_a_failed_command_from_a_success(tmp_path):
     assert [row.split()[-1] for row in rows] == ["RESULT", "ok", "failed:3", "-", "unknown"]
 
 
+def test_a_success_whose_background_work_was_killed_is_marked(tmp_path):
+    with daemon_with(tmp_path, [task(1, "a", killed=["cleanup (pid 7)"])]):
+        assert run("queue", "list").stdout.split()[-1] == "ok:killed"
+
+
 def test_the_failures_that_still_stand_are_listed(tmp_path):
     with daemon_with(tmp_path, FLEET):
         listed = json.loads(run("queue", "list", "--failed", "-o", "json").stdout)

@@ -13,7 +13,8 @@ class TasksDead(Notice, tag="tasks_dead"):
 
     remedy = (
         "Read the task's output with `nefia queue show ID`, and repair the cause. Then run "
-        "`nefia queue retry ID`, or `nefia queue remove ID` if the task is no longer needed."
+        "`nefia queue retry ID`, or `nefia queue remove ID` if the task is no longer needed. If "
+        "its lease has expired, it may have done its work all the same, so check that first."
     )
     alerts = True
     scope = "cluster"

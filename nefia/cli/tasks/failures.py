@@ -71,7 +71,7 @@ def retry_all(setup: Setup, request: api.QueueList, payload: Json | None, dry_ru
     if unknown := [task.id for task in tasks if may_have_succeeded(task)]:
         note(
             f"These tasks are left out, since their commands may have succeeded: {listed(unknown)}."
-            " Look at their hosts, and then use `nefia queue retry --failed ID`."
+            " Check what they have done, and then use `nefia queue retry --failed ID`."
         )
     tasks = [task for task in tasks if not may_have_succeeded(task)]
     if dry_run:

@@ -99,4 +99,6 @@ def outcome_text(task: Task) -> str:
     result = CommandResult.in_task(task)
     if result is None:
         return ""
-    return f"failed:{result.exit_code}" if result.exit_code else "ok"
+    if result.exit_code:
+        return f"failed:{result.exit_code}"
+    return "ok:killed" if result.killed else "ok"
