@@ -9,7 +9,7 @@ leader leaves every second attempt to another server.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 import trio
@@ -23,12 +23,13 @@ from nefia.base.errors import Conflict, InvalidArgument, NefiaError, ServiceFail
 from nefia.config.alert_channels import Channel
 from nefia.net.call import Call
 from nefia.node.node import Node
-from nefia.services.reactor.outbox import Outbox
-from nefia.services.reactor.rules import ActionRequest
 from nefia.state.commands import CancelTask, NewTask, PushClusterEvent
 from nefia.state.limits import MAX_ATTEMPTS
 from nefia.state.machine import Machine
 from nefia.state.records import Task, TaskState, unless_refused
+
+if TYPE_CHECKING:
+    from nefia.services.reactor.rules import ActionRequest
 
 FAILING_MS = 120_000
 """A channel keeps failing once a message has waited this long."""
@@ -66,6 +67,8 @@ class Courier:
 
     async def post(self, message: Message, key: str) -> None:
         """Queue the message for every channel, once for each `key`. Raises NefiaError."""
+        from nefia.services.reactor.rules import ActionRequest
+
         replica, encoded = self._node.replica, msgspec.Raw(msgspec.json.encode(message))
         names = [each.name for each in self._channels.now.for_messages]
         tasks = [
@@ -90,6 +93,9 @@ class Courier:
         while not self._channels.has_file:
             await self._channels.changed.wait()
         node = self._node
+        # A daemon without alerts does not load the Reactor.
+        from nefia.services.reactor.outbox import Outbox
+
         outbox = Outbox(node, self._clock, node.node_id, self._send, ALERTS_QUEUE, in_order=True)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(outbox.run)

@@ -155,7 +155,7 @@ REFUSALS: dict[Reason, tuple[type[errors.NefiaError], str]] = {
         errors.Permission,
         "Maintenance is not enabled here. An operator can set the portal's maintenance: true.",
     ),
-    "other_drained": (errors.Conflict, "Another machine is in maintenance. End that first."),
+    "other_drained": (errors.Conflict, "Another machine is in maintenance. That must end first."),
     "indispensable": (
         errors.Conflict,
         "The VPN would stop without this machine, since too few of the others are ready.",

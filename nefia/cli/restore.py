@@ -9,7 +9,6 @@ import pwd
 import re
 import shutil
 import socket
-import sys
 import time
 from collections.abc import Container, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
@@ -36,7 +35,6 @@ from nefia.cli.backup import (
     passphrase,
     passphrase_option,
     read_limited,
-    reading,
 )
 from nefia.cli.config import note_lacking
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
@@ -103,7 +101,7 @@ def restore(
     """
     from attrs import asdict
 
-    from nefia.config.schema.portal import PortalConfig
+    from nefia.config.kinds import has_portal
     from nefia.storage.backup.keys import with_new_keys
     from nefia.storage.backup.revived_keys import revived_keys
     from nefia.storage.snapshot.backup import summarize
@@ -145,25 +143,11 @@ def restore(
     note_lacking(config)
     _note_invalid(config, backup.file_sets)
     note(f"Next: {how_to_start()}, then add the other nodes.")
-    if any(isinstance(each, PortalConfig) for each in config.services):
+    if has_portal(config):
         note(
             "The portal's passkeys and sign-ins are not restored. Once nefia runs, this prints a "
             "new link to sign in: nefia portal login --passkey"
         )
-
-
-@contextmanager
-def _source(name: str) -> Iterator[BinaryIO]:
-    if name != STREAM:
-        with reading(Path(name)), Path(name).open("rb") as file:
-            yield file
-    elif sys.stdin.isatty():
-        raise InvalidArgument(
-            "stdin is a terminal, not a backup",
-            hint="redirect it from the file, and give docker exec -i, but not -t",
-        )
-    else:
-        yield sys.stdin.buffer
 
 
 def _open(

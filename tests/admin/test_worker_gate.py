@@ -20,6 +20,7 @@ REFUSED_MODULES = {
     "audit",
     "certificates",
     "cluster",
+    "conditions",
     "connection_log",
     "grants",
     "name_servers",

@@ -159,8 +159,8 @@ class TestQueue:
         )
         assert (request.params.state, request.params.queue) == ("leased", "q")
         assert listed.stdout == (
-            "ID QUEUE   STATE  PRIORITY ATTEMPT HOST WORKER RUN-AT\n"
-            "12 default leased 0        1       -    w      2026-01-02T03:04:05.006Z\n"
+            "ID QUEUE   STATE  PRIORITY ATTEMPT HOST WORKER RUN-AT                   RESULT\n"
+            "12 default leased 0        1       -    w      2026-01-02T03:04:05.006Z -\n"
         )
 
     def test_stats(self, tmp_path: Path) -> None:

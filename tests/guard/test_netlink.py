@@ -33,11 +33,10 @@ def netlink() -> Iterator[Netlink]:
         yield opened
 
 
-def test_the_removal_of_a_link_is_by_name() -> None:
-    header = "28000000 1100 0500 00000000 00000000"
-    no_index = "00 00 0000 00000000 00000000 00000000"
-    name = "0800 0300 77673000"  # This is "wg0" and its terminator.
-    assert delete_link("wg0").hex() == (header + no_index + name).replace(" ", "")
+def test_the_removal_of_a_link_is_by_index() -> None:
+    header = "20000000 1100 0500 00000000 00000000"
+    link = "00 00 0000 07000000 00000000 00000000"
+    assert delete_link(7).hex() == (header + link).replace(" ", "")
 
 
 def test_the_removal_of_an_ipv4_address() -> None:
@@ -82,7 +81,7 @@ def test_a_failed_lookup_is_no_absence(netlink: Netlink, monkeypatch: pytest.Mon
 
 @needs_hosts
 def test_the_removal_of_nothing_is_no_error(netlink: Netlink) -> None:
-    removal = delete_link("no-such-link")
+    removal = delete_link(2**31 - 1)
     netlink.request_gone(removal)
     with pytest.raises(OSError, match="No such device") as caught:
         netlink.request(removal)

@@ -17,10 +17,9 @@ from pathlib import Path
 
 import pytest
 
-from nefia.base import linux, protection, streams
+from nefia.base import linux, privileges, protection, streams
 from nefia.config.files import view
 from nefia.guard.linux import netlink, syscalls, wireguard
-from nefia.portal import process
 from nefia.services.virtual_ip import claims
 from tests import ROOT, fork_server
 from tools.debian_system import system
@@ -46,7 +45,7 @@ CONSTANTS = {
 EXPRESSIONS = {
     "SYS_pidfd_open": linux._SYS_PIDFD_OPEN,
     "SO_ATTACH_FILTER": claims._ATTACH_FILTER,
-    "_LINUX_CAPABILITY_VERSION_3": process._CAPABILITY_VERSION_3,
+    "_LINUX_CAPABILITY_VERSION_3": privileges._CAPABILITY_VERSION_3,
     "sizeof(struct itimerspec)": syscalls._ITIMERSPEC.size,
     "sizeof(struct sigevent)": syscalls._SIGEVENT_BYTES,
     "offsetof(struct sigevent, sigev_signo)": syscalls._SIGEVENT_HEAD.size - 8,
