@@ -9,6 +9,7 @@ import pwd
 import re
 import shutil
 import socket
+import sys
 import time
 from collections.abc import Container, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
@@ -35,6 +36,7 @@ from nefia.cli.backup import (
     passphrase,
     passphrase_option,
     read_limited,
+    reading,
 )
 from nefia.cli.config import note_lacking
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
@@ -148,6 +150,20 @@ def restore(
             "The portal's passkeys and sign-ins are not restored. Once nefia runs, this prints a "
             "new link to sign in: nefia portal login --passkey"
         )
+
+
+@contextmanager
+def _source(name: str) -> Iterator[BinaryIO]:
+    if name != STREAM:
+        with reading(Path(name)), Path(name).open("rb") as file:
+            yield file
+    elif sys.stdin.isatty():
+        raise InvalidArgument(
+            "stdin is a terminal, not a backup",
+            hint="redirect it from the file, and give docker exec -i, but not -t",
+        )
+    else:
+        yield sys.stdin.buffer
 
 
 def _open(

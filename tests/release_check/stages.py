@@ -151,7 +151,7 @@ DAEMONS = (
         alone=True,
     ),
     Stage("addresses", ["tests.trials.virtual_ips --count {2|5|20} many services frozen"], NETWORK),
-    Stage("running-job", ["tests.trials.running_job --rounds {3|5|20}"], NETWORK),
+    Stage("interruption", ["tests.trials.running_job --rounds {3|5|20}"], NETWORK),
     Stage("tunnels", ["tests.trials.tunnel_peers --trials {1|5|20} --peers {50|1000}"], NETWORK),
     Stage(
         "paths-broken",
