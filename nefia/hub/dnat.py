@@ -209,7 +209,7 @@ def _nft_rule(statements: Sequence[dict[str, Any] | str]) -> Rule:
         # nft prints a statement that has no form in JSON as a string.
         [(kind, body)] = each.items() if isinstance(each, dict) else [("unknown", each)]
         match kind, body:
-            case "match", _:
+            case "match", dict():
                 matches += _nft_matches(body)
             case "jump" | "goto", {"target": chain}:
                 return Rule(matches, kind, chain)

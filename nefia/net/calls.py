@@ -56,9 +56,9 @@ class Calls:
         self._handlers[call.number] = call, handler
 
     def knows(self, peer: str, call: Call[Any, Any]) -> bool:
-        """Return whether `peer` is connected, and its version knows `call`."""
+        """Return whether `peer` is connected, and both versions know `call`."""
         link = self._links.get(peer)
-        return bool(link and link.channels and link.welcome and link.welcome.features >= call.level)
+        return bool(link and link.channels and link.welcome and link.shared_level >= call.level)
 
     def is_standing(self, peer: str) -> bool:
         """Return whether calls to `peer` share a connection, which `start` needs."""

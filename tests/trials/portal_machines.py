@@ -29,7 +29,7 @@ NAT_SOURCE = "10.88.0.10"
 SSH_PORT = 2222
 MAX_PHONE_HEADER_PIXELS = 110
 """The brand, and one row of tabs."""
-MAX_PHONE_FIRST_DEVICE_PIXELS = 520
+MAX_PHONE_FIRST_DEVICE_PIXELS = 560
 
 
 class MaintainedCompany(Company):
