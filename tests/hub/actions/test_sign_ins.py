@@ -50,6 +50,7 @@ def requests():
     values = {"new_name": "other", "name": "printer", "who": "ada", "public_key": new_key()}
     values |= {"digest": "0", "new_person": "guest"}
     values["assignments"] = [{"device": "printer", "person": "ada"}]
+    values["id"] = "n1"
     for name, action in sorted(declarations().items()):
         if action.access is not Access.PORTAL:
             continue
