@@ -20,7 +20,7 @@ def serving(services):
 
 async def disturb(services, random):
     nodes = services.cluster
-    name = random.choice(sorted(nodes.members()))
+    name = random.choice(sorted(nodes.disks))
     fault = random.choice(("drain", "drain", "resume", "check", "link", "stop", "cut"))
     if fault in ("drain", "resume"):
         nodes.begin(nodes.leader or min(nodes.up), fault, id=name)
@@ -32,7 +32,7 @@ async def disturb(services, random):
         nodes.cut(*random.sample(sorted(nodes.up), 2))
     elif name not in nodes.up:
         await nodes.restart(name)
-    elif len(nodes.up) > len(nodes.members()) // 2 + 1:
+    elif len(nodes.up) > len(nodes.disks) // 2 + 1:
         nodes.crash(name)
 
 
