@@ -28,7 +28,7 @@ from nefia.hub.peers.issued_files import IssuedFiles
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.peer_directory import FilePeers, PeerDirectory
 from nefia.hub.peers.peer_search import LEFT_OUT
-from nefia.hub.people.index import PeopleIndex
+from nefia.hub.peers.people_index import PeopleIndex
 from nefia.hub.service import Tunnel, tunnels_among
 from nefia.net.resolver import hosts_of
 from nefia.node.node import Node

@@ -15,7 +15,7 @@ from nefia.base.errors import Conflict, NotFound
 from nefia.base.text import format_instant, listed
 from nefia.config.tunnel.peer_names import composed
 from nefia.hub.hubs import Hubs
-from nefia.hub.people.index import PeopleIndex, cursor_of
+from nefia.hub.peers.people_index import PeopleIndex, cursor_of
 from nefia.state.records import Identity, PeerProfile, Person
 from nefia.state.tunnels import rule
 
