@@ -46,7 +46,7 @@ passphrase_option = click.option(
 
 
 @click.command(cls=NefiaCommand)
-@click.argument("name", metavar="FILE", type=click.Path(allow_dash=True))
+@click.argument("file", type=click.Path(allow_dash=True))
 @click.option(
     "--recipient",
     "recipients",
@@ -59,7 +59,7 @@ passphrase_option = click.option(
 @timeout_option
 @pass_setup
 def backup(
-    setup: Setup, name: str, recipients: tuple[str, ...], passphrase_file: Path | None
+    setup: Setup, file: str, recipients: tuple[str, ...], passphrase_file: Path | None
 ) -> None:
     """Back up the state, the configuration and all keys to one encrypted FILE.
 
@@ -76,10 +76,10 @@ def backup(
 
     if recipients and passphrase_file:
         raise click.UsageError("--recipient and --passphrase-file cannot be used together.")
-    file = None if name == STREAM else Path(name)
+    target = None if file == STREAM else Path(file)
     config = setup.load()
-    if file:
-        _require_replaceable(file)
+    if target:
+        _require_replaceable(target)
     else:
         _require_free_stdout()
     manifest = _manifest_of(config)
@@ -87,9 +87,9 @@ def backup(
     source, saved_ms = current_snapshot(setup, config.data_dir)
     if _is_half_pushed(manifest) or (saved_ms and not _has_pushed_files(setup)):
         manifest = evolve(manifest, lacks_push=True)
-    if (manifest.lacks_push or not saved_ms) and file and file.exists():
+    if (manifest.lacks_push or not saved_ms) and target and target.exists():
         raise Conflict(
-            f"{file} may hold newer data than this node can back up, so it is not replaced",
+            f"{target} may hold newer data than this node can back up, so it is not replaced",
             hint="run the command on a running node that has caught up, or choose another name",
         )
     # The files are read last, since a push may have replaced them while this node caught up.
@@ -99,15 +99,15 @@ def backup(
     snapshot = _snapshot(source, saved_ms)
     summary = summarize(snapshot)
     content = Backup(manifest, snapshot, files, file_sets)
-    digest = _write(file, content, encrypt) if file else _write_to_stdout(content, encrypt)
+    digest = _write(target, content, encrypt) if target else _write_to_stdout(content, encrypt)
     named = {path: path in each.entries for each in file_sets for path in each.paths}
     paths = [*files, *(Path(path) for path in named if named[path])]
-    say = line if file else note
-    say(f"{file or 'The backup'} has the state of {summary.date}, and these files:")
+    say = line if target else note
+    say(f"{target or 'The backup'} has the state of {summary.date}, and these files:")
     for path in paths:
         say(f"  {path}")
     say(f"SHA-256: {digest}")
-    show_data({"file": file, "date": summary.date, "files": paths, "sha256": digest})
+    show_data({"file": target, "date": summary.date, "files": paths, "sha256": digest})
     if missing := [path for path in named if not named[path]]:
         note(f"warning: files: names paths that this node does not have: {', '.join(missing)}.")
     mismatched = mismatched_keys(manifest, files)

@@ -63,7 +63,7 @@ REPLACED = "before-restore"
 
 
 @click.command(cls=NefiaCommand)
-@click.argument("name", metavar="FILE", type=click.Path(allow_dash=True))
+@click.argument("file", type=click.Path(allow_dash=True))
 @click.option(
     "--identity",
     metavar="FILE",
@@ -87,7 +87,7 @@ REPLACED = "before-restore"
 @pass_setup
 def restore(
     setup: Setup,
-    name: str,
+    file: str,
     identity: Path | None,
     passphrase_file: Path | None,
     addr: str | None,
@@ -108,11 +108,11 @@ def restore(
     from nefia.storage.backup.revived_keys import revived_keys
     from nefia.storage.snapshot.backup import summarize
 
-    file = Path("the input" if name == STREAM else name)  # Only messages use it.
-    with _source(name) as source:
-        backup, digest = _open(source, file, digest, identity, passphrase_file)
+    shown = Path("the input" if file == STREAM else file)  # Only messages use it.
+    with _source(file) as source:
+        backup, digest = _open(source, shown, digest, identity, passphrase_file)
     manifest, summary = backup.manifest, summarize(backup.snapshot)
-    _show(file, manifest, summary)
+    _show(shown, manifest, summary)
     files = with_new_keys(backup, summary, line) | _with_config(backup, addr)
     line(f"Files: {', '.join(map(str, files))}")
     if trees := [path for each in backup.file_sets for path in each.paths if path in each.entries]:
