@@ -1,4 +1,4 @@
-"""Debian has BBR only as a module, and allows it only to processes with CAP_NET_ADMIN."""
+"""Debian has BBR only as a module, which the kernel loads only for a process with CAP_NET_ADMIN."""
 
 import subprocess
 import sys
@@ -36,4 +36,4 @@ def test_the_shipped_unit_gets_bbr_for_its_entries(tmp_path):
             return {"bbr", "cubic"} <= {*hosts.all[0].run("ss", "-Hti", "dport = :9700").split()}
 
         at_leisure(uses_both, "the entries have BBR, and the heartbeats CUBIC")
-    assert "CAP_NET_ADMIN" in why_not_without_capabilities()
+    assert why_not_without_capabilities() == "", "once BBR is loaded, every process may use it"
