@@ -8,11 +8,9 @@ from collections.abc import Iterator
 import click
 
 from nefia import __version__
-from nefia.cli.framework import commands_of
 from nefia.cli.root import root
+from tools.command_tree import global_options, own_options, spelling, usage, walk
 
-GLOBAL_OPTIONS = frozenset({"config", "state_dir", "help"})
-"""The options that every command accepts. The page lists them once."""
 BEGINNING = """\
 .\\" Made by `python -m tools.manual`.
 .TH NEFIA 1 "" "nefia {version}" "User Commands"
@@ -94,55 +92,31 @@ def render() -> str:
     """Return the page in troff's man macros."""
     purpose = (root.help or "").partition(".")[0]
     lines = [BEGINNING.format(version=__version__, purpose=purpose).rstrip()]
-    for parameter in root.params:
-        if parameter.name in GLOBAL_OPTIONS:
-            lines += _option(parameter)
+    for option in global_options():
+        lines += _option(option)
     lines.append(".SH COMMANDS")
-    lines += _commands(root, "nefia")
+    for name, command in walk("nefia", root):
+        if not isinstance(command, click.Group):
+            lines += _command(name, command)
     lines.append(ENDING.rstrip())
     for code, meaning in EXITS:
         lines += [".TP", f".B {code}", _text(meaning)]
     return "\n".join(lines) + "\n"
 
 
-def _commands(group: click.Group, path: str) -> Iterator[str]:
-    """Yield a section for each command, and for each subcommand of a group."""
-    for name, command in commands_of(group).items():
-        if command.hidden:
-            continue
-        if isinstance(command, click.Group):
-            yield from _commands(command, f"{path} {name}")
-            continue
-        arguments = [p for p in command.params if isinstance(p, click.Argument)]
-        words = [f"{path} {name}", *map(_metavar, arguments)]
-        yield f".SS {_text(' '.join(words))}"
-        yield _text(command.help or "")
-        for parameter in command.params:
-            if parameter.name not in GLOBAL_OPTIONS:
-                yield from _option(parameter)
+def _command(name: str, command: click.Command) -> Iterator[str]:
+    yield f".SS {_text(usage(name, command))}"
+    yield _text(command.help or "")
+    for option in own_options(command):
+        yield from _option(option)
 
 
-def _option(parameter: click.Parameter) -> Iterator[str]:
-    if not isinstance(parameter, click.Option) or parameter.hidden:
-        return
+def _option(option: click.Option) -> Iterator[str]:
     yield ".TP"
-    names = ", ".join(parameter.opts + parameter.secondary_opts)
-    value = "" if parameter.is_flag else f" {_metavar(parameter)}"
-    yield f".B {_text(names + value)}"
-    yield _text(parameter.help or "")
-    if parameter.show_default:
-        yield _text(f"Default: {parameter.default}.")
-
-
-def _metavar(parameter: click.Parameter) -> str:
-    if parameter.metavar:
-        return parameter.metavar
-    if isinstance(parameter.type, click.Choice):
-        return "|".join(map(str, parameter.type.choices))
-    if isinstance(parameter, click.Argument):
-        name = str(parameter.name).upper()
-        return name if parameter.required else f"[{name}]"
-    return parameter.type.name.upper().replace(" RANGE", "")
+    yield f".B {_text(spelling(option))}"
+    yield _text(option.help or "")
+    if option.show_default:
+        yield _text(f"Default: {option.default}.")
 
 
 def _text(text: str) -> str:
