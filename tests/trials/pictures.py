@@ -1,4 +1,4 @@
-"""Take the README's pictures again, of three real nodes after a failover. It needs root.
+"""Take the manual's pictures again, of three real nodes after a failover. It needs root.
 
 python -m tests.trials.pictures [DIRECTORY]
 
