@@ -29,8 +29,8 @@ from benchmarks.compare import IN_FLIGHT, PAYLOAD_BYTES, WARM_UP
 from benchmarks.idle import SETTLE_SECONDS, rows_of
 from benchmarks.measure import machine, measure, positive, require_known, table
 from benchmarks.nefia_cluster import NefiaCluster
-from benchmarks.takeover import VERSIONS, Hub
-from benchmarks.virtual_ip import Nefia, in_turn, side_by_side
+from benchmarks.takeover import SITES, VERSIONS
+from benchmarks.virtual_ip import in_turn, side_by_side
 from nefia.cli.bench.load import LoadPlan
 from tests.end_to_end.readme_hub import ReadmeHub
 from tests.releases.installed import program_of
@@ -90,7 +90,7 @@ def writes(rounds: int) -> Iterator[Cost]:
 
 
 def failovers(rounds: int) -> Iterator[Cost]:
-    for title, site in (("a virtual IP", Nefia), ("a hub", partial(Hub, peers=10))):
+    for title, site in SITES.items():
         systems = {name: partial(site, release=release) for name, release in VERSIONS.items()}
         with side_by_side(systems) as sites:
             for fault in ("switchover", "kill", "vanish"):

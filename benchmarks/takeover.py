@@ -1,8 +1,8 @@
 """Compare the silence of a small and a large hub with that of a bare virtual IP.
 
-    python -m benchmarks.takeover [--trials 7] [FAULT ...]
+    python -m benchmarks.takeover [--trials 7] [--release COMMIT] [--only-large] [FAULT ...]
 
-It needs root. The sites are those of `virtual_ip`, for this checkout and the last release, and take
+It needs root. The sites are those of `virtual_ip`, for this checkout and a release, and take
 turns. A hub is a gateway behind a virtual IP, and its client asks through the tunnel. Every peer
 has a preshared key and has had a handshake, so a new hub calls them all. Only the client answers,
 and its place among them is random. The large hub has access rules.
@@ -11,6 +11,7 @@ and its place among them is random. The large hub has access rules.
 from __future__ import annotations
 
 import argparse
+import math
 import signal
 import statistics
 import sys
@@ -20,11 +21,12 @@ from ipaddress import IPv4Address
 from pathlib import Path
 
 from benchmarks.measure import machine, positive, require_known, table
-from benchmarks.virtual_ip import VIP, Nefia, in_turn, side_by_side, summary
+from benchmarks.virtual_ip import VIP, Nefia, in_turn, side_by_side
 from nefia.tls.tunnel_keys import new_preshared_key, new_private_key, public_key_of
 from tests.end_to_end.tunnels import HUB_IN_TUNNEL, PORT, write_tunnel
 from tests.hosts import Host
 from tests.releases import RELEASES
+from tests.releases.installed import install
 from tests.waiting import at_leisure, until
 
 FAULTS = ("kill", "switchover")
@@ -102,13 +104,19 @@ class Hub(Nefia):
         return all(page["peers"][0]["latest_handshake"] for page in pages)
 
 
-ADDRESS = "virtual IP"
+LARGE_HUB = "a hub with 1,000 peers and rules"
 SITES = {
-    ADDRESS: Nefia,
-    "10 peers": partial(Hub, peers=10),
-    "1,000 peers and rules": partial(Hub, peers=1000, rules=RULES),
+    "a virtual IP": Nefia,
+    "a hub with 10 peers": partial(Hub, peers=10),
+    LARGE_HUB: partial(Hub, peers=1000, rules=RULES),
 }
 VERSIONS = {"nefia": None, "release": RELEASES[-1]}
+
+
+def quantiles(seconds: list[float]) -> str:
+    ordered = sorted(seconds)
+    ninetieth = ordered[math.ceil(0.9 * len(ordered)) - 1]
+    return f"{statistics.median(ordered):.3f} / {ninetieth:.3f} / {ordered[-1]:.3f} s"
 
 
 def main() -> None:
@@ -117,26 +125,28 @@ def main() -> None:
     )
     parser.add_argument("faults", metavar="FAULT", nargs="*", help=", ".join(FAULTS))
     parser.add_argument("--trials", type=positive, default=7)
+    parser.add_argument("--release", choices=RELEASES, default=RELEASES[-1])
+    parser.add_argument("--only-large", action="store_true", help="leave out the other sites")
     options = parser.parse_args()
     require_known(parser, options.faults, FAULTS)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("told to end"))  # Clean up on SIGTERM.
     print(f"{machine()}\n", flush=True)
+    install(options.release)
+    versions = VERSIONS | {"release": options.release}
+    titles = [LARGE_HUB] if options.only_large else [*SITES]
     systems = {
-        f"{version} {title}": partial(site, release=release)
-        for title, site in SITES.items()
-        for version, release in VERSIONS.items()
+        f"{version} {title}": partial(SITES[title], release=release)
+        for title in titles
+        for version, release in versions.items()
     }
     rows = []
     with side_by_side(systems) as sites:
         for fault in options.faults or FAULTS:
             found = in_turn(sites, fault, options.trials)
-            for title in SITES:
-                rows.append([fault, title])
-                for version in VERSIONS:
-                    own, address = found[f"{version} {title}"], found[f"{version} {ADDRESS}"]
-                    rows[-1] += summary(own), statistics.median(own) / statistics.median(address)
-    headers = (each for version in VERSIONS for each in (version, "times the address"))
-    print(table(["median / worst", "", *headers], rows))
+            for title in titles:
+                figures = [quantiles(found[f"{version} {title}"]) for version in versions]
+                rows.append([fault, title, *figures])
+    print(table(["median / 90th percentile / worst", "", *versions], rows))
 
 
 if __name__ == "__main__":
