@@ -153,6 +153,8 @@ class TenureManager(LeaderServices):
         """The end of the lease that Raft has earned. The guard may not have heard of it yet."""
         self._were_up: list[str] = []
         """The vital services that were starting or running when a tenure last ran."""
+        self._has_lost_term = False
+        """True from a lapse that has cost this node its term, until some node leads again."""
         self._reconfigured = trio.Event()
         """Set and replaced when the list of services has been replaced."""
         self._guard_added = trio.Event()
@@ -542,6 +544,9 @@ class TenureManager(LeaderServices):
         term = self._state.lapsed_term
         if term and not self._may_lead(term):
             self._end_lapse(TERM_IS_OVER)
+            self._has_lost_term = True
+        if self._replica.raft.leader_id not in (None, self._node.node_id):
+            self._has_lost_term = False
 
     def _end_lapse(self, reason: str) -> None:
         """Have the guard stop the kept services, and refuse their term from now on."""
@@ -649,11 +654,21 @@ class TenureManager(LeaderServices):
         self._report_uptime()
 
     def _note_interruption(self) -> None:
-        """Count a resumed term as an interruption if its lapse has stopped a vital service."""
+        """Count a lapse that has stopped a vital service, if no other node has led since.
+
+        This node has then resumed its term, or has won a new one.
+        """
         leader = self._replica.raft.leader
-        if leader is None or leader.lapse is None or not self._state.lapsed_term:
+        if leader is None:
             return
-        if not all(self._keeps(name) for name in self._were_up):
+        if self._has_lost_term:
+            has_stopped_any = bool(self._were_up)
+        elif leader.lapse and self._state.lapsed_term:
+            has_stopped_any = not all(self._keeps(name) for name in self._were_up)
+        else:
+            has_stopped_any = False
+        self._has_lost_term = False
+        if has_stopped_any:
             self._replica.lease_monitor.note_interruption(self._clock.now(), leader.term_start)
 
     def _report_uptime(self) -> None:

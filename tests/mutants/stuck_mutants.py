@@ -42,8 +42,8 @@ STUCK_MUTANTS = (
     _mutant(
         "a leader with poor links never gives up",
         "failures",
-        "leader.lapse is None or not unaffected",
-        "True",
+        "if not unaffected:",
+        "if True:",
         "the_third_interruption_moves_the_lead_and_is_a_warning",
         "results",
     ),

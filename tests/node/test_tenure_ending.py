@@ -320,14 +320,19 @@ async def test_a_node_without_a_guard_resumes_its_term_without_a_wait(nursery):
     assert await node.shown() == [RUNS]
 
 
-async def test_a_lapse_that_was_given_up_is_no_interruption_of_the_next_tenure(nursery):
+@pytest.mark.parametrize(("leader_between", "interruptions"), [(None, 1), ("b", 0)])
+async def test_a_lapse_that_costs_the_term_is_an_interruption_unless_another_node_takes_over(
+    nursery, leader_between, interruptions
+):
     node = await ServingNode(nursery, INNER, has_guard=False).lead()
     await node.step_down(may_resume=True)
     await node.step_down()
-    node.raft.term += 1
+    node.follow(leader_between, TERM + 1)
+    await node.notify_observers()
+    node.follow("a", TERM + 2)
     await node.resume()
     assert await node.shown() == [RUNS]
-    assert node.replica.lease_monitor.interruptions(0) == []
+    assert len(node.replica.lease_monitor.interruptions(0)) == interruptions
 
 
 async def test_a_kept_tunnel_can_be_stopped_while_the_guard_cleans_up(nursery):

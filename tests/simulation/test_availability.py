@@ -189,6 +189,14 @@ def test_a_suspect_successor_with_a_slow_disk_does_not_hand_the_lead_straight_ba
 
 
 @pytest.mark.release
+def test_a_flapping_leader_that_wins_each_new_term_gives_way() -> None:
+    """It is back before the slow voter has stored its vote for another node."""
+    cuts = Fault(Kind.FLAP, pairs=delay_of("n1", 0).pairs, seconds=1.3, pause=4.0)
+    leaders = leaders_under([Fault(Kind.SLOW, ("n3",), seconds=1.0), cuts], witness="n3")
+    assert leaders[-1] == "n2"
+
+
+@pytest.mark.release
 def test_large_changes_to_a_member_behind_a_narrow_link_move_nothing() -> None:
     narrow = Fault(Kind.NARROW, ("n3",), seconds=0.5, pause=1.0, megabits=5.0)
     assert leaders_under([narrow]) == ["n1"]

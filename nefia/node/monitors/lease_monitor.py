@@ -44,7 +44,7 @@ class LeaseMonitor:
         self._term = term
 
     def note_interruption(self, now: float, index: int) -> None:
-        """Note that a lapse has stopped a service, and that the term was resumed at `index`."""
+        """Note that a lapse has stopped a service, and that this node led again from `index`."""
         self._interruptions.append((now, index))
 
     def interruptions(self, now: float) -> list[int]:

@@ -96,8 +96,12 @@ class Failures:
         setbacks = self._results.setbacks_too_many()
         heard = self._findings.heard
         unaffected = [peer for peer in heard if heard[peer].reach.outlasted in setbacks]
-        if leader.lapse is None or not unaffected:
+        if not unaffected:
             return None
+        if leader.lapse is None:
+            # A node that was elected for another reason gets a fresh chance.
+            is_after_setback = leader.term_start in setbacks
+            return Failure(causes.LeadershipLost(), unaffected) if is_after_setback else None
         silent_seconds = round(leader.began_at - leader.lapse.contact_at, 2)
         return Failure(causes.MajoritySilent(silent_seconds), unaffected)
 

@@ -11,11 +11,12 @@ then do is their own affair: `start_timeout` and `on_failure` deal with it. Any 
 
 A *setback* is a lapse of the lease that has cost something:
 
-* It has stopped a service. That counts for ten minutes (`monitors.lease_monitor`).
+* It has stopped a service. That counts for ten minutes (`monitors.lease_monitor`), also if the
+  leader has had to win a new term.
 * It has come during an outage, and so has kept the leader from getting to work. That counts until
   the outage ends. A leader that is 420 ms from the others has two of these a second.
 
-A setback is named by the log index at which the leader resumed its term, so the numbers only grow.
+A setback is named by the log index from which the leader led again, so the numbers only grow.
 """
 
 from __future__ import annotations
@@ -119,13 +120,18 @@ class Results:
         )
 
     def forget(self) -> None:
-        """Note that the term is over."""
+        """Note that the term is over.
+
+        This node may win the next one too. So the members go on with their `lease_trial` until
+        another node leads.
+        """
         if self.is_idle:
             self.idle_terms += 1
         self.is_idle = False
         self._timers = Stopwatches(self._clock)
         self._end_outage()
-        self.symptoms = Symptoms()
+        is_undecided = self._raft.leader_id is None
+        self.symptoms = Symptoms(setback=self._setback_to_announce() if is_undecided else 0)
 
     # Commits.
 
