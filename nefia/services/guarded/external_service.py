@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Generic, Protocol, TypeVar, cast
 
@@ -32,7 +31,8 @@ from nefia.guard.ipc import (
     Stop,
     ToGuard,
 )
-from nefia.guard.kinds.factory import removal_of, to_section
+from nefia.guard.kinds.factory import to_section
+from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink
 from nefia.node.settings import script_digests
 from nefia.services import systemd_units
 from nefia.services.guarded.hook_script import build_hook_script
@@ -259,23 +259,30 @@ class TunnelLink(ExternalService[WireguardConfig]):
         failure = await super()._start(replace(start, hub=hub))
         self._index = None
         with suppress(OSError):
-            self._index = socket.if_nametoindex(self.config.interface)
+            self._index = _index_of(self.config.interface)
         return failure
 
     def _polled_failure(self) -> str:
         if self.detail.failure:
             return self.detail.failure
         with suppress(OSError):
-            if not removal_of(self.config).is_present():
+            index = _index_of(self.config.interface)
+            if index is None:
                 return "something else has deleted its interface"
-            if self._index not in (None, socket.if_nametoindex(self.config.interface)):
+            if self._index not in (None, index):
                 return "something else has replaced its interface"
         return ""
 
 
+def _index_of(interface: str) -> int | None:
+    """Return None if there is no such interface. Raises OSError."""
+    with closing(Netlink(NETLINK_ROUTE)) as netlink:
+        return netlink.find_link(interface)
+
+
 def stray_link(config: WireguardConfig) -> str:
     """Return a message if the tunnel's interface exists on this standby, or "". Raises OSError."""
-    if not removal_of(config).is_present():
+    if _index_of(config.interface) is None:
         return ""
     return (
         f"{config.interface} is up on this node, which does not lead; find out who brings it "
