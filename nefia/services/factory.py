@@ -202,11 +202,10 @@ class ServiceFactory:
         logged: set[str] = set()
         while True:
             await sleep(self._clock, STRAYS_SECONDS)
-            status = self._node.services.status()
-            if self._node.leads or any(each.state != "stopped" for each in status):
+            if self._node.leads or any(it.state != "stopped" for it in self._tenures.status()):
                 continue
             try:
-                found = set(strays(self._configs))
+                found = set(await strays(self._configs))
             except OSError:
                 continue
             for sentence in sorted(found - logged):
@@ -214,9 +213,10 @@ class ServiceFactory:
             logged = found
 
 
-def strays(services: Iterable[ServiceConfig]) -> list[str]:
+async def strays(services: Iterable[ServiceConfig]) -> list[str]:
     """Return a message for each service that is present here. Raises OSError.
 
-    Call it only when this node's own services have ended. It takes a few system calls.
+    Call it only when this node's own services have ended.
     """
-    return [message for each in services if (message := kind_of(each).stray())]
+    checks = filter(None, (kind_of(each).stray for each in services))
+    return [message for check in checks if (message := await check())]

@@ -75,7 +75,7 @@ class Kind:
     """Looks after its interfaces while it runs, and returns the reason once they fail."""
     can_run: tuple[str, Callable[[Sequence[ServiceConfig]], Awaitable[str]]] | None = None
     """An eligibility check with its name. It gets all services, and returns its error or ""."""
-    stray: Callable[[], str] = str
+    stray: Callable[[], Awaitable[str]] | None = None
     """Returns a message if it is present although it should not run, or "". Raises OSError."""
     fence_without_guard: Callable[[], None] = lambda: None
     """Removes by force what is neither a process nor a unit. Blocks. Raises OSError."""

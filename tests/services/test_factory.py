@@ -6,9 +6,11 @@ import sys
 from pathlib import Path
 
 import pytest
+import trio
 
 from nefia.config import ServiceConfig
 from nefia.config.schema.services import AddressConfig, CommandConfig, WireguardConfig
+from nefia.guard.kinds.link_owner import MARK
 from nefia.services.factory import strays
 from nefia.services.guarded.external_service import TunnelLink
 from tests.hosts import Host, needs_hosts
@@ -16,10 +18,11 @@ from tests.hosts import Host, needs_hosts
 pytestmark = pytest.mark.realtime
 
 FOUND = """
+import trio
 from pathlib import Path
 from nefia.config.schema.services import WireguardConfig
 from nefia.services.factory import strays
-print(*strays([
+print(*trio.run(strays, [
     WireguardConfig(name="tunnel", config=Path("/etc/wireguard/wg0.conf")),
 ]), sep="\\n")
 """
@@ -31,7 +34,7 @@ def test_nothing_is_up_here() -> None:
         AddressConfig(name="floating", address="192.0.2.10/24", interface="lo"),
         CommandConfig(name="app", run=("true",)),
     ]
-    assert strays(services) == []
+    assert trio.run(strays, services) == []
 
 
 def test_a_tunnel_whose_link_is_gone_has_failed() -> None:
@@ -47,7 +50,15 @@ def test_a_tunnel_whose_link_is_gone_has_failed() -> None:
 def test_a_tunnel_that_is_up_is_named_with_the_remedy() -> None:
     with Host() as host:
         host.run("ip", "link", "add", "wg0", "type", "bridge")
+        host.run("ip", "link", "set", "wg0", "alias", MARK)
         tunnel = host.run(sys.executable, "-c", FOUND)
         assert tunnel.startswith("wg0 is up on this node, which does not lead")
         host.run(*tunnel.partition(", run ")[2].split())
+        assert host.run(sys.executable, "-c", FOUND) == "\n"
+
+
+@needs_hosts
+def test_the_hosts_own_link_with_the_tunnels_name_is_no_stray() -> None:
+    with Host() as host:
+        host.run("ip", "link", "add", "wg0", "type", "bridge")
         assert host.run(sys.executable, "-c", FOUND) == "\n"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 from typing import Generic, Protocol, TypeVar, cast
 
@@ -31,6 +32,7 @@ from nefia.guard.ipc import (
     Stop,
     ToGuard,
 )
+from nefia.guard.kinds import link_owner
 from nefia.guard.kinds.factory import to_section
 from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink
 from nefia.node.settings import script_digests
@@ -280,10 +282,15 @@ def _index_of(interface: str) -> int | None:
         return netlink.find_link(interface)
 
 
-def stray_link(config: WireguardConfig) -> str:
-    """Return a message if the tunnel's interface exists on this standby, or "". Raises OSError."""
-    if _index_of(config.interface) is None:
+async def stray_link(config: WireguardConfig) -> str:
+    """Return a message if this standby has a link that may be the hub, or "". Raises OSError."""
+    index = _index_of(config.interface)
+    if index is None:
         return ""
+    hub = partial(link_owner.hub_in, config.config)
+    with suppress(OSError):  # A link whose owner cannot be told may be the hub.
+        if await trio.to_thread.run_sync(link_owner.is_foreign, index, hub, abandon_on_cancel=True):
+            return ""
     return (
         f"{config.interface} is up on this node, which does not lead; find out who brings it "
         f"up. If it has the hub's key, run ip link delete {config.interface}"
