@@ -57,3 +57,27 @@ def test_an_own_address_that_is_about_to_expire_still_names_the_interface() -> N
 def test_nefias_link_local_address_is_found_after_a_rename() -> None:
     ours, static = (Address(packed("fe80::1"), 64, *each) for each in ((4, 3), (5, 2**32 - 1)))
     assert [*AddressTable([ours, static]).copies([ours.ip], None)] == [ours]
+
+
+async def test_a_node_scans_each_second_unless_it_runs_all_virtual_ips(
+    autojump_clock, monkeypatch
+) -> None:
+    scans = []
+
+    def examine(*_):
+        scans.append(round(trio.current_time()))
+        return [], [], {}, ()
+
+    monkeypatch.setattr(trio.to_thread, "run_sync", at_once)
+    monitor = AddressMonitor(TrioNodeClock(), Links(TrioNodeClock()))
+    monkeypatch.setattr(monitor, "_examine", examine)
+    monitor.configure([CONFIG])
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(monitor.run, lambda: True, None)
+        await trio.sleep(1.5)
+        monitor._running[CONFIG.name] = {VIP.ip: 1}
+        await trio.sleep(5)
+        monitor._running.clear()
+        await trio.sleep(2)
+        nursery.cancel_scope.cancel()
+    assert scans == [0, 1, 3, 6, 7, 8]

@@ -37,6 +37,8 @@ from nefia.services.virtual_ip.conflicts import WARNING_SECONDS, Conflicts, IsMe
 from nefia.services.virtual_ip.interfaces import on_tunnels
 
 SCAN_SECONDS = 1.0
+LEADER_SCAN_SECONDS = 3.0
+"""While all virtual IPs run here, no copy can be a stray, and a scan only finds what to report."""
 RETRY_SECONDS = 60.0
 SETTLE_SECONDS = 0.25
 """After a start, the previous leader's last announcement may still be on its way."""
@@ -136,9 +138,17 @@ class AddressMonitor:
             while True:
                 self._reconfigured = trio.Event()
                 await self._scan(is_serving=is_serving())
-                due = next_tick(self._clock, SCAN_SECONDS) if self._configs else math.inf
-                with self._clock.deadline_scope(due):
-                    await self._reconfigured.wait()
+                await self._await_next_scan()
+
+    async def _await_next_scan(self) -> None:
+        leader_due = next_tick(self._clock, LEADER_SCAN_SECONDS)
+        while not self._reconfigured.is_set():
+            due = next_tick(self._clock, SCAN_SECONDS) if self._configs else math.inf
+            with self._clock.deadline_scope(due):
+                await self._reconfigured.wait()
+            # A service's entry is empty until a scan has seen its addresses.
+            if due >= leader_due or not all(self._running.get(it.name) for it in self._configs):
+                return
 
     async def _scan(self, *, is_serving: bool) -> None:
         # In a thread: the kernel answers only when nobody else is changing an interface.
