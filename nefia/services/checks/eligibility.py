@@ -23,7 +23,7 @@ from attrs import define, frozen
 
 from nefia.api.remarks.causes import FailedCheck
 from nefia.api.services import CheckCannotStart
-from nefia.base.clock import NodeClock, sleep, tick
+from nefia.base.clock import NodeClock, tick
 from nefia.base.text import printable
 from nefia.config import ServiceConfig
 from nefia.config.kinds import problems
@@ -208,6 +208,11 @@ class EligibilityCheck:
         """The reason of each check that counts as failed."""
         return self._standing | {what: why for what, why in self._reasons.items() if why}
 
+    def _report_if_new(self, what: str, reason: str) -> None:
+        """Most checks have the same result each second for months."""
+        if what in self._pending or reason != self._reasons[what]:
+            self._report(what, reason)
+
     def _report(self, what: str, reason: str) -> None:
         self._reasons[what] = reason
         self._pending.discard(what)
@@ -260,7 +265,7 @@ class EligibilityCheck:
 
     async def _repeat(self, what: str, check: Callable[[], Awaitable[str]], seconds: float) -> None:
         while True:
-            self._report(what, await check())
+            self._report_if_new(what, await check())
             await tick(self._clock, seconds)
 
     async def _watch_problems(self) -> None:
@@ -283,7 +288,7 @@ class EligibilityCheck:
         """Runs out of turn do not count toward the thresholds, which would otherwise shrink."""
         members = self._member_health
         while True:
-            self._report(what, self._judge(condition, await self._can_run(condition)))
+            self._report_if_new(what, self._judge(condition, await self._can_run(condition)))
             due = self._clock.now() + condition.interval
             for _ in range(MAX_RERUNS):
                 with self._clock.deadline_scope(due) as interval:
@@ -292,7 +297,8 @@ class EligibilityCheck:
                 if interval.cancelled_caught or self._clock.now() >= due:
                     break
                 await self._can_run(condition)
-            await sleep(self._clock, max(0.0, due - self._clock.now()))
+            else:
+                await self._clock.sleep_until(due)
 
     async def _can_run(self, condition: Condition) -> str:
         """Run the check once, report that as the latest result, and return its error."""
