@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import math
 import socket
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from ipaddress import IPv4Address, IPv6Address, ip_network
-from typing import Literal
+from typing import Literal, TypeAlias
 
 import trio
 
@@ -16,15 +17,21 @@ from nefia.base.execute import execute
 from nefia.base.text import ip_of, parse_address
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.services import ServiceConfig
+from nefia.guard.linux import nftables as nft
 from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink, unpacked
-from nefia.hub.dnat import Packet, diversions
+from nefia.hub.dnat import Packet, diversions, has_legacy_nat
 from nefia.hub.hubs import tunnels_of
 from nefia.node.node import Node
 
 INTERVAL_SECONDS = 10.0
+RECHECK_SECONDS = 60.0
+"""The pause between looks while the rules stay the same. An address may move to another link."""
 MAX_ADDRESSES = 64
 LOOK_SECONDS = 10.0
 """The time limit for reading the rules. After it, the last result stays."""
+
+_Dialed: TypeAlias = tuple[str, Literal["tcp", "udp"], int, IPv4Address | IPv6Address]
+"""A service's name, with the protocol, the port and the address that its clients dial."""
 
 
 class DivertedPorts:
@@ -37,15 +44,25 @@ class DivertedPorts:
         self.found: list[PortDiverted] = []
 
     async def run(self) -> None:
+        """Look again after each change, since listing the rules of Docker takes a program."""
+        seen = None
+        due = -math.inf
         while True:
             await tick(self._clock, INTERVAL_SECONDS)
-            with self._clock.deadline_scope(self._clock.now() + LOOK_SECONDS), suppress(OSError):
-                self.found = await self._look()
+            dialed = [*self._dialed()]
+            if not dialed:
+                self.found = []
+                seen = None
+                continue
+            now = self._clock.now()
+            with self._clock.deadline_scope(now + LOOK_SECONDS), suppress(OSError):
+                generation = await trio.to_thread.run_sync(_generation, abandon_on_cancel=True)
+                if generation is None or (dialed, generation) != seen or now >= due:
+                    self.found = await self._look(dialed)
+                    seen = dialed, generation
+                    due = now + RECHECK_SECONDS
 
-    async def _look(self) -> list[PortDiverted]:
-        dialed = [*self._dialed()]
-        if not dialed:
-            return []
+    async def _look(self, dialed: Sequence[_Dialed]) -> list[PortDiverted]:
         ips = {ip for *_, ip in dialed}
         links = await trio.to_thread.run_sync(_links_of, ips, abandon_on_cancel=True)
         packets = {
@@ -53,10 +70,7 @@ class DivertedPorts:
         }
         return lost_ports(packets, await diversions([*packets], execute))
 
-    def _dialed(
-        self,
-    ) -> Iterator[tuple[str, Literal["tcp", "udp"], int, IPv4Address | IPv6Address]]:
-        """Yield each service's name with what its clients dial."""
+    def _dialed(self) -> Iterator[_Dialed]:
         for name, tunnel in tunnels_of(self._node).items():
             if tunnel.last_file and (port := tunnel.last_file.listen_port):
                 ips = self._addresses(tunnel.config.sources)
@@ -75,6 +89,16 @@ class DivertedPorts:
         hosts = named or [ip for each in self.services for ip in each.ips]
         hosts = hosts or [parse_address(each)[0] for each in own]
         return [ip for ip in map(ip_of, hosts[:MAX_ADDRESSES]) if ip and not ip.is_loopback]
+
+
+def _generation() -> int | None:
+    """Return a number that changes with the NAT rules, or None if this machine has no such number.
+
+    iptables-legacy does not count its changes. It blocks while the kernel looks for a module.
+    """
+    with suppress(OSError):
+        return None if has_legacy_nat(4) or has_legacy_nat(6) else nft.generation()
+    return None
 
 
 def lost_ports(services: Mapping[Packet, str], targets: Mapping[Packet, str]) -> list[PortDiverted]:

@@ -120,13 +120,19 @@ async def diversions(packets: Sequence[Packet], run: Execute) -> dict[Packet, st
     return found
 
 
+def has_legacy_nat(version: int) -> bool:
+    """Tell whether iptables-legacy has its table of NAT. Running that program would load it."""
+    with suppress(OSError):
+        return "nat" in _LEGACY_TABLES[version].read_text().split()
+    return False
+
+
 async def _listings(version: int) -> list[tuple[tuple[str, ...], str]]:
     """Return the commands that list other programs' NAT, each with the chain to start in."""
     name = _IPTABLES[version]
     found: list[tuple[tuple[str, ...], str]] = []
-    with suppress(OSError):  # Running iptables-legacy would load its table.
-        if "nat" in _LEGACY_TABLES[version].read_text().split():
-            found.append(((f"{name}-legacy-save", "-t", "nat"), "PREROUTING"))
+    if has_legacy_nat(version):
+        found.append(((f"{name}-legacy-save", "-t", "nat"), "PREROUTING"))
     with suppress(OSError):
         nat_chains = partial(nft.base_chains, nft.PREROUTING, only_nat=True)
         for chain in await trio.to_thread.run_sync(nat_chains, abandon_on_cancel=True):

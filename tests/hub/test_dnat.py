@@ -9,9 +9,11 @@ from ipaddress import ip_address
 import pytest
 import trio
 from attrs import evolve
+from trio.testing import MockClock
 
+from nefia.base.clock import TrioNodeClock
 from nefia.base.execute import execute
-from nefia.hub.diverted_ports import lost_ports
+from nefia.hub.diverted_ports import DivertedPorts, lost_ports
 from nefia.hub.dnat import Packet, diversions
 from tests.hosts import Host, needs
 
@@ -102,3 +104,32 @@ def test_a_port_is_lost_only_if_no_address_of_an_ip_version_has_it() -> None:
     assert lost_ports(services, {web: "10.42.0.7"}) == []
     [lost] = lost_ports(services, dict.fromkeys((PORTAL, web), "10.42.0.7"))
     assert (lost.service, lost.port, lost.target) == ("portal", 443, "10.42.0.7")
+
+
+def test_the_rules_are_listed_after_a_change_and_otherwise_once_a_minute(monkeypatch) -> None:
+    looks = []
+
+    async def look(_):
+        looks.append(round(trio.current_time()))
+        return []
+
+    async def watch(host: Host) -> None:
+        ports = DivertedPorts(None, TrioNodeClock())
+        dialed = [("portal", "tcp", 443, PORTAL.ip)]
+        monkeypatch.setattr(ports, "_dialed", lambda: dialed)
+        monkeypatch.setattr(ports, "_look", look)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(ports.run)
+            await trio.sleep_until(85)
+            host.run("iptables-nft", "-t", "nat", "-A", "PREROUTING", "-p", "tcp", *TO_POD.split())
+            await trio.sleep_until(105)
+            dialed.append(("portal", "tcp", 80, PORTAL.ip))
+            await trio.sleep_until(125)
+            monkeypatch.setattr("nefia.hub.diverted_ports.has_legacy_nat", lambda _: True)
+            await trio.sleep_until(145)
+            nursery.cancel_scope.cancel()
+
+    monkeypatch.setattr("nefia.hub.diverted_ports.has_legacy_nat", lambda _: False)
+    with Host() as host, ThreadPoolExecutor(1, initializer=host.move_thread_here) as there:
+        there.submit(trio.run, watch, host, clock=MockClock(autojump_threshold=0)).result()
+    assert looks == [10, 70, 90, 110, 130, 140]
