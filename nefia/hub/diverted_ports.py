@@ -19,7 +19,8 @@ from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.services import ServiceConfig
 from nefia.guard.linux import nftables as nft
 from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink, unpacked
-from nefia.hub.dnat import Packet, diversions, has_legacy_nat
+from nefia.hub.dnat import Packet, diversions
+from nefia.hub.gateway.iptables import has_legacy_table
 from nefia.hub.hubs import tunnels_of
 from nefia.node.node import Node
 
@@ -96,8 +97,10 @@ def _generation() -> int | None:
 
     iptables-legacy does not count its changes. It blocks while the kernel looks for a module.
     """
+    if has_legacy_table(4, "nat") or has_legacy_table(6, "nat"):
+        return None
     with suppress(OSError):
-        return None if has_legacy_nat(4) or has_legacy_nat(6) else nft.generation()
+        return nft.generation()
     return None
 
 

@@ -17,7 +17,6 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from ipaddress import IPv4Address, IPv6Address, ip_network
-from pathlib import Path
 from typing import Any, Literal, TypeAlias
 
 import trio
@@ -25,13 +24,11 @@ from attrs import frozen
 
 from nefia.base.execute import Execute
 from nefia.guard.linux import nftables as nft
+from nefia.hub.gateway import iptables
 from nefia.hub.gateway.chains import FAMILIES
 
 MAX_DEPTH = 16
 """The kernel allows no more nested jumps."""
-_IPTABLES = {4: "iptables", 6: "ip6tables"}
-_LEGACY_TABLES = {4: Path("/proc/net/ip_tables_names"), 6: Path("/proc/net/ip6_tables_names")}
-_FAMILY = {4: 2, 6: 10}
 _OPTIONS = {
     "-p": "protocol",
     "-d": "daddr",
@@ -120,25 +117,19 @@ async def diversions(packets: Sequence[Packet], run: Execute) -> dict[Packet, st
     return found
 
 
-def has_legacy_nat(version: int) -> bool:
-    """Tell whether iptables-legacy has its table of NAT. Running that program would load it."""
-    with suppress(OSError):
-        return "nat" in _LEGACY_TABLES[version].read_text().split()
-    return False
-
-
 async def _listings(version: int) -> list[tuple[tuple[str, ...], str]]:
     """Return the commands that list other programs' NAT, each with the chain to start in."""
-    name = _IPTABLES[version]
+    name = iptables.NAMES[version]
+    family = iptables.CHAINS[version].family
     found: list[tuple[tuple[str, ...], str]] = []
-    if has_legacy_nat(version):
+    if iptables.has_legacy_table(version, "nat"):
         found.append(((f"{name}-legacy-save", "-t", "nat"), "PREROUTING"))
     with suppress(OSError):
         nat_chains = partial(nft.base_chains, nft.PREROUTING, only_nat=True)
         for chain in await trio.to_thread.run_sync(nat_chains, abandon_on_cancel=True):
-            if chain == (_FAMILY[version], "nat", "PREROUTING") and shutil.which(f"{name}-nft"):
+            if chain == (family, "nat", "PREROUTING") and shutil.which(f"{name}-nft"):
                 found.append(((f"{name}-nft-save", "-t", "nat"), chain.name))
-            elif chain.family in (_FAMILY[version], nft.INET):
+            elif chain.family in (family, nft.INET):
                 table = (FAMILIES[chain.family], chain.table)
                 found.append((("nft", "--json", "--terse", "list", "table", *table), chain.name))
     return found

@@ -125,11 +125,11 @@ def test_the_rules_are_listed_after_a_change_and_otherwise_once_a_minute(monkeyp
             await trio.sleep_until(105)
             dialed.append(("portal", "tcp", 80, PORTAL.ip))
             await trio.sleep_until(125)
-            monkeypatch.setattr("nefia.hub.diverted_ports.has_legacy_nat", lambda _: True)
+            monkeypatch.setattr("nefia.hub.diverted_ports.has_legacy_table", lambda *_: True)
             await trio.sleep_until(145)
             nursery.cancel_scope.cancel()
 
-    monkeypatch.setattr("nefia.hub.diverted_ports.has_legacy_nat", lambda _: False)
+    monkeypatch.setattr("nefia.hub.diverted_ports.has_legacy_table", lambda *_: False)
     with Host() as host, ThreadPoolExecutor(1, initializer=host.move_thread_here) as there:
         there.submit(trio.run, watch, host, clock=MockClock(autojump_threshold=0)).result()
     assert looks == [10, 70, 90, 110, 130, 140]

@@ -24,7 +24,7 @@ from nefia.guard.linux.nftables import Chain
 CHAINS = {4: Chain(2, "filter", "FORWARD"), 6: Chain(10, "filter", "FORWARD")}
 """Where iptables-nft keeps the chain."""
 _LEGACY_TABLES = {4: Path("/proc/net/ip_tables_names"), 6: Path("/proc/net/ip6_tables_names")}
-_NAMES = {4: "iptables", 6: "ip6tables"}
+NAMES = {4: "iptables", 6: "ip6tables"}
 _CHANGING = re.compile(r"(?m)^#.*| \[\d+:\d+\]$")
 """The dates and counters in what iptables-save prints."""
 MAX_PAUSES = 10
@@ -112,17 +112,23 @@ def nft_programs(
 ) -> Iterator[tuple[str, Chain]]:
     """Yield each installed iptables-nft whose chain exists, with that chain."""
     for version in sorted(versions):
-        if CHAINS[version] in chains and shutil.which(program := f"{_NAMES[version]}-nft"):
+        if CHAINS[version] in chains and shutil.which(program := f"{NAMES[version]}-nft"):
             yield program, CHAINS[version]
 
 
+def has_legacy_table(version: int, name: str) -> bool:
+    """Tell whether iptables-legacy has loaded this table. Running that program would load it."""
+    with suppress(OSError):
+        return name in _LEGACY_TABLES[version].read_text().split()
+    return False
+
+
 def legacy_programs(versions: Collection[int]) -> Iterator[str]:
-    """Yield each installed iptables-legacy whose table is loaded. Running it would load it."""
+    """Yield each installed iptables-legacy whose table of filters is loaded."""
     for version in sorted(versions):
-        with suppress(OSError):
-            if "filter" in _LEGACY_TABLES[version].read_text().split():
-                names = (f"{_NAMES[version]}-legacy", _NAMES[version])
-                yield from [*filter(shutil.which, names)][:1]
+        if has_legacy_table(version, "filter"):
+            names = (f"{NAMES[version]}-legacy", NAMES[version])
+            yield from [*filter(shutil.which, names)][:1]
 
 
 def _changes(interface: str, listing: list[str]) -> list[str]:
