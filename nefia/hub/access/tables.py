@@ -16,9 +16,9 @@ from contextlib import closing, suppress
 
 from nefia.guard.linux import nftables as nft
 from nefia.guard.linux.netlink import CREATE, NETLINK_NETFILTER, Netlink, attribute
-from nefia.guard.linux.nftables import nest, number, table_name
+from nefia.guard.linux.nftables import nest, number
 from nefia.hub.access.layout import HOOKS, AddressSet, Layout, named
-from nefia.hub.link.kept_table import KeptTable
+from nefia.hub.link.kept_table import KeptTable, in_table_name
 
 PREFIX = "nefia_access"
 PRIORITY = -10_010
@@ -126,7 +126,7 @@ class AccessTables:
     """Call its methods in a thread: they wait for other programs' commits, and raise OSError."""
 
     def __init__(self, interface: str) -> None:
-        name = _in_name(interface)
+        name = in_table_name(interface)
         self._owned = _Table(f"{PREFIX}/{name}", PRIORITY, _OWNER)
         self._copy = _Table(_COPY + name, PRIORITY + 1)
         self._socket: _Socket | None = None
@@ -167,14 +167,10 @@ class AccessTables:
             self._socket = self._owned.layout = None
 
 
-def _in_name(interface: str) -> str:
-    return table_name(interface).removeprefix(table_name(""))
-
-
 def interfaces_with_copy(configured: Iterable[str]) -> set[str]:
     """Return the interfaces that have a plain table, even if they are gone. Raises OSError."""
     links = (name for _, name in socket.if_nameindex())
-    known = {_in_name(each): each for each in (*links, *configured)}
+    known = {in_table_name(each): each for each in (*links, *configured)}
     tables = (chain.table for chain in nft.base_chains(nft.FORWARD))
     names = {table.removeprefix(_COPY) for table in tables if table.startswith(_COPY)}
     return {known.get(name, name) for name in names}

@@ -79,11 +79,11 @@ from attrs import frozen
 
 from nefia.guard.linux import nftables as nft
 from nefia.guard.linux.netlink import CREATE, attribute, attributes_in, each_attribute
-from nefia.guard.linux.nftables import EQUAL, REGISTER, UNEQUAL, nest, number, table_name
+from nefia.guard.linux.nftables import EQUAL, REGISTER, UNEQUAL, nest, number
 from nefia.hub.access.layout import DNS_PORT, IPV4, IPV6, Version, named
 from nefia.hub.answers.destinations import Destination, Kind, Network
 from nefia.hub.link import matches
-from nefia.hub.link.kept_table import KeptTable
+from nefia.hub.link.kept_table import KeptTable, in_table_name
 from nefia.hub.link.matches import ACK, RST, SYN
 
 PREFIX = "nefia_answers/"
@@ -174,7 +174,7 @@ class AnswerTable(KeptTable):
     """All methods raise OSError. Only those that change the table wait for others' commits."""
 
     def __init__(self, interface: str) -> None:
-        super().__init__(PREFIX + table_name(interface).removeprefix(table_name("")))
+        super().__init__(PREFIX + in_table_name(interface))
         self._link = interface
         self._destinations: tuple[Destination, ...] = ()
 

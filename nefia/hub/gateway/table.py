@@ -48,10 +48,10 @@ from collections.abc import Iterator
 
 from nefia.guard.linux import nftables as nft
 from nefia.guard.linux.netlink import IPV4_BYTES, attribute, attributes_in
-from nefia.guard.linux.nftables import REGISTER, UNEQUAL, number, table_name
+from nefia.guard.linux.nftables import REGISTER, UNEQUAL, number
 from nefia.hub.gateway.nat import Translation
 from nefia.hub.link import matches
-from nefia.hub.link.kept_table import KeptTable
+from nefia.hub.link.kept_table import KeptTable, in_table_name
 
 PREFIX = "nefia_gateway/"
 _COUNTING = {"arrived": -10_000, "passed": 10_000}
@@ -69,7 +69,7 @@ class GatewayTable:
     """All methods raise OSError. `make` and `remove` wait for other programs' commits."""
 
     def __init__(self, interface: str) -> None:
-        self._table = KeptTable(PREFIX + table_name(interface).removeprefix(table_name("")))
+        self._table = KeptTable(PREFIX + in_table_name(interface))
         self._interface = interface
         self._leaves = matches.comes_from(interface) + matches.goes_to(interface, UNEQUAL)
         self._made_for: Translation | None = None

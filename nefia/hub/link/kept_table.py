@@ -8,6 +8,11 @@ from nefia.guard.linux.netlink import attributes_in
 _HANDLE = 3
 
 
+def in_table_name(interface: str) -> str:
+    """Return an interface's name as it stands in the name of a table."""
+    return nft.table_name(interface).removeprefix(nft.table_name(""))
+
+
 class KeptTable(nft.Table):
     """A table that knows whether the kernel still has it as it was made. Methods raise OSError.
 
