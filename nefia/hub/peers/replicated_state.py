@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import lru_cache
 from ipaddress import ip_network
 from typing import Protocol
 
@@ -76,9 +77,8 @@ class ReplicaTunnelStore:
     def registry(self) -> PeerRegistry:
         machine, members = self.replica.applier.machine, {}
         for member in self.replica.raft.log.configuration.members:
-            with suppress(ValueError):  # The address is a host name.
-                host = parse_address(member.address)[0].partition("%")[0]
-                members[str(ip_network(host))] = member.id
+            if network := _host_network(member.address):
+                members[network] = member.id
         tunnels, now = machine.tunnels, machine.time_ms
         peers, disabled = tunnels.table.records, tunnels.disabled.records
         profiles = tunnels.profiles
@@ -93,3 +93,14 @@ class ReplicaTunnelStore:
         raft = self.replica.raft
         may_lead = raft.leader is not None or raft.lapse is not None
         return may_lead and raft.term == term and self.is_started()
+
+
+@lru_cache
+def _host_network(address: str) -> str:
+    """Return a member's IP address as a network, or "" for a host name.
+
+    It is cached, since a hub asks for the registry at each poll, request and change of the state.
+    """
+    with suppress(ValueError):
+        return str(ip_network(parse_address(address)[0].partition("%")[0]))
+    return ""
