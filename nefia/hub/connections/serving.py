@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import suppress
+from contextlib import closing
 from functools import partial
 from typing import Protocol
 
@@ -22,6 +22,7 @@ from nefia.hub.connections.feed import Feed
 from nefia.hub.connections.kernel import Kernel, own_networks
 from nefia.hub.connections.ledger import Caps, Ledger, Refusal
 from nefia.hub.connections.tracker import Tracker
+from nefia.hub.link.route_watch import RouteWatch
 
 POLL_SECONDS = 1.0
 """How often the members and the caps are looked at."""
@@ -72,10 +73,12 @@ class Serving:
         self._feed_scopes: dict[str, trio.CancelScope] = {}
         self._refusal = Refusal()
         self._refused_at = -math.inf
+        self._moving: frozenset[bytes] | None = None
+        """The moving addresses for which the ledger's `own_networks` were found."""
 
     async def run(self, goes_on: Callable[[], bool]) -> None:
         """Return once `goes_on` is false, since the guard may end a tunnel without a call."""
-        with self.scope:
+        with self.scope, closing(RouteWatch("lo")) as routes:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self.tracker.run)
                 while self.is_stopping or goes_on():
@@ -84,7 +87,7 @@ class Serving:
                         self.ledger.caps = self._node.caps()
                         await self.tracker.read_events()
                     if self.ledger.needs_own_networks:
-                        await self._follow_networks()
+                        await self._follow_networks(routes)
                     await tick(self._clock, POLL_SECONDS)
                 nursery.cancel_scope.cancel()
 
@@ -140,14 +143,20 @@ class Serving:
             self._feed_scopes[node_id] = trio.CancelScope()
             nursery.start_soon(_run_in, self._feed_scopes[node_id], feed)
 
-    async def _follow_networks(self) -> None:
-        """Docker makes a network for each Compose project that starts."""
-        look = partial(own_networks, self.ledger.moving)
-        with suppress(OSError):  # The next poll looks again.
-            networks = await trio.to_thread.run_sync(look, abandon_on_cancel=True)
-            if networks != self.ledger.own_networks:
-                self.ledger.own_networks = networks
-                self.tracker.read_again()
+    async def _follow_networks(self, routes: RouteWatch) -> None:
+        """Docker makes a network for each Compose project that starts, and each brings a route."""
+        moving = self.ledger.moving
+        if not routes.take_change() and moving == self._moving:
+            return
+        try:
+            networks = await trio.to_thread.run_sync(own_networks, moving, abandon_on_cancel=True)
+        except OSError:
+            routes.close()  # The next poll looks again.
+            return
+        self._moving = moving
+        if networks != self.ledger.own_networks:
+            self.ledger.own_networks = networks
+            self.tracker.read_again()
 
     def _note(self, path: Path) -> None:
         for feed in self._feeds.values():
