@@ -84,6 +84,7 @@ def follow_page(company: Company) -> int:
     told = answer_setup(company, first)
     assert tuple(re.findall(rf"(\S+) +to {VIRTUAL_IP}:", told)) == FORWARDED
     assert ", ".join(FORWARDED) in prose(PAGE)
+    assert "Without access rules, a device" in told
     assert "admit 9700/tcp, 9700/udp, 9750/tcp." in told
     joins = re.findall(JOIN.replace("TOKEN", r"\S+"), told)
     for machine, command in zip(others, joins, strict=True):
