@@ -76,3 +76,12 @@ def test_the_script_takes_back_the_line_that_0_5_has_written(host, with_docker):
     assert "firewall is off" in host.run(*with_docker, "sh", "-c", f"{script} 2>&1")
     host.run(script, "--remove")
     assert host.run("find", "/etc/sysctl.d", "/etc/modules-load.d", "-type", "f") == ""
+
+
+def test_the_script_warns_of_what_a_killed_container_has_left(host):
+    remove = ("sh", "-c", f"{ROOT / 'scripts/prepare-host'} --remove 2>&1")
+    host.run("mount", "-t", "tmpfs", "tmpfs", "/etc/sysctl.d")
+    host.run("mount", "-t", "tmpfs", "tmpfs", "/etc/modules-load.d")
+    assert "warning" not in host.run(*remove)
+    host.run("nft", "add", "table", "inet", "nefia_wg0")
+    assert "In that case, reboot" in host.run(*remove)
