@@ -25,7 +25,7 @@ PUBLIC = frozenset(
         *("file", "directory", "keys", "subject", "expires_at", "own", "other", "how_to_join"),
         *("names", "first", "parts", "what", "record", "warning", "port_error"),
         *("queue", "task_state", "target", "state", "link_error", "source", "former", "firewall"),
-        *("behind", "ahead", "groups", "unpinned", "duration", "until"),
+        *("behind", "ahead", "groups", "unpinned", "duration", "until", "protocol"),
     )
 )
 """The fields of warnings, causes and events that hold names, or only nefia's own words."""

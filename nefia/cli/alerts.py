@@ -208,7 +208,8 @@ def _read_url() -> str:
         return str(click.prompt(PROMPT, hide_input=True, err=True))
     lines = [*filter(None, clean_lines(sys.stdin.buffer.read(MAX_FILE_BYTES)))]
     if len(lines) != 1:
-        raise InvalidArgument(f"stdin has {len(lines)} lines", hint="give one URL")
+        hint = "give one URL" if lines else "give one URL; with docker exec, add -it to be asked"
+        raise InvalidArgument(f"stdin has {len(lines)} lines", hint=hint)
     return lines[0]
 
 

@@ -281,7 +281,8 @@ _ABBREVIATIONS = {"id": "ID", "ms": "(ms)"}
 
 
 def _sentence(text: str, *, capital: bool = False) -> str:
-    if capital:
+    # A command or a path has to be typed as it is.
+    if capital and not text.startswith(("nefia ", "docs/")):
         text = text[:1].upper() + text[1:]
     return text if not text or text[-1] in ".?!" else text + "."
 

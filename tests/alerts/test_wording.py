@@ -15,6 +15,7 @@ from nefia.api.remarks import Coded, causes, kind_of
 from nefia.api.remarks.alerts import AlertChannelFails
 from nefia.api.remarks.answers import NetworkSilent
 from nefia.api.remarks.faults import MemberUnreachable, NodeUnfit, ServiceDown
+from nefia.api.remarks.ports import PortDiverted
 from nefia.api.services import GatewayWithoutNat, ServiceStatus
 from tests.node.conditions import rounds
 
@@ -155,3 +156,8 @@ def test_any_text_becomes_inert_and_fits() -> None:
         for each in (message.title, message.body):
             each.encode()
             assert not [it for it in ("@a", "<", ">", "](", "\r", "\x1b", "\u202e") if it in each]
+
+
+def test_a_diverted_port_is_named_with_its_protocol():
+    diverted = Trouble("node-2", PortDiverted("portal", "TCP", 443, "172.17.0.2:80").coded())
+    assert "no client reaches TCP port 443 of portal" in told(begun=[diverted]).body

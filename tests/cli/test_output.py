@@ -161,3 +161,16 @@ class TestControls:
             if isinstance(node, ast.Call) and ast.unparse(node.func) in ways
         }
         assert printing == {"output.py"}
+
+
+@pytest.mark.parametrize(
+    ("hint", "shown"),
+    [
+        ("try again", "Try again."),
+        ("nefia person list shows them", "nefia person list shows them."),
+        ("docs/operate/alerts.md has examples", "docs/operate/alerts.md has examples."),
+    ],
+)
+def test_a_hint_gets_a_capital_unless_it_begins_with_a_command_or_a_page(capsys, hint, shown):
+    output.show_error(ServiceFailed("it has failed", hint=hint))
+    assert capsys.readouterr().err.endswith(f" {shown}\n")

@@ -174,6 +174,11 @@ class SealedFile:
 
 
 def _foreign(start: bytes, path: Path) -> DataDamaged:
+    if not start:
+        return DataDamaged(
+            f"{path} is empty",
+            hint="use another copy; if it comes through docker exec or docker run, add -i there",
+        )
     if start == MAGIC.replace(b"\n", b"\r") or start.startswith(
         (b"\xff\xfea\0", b"\xef\xbb\xbfage")
     ):

@@ -130,7 +130,7 @@ def test_a_corrupt_file_for_a_key_is_reported_in_one_line(sealed, path, corrupt)
         ("age-encryption.org/v1\n".encode("utf-8-sig"), "saved as text", "as a binary file"),
         (b"-----BEGIN AGE ENCRYPTED FILE-----\n", "in ASCII armor", "nefia.age | base64 -di"),
         (b'{"format": 1}\n', "is not a file of nefia backup", "use nefia snapshot restore"),
-        (b"", "is not a file of nefia backup", "use nefia snapshot restore"),
+        (b"", "is empty", "add -i there"),
     ],
 )
 def test_a_foreign_file_is_recognized_by_its_beginning(sealed, path, start, cause, hint):
