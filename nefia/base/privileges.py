@@ -7,10 +7,10 @@ import os
 import pwd
 import signal
 
-from nefia.base.linux import checked
+from nefia.base.linux import checked, signal_at_parents_death
 
 # linux/prctl.h, linux/capability.h
-_PR_SET_PDEATHSIG, _PR_SET_DUMPABLE, _PR_SET_NO_NEW_PRIVS = 1, 4, 38
+_PR_SET_DUMPABLE, _PR_SET_NO_NEW_PRIVS = 4, 38
 _CAPABILITY_VERSION_3, _CAPABILITY_WORDS = 0x20080522, 6
 
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -31,4 +31,4 @@ def drop_privileges(account: pwd.struct_passwd | None) -> None:
     checked(_libc.capset(header, (ctypes.c_uint32 * _CAPABILITY_WORDS)()))
     checked(_libc.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0))
     checked(_libc.prctl(_PR_SET_DUMPABLE, 0, 0, 0, 0))  # Its memory holds keys and cookies.
-    checked(_libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0))  # A new user resets it.
+    signal_at_parents_death(signal.SIGKILL)  # A new user resets it.
