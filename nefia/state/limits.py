@@ -25,6 +25,8 @@ MAX_LEVELS = 200
 """The nesting depth of JSON arrays and objects. It is at least that allowed in a request."""
 MAX_RESULT_BYTES = 256 * 1024
 MAX_ERROR_BYTES = 16 * 1024
+SHORT_TEXT_BYTES = 256
+"""A result or error up to this size may use the room that is kept for unfinished tasks."""
 MAX_NAME_BYTES = 128
 """The size of the name of a queue, user, worker or label."""
 MAX_HOST_BYTES = 255
@@ -63,6 +65,8 @@ MAX_DETAIL_CHARACTERS = 500
 CODED_PREFIX, MAX_CODED_CHARACTERS = '{"code":', 2_000
 """The beginning and the length of a detail that is a code with its data (`cluster.events`)."""
 MAX_DELAY_MS = 365 * DAY_MS
+MAX_PERIOD_MS = 32 * DAY_MS
+"""The longest period of a schedule: a month, with room for a change of the clocks."""
 MIN_LEASE_MS = SECOND_MS
 MAX_LEASE_MS = DAY_MS
 MAX_ATTEMPTS = 1_000
@@ -111,9 +115,3 @@ assert max(MAX_PUSH_TASKS, MAX_CLAIM_TASKS, MAX_SWEPT_TASKS) <= MAX_EXPIRIES_PER
 def effort(size_bytes: int) -> int:
     """Return the cost of changing a record of this size, in units of one small record."""
     return 1 + size_bytes // EFFORT_BYTES
-
-
-MAX_PERIOD_MS = 32 * 24 * 3_600_000
-"""The longest period of a schedule: a month, with room for a change of the clocks."""
-SHORT_TEXT_BYTES = 256
-"""A result or error up to this size may use the room that is kept for unfinished tasks."""
