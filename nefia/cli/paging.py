@@ -63,8 +63,11 @@ def all_pages(setup: Setup, request: Read[P], **options: Any) -> Answer[P]:
         page = setup.answer(request, **options)
         for key, part in page.json.items():
             if isinstance(part, list):
-                part = [*whole.get(key, ()), *part]
-            whole[key] = whole.get(key, {}) | part if isinstance(part, dict) else part
+                whole.setdefault(key, []).extend(part)
+            elif isinstance(part, dict):
+                whole.setdefault(key, {}).update(part)
+            else:
+                whole[key] = part
         if not page.result.cursor:
             return Answer(request.result_of(whole), whole)
         request = replace(request, cursor=page.result.cursor)
