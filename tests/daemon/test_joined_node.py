@@ -20,6 +20,7 @@ from nefia.cli import units
 from nefia.cli.cluster import join as join_command
 from nefia.config import load
 from nefia.config.push.store import PushStore, Version
+from nefia.hub.link import joining
 from nefia.provisioning.join_answer import Owner
 from nefia.state.cluster.statements import encode_statement
 from nefia.state.records import Statement
@@ -259,7 +260,7 @@ async def test_the_same_line_continues_after_a_failed_start(elsewhere, monkeypat
     assert "has joined already" in again.stdout
 
 
-async def test_nothing_is_written_while_a_link_has_the_tunnels_name(elsewhere):
+async def test_only_the_key_is_kept_while_a_link_has_the_tunnels_name(elsewhere, monkeypatch):
     key = "cGFzc3dvcmRwYXNzd29yZHBhc3N3b3JkcGFzc3dvcmQ="
     text = f"[Interface]\nPrivateKey = {key}\nListenPort = 7\n"
     write_file(path := elsewhere.shared / "lo.conf", text.encode(), 0o600)
@@ -267,3 +268,9 @@ async def test_nothing_is_written_while_a_link_has_the_tunnels_name(elsewhere):
     result = await elsewhere.join()
     assert "the cluster's tunnel is lo, but this machine has a lo of its own" in result.stderr
     assert not any(each.exists() for each in (path, elsewhere.config))
+    assert elsewhere.config.with_name(join_command.PENDING_KEY).exists()
+
+    monkeypatch.setattr(joining, "why_foreign", lambda *_: "")
+    elsewhere.shared.with_name("sent").rename(elsewhere.shared)
+    again = await nefia(*elsewhere.words, "--addr", "127.0.0.2:7")
+    assert again.exit_code == 0, again.stderr

@@ -287,6 +287,8 @@ def _own_key(pending: Path) -> ec.EllipticCurvePrivateKey:
     """Return the key of an earlier attempt, whose answer may have been lost, or a new key.
 
     A token is valid for only one key. The key has a temporary name until its certificate arrives.
+    It also stays if the answer is refused, as for a conflicting file or link: the token is bound to
+    it by then, and the same command must work once the conflict is gone.
     """
     from nefia.tls.certificates import private_key, private_key_pem
     from nefia.tls.openssl import ec as curves
