@@ -6,11 +6,12 @@ import pytest
 from msgspec.structs import astuple
 
 from nefia.base.errors import InvalidArgument, NotFound
+from nefia.hub.actions import log_search
 from nefia.hub.link.device import PeerStatus
 from nefia.hub.link.endpoints import EndpointRecorder
 from nefia.hub.people.roster import Roster
 from nefia.state.records import Identity, Person
-from nefia.state.tunnels import connection_log
+from nefia.state.tunnels import connection_log, timelines
 from tests.hub.actions.conftest import three  # noqa: F401
 from tests.hub.actions.office import PRINTER, new_key, refused
 from tests.portal.web import *  # noqa: F403
@@ -73,6 +74,50 @@ async def test_the_log_answers_by_time_person_device_and_address(three):  # noqa
 
     first = await office.tunnel("log", limit=2)
     assert await origins(office, cursor=first["cursor"]) == annas[1:]
+
+
+@pytest.mark.parametrize("max_mentions", [0, timelines.MAX_MENTIONS], ids=["scan", "index"])
+async def test_a_text_finds_the_names_and_addresses_of_their_time(
+    office, monkeypatch, max_mentions
+):
+    monkeypatch.setattr(timelines, "MAX_MENTIONS", max_mentions)
+    _, phone = await a_week(office)
+    await office.tunnel("rotate", name=phone["name"], public_key=new_key())
+    await office.tunnel("rename", name=phone["name"], new_name="mobile")
+    annas = ["[2001:db8::7]:1", "203.0.113.9:1"]
+    for text in ("PHON", "aNNa", phone["allowed_ips"][0].partition("/")[0]):
+        assert await origins(office, search=text) == annas
+    assert await origins(office, search="203.0.113.9") == annas[1:]
+    assert await origins(office, search="print") == ["198.51.100.7:1"]
+    assert await origins(office, search="mobile") == []
+
+    first = await office.tunnel("log", search="n", limit=1)
+    rest = await origins(office, search="n", cursor=first["cursor"])
+    assert rest == ["198.51.100.7:1", "203.0.113.9:1"]
+
+
+async def test_a_text_search_reads_no_entry_of_other_devices(office, monkeypatch):
+    await a_week(office)
+    read = []
+    monkeypatch.setattr(log_search, "_mentions", lambda entry, _: read.append(entry.endpoint))
+    await origins(office, search="203.0.113.9")
+    assert read == ["198.51.100.7:1", "203.0.113.9:1"], "the printer stands in the tunnel's file"
+
+
+@pytest.mark.parametrize("long_seconds", [0, 399, 400, timelines.LONG_SECONDS])
+async def test_a_search_by_time_finds_an_entry_that_began_long_before(
+    office, monkeypatch, long_seconds
+):
+    monkeypatch.setattr(timelines, "LONG_SECONDS", long_seconds)
+    await office.ask("tunnel_log_keep", retention="720h")
+    for seconds in (0, 200, 400):
+        await hear(office, PRINTER, "198.51.100.7:1", TUESDAY + seconds)
+    await hear(office, PRINTER, "198.51.100.8:1", TUESDAY + DAY)
+    assert await origins(office, since="2026-03-03T09:09:40Z") == [
+        "198.51.100.8:1",
+        "198.51.100.7:1",
+    ]
+    assert await origins(office, since="2026-03-03T09:09:41Z") == ["198.51.100.8:1"]
 
 
 async def test_a_device_that_has_lost_its_access_is_not_still_connected(office):

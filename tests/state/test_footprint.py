@@ -13,7 +13,7 @@ from msgspec.structs import astuple, replace
 from nefia.state import codec
 from nefia.state import commands as c
 from nefia.state.machine import Machine
-from nefia.state.records import ClientSettings, Refusal
+from nefia.state.records import ClientSettings, PeerSighting, Refusal
 from tests.state.state_driver import DAY_MS, NEW_SESSION
 from tests.state.test_memory_limit import CLAIM, LARGE, limited, push, reloaded
 
@@ -56,6 +56,14 @@ def peer_with_profile(n, routes):
     return [c.AddTunnelPeerV4(*astuple(*peer(n)), owner=f"Owner {n}", group=f"g{n}", client=client)]
 
 
+def logged(n):
+    """Give a device a day's entries, each from an address that no other entry has."""
+    [added] = peer(n)
+    endpoints = (f"[2001:db8:1111:2222:3333:4444:{n:x}:{i:x}]:51820" for i in range(1, 21))
+    seen = tuple(PeerSighting("wg0", added.public_key, each, 1000 + n) for each in endpoints)
+    return [c.SetLogRetention(DAY_MS), added, *(c.RecordSightings((each,)) for each in seen)]
+
+
 SHAPES = {
     "tiny": lambda n: [push()],
     "large": lambda n: [push(LARGE)],
@@ -75,6 +83,7 @@ SHAPES = {
     "peers": peer,
     "profiles": lambda n: peer_with_profile(n, 0),
     "routes": lambda n: peer_with_profile(n, 100),
+    "connections": logged,
 }
 
 

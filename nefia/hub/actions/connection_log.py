@@ -120,11 +120,12 @@ class ConnectionLogActions:
 
     async def _identity_of(self, who: str) -> Identity:
         """The log also knows people whose devices are gone, and whom the hub has forgotten."""
+        if identity := self._log.timelines.person_with_id(who):
+            return identity
         records = self._log.table.records
         newest = self._log.timelines.people()
-        if by_id := [each for each in newest if each.id == who]:
-            return by_id[0]
-        found = {it for it in newest if records[place_of(newest[it])].person_name == composed(who)}
+        name = composed(who)
+        found = {each for each in newest if records[place_of(newest[each])].person_name == name}
         try:
             person = await find_person(self._hubs, who)
             found = {person.identity} if person.id == who else found | {person.identity}

@@ -20,7 +20,7 @@ from nefia.hub.link.endpoints import CONNECTED_SECONDS
 from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.state.records import Identity, LoggedConnection, PeerState
 from nefia.state.tunnels.connection_log import ConnectionLog, Place
-from nefia.state.tunnels.timelines import Position, place_of
+from nefia.state.tunnels.timelines import Position, addresses_of, place_of
 
 Asked: TypeAlias = api.LogShow | api.PortalLog
 
@@ -34,7 +34,7 @@ class LogSearch:
 
     records: Mapping[Place, LoggedConnection]
     candidates: list[Position]
-    """Those of the device or the person, or else all, in order."""
+    """The entries that the index could not rule out, in order."""
     directory: PeerDirectory
     asked: Asked
     identity: Identity | None
@@ -50,10 +50,7 @@ class LogSearch:
         identity: Identity | None,
         now: int,
     ) -> LogSearch:
-        if asked.device:
-            candidates = _of_device(log, directory, asked.device)
-        else:
-            candidates = log.timelines.of(identity)
+        candidates = _candidates(log, directory, asked, identity)
         expired_ms = now - log.retention_ms
         return cls(log.table.records, candidates, directory, asked, identity, expired_ms)
 
@@ -67,9 +64,9 @@ class LogSearch:
     def _matching(self) -> Iterator[tuple[Position, LoggedConnection]]:
         """Yield the entries that pass all filters, the one that began last first."""
         asked = self.asked
-        since = api.seconds_of(asked.since) if asked.since else -math.inf
+        earliest = _earliest_handshake(asked)
         until = api.seconds_of(asked.until) if asked.until else math.inf
-        text = composed(asked.search).casefold()
+        text = _folded(asked.search)
         end = bisect_left(self.candidates, True, key=lambda position: position[0] > until)
         if asked.cursor:
             end = bisect_left(self.candidates, asked.cursor, hi=end, key=_cursor)
@@ -78,8 +75,7 @@ class LogSearch:
             entry = self.records[place_of(position)]
             if entry.service != self.directory.service or entry.seen_ms <= self.expired_ms:
                 continue
-            # A device can send for a while after its last handshake, so that time counts too.
-            if entry.last_handshake + CONNECTED_SECONDS < since:
+            if entry.last_handshake < earliest:
                 continue
             if self.identity and entry.identity != self.identity:
                 continue
@@ -111,6 +107,26 @@ class LogSearch:
         )
 
 
+def _candidates(
+    log: ConnectionLog, directory: PeerDirectory, asked: Asked, identity: Identity | None
+) -> list[Position]:
+    """Look up one of the filters in the index: the one that usually leaves the fewest entries."""
+    if asked.device:
+        return _of_device(log, directory, asked.device)
+    if identity:
+        return log.timelines.of(identity)
+    if text := _folded(asked.search):
+        found = log.timelines.mentioning(text, lambda name: text in _folded(name))
+        if found is not None:
+            return found
+    return log.timelines.lasting_until(_earliest_handshake(asked))
+
+
+def _earliest_handshake(asked: Asked) -> float:
+    """A device can send for a while after its last handshake, so that time counts too."""
+    return api.seconds_of(asked.since) - CONNECTED_SECONDS if asked.since else -math.inf
+
+
 def _of_device(log: ConnectionLog, directory: PeerDirectory, wanted: str) -> list[Position]:
     """Select by the device's present name, and by the name in each entry."""
     peer = directory.find(wanted)
@@ -127,10 +143,13 @@ def _of_device(log: ConnectionLog, directory: PeerDirectory, wanted: str) -> lis
 
 def _mentions(entry: LoggedConnection, text: str) -> bool:
     """An address has to match whole, or a search for 10.77.0.2 would also find 10.77.0.23."""
-    public_address = entry.endpoint.rpartition(":")[0].strip("[]")
-    if text == public_address or any(text == it.partition("/")[0] for it in entry.addresses):
+    if text in addresses_of(entry):
         return True
-    return any(text in composed(name).casefold() for name in (entry.name, entry.person_name))
+    return any(text in _folded(name) for name in (entry.name, entry.person_name))
+
+
+def _folded(text: str) -> str:
+    return composed(text).casefold()
 
 
 def _cursor(position: Position) -> str:
