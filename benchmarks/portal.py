@@ -37,8 +37,8 @@ LISTEN = "127.0.0.1:8080"
 OPENID = {"issuer": "http://127.0.0.1:9", "client_id": "nefia", "staff": ["*"]}
 
 
-def form(directory: Path, stack: ExitStack) -> Hub:
-    """Start three hubs, and return the one that runs the tunnel and the portal."""
+def form(directory: Path, stack: ExitStack, nodes: int = 3) -> Hub:
+    """Start the hubs, and return the one that runs the tunnel and the portal."""
     interface = {
         "PrivateKey": new_pair().private,
         "ListenPort": str(PORT),
@@ -51,7 +51,7 @@ def form(directory: Path, stack: ExitStack) -> Hub:
         {"name": "portal", "kind": "portal", **portal},
     ]
     switch, hubs = stack.enter_context(Switch()), []
-    for number in (1, 2, 3):
+    for number in range(1, nodes + 1):
         switch.plug_in(host := stack.enter_context(Host()), f"192.0.2.{number}/24")
         hubs.append(hub := Hub(directory, f"node-{number}", f"192.0.2.{number}:9700"))
         hub.configure(services)
@@ -125,11 +125,17 @@ async def flood(url: httpx2.URL, cookie: str) -> Counter[str]:
     return codes
 
 
-def measure(hub: Hub) -> None:
+def sign_in(hub: Hub) -> httpx2.Client:
+    """Move this thread to the hub's machine, and return an administrator's browser there."""
     hub.host.move_thread_here()
     url, link = f"http://{LISTEN}", hub.call("sign_in_link")["url"]
     browser = httpx2.Client(base_url=url, headers={"Origin": url}, trust_env=False)
     browser.post(link, data=dict(re.findall(r'name="(\w+)" value="(.*?)"', browser.get(link).text)))
+    return browser
+
+
+def measure(hub: Hub) -> None:
+    browser = sign_in(hub)
     for before, size in zip((0, *SIZES), SIZES, strict=False):
         add_peers(hub, range(before, size))
         assert len(hub.host.run("wg", "show", "wg0", "peers").split()) == size
@@ -138,7 +144,9 @@ def measure(hub: Hub) -> None:
     pid, term = portal_pid(hub), hub.status()["term"]
     print(f"memory: {peak_mb(pid):.0f} MB", flush=True)
     cookie = "; ".join(map("=".join, browser.cookies.items()))
-    print(f"flood: {dict(trio.run(flood, httpx2.URL(url), cookie))}, at most {peak_mb(pid):.0f} MB")
+    print(
+        f"flood: {dict(trio.run(flood, browser.base_url, cookie))}, at most {peak_mb(pid):.0f} MB"
+    )
     assert hub.status()["term"] == term, "the flood has caused a failover"
     assert not any(each["failures"] for each in hub.status()["services"])
     until(lambda: answers(browser), "an answer after the flood")

@@ -1,50 +1,59 @@
-"""Each page of the portal and of the connection log, with 600 and 6,000 devices and a full log.
+"""The pages of the portal and `nefia tunnel log show`, with 600 and 6,000 devices and a full log.
 
-    python -m benchmarks.portal_pages
+    python -m benchmarks.portal_pages [SMALL LARGE]
 
-The real portal and a real node run in this process, without sockets or a WireGuard link. Only so
-can weeks of connections be logged in a minute. Each device has a person, and the larger hub has ten
-times the state limit. The two are asked in turn.
+It needs root. Each size has a real daemon with its tunnel and its portal process, and the two are
+asked in turn. Each device has a person, and the state limit grows with the devices.
+
+Weeks of connections cannot be waited for. So each hub first runs as a daemon that invents its
+sightings, and is then restarted as an ordinary daemon on the same data.
 """
 
 from __future__ import annotations
 
-import logging
+import json
+import math
 import statistics
+import sys
+import tempfile
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from functools import partial
+from pathlib import Path
 from unittest.mock import patch
 
-import structlog
-import trio
-
+import nefia.cli
 from benchmarks.measure import machine
-from nefia.config.tunnel.wg_quick import parse_tunnel_file
-from nefia.hub.hubs import Hubs
-from nefia.portal.middleware import RateLimit
-from nefia.state import commands
+from benchmarks.portal import add_peers, form, sign_in
+from nefia.api.assignments import MAX_ASSIGNMENTS
+from nefia.api.values import DEFAULT_PAGE_RECORDS
+from nefia.base.text import format_second
+from nefia.hub.link.endpoints import SIGHTINGS_PER_COMMAND, EndpointRecorder
+from nefia.hub.service import LAST_ENDPOINT_SECONDS
 from nefia.state.records import Identity, PeerSighting
-from tests.hub.actions.office import HUB_KEY, Office
-from tests.portal.web import Web
-from tests.state.test_state_tunnels import key
+from tests.end_to_end.vpn import Hub
+from tests.waiting import at_leisure
 
 SIZES = (600, 6000)
-LIMIT_BYTES_PER_DEVICE = 360 << 10
+LIMIT_KIB_PER_DEVICE = 360
 """That makes about the default limit of a machine with 1 GB for 600 devices."""
-ENTRIES_PER_DEVICE = 18
-BATCH = 250
-REPEATS = 15
+DAYS = 18
+"""Each device connects once on each of them, which is more than the log has room for."""
 DAY_SECONDS = 24 * 3600
 FIRST_DAY = 1_772_323_200
 """2026-03-01."""
-ANNA = Identity.local("person-77")
+PUBLIC_ADDRESS = "192.0.2.200"
+FILL_SECONDS = 900
+REPEATS = 15
+PERSON = Identity.local("person-17").id
 PAGES = (
     "/",
-    "/?search=device-77",
-    "/device?name=device-77",
+    "/?search=peer-17",
+    "/device?name=peer-17",
     "/people",
-    f"/person?id={ANNA.id}",
+    f"/person?id={PERSON}",
     "/invitations",
     "/invitations/new",
     "/access",
@@ -52,75 +61,133 @@ PAGES = (
     "/history",
     "/sign-ins",
     "/connections",
-    "/connections?device=device-77",
-    f"/connections?person={ANNA.id}",
+    "/connections?device=peer-17",
+    f"/connections?person={PERSON}",
     "/connections?from=2026-03-10&to=2026-03-10",
-    "/connections?search=10.77.0.79",
+    "/connections?from=2026-03-19",
+    "/connections?search=10.77.1.18",
+    f"/connections?search={PUBLIC_ADDRESS}",
+    "/connections?search=person",
+    "/connections?search=nobody",
+)
+LOG_FILTERS = (
+    ("peer-17",),
+    ("--person", "person-17"),
+    ("--search", "10.77.1.18"),
+    ("--search", "10.77.1.18", "--at", "2026-03-10"),
+    ("--search", "nobody"),
 )
 
 
-async def populate(office: Office, devices: int) -> None:
-    file = f"[Interface]\nPrivateKey = {HUB_KEY}\nAddress = 10.77.0.1/16\n"
-    office.files = {"wg0": parse_tunnel_file(file)}
-    await office.cluster.form("n1")
-    change = office.cluster.up["n1"].node.replica.change
-    await change(commands.SetStateLimit(devices * LIMIT_BYTES_PER_DEVICE))
-    await change(commands.SetLogRetention(30 * DAY_SECONDS * 1000))
+def run_inventing_daemon() -> None:
+    """Run `nefia`, but record weeks of handshakes in place of those that the link has."""
+    days = list(range(DAYS))
 
-    async def add(number: int) -> None:
-        name, person = f"device-{number}", Identity.local(f"person-{number}")
-        address = f"10.77.{number // 250}.{2 + number % 250}/32"
-        await change(commands.AddTunnelPeerV4("wg0", name, key(name), (address,)))
-        await change(commands.ChangePerson(person, person.subject))
-        await change(commands.AssignDevice("wg0", key(name), person))
+    async def update(recorder: EndpointRecorder, _peers: object, keys: set[str], _: float) -> None:
+        store, endpoint = recorder._memory, f"{PUBLIC_ADDRESS}:1"
+        while days:
+            morning = FIRST_DAY + days[0] * DAY_SECONDS
+            seen = [PeerSighting("wg0", key, endpoint, morning + n) for n, key in enumerate(keys)]
+            for first in range(0, len(seen), SIGHTINGS_PER_COMMAND):
+                await store.record(seen[first : first + SIGHTINGS_PER_COMMAND])
+            del days[0]
 
-    batches = [range(first, min(first + BATCH, devices)) for first in range(0, devices, BATCH)]
-    for batch in batches:
-        async with trio.open_nursery() as nursery:
-            for number in batch:
-                nursery.start_soon(add, number)
-    for day in range(ENTRIES_PER_DEVICE):
-        at = FIRST_DAY + day * DAY_SECONDS
-        for batch in batches:
-            seen = (PeerSighting("wg0", key(f"device-{n}"), "203.0.113.9:1", at + n) for n in batch)
-            await change(commands.RecordSightings(tuple(seen)))
-    assert (await office.tunnel("log", limit=1))["log"]["is_full"]
+    with patch.object(EndpointRecorder, "update", update):
+        nefia.cli.main()
 
 
-async def compare(name: str, requests: list[Callable[[], Awaitable[object]]]) -> None:
+def add_people(hub: Hub, devices: int) -> None:
+    pairs = [{"device": f"peer-{n}", "person": f"person-{n}"} for n in range(devices)]
+    for first in range(0, devices, MAX_ASSIGNMENTS):
+        part = pairs[first : first + MAX_ASSIGNMENTS]
+        hub.call("person_assign_many", timeout=FILL_SECONDS, assignments=part)
+
+
+def fill_log(hub: Hub, devices: int) -> None:
+    hub.call("tunnel_log_keep", retention="720h")
+    hub.stop()
+    config = json.loads(hub.config.read_text())
+    config["state_limit"] = f"{devices * LIMIT_KIB_PER_DEVICE}KiB"
+    hub.config.write_text(json.dumps(config))
+    code = "from benchmarks.portal_pages import run_inventing_daemon as run; run()"
+    inventing = [sys.executable, "-c", code, *hub.argv("daemon")[3:]]
+    with patch.object(hub, "program", return_value=inventing):
+        hub.start()
+    last = format_second(FIRST_DAY + (DAYS - 1) * DAY_SECONDS + devices - 1)
+
+    def has_last_entry() -> bool:
+        assert hub.process.poll() is None, hub.log_text
+        page = hub.ask("tunnel_log", limit=1) or {"entries": []}
+        return [each["first_seen"] for each in page["entries"]] == [last]
+
+    at_leisure(has_last_entry, "the log is filled", FILL_SECONDS, pause=1)
+    hub.stop()
+    hub.start()
+    at_leisure(hub.runs_services, "the services run", FILL_SECONDS, pause=1)
+    assert hub.call("tunnel_log", limit=1)["log"]["is_full"]
+
+
+class Office:
+    """One hub with its devices, and an administrator on its machine."""
+
+    def __init__(self, devices: int, stack: ExitStack) -> None:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        self._hub = hub = form(directory, stack, nodes=1)
+        add_peers(hub, range(devices))
+        add_people(hub, devices)
+        fill_log(hub, devices)
+        self._thread = stack.enter_context(ThreadPoolExecutor(1))
+        self._browser = self._thread.submit(sign_in, hub).result()
+
+    def open(self, path: str) -> None:
+        assert self._thread.submit(self._browser.get, path).result().status_code == 200
+
+    def show_log(self, filters: Sequence[str]) -> int:
+        """Return the number of entries that the command has listed."""
+        done = self._hub.cli("tunnel", "log", "show", *filters, timeout=FILL_SECONDS)
+        assert done.returncode == 0, done.stderr
+        return len(done.stdout.splitlines()[1:])
+
+
+def print_row(name: str, small_ms: float, large_ms: float) -> None:
+    print(f"| {name} | {small_ms:.1f} | {large_ms:.1f} | {large_ms / small_ms:.1f} |", flush=True)
+
+
+def compare(name: str, requests: list[Callable[[], object]]) -> None:
     times: list[list[float]] = [[] for _ in requests]
     for _ in range(REPEATS):
         for request, taken in zip(requests, times, strict=True):
             began = time.perf_counter()
-            assert getattr(await request(), "status", 200) == 200
+            request()
             taken.append(1000 * (time.perf_counter() - began))
-    small, large = map(statistics.median, times)
-    print(f"| `{name}` | {small:.1f} | {large:.1f} | {large / small:.1f} |", flush=True)
+    print_row(f"`{name}`", *map(statistics.median, times))
 
 
-async def measure() -> None:
-    async with trio.open_nursery() as nursery:
-        offices = [Office(nursery) for _ in SIZES]
-
-        def tunnels(hubs: Hubs) -> object:
-            office = next(it for it in offices if it.cluster.up["n1"].node is hubs.node)
-            return office.tunnels_of(hubs.node)
-
-        with patch.object(Hubs, "tunnels", tunnels), patch.object(RateLimit, "allows"):
-            for office, size in zip(offices, SIZES, strict=True):
-                await populate(office, size)
-            admins = [await Web(office).admin() for office in offices]
-            print(f"| page | ms with {SIZES[0]} | ms with {SIZES[1]} | ratio |\n|---|---|---|---|")
-            for path in PAGES:
-                await compare(path, [partial(admin.open, path) for admin in admins])
-            await compare("tunnel log show", [partial(it.tunnel, "log") for it in offices])
-        nursery.cancel_scope.cancel()
+def compare_whole_listings(offices: list[Office]) -> None:
+    """Without a filter the command fetches every page, so it runs only once."""
+    counts, total_ms, page_ms = [], [], []
+    for office in offices:
+        began = time.perf_counter()
+        counts.append(office.show_log(()))
+        total_ms.append(1000 * (time.perf_counter() - began))
+        page_ms.append(total_ms[-1] / math.ceil(counts[-1] / DEFAULT_PAGE_RECORDS))
+    print_row(f"`tunnel log show`, all {counts[0]} and {counts[1]} entries", *total_ms)
+    print_row(f"the same, for each page of {DEFAULT_PAGE_RECORDS} entries", *page_ms)
 
 
 def main() -> None:
+    small, large = map(int, sys.argv[1:] or SIZES)
     print(f"{machine()}\n", flush=True)
-    structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.ERROR))
-    trio.run(measure)
+    with ExitStack() as stack:
+        offices = [Office(small, stack), Office(large, stack)]
+        time.sleep(LAST_ENDPOINT_SECONDS)  # Until then, a new hub calls all of its devices.
+        print(f"| page | ms with {small} | ms with {large} | ratio |\n|---|---|---|---|")
+        for path in PAGES:
+            compare(path, [partial(office.open, path) for office in offices])
+        for filters in LOG_FILTERS:
+            name = " ".join(("tunnel log show", *filters))
+            compare(name, [partial(office.show_log, filters) for office in offices])
+        compare_whole_listings(offices)
 
 
 if __name__ == "__main__":
