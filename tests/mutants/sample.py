@@ -55,9 +55,23 @@ TARGETS = {
     "nefia/state/tunnels/rights.py": "tests/hub/",
     "nefia/state/tunnels/rule.py": "tests/hub/",
     "nefia/state/tunnels/visitors.py": "tests/hub/",
+    # The copies of open connections.
+    "nefia/hub/connections/*.py": "tests/hub/",
+    # The conditions.
+    "nefia/api/conditions.py": "tests/node/",
+    "nefia/node/conditions/*.py": "tests/node/",
+    "nefia/state/cluster/conditions.py": "tests/node/",
+    # The command worker. Its runner and keeper in base/ are left out: a mutant of theirs could
+    # send SIGKILL to any process group of the machine.
+    "nefia/admin/worker.py": "tests/admin/",
+    "nefia/cli/tasks/pool.py": "tests/cli/",
+    "nefia/cli/tasks/remote.py": "tests/cli/",
+    "nefia/cli/tasks/result.py": "tests/cli/",
+    "nefia/cli/tasks/task_command.py": "tests/cli/",
+    "nefia/cli/tasks/work.py": "tests/cli/",
 }
 """The files that are mutated, each with the directory of its nearest tests."""
-FURTHER_TESTS = ("cli", "daemon", "portal", "releases", "services", "simulation")
+FURTHER_TESTS = ("alerts", "daemon", "portal", "releases", "services", "simulation")
 TESTS = sorted({*TARGETS.values(), *(f"tests/{name}/" for name in FURTHER_TESTS)})
 MARKERS = {"landing": "not release and not realtime", "release": "release and not realtime"}
 """The tests of each check. Those on real time are left out, since they can fail by chance."""
