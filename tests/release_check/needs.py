@@ -105,7 +105,8 @@ NETWORK = (
     debian("wireguard-go"),
     debian("strace"),
 )
-IMAGES = (*AS_ROOT, debian("mmdebstrap"))
+# Ubuntu has mmdebstrap, but not the keys with which it checks Debian's packages.
+IMAGES = (*AS_ROOT, debian("mmdebstrap"), library("debian-archive-keyring"))
 CONTAINERS = (*NETWORK, *IMAGES, debian("systemd-container", "systemd-nspawn"))
 GUEST = (*IMAGES, debian("qemu-system-x86", "qemu-system-x86_64"), debian("e2fsprogs", "mke2fs"))
 LEMONLDAP = (
