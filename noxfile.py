@@ -43,7 +43,8 @@ def release(session: nox.Session) -> None:
     check = ("-m", "tests.release_check.run", *session.posargs)
     # Installing takes minutes, and would replace nefia under a check that is running.
     session.run(sys.executable, *check, "--preflight", external=True, log=False)
-    if {"-h", "--help", "--list", "--table"} & {*session.posargs}:
+    options = {argument.partition("=")[0] for argument in session.posargs}
+    if options & {"-h", "--help", "--list", "--table", "--export", "--import"}:
         return
     install(session, "release")
     session.run_install("scripts/setup-system", external=True)

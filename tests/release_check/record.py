@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+import secrets
 import sys
-from collections.abc import Sequence
+import time
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from attrs import asdict, evolve, field, frozen
-from attrs.validators import in_
+from attrs.validators import in_, instance_of, matches_re
 
 from tests.release_check.source_tree import SourceTree
 from tests.release_check.stage import FORMS, NORMAL, Stage
@@ -20,12 +22,42 @@ COLUMNS = ("stage", "source tree", "result", "minutes", "reason")
 @frozen
 class Result:
     stage: str
+    product: str
+    """The id of the files on which every stage depends."""
     tree: str
-    """The id of the files on which the stage depends."""
+    """The id of all that this stage depends on."""
     form: str = field(validator=in_(FORMS))
-    outcome: str = field(validator=in_((PASSED, FAILED, NOT_RUN)))
-    reason: str = ""
-    seconds: float = 0.0
+    log: str = field(validator=matches_re(r"\w[\w.-]*\.log"))
+    """The name of the run's log, which no run on any other machine has."""
+    began: float = field(validator=instance_of((int, float)))
+    outcome: str = field(default=NOT_RUN, validator=in_((PASSED, FAILED, NOT_RUN)))
+    reason: str = "running, or killed"
+    seconds: float = field(default=0.0, validator=instance_of((int, float)))
+
+
+def encode(results: Iterable[Result]) -> str:
+    return json.dumps([asdict(each) for each in results], indent=1)
+
+
+def decode(text: str | bytes) -> list[Result]:
+    """Raise ValueError or TypeError if the text is corrupt."""
+    return [Result(**each) for each in json.loads(text)]
+
+
+def elapsed_seconds(results: Iterable[Result]) -> float:
+    """Return for how long at least one of these runs was under way."""
+    total = 0.0
+    counted_until = 0.0
+    for result in sorted(results, key=lambda each: each.began):
+        ended = max(result.began + result.seconds, counted_until)
+        total += ended - max(result.began, counted_until)
+        counted_until = ended
+    return total
+
+
+def _hours(seconds: float) -> str:
+    hours, minutes = divmod(round(seconds / 60), 60)
+    return f"{hours} h {minutes:02} min"
 
 
 class Record:
@@ -35,15 +67,15 @@ class Record:
         self._path = path
         self.tree = tree
         try:
-            stored = json.loads(path.read_text()) if path.exists() else []
-            self.results = [Result(**each) for each in stored]
+            self.results = decode(path.read_text()) if path.exists() else []
         except (ValueError, TypeError) as error:
             sys.exit(f"{path} is corrupt ({error.args[0]}). Repair it, or delete it to start over.")
 
     def begin(self, stage: Stage, form: str) -> int:
         """Return the run's number, for `end`."""
         tree = self.tree.id_for(stage)
-        self.results.append(Result(stage.name, tree, form, NOT_RUN, "running, or killed"))
+        log = f"{len(self.results) + 1:03}-{stage.name}-{secrets.token_hex(4)}.log"
+        self.results.append(Result(stage.name, self.tree.product, tree, form, log, time.time()))
         self._save()
         return len(self.results) - 1
 
@@ -52,9 +84,19 @@ class Record:
         self.results[number] = evolve(begun, outcome=outcome, reason=reason, seconds=seconds)
         self._save()
 
+    def merge(self, others: Iterable[Result]) -> list[Result]:
+        """Add the runs of another checkout, and return those that are news here."""
+        runs = {each.log: each for each in self.results}
+        # A run that was exported before its end has no duration yet.
+        news = [new for new in others if new.log not in runs or new.seconds > runs[new.log].seconds]
+        runs |= {each.log: each for each in news}
+        self.results = sorted(runs.values(), key=lambda each: each.began)
+        self._save()
+        return news
+
     def _save(self) -> None:
         unfinished = self._path.with_suffix(".new")
-        unfinished.write_text(json.dumps([asdict(each) for each in self.results], indent=1))
+        unfinished.write_text(encode(self.results))
         unfinished.replace(self._path)
 
     def has_passed(self, stage: Stage, form: str) -> bool:
@@ -72,6 +114,17 @@ class Record:
         rows.insert(1, tuple("-" * width for width in widths))
         return "\n".join(f"| {' | '.join(map(str.ljust, row, widths))} |" for row in rows)
 
+    def durations(self, stages: Sequence[Stage]) -> str:
+        """Say how long the check has taken, without the pauses in which nothing ran."""
+        current = [runs[-1] for stage in stages if (runs := self._on_this_tree(stage))]
+        attempts = [each for each in self.results if each.product == self.tree.product]
+        return (
+            f"The current results took {_hours(elapsed_seconds(current))}, and their stages' "
+            f"own times add up to {_hours(sum(each.seconds for each in current))}.\n"
+            f"With the attempts before them, the check of this product took "
+            f"{_hours(elapsed_seconds(attempts))}."
+        )
+
     def _on_this_tree(self, stage: Stage) -> list[Result]:
         tree = self.tree.id_for(stage)
         return [each for each in self.results if (each.stage, each.tree) == (stage.name, tree)]
@@ -83,9 +136,11 @@ class Record:
             return stage.name, "", NOT_RUN, "", "never started"
         last = runs[-1]
         reasons = [last.reason] if last.reason else []
-        # A second attempt must not hide that a stage fails by chance.
-        if failures := sum(each.outcome == FAILED for each in here[:-1]):
-            reasons.append(f"earlier failures on this tree: {failures}")
+        # Neither a second attempt nor an edit of a test may hide that a stage has failed.
+        attempts = [each for each in self.results if each.stage == stage.name and each is not last]
+        failed_on = [each.product for each in attempts if each.outcome == FAILED]
+        if failures := failed_on.count(self.tree.product):
+            reasons.append(f"other failures on this product: {failures}")
         return (
             stage.name,
             last.tree if here else f"{last.tree} (outdated)",

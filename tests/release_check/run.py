@@ -19,6 +19,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from tests import ROOT
+from tests.release_check.archive import export_results, import_results
 from tests.release_check.commands import Interrupted, run_all
 from tests.release_check.needs import first_unmet
 from tests.release_check.record import FAILED, NOT_RUN, PASSED, Record
@@ -29,9 +30,9 @@ from tests.release_check.stages import STAGES
 DIRECTORY = Path(".nox/release-check")
 
 
-def first_seed(tree: str) -> int:
-    """Each tree gets fresh seeds, and a second attempt cannot escape one that failed."""
-    return int(tree[:7], 16)
+def first_seed(tree: SourceTree) -> int:
+    """Each product gets fresh seeds. No second attempt or edit of a test escapes a failed one."""
+    return int(tree.product[:7], 16)
 
 
 def state_for(stage: Stage, tree: SourceTree) -> object:
@@ -73,7 +74,7 @@ class Runner:
             tree = self._record.tree = SourceTree(self._checkout)
             before = state_for(stage, tree)
             number = self._record.begin(stage, form)
-        log = DIRECTORY / f"{number + 1:03}-{stage.name}.log"
+            log = DIRECTORY / self._record.results[number].log
         print(f"{time.strftime('%H:%M')} {stage.name}: see {log}", flush=True)
         began, outcome, reason = time.monotonic(), NOT_RUN, "interrupted"
         try:
@@ -82,7 +83,7 @@ class Runner:
             if need:
                 reason = f"needs {need.name}"
                 return
-            commands = stage.commands(form, first_seed(tree.id_for(stage)))
+            commands = stage.commands(form, first_seed(tree))
             minutes = LIMIT_MINUTES[form] * jobs
             ended = run_all(
                 commands, self._checkout, self._checkout / log, minutes, self._interrupted
@@ -127,6 +128,17 @@ def parse(arguments: Sequence[str] | None, stages: Sequence[Stage]) -> argparse.
     modes.add_argument("--again", action="store_true", help="also the stages that have passed")
     modes.add_argument("--table", action="store_true", help="only print the table")
     modes.add_argument("--list", action="store_true", help="only print the commands and needs")
+    modes.add_argument(
+        "--export", type=Path, metavar="FILE", help="only write the results and logs to a ZIP file"
+    )
+    modes.add_argument(
+        "--import",
+        dest="imports",
+        action="append",
+        type=Path,
+        metavar="FILE",
+        help="only add what --export wrote to the results; may be repeated",
+    )
     parser.add_argument(
         "--jobs", type=int, default=2, metavar="N", help="stages at a time (default: 2)"
     )
@@ -158,9 +170,17 @@ def main(
     chosen, form = options.stages, options.form
     (checkout / DIRECTORY).mkdir(parents=True, exist_ok=True)
     record = Record(checkout / DIRECTORY / "results.json", SourceTree(checkout))
+    if options.export:
+        export_results(record, checkout / DIRECTORY, options.export)
+        return 0
+    if options.imports:
+        with locked(checkout):
+            for path in options.imports:
+                import_results(record, checkout / DIRECTORY, path)
+        return 0
     if options.list:
         for stage in chosen:
-            describe(stage, form, first_seed(record.tree.id_for(stage)))
+            describe(stage, form, first_seed(record.tree))
         return 0
     if not options.table:
         due = [stage for stage in chosen if options.again or not record.has_passed(stage, form)]
@@ -173,7 +193,7 @@ def main(
     passed = [stage for stage in stages if record.has_passed(stage, form)]
     summary = (
         f"{record.table(stages)}\n\n{len(passed)} of {len(stages)} stages have passed "
-        f"in the {form} form on this source tree.\n"
+        f"in the {form} form on product {record.tree.product}.\n{record.durations(stages)}\n"
     )
     (checkout / DIRECTORY / "table.md").write_text(summary)
     print(f"\n{summary}", end="")

@@ -1,16 +1,20 @@
 """The runner, on stages of a few lines in a repository of their own."""
 
 import fcntl
+import re
 import shutil
 import signal
 import subprocess
 import sys
+import zipfile
 
 import pytest
+from attrs import evolve
 
 from tests import ROOT
-from tests.release_check import commands, run
+from tests.release_check import commands, record, run
 from tests.release_check.needs import Need
+from tests.release_check.source_tree import SourceTree
 from tests.release_check.stage import Stage
 
 pytestmark = pytest.mark.slow
@@ -40,6 +44,10 @@ class Check:
     def calls(self):
         return (self.checkout / ".nox/calls").read_text().splitlines()
 
+    def write(self, name, text):
+        (self.checkout / name).parent.mkdir(parents=True, exist_ok=True)
+        (self.checkout / name).write_text(text)
+
     def row(self, stage):
         """Return the stage's tree, result and reason, as the table shows them."""
         lines = (self.checkout / run.DIRECTORY / "table.md").read_text().splitlines()
@@ -50,12 +58,20 @@ class Check:
 
 @pytest.fixture
 def check(tmp_path):
-    (tmp_path / "do.py").write_text(PROGRAM)
-    (tmp_path / ".gitignore").write_text(".nox\n__pycache__\n")
+    check = Check(tmp_path / "checkout")
+    check.write("do.py", PROGRAM)
+    check.write(".gitignore", ".nox\n__pycache__\n")
     commit = "git -c user.name=test -c user.email=test@localhost -c commit.gpgSign=false commit"
     script = f"git init -q && git add . && {commit} -qnm test"
-    subprocess.run(script, shell=True, cwd=tmp_path, check=True)
-    return Check(tmp_path)
+    subprocess.run(script, shell=True, cwd=check.checkout, check=True)
+    return check
+
+
+@pytest.fixture
+def elsewhere(check, tmp_path):
+    """A clone, as on another machine."""
+    subprocess.run(["git", "clone", "-q", check.checkout, tmp_path / "clone"], check=True)
+    return Check(tmp_path / "clone")
 
 
 @pytest.fixture
@@ -70,7 +86,7 @@ def restored_signals():
     ("templates", "result", "reason"),
     [
         ([PASSES, PASSES], "passed", ""),
-        ([FAILS, PASSES], "failed", "do exited with 1: AssertionError: two owners (001-a.log)"),
+        ([FAILS, PASSES], "failed", "do exited with 1: AssertionError: two owners (001-a-"),
         ([LACKS, PASSES], "not run", "needs a freezer"),
         ([LACKS, "do exit(77)"], "failed", "do exited with 77: no output; needs a freezer"),
         (['do \'open("new", "w")\''], "not run", "the source tree changed while it ran"),
@@ -162,6 +178,109 @@ def test_an_edit_of_markdown_outdates_only_the_stages_that_read_it(check):
     assert ["outdated" in check.row(name)[0] for name in "ab"] == [False, True]
 
 
+def test_a_corrected_test_runs_again_alone_and_meets_the_same_seed(check):
+    check.write("tests/__init__.py", "")
+    check.write("tests/one.py", 'if __name__ == "__main__": assert 0')
+    check.write("tests/other.py", 'if __name__ == "__main__": pass')
+    stages = Stage("a", ["do $SEED", "tests.one"]), Stage("b", ["do 2", "tests.other"])
+    assert check("", *stages) == 1
+    check.write("tests/one.py", 'if __name__ == "__main__": assert 1')
+    assert check("", *stages) == 0
+    seed, other, again = check.calls()
+    assert (other, again) == ("2", seed)
+    assert check.row("a")[1:] == ("passed", "other failures on this product: 1")
+
+
+@pytest.mark.parametrize(
+    "change", [{"templates": ["do 2"]}, {"alone": True}, {"needs": (Need("a tool", list),)}]
+)
+def test_a_change_of_a_stage_outdates_only_that_stage(check, change):
+    a, b = Stage("a", ["do 1"]), Stage("b", ["do 1"])
+    check("", a, b)
+    assert check("--table", evolve(a, **change), b) == 1
+    assert ["outdated" in check.row(name)[0] for name in "ab"] == [True, False]
+
+
+def test_another_machine_resumes_from_an_export(check, elsewhere, tmp_path):
+    stages = Stage("a", ["do print(123*2)"]), Stage("b", ["do 2"]), Stage("c", ["do 3"])
+    check("a", *stages)
+    elsewhere("b", *stages)
+    assert check(f"--export {tmp_path}/a.zip", *stages) == 0
+    assert elsewhere(f"--import {tmp_path}/a.zip --import {tmp_path}/a.zip", *stages) == 0
+    assert elsewhere("", *stages) == 0
+    assert elsewhere.calls() == ["2", "3"]
+    directory = elsewhere.checkout / run.DIRECTORY
+    results = record.decode((directory / "results.json").read_text())
+    assert [each.stage for each in results] == ["a", "b", "c"]
+    assert "246" in (directory / results[0].log).read_text()
+
+
+def test_an_imported_pass_counts_only_for_the_same_files(check, elsewhere, tmp_path):
+    stage = Stage("a", [PASSES])
+    check("", stage)
+    check(f"--export {tmp_path}/a.zip", stage)
+    elsewhere.write("nefia/new.py", "")
+    elsewhere(f"--import {tmp_path}/a.zip", stage)
+    assert elsewhere("--table", stage) == 1
+    assert "outdated" in elsewhere.row("a")[0]
+
+
+def test_an_imported_pass_does_not_hide_a_later_failure(check, elsewhere, tmp_path):
+    stage = Stage("a", ["do 'open(\".nox/b\").close()'"])
+    check.write(".nox/b", "")
+    assert [check("", stage), elsewhere("", stage)] == [0, 1]
+    check(f"--export {tmp_path}/a.zip", stage)
+    elsewhere(f"--import {tmp_path}/a.zip", stage)
+    assert elsewhere("--table", stage) == 1
+
+
+def test_an_export_during_a_run_gives_way_to_a_later_export(check, elsewhere, tmp_path):
+    def export():
+        return check(f"--export {tmp_path}/early.zip", stage) == 0
+
+    stage = Stage("a", [PASSES], (Need("", export),))
+    check("", stage)
+    check(f"--export {tmp_path}/late.zip", stage)
+    rows = []
+    for name in ("early", "late", "early"):
+        elsewhere(f"--import {tmp_path}/{name}.zip", stage)
+        elsewhere("--table", stage)
+        rows.append(elsewhere.row("a")[1])
+    assert rows == ["not run", "passed", "passed"]
+
+
+def test_a_file_that_is_no_export_is_refused(check, tmp_path):
+    results = '[{"stage":"","product":"","tree":"","form":"short","log":"../a.log","began":0}]'
+    with zipfile.ZipFile(tmp_path / "outside.zip", "w") as archive:
+        archive.writestr("results.json", results)
+        archive.writestr("../a.log", "")
+    for path in (tmp_path / "outside.zip", tmp_path / "missing.zip", check.checkout / "do.py"):
+        with pytest.raises(SystemExit, match="is not a file that --export wrote"):
+            check(f"--import {path}")
+    assert not (check.checkout / ".nox/a.log").exists()
+
+
+def test_the_table_says_how_long_the_check_took_without_its_pauses(check, capsys):
+    stages = [Stage(name, [PASSES]) for name in "abc"]
+    tree = SourceTree(check.checkout)
+
+    def ran(name, first_minute, minutes, outcome="passed", product=tree.product):
+        identity = name, product, tree.id_for(stages[0]), "normal", "a.log"
+        return record.Result(*identity, first_minute * 60, outcome, "", minutes * 60)
+
+    results = [
+        ran("a", 0, 500, product="another"),
+        ran("a", 1000, 7, "failed"),
+        ran("a", 2000, 60),
+        ran("b", 2010, 20),
+        ran("c", 3000, 5),
+    ]
+    check.write(run.DIRECTORY / "results.json", record.encode(results))
+    assert check("--table", *stages) == 0
+    times = re.findall(r"\d+ h \d+ min", capsys.readouterr().out)
+    assert times == ["1 h 05 min", "1 h 25 min", "1 h 12 min"]
+
+
 def test_a_pass_counts_only_for_forms_that_are_no_longer(check):
     stages = Stage("a", ["do {1|2|3}"]), Stage("b", ["do 4"])
     check("--short", *stages)
@@ -172,9 +291,11 @@ def test_a_pass_counts_only_for_forms_that_are_no_longer(check):
 
 
 def test_a_second_attempt_does_not_hide_a_failure(check):
-    check("", Stage("a", [FAILS]))
-    check("", Stage("a", [PASSES]))
-    assert check.row("a")[1:] == ("passed", "earlier failures on this tree: 1")
+    stage = Stage("a", ["do 'open(\".nox/b\").close()'"])
+    check("", stage)
+    check.write(".nox/b", "")
+    check("", stage)
+    assert check.row("a")[1:] == ("passed", "other failures on this product: 1")
 
 
 def test_a_name_selects_a_stage_or_its_group(check, capsys):

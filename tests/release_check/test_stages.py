@@ -50,15 +50,20 @@ def test_each_trial_has_a_stage():
     assert trials - staged - {"lan_observer", "pictures"} == MEASUREMENTS
 
 
-def test_a_stage_depends_on_the_pages_that_its_programs_read():
-    tree = SourceTree(ROOT)
-    pages = {stage.name: tree.pages_read_by(stage) for stage in STAGES}
-    assert "docs/start/first-hub.md" in pages["setup"]
-    assert "docs/operate/restore.md" in pages["machines-members"]
-    assert "docs/start/step-by-step.md" in pages["package-bookworm"]
-    assert "*.md" not in pages["package-bookworm"] | pages["setup"]
-    assert pages["manual"] == pages["tests-1"] == {"*.md"}
-    assert pages["oracle"] == pages["seeds-core"] == set()
+@pytest.mark.release
+def test_a_stage_depends_on_the_pages_and_the_test_code_that_it_uses():
+    usage = SourceTree(ROOT).usage
+    used = {stage.name: usage.of(stage) for stage in STAGES}
+    assert "docs/start/first-hub.md" in used["setup"]
+    assert "docs/operate/restore.md" in used["machines-members"]
+    assert "docs/start/step-by-step.md" in used["package-bookworm"]
+    assert "tests/trials/paths/programs.py" in used["paths-broken"]
+    assert "tests/simulation/core_simulator.py" in used["seeds-core"]
+    assert {"tests/guard/test_kill_timer.py", "tests/conftest.py"} <= used["i386"]
+    assert {"tests/end_to_end/conftest.py", "tests/guard/plan_runner.py"} <= used["kernel-1"]
+    assert "docs/design/testing.md" in used["manual"] & used["tests-1"]
+    for name in ("setup", "package-bookworm", "oracle", "docker-life", "fleet", "kernel-1"):
+        assert not used[name] & {"docs/design/testing.md", "tests/trials/soak.py"}, name
 
 
 def test_the_workflow_gets_the_name_of_each_stage():
