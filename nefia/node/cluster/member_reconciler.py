@@ -57,16 +57,17 @@ class MemberReconciler:
         """Check the members until cancelled. A change that is refused is retried next time."""
         self._lags.clear()
         while True:
-            self.replica.post(self._reconcile)
+            now = self.clock.now()
+            self._sample_lags(now)
+            # An input costs a whole pass of the replica, so it is posted only if there is work.
+            if self._outdated():
+                self.replica.post(self.record_met)
+            if self._dead(now):
+                self.replica.post(self._remove_dead)
             await tick(self.clock, CHECK_SECONDS)
             if self._epoch_is_due:
                 await self.services().stand_down("another state was restored")
                 self.replica.post(self._begin_epoch)
-
-    def _reconcile(self, now: float) -> None:
-        self._sample_lags(now)
-        self.record_met(now)
-        self._remove_dead(now)
 
     @property
     def _next_epoch(self) -> int:
@@ -92,14 +93,19 @@ class MemberReconciler:
         The instance is recorded once. The feature level follows upgrades and downgrades, but a
         voter's never falls below the level in force. Keys are recorded so that they can be revoked.
         """
+        if outdated := self._outdated():
+            member, known = outdated
+            # Key rotation is routine, and stays out of the history.
+            is_notable = evolve(known, keys=member.keys, named=member.named) != member
+            note = Note(MET, member.id) if is_notable else Note()
+            self._change(now, self._configuration.with_member(known, note))
+
+    def _outdated(self) -> tuple[Member, Member] | None:
+        """Return the first record that is out of date, and what it should be."""
         for member in self._configuration.members:
-            known = self._as_connected(member)
-            if known != member:
-                # Key rotation is routine, and stays out of the history.
-                is_notable = evolve(known, keys=member.keys, named=member.named) != member
-                note = Note(MET, member.id) if is_notable else Note()
-                self._change(now, self._configuration.with_member(known, note))
-                return
+            if (known := self._as_connected(member)) != member:
+                return member, known
+        return None
 
     def record_address(self, node_id: str, address: str, now: float) -> None:
         """Record that a member has moved (`address_changes`)."""
@@ -114,14 +120,17 @@ class MemberReconciler:
         shown = self.shown_by(member.id)
         in_force = self._configuration.features if member.voter else 0
         if member.id == self._raft.node_id:
-            known = evolve(member, features=max(in_force, self.features))
+            instance = member.instance
+            features = max(in_force, self.features)
         else:
             welcome = self.met(member.id)
             if welcome is None or (member.instance or welcome.instance_id) != welcome.instance_id:
                 return member  # It is not connected, or has another data directory.
+            instance = welcome.instance_id
             features = max(in_force, welcome.features)
-            known = evolve(member, instance=welcome.instance_id, features=features)
-        return known.with_key(shown.key, named=bool(shown.node_ids)) if shown else known
+        if (instance, features) != (member.instance, member.features):
+            member = evolve(member, instance=instance, features=features)
+        return member.with_key(shown.key, named=bool(shown.node_ids)) if shown else member
 
     def _change(self, now: float, configuration: Configuration) -> None:
         leader = self._raft.leader
@@ -132,13 +141,17 @@ class MemberReconciler:
 
     # Removing dead members.
 
-    def _remove_dead(self, now: float) -> None:
-        """Remove one member that has been silent for too long, if the quorum allows it."""
+    def _dead(self, now: float) -> list[str]:
+        """Return the members that have been silent for too long."""
         if self.dead_after_seconds is None:
-            return
-        for node_id in followers.silent(self._raft, now, self.dead_after_seconds):
-            if node_id in self.stalled():
-                continue
+            return []
+        silent = followers.silent(self._raft, now, self.dead_after_seconds)
+        return [node_id for node_id in silent if node_id not in self.stalled()]
+
+    def _remove_dead(self, now: float) -> None:
+        """Remove one dead member, if the quorum allows it."""
+        assert self.dead_after_seconds is not None
+        for node_id in self._dead(now):
             new = self._configuration.without(node_id)
             fewer = new.voters != self._configuration.voters
             if fewer and len(new.voters) < MIN_VOTERS_AFTER_CLEANUP:
