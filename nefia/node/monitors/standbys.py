@@ -120,5 +120,5 @@ class StandbyMonitor:
                 yield FORGOTTEN_DRAIN, DrainForgotten(tuple(servers))
         else:
             for each, why in said.items():
-                if each in servers and not takeover.why_no_vote(each):
+                if each in servers and each not in takeover.cannot_vote():
                     yield None, StandbyNotReady(each, why)

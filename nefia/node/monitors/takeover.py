@@ -48,11 +48,13 @@ class Takeover:
 
     def obstacles(self) -> dict[str, Cause | None]:
         """Return for each voter but the leader why it could not take over, or None if it could."""
-        working = self._working()
+        cannot_vote = self.cannot_vote()
+        others = self._others
+        working = others.difference(cannot_vote)
         found = {}
-        for each in sorted(self._others):
-            found[each] = self.why_no_vote(each) or self._why_no_leader(each)
-            if len(self._others) > 1:  # One other voter is no majority by design.
+        for each in sorted(others):
+            found[each] = cannot_vote.get(each) or self._why_no_leader(each)
+            if len(others) > 1:  # One other voter is no majority by design.
                 found[each] = found[each] or self._why_no_majority(each, working)
         return found
 
@@ -65,27 +67,31 @@ class Takeover:
         return majority(self._raft.log.configuration.voters)
 
     def _working(self) -> frozenset[str]:
-        return frozenset(each for each in self._others if not self.why_no_vote(each))
+        return self._others.difference(self.cannot_vote())
 
     def is_witness(self, node_id: str) -> bool:
         return self._raft.eligibility.get(node_id, UNKNOWN).ability is Ability.WITNESS
 
-    def why_no_vote(self, node_id: str) -> Cause | None:
-        """Return why the voter would be of no use in an election, or None."""
+    def cannot_vote(self) -> dict[str, Cause]:
+        """Return the voters that would be of no use in an election, each with the reason."""
         raft, now = self._raft, self._clock.now()
         if raft.leader:
             answering, counting = followers.answering(raft, now), followers.counting(raft, now)
         else:
             answering = counting = frozenset({raft.node_id, *self._health.connected()})
-        if node_id in self._health.stalled:
-            return causes.DiskStalled()
-        if node_id not in answering:
-            return causes.NotAnswering()
-        if node_id not in counting:
-            return causes.RepairingLog()
-        if node_id in self._health.not_storing:
-            return causes.NotStoring()  # It could vote, but the next leader could not commit.
-        return None
+        stalled = self._health.stalled
+        not_storing = self._health.not_storing
+        found: dict[str, Cause] = {}
+        for each in self._others:
+            if each in stalled:
+                found[each] = causes.DiskStalled()
+            elif each not in answering:
+                found[each] = causes.NotAnswering()
+            elif each not in counting:
+                found[each] = causes.RepairingLog()
+            elif each in not_storing:  # It could vote, but the next leader could not commit.
+                found[each] = causes.NotStoring()
+        return found
 
     def _why_no_leader(self, node_id: str) -> Cause | None:
         """Return why a voter that answers would not run the services reliably, or None."""
