@@ -94,3 +94,14 @@ async def test_a_forgotten_drain_alerts_but_passes_the_check(nodes, nursery, mon
     [condition] = (await nodes.ask("n1", "conditions"))["conditions"]
     assert (condition["code"], condition["data"]) == ("drain_forgotten", {"nodes": ["n2"]})
     assert not list(degradations(nodes.up["n1"].node.status()))
+
+
+async def test_a_restart_of_the_leader_does_not_forgive_a_drain(nodes, nursery, monkeypatch):
+    monkeypatch.setattr(standbys, "MAINTENANCE_SECONDS", 20)
+    await form(nodes, nursery, witnesses=["n3"])
+    await nodes.ask("n1", "drain", id="n2")
+    await trio.sleep(25)
+    await nodes.restart("n1")
+    await trio.sleep(10)
+    assert nodes.leader == "n1"
+    assert "for a day" in said(nodes, "notices")

@@ -9,7 +9,7 @@ only a notice until it has lasted.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 
 import trio
 
@@ -31,6 +31,7 @@ from nefia.node.monitors.virtual_ip_networks import misplaced
 from nefia.node.placement.member_health import MemberHealth
 from nefia.raft.core import Raft
 from nefia.raft.leader_preference import UNKNOWN
+from nefia.state.cluster.placement import DRAINED
 
 CHECK_SECONDS = 2.0
 LASTING_SECONDS = 10.0
@@ -39,7 +40,6 @@ LASTING_SECONDS = 10.0
 Subject = tuple[str, str]
 """Identifies a fault while its wording changes. For a virtual IP it is the service and the node.
 For a takeover it is "" and the silent voters, so a node that returns has time for its checks."""
-FORGOTTEN_DRAIN: Subject = "", " drained"
 MAINTENANCE_SECONDS = 24 * 3600.0
 """How long drains may leave no standby before somebody is told."""
 
@@ -77,11 +77,8 @@ class StandbyMonitor:
         now = self._clock.now()
         yield from self._standstills.warnings()
         for subject, remark in self._findings():
-            seconds = now - self._since.get(subject, now) if subject else math.inf
-            if subject != FORGOTTEN_DRAIN:
-                yield PendingWarning(remark.coded()) if seconds < LASTING_SECONDS else remark
-            elif seconds >= MAINTENANCE_SECONDS:
-                yield remark
+            is_new = subject and now < self._since.get(subject, now) + LASTING_SECONDS
+            yield PendingWarning(remark.coded()) if is_new else remark
 
     def _findings(self) -> Iterator[tuple[Subject | None, Remark]]:
         """Yield each finding with its subject, or with None if it is no fault."""
@@ -116,9 +113,17 @@ class StandbyMonitor:
             yield None, TooFewVoters(len(others) + 1)
         elif not standbys:
             yield None, NoStandby(said)
-            if servers:
-                yield FORGOTTEN_DRAIN, DrainForgotten(tuple(servers))
+            if servers and self._drained_seconds(servers) >= MAINTENANCE_SECONDS:
+                yield None, DrainForgotten(tuple(servers))
         else:
             for each, why in said.items():
                 if each in servers and each not in takeover.cannot_vote():
                     yield None, StandbyNotReady(each, why)
+
+    def _drained_seconds(self, servers: Collection[str]) -> float:
+        """Return the age of their newest drain. It is replicated, so it outlasts a restart."""
+        replica = self._health.replica
+        now_ms = replica.cluster_ms(self._clock.now())
+        memories = replica.applier.machine.service_lease.table.records
+        drains = (memories.get((DRAINED, each)) for each in servers)
+        return min((now_ms - drain.time_ms) / 1000 if drain else 0.0 for drain in drains)
