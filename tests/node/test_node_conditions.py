@@ -306,6 +306,23 @@ async def test_an_earlier_success_excuses_nothing_and_many_hosts_alert_once(alon
     assert "for 2 other hosts" in notice
 
 
+async def test_only_another_hosts_dead_task_alerts_again_and_not_at_once(
+    alone: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(recorder, "SPREAD_MS", 60_000)
+    await run_task(alone, succeeds=False)
+    await trio.sleep(LASTED)
+    await run_task(alone, succeeds=False, host="db")
+    await trio.sleep(LASTED)
+    assert told(alone) == ["+tasks_dead"]
+    await trio.sleep(60)
+    assert told(alone) == ["+tasks_dead", "+tasks_dead"]
+    assert " for db in " in changes(alone)[-1][1].condition.message
+    await run_task(alone, succeeds=False, host="db")
+    await trio.sleep(120)
+    assert told(alone) == ["+tasks_dead", "+tasks_dead"]
+
+
 async def with_retention(nursery: trio.Nursery, seconds: int, *others: str) -> Cluster:
     retention = type(SETTINGS.retention)(seconds * 1000, 60_000)
     nodes = Cluster(nursery, settings=evolve(SETTINGS, retention=retention))

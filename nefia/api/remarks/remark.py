@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, ClassVar, Literal, TypeAlias, TypeVar
+from typing import Any, ClassVar, Literal, Self, TypeAlias, TypeVar
 
 import msgspec
 from msgspec import Struct
@@ -49,6 +49,10 @@ class Remark(Worded):
 
         Such an end sends no all-clear.
         """
+        return False
+
+    def has_spread(self, former: Self) -> bool:
+        """Return whether it concerns more than it did as `former`, so that it alerts again."""
         return False
 
     def coded(self) -> Coded:

@@ -42,3 +42,7 @@ class TasksDead(Notice, tag="tasks_dead"):
 
     def has_lapsed(self, age_seconds: float) -> bool:
         return age_seconds >= self.expires_in_seconds
+
+    def has_spread(self, former: TasksDead) -> bool:
+        is_other_host = self.task > former.task and self.host != former.host
+        return is_other_host or self.other_hosts > former.other_hosts

@@ -35,6 +35,8 @@ AFTERMATH_SECONDS = 20.0
 QUIET_SECONDS = (0.0, 60.0, 60.0, 600.0, 600.0, 3600.0)
 """The least time since a condition's last end, by how often it has ended in `FLAPPING_MS`."""
 FLAPPING_MS = 6 * 3600_000
+SPREAD_MS = 3600_000
+"""A condition that has spread alerts again, but only this long after its last event."""
 REPEAT_MS = 60_000
 """An event that is not tied to an open condition is not repeated within this time."""
 REMINDER_SECONDS = 24 * 3600.0
@@ -147,11 +149,20 @@ class ConditionRecorder:
 
     async def _continue(self, finding: Finding, known: OpenCondition) -> None:
         """A condition that was ignored, or excused as a restart, may have to alert after all."""
-        if finding.alerts and finding.is_lasting and not known.has_alerted:
+        is_untold = not known.has_alerted or self._has_spread(finding.condition, known)
+        if finding.alerts and finding.is_lasting and is_untold:
             await self._repeat(known, finding.condition, alerts=True)
         elif finding.condition.level != known.condition.level:
             await self._repeat(known, finding.condition, alerts=False)
         await self._announce(finding)
+
+    def _has_spread(self, condition: Coded, known: OpenCondition) -> bool:
+        if self._now_ms < known.time_ms + SPREAD_MS:
+            return False
+        kind = declaration_of(condition)
+        remark = condition.read(kind)
+        former = known.condition.read(kind)
+        return remark is not None and former is not None and remark.has_spread(former)
 
     async def _repeat(self, known: OpenCondition, condition: Coded, *, alerts: bool) -> None:
         began = ConditionBegan(
