@@ -1,37 +1,48 @@
 """One node's real placement code, in a cluster whose state the test sets by hand.
 
 A simulated cluster shows that the parts work together, but can hardly be steered to the edge of one
-condition. Here Raft, the network and the services are plain records. The node is `a`. At first it
-leads term 7 with the default timeouts, its log ends at 100, and all members are healthy.
+condition. Here Raft and the state machine are real, but nothing drives them, so their state is what
+the test has set. Commits, the network and the services are fakes, which `test_staged` compares with
+the real ones. The node is `a`. At first it leads term 7 with the default timeouts, its log ends at
+100, and all members are healthy.
 """
 
 from __future__ import annotations
 
 import math
 from collections import defaultdict
+from random import Random
 from types import SimpleNamespace
 
 import trio
 from attrs import evolve
 
 from nefia.base.clock import TrioNodeClock
-from nefia.base.errors import NotLeader, OutcomeUnknown
+from nefia.net.handshake import Welcome
 from nefia.node.leader_services import LeaderServices
-from nefia.node.monitors.lease_monitor import LeaseMonitor
 from nefia.node.placement.findings import Findings
 from nefia.node.placement.member_health import REPORTS, HealthReport, MemberHealth
 from nefia.node.placement.reach import ReachSurvey
 from nefia.node.placement.records import PlacementRecords
 from nefia.node.placement.results import Results
 from nefia.node.placement.survey_messages import NOTES, Reach
+from nefia.node.replication.applier import Applier
+from nefia.node.replication.replica import Replica
 from nefia.raft.configuration import Configuration, Member
+from nefia.raft.core import Raft
+from nefia.raft.effects import Role
+from nefia.raft.entries import HardState, SnapshotMeta
+from nefia.raft.lapse import Lapse
+from nefia.raft.leader import Leader, _Transfer
+from nefia.raft.log import Log
 from nefia.raft.progress import Progress
 from nefia.raft.timing import Options
+from nefia.state.cluster.clock import ClusterClock
 from nefia.state.cluster.placement import FAULTS, Attempts, Faults, text_of
-from nefia.state.cluster.service_lease import ServiceLease
 from nefia.state.codec import FEATURES
-from nefia.state.commands import AcquireTenure, PledgeTenure, ReleaseTenure, Remember
-from nefia.state.records import Counters
+from nefia.state.commands import Change, Remember, validate
+from nefia.state.machine import Machine
+from nefia.storage.interface import NO_MARK
 
 TERM = 7
 LOG_END = 100
@@ -42,7 +53,8 @@ MOMENT = 1 / 1024
 
 
 def configuration_of(voters, learners=""):
-    return Configuration([Member(name, name, name in voters) for name in voters + learners])
+    names = voters + learners
+    return Configuration([Member(name, name, name in voters, features=FEATURES) for name in names])
 
 
 async def seconds_taken(awaitable):
@@ -51,103 +63,114 @@ async def seconds_taken(awaitable):
     return trio.current_time() - began_at
 
 
-class Signal:
-    """An event that can be set again and again."""
+class StagedLeader(Leader):
+    """Its followers have the whole log, and keep answering until a test sets `heard_at`.
 
-    def __init__(self):
-        self._event = trio.Event()
-
-    def set(self):
-        self._event.set()
-        self._event = trio.Event()
-
-    async def wait(self):
-        await self._event.wait()
-
-
-class StagedLeader:
-    """Its followers have the whole log, and keep answering until a test sets `heard_at`."""
-
-    def __init__(self, followers):
-        self.progress = {
-            name: Progress(LOG_END + 1, LOG_END, heard_at=math.inf, replied_at=math.inf)
-            for name in followers
-        }
-        self.began_at = self.predecessors_end_at = trio.current_time()
-        self.term_start = LOG_END
-        self.lapse = None
-        self.head_start = 0.0
-        self.changing = self.transferring = self.transfer_sent = False
-        self.repairs = SimpleNamespace(counts=lambda name: True)
-
-    @property
-    def stalled_voters(self):
-        return frozenset(name for name, it in self.progress.items() if it.is_stalled)
-
-
-class StagedRaft:
-    def __init__(self, configuration, options):
-        self.node_id = self.leader_id = "a"
-        self.term = TERM
-        self.options = options
-        self.log = SimpleNamespace(configuration=configuration, last_index=LOG_END, last_term=TERM)
-        self.commit_index = LOG_END
-        self.durability = SimpleNamespace(durable_index=LOG_END, last_write_seconds=0.0)
-        self.writing_since = math.inf
-        self.leader = StagedLeader(sorted(configuration.ids - {"a"}))
-        self.lapse = self.campaign_cause = None
-        self.eligibility = {}
-        self.halted = False
-        self.repair = SimpleNamespace(has_amnesia=False)
-        self.may_resume = True
-
-    @property
-    def disk_is_stalled(self):
-        return trio.current_time() - self.writing_since >= self.options.heartbeat_timeout
-
-    def forbid_resumption(self):
-        self.may_resume = False
-
-
-class StagedReplica:
-    """Commits a command after `commit_seconds`, unless `setbacks` has an error or a refusal."""
+    The setters create the state from which the real properties are derived.
+    """
 
     def __init__(self, raft):
-        self.raft = raft
-        self.service_lease = ServiceLease(Counters(0, 0, 0, 0, 0, 0), ())
-        self.applier = SimpleNamespace(machine=SimpleNamespace(service_lease=self.service_lease))
-        self.lease_monitor = LeaseMonitor(raft.options.leader_lease)
-        self.feature_level = FEATURES
-        self.observers = []
-        self.noticed = Signal()
+        super().__init__(raft)
+        self.progress = {
+            name: Progress(LOG_END + 1, LOG_END, heard_at=math.inf, replied_at=math.inf)
+            for name in sorted(raft.log.configuration.ids - {"a"})
+        }
+        self.predecessors_end_at = raft.now
+        self.term_start = LOG_END
+
+    @Leader.changing.setter
+    def changing(self, is_changing):
+        self.raft.log.configuration_index = self.raft.commit_index + 1 if is_changing else 1
+
+    @Leader.transferring.setter
+    def transferring(self, is_transferring):
+        self._transfer = _Transfer("b", math.inf) if is_transferring else None
+
+    @Leader.transfer_sent.setter
+    def transfer_sent(self, is_sent):
+        self._transfer = _Transfer("b", math.inf, sent=True) if is_sent else None
+
+
+class StagedRaft(Raft):
+    """It gets no inputs, so it reads the time from the clock."""
+
+    now = property(lambda self: trio.current_time(), lambda self, now: None)
+
+    def __init__(self, configuration, options):
+        super().__init__(
+            node_id="a",
+            options=options,
+            random=Random(1),
+            now=trio.current_time(),
+            hard_state=HardState(term=TERM, vote="a"),
+            log=Log(base=SnapshotMeta(LOG_END, TERM, configuration, 1)),
+        )
+        self.role = Role.LEADER
+        self.leader_id = "a"
+        self.leader = StagedLeader(self)
+
+    @Raft.writing_since.setter
+    def writing_since(self, when):
+        self.durability.in_flight_since = None if when == math.inf else when
+
+    def new_lapse(self, contact_at=0.0):
+        return Lapse(self, contact_at, latest_round=0)
+
+
+class StagedReplica(Replica):
+    """Commits a command after `commit_seconds`, unless `setbacks` has an error or a refusal.
+
+    It has no disk and no network, and replaces the methods that would wait for its loop.
+    """
+
+    feature_level = FEATURES
+
+    def __init__(self, raft, clock, why_stuck):
+        super().__init__(
+            raft=raft,
+            store=SimpleNamespace(commit_mark=NO_MARK),
+            clock=clock,
+            cluster_clock=ClusterClock(0.0, START_MS),
+            applier=Applier(Machine(), FEATURES),
+            installer=None,
+            apply_timeout=math.inf,
+            send=None,
+            send_snapshot=None,
+            lead=None,
+            on_lease_renewed=None,
+            on_configuration=None,
+            why_stuck=why_stuck,
+        )
+        self.service_lease = self.applier.machine.service_lease
         self.commit_seconds = 0.0
         self.setbacks = []
         self.committed = []
         self.resignations = []
         self.holds = []
 
-    def cluster_ms(self, now):
-        return START_MS + round(now * 1000)
+    def notice(self):
+        """Wake the tasks that a notice of the core wakes."""
+        self.noticed.set()
+        self.noticed = trio.Event()
+        self._notify_observers()
 
     def apply(self, command):
-        lease = self.service_lease
-        appliers = {
-            Remember: lease.remember,
-            AcquireTenure: lease.acquire,
-            PledgeTenure: lease.acquire,
-            ReleaseTenure: lease.release,
-        }
-        if applier := appliers.get(type(command)):
-            applier(command, self.cluster_ms(trio.current_time()))
+        validate(command, "")
+        machine = self.applier.machine
+        change = Change(self.cluster_ms(trio.current_time()), "", command)
+        return machine.apply(machine.applied_index + 1, [change])[0]
 
-    async def change(self, command):
+    async def change(self, command, request_id="", client=None):
+        self.require_leader()
         await trio.sleep(self.commit_seconds)
         if self.setbacks:
             if isinstance(setback := self.setbacks.pop(0), Exception):
                 raise setback
             return setback
         self.committed.append(command)
-        return self.apply(command)
+        outcome = self.apply(command)
+        self._notify_observers()
+        return outcome
 
     async def read(self):
         self.require_leader()
@@ -159,24 +182,11 @@ class StagedReplica:
     async def ask(self, action):
         return action(trio.current_time())
 
-    async def until(self, done, seconds):
-        with trio.move_on_after(max(seconds, 0)):
-            while not done():
-                await self.noticed.wait()
-        return done()
-
-    def require_leader(self):
-        if self.raft.leader is None:
-            raise NotLeader("another node leads")
-
-    def resign(self, cause, *successor_and_seconds):
-        self.resignations.append((cause, *successor_and_seconds))
+    def resign(self, reason, *successor_and_seconds):
+        self.resignations.append((reason, *successor_and_seconds))
 
     def hold_proposals(self, seconds):
         self.holds.append(seconds)
-
-    def why_stuck(self):
-        return None
 
 
 class StagedCalls:
@@ -192,14 +202,14 @@ class StagedCalls:
         self.handlers[call] = handler
 
     def knows(self, peer, call):
-        return self._levels[peer] >= call.level
+        return peer in self._levels and self._levels[peer] >= call.level
 
     async def ask(self, peer, call, request, seconds):
         assert call in self.handlers
-        self.asked.append((peer, request))
+        self.asked.append((peer, call.request.decode(call.request.encode(request))))
         with trio.move_on_after(seconds):
             return await self.members(peer, request)
-        raise OutcomeUnknown(f"{peer} has not answered")
+        raise call.unanswered(peer, "the time is over")
 
 
 class StagedMesh:
@@ -211,21 +221,26 @@ class StagedMesh:
         self.last_heard = defaultdict(lambda: math.inf)
         self.notes = []
         self.on_note = lambda peer, note: None
+        self._peers = peers
 
     def met(self, peer):
-        return SimpleNamespace(features=self.levels[peer]) if peer in self.levels else None
+        if peer not in self.levels:
+            return None
+        ids = {"node_id": peer, "instance_id": peer, "cluster_id": "c", "incarnation": "1"}
+        return Welcome(**ids, features=self.levels[peer])
 
     def shared_level(self, peer):
-        return self.levels.get(peer, 0)
+        """A link keeps its level when it goes down."""
+        return self.levels.get(peer, FEATURES) if peer in self._peers else 0
 
     def heard_at(self, peer):
-        return self.last_heard[peer]
+        return self.last_heard[peer] if peer in self.levels else -math.inf
 
     def poll(self):
-        return {peer: self.last_heard[peer] for peer in self.levels}
+        return {peer: self.heard_at(peer) for peer in self._peers}
 
-    def send_note(self, peer, data):
-        self.notes.append((peer, NOTES.decode(data)))
+    def send_note(self, peer, note):
+        self.notes.append((peer, NOTES.decode(note)))
         self.on_note(*self.notes[-1])
 
 
@@ -259,12 +274,12 @@ class StagedNode:
         self.raft = StagedRaft(configuration_of(voters, learners), Options(**timeouts))
         self.leader = self.raft.leader
         self.progress = self.leader.progress
-        self.replica = StagedReplica(self.raft)
+        self.findings = Findings(self.raft, self.clock)
+        self.replica = StagedReplica(self.raft, self.clock, self.findings.why_stuck)
         self.mesh = StagedMesh(peers)
         self.services = StagedServices()
         self.sync_seconds = 0.0
         self.eligibility_changes = []
-        self.findings = Findings(self.raft, self.clock)
         self.health = MemberHealth(
             self.replica,
             self.findings,
@@ -337,8 +352,9 @@ class StagedNode:
             del self.mesh.levels[name]
 
     def follow(self, leader_id, term=TERM):
+        self.raft.role = Role.FOLLOWER
         self.raft.leader = None
         self.raft.leader_id = leader_id
         self.raft.term = term
         self.health.reload_state()
-        self.replica.noticed.set()
+        self.replica.notice()

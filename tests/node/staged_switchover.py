@@ -60,20 +60,20 @@ class SwitchingNode(StagedNode):
     async def play_out(self, target):
         await trio.sleep(self.catch_up_seconds)
         self.leader.transfer_sent = True
-        self.replica.noticed.set()
+        self.replica.notice()
         await trio.sleep(self.election_seconds)
         self.follow(target, TERM + 1)
 
     async def abort(self, target):
         """A replacement for `play_out`, in which the target does not catch up."""
         self.leader.transferring = False
-        self.replica.noticed.set()
+        self.replica.notice()
 
     def after(self, seconds, action, *arguments):
         async def act():
             await trio.sleep(seconds)
             action(*arguments)
-            self.replica.noticed.set()
+            self.replica.notice()
 
         self._nursery.start_soon(act)
 

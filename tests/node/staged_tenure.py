@@ -14,15 +14,30 @@ from nefia.base.commitment import SECRET_BYTES, commitment_of
 from nefia.base.errors import GuardLost
 from nefia.config.schema.services import CommandConfig, WireguardConfig
 from nefia.node.fence_proofs import FenceProofs
+from nefia.raft.effects import Role
 from nefia.services.embedded import EmbeddedConfig
 from nefia.services.tenure import TenureManager
-from tests.node.staged import Signal, StagedNode
+from tests.node.staged import StagedNode
 
 SECRET = b"s" * SECRET_BYTES
 COMMITMENT = commitment_of(SECRET)
 COMMAND = CommandConfig(name="db", run=("true",), start_timeout=5.0, stop_timeout=2.0)
 TUNNEL = WireguardConfig(name="vpn", config=Path("wg0.conf"))
 INNER = EmbeddedConfig("inner")
+
+
+class Signal:
+    """An event that can be set again and again."""
+
+    def __init__(self):
+        self._event = trio.Event()
+
+    def set(self):
+        self._event.set()
+        self._event = trio.Event()
+
+    async def wait(self):
+        await self._event.wait()
 
 
 class StagedService:
@@ -164,7 +179,7 @@ class ServingNode(StagedNode):
         return self
 
     async def step_down(self, *, may_resume=False):
-        self.raft.lapse = SimpleNamespace() if may_resume else None
+        self.raft.lapse = self.raft.new_lapse() if may_resume else None
         self.follow(None, self.raft.term)
         self._leadership.cancel()
         await self.notify_observers()
@@ -172,6 +187,7 @@ class ServingNode(StagedNode):
     async def resume(self, lease_end=2000):
         self.leader.lapse = self.raft.lapse
         self.raft.lapse = None
+        self.raft.role = Role.LEADER
         self.raft.leader = self.leader
         await self.lead(lease_end)
 

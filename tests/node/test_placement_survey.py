@@ -20,6 +20,7 @@ from nefia.node.placement.survey_messages import (
     Reach,
     VoterState,
 )
+from nefia.raft.entries import RepairState
 from nefia.raft.leader_preference import Ability, Eligibility
 from tests.node.staged import LOG_END, MOMENT, TERM, StagedNode
 
@@ -100,7 +101,7 @@ async def test_a_node_whose_own_disk_hangs_could_not_commit(nursery):
 
 async def test_a_node_with_amnesia_offers_nothing(nursery):
     node = Surveyor(nursery)
-    node.raft.repair.has_amnesia = True
+    node.raft.update_hard_state(repair=RepairState(generation=1))
     assert await node.result() == Reach()
 
 

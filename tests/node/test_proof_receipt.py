@@ -73,7 +73,7 @@ async def test_nothing_proves_the_end_of_a_tenure_without_a_commitment():
 async def test_a_follower_warns_after_35_seconds_without_a_greeting():
     node = Follower(PLEDGE)
     assert await node.warning(at=35) is None
-    assert await node.warning(at=35 + MOMENT) == SILENT
+    assert await node.warning(at=35 + 2 * MOMENT) == SILENT  # Cluster time has whole milliseconds.
     await trio.sleep_until(40)
     node.proofs.on_datagram(COMMITMENT.encode())
     await trio.sleep(10)

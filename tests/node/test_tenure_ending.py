@@ -39,7 +39,7 @@ async def test_a_planned_stop_is_committed_once_the_guard_finds_nothing(nursery,
     assert node.replica.committed == [PLEDGE, ReleaseTenure(TERM)]
     assert node.replica.holds == [HOLD_SECONDS, 0]
     assert logs[-1]["reason"] == "services have stopped as planned"
-    assert (node.replica.resignations, node.raft.may_resume) == ([], False)
+    assert (node.replica.resignations, node.leader.may_resume) == ([], False)
 
 
 async def test_a_planned_stop_does_not_hang_on_a_commit(nursery):
