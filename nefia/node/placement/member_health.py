@@ -246,8 +246,9 @@ class MemberHealth:
         """Change fields of this node's report."""
         if "failing" in changes:
             changes["failing"] = changes["failing"][:MAX_FAILING]
-        own = evolve(self.own, **changes)
-        if own != self.own:
+        # Several monitors call this each second, and a new report validates all of its texts.
+        if any(getattr(self.own, name) != value for name, value in changes.items()):
+            own = evolve(self.own, **changes)
             if own.reason != self.own.reason:
                 _log.info("fitness_changed", reason=own.reason or "this node is eligible to lead")
             self.own = own
