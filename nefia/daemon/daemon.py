@@ -669,7 +669,10 @@ class Daemon:
         services_seconds = sum(map(planned_stop_seconds, self._config.services))
         if self._serve is not None:
             services_seconds += PROGRAM_STOP_SECONDS
-        with trio.move_on_after(STOP_SECONDS + services_seconds):
+        seconds = STOP_SECONDS + services_seconds
+        # The unit's own timeout may be shorter than a job. The exit gets a little time more.
+        self._manager.tell(f"EXTEND_TIMEOUT_USEC={round((seconds + STOP_SECONDS) * 1e6)}")
+        with trio.move_on_after(seconds):
             if node is not None and self._dispatcher is not None:
                 await node.leave()
         self._dispatcher = None

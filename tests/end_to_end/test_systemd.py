@@ -99,7 +99,7 @@ def test_ready_and_stopping(workdir: Path, monkeypatch: pytest.MonkeyPatch, abst
         host, port = daemon.address.rsplit(":", 1)
         socket.create_connection((host, int(port)), 5.0).close()
         assert daemon.stop() == 0
-        assert manager.next() == "STOPPING=1"
+        assert [manager.next(), manager.next()] == ["STOPPING=1", "EXTEND_TIMEOUT_USEC=20000000"]
 
 
 def test_a_port_that_is_taken_is_waited_for(workdir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
