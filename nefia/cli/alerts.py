@@ -105,7 +105,8 @@ def add_channel(
             raise ServiceFailed(f"the test has failed: {error.message}", hint=hint) from None
         name = name or (same.name if same else _free_name(service, others))
         channel = Channel(name, service, url, is_heartbeat)
-        line("Called the URL once." if is_heartbeat else f"Sent a test message by {service}.")
+        sent = f"Sent a test message by {service}. Check that it has arrived."
+        line("Called the URL once." if is_heartbeat else sent)
         channels = sorted([*others, channel], key=lambda each: each.name)
         _store(setup, config, status, replace(old, cluster=cluster, channels=tuple(channels)))
     effect = "is called each minute" if is_heartbeat else "hears of failovers and warnings"
@@ -219,13 +220,13 @@ def _check(url: str, name: str | None, cluster: str | None, *, is_heartbeat: boo
 
     if len(url) > MAX_URL_CHARACTERS:
         raise InvalidArgument(f"the URL is longer than {MAX_URL_CHARACTERS} characters")
-    if not (url.isprintable() and re.match(r"[A-Za-z0-9]+://\S", url)):
-        raise InvalidArgument("that is no URL of the form SERVICE://...", hint=EXAMPLES)
     if is_heartbeat and not _is_plain_http(url):
         raise InvalidArgument(
             "a heartbeat needs an http:// or https:// URL in ASCII, without spaces or a user",
             hint="copy the ping or push URL from your monitor",
         )
+    if not (url.isprintable() and re.match(r"[A-Za-z0-9]+://\S", url)):
+        raise InvalidArgument("that is no URL of the form SERVICE://...", hint=EXAMPLES)
     if name is not None and not NAME.match(name):
         raise InvalidArgument(
             "--name takes 1 to 63 letters, digits, dots, hyphens and underscores that begin with "
