@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
+import textwrap
 from collections.abc import Iterator, Sequence
 
 from attrs import frozen
@@ -167,8 +168,11 @@ def is_vital(service: ServiceStatus) -> bool:
 
 
 def _down(situation: Situation) -> list[ServiceStatus]:
-    """Return the services that do not run, except a portal that is only slow to start."""
-    down = (each for each in situation.services if each.state != "running")
+    """Return the services that do not run.
+
+    That leaves out a portal that is only slow to start, and workers whose jobs are finishing.
+    """
+    down = (it for it in situation.services if it.state != "running" and not it.awaits_jobs)
     return [each for each in down if is_vital(each) or each.error]
 
 
@@ -239,7 +243,9 @@ def _end(trouble: Trouble) -> str:
 
 def _name(trouble: Trouble) -> str:
     """Return the sentence's first clause, for a title."""
-    return printable(re.split(r"; |\. ", _sentence(trouble))[0], MAX_HEADLINE_CHARACTERS)
+    clause = re.split(r"; |\. ", _sentence(trouble))[0]
+    # A number or an address that is cut short would read as another one.
+    return textwrap.shorten(clause, MAX_HEADLINE_CHARACTERS, placeholder="...")
 
 
 def _sentence(trouble: Trouble) -> str:

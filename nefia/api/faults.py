@@ -20,6 +20,7 @@ from nefia.api.remarks.faults import (
     ServiceDown,
     ServiceMissing,
     VotersSilent,
+    WorkerAwaitsJobs,
 )
 from nefia.api.services import ServiceStatus
 from nefia.api.status import PeerLink, Status
@@ -71,12 +72,18 @@ def services_down(
         missing = [each.name for each in status.services if each.wanted and each.name not in names]
     else:
         return []
-    down: list[Fault] = [
-        ServiceDown(each.name, each.state, leader, each.error or "")
+    down = [
+        _why_down(each, leader)
         for each in services
         if each.wanted and each.state != "running" and not (ignore_moving and _is_moving(each))
     ]
     return [*down, *(ServiceMissing(name, leader) for name in missing)]
+
+
+def _why_down(service: ServiceStatus, leader: str) -> Fault:
+    if service.awaits_jobs:
+        return WorkerAwaitsJobs(service.name, leader)
+    return ServiceDown(service.name, service.state, leader, service.error or "")
 
 
 def _is_moving(service: ServiceStatus) -> bool:

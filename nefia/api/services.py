@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from heapq import nsmallest
 from typing import ClassVar, Self
 
@@ -148,6 +148,13 @@ class ServiceStatus(Struct, kw_only=True, omit_defaults=True):
     """What its kind reports while it runs."""
     stop_timeout_ms: int | None = None
     """How long its stop can hold up a switchover. Absent before 0.6.0."""
+    awaits_jobs: bool = False
+    """True for a worker that does not run only because a planned stop lets jobs finish."""
+
+
+def stop_seconds(services: Iterable[ServiceStatus]) -> float:
+    """Return how long the stops of these services, one after the other, can hold up a move."""
+    return sum(each.stop_timeout_ms or 0 for each in services) / 1000
 
 
 class Flows(Struct):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from nefia.api.cluster import ServiceList, ServiceReload, ServiceRestart, ServiceStart, ServiceStop
-from nefia.api.services import ServiceStatus
+from nefia.api.services import ServiceStatus, stop_seconds
 from nefia.base.container import guard_log_command
 from nefia.base.text import format_duration
 from nefia.cli.completion import service_names
@@ -39,15 +39,14 @@ def list_(setup: Setup) -> None:
         since = format_duration(each.since_ms // 1000)
         wide = (_fencing(each), _stop_timeout(each)) if is_wide else ()
         error = f"earlier: {each.error}" if each.error and each.state == "running" else each.error
+        if each.awaits_jobs:
+            error = "the running jobs may finish first"
         return (*what, since, each.term, each.failures, *wide, error)
 
     headers = f"NAME KIND STATE NODE SINCE TERM FAILURES {'FENCING STOP' if is_wide else ''} ERROR"
     show_table(headers.split(), map(row, answer.result.services))
-    total_ms = sum(each.stop_timeout_ms or 0 for each in answer.result.services)
-    if is_wide and total_ms:
-        note(
-            f"The services' stops can hold up a switchover for {format_duration(total_ms / 1000)}."
-        )
+    if is_wide and (seconds := stop_seconds(answer.result.services)):
+        note(f"The services' stops can hold up a switchover for {format_duration(seconds)}.")
     for each in answer.result.services:
         if each.detail and each.detail.warning:
             note(f"Warning about {each.name}: {each.detail.warning}.")

@@ -79,6 +79,8 @@ class Supervised:
     """The configuration was reloaded after its current start had begun."""
     is_kept: bool = False
     """It runs on although its tenure has lapsed, and no new one has begun."""
+    is_in_planned_stop: bool = False
+    """It has been asked to stop, and its `stop_timeout` is not over."""
 
     @property
     def name(self) -> str:
@@ -95,6 +97,11 @@ class Supervised:
     @property
     def is_worker(self) -> bool:
         return isinstance(self.service, Interruptible)
+
+    @property
+    def is_idle_worker(self) -> bool:
+        """True for a worker that takes no tasks, although it has not failed."""
+        return self.is_worker and self.state is not ServiceState.RUNNING and not self.failures
 
     @property
     def carries_clients(self) -> bool:
@@ -149,6 +156,8 @@ class Supervisor:
         now, names = self._clock.now(), {each.name for each in self.all}
         leaving = (*self._removed, *self.lingering)
         removed = {each.name: each for each in leaving if each.name not in names}
+        workers = (each for each in (*self._removed, *self.all) if each.is_worker)
+        do_jobs_finish = any(each.is_in_planned_stop for each in workers)
         return [
             ServiceStatus(
                 name=each.name,
@@ -160,6 +169,7 @@ class Supervisor:
                 error=each.error or self._why_not_launched(each) or None,
                 failures=each.failures,
                 stop_timeout_ms=round(planned_stop_seconds(each.service.config) * 1000),
+                awaits_jobs=do_jobs_finish and each.is_idle_worker,
                 detail=each.service.status() if each.state is ServiceState.RUNNING else None,
             )
             for each in (*self.all, *removed.values())
@@ -545,8 +555,12 @@ class Supervisor:
     async def _stop(self, each: Supervised, reason: str) -> None:
         self._enter(each, ServiceState.STOPPING, each.term)
         seconds = planned_stop_seconds(each.service.config)
-        with self._clock.deadline_scope(self._clock.now() + seconds) as scope:
-            await each.service.stop(reason)
+        each.is_in_planned_stop = True
+        try:
+            with self._clock.deadline_scope(self._clock.now() + seconds) as scope:
+                await each.service.stop(reason)
+        finally:
+            each.is_in_planned_stop = False
         if scope.cancelled_caught:
             _log.warning("service_fenced", service=each.name, after_seconds=seconds)
             each.service.fence()

@@ -16,6 +16,7 @@ from nefia.admin.actions.session import SessionLifetimes
 from nefia.admin.parser import parse_request
 from nefia.admin.protocol import AdminRequest, Result, encode_answer
 from nefia.admin.server import is_one_command
+from nefia.api.services import ServiceStatus
 from nefia.base.errors import NefiaError, NotLeader, OtherMachine, Overloaded
 from nefia.node import node as node_module
 from nefia.node.leader_services import LeaderServices
@@ -28,6 +29,16 @@ from nefia.state.records import Outcome
 START_MS = 1_000
 WALL_MS = 1_767_323_045_006
 """2026-01-02T03:04:05.006Z."""
+TUNNEL = ServiceStatus(
+    name="wg0",
+    kind="wireguard",
+    state="running",
+    since_ms=0,
+    term=1,
+    error=None,
+    failures=0,
+    stop_timeout_ms=10_000,
+)
 
 
 class Node:
@@ -165,8 +176,8 @@ class _Services(LeaderServices):
     def __init__(self, node: Node) -> None:
         self._node = node
 
-    def status(self) -> list[dict[str, Any]]:
-        return [{"name": "wg0", "state": "running"}]
+    def status(self) -> list[ServiceStatus]:
+        return [TUNNEL]
 
     def restart(self, name: str) -> None:
         self._node.asked.append(("restart", name))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from itertools import pairwise
 from typing import Any
 
+import msgspec
 import pytest
 import trio
 import trio.testing
@@ -29,7 +30,7 @@ from nefia.base.errors import (
 )
 from nefia.base.text import format_instant
 from nefia.state.commands import Change, RecordEvent
-from tests.admin.perfect_node import START_MS, WALL_MS, Node, ask
+from tests.admin.perfect_node import START_MS, TUNNEL, WALL_MS, Node, ask
 
 
 @pytest.mark.trio
@@ -311,7 +312,7 @@ class TestForwarding:
         await ask(node, "transfer_leader", forward=True)
         assert [timeout for _, timeout in node.forwarded] == [
             pytest.approx(60 + CLAIM_SECONDS, abs=1),
-            SLOW_ACTION_SECONDS,
+            SLOW_ACTION_SECONDS + TUNNEL.stop_timeout_ms / 1000,
         ]
 
     @pytest.mark.parametrize("action", ["queue_stats", "session_list", "history", "service_list"])
@@ -444,7 +445,7 @@ async def test_it_is_shown_with_the_times_of_the_wall_clock() -> None:
 
 
 async def test_services_are_listed_restarted_and_reloaded(node: Node) -> None:
-    listed = {"node_id": "n1", "services": [{"name": "wg0", "state": "running"}]}
+    listed = {"node_id": "n1", "services": [msgspec.to_builtins(TUNNEL)]}
     assert await ask(node, "service_list") == listed
     assert await ask(node, "service_restart", name="wg0") == {}
     assert await ask(node, "service_reload", name="wg0") == {}

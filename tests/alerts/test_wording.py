@@ -6,6 +6,7 @@ import re
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
 from nefia.alerts import wording
 from nefia.alerts.message import MAX_BODY_CHARACTERS, Message
@@ -161,3 +162,13 @@ def test_any_text_becomes_inert_and_fits() -> None:
 def test_a_diverted_port_is_named_with_its_protocol():
     diverted = Trouble("node-2", PortDiverted("portal", "TCP", 443, "172.17.0.2:80").coded())
     assert "no client reaches TCP port 443 of portal" in told(begun=[diverted]).body
+
+
+def test_clients_count_as_served_while_a_worker_lets_its_jobs_finish():
+    worker = replace(service("command", "waiting"), awaits_jobs=True)
+    assert told(service("wireguard"), worker, ended=[DEAD]).body.startswith("Clients are served")
+
+
+def test_a_title_is_cut_between_words():
+    diverted = Trouble("node-2", PortDiverted("portal", "TCP", 443, "172.17.0.2:80").coded())
+    assert told(begun=[diverted]).title.endswith(" DNAT sends it to...")

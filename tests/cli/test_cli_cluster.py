@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import time
 from pathlib import Path
 
 import pytest
@@ -12,7 +13,7 @@ from nefia.raft.configuration import Configuration, Member
 from nefia.raft.effects import Write
 from nefia.raft.entries import Entry, HardState
 from nefia.storage.file_store import open_store
-from tests.cli.fake_daemon import EVENT, ask, run, sent
+from tests.cli.fake_daemon import EVENT, FakeDaemon, ask, run, sent
 
 SIDE = {
     "voters": ["node-1", "node-2", "node-3"],
@@ -89,6 +90,26 @@ def test_a_transfer_to_the_leader_says_so(tmp_path: Path) -> None:
     arguments = ("cluster", "transfer-leader", "--to", "node-2")
     result, _ = ask(tmp_path, "transfer_leader", answer, *arguments)
     assert result.stdout == "node-2 is already the leader, in term 5; nothing was changed.\n"
+
+
+def test_a_transfer_waits_for_as_long_as_the_services_may_need_to_stop(tmp_path, monkeypatch):
+    def transfer_after_a_job(request):
+        time.sleep(0.3)
+        return {"leader_id": "node-2", "term": 5, "phases": {"election_ms": 1}}
+
+    monkeypatch.setattr("nefia.cli.cluster.switchover.SLOW_SECONDS", 0.01)
+    listed = {"services": [{"name": "report", "stop_timeout_ms": 600_000}]}
+    with FakeDaemon(tmp_path, service_list=listed, transfer_leader=transfer_after_a_job):
+        result = run("cluster", "transfer-leader")
+    assert (result.exit_code, result.stderr) == (0, "The services may take up to 10m to stop.\n")
+
+
+@pytest.mark.parametrize("awaits_jobs", [True, False])
+def test_a_drain_warns_while_jobs_hold_it_up(tmp_path, awaits_jobs):
+    listed = {"services": [{"name": "report", "awaits_jobs": awaits_jobs}]}
+    with FakeDaemon(tmp_path, service_list=listed, drain={"changed": True}):
+        result = run("cluster", "drain", "node-1")
+    assert ("still waits for its jobs" in result.stderr) == awaits_jobs
 
 
 # Recovering.

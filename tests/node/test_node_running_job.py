@@ -6,6 +6,8 @@ import pytest
 import trio
 from attrs import evolve
 
+from nefia.api.faults import services_down
+from nefia.api.remarks.faults import WorkerAwaitsJobs
 from nefia.config.schema.services import AddressConfig, CommandConfig, HookConfig, WireguardConfig
 from tests.node.service_stubs import ServiceCluster, StubGuard, StubService
 
@@ -122,3 +124,11 @@ async def test_a_reload_replaces_the_virtual_ip_only_after_the_job(nodes, nurser
     await site.services.reload("n1", evolve(IP, address="192.0.2.11/24"))
     await trio.sleep(JOB_SECONDS + 1)
     assert site.ended("job") < site.ended("ip") < trio.current_time()
+
+
+async def test_a_worker_whose_job_finishes_is_not_reported_as_down(nodes, nursery):
+    site = await Site(nodes, nursery, IP, WORKER, evolve(WORKER, name="other")).form()
+    nursery.start_soon(site.switch_over)
+    await trio.sleep(JOB_SECONDS + 2)  # One worker has stopped, and the other still waits.
+    faults = services_down(nodes.up["n1"].node.status())
+    assert faults == [WorkerAwaitsJobs("job", "n1"), WorkerAwaitsJobs("other", "n1")]

@@ -22,6 +22,7 @@ from nefia.admin.protocol import (
     Stream,
 )
 from nefia.api.action import Access
+from nefia.api.services import stop_seconds
 from nefia.base.caller import caller_key, caller_user
 from nefia.base.errors import NefiaError, NotLeader, OutcomeUnknown, TLSFailed
 from nefia.node.node import Node
@@ -31,7 +32,8 @@ from nefia.state.commands import Command
 from nefia.state.records import Refusal
 
 SLOW_ACTION_SECONDS = 120.0
-"""How long a follower waits for the leader's answer to an action that `is_slow`."""
+"""How long a follower waits for the leader's answer to an action that `is_slow`, besides the time
+that the services may need to stop."""
 
 
 class Dispatcher:
@@ -212,5 +214,7 @@ class Dispatcher:
     async def _forward_change(self, request: AdminRequest) -> dict[str, object]:
         """Forward a change once, under a request id."""
         added = new_request_id(request) | self._queue.delivery_of(request)
-        timeout_seconds = SLOW_ACTION_SECONDS if ACTIONS[request.action].is_slow else None
+        timeout_seconds = None
+        if ACTIONS[request.action].is_slow:
+            timeout_seconds = SLOW_ACTION_SECONDS + stop_seconds(self._node.services.status())
         return await self._node.forwarder.forward(to_forward(request, **added), timeout_seconds)

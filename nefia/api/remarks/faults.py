@@ -140,6 +140,20 @@ class ServiceDown(Fault, tag="service_down"):
         return seconds >= (self.lasts_seconds if self.error else SLOW_START_SECONDS)
 
 
+class WorkerAwaitsJobs(Fault, tag="worker_awaits_jobs"):
+    """A switchover or a changed configuration stops a worker, and its jobs may finish first."""
+
+    says = "service {service} takes no new tasks on {leader} until the running jobs have finished"
+    remedy = (
+        "Wait, for the worker's `stop_timeout` at most. Or find the jobs with `nefia queue list`, "
+        "and end them with `nefia queue cancel`."
+    )
+    scope = "cluster"
+    lasts_seconds = 3600.0  # It is planned, and the clients are served meanwhile.
+    service: str
+    leader: str
+
+
 class ServiceMissing(Fault, tag="service_missing"):
     """The cluster runs a service that the leader's nefia.yaml lacks."""
 

@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import click
 
-from nefia.api.cluster import Drain, Resume, TransferLeader
+from nefia.api.cluster import Drain, Resume, ServiceList, TransferLeader
+from nefia.api.services import ServiceStatus, stop_seconds
+from nefia.base.errors import NefiaError
+from nefia.base.text import format_duration
 from nefia.cli.cluster.membership import member_id, reason_option
 from nefia.cli.completion import node_ids
-from nefia.cli.framework import NefiaCommand, Setup, pass_setup
+from nefia.cli.framework import SLOW_SECONDS, NefiaCommand, Setup, pass_setup
 from nefia.cli.options import changing
-from nefia.cli.output import show
+from nefia.cli.output import note, show
+
+LONG_STOP_SECONDS = 60.0
+LOOK_SECONDS = 1.0
 
 
 @click.command(cls=NefiaCommand)
@@ -24,7 +32,11 @@ from nefia.cli.output import show
 @pass_setup
 def transfer_leader(setup: Setup, to: str | None, reason: str) -> None:
     """Switch over: move leadership and the services to another node."""
-    answer = setup.answer(TransferLeader(to, reason))
+    seconds = stop_seconds(_leaders_services(setup))
+    if seconds > LONG_STOP_SECONDS:
+        note(f"The services may take up to {format_duration(seconds)} to stop.")
+    timeout = setup.timeout or SLOW_SECONDS + seconds
+    answer = setup.answer(TransferLeader(to, reason), timeout=timeout)
     phases = ", ".join(
         f"{name.removesuffix('_ms').replace('_', ' ')} {ms} ms"
         for name, ms in answer.result.phases.items()
@@ -52,6 +64,8 @@ def drain(setup: Setup, node_id: str, force: bool, reason: str) -> None:
     answer = setup.answer(Drain(node_id, force, reason))
     done = "is drained" if answer.result.changed else "was drained already"
     show(answer, f"{node_id} {done}: it runs no services until nefia cluster resume {node_id}.")
+    if any(each.awaits_jobs for each in _leaders_services(setup)):
+        note("warning: the leader still waits for its jobs to end. See nefia service list.")
 
 
 @click.command(cls=NefiaCommand)
@@ -64,3 +78,11 @@ def resume(setup: Setup, node_id: str, reason: str) -> None:
     answer = setup.answer(Resume(node_id, reason))
     done = "can run the services again" if answer.result.changed else "was not drained"
     show(answer, f"{node_id} {done}.")
+
+
+def _leaders_services(setup: Setup) -> Sequence[ServiceStatus]:
+    """Return none if no leader answers at once. The command's own request then says why."""
+    try:
+        return setup.call(ServiceList(), timeout=LOOK_SECONDS).services
+    except NefiaError:
+        return ()
