@@ -50,8 +50,12 @@ class Alerts:
         self._lost_quorum.attach(node)
         node.calls.serve(SEND_FOR_LEADER, courier.send_for_leader)
         node.leader_tasks += [reporter.run, heartbeat.run]
-        node.alert_channels = lambda: len(self.channels.now.for_messages)
+        node.alert_channels = self._count_channels
         node.conditions.add_source(warnings)
+
+    async def _count_channels(self) -> int:
+        """Without TLS nothing announces a new channel, so the file is read again."""
+        return len((await self.channels.refresh()).for_messages)
 
 
 def _is_serving(node: Node) -> bool:

@@ -27,6 +27,8 @@ class Machine(Struct, kw_only=True):
     """It does not answer the leader."""
     is_drained: bool
     """It is in maintenance."""
+    must_stay_on: bool
+    """It is in maintenance, but the VPN would stop if it were switched off now."""
     obstacle: str | None
     """Why it could not take over now. Null if it could, and for the leader."""
     maintenance_refusal: Reason | None

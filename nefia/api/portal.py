@@ -225,6 +225,8 @@ class InvitationStatus(Struct):
     """While it is open, when the link stops working."""
     replaces: bool = False
     """While it is open, that it gives an existing peer a new key and file."""
+    is_lost: bool = False
+    """While it is open, that the peer was reported lost, so its old file has stopped working."""
 
 
 class PortalInvitation(WithSecret[InvitationStatus]):
@@ -487,7 +489,10 @@ class Overview(Struct, kw_only=True):
     down: tuple[str, ...] = ()
     """The voters that do not answer the leader."""
     problems: tuple[str, ...] = ()
-    """What fails the leader's `status --check`, without anything that a program has printed."""
+    """What fails the leader's `status --check`, without anything that a program has printed. It
+    leaves out that a drained voter is down, and that no standby is ready: other fields say so."""
+    drained: tuple[str, ...] = ()
+    """The members that are in maintenance."""
 
 
 class PortalOverview(WithSecret[Overview]):

@@ -176,7 +176,7 @@ class Node:
         """The services that run while this node leads. By default there are none."""
         self.leader_tasks: list[Callable[[], Awaitable[None]]] = []
         """What features run in each leadership scope. An exception in one ends the daemon."""
-        self.alert_channels: Callable[[], int] = lambda: 0
+        self.alert_channels: Callable[[], Awaitable[int]] = _no_alert_channels
         """Returns how many channels hear of this node's alerts."""
         self.annotate: Callable[[Status], None] = lambda status: None
         """Adds the daemon's own fields to a status."""
@@ -758,3 +758,7 @@ class Node:
 def _utc_ms() -> int:
     """Read the wall clock."""
     return time.time_ns() // 1_000_000
+
+
+async def _no_alert_channels() -> int:
+    return 0

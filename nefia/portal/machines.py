@@ -24,9 +24,18 @@ async def begin_maintenance(visit: Visit) -> Response:
     machine = await _machine(visit)
     with words.mistakes() as wrong:
         if visit.submitted:
+            _require_same_role(machine, visit.form["role"])
             await visit.site.ask(api.PortalDrain(visit.secret, machine.id))
-            return visit.site.redirect("/machines", f"{machine.id} is in maintenance.")
+            # There is no notice. The page says whether the machine may be switched off by now.
+            return visit.site.redirect("/machines")
     return visit.page("maintenance", machine=machine, wrong=wrong)
+
+
+def _require_same_role(machine: api.Machine, confirmed_role: str) -> None:
+    """Somebody who has agreed to maintain a standby has not agreed to move the VPN."""
+    if machine.role != confirmed_role and not (machine.is_drained or machine.maintenance_refusal):
+        text = f"The role of {machine.id} has changed, so nothing was done. Read this again."
+        raise words.Invalid("", text)
 
 
 async def end_maintenance(visit: Visit) -> Response:

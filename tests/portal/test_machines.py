@@ -10,11 +10,13 @@ from attrs import evolve
 
 from nefia.api.history import Failover
 from nefia.api.remarks.alerts import AlertChannelFails
-from nefia.api.remarks.causes import Requested
+from nefia.api.remarks.causes import IsDrained, Requested
 from nefia.api.services import PeersNotSet
+from nefia.config.alert_channels import Channels
 from nefia.hub.actions import machines
 from nefia.node.cluster import followers
 from nefia.state.records import Event
+from tests.alerts.simulated import MAIL, Phone
 from tests.hub.actions.office import PORTAL, refused
 from tests.portal.web import *  # noqa: F403
 
@@ -43,7 +45,10 @@ async def test_a_dead_machine_is_shown_with_its_remedy_and_its_failover(three):
     page = await admin.open("/machines")
     assert "n1Standby Down It cannot take over: it does not answer" in page.text
     assert "If another machine fails, the VPN stops." in page.text
-    assert "n1" in page.one(id="warnings").text
+    warnings = page.one(id="warnings").text
+    assert "n1" in warnings
+    assert "has been unreachable" in warnings
+    assert "unreachable for" not in warnings
 
 
 async def test_two_forgotten_drains_survive_nothing(three):
@@ -142,3 +147,64 @@ async def test_staff_and_strangers_get_nothing_and_root_must_enable_it(three):
     with refused("maintenance_off"):
         await admin("drain", id="n2")
     assert "Maintain" not in (await (await three.admin()).open("/machines")).text
+
+
+async def test_a_maintained_machine_must_stay_on_once_a_standby_has_died(three):
+    admin, cluster = await three.admin(), three.office.cluster
+    page = await maintain(admin, "n2")
+    assert "n2 is in maintenance. Look again just before you switch it off" in page.text
+    assert "Do not switch" not in page.text
+    cluster.crash("n3")
+    await trio.sleep(5)
+    assert (await admin.open("/machines")).text.count("Do not switch n2 off now.") == 2
+
+
+async def test_a_maintained_machine_must_stay_on_once_the_hub_has_died(three):
+    admin, cluster = await three.admin(), three.office.cluster
+    await maintain(admin, "n2")
+    await trio.sleep(1)
+    cluster.crash("n1")
+    await trio.sleep(10)
+    assert (await admin.open("/machines")).text.count("Do not switch n2 off now.") == 2
+
+
+async def test_a_standby_that_has_become_the_hub_needs_a_new_confirmation(three):
+    admin, cluster = await three.admin(), three.office.cluster
+    form = await admin.open("/machine/maintain?id=n2")
+    assert "no device notices" in form.text
+    await three.office.ask("transfer_leader", to="n2")
+    await trio.sleep(5)
+    again = await admin.press(form, "Begin maintenance")
+    assert "The role of n2 has changed" in again.text
+    assert "move to another machine" in again.text
+    assert (cluster.leader, cluster.up["n2"].node.placement_requests.drains()) == ("n2", {})
+    await admin.press(again, "Begin maintenance")
+    await cluster.until(lambda: cluster.leader not in (None, "n2"))
+
+
+async def test_a_machine_that_is_off_for_maintenance_is_no_fault_and_no_operators(three):
+    admin, cluster = await three.admin(), three.office.cluster
+    await maintain(admin, "n1")
+    await trio.sleep(5)
+    cluster.crash("n1")
+    await trio.sleep(40)
+    devices = (await admin.open("/")).text
+    assert "n1 is off for maintenance. If another machine fails, the VPN stops." in devices
+    assert "needs attention" not in devices
+
+
+def test_a_failover_blames_no_operator_for_a_drain():
+    what = Failover("n1", "n2", (IsDrained(),), 1000)
+    with patch.object(machines, "what_happened", lambda _: what):
+        event = machines._public_failover(Event(3, 9, 2, "failover", "n2", "", "", 5, 5))
+    assert "it is in maintenance" in event.detail
+
+
+async def test_a_new_alert_channel_is_shown_at_once(unformed):
+    phone = Phone(unformed.cluster)
+    phone.file = Channels()
+    await unformed.cluster.form("n1")
+    admin = await Web(unformed).admin()  # noqa: F405
+    assert "No channel is set up" in (await admin.open("/machines")).text
+    phone.file = Channels(cluster="office", channels=(MAIL,))
+    assert "Alerts go to 1 channel" in (await admin.open("/machines")).text

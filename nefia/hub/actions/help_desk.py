@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Container
 from typing import Any
 
 from nefia.admin.actions.action import performs
 from nefia.admin.redaction import redacted
-from nefia.admin.why import degradations, silent_voters
+from nefia.admin.why import silent_voters
 from nefia.api import grants, tunnels
 from nefia.api import portal as api
+from nefia.api.faults import faults_of
+from nefia.api.legacy.status import remarks_of
 from nefia.api.people import LOST
 from nefia.api.portal import refusal
+from nefia.api.remarks.faults import MemberUnreachable
+from nefia.api.remarks.node import NoStandbyReady
+from nefia.api.status import Status
 from nefia.config.tunnel.client_file import ClientFile
 from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.hub.actions.gate import Gate
@@ -39,6 +45,7 @@ class HelpDesk:
             )
             warnings = await self._hubs.in_thread(lambda: tuple(ClientFile.of(hub).warnings()))
             status, known = self._node.status(), visit.rules.tunnels.grants
+            drained = self._node.placement_requests.drains()
             return api.Overview(
                 tunnel=hub.service,
                 node_id=status.node_id,
@@ -56,7 +63,8 @@ class HelpDesk:
                 traffic_since=self._hubs.traffic_since(tunnel),
                 voters=len(status.evidence.voters),
                 down=tuple(silent_voters(status)),
-                problems=tuple(degradations(redacted(status))),
+                problems=_problems(redacted(status), drained),
+                drained=tuple(sorted(drained)),
             )
 
     @performs(api.PortalList)
@@ -196,3 +204,18 @@ class HelpDesk:
         async with self._gate.turn(request):
             grant = await self._gate.admin(request.secret)
             return await self._grants.revoke(RevokeGrants(composed(request.who), by=grant.hash))
+
+
+def _problems(status: Status, drained: Container[str]) -> tuple[str, ...]:
+    """A machine may be off for its maintenance, and the tolerance tells of a missing standby."""
+    faults = [
+        str(each)
+        for each in faults_of(status)
+        if not (isinstance(each, MemberUnreachable) and each.node in drained)
+    ]
+    warnings = [
+        each.message
+        for each in remarks_of(status)
+        if each.level == "warning" and each.code != NoStandbyReady.code()
+    ]
+    return (*faults, *warnings)

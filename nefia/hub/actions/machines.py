@@ -16,6 +16,7 @@ from nefia.api.public import public, public_data
 from nefia.api.remarks import Cause, Coded
 from nefia.api.remarks.alerts import AlertChannelFails, AlertChannelsUnreadable
 from nefia.api.remarks.causes import IsDrained, Requested
+from nefia.api.remarks.faults import MemberUnreachable
 from nefia.config.schema.portal import PortalConfig
 from nefia.hub.actions.gate import Gate
 from nefia.state.cluster.conditions import CONDITIONS_LEVEL, open_conditions
@@ -36,6 +37,7 @@ class MachineActions:
         async with self._gate.turn(request):
             await self._gate.admin(request.secret)
             node = self._node
+            alert_channels = await node.alert_channels()
             members = (await node.list_members()).members
             portal, _ = self._gate.grants.portal()
             obstacles = node.takeover.obstacles()
@@ -48,22 +50,23 @@ class MachineActions:
                 service_tolerance=node.takeover.tolerance(),
                 conditions=[each for each in conditions if each.level != "ignored"],
                 failovers=_last_failovers(events),
-                alert_channels=node.alert_channels(),
+                alert_channels=alert_channels,
                 do_alerts_fail=any(each.code in ALERT_FAULTS for each in conditions),
             )
 
     def _machine(self, member: Member, obstacle: Cause | None, portal: PortalConfig) -> api.Machine:
+        is_drained = member.id in self._node.placement_requests.drains()
+        is_needed = member.local or not self._node.takeover.is_majority_without(member.id)
         machine = api.Machine(
             id=member.id,
             role="standby",
             version=member.version,
             is_down=not member.reachable,
-            is_drained=member.id in self._node.placement_requests.drains(),
-            obstacle=public(obstacle.coded()).message if obstacle else None,
+            is_drained=is_drained,
+            must_stay_on=is_drained and member.reachable and is_needed,
+            obstacle=_reworded(public(obstacle.coded()).message) if obstacle else None,
             maintenance_refusal=self._objection(member.id, portal),
         )
-        if isinstance(obstacle, IsDrained):  # Its own words speak of an operator.
-            machine.obstacle = "it is in maintenance"
         if member.local:
             machine.role = "hub"
         elif not member.voter:
@@ -109,9 +112,17 @@ class MachineActions:
         return None if is_spare and takeover.can_another_serve(node_id) else "indispensable"
 
 
+def _reworded(text: str) -> str:
+    """A drain's own words blame an operator, also for the portal's. Older versions parse them."""
+    return text.replace(str(IsDrained()), "it is in maintenance")
+
+
 def _public(condition: Condition) -> Condition:
     coded = public(Coded(condition.code, condition.level, condition.message, condition.data))
-    return replace(condition, message=coded.message, data=coded.data)
+    if coded.code == MemberUnreachable.code() and (fault := coded.read(MemberUnreachable)):
+        # These two are as they were in the first seconds. `since` says how long it has lasted.
+        coded = replace(fault, silent_ms=None, is_connected=False).coded()
+    return replace(condition, message=_reworded(coded.message), data=coded.data)
 
 
 def _last_failovers(events: list[Event]) -> list[HistoryEvent]:
@@ -124,4 +135,4 @@ def _public_failover(event: Event) -> HistoryEvent:
     if isinstance(what, Failover):
         causes = (Requested() if isinstance(each, Requested) else each for each in what.causes)
         what = replace(what, causes=tuple(causes))
-    return replace(shown(event), detail=str(what), reason="", data=what.data())
+    return replace(shown(event), detail=_reworded(str(what)), reason="", data=what.data())
