@@ -71,7 +71,7 @@ class Invited(Struct):
     portal_runs: bool
     """The portal is running. Otherwise the link cannot be opened yet."""
     warnings: tuple[str, ...] = ()
-    """Why the file that it leads to may not work as expected."""
+    """Why the file that it leads to may not work as expected, and whose link it has ended."""
     excesses: tuple[str, ...] = ()
     """A sentence for each way in which the peer gets more than its person's other devices."""
     may_reach: tuple[Rule, ...] | None = None

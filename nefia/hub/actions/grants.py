@@ -21,7 +21,7 @@ from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError, TooLar
 from nefia.base.text import format_instant, ip_of
 from nefia.config.schema.portal import OpenIdConfig, PortalConfig
 from nefia.config.tunnel.client_file import ClientFile, require_reachable
-from nefia.config.tunnel.peer_names import as_stored, composed
+from nefia.config.tunnel.peer_names import as_name, as_stored, composed
 from nefia.hub.actions import name_servers
 from nefia.hub.hubs import Hubs, hub_of
 from nefia.hub.peers import claims, peer_settings
@@ -30,7 +30,7 @@ from nefia.hub.people import comparison
 from nefia.hub.people.roster import find_person
 from nefia.state.commands import AddGrant, Command, RevokeGrants
 from nefia.state.limits import DAY_MS
-from nefia.state.records import Denial, Grant, GrantKind, Outcome, SweepOutcome
+from nefia.state.records import Denial, Grant, GrantKind, Outcome, Person, SweepOutcome
 from nefia.state.tables import page_of
 from nefia.state.tunnels import rule
 from nefia.state.tunnels.grants import MAX_INVITATIONS
@@ -38,6 +38,7 @@ from nefia.state.tunnels.grants import MAX_INVITATIONS
 SECRET_BYTES = 16
 INVITATION_MS = DAY_MS
 LINK_MS = 15 * 60_000
+MAX_PROPOSED_NUMBER = 20
 
 
 def new_secret() -> str:
@@ -53,6 +54,12 @@ def is_admin(grant: Grant, openid: OpenIdConfig | None) -> bool:
     if grant.identity is None:
         return True
     return openid is not None and claims.administer(grant.claims, openid)
+
+
+def other_names(name: str, person: Person) -> list[str]:
+    """Return names to propose for a person's device whose name is taken, the best first."""
+    numbered = (f"{name}-{number}" for number in range(2, MAX_PROPOSED_NUMBER))
+    return [as_name(each) for each in (f"{name}-{person.name}", *numbered)]
 
 
 class GrantActions:
@@ -153,7 +160,27 @@ class GrantActions:
         await self._node.replica.read()
         grant, warnings = await self.prepare_invitation(request, secret)
         grant = await self._with_invitee(grant, request.person)
+        warnings += await self._warn_of_ended_link(grant)
         return await self.store_invitation(grant, secret, request.valid, by, warnings)
+
+    async def _warn_of_ended_link(self, new: Grant) -> tuple[str, ...]:
+        """It is no refusal, since scripts correct an invitation's person by inviting again."""
+        tunnels = self._node.machine.tunnels
+        opened = {it.name: it for it in tunnels.grants.invitations(new.service, self._hubs.now())}
+        old = opened.get(new.name)
+        if old is None or old.invitee in (None, new.holder):
+            return ()
+        person = tunnels.person(old.holder)
+        _, directory = await self._hubs.find(new.service)
+        names = (each for each in other_names(new.name, person) if each not in opened)
+        free = await self._hubs.in_thread(
+            lambda: next((each for each in names if not directory.has_name(each)), "NAME")
+        )
+        warning = (
+            f"the earlier link for {new.name} was for {person.name or person.subject}; to invite "
+            f"them again under a free name, run nefia tunnel invite {free} --person {person.id}"
+        )
+        return (warning,)
 
     async def prepare_invitation(
         self, request: api.TunnelInvite, secret: str

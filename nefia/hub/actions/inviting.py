@@ -8,9 +8,9 @@ from nefia.admin.actions.action import performs
 from nefia.api import grants
 from nefia.api.people import PortalInvitePerson
 from nefia.api.portal import Reason, refusal
-from nefia.config.tunnel.peer_names import as_name, as_stored, composed
+from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.hub.actions.gate import Gate
-from nefia.hub.actions.grants import new_secret
+from nefia.hub.actions.grants import new_secret, other_names
 from nefia.hub.actions.person_admin import PersonAdmin
 from nefia.hub.actions.visit import Visit, check, check_settings
 from nefia.hub.peers.peer_settings import duration_ms, require_unbound
@@ -19,8 +19,6 @@ from nefia.state.commands import ChangePerson
 from nefia.state.records import Identity, Person
 from nefia.state.tunnels import rule, validation
 from nefia.state.tunnels.people import People, changed
-
-MAX_PROPOSED_NUMBER = 20
 
 
 class Inviting:
@@ -100,9 +98,7 @@ class Inviting:
         def look() -> None:
             if reason := objection(name):
                 error = refusal(reason)
-                numbered = (f"{name}-{number}" for number in range(2, MAX_PROPOSED_NUMBER))
-                candidates = (as_name(each) for each in (f"{name}-{person.name}", *numbered))
-                free = (each for each in candidates if not objection(each))
+                free = (each for each in other_names(name, person) if not objection(each))
                 error.details["free_name"] = next(free, "")
                 raise error
 

@@ -48,6 +48,7 @@ async def test_a_link_adds_its_peer_once_and_then_tells_only_whether_it_has_conn
         "name": None,
         "expires_at": None,
         "replaces": False,
+        "is_lost": False,
     }
     three.connect(public_key)
     assert (await anna("invitation"))["state"] == "connected"
@@ -204,3 +205,15 @@ async def test_a_new_link_tells_whether_the_portal_runs(office, monkeypatch, sta
     monkeypatch.setattr(office.cluster.up["n1"].node.services, "status", lambda: services)
     for action in ("tunnel_invite", "sign_in_link"):
         assert (await office.ask(action, name="anna"))["portal_runs"] == (state == "running")
+
+
+async def test_ending_another_persons_link_names_them_and_a_free_name(office):
+    for name in ("Anna", "Bob"):
+        await office.ask("person_add", name=name)
+    first = await office.tunnel("invite", name="phone", person="Anna")
+    again = await office.tunnel("invite", name="phone", person="Anna")
+    assert again["warnings"] == first["warnings"]
+    await office.tunnel("invite", name="phone-Anna", person="Anna")
+    warning = (await office.tunnel("invite", name="phone", person="Bob"))["warnings"][-1]
+    assert "the earlier link for phone was for Anna" in warning
+    assert warning.endswith(f"invite phone-2 --person {first['invitation']['person']}")
