@@ -201,6 +201,7 @@ class Machine:
             commands.Reseal: lambda command, _: reseal(self.tunnels, command),
             commands.RecordFiles: self.tunnels.record_files,
             commands.RecordSightings: self._record_sightings,
+            commands.RecordSightingsV7: self._record_sightings,
             commands.SetLogRetention: self.tunnels.connection_log.set_retention,
             commands.SetLogRetentionV7: self.tunnels.connection_log.set_retention_without_reviving,
             commands.EraseConnections: self.tunnels.connection_log.erase,

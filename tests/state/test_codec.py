@@ -174,6 +174,7 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.RestorePart("r-1", 0, b"\x90", b"\x90", (wire_records.PERIOD,)),
     c.SetLogRetentionV7(3_600_000),
     c.EraseConnections(wire_records.IDENTITY),
+    c.RecordSightingsV7((wire_records.SIGHTING,)),
 )
 
 CHANGE_EXAMPLES = tuple(Change(1_234_567, "r-1", command) for command in COMMAND_EXAMPLES)

@@ -48,6 +48,7 @@ GOOD: list[Command] = [
     commands.RemoveMatchingTasks("done"),
     commands.PushPeriod((commands.NewTask(b"1", key="k@1"),), "k", limits.MAX_PERIOD_MS, True),
     commands.SetLogRetentionV7(0),
+    commands.RecordSightingsV7(()),
     commands.EraseConnections(Identity.local("Anna")),
     commands.AckWithLongResult("1", 1, b"null"),
     commands.FailWithLongError("1", 1, "e", None),

@@ -93,6 +93,17 @@ def test_a_new_key_takes_over_the_entries(hub):
     ]
 
 
+@pytest.mark.parametrize(
+    ("kind", "entries"), [(commands.RecordSightings, 1), (commands.RecordSightingsV7, 2)]
+)
+def test_a_new_key_begins_an_entry_from_level_7_on(hub, kind, entries):
+    handshake = hub.sight()
+    hub.do(commands.RotateTunnelKey("wg0", key("new"), LAPTOP))
+    for seconds in (10, 130):
+        hub.do(kind((PeerSighting("wg0", key("new"), HOME, handshake + seconds),)))
+    assert len(hub.entries()) == entries
+
+
 def test_an_entry_is_deleted_when_its_retention_ends(hub):
     hub.sight()
     assert hub.machine.next_expiry_ms() == hub.now_ms + 30 * DAY_MS

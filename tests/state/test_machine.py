@@ -279,6 +279,7 @@ STRANGE: list[Command] = [
     commands.AckAction("-1", 0, b""),
     commands.PushPeriod((NewTask(b"", key=NO_TEXT),), NO_TEXT, -HUGE, only_newest=True),
     commands.SetLogRetentionV7(-HUGE),
+    commands.RecordSightingsV7((PeerSighting(NO_TEXT, NO_TEXT, NO_TEXT, HUGE),)),
     commands.EraseConnections(Identity(NO_TEXT, NO_TEXT)),
     commands.AckWithLongResult("-1", 0, b""),
     commands.FailWithLongError("3", 3, NO_TEXT, -HUGE),

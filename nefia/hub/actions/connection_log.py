@@ -140,6 +140,7 @@ class ConnectionLogActions:
     async def _page(self, directory: PeerDirectory, asked: Asked) -> api.LogPage:
         async with self._searching:
             identity = await self._identity_of(asked.person) if asked.person else None
-            search = LogSearch.of(self._log, directory, asked, identity, self._hubs.now())
+            tunnels = self._node.machine.tunnels
+            search = LogSearch.of(tunnels, directory, asked, identity, self._hubs.now())
             entries, cursor = await self._hubs.in_thread(search.page)
         return api.LogPage(entries, cursor, self._settings())

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import time
 from bisect import bisect_left
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 from itertools import islice
 from typing import TypeAlias
 
@@ -20,6 +20,7 @@ from nefia.hub.link.endpoints import CONNECTED_SECONDS
 from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.state.records import Identity, LoggedConnection, PeerState
 from nefia.state.tunnels.connection_log import ConnectionLog, Place
+from nefia.state.tunnels.peers import Tunnels
 from nefia.state.tunnels.timelines import Position, addresses_of, place_of
 
 Asked: TypeAlias = api.LogShow | api.PortalLog
@@ -40,19 +41,23 @@ class LogSearch:
     identity: Identity | None
     expired_ms: int
     """An entry that was last seen by this cluster time is overdue, and only awaits its deletion."""
+    sighted: Container[tuple[str, str]]
+    """The tunnel and the public key of each peer that has been heard with its present key."""
 
     @classmethod
     def of(
         cls,
-        log: ConnectionLog,
+        tunnels: Tunnels,
         directory: PeerDirectory,
         asked: Asked,
         identity: Identity | None,
         now: int,
     ) -> LogSearch:
+        log = tunnels.connection_log
         candidates = _candidates(log, directory, asked, identity)
         expired_ms = now - log.retention_ms
-        return cls(log.table.records, candidates, directory, asked, identity, expired_ms)
+        sighted = tunnels.sightings.records
+        return cls(log.table.records, candidates, directory, asked, identity, expired_ms, sighted)
 
     def page(self) -> tuple[list[api.LogEntry], str | None]:
         limit = min(self.asked.limit, MAX_PAGE_ENTRIES)
@@ -93,6 +98,8 @@ class LogSearch:
     def _shown(self, entry: LoggedConnection) -> api.LogEntry:
         is_newest = (entry.service, entry.public_key, entry.number + 1) not in self.records
         is_recent = time.time() - entry.last_handshake <= api.SILENT_SECONDS
+        # A new key takes over the entries of the revoked key, but not its connection.
+        is_heard = (entry.service, entry.public_key) in self.sighted
         return api.LogEntry(
             device=entry.name or None,
             public_key=entry.public_key,
@@ -102,7 +109,7 @@ class LogSearch:
             endpoint=entry.endpoint,
             first_seen=format_second(entry.first_handshake),
             last_seen=format_second(entry.last_handshake),
-            is_ongoing=is_newest and is_recent and self._is_admitted(entry.public_key),
+            is_ongoing=is_newest and is_recent and is_heard and self._is_admitted(entry.public_key),
             is_merged=entry.is_merged,
         )
 

@@ -15,7 +15,7 @@ from nefia.config import ServiceConfig
 from nefia.hub.link.endpoints import EndpointStore
 from nefia.hub.peers.admission import PeerRegistry
 from nefia.node.replication.replica import Replica
-from nefia.state.commands import RecordSightings, Remember
+from nefia.state.commands import RecordSightings, RecordSightingsV7, Remember
 from nefia.state.records import PeerSighting, unless_refused
 
 
@@ -69,7 +69,9 @@ class ReplicaTunnelStore:
         return [each for each in records.values() if each.service not in names]
 
     async def record(self, sightings: Sequence[PeerSighting]) -> None:
-        unless_refused(await self.replica.change(RecordSightings(tuple(sightings))))
+        level = self.replica.feature_level
+        kind = RecordSightingsV7 if level >= RecordSightingsV7.level else RecordSightings
+        unless_refused(await self.replica.change(kind(tuple(sightings))))
 
     def usage(self) -> list[tuple[int, int, str]]:
         return self.replica.applier.machine.tunnels.usage(self.replica.feature_level)

@@ -156,6 +156,12 @@ class RecordSightings(Command, frozen=True, tag=37):
         return max(len(self.sightings), 1)
 
 
+class RecordSightingsV7(RecordSightings, frozen=True, tag=245):
+    """`RecordSightings` in which a key's first sighting begins an entry of the connection log."""
+
+    level = 7
+
+
 class RecordFiles(Command, frozen=True, tag=130):
     """Record with which settings the files of peers were made."""
 

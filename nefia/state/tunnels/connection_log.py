@@ -105,8 +105,11 @@ class ConnectionLog:
                 break
             self._remove(self._by_age[0][1])
 
-    def add(self, new: LoggedConnection, now: int) -> None:
-        """Take the `entry_for` a sighting. It extends the device's newest entry, or follows it."""
+    def add(self, new: LoggedConnection, now: int, *, is_first: bool = False) -> None:
+        """Take the `entry_for` a sighting. It extends the device's newest entry, or follows it.
+
+        A key's first sighting follows it, since that entry may be of a lost device's key.
+        """
         newest = self._newest_entries(new.service, new.public_key, ENTRIES_A_DAY)
         if not newest:
             self.put(new)
@@ -115,7 +118,7 @@ class ConnectionLog:
         last_handshake = max(last.last_handshake, new.last_handshake)
         extended = replace(last, last_handshake=last_handshake, seen_ms=now)
         is_at_daily_bound = len(newest) == ENTRIES_A_DAY and newest[-1].began_ms > now - DAY_MS
-        if _continues(last, new):
+        if _continues(last, new) and not is_first:
             self.put(extended)
         elif is_at_daily_bound and last.identity == new.identity:
             self.put(replace(extended, is_merged=True))

@@ -25,6 +25,7 @@ from nefia.state.commands import (
     AddTunnelPeerV4,
     RecordFiles,
     RecordSightings,
+    RecordSightingsV7,
     RemoveTunnelPeer,
     RotateTunnelKey,
     SetKeyDisabled,
@@ -378,20 +379,20 @@ class Tunnels:
         for sighting in command.sightings:
             place = sighting.service, sighting.public_key
             if sighting.endpoint:
+                is_first = place not in table.records and isinstance(command, RecordSightingsV7)
                 table.store(sighting)
                 if is_logged:
-                    self._log_sighting(sighting, now)
+                    self._log_sighting(sighting, now, is_first=is_first)
             elif place in table.records:
                 table.remove(place)
         return TimeOutcome()
 
-    def _log_sighting(self, sighting: PeerSighting, now: int) -> None:
+    def _log_sighting(self, sighting: PeerSighting, now: int, *, is_first: bool) -> None:
         place = sighting.service, sighting.public_key
         identity = self.profiles.of(*place).identity
         person = self.person(identity) if identity else None
-        self.connection_log.add(
-            entry_for(sighting, self.table.records.get(place), person, now), now
-        )
+        entry = entry_for(sighting, self.table.records.get(place), person, now)
+        self.connection_log.add(entry, now, is_first=is_first)
 
     def replaced_by(self, records: Iterable[TunnelRecord], level: int = 2, now: int = 0) -> Tunnels:
         """Return the state that results from restoring a snapshot with these records.
