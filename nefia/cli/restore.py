@@ -29,7 +29,7 @@ from nefia.base.errors import (
     Permission,
     RecoveryRefused,
 )
-from nefia.base.text import WILDCARDS, format_address, parse_address
+from nefia.base.text import WILDCARDS, format_address, ip_of, parse_address
 from nefia.cli.backup import (
     MAX_SECRET_BYTES,
     STREAM,
@@ -103,7 +103,6 @@ def restore(
     """
     from attrs import asdict
 
-    from nefia.config.kinds import has_portal
     from nefia.storage.backup.keys import with_new_keys
     from nefia.storage.backup.revived_keys import revived_keys
     from nefia.storage.snapshot.backup import summarize
@@ -145,10 +144,18 @@ def restore(
     note_lacking(config)
     _note_invalid(config, backup.file_sets)
     note(f"Next: {how_to_start()}, then add the other nodes.")
-    if has_portal(config):
+    _note_portal(config)
+
+
+def _note_portal(config: Config) -> None:
+    from nefia.config.schema.portal import PortalConfig
+
+    for portal in (each for each in config.services if isinstance(each, PortalConfig)):
+        # Browsers make passkeys only for a host name.
+        option = "" if ip_of(portal.host) else " --passkey"
         note(
             "The portal's passkeys and sign-ins are not restored. Once nefia runs, this prints a "
-            "new link to sign in: nefia portal login --passkey"
+            f"new link to sign in: nefia portal login{option} NAME"
         )
 
 
@@ -249,6 +256,11 @@ def _show(file: Path, manifest: Manifest, summary: Summary) -> None:
         "Nothing newer is known, so the backup's rights apply: its access rules, groups, expiries "
         "and disabled keys. That can give back access that was taken away after the backup."
     )
+    if counts.get("logged_connection") or counts.get("log_retention"):
+        line(
+            "The connection log comes back as it was, with entries that were deleted since. Repeat "
+            "each later nefia tunnel log erase, keep or off."
+        )
     others = sorted(info.place.configuration.ids - {manifest.node_id})
     line(f"Members that are dropped: {named(others)}.")
 

@@ -128,7 +128,3 @@ def advice(config: Config) -> Iterator[str]:
                 "done. nefia also cannot interrupt its jobs when this node cannot serve. Begin run "
                 "with nefia itself, and put variables into env."
             )
-
-
-def has_portal(config: Config) -> bool:
-    return any(isinstance(each, PortalConfig) for each in config.services)

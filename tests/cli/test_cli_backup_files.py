@@ -11,14 +11,18 @@ import time
 from datetime import UTC, datetime
 from io import BytesIO
 from pathlib import Path
+from types import SimpleNamespace
 
+import click
 import pyrage
 import pytest
+from attrs import evolve
 
 from nefia.cli.framework import Setup
+from nefia.cli.restore import _note_portal
 from nefia.config.schema.top_level import tls_files
 from nefia.raft.configuration import Configuration
-from nefia.state.commands import PutStatement
+from nefia.state.commands import PutStatement, SetLogRetention
 from nefia.state.records import Statement
 from nefia.tls.ca_rotation import KIND, RETIRED_CA_KEY, RotationPlan
 from nefia.tls.certificates import CA_LIFETIME, make_ca
@@ -29,6 +33,7 @@ from tests.cli.fake_daemon import follower, run
 from tests.cli.test_cli_backup import Machine, state_of_three_days_ago
 from tests.cli.test_cli_backup import machine as machine
 from tests.cli.test_cli_backup import open_directory as open_directory
+from tests.hub.actions.office import PORTAL
 
 pytestmark = pytest.mark.slow
 
@@ -128,6 +133,24 @@ def test_a_backup_names_the_files_that_it_lacks(machine: Machine, site: Path) ->
 def keys_of(machine: Machine) -> dict[str, str | None]:
     shown = json.loads(machine.restore("--dry-run", "-o", "json").stdout)
     return {Path(each["file"]).name: each["replaced"] for each in shown["keys"]}
+
+
+def test_a_restore_says_to_repeat_deletions_from_the_connection_log(machine: Machine) -> None:
+    machine.back_up()
+    assert "tunnel log erase" not in machine.restore("--dry-run").stdout
+    driver = state_of_three_days_ago()
+    driver.do(SetLogRetention(3_600_000))
+    machine.store(driver.machine)
+    machine.back_up()
+    assert "Repeat each later nefia tunnel log erase" in machine.restore("--dry-run").stdout
+
+
+@pytest.mark.parametrize(("host", "option"), [("vpn.example.com", " --passkey"), ("192.0.2.7", "")])
+def test_a_restore_ends_with_a_login_that_the_portal_allows(host, option, capsys) -> None:
+    portal = evolve(PORTAL, url=f"https://{host}")
+    with click.Context(click.Command("restore"), obj=Setup()):
+        _note_portal(SimpleNamespace(services=[portal]))
+    assert capsys.readouterr().err.endswith(f"nefia portal login{option} NAME\n")
 
 
 def test_a_restore_says_what_it_cannot_know(machine: Machine) -> None:
