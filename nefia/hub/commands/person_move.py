@@ -109,10 +109,10 @@ def _read_subjects(file: BinaryIO) -> dict[str, str]:
 
 
 def _separator(text: str) -> str:
-    """Return the one that makes two cells of the first row. A subject may contain the others."""
+    """Return the one that makes two cells of the first row. Only a tab is never in a subject."""
     for separator in ",;\t":
         _, cells = next(spreadsheets.rows(text, separator), (0, []))
-        if len(cells) == 2:
+        if len(cells) == 2 and "\t" not in "".join(cells):
             return separator
     return ","
 

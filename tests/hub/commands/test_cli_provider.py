@@ -67,6 +67,8 @@ def test_a_list_moves_only_those_on_it(tmp_path):
         (b"bob\t7", "7"),
         ("bob\t7\r\n".encode("utf-16"), "7"),
         (b"bob,a;b", "a;b"),
+        (b"bob\tCN=Bob,OU=x", "CN=Bob,OU=x"),
+        (b"bob,\t7", "7"),
         (b'bob;"cn=a,ou=b,dc=c"', "cn=a,ou=b,dc=c"),
     ],
 )
