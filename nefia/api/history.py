@@ -562,7 +562,7 @@ class ConnectionLogEnded(Happening, tag="connection_log_ended"):
 
 
 class ConnectionsErased(Happening, tag="connections_erased"):
-    group, says = "tunnel", "{count} entries of the person {person} are erased from the log"
+    group, says = "tunnel", "the entries of the person {person} are erased from the log ({count})"
     person: str
     """The person's id."""
     count: int

@@ -179,7 +179,7 @@ async def test_one_persons_entries_are_erased(office, monkeypatch, is_forgotten)
     assert erased["entries"] == 2
     assert await origins(office) == ["198.51.100.7:1"]
     history = str(await office.ask("history", limit=1000))
-    assert f"2 entries of the person {erased['person']} are erased" in history
+    assert f"entries of the person {erased['person']} are erased from the log (2)" in history
 
 
 async def test_a_newcomer_is_not_taken_for_a_forgotten_namesake(office, monkeypatch):

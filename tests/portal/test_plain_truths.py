@@ -27,6 +27,7 @@ async def test_a_lost_device_says_so_until_it_is_replaced(web):
     assert page.one(id="state").text == "Lost"
     assert "takes its place is unused, and works for" in page.text
     assert "Never used" not in page.text
+    assert "tablet" not in (await admin.open("/?show=never_used")).rows
 
     await web.office.tunnel("uninvite", name="tablet")
     page = await admin.open("/device?name=tablet")
@@ -110,3 +111,24 @@ async def test_the_page_names_a_shared_file_and_the_start_of_the_traffic(web, mo
     page = await admin.open("/device?name=printer")
     assert f"keeps changing between {OFFICE} and {HOME}" in page.text
     assert "Since the hub started," in page.text
+
+
+async def test_a_loss_ends_the_entry_of_the_log_and_the_replacement_begins_another(web):
+    office, now = web.office, int(datetime.now(UTC).timestamp())
+    await add(web)
+    await office.ask("tunnel_log_keep", retention="720h")
+
+    async def entries():
+        found = (await office.tunnel("log"))["entries"]
+        return [(each["endpoint"], each["is_ongoing"]) for each in found]
+
+    await hear(office, (await office.peer("tablet"))["public_key"], HOME, now - 20)
+    assert await entries() == [(HOME, True)]
+    link = await office.tunnel("reissue", name="tablet", lost=True)
+    assert await entries() == [(HOME, False)]
+
+    assert "The old file no longer works" in (await web.browser().open(link["url"])).text
+    await use(web, link["url"])
+    assert await entries() == [(HOME, False)]
+    await hear(office, (await office.peer("tablet"))["public_key"], f"{HOME}2", now)
+    assert await entries() == [(f"{HOME}2", True), (HOME, False)]

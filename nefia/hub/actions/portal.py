@@ -21,6 +21,7 @@ from nefia.hub.actions.lifetimes import with_lifetime
 from nefia.hub.actions.provider import name_of
 from nefia.hub.actions.rechecks import Rechecks
 from nefia.hub.actions.visit import Visit, active_peer, check
+from nefia.hub.peers.lost_keys import is_lost_key
 from nefia.state.commands import RenewDevices, RevokeGrants
 from nefia.state.records import Grant, GrantKind, Identity
 from nefia.state.tunnels import rule, validation
@@ -42,7 +43,9 @@ class PortalActions:
         grant, _ = await self._gate.holder(request.secret, *INVITATIONS)
         if grant.kind is GrantKind.INVITATION:
             expires_at = self._grants.instant(grant.expires_ms)
-            return api.InvitationStatus("open", grant.name, expires_at, bool(grant.replaces))
+            return api.InvitationStatus(
+                "open", grant.name, expires_at, bool(grant.replaces), is_lost_key(grant.replaces)
+            )
         key = await self._invited_key(grant)
         heard = self._hubs.heard(self._hubs.tunnel(grant.service), grant.name, key)
         return api.InvitationStatus("connected" if heard.latest_handshake else "used")

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from nefia.base.errors import InvalidArgument
-from nefia.hub.commands.probe import _target
+from nefia.hub.commands.probe import _target, steps
 from nefia.hub.commands.probe.packets import Resolved, parse_answer
 from nefia.hub.commands.probe.report import FAILED, NOT_TESTED, OK, STEPS, Report, Step
+from nefia.hub.peers.lost_keys import new_lost_key
 
 ANSWER = bytes.fromhex(
     "abcd 8180 0001 0002 0000 0000"
@@ -66,3 +69,14 @@ def test_a_report_passes_only_after_a_handshake():
     report = Report.of("wg0", "", [Step("mtu", FAILED, ""), Step("dns", FAILED, "")], "No.")
     assert (report.result, report.failed_step) == (FAILED, "dns")
     assert tuple(each.step for each in report.steps) == STEPS
+
+
+def test_a_lost_device_fails_the_test():
+    device = SimpleNamespace(name="phone", state="active", public_key=new_lost_key())
+    test = object.__new__(steps._Path)
+    test._probe = SimpleNamespace(device=device, hub=SimpleNamespace(service="wg0"))
+    step = test._device()
+    assert (step.result, step.detail) == (
+        FAILED,
+        "phone was reported lost, and its key is revoked.",
+    )

@@ -27,6 +27,7 @@ from nefia.hub.commands.probe.report import (
     Target,
     sentence,
 )
+from nefia.hub.peers.lost_keys import is_lost_key
 
 USUAL_MTU = 1420
 SMALLER_MTUS = (1380, 1340, 1280, 1200, 1000, 576)
@@ -159,6 +160,14 @@ class _Path:
         if device.state != "active":
             state = device.state.replace("_", " ")
             return Step("device", FAILED, f"{device.name} is {state}.", _how_to_admit(device))
+        if is_lost_key(device.public_key):
+            return Step(
+                "device",
+                FAILED,
+                f"{device.name} was reported lost, and its key is revoked.",
+                f"Its user must open the link for a new file. To make another, run: "
+                f"{self._command('reissue', device.name)}",
+            )
         group = f"in the group {device.group}" if device.group else "without a group"
         detail = f"{device.name} is admitted, {group}."
         if endpoints := device.alternates_between:
