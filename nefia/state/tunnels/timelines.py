@@ -6,7 +6,6 @@ from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator
 from itertools import chain
 from typing import Any, TypeAlias
-from zlib import crc32
 
 from nefia.state.records import Identity, LoggedConnection
 
@@ -17,9 +16,9 @@ Subject: TypeAlias = Identity | str | None
 
 MAX_MENTIONS = 5000
 """If more entries mention a text, a page of them is found sooner than they are sorted."""
-ADDRESS_BUCKETS = 512
+ADDRESS_BUCKETS = 509
 """Addresses share this many lists. Every entry can have another public address, and a list for each
-would take more memory than `footprint` counts."""
+would take more memory than `footprint` counts. It is a prime, so each character matters."""
 LONG_SECONDS = 24 * 3600
 """Few entries last longer. All others can be found by when they began."""
 
@@ -114,7 +113,7 @@ def _is_long(entry: LoggedConnection) -> bool:
 
 
 def _bucket(address: str) -> int:
-    return crc32(address.encode(errors="replace")) % ADDRESS_BUCKETS
+    return int.from_bytes(address.encode(errors="replace")) % ADDRESS_BUCKETS
 
 
 def _position(entry: LoggedConnection) -> Position:
