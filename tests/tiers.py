@@ -9,7 +9,7 @@
 | one of those three, and `smoke`       | `scripts/test --realtime` |
 | one of those three, and `quick`       | `scripts/test`            |
 
-.ci/run runs all three forms of `scripts/test`.
+.ci/run runs the tests of all three forms of `scripts/test`.
 """
 
 from __future__ import annotations
