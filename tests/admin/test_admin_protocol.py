@@ -310,6 +310,7 @@ class TestFuzz:
         encode_error(refusal.seq, refusal.error)
 
     @given(objects)
+    @pytest.mark.release
     def test_any_object_becomes_a_request_or_an_answerable_refusal(self, raw: object) -> None:
         request = parse_request(json.dumps(raw).encode())
         if isinstance(request, BadLine):

@@ -206,6 +206,7 @@ def test_a_lost_node_is_restored(machine: Machine, monkeypatch: pytest.MonkeyPat
     assert peers == {"laptop": "active", "visitor": "expired"}
 
 
+@pytest.mark.release
 def test_with_a_passphrase(machine: Machine, tmp_path: Path) -> None:
     secret = tmp_path / "passphrase"
     secret.write_bytes("\N{ZERO WIDTH NO-BREAK SPACE}naïve words \r\n".encode())

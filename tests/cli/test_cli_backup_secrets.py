@@ -141,6 +141,7 @@ def test_a_stream_comes_back(tmp_path: Path, quick: None, size: int) -> None:
     assert pyrage.decrypt(sealed, [AGE]) == plain
 
 
+@pytest.mark.release
 def test_another_implementation_agrees(tmp_path: Path) -> None:
     plain = os.urandom(2 * CHUNK)
     ours = sealed_by(encryption.with_passphrase(WORD.encode()), plain)

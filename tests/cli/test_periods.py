@@ -49,6 +49,7 @@ def first_days(unit, year):
     st.integers(2020, 2037),
     st.randoms(use_true_random=True),
 )
+@pytest.mark.release
 def test_each_period_makes_exactly_one_task(zone_name, unit, year, random):
     """Three nodes with wrong clocks each push at any moment of each period, or at its edges."""
     zone = ZoneInfo(zone_name)

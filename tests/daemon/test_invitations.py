@@ -312,6 +312,7 @@ async def test_a_token_is_shown_to_no_other_cluster(scene: Scene) -> None:
     assert not invitation.key, "nothing was asked"
 
 
+@pytest.mark.release
 async def test_guessing_does_not_invalidate_the_invitations_of_others(scene: Scene) -> None:
     address, token = await scene.invite()
     for _ in range(120):

@@ -51,6 +51,7 @@ async def invited(cluster, name):
     return new, [new.setup.config, *shlex.split(line)[1:], *place]
 
 
+@pytest.mark.release
 async def test_a_joined_node_keeps_the_edits_since_the_last_push():
     async with tls_cluster() as cluster:
         first = cluster.members[0]

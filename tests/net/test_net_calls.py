@@ -31,6 +31,7 @@ from nefia.net.handshake import CALLS
 from nefia.net.interfaces import DialContext, PeerTarget
 from nefia.net.trust import Trust
 from tests.net.net_driver import ECHO, LANES, LONE, POLL, TIMEOUT_SECONDS, connect, small
+from tests.tiers import mostly_for_release
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
@@ -308,7 +309,7 @@ async def test_a_call_that_is_alone_blocks_nothing(autojump_clock, meshes):
     assert len(meshes.net.between("one", "two")) == LANES + 1
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", mostly_for_release(range(8), landing=2))
 async def test_random_faults_neither_repeat_nor_reorder_nor_leak(autojump_clock, meshes, seed):
     random, net = Random(seed), meshes.net
     net.backs_off, net.delay_seconds, net.jitter_seconds = True, 0.001, 0.004

@@ -112,6 +112,7 @@ async def test_a_repeated_request_answers_as_the_first_after_a_crash(cluster: Cl
     assert [task["payload"] for task in tasks] == ["once"]
 
 
+@pytest.mark.release
 async def test_without_a_quorum_the_outcome_is_reported_as_unknown(cluster: Cluster) -> None:
     """The followers' disks hang, so n1 keeps leading but cannot commit."""
     cluster.disks["n2"].stall()

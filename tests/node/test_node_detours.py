@@ -110,6 +110,7 @@ async def test_nothing_stops_for_a_server_that_the_witness_has_just_lost(service
     assert (leaders(services), services.lives.running()) == (["n1"], running)
 
 
+@pytest.mark.release
 async def test_a_detour_that_fails_is_repeated_ever_less(services, monkeypatch):
     monkeypatch.setattr("nefia.state.cluster.placement.FIRST_SUSPICION_MS", 3000)
     monkeypatch.setattr("nefia.node.placement.evidence.CATCH_UP_SECONDS", 0.5)

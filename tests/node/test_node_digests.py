@@ -69,6 +69,7 @@ async def test_a_leader_transfers_leadership_first(cluster: Cluster) -> None:
     assert ("state_differs", "n1") in await kinds(cluster, leader)
 
 
+@pytest.mark.release
 async def test_no_node_discards_its_state_without_a_majority(nodes: Cluster) -> None:
     await nodes.form("n1", "n2")
     corrupt_state(nodes, "n2")

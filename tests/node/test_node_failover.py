@@ -49,6 +49,7 @@ async def test_failover_after_a_silent_partition_takes_1300_ms(cluster: Cluster)
         await cluster.until(cluster.is_calm)
 
 
+@pytest.mark.release
 async def test_a_frozen_leader_is_replaced_and_follows(cluster: Cluster) -> None:
     for _ in range(3):
         old = cluster.leader

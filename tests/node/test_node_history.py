@@ -388,6 +388,7 @@ async def test_only_the_first_election_says_that_it_is_the_first(nodes):
     ]
 
 
+@pytest.mark.release
 async def test_a_return_is_recorded_by_any_leader_and_never_outlasts_the_member(cluster):
     kinds = "unreachable", "returned"
     cluster.crash("n3")

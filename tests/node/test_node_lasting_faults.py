@@ -107,6 +107,7 @@ async def test_a_witness_waits_for_a_slow_server_but_not_for_a_stalled_one(
     assert serving(slow_standby) == {heir}
 
 
+@pytest.mark.release
 async def test_an_unfit_leader_hands_over_to_a_slow_standby(slow_standby, nodes):
     slow_standby.links_down["n1"].set(True)
     await nodes.until(lambda: serving(slow_standby) == {"n2"}, 27)
@@ -191,6 +192,7 @@ async def test_a_far_and_pausing_leader_lets_the_slow_server_take_over(slow_stan
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.release
 async def test_a_slow_target_keeps_its_time_if_the_leader_loses_its_lease(slow_standby, nodes):
     """The target is silent while it stores its vote, and the third voter is briefly cut off."""
     nodes.disks["n2"].sync_seconds = 2.0
@@ -220,6 +222,7 @@ async def test_a_second_switchover_does_not_wait_long_for_a_quick_target(nodes, 
     await nodes.until(lambda: nodes.up["n1"].raft.term > term, 3)
 
 
+@pytest.mark.release
 async def test_a_leader_whose_link_flaps_gives_way_for_good(services, nodes):
     await flap(nodes, MAX_CUTS)
     assert serving(services) in ({"n2"}, {"n3"})

@@ -73,6 +73,7 @@ async def test_nothing_but_the_secret_is_a_proof(proofs: FenceProofs) -> None:
     assert not await proves(proofs, ""), "without a commitment only time tells"
 
 
+@pytest.mark.release
 async def test_a_node_that_receives_no_greeting_reports_it(proofs: FenceProofs) -> None:
     for _ in range(5):
         await trio.sleep(GREETING_SECONDS)
@@ -107,6 +108,7 @@ async def test_the_leader_has_nothing_to_warn_of(cluster: Cluster, proofs: Fence
     assert cluster.up["n1"].node.fence_proofs.warning is None
 
 
+@pytest.mark.release
 async def test_no_greeting_is_expected_from_a_leader_without_a_commitment(
     cluster: Cluster, proofs: FenceProofs
 ) -> None:

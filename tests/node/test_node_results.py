@@ -74,6 +74,7 @@ async def test_a_slow_disk_costs_the_lead_unless_all_share_it(services, nodes, s
     assert (leaders(services) == ["n1"]) is stays
 
 
+@pytest.mark.release
 async def test_a_leader_that_writes_out_of_step_with_an_equal_disk_stays(services, nodes):
     """A majority then stores each entry before it does, although n2's disk is no quicker."""
     for name in ("n1", "n2"):
@@ -123,6 +124,7 @@ async def test_the_third_interruption_moves_the_lead_and_is_a_warning(services, 
     assert "lost its majority 3 times" in warning(nodes, "n1")
 
 
+@pytest.mark.release
 async def test_cuts_that_all_nodes_share_move_nothing(services, nodes):
     await flap(nodes, 5, is_shared=True)
     assert set(leaders(services)) == {"n1"}
@@ -137,6 +139,7 @@ async def test_cuts_that_interrupt_nothing_never_count(nodes, nursery):
     assert not warning(nodes, "n1")
 
 
+@pytest.mark.release
 async def test_a_priority_does_not_bring_the_lead_back_to_a_bad_link(services, nodes, monkeypatch):
     monkeypatch.setattr(placement, "FIRST_FAILBACK_MS", 4000)
     monkeypatch.setattr(placement, "FIRST_SUSPICION_MS", 1000)
@@ -147,6 +150,7 @@ async def test_a_priority_does_not_bring_the_lead_back_to_a_bad_link(services, n
     await nodes.until(lambda: serving(services) == {"n1"}, 6)
 
 
+@pytest.mark.release
 async def test_a_shared_cut_neither_moves_the_lead_nor_excuses_later_ones(services, nodes):
     await flap(nodes, 2)
     await flap(nodes, 1, is_shared=True)
@@ -185,6 +189,7 @@ def delay_calls(calls, seconds):
     calls.ask = ask_late
 
 
+@pytest.mark.release
 async def test_a_late_probe_is_no_black_hole_while_disks_are_slow(services, nodes):
     for name in THREE:
         nodes.disks[name].sync_seconds = 2.0

@@ -69,6 +69,7 @@ async def test_after_a_crash_they_wait_for_lease_and_stop_budget(services: Servi
 
 
 @pytest.mark.parametrize("remains", Remains)
+@pytest.mark.release
 async def test_a_service_is_stopped_only_once_it_is_gone(services: ServiceCluster, remains) -> None:
     """A slow `on_demote` is no failure of fencing."""
     node, guard = services.cluster.up["n1"].node, services.guards["n1"]

@@ -123,6 +123,7 @@ async def no_warning(nodes):
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.release
 async def test_ordinary_operations_raise_no_warning(nodes, nursery):
     async with no_warning(nodes):
         services = await form(nodes, nursery, witnesses=["n3"])

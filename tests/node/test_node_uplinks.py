@@ -11,11 +11,12 @@ from tests.node import service_stubs
 from tests.node.test_node_auto import leaders
 from tests.node.test_node_checks import NODES
 from tests.node.test_node_placement import run_on
+from tests.tiers import mostly_for_release
 
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", mostly_for_release(range(3), landing=1))
 async def test_only_a_loss_of_its_own_costs_the_lead(nodes, nursery, monkeypatch, seed):
     lost, random = set(), Random(seed)
 

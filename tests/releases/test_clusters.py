@@ -8,10 +8,13 @@ from nefia.state.codec import FEATURES
 from tests.end_to_end.cluster import PATIENT, all_tasks
 from tests.releases import RELEASES, data
 from tests.releases.record import cluster_of
+from tests.tiers import mostly_for_release
 from tests.waiting import until
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.smoke]
 
+OUTERMOST_FIRST = (RELEASES[-1], *RELEASES[:-1])
+"""The landing check starts from the newest and the oldest release."""
 STATE_LIMITS = dict.fromkeys(("6a9db37", "83fbd0e", "bda0c91", "7d08af8"), 4 << 30)
 """The default that a release has stored. An upgrade gives an older cluster no limit."""
 
@@ -41,7 +44,7 @@ def start_and_check(cluster, release, *, keeps_tail):
     return tail
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", mostly_for_release(OUTERMOST_FIRST, landing=2))
 def test_nodes_that_stopped_at_different_indexes_end_with_equal_state(release, tmp_path):
     """The two cases run in turn, because the directories fix the addresses."""
     tails = {}

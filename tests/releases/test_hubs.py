@@ -10,11 +10,12 @@ from tests.hosts import needs
 from tests.releases import FIXTURES, RELEASES
 from tests.releases.data import without_instants
 from tests.releases.hub import PAGE, bare_hub
+from tests.tiers import mostly_for_release
 
 pytestmark = [
     pytest.mark.end_to_end,
     pytest.mark.netns,
-    pytest.mark.parametrize("release", RELEASES[3:]),
+    pytest.mark.parametrize("release", mostly_for_release(reversed(RELEASES[3:]), landing=1)),
     needs_wireguard,
     needs("curl"),
     pytest.mark.smoke,

@@ -16,6 +16,7 @@ from tests.simulation.availability.truth import Truth
 from tests.simulation.availability.world import FaultyWorld
 from tests.simulation.daemon_simulator import simulate
 from tests.simulation.jobs import Job, perform
+from tests.tiers import mostly_for_release
 
 pytestmark = pytest.mark.slow
 
@@ -24,7 +25,7 @@ PLAIN_SEED = 7
 """It has three servers with the default timeouts."""
 
 
-@pytest.mark.parametrize("seed", [3, 4, 7])
+@pytest.mark.parametrize("seed", mostly_for_release([3, 4, 7], landing=2))
 def test_services_move_only_when_another_node_would_do_better(seed: int) -> None:
     job = Job("availability", seed, SECONDS)
     report = perform(job)

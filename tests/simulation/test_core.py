@@ -14,7 +14,7 @@ pytestmark = pytest.mark.slow
 BATCHES, SEEDS_PER_BATCH, SECONDS = 4, 10, 30.0
 
 
-@pytest.mark.parametrize("batch", mostly_for_release(range(BATCHES), landing=2))
+@pytest.mark.parametrize("batch", mostly_for_release(range(BATCHES), landing=1))
 def test_all_properties_hold(batch: int) -> None:
     first = batch * SEEDS_PER_BATCH
     reports: list[Report] = []

@@ -20,7 +20,8 @@ BATCHES, SEEDS_PER_BATCH, SECONDS = 4, 3, 20.0
 WORKER_SEEDS = 3
 
 
-@pytest.mark.parametrize("batch", mostly_for_release(range(BATCHES), landing=1))
+# The landing check has the quickest batch.
+@pytest.mark.parametrize("batch", mostly_for_release([1, 0, *range(2, BATCHES)], landing=1))
 def test_all_properties_hold(batch: int) -> None:
     counts: Counter[str] = Counter()
     seeds = (seed for seed in count(batch, BATCHES) if not draw(seed, SECONDS).workers)

@@ -16,6 +16,7 @@ from nefia.state.machine import Machine
 from nefia.state.records import Refusal, StateLimit, TasksOutcome, TimeOutcome
 from nefia.state.restore import steps
 from tests.state.state_driver import DAY_MS, HOUR_MS, NEW_SESSION, Driver
+from tests.tiers import mostly_for_release
 
 MIB = 2**20
 LIMIT = 2 * MIB
@@ -293,7 +294,7 @@ def random_command(random, driver):
     return random.choice(choices)
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", mostly_for_release(range(3), landing=1))
 def test_a_node_that_loads_a_snapshot_counts_and_decides_the_same(seed):
     random, driver = Random(seed), limited(MIB)
     driver.do(c.SetRetention(60_000, 60_000))

@@ -119,6 +119,7 @@ def has_finished(member, old):
     return len(loaded.cas) == 1 and key_of(loaded.cas[0]) != name_of(old)
 
 
+@pytest.mark.release
 async def test_a_lost_ca_is_replaced_from_a_follower_without_an_election(capsys):
     async with tls_cluster(holder=None) as cluster:
         leader, follower, pinning = cluster.members

@@ -96,6 +96,7 @@ async def test_only_the_current_key_of_a_current_member_is_renewed():
         assert [member.contents() for member in cluster.members] == before
 
 
+@pytest.mark.release
 async def test_a_ca_key_that_belongs_elsewhere_is_missed_only_if_a_member_had_it():
     async with tls_cluster(ca=new_ca("nefia"), age=DUE, holder=None) as cluster:
         first = cluster.members[0]

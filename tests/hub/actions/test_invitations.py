@@ -25,6 +25,7 @@ from tests.hub.actions.office import (
     secret_in,
 )
 from tests.state.test_state_tunnels import key
+from tests.tiers import mostly_for_release
 
 pytestmark = pytest.mark.slow
 
@@ -72,7 +73,9 @@ async def test_no_secret_is_replicated(office):
     assert not any(each.secret.encode() in stored for each in holders)
 
 
-@pytest.mark.parametrize("crash_after", [0.0, 0.001, 0.003, 0.005, 0.02])
+@pytest.mark.parametrize(
+    "crash_after", mostly_for_release([0.0, 0.003, 0.001, 0.005, 0.02], landing=2)
+)
 async def test_20_uses_across_a_failover_make_one_peer(three, crash_after):
     anna, winners = await three.invite("anna"), []
 

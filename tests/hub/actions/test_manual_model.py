@@ -6,11 +6,12 @@ import pytest
 
 from tests.hub.actions import manual_model
 from tests.hub.actions.manual_histories import Run, describe, shorten
+from tests.tiers import mostly_for_release
 
 pytestmark = pytest.mark.slow
 
 STEPS = 60
-SEEDS = [*range(5), *(pytest.param(seed, marks=pytest.mark.release) for seed in range(5, 60))]
+SEEDS = mostly_for_release(range(60), landing=2)
 
 
 @pytest.mark.parametrize("seed", SEEDS)

@@ -20,6 +20,7 @@ from nefia.state.restore import encode_step, steps
 from nefia.state.tunnels.rights import decode_rights
 from tests.hub.actions.office import PRINTER, Office, new_key
 from tests.state.test_state_tunnels import key as key_of
+from tests.tiers import mostly_for_release
 
 pytestmark = pytest.mark.slow
 
@@ -92,7 +93,7 @@ async def import_printer(office: Office, **settings: str) -> None:
     await office.tunnel("set", name="printer", **settings)
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", mostly_for_release(range(12), landing=4))
 async def test_a_restore_widens_nobodys_access(office: Office, seed: int, monkeypatch) -> None:
     monkeypatch.setattr("nefia.hub.actions.restore.PAGE_BYTES", 300)
     random, history = Random(seed), [(save(office), access(office))]
