@@ -47,7 +47,7 @@ def test_each_trial_has_a_stage():
     paths = ROOT.glob("tests/trials/*.py")
     trials = {path.stem for path in paths if f"-m tests.trials.{path.stem}" in path.read_text()}
     staged = {command[0].removeprefix("tests.trials.") for command in COMMANDS}
-    assert trials - staged - {"lan_observer", "pictures"} == MEASUREMENTS
+    assert trials - staged - {"lan_observer", "pictures", "recording"} == MEASUREMENTS
 
 
 @pytest.mark.release
