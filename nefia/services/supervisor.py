@@ -80,7 +80,7 @@ class Supervised:
     is_kept: bool = False
     """It runs on although its tenure has lapsed, and no new one has begun."""
     is_in_planned_stop: bool = False
-    """It has been asked to stop, and its `stop_timeout` is not over."""
+    """It is stopping, and not because it has failed."""
 
     @property
     def name(self) -> str:
@@ -97,11 +97,6 @@ class Supervised:
     @property
     def is_worker(self) -> bool:
         return isinstance(self.service, Interruptible)
-
-    @property
-    def is_idle_worker(self) -> bool:
-        """True for a worker that takes no tasks, although it has not failed."""
-        return self.is_worker and self.state is not ServiceState.RUNNING and not self.failures
 
     @property
     def carries_clients(self) -> bool:
@@ -156,8 +151,6 @@ class Supervisor:
         now, names = self._clock.now(), {each.name for each in self.all}
         leaving = (*self._removed, *self.lingering)
         removed = {each.name: each for each in leaving if each.name not in names}
-        workers = (each for each in (*self._removed, *self.all) if each.is_worker)
-        do_jobs_finish = any(each.is_in_planned_stop for each in workers)
         return [
             ServiceStatus(
                 name=each.name,
@@ -169,11 +162,23 @@ class Supervisor:
                 error=each.error or self._why_not_launched(each) or None,
                 failures=each.failures,
                 stop_timeout_ms=round(planned_stop_seconds(each.service.config) * 1000),
-                awaits_jobs=do_jobs_finish and each.is_idle_worker,
+                awaits_jobs=self._awaits_jobs(each),
                 detail=each.service.status() if each.state is ServiceState.RUNNING else None,
             )
             for each in (*self.all, *removed.values())
         ]
+
+    def _awaits_jobs(self, each: Supervised) -> bool:
+        """Return whether this is a worker that is down only until some worker's jobs have ended."""
+        if not each.is_worker or each.state is ServiceState.RUNNING:
+            return False
+        if each.is_in_planned_stop:
+            return True
+        if each.state is ServiceState.STOPPED:  # A switchover has stopped it first.
+            others = self.all if each.is_wanted else []
+        else:  # A reload starts it once the removed services have stopped.
+            others = self._removed if each.scope is None else []
+        return any(other.is_worker and other.is_in_planned_stop for other in others)
 
     def _why_not_launched(self, each: Supervised) -> str:
         """Name the failing service, if any, behind which this one waits."""
@@ -370,7 +375,7 @@ class Supervisor:
         while self._removed:
             self._removed.sort(key=lambda each: not each.is_worker)
             async with (each := self._removed[0]).task_lock:
-                await self._stop(each, "the configuration has changed")
+                await self._stop_as_planned(each, "the configuration has changed")
             del self._removed[0]
 
     async def _launch(self, nursery: trio.Nursery, tenure: Tenure) -> None:
@@ -484,7 +489,7 @@ class Supervisor:
         failure = await self._failure_or_restart(each, tenure)
         if failure is None or not each.is_wanted:  # An operator may stop it just as it fails.
             verb = "restarts" if each.is_wanted else "stops"
-            await self._stop(each, f"an operator {verb} it")
+            await self._stop_as_planned(each, f"an operator {verb} it")
             return False
         if self._clock.now() - each.since > STABLE_SECONDS:
             each.failures = 0
@@ -550,17 +555,20 @@ class Supervisor:
     async def _stop_each(self, services: Sequence[Supervised], reason: str) -> None:
         for each in services:
             if each.state is not ServiceState.STOPPED:
-                await self._stop(each, reason)
+                await self._stop_as_planned(each, reason)
+
+    async def _stop_as_planned(self, each: Supervised, reason: str) -> None:
+        each.is_in_planned_stop = True
+        try:
+            await self._stop(each, reason)
+        finally:
+            each.is_in_planned_stop = False
 
     async def _stop(self, each: Supervised, reason: str) -> None:
         self._enter(each, ServiceState.STOPPING, each.term)
         seconds = planned_stop_seconds(each.service.config)
-        each.is_in_planned_stop = True
-        try:
-            with self._clock.deadline_scope(self._clock.now() + seconds) as scope:
-                await each.service.stop(reason)
-        finally:
-            each.is_in_planned_stop = False
+        with self._clock.deadline_scope(self._clock.now() + seconds) as scope:
+            await each.service.stop(reason)
         if scope.cancelled_caught:
             _log.warning("service_fenced", service=each.name, after_seconds=seconds)
             each.service.fence()

@@ -128,7 +128,30 @@ async def test_a_reload_replaces_the_virtual_ip_only_after_the_job(nodes, nurser
 
 async def test_a_worker_whose_job_finishes_is_not_reported_as_down(nodes, nursery):
     site = await Site(nodes, nursery, IP, WORKER, evolve(WORKER, name="other")).form()
+    site.on_n1["job"].fail()  # An earlier failure is not why it stops.
+    await trio.sleep(JOB_SECONDS + 2)
     nursery.start_soon(site.switch_over)
     await trio.sleep(JOB_SECONDS + 2)  # One worker has stopped, and the other still waits.
     faults = services_down(nodes.up["n1"].node.status())
     assert faults == [WorkerAwaitsJobs("job", "n1"), WorkerAwaitsJobs("other", "n1")]
+
+
+async def test_the_wait_for_one_workers_job_excuses_no_failure_of_another(nodes, nursery):
+    site = await Site(nodes, nursery, WORKER, evolve(WORKER, name="other")).form()
+    nodes.up["n1"].node.services.restart("job")
+    site.on_n1["other"].fail()
+    await trio.sleep(1)
+    faults = services_down(nodes.up["n1"].node.status())
+    assert [(each.code(), each.service) for each in faults] == [
+        ("worker_awaits_jobs", "job"),
+        ("service_down", "other"),
+    ]
+
+
+async def test_a_worker_that_a_reload_replaces_awaits_its_predecessors_job(nodes, nursery):
+    site = await Site(nodes, nursery, WORKER).form()
+    node, guard = nodes.up["n1"].node, site.services.guards["n1"]
+    changed = evolve(WORKER, run=(*WORKER.run, "--time-limit", "1m"))
+    node.services.reconfigure([changed], lambda config: StubWorker(config, guard))
+    await trio.sleep(1)
+    assert services_down(node.status()) == [WorkerAwaitsJobs("job", "n1")]

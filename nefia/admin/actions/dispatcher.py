@@ -216,5 +216,6 @@ class Dispatcher:
         added = new_request_id(request) | self._queue.delivery_of(request)
         timeout_seconds = None
         if ACTIONS[request.action].is_slow:
+            # The leader's services are those of every server, so this node's own will do.
             timeout_seconds = SLOW_ACTION_SECONDS + stop_seconds(self._node.services.status())
         return await self._node.forwarder.forward(to_forward(request, **added), timeout_seconds)

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 import click
 
-from nefia.api.cluster import Drain, Resume, ServiceList, TransferLeader
-from nefia.api.services import ServiceStatus, stop_seconds
+from nefia.api.cluster import Drain, Resume, ServiceList, Services, TransferLeader
+from nefia.api.services import stop_seconds
 from nefia.base.errors import NefiaError
 from nefia.base.text import format_duration
 from nefia.cli.cluster.membership import member_id, reason_option
@@ -32,7 +30,8 @@ LOOK_SECONDS = 1.0
 @pass_setup
 def transfer_leader(setup: Setup, to: str | None, reason: str) -> None:
     """Switch over: move leadership and the services to another node."""
-    seconds = stop_seconds(_leaders_services(setup))
+    listed = _leaders_services(setup)
+    seconds = stop_seconds(listed.services) if listed else 0.0
     if seconds > LONG_STOP_SECONDS:
         note(f"The services may take up to {format_duration(seconds)} to stop.")
     timeout = setup.timeout or SLOW_SECONDS + seconds
@@ -64,8 +63,9 @@ def drain(setup: Setup, node_id: str, force: bool, reason: str) -> None:
     answer = setup.answer(Drain(node_id, force, reason))
     done = "is drained" if answer.result.changed else "was drained already"
     show(answer, f"{node_id} {done}: it runs no services until nefia cluster resume {node_id}.")
-    if any(each.awaits_jobs for each in _leaders_services(setup)):
-        note("warning: the leader still waits for its jobs to end. See nefia service list.")
+    listed = _leaders_services(setup)
+    if listed and listed.node_id == node_id and any(each.awaits_jobs for each in listed.services):
+        note(f"warning: {node_id} still waits for its jobs to end. See nefia service list.")
 
 
 @click.command(cls=NefiaCommand)
@@ -80,9 +80,9 @@ def resume(setup: Setup, node_id: str, reason: str) -> None:
     show(answer, f"{node_id} {done}.")
 
 
-def _leaders_services(setup: Setup) -> Sequence[ServiceStatus]:
-    """Return none if no leader answers at once. The command's own request then says why."""
+def _leaders_services(setup: Setup) -> Services | None:
+    """Return None if no leader answers at once. The command's own request then says why."""
     try:
-        return setup.call(ServiceList(), timeout=LOOK_SECONDS).services
+        return setup.call(ServiceList(), timeout=LOOK_SECONDS)
     except NefiaError:
-        return ()
+        return None
