@@ -17,6 +17,7 @@ from nefia.api.remarks.causes import ChecksFail, FailedCheck
 from nefia.api.remarks.daemon import ReloadFailed
 from nefia.api.remarks.faults import NodeUnfit, ServiceDown
 from nefia.api.remarks.rechecks import RecheckOverdue
+from nefia.api.remarks.tasks import TasksDead
 from nefia.api.services import FencingFailed
 from nefia.node.conditions import recorder
 from nefia.node.conditions.finding import Finding, fitted
@@ -306,7 +307,7 @@ async def test_an_earlier_success_excuses_nothing_and_many_hosts_alert_once(alon
     assert "for 2 other hosts" in notice
 
 
-async def test_only_another_hosts_dead_task_alerts_again_and_not_at_once(
+async def test_another_hosts_dead_task_alerts_again_but_not_at_once(
     alone: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(recorder, "SPREAD_MS", 60_000)
@@ -318,9 +319,21 @@ async def test_only_another_hosts_dead_task_alerts_again_and_not_at_once(
     await trio.sleep(60)
     assert told(alone) == ["+tasks_dead", "+tasks_dead"]
     assert " for db in " in changes(alone)[-1][1].condition.message
-    await run_task(alone, succeeds=False, host="db")
-    await trio.sleep(120)
-    assert told(alone) == ["+tasks_dead", "+tasks_dead"]
+
+
+@pytest.mark.parametrize(
+    ("before", "now", "has_spread"),
+    [
+        ((1, "a", 0), (2, "a", 0), False),
+        ((1, "a", 0), (2, "b", 0), True),
+        ((2, "a", 0), (2, "a", 1), True),
+        ((2, "a", 1), (2, "a", 1), False),
+        ((2, "a", 1), (2, "a", 0), False),
+        ((2, "a", 1), (4, "a", 1), True),  # One host may have recovered, and another failed.
+    ],
+)
+def test_a_new_dead_task_alerts_again_unless_only_the_same_host_fails(before, now, has_spread):
+    assert TasksDead("q", *now, 60).has_spread(TasksDead("q", *before, 60)) == has_spread
 
 
 async def with_retention(nursery: trio.Nursery, seconds: int, *others: str) -> Cluster:

@@ -44,5 +44,7 @@ class TasksDead(Notice, tag="tasks_dead"):
         return age_seconds >= self.expires_in_seconds
 
     def has_spread(self, former: TasksDead) -> bool:
-        is_other_host = self.task > former.task and self.host != former.host
-        return is_other_host or self.other_hosts > former.other_hosts
+        """Only the newest task's host is known, so among several hosts any new death counts."""
+        is_same_single_host = self.host == former.host and not self.other_hosts
+        has_new_death = self.task > former.task or self.other_hosts > former.other_hosts
+        return has_new_death and not is_same_single_host

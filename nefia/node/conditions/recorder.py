@@ -100,7 +100,8 @@ class ConditionRecorder:
                 await self._end(key, known)
             elif known.number <= self._open.newest - MAX_EVENTS // 2:
                 condition, _ = self._last_seen.get(key, (known.condition, known.time_ms))
-                await self._repeat(known, condition, alerts=False)
+                # The repetition is the new baseline, so a spread cannot wait any longer.
+                await self._repeat(known, condition, alerts=_has_spread(condition, known))
 
     def _read_history(self) -> None:
         lines = self._replica.applier.machine.history_after(self._open.newest)
@@ -149,20 +150,13 @@ class ConditionRecorder:
 
     async def _continue(self, finding: Finding, known: OpenCondition) -> None:
         """A condition that was ignored, or excused as a restart, may have to alert after all."""
-        is_untold = not known.has_alerted or self._has_spread(finding.condition, known)
+        is_due = self._now_ms >= known.time_ms + SPREAD_MS
+        is_untold = not known.has_alerted or (is_due and _has_spread(finding.condition, known))
         if finding.alerts and finding.is_lasting and is_untold:
             await self._repeat(known, finding.condition, alerts=True)
         elif finding.condition.level != known.condition.level:
             await self._repeat(known, finding.condition, alerts=False)
         await self._announce(finding)
-
-    def _has_spread(self, condition: Coded, known: OpenCondition) -> bool:
-        if self._now_ms < known.time_ms + SPREAD_MS:
-            return False
-        kind = declaration_of(condition)
-        remark = condition.read(kind)
-        former = known.condition.read(kind)
-        return remark is not None and former is not None and remark.has_spread(former)
 
     async def _repeat(self, known: OpenCondition, condition: Coded, *, alerts: bool) -> None:
         began = ConditionBegan(
@@ -249,3 +243,12 @@ class ConditionRecorder:
         elif change.event is not None:
             await self._history.record(change.event, node_id)
         self._read_history()
+
+
+def _has_spread(condition: Coded, known: OpenCondition) -> bool:
+    if condition.level == "ignored":
+        return False
+    kind = declaration_of(condition)
+    remark = condition.read(kind)
+    former = known.condition.read(kind)
+    return remark is not None and former is not None and remark.has_spread(former)
