@@ -489,8 +489,9 @@ class Overview(Struct, kw_only=True):
     down: tuple[str, ...] = ()
     """The voters that do not answer the leader."""
     problems: tuple[str, ...] = ()
-    """What fails the leader's `status --check`, without anything that a program has printed. It
-    leaves out that a drained voter is down, and that no standby is ready: other fields say so."""
+    """What fails the leader's `status --check`, without anything that a program has printed."""
+    unplanned_problems: tuple[str, ...] = ()
+    """The same, except that a drained voter is down, and that no standby is ready."""
     drained: tuple[str, ...] = ()
     """The members that are in maintenance."""
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from nefia.admin.actions.action import performs
 from nefia.admin.redaction import redacted
-from nefia.admin.why import silent_voters
+from nefia.admin.why import degradations, silent_voters
 from nefia.api import grants, tunnels
 from nefia.api import portal as api
 from nefia.api.faults import faults_of
@@ -63,7 +63,8 @@ class HelpDesk:
                 traffic_since=self._hubs.traffic_since(tunnel),
                 voters=len(status.evidence.voters),
                 down=tuple(silent_voters(status)),
-                problems=_problems(redacted(status), drained),
+                problems=tuple(degradations(redacted(status))),
+                unplanned_problems=_unplanned_problems(redacted(status), drained),
                 drained=tuple(sorted(drained)),
             )
 
@@ -206,8 +207,8 @@ class HelpDesk:
             return await self._grants.revoke(RevokeGrants(composed(request.who), by=grant.hash))
 
 
-def _problems(status: Status, drained: Container[str]) -> tuple[str, ...]:
-    """A machine may be off for its maintenance, and the tolerance tells of a missing standby."""
+def _unplanned_problems(status: Status, drained: Container[str]) -> tuple[str, ...]:
+    """Leave out what maintenance causes. The page's headline says what the services survive."""
     faults = [
         str(each)
         for each in faults_of(status)
