@@ -95,7 +95,7 @@ class DivertedPorts:
 def _generation() -> int | None:
     """Return a number that changes with the NAT rules, or None if this machine has no such number.
 
-    iptables-legacy does not count its changes. It blocks while the kernel looks for a module.
+    iptables-legacy does not count its changes. A call blocks while the kernel looks for a module.
     """
     if has_legacy_table(4, "nat") or has_legacy_table(6, "nat"):
         return None

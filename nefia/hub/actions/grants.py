@@ -164,7 +164,10 @@ class GrantActions:
         return await self.store_invitation(grant, secret, request.valid, by, warnings)
 
     async def _warn_of_ended_link(self, new: Grant) -> tuple[str, ...]:
-        """It is no refusal, since scripts correct an invitation's person by inviting again."""
+        """Return a warning if this invitation replaces another person's open one.
+
+        It is no refusal, since scripts correct an invitation's person by inviting again.
+        """
         tunnels = self._node.machine.tunnels
         opened = {it.name: it for it in tunnels.grants.invitations(new.service, self._hubs.now())}
         old = opened.get(new.name)

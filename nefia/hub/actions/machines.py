@@ -113,14 +113,17 @@ class MachineActions:
 
 
 def _reworded(text: str) -> str:
-    """A drain's own words blame an operator, also for the portal's. Older versions parse them."""
+    """Say "maintenance" for a drain, which the portal may have begun.
+
+    The cause itself names an operator, and must keep its words because older members parse them.
+    """
     return text.replace(str(IsDrained()), "it is in maintenance")
 
 
 def _public(condition: Condition) -> Condition:
     coded = public(Coded(condition.code, condition.level, condition.message, condition.data))
     if coded.code == MemberUnreachable.code() and (fault := coded.read(MemberUnreachable)):
-        # These two are as they were in the first seconds. `since` says how long it has lasted.
+        # Leave out what was true only in the first seconds. `since` says how long it has lasted.
         coded = replace(fault, silent_ms=None, is_connected=False).coded()
     return replace(condition, message=_reworded(coded.message), data=coded.data)
 

@@ -78,7 +78,7 @@ class Serving:
 
     async def run(self, goes_on: Callable[[], bool]) -> None:
         """Return once `goes_on` is false, since the guard may end a tunnel without a call."""
-        with self.scope, closing(RouteWatch("lo")) as routes:
+        with self.scope, closing(RouteWatch()) as routes:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self.tracker.run)
                 while self.is_stopping or goes_on():

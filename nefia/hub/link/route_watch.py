@@ -1,4 +1,4 @@
-"""Tells whether a tunnel's routes may have changed, so that an idle hub need not run ip to see."""
+"""Tells whether the routes may have changed, so that an idle hub need not run ip to see."""
 
 from __future__ import annotations
 
@@ -9,9 +9,12 @@ from nefia.services.kernel_events import KernelEvents, route_events
 
 
 class RouteWatch:
-    """Listens for any change of a route or a link on this machine, and for lost addresses."""
+    """Listens for any change of a route or a link on this machine, and for lost addresses.
 
-    def __init__(self, interface: str) -> None:
+    While `interface` is missing, nothing counts as certain, since its routes cannot be right.
+    """
+
+    def __init__(self, interface: str | None = None) -> None:
         self._interface = interface
         self._events: KernelEvents | None = None
 
@@ -21,7 +24,8 @@ class RouteWatch:
             return False
         self.close()  # This discards a router's flood of events at once.
         with suppress(OSError):
-            socket.if_nametoindex(self._interface)  # The routes of a missing link cannot be right.
+            if self._interface is not None:
+                socket.if_nametoindex(self._interface)
             self._events = route_events()
         return True
 

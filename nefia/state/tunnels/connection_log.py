@@ -108,7 +108,8 @@ class ConnectionLog:
     def add(self, new: LoggedConnection, now: int, *, is_first: bool = False) -> None:
         """Take the `entry_for` a sighting. It extends the device's newest entry, or follows it.
 
-        A key's first sighting follows it, since that entry may be of a lost device's key.
+        A key's first sighting begins a new entry, as far as the daily bound allows. The newest one
+        may be of a lost device's key.
         """
         newest = self._newest_entries(new.service, new.public_key, ENTRIES_A_DAY)
         if not newest:

@@ -15,7 +15,7 @@ Subject: TypeAlias = Identity | str | None
 """A person, a device's name or public key, or None for everybody."""
 
 MAX_MENTIONS = 5000
-"""If more entries mention a text, a page of them is found sooner than they are sorted."""
+"""If more entries mention a text, scanning the log fills a page sooner than sorting them would."""
 ADDRESS_BUCKETS = 509
 """Addresses share this many lists. Every entry can have another public address, and a list for each
 would take more memory than `footprint` counts. It is a prime, so each character matters."""
