@@ -15,8 +15,12 @@ _PLANNED = (causes.Requested, causes.DaemonStopping, causes.IsDrained, causes.Hi
 """The causes of the switchovers that an operator has asked for, or has configured."""
 
 
-def news_in(lines: Sequence[Event], *, skips_passed: bool = False) -> News | None:
-    """Return None if there is none. `skips_passed` leaves out what has both begun and ended."""
+def news_in(lines: Sequence[Event], *, is_after_loss: bool = False) -> News | None:
+    """Return None if there is none.
+
+    After the messages about a lost quorum, its failovers and the conditions that came and went with
+    it are no news. They are recorded late, and would arrive after the all-clear.
+    """
     failovers: list[Failover] = []
     begun: dict[ConditionKey, Trouble] = {}
     ended: dict[ConditionKey, Trouble] = {}
@@ -35,7 +39,8 @@ def news_in(lines: Sequence[Event], *, skips_passed: bool = False) -> News | Non
                 passed[change.key] = trouble
             else:
                 ended[change.key] = trouble
-    if skips_passed:
+    if is_after_loss:
+        failovers = []
         passed = {}
     if not (failovers or begun or ended or passed):
         return None

@@ -151,13 +151,11 @@ class Reporter:
         if not channels.for_messages:
             self._cursor = max((line.number for line in self._unread()), default=self._cursor)
             return
-        # Conditions that came and went with a lost quorum are recorded late, and need no message
-        # beside those about the loss.
         is_after_loss = await self._lost_quorum.until_over()
         await self._until_settled()
         situation = await situation_of(self._node, channels.cluster)
         lines = self._unread()
-        if news := news_in(lines, skips_passed=is_after_loss):
+        if news := news_in(lines, is_after_loss=is_after_loss):
             # The term is a part of the key, because `recover` may reuse a line's number.
             key = f"{self._node.cluster_id}-{lines[-1].term}-{lines[-1].number}"
             await self._courier.post(_worded(situation, news), key)

@@ -261,6 +261,20 @@ async def test_the_last_server_sends_once_by_itself(nodes: Cluster, phone: Phone
 
 
 @slow
+async def test_a_survivor_that_leads_afterwards_ends_with_the_all_clear(
+    nodes: Cluster, phone: Phone
+) -> None:
+    nodes.up["n3"].node.member_health.update(priority=90)
+    for name in ("n1", "n2"):
+        cut_power(nodes, name)
+    await phone.first_message()
+    await switch_on(nodes, "n1", "n2")
+    await trio.sleep(45)
+    assert nodes.leader == "n3"
+    assert phone.titles() == ["n3 has no leader, clients may not be served", "all clear"]
+
+
+@slow
 async def test_a_short_loss_is_left_to_the_leader(nodes: Cluster, phone: Phone) -> None:
     for name in ("n1", "n2"):
         cut_power(nodes, name)
