@@ -264,14 +264,15 @@ async def test_the_last_server_sends_once_by_itself(nodes: Cluster, phone: Phone
 async def test_a_survivor_that_leads_afterwards_ends_with_the_all_clear(
     nodes: Cluster, phone: Phone
 ) -> None:
-    nodes.up["n3"].node.member_health.update(priority=90)
-    for name in ("n1", "n2"):
+    for name in ("n2", "n3"):
+        await nodes.ask("n1", "drain", id=name)
+    for name in ("n2", "n3"):
         cut_power(nodes, name)
     await phone.first_message()
-    await switch_on(nodes, "n1", "n2")
+    await switch_on(nodes, "n2", "n3")
     await trio.sleep(45)
-    assert nodes.leader == "n3"
-    assert phone.titles() == ["n3 has no leader, clients may not be served", "all clear"]
+    assert nodes.leader == "n1"
+    assert phone.titles() == ["n1 has no leader, clients may not be served", "all clear"]
 
 
 @slow
