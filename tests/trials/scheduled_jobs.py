@@ -31,7 +31,7 @@ echo "${NEFIA_TASK_KEY#report@}" >>/var/log/report.ended
 
 
 def set_up(hub: Hub) -> None:
-    service, unit, timer, enable, _ = blocks(PAGE)
+    service, unit, timer, enable, *_ = blocks(PAGE)
     for machine in hub.machines:
         (machine.root / "usr/local/bin/report").write_text(JOB)
         (machine.root / "usr/local/bin/report").chmod(0o755)
