@@ -40,7 +40,8 @@ def outcome(office: Office, row: Row) -> str:
             return f"status warns after {waited:.0f} s, and {alert}: {said}"
         time.sleep(0.5)
     gets_through = office.gets_through(time.monotonic() - RECENT_SECONDS)
-    assert not row.warns, f"the expected warning is not among {office.warnings()}"
+    clients = "the clients get answers" if gets_through else "the clients get no answers"
+    assert not row.warns, f"{clients}, and the expected warning is not among {office.warnings()}"
     assert gets_through, "the clients get no answers, and status does not warn"
     return "new connections get answers"
 
