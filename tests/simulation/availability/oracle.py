@@ -147,7 +147,9 @@ class Oracle:
         self._server = new
         self._is_forced = False
         self._lost_lead_at[old] = now
-        if not is_chosen:
+        # Raft may keep electing a node that can never commit, which then has to resign each time.
+        is_necessary = self._truth.may_commit(new) and not self._truth.may_commit(old)
+        if not is_chosen or is_necessary:
             return
         self._moves += 1
         self._moved_at = now

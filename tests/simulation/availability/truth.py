@@ -150,6 +150,10 @@ class Truth:
                 return seconds
         return math.inf
 
+    def may_commit(self, name: str) -> bool:
+        """Return whether the node could commit large changes if all doubtful links worked."""
+        return self._commit_seconds(name, self._may_carry_large) < math.inf
+
     def _is_electable(self, name: str) -> bool:
         logs = {other: self._world.up[other].raft.log for other in self._storing}
         ends = {other: (log.last_term, log.last_index) for other, log in logs.items()}
