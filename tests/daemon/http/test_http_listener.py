@@ -127,7 +127,9 @@ async def test_metrics_of_a_follower_ask_no_other_node() -> None:
     assert "members" not in canned.asked
 
 
-async def test_the_overview_is_made_once_for_many() -> None:
+async def test_the_overview_is_made_once_for_many(monkeypatch: pytest.MonkeyPatch) -> None:
+    # On a busy machine, the requests take longer than an overview is kept.
+    monkeypatch.setattr("nefia.daemon.http.source.CACHE_SECONDS", 3600.0)
     canned = Canned(WELL)
     async with listening(canned) as port:
         async with trio.open_nursery() as nursery:
