@@ -148,11 +148,11 @@ def restore(
 
 
 def _note_portal(config: Config) -> None:
-    from nefia.config.schema.portal import PortalConfig
+    from nefia.config.kinds import portal_hosts
 
-    for portal in (each for each in config.services if isinstance(each, PortalConfig)):
+    for host in portal_hosts(config):
         # Browsers make passkeys only for a host name.
-        option = "" if ip_of(portal.host) else " --passkey"
+        option = "" if ip_of(host) else " --passkey"
         note(
             "The portal's passkeys and sign-ins are not restored. Once nefia runs, this prints a "
             f"new link to sign in: nefia portal login{option} NAME"

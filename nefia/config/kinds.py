@@ -128,3 +128,7 @@ def advice(config: Config) -> Iterator[str]:
                 "done. nefia also cannot interrupt its jobs when this node cannot serve. Begin run "
                 "with nefia itself, and put variables into env."
             )
+
+
+def portal_hosts(config: Config) -> list[str]:
+    return [each.host for each in config.services if isinstance(each, PortalConfig)]
