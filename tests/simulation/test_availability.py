@@ -166,6 +166,14 @@ def test_two_servers_that_pause_in_turn_beside_a_witness_keep_their_roles() -> N
 
 
 @pytest.mark.release
+def test_brief_pauses_on_a_slow_link_that_both_servers_share_move_nothing() -> None:
+    """The pause and the delay are each harmless, but together they end any leader's lease."""
+    delay = Fault(Kind.DELAY, pairs=(("n1", "n2"),), seconds=0.34)
+    pauses = Fault(Kind.TURNS, ("n1", "n2"), seconds=0.27, pause=1.2)
+    assert leaders_under([Fault(Kind.CRASH, ("n3",)), delay, pauses]) == ["n1"]
+
+
+@pytest.mark.release
 def test_a_suspect_successor_with_a_slow_disk_does_not_hand_the_lead_straight_back() -> None:
     leaders = []
 

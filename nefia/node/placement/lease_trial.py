@@ -134,6 +134,10 @@ class LeaseTrial:
         """A steady stream of answers keeps up no lease if each of them is late."""
         if not self._round_trips.can_measure(peer):
             return True
+        # A lease counts from a question, so a delay and a pause that are each harmless add up.
+        confirmed_at = max(self._round_trips.confirmed_at(peer), began_at)
+        if self._clock.now() >= confirmed_at + self._raft.options.leader_lease:
+            return False
         seconds = self._round_trips.seconds_to(peer, began_at)
         if seconds is None:
             # The first answer is on its way. It has taken this long so far.

@@ -51,5 +51,9 @@ class RoundTrips:
             return None
         return newest.seconds
 
+    def confirmed_at(self, peer: str) -> float:
+        """Return when the newest ping was sent that has been answered, or -infinity."""
+        return self._newest[peer].sent_ms / 1000 if peer in self._newest else -math.inf
+
     def _now_ms(self) -> int:
         return math.floor(self._clock.now() * 1000)
