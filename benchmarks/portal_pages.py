@@ -44,7 +44,8 @@ DAYS = 18
 DAY_SECONDS = 24 * 3600
 FIRST_DAY = 1_772_323_200
 """2026-03-01."""
-PUBLIC_ADDRESS = "192.0.2.200"
+PUBLIC_ADDRESS = "203.0.113.200"
+"""The hub has no route to it. On its own network, wireguard-go would wait for ARP at its start."""
 FILL_SECONDS = 900
 REPEATS = 15
 PERSON = Identity.local("person-17").id
