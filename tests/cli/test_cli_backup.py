@@ -245,7 +245,7 @@ def test_a_corrupt_file_changes_nothing(machine: Machine) -> None:
     flipped = [whole[:at] + bytes([whole[at] ^ 1]) + whole[at + 1 :] for at in (3, 30, 130, 900)]
     for content in (b"", whole[:25], whole[:-1], whole + b"\n", *flipped):
         machine.file.write_bytes(content)
-        machine.refuses(lambda: machine.restore("--yes"), "corrupt")
+        machine.refuses(lambda: machine.restore("--yes"), "corrupt" if content else "is empty")
 
 
 def test_other_archives_are_refused(machine: Machine) -> None:

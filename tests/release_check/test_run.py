@@ -184,7 +184,8 @@ def test_a_corrected_test_runs_again_alone_and_meets_the_same_seed(check):
     check.write("tests/other.py", 'if __name__ == "__main__": pass')
     stages = Stage("a", ["do $SEED", "tests.one"]), Stage("b", ["do 2", "tests.other"])
     assert check("", *stages) == 1
-    check.write("tests/one.py", 'if __name__ == "__main__": assert 1')
+    # Python keeps its cached bytecode for a file of the same size, written in the same second.
+    check.write("tests/one.py", 'if __name__ == "__main__": assert True')
     assert check("", *stages) == 0
     seed, other, again = check.calls()
     assert (other, again) == ("2", seed)
