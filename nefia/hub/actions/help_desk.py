@@ -45,7 +45,7 @@ class HelpDesk:
             )
             warnings = await self._hubs.in_thread(lambda: tuple(ClientFile.of(hub).warnings()))
             status, known = self._node.status(), visit.rules.tunnels.grants
-            drained = self._node.placement_requests.drains()
+            public_status, drained = redacted(status), self._node.placement_requests.drains()
             return api.Overview(
                 tunnel=hub.service,
                 node_id=status.node_id,
@@ -63,8 +63,8 @@ class HelpDesk:
                 traffic_since=self._hubs.traffic_since(tunnel),
                 voters=len(status.evidence.voters),
                 down=tuple(silent_voters(status)),
-                problems=tuple(degradations(redacted(status))),
-                unplanned_problems=_unplanned_problems(redacted(status), drained),
+                problems=tuple(degradations(public_status)),
+                unplanned_problems=_unplanned_problems(public_status, drained),
                 drained=tuple(sorted(drained)),
             )
 

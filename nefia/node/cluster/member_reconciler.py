@@ -146,7 +146,8 @@ class MemberReconciler:
         if self.dead_after_seconds is None:
             return []
         silent = followers.silent(self._raft, now, self.dead_after_seconds)
-        return [node_id for node_id in silent if node_id not in self.stalled()]
+        stalled = self.stalled()
+        return [node_id for node_id in silent if node_id not in stalled]
 
     def _remove_dead(self, now: float) -> None:
         """Remove one dead member, if the quorum allows it."""

@@ -116,8 +116,9 @@ class StandbyMonitor:
             if servers and self._drained_seconds(servers) >= MAINTENANCE_SECONDS:
                 yield None, DrainForgotten(tuple(servers))
         else:
+            cannot_vote = takeover.cannot_vote()
             for each, why in said.items():
-                if each in servers and each not in takeover.cannot_vote():
+                if each in servers and each not in cannot_vote:
                     yield None, StandbyNotReady(each, why)
 
     def _drained_seconds(self, servers: Collection[str]) -> float:
