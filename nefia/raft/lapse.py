@@ -28,13 +28,23 @@ if TYPE_CHECKING:
     from nefia.raft.core import Raft
 
 PATIENCE_TIMEOUTS = 10
-"""The node stops asking after this many heartbeat timeouts."""
+"""The node stops waiting for silent voters after this many heartbeat timeouts."""
 
 
 class Lapse:
     """What a leader keeps of its term while it has no majority."""
 
-    def __init__(self, raft: Raft, contact_at: float, latest_round: int) -> None:
+    def __init__(
+        self,
+        raft: Raft,
+        contact_at: float,
+        latest_round: int,
+        elected_at: float,
+        awaited: frozenset[str],
+    ) -> None:
+        self.elected_at = elected_at
+        self.awaited = awaited
+        """The voters that may still be storing the term, if the lease lacked only them."""
         self.latest_round = latest_round
         """Rounds go on from here, so that a late answer cannot pass for a new one."""
         self.due = raft.now

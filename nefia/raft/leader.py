@@ -25,7 +25,7 @@ from nefia.raft.effects import (
     TransferSent,
 )
 from nefia.raft.entries import Entry, Loss, Payload, SnapshotMeta, size_of
-from nefia.raft.lapse import Lapse, say_resigned
+from nefia.raft.lapse import PATIENCE_TIMEOUTS, Lapse, say_resigned
 from nefia.raft.leader_preference import successor_among
 from nefia.raft.messages import (
     AppendEntries,
@@ -38,7 +38,7 @@ from nefia.raft.messages import (
 )
 from nefia.raft.pacing import Pacer
 from nefia.raft.progress import MEASURED_ANSWERS, Mode, Progress
-from nefia.raft.quorum import agreed_value
+from nefia.raft.quorum import agreed_value, majority
 from nefia.raft.repair import RepairCoordinator
 from nefia.raft.timing import Rounds, tenure_covering
 
@@ -114,6 +114,7 @@ class Leader:
         """The index of its first entry. Reads and membership changes wait for its commit."""
         self.began_at = raft.now
         """When the election was won, or the term resumed."""
+        self._elected_at: float = lapse.elected_at if lapse else raft.now
         self.predecessors_end_at = raft.election.predecessors_end_at
         """When the tenures of all earlier leaders end (`raft.timing`)."""
         self.rounds = Rounds(lapse.latest_round if lapse else 0)
@@ -196,13 +197,30 @@ class Leader:
     def _lose_majority(self) -> None:
         raft, contact_at = self.raft, max(self._confirmed_at, self.began_at)
         reason = causes.MajoritySilent(round(raft.now - contact_at, 2))
-        # The voters of a new leader may be silent only because they are storing its tenure.
-        has_held_lease = self._confirmed_at > -math.inf
-        if self.may_resume and (has_held_lease or not self.lapse):
+        awaited = self._awaited_voters()
+        has_resumed_in_vain = self.lapse is not None and self._confirmed_at == -math.inf
+        if self.may_resume and (awaited or not has_resumed_in_vain):
             raft.become_follower(raft.term, None, reason)
-            raft.lapse = Lapse(raft, contact_at, self.rounds.latest)
+            raft.lapse = Lapse(raft, contact_at, self.rounds.latest, self._elected_at, awaited)
         else:
             self._give_up(reason)
+
+    def _awaited_voters(self) -> frozenset[str]:
+        """Return the voters that may still be storing this term, if the lease lacked only them.
+
+        A far voter can elect a leader and end its lapses, and yet answer too late for a lease. If
+        the leader gave way, a voter with a slow disk would have to begin again with the next term.
+        """
+        raft, lapse = self.raft, self.lapse
+        if raft.now - self._elected_at > PATIENCE_TIMEOUTS * raft.options.heartbeat_timeout:
+            return frozenset()
+        unheard = {it for it in self._followers if self.progress[it].heard_at == -math.inf}
+        if lapse:
+            unheard &= lapse.awaited
+        expired_round = max(self._confirmed_round, lapse.latest_round if lapse else 0)
+        prompt = {it for it in self._followers if self.progress[it].acked_round > expired_round}
+        would_suffice = len({raft.node_id, *prompt, *unheard}) >= majority(self._voters)
+        return frozenset(unheard if would_suffice else ())
 
     def tick(self) -> None:
         now = self.raft.now

@@ -89,5 +89,6 @@ LAPSE_MUTANTS = (
         "has_majority and",
     ),
     _simulated(27, "a minority resumes a term", LAPSE, ">= majority(voters)", ">= 2"),
-    _mutant(27, "a term is resumed in vain for ever", LEADER, " or not self.lapse)", " or True)"),
+    _mutant(27, "a term is resumed in vain for ever", LEADER, "not has_resumed_in_vain", "True"),
+    _mutant(27, "a new leader awaits no slow voter", LEADER, "(awaited or not", "(not"),
 )

@@ -114,7 +114,7 @@ class StagedRaft(Raft):
         self.durability.in_flight_since = None if when == math.inf else when
 
     def new_lapse(self, contact_at=0.0):
-        return Lapse(self, contact_at, latest_round=0)
+        return Lapse(self, contact_at, latest_round=0, elected_at=contact_at, awaited=frozenset())
 
 
 class StagedReplica(Replica):

@@ -312,6 +312,41 @@ def test_a_leader_that_resumes_in_vain_gives_up_and_the_others_campaign_at_once(
     assert cluster["b"].leader.predecessors_end_at > cluster.now + 0.9, "it still has to wait"
 
 
+class WithFarVoter(Cluster):
+    """The answers of d elect a leader and end its lapses, but never confirm a round."""
+
+    def post(self, message: Message) -> None:
+        is_late = isinstance(message, AppendReply | HeartbeatReply) and message.round
+        if not (message.sender == "d" and is_late):
+            super().post(message)
+
+
+def elected_while_c_stores_the_term() -> tuple[Cluster, Raft]:
+    cluster = WithFarVoter(members("abcd"))
+    cluster.slow_disks.add("c")
+    return cluster, cluster.elect("a")
+
+
+def test_a_new_leader_outwaits_a_voter_that_is_storing_its_term() -> None:
+    cluster, leader = elected_while_c_stores_the_term()
+    term = leader.term
+    cluster.pass_time(5.0)
+    assert leader.lease_end < cluster.now
+    cluster.slow_disks.clear()
+    cluster.finish_write("c")
+    cluster.pass_time(1.0)
+    assert (cluster.leaders(), leader.term) == (["a"], term)
+    assert leader.lease_end > cluster.now
+
+
+def test_a_new_leader_does_not_wait_for_ever_for_a_silent_voter() -> None:
+    cluster, _ = elected_while_c_stores_the_term()
+    cluster.pass_time(PATIENCE_TIMEOUTS - 0.1)
+    assert not cluster.said("a", Resigned)
+    cluster.pass_time(0.7)
+    assert cluster.said("a", Resigned)
+
+
 def test_cuts_two_seconds_apart_never_cost_the_term() -> None:
     cluster, leader = led_by_a()
     term = leader.term

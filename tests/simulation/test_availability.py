@@ -23,6 +23,8 @@ pytestmark = pytest.mark.slow
 SECONDS = 10.0
 PLAIN_SEED = 7
 """It has three servers with the default timeouts."""
+SEED_OF_FOUR = 19
+"""The same with four servers."""
 
 
 @pytest.mark.parametrize("seed", mostly_for_release([3, 4, 7], landing=2))
@@ -40,8 +42,9 @@ async def move_for_nothing(world: FaultyWorld) -> None:
     await world.order("n1", "transfer_leader")
 
 
-def delay_of(name: str, seconds: float, jitter: float = 0.0) -> Fault:
-    pairs = tuple(pair for pair in permutations(["n1", "n2", "n3"], 2) if name in pair)
+def delay_of(name: str, seconds: float, jitter: float = 0.0, voters: int = 3) -> Fault:
+    names = [f"n{number}" for number in range(1, voters + 1)]
+    pairs = tuple(pair for pair in permutations(names, 2) if name in pair)
     return Fault(Kind.DELAY, pairs=pairs, seconds=seconds, jitter=jitter)
 
 
@@ -206,12 +209,20 @@ def test_a_flapping_leader_that_wins_each_new_term_gives_way() -> None:
 
 
 @pytest.mark.release
+@pytest.mark.parametrize(("delay", "sync"), [(0.53, 1.2), (0.53, 2.4), (0.45, 2.4)])
+def test_a_leader_elected_by_a_far_voter_waits_for_the_slow_one(delay: float, sync: float) -> None:
+    """The slow leader resigns. Its successor's lease needs it, once it has stored the new term."""
+    faults = [Fault(Kind.SLOW, ("n1",), seconds=sync), delay_of("n4", delay, voters=4)]
+    assert leaders_under(faults, seed=SEED_OF_FOUR) == ["n1", "n2"]
+
+
+@pytest.mark.release
 def test_large_changes_to_a_member_behind_a_narrow_link_move_nothing() -> None:
     narrow = Fault(Kind.NARROW, ("n3",), seconds=0.5, pause=1.0, megabits=5.0)
     assert leaders_under([narrow]) == ["n1"]
 
 
-def leaders_under(faults: list[Fault], witness: str = "") -> list[str]:
+def leaders_under(faults: list[Fault], witness: str = "", seed: int = PLAIN_SEED) -> list[str]:
     """Let the oracle judge these faults, and return the leader of each term."""
     leaders = []
 
@@ -232,5 +243,5 @@ def leaders_under(faults: list[Fault], witness: str = "") -> list[str]:
                     nursery.cancel_scope.cancel()
             leaders.extend(name for _, name in sorted(world.checkers.leaders.items()))
 
-    assert not simulate(PLAIN_SEED, SECONDS, of=Played).violation
+    assert not simulate(seed, SECONDS, of=Played).violation
     return leaders

@@ -7,7 +7,8 @@ the results are bad, all members try out what they could do in the leader's plac
 
 A leader is *at work* once its lease has lasted and a tenure runs its services. What the services
 then do is their own affair: `start_timeout` and `on_failure` deal with it. Any other time is an
-*outage*, unless the leader is waiting for its predecessor's tenure to end.
+*outage*, unless the leader is waiting for its predecessor's tenure to end, or for a voter that it
+needs to store its term.
 
 A *setback* is a lapse of the lease that has cost something:
 
@@ -196,7 +197,7 @@ class Results:
             self.idle_terms = 0
             self._end_outage()
             return
-        if self._waits_for_predecessor(leader):
+        if self._waits_for_predecessor(leader) or self._waits_for_slow_voter(leader):
             self._end_outage()
             return
         has_lapsed_in_outage = leader.lapse is not None and self._outage_since < leader.began_at
@@ -240,6 +241,14 @@ class Results:
         service_lease = self._records.replica.applier.machine.service_lease
         is_over = service_lease.term == self._raft.term or not service_lease.held
         return self._clock.now() < leader.predecessors_end_at and not is_over
+
+    def _waits_for_slow_voter(self, leader: Leader) -> bool:
+        """Any other leader would have to wait for it too. A dead voter is worth no wait."""
+        now = self._clock.now()
+        if leader.lapse is None or now > leader.began_at + self._raft.options.leader_lease:
+            return False
+        still_silent = leader.lapse.awaited - followers.answering(self._raft, now)
+        return not still_silent.isdisjoint(self._records.health.connected())
 
     def _setbacks(self) -> list[int]:
         """Return the setbacks that still count, the oldest first."""
