@@ -116,6 +116,19 @@ def test_a_contractor_reaches_only_his_ports(tmp_path: Path) -> None:
         assert "the access rules of tunnel are deleted" in history
 
 
+def test_a_hub_that_is_stopped_just_after_losing_its_majority_leaves_no_table(tmp_path) -> None:
+    """The guard keeps the link through a lapse, so it is still there when the daemon ends."""
+    with Office(tmp_path) as office:
+        hub, leader = office.hub(), office.cluster.wait_leader()
+        until(lambda: tables(hub), "the hub has its table")
+        for each in office.cluster.running:
+            if each is not leader:
+                each.kill()
+        until(lambda: leader.status()["state"] != "Leader", "its lease has lapsed")
+        leader.stop()
+        assert "nefia" not in hub.run("nft", "list tables")
+
+
 def test_a_guest_reaches_raft_only_by_a_rule_that_no_restore_brings_back(tmp_path: Path) -> None:
     with Office(tmp_path) as office:
         laptop, hub, saved = office.laptop, office.hub(), str(tmp_path / "saved")

@@ -35,6 +35,7 @@ RESTORE_PAUSE_SECONDS = 0.05
 LAG_SECONDS = 2.0
 """Status warns of a change that nftables has not taken after this long."""
 SHUTDOWN_SECONDS = 3.0
+SHUTDOWN_POLL_SECONDS = 0.05
 
 _log = structlog.get_logger("nefia.services")
 
@@ -152,9 +153,15 @@ class Enforcer:
             self._has_ended = True
             with self._clock.deadline_scope(self._clock.now() + SHUTDOWN_SECONDS) as scope:
                 scope.shield = True
-                if self._was_used and not self._has_link:
-                    await trio.to_thread.run_sync(self._put, None, None, abandon_on_cancel=True)
+                if self._was_used:
+                    await self._remove_after_link()
             threading.Thread(target=self._tables.close, daemon=True).start()
+
+    async def _remove_after_link(self) -> None:
+        """The guard may still be deleting the link, for example one that it kept in a lapse."""
+        while self._has_link:
+            await sleep(self._clock, SHUTDOWN_POLL_SECONDS)
+        await trio.to_thread.run_sync(self._put, None, None, abandon_on_cancel=True)
 
     async def _make_pass(self) -> None:
         wanted, done = self._wanted, self._next_pass
