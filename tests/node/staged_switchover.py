@@ -16,9 +16,10 @@ class StagedHistory:
         self.events = []
         self.seconds = 0.0
 
-    async def record(self, *event):
-        self.events.append(event)
+    async def record(self, what, node_id=None, reason=""):
+        self.events.append((what, node_id, reason))
         await trio.sleep(self.seconds)
+        return True
 
 
 class SwitchingNode(StagedNode):

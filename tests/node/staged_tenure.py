@@ -89,6 +89,8 @@ class StagedGuard:
         self.told = []
         self.renewals = []
         self.dies = Signal()
+        self.on_lease = lambda lease_end: None
+        self.on_remains = lambda: None
 
     async def begin(self, term, lease_end, stop_budget):
         self.told.append(("begin", term, lease_end, stop_budget))
@@ -96,6 +98,7 @@ class StagedGuard:
         if self.refusal:
             raise GuardLost(self.refusal)
         self.lease_end = lease_end
+        self.on_lease(lease_end)
         return COMMITMENT
 
     def renew(self, lease_end):

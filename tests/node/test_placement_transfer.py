@@ -56,7 +56,7 @@ async def test_a_switchover_is_recorded_and_reports_its_phases(nursery, to, name
     node.election_seconds = 2
     phases = {"record_ms": 250, "stop_ms": 3000, "catch_up_ms": 500, "election_ms": 2000}
     assert await node.transfers.transfer(to, CAUSE) == Transferred(leader, TERM + 1, phases)
-    assert node.history.events == [(Switchover("a", CAUSE), named)]
+    assert node.history.events == [(Switchover("a", CAUSE), named, "")]
     assert (node.reasons, node.services.stops) == ([CAUSE], ["new kernel"])
     assert node.raft_transfers == [(leader, 6 * 0.25)]
 

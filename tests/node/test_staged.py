@@ -1,4 +1,4 @@
-"""The fakes in `staged` behave as the classes that they stand for.
+"""The fakes in `staged` and its neighbours behave as the classes that they stand for.
 
 Each scenario runs on a staged node and on a real one, in a simulated cluster.
 """
@@ -16,12 +16,17 @@ from nefia.base.errors import InvalidArgument, NotLeader, OutcomeUnknown
 from nefia.net.call import Call
 from nefia.net.calls import Calls
 from nefia.net.mesh import Mesh
+from nefia.node.history import EventRecorder
 from nefia.node.placement.survey_messages import Ping
+from nefia.services.guard_client.client import GuardClient
+from nefia.services.interface import Service
 from nefia.services.tenure import TenureManager
 from nefia.state.codec import FEATURES
 from nefia.state.commands import AcquireTenure, ReleaseTenure, Remember
 from nefia.state.records import Refusal
 from tests.node.staged import StagedCalls, StagedMesh, StagedNode, StagedServices, seconds_taken
+from tests.node.staged_switchover import StagedHistory, SwitchingNode
+from tests.node.staged_tenure import StagedGuard, StagedService
 
 ECHO = Call(250, Ping, Ping, level=FEATURES, max_bytes=64)
 NEWER = Call(251, Ping, Ping, level=FEATURES + 1, max_bytes=64)
@@ -164,16 +169,43 @@ async def test_a_call_brings_an_answer_or_an_error_or_its_outcome_is_unknown(nod
     assert await seconds_taken(ask_in_vain()) == pytest.approx(2, abs=0.1)
 
 
+@pytest.mark.parametrize("is_staged", [True, False])
+async def test_a_transfer_begins_is_sent_and_ends_in_the_next_term(is_staged, nodes, nursery):
+    replica = SwitchingNode(nursery).replica if is_staged else (await real(nodes)).replica
+    raft, term, seen = replica.raft, replica.raft.term, []
+
+    def begin(now):
+        raft.transfer(now, "b", 0.0)
+        assert raft.leader.transferring
+
+    replica.observers.append(lambda: seen.append(bool(raft.leader and raft.leader.transfer_sent)))
+    await replica.ask(begin)
+    while raft.leader_id != "b":
+        await replica.noticed.wait()
+    assert any(seen)
+    assert (raft.leader, raft.term) == (None, term + 1)
+
+
+TESTS_ONLY = {"__init__", "keep"}
+
+
 @pytest.mark.parametrize(
     ("fake", "original"),
-    [(StagedCalls, Calls), (StagedMesh, Mesh), (StagedServices, TenureManager)],
+    [
+        (StagedCalls, Calls),
+        (StagedMesh, Mesh),
+        (StagedServices, TenureManager),
+        (StagedHistory, EventRecorder),
+        (StagedGuard, GuardClient),
+        (StagedService, Service),
+    ],
 )
 def test_each_method_of_a_fake_is_called_like_the_original(fake, original):
     def form(method):
         return [*inspect.signature(method).parameters], inspect.iscoroutinefunction(method)
 
     own = vars(fake).items()
-    methods = {name: it for name, it in own if inspect.isfunction(it) and name != "__init__"}
+    methods = {name: it for name, it in own if inspect.isfunction(it) and name not in TESTS_ONLY}
     assert methods
     for name, method in methods.items():
         assert form(method) == form(getattr(original, name)), name

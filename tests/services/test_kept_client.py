@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import signal
 from contextlib import asynccontextmanager
@@ -20,6 +21,7 @@ from nefia.services.interface import Remains
 from tests.guard.guard_driver import guard as guard_process
 from tests.guard.guard_driver import shell
 from tests.guard.test_loop import without
+from tests.node.staged_tenure import StagedGuard
 from tests.services.test_guard_client import CLOCK, TENURE, lost, over
 from tests.waiting import eventually
 
@@ -69,6 +71,36 @@ async def test_a_kept_service_remains_until_another_end(lapsed) -> None:
         assert not guard.kept
         await over(guard)
         assert not guard.remains
+
+
+@asynccontextmanager
+async def staged_after_a_lapse():
+    guard = StagedGuard()
+    guard.keepable = {"tunnel"}
+    await guard.begin(1, boottime() + 60, BUDGET)
+    guard.lapse("a test")
+    yield guard, 0
+
+
+@pytest.mark.parametrize("is_staged", [True, False])
+async def test_the_staged_guard_renews_begins_and_ends_like_the_real_one(lapsed, is_staged) -> None:
+    async with staged_after_a_lapse() if is_staged else lapsed() as (guard, _):
+        acknowledged, changes, soon = [], [], boottime() + 70
+        guard.on_lease = acknowledged.append
+        guard.on_remains = lambda: changes.append(guard.kept)
+        assert (guard.kept, guard.lease_end) == ({"tunnel"}, -math.inf)
+
+        guard.renew(soon)
+        await eventually(lambda: acknowledged == [soon])
+        assert guard.lease_end == -math.inf, "only the kept service has this lease"
+
+        assert await guard.begin(1, soon + 1, BUDGET)
+        assert (guard.lease_end, acknowledged[-1]) == (soon + 1, soon + 1)
+        guard.renew(soon + 2)
+        await eventually(lambda: guard.lease_end == acknowledged[-1] == soon + 2)
+
+        guard.end("planned")
+        assert (guard.kept, guard.lease_end, changes[-1]) == (set(), -math.inf, set())
 
 
 async def test_the_guard_has_the_last_word_on_what_is_kept(lapsed) -> None:
