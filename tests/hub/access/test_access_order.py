@@ -249,3 +249,20 @@ def test_a_network_that_changes_hands_is_blocked_meanwhile() -> None:
     meanwhile = Restriction.of(TunnelAccess("wg0"), peers, {}).while_changing(peers, present)
     blocked = {ip for ip, group in meanwhile.groups.items() if group is None}
     assert blocked == {"10.0.0.1/32", "10.1.0.7/32"}
+
+
+@simulated
+@pytest.mark.parametrize(("link_seconds", "stays"), [(1.0, False), (60.0, True)])
+async def test_at_the_daemons_end_the_table_goes_only_after_the_link(
+    inner, monkeypatch, link_seconds, stays
+) -> None:
+    hub = Hub(inner, monkeypatch)
+    hub.tables.close = lambda: None
+    async with hub.running():
+        await hub.start()
+        await trio.sleep(1)
+        assert hub.tables.closed_ports
+        gone_at = trio.current_time() + link_seconds
+        monkeypatch.setattr(enforcer, "link_exists", lambda _: trio.current_time() < gone_at)
+    assert bool(hub.tables.closed_ports) == stays
+    assert stays or trio.current_time() >= gone_at
