@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from nefia.raft.core import Raft
 
 PATIENCE_TIMEOUTS = 10
-"""The node stops waiting for silent voters after this many heartbeat timeouts."""
+"""The node stops asking after this many heartbeat timeouts."""
 
 
 class Lapse:

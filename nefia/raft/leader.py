@@ -25,7 +25,7 @@ from nefia.raft.effects import (
     TransferSent,
 )
 from nefia.raft.entries import Entry, Loss, Payload, SnapshotMeta, size_of
-from nefia.raft.lapse import PATIENCE_TIMEOUTS, Lapse, say_resigned
+from nefia.raft.lapse import Lapse, say_resigned
 from nefia.raft.leader_preference import successor_among
 from nefia.raft.messages import (
     AppendEntries,
@@ -64,6 +64,10 @@ SILENT_HEARTBEATS = 1.5
 
 DEPARTURE_TIMEOUTS = 10
 """The leader tries for this many heartbeat timeouts to tell a node of its removal."""
+
+STORE_TERM_SECONDS = 7.5
+"""A new leader waits this long for a voter to store its term: three syncs of the slowest disk that
+counts as working. Until then, a disk that hangs looks the same."""
 
 
 @frozen
@@ -212,11 +216,12 @@ class Leader:
         the leader gave way, a voter with a slow disk would have to begin again with the next term.
         """
         raft, lapse = self.raft, self.lapse
-        if raft.now - self._elected_at > PATIENCE_TIMEOUTS * raft.options.heartbeat_timeout:
+        if raft.now - self._elected_at > STORE_TERM_SECONDS:
             return frozenset()
         unheard = {it for it in self._followers if self.progress[it].heard_at == -math.inf}
-        if lapse:
+        if lapse:  # `progress` knows only the time since the term was resumed.
             unheard &= lapse.awaited
+        # The lease has ended with this round. A voter that has answered a later one is prompt.
         expired_round = max(self._confirmed_round, lapse.latest_round if lapse else 0)
         prompt = {it for it in self._followers if self.progress[it].acked_round > expired_round}
         would_suffice = len({raft.node_id, *prompt, *unheard}) >= majority(self._voters)

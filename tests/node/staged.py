@@ -113,8 +113,8 @@ class StagedRaft(Raft):
     def writing_since(self, when):
         self.durability.in_flight_since = None if when == math.inf else when
 
-    def new_lapse(self, contact_at=0.0):
-        return Lapse(self, contact_at, latest_round=0, elected_at=contact_at, awaited=frozenset())
+    def new_lapse(self, contact_at=0.0, awaited=""):
+        return Lapse(self, contact_at, latest_round=0, elected_at=0.0, awaited=frozenset(awaited))
 
 
 class StagedReplica(Replica):

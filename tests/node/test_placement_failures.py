@@ -1,7 +1,5 @@
 """When a leader fails, and which voters have shown that they do not (docs/design/leadership.md)."""
 
-from types import SimpleNamespace
-
 import pytest
 import trio
 
@@ -131,7 +129,7 @@ async def test_setbacks_count_against_a_member_that_has_outlasted_the_third():
     for index in (101, 102, 103, 104):
         node.replica.lease_monitor.note_interruption(0, index)
     node.leader.began_at = 2
-    node.leader.lapse = SimpleNamespace(contact_at=1.376)
+    node.leader.lapse = node.raft.new_lapse(contact_at=1.376)
     node.surveyed("bc", outlasted=102)
     assert node.failure is None
     node.surveyed("c", outlasted=103)

@@ -1,7 +1,6 @@
 """What a leader notices of its own results: commits, outages and setbacks."""
 
 import math
-from types import SimpleNamespace
 
 import pytest
 import trio
@@ -24,10 +23,10 @@ class Watched(StagedNode):
     def start_nothing(self):
         self.services.is_serving = self.services.has_tenure = False
 
-    async def resume(self, index):
+    async def resume(self, index, awaited=""):
         """Lose the lease, and resume the term at that index a moment later."""
         await trio.sleep(0.25)
-        self.leader.lapse = SimpleNamespace()
+        self.leader.lapse = self.raft.new_lapse(awaited=awaited)
         self.leader.began_at = trio.current_time()
         self.leader.term_start = index
         return await self.look()
@@ -255,6 +254,19 @@ async def test_lapses_do_not_count_while_any_leader_would_have_to_wait():
     node.remember(AcquireTenure(TERM - 1))
     node.leader.predecessors_end_at = 30
     assert (await node.look()).lapse == 0
+
+
+@pytest.mark.parametrize(("answers_pings", "setback"), [(True, 0), (False, 103)])
+async def test_lapses_do_not_count_while_a_live_voter_stores_the_term(answers_pings, setback):
+    node = Watched()
+    node.start_nothing()
+    node.progress["c"].heard_at = -math.inf
+    if not answers_pings:
+        node.silence("c")
+    await node.look()
+    for index in (101, 102):
+        await node.resume(index, awaited="c")
+    assert (await node.resume(103, awaited="c")).lapse == setback
 
 
 async def test_the_leader_is_stuck_from_the_first_look_that_found_it_so():

@@ -12,6 +12,7 @@ from nefia.raft.core import Raft
 from nefia.raft.effects import Superseded
 from nefia.raft.entries import Entry, HardState, RepairState
 from nefia.raft.lapse import PATIENCE_TIMEOUTS
+from nefia.raft.leader import STORE_TERM_SECONDS
 from nefia.raft.messages import (
     AppendEntries,
     AppendReply,
@@ -341,7 +342,7 @@ def test_a_new_leader_outwaits_a_voter_that_is_storing_its_term() -> None:
 
 def test_a_new_leader_does_not_wait_for_ever_for_a_silent_voter() -> None:
     cluster, _ = elected_while_c_stores_the_term()
-    cluster.pass_time(PATIENCE_TIMEOUTS - 0.1)
+    cluster.pass_time(STORE_TERM_SECONDS - 0.1)
     assert not cluster.said("a", Resigned)
     cluster.pass_time(0.7)
     assert cluster.said("a", Resigned)

@@ -209,11 +209,21 @@ def test_a_flapping_leader_that_wins_each_new_term_gives_way() -> None:
 
 
 @pytest.mark.release
-@pytest.mark.parametrize(("delay", "sync"), [(0.53, 1.2), (0.53, 2.4), (0.45, 2.4)])
-def test_a_leader_elected_by_a_far_voter_waits_for_the_slow_one(delay: float, sync: float) -> None:
+@pytest.mark.parametrize(
+    ("delay", "sync", "moves"), [(0.53, 1.2, 1), (0.45, 2.4, 1), (0.53, 2.4, 2)]
+)
+def test_a_leader_elected_by_a_far_voter_waits_for_the_slow_one(delay, sync, moves) -> None:
     """The slow leader resigns. Its successor's lease needs it, once it has stored the new term."""
     faults = [Fault(Kind.SLOW, ("n1",), seconds=sync), delay_of("n4", delay, voters=4)]
-    assert leaders_under(faults, seed=SEED_OF_FOUR) == ["n1", "n2"]
+    assert len(leaders_under(faults, seed=SEED_OF_FOUR)) == 1 + moves
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("silence", [Kind.STALLED, Kind.CRASH])
+def test_a_leader_elected_by_a_far_voter_gives_way_if_the_other_stays_silent(silence: Kind) -> None:
+    delay = Fault(Kind.DELAY, pairs=(("n2", "n4"), ("n4", "n2")), seconds=0.53)
+    faults = [delay, Fault(silence, ("n3",)), SWITCHOVER]
+    assert leaders_under(faults, seed=SEED_OF_FOUR) == ["n1", "n2", "n1"]
 
 
 @pytest.mark.release

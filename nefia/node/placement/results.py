@@ -243,12 +243,13 @@ class Results:
         return self._clock.now() < leader.predecessors_end_at and not is_over
 
     def _waits_for_slow_voter(self, leader: Leader) -> bool:
-        """Any other leader would have to wait for it too. A dead voter is worth no wait."""
+        """A successor might need that voter too, and it would have to store yet another term."""
         now = self._clock.now()
-        if leader.lapse is None or now > leader.began_at + self._raft.options.leader_lease:
+        has_lease_lasted = now > leader.began_at + self._raft.options.leader_lease
+        if leader.lapse is None or has_lease_lasted:
             return False
         still_silent = leader.lapse.awaited - followers.answering(self._raft, now)
-        return not still_silent.isdisjoint(self._records.health.connected())
+        return any(map(self._hears, still_silent))  # A dead voter is worth no wait.
 
     def _setbacks(self) -> list[int]:
         """Return the setbacks that still count, the oldest first."""
