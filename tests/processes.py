@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import atexit
 import itertools
 import os
 import signal
 import socket
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from random import SystemRandom
 
@@ -17,19 +19,31 @@ FIRST_PORT = 10_000
 PORT_COUNT = 10_000
 """The ports are below the ephemeral range, so that no outgoing connection takes one while a node is
 down. They are also below those that `nefia dev` chooses."""
+PORTS_PER_PROCESS = 400
 
-_turns = itertools.count(SystemRandom().randrange(PORT_COUNT))
+_turns = itertools.count(SystemRandom().randrange(PORTS_PER_PROCESS))
 
 
 def free_ports(count: int) -> list[int]:
-    """Hand out ports in turn, since earlier ones may not be bound yet. pytest's workers share
-    none.
-    """
-    workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
-    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
-    share = PORT_COUNT // workers
-    ports = (FIRST_PORT + worker * share + turn % share for turn in _turns)
+    """Hand out ports in turn, since earlier ones may not be bound yet."""
+    first, _ = _own_ports()
+    ports = (first + turn % PORTS_PER_PROCESS for turn in _turns)
     return list(itertools.islice(filter(_is_free, ports), count))
+
+
+@cache
+def _own_ports() -> tuple[int, socket.socket]:
+    """Reserve a range, so that no other test or trial takes a port while its node is down.
+
+    Returns the first port, and the abstract socket whose name is the reservation.
+    """
+    reservation = socket.socket(socket.AF_UNIX)
+    atexit.register(reservation.close)
+    for first in range(FIRST_PORT, FIRST_PORT + PORT_COUNT, PORTS_PER_PROCESS):
+        with suppress(OSError):
+            reservation.bind(f"\0nefia-test-ports-{first}")
+            return first, reservation
+    raise AssertionError("other tests have reserved all ports")
 
 
 def _is_free(port: int) -> bool:
