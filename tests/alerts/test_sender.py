@@ -82,7 +82,8 @@ def test_the_sender_is_unprivileged_and_shows_no_url() -> None:
         (thread := threading.Thread(target=send)).start()
         listener.settimeout(60)
         with listener.accept()[0]:
-            [pid] = Path(f"/proc/self/task/{thread.native_id}/children").read_text().split()
+            [keeper] = Path(f"/proc/self/task/{thread.native_id}/children").read_text().split()
+            [pid] = Path(f"/proc/{keeper}/task/{keeper}/children").read_text().split()
             status = Path(f"/proc/{pid}/status").read_text()
             arguments = Path(f"/proc/{pid}/cmdline").read_text()
         thread.join()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shlex
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
@@ -13,6 +14,7 @@ from pyrage.x25519 import Identity
 from nefia.config.tunnel.wg_quick import read_tunnel_file
 from nefia.tls.tunnel_keys import new_private_key, public_key_of
 from tests.cli.test_output import leaves
+from tests.end_to_end.tcp import connects
 from tests.hosts import TOOLS, needs
 from tests.manual.machines import Machine, Site
 from tests.waiting import until
@@ -142,12 +144,21 @@ def operate(run) -> None:
         *("config push --yes", "config history", "config diff", "config rollback 1 --dry-run"),
         *("cert ca", "cert issue --node a", "cert inspect a/cluster-cert.pem", "cert operator-key"),
         *(f"cluster {verb}" for verb in ("status", "members", "history", "why", "watch")),
+        "cluster conditions",
         *("cluster drain node-2", "cluster resume node-2", "cluster transfer-leader --to node-1"),
         *(f"service {verb} reactor" for verb in ("reload", "stop", "start", "restart")),
         *("service list", "cluster snapshot", "snapshot save s", "snapshot inspect s"),
         "snapshot restore s --dry-run",
     ):
         run(command)
+
+
+def set_up_alerts(run, machine: Machine) -> None:
+    machine.host.keep(sys.executable, "-m", "http.server", "--bind", "127.0.0.1", "8000")
+    until(lambda: connects(machine.host, "127.0.0.1", 8000), "the web server listens")
+    run("alerts add --heartbeat http://127.0.0.1:8000/ --name pulse")
+    for command in ("list", "test pulse", "remove pulse"):
+        run(f"alerts {command}")
 
 
 def give_access(run, machine: Machine) -> None:
@@ -171,6 +182,7 @@ def give_access(run, machine: Machine) -> None:
     assert run("person assign-many list.csv")["changed"]
     for command in ("add Ann", "assign Ann laptop", "set Ann --group a", "unassign laptop", "list"):
         run(f"person {command}")
+    run("tunnel log erase Ann --yes")
     for verb in ("show", "suspend", "resume", "remove"):
         run(f"person {verb} Ann")
     old_key = run("tunnel replace-key --dry-run")["public_key"]
@@ -206,6 +218,7 @@ def test_every_command_prints_only_json(tmp_path) -> None:
         add_clients(script, first, second)
         use_the_state(partial(script.run, first))
         operate(partial(script.run, first))
+        set_up_alerts(partial(script.run, first), first)
         give_access(partial(script.run, first), first)
         back_up(partial(script.run, first), first)
         change_members(script, first, second)

@@ -30,6 +30,8 @@ EXAMPLES = {
 TOKEN = "0123456789abcdef"
 
 each_release = pytest.mark.parametrize("release", EXAMPLES)
+WITH_SCRIPTS = RELEASES[: RELEASES.index("7d08af8")]
+"""The later manuals have commands in place of worker.sh and tick.sh."""
 
 
 @pytest.fixture(scope="module")
@@ -71,7 +73,7 @@ def test_the_worker_in_python_on_a_follower(nodes, release):
         ]
 
 
-@each_release
+@pytest.mark.parametrize("release", WITH_SCRIPTS)
 @pytest.mark.skipif(which("jq") is None, reason="the worker in shell needs jq")
 def test_the_worker_in_shell_on_a_follower(nodes, release, workdir):
     leader, follower, _ = nodes
@@ -82,7 +84,7 @@ def test_the_worker_in_shell_on_a_follower(nodes, release, workdir):
         assert outcomes(leader, queue, {"to": "a"}, {}) == [("done", "a"), ("dead", None)]
 
 
-@pytest.mark.parametrize("release", RELEASES[1:])
+@pytest.mark.parametrize("release", WITH_SCRIPTS[1:])
 def test_the_timer_script_on_both_nodes(nodes, release, workdir):
     queue = f"ticks-{release}"
     path = install(workdir, tick=program(EXAMPLES[release], "tick.sh"))
@@ -122,7 +124,7 @@ def test_the_embedded_counter(text, workdir):
 
 
 @each_release
-def test_the_configuration_files_lack_only_the_files_that_they_name(release, workdir):
+def test_the_configuration_files_lack_only_the_files_and_groups_that_they_name(release, workdir):
     node = {"enabled": True, "node_id": "node-1"}
     node |= {"bind_addr": "10.99.0.1:9700", "advertise_addr": "10.99.0.1:9700"}
     files = [YAML(typ="safe").load(b.text) for b in blocks(EXAMPLES[release]) if b.kind == "yaml"]
@@ -138,4 +140,5 @@ def test_the_configuration_files_lack_only_the_files_that_they_name(release, wor
             load(workdir / "nefia.yaml", state_dir=str(workdir), environ={}, is_root=True)
         except InvalidConfiguration as error:
             mistakes += error.details["mistakes"]
-    assert [each for each in mistakes if not re.search("is not a file|No such file", each)] == []
+    missing = "is not a file|No such file|is not a group of this machine"
+    assert [each for each in mistakes if not re.search(missing, each)] == []

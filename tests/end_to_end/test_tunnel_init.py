@@ -108,7 +108,7 @@ def test_a_tunnel_that_is_not_configured_any_more_is_cleaned_up(tmp_path):
             daemon.config.write_text(json.dumps(values))
             daemon.start()
             until(lambda: host.run("nft", "list", "ruleset") == "", "all rules are gone")
-            assert host.run(*FORWARDING).split()[0] == "1"
+            assert host.run("cat", "/proc/sys/net/ipv4/conf/default/forwarding") == "1\n"
             daemon.stop()
 
 

@@ -160,7 +160,7 @@ def test_it_leads_with_availability_and_with_the_connected_peers(tmp_path: Path)
         RUNNING, name="ip", kind="address", detail=ServiceDetail(addresses=("192.0.2.10/24",))
     )
     last = LastFailover(at="2020-01-02T03:04:05.678Z", old="n2", new="n1", detail="n2 to n1: a cut")
-    leading = status(BOTH, **LEADING)
+    leading = status(BOTH, **LEADING, service_tolerance=1)
     first = overview(12, services=[address, hub], status=replace(leading, last_failover=last))
     second = overview(
         731,
