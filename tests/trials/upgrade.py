@@ -8,6 +8,7 @@
 | repair   | a corrupt snapshot is repaired in a cluster of two versions                       |
 | guard    | a guard that was left running is named as the cause, and a restart cures it       |
 | setup    | a hub that relies on the release's behaviour works as before                      |
+| busy     | the last release's open connections, running jobs and Reactor rule go on          |
 | people   | people who signed in to 0.3.0 keep their access, and can then be removed          |
 | rights   | 0.4.0's devices, sign-ins, passkeys and refresh tokens survive, and gain nothing  |
 | format3  | e82f0cb, killed under load, is migrated; mixed nodes refuse each other            |
@@ -45,6 +46,7 @@ from nefia.storage.format3.migration import migrate_if_needed
 from nefia.storage.snapshot.backup import newest_in
 from tests.end_to_end.cluster import PATIENT, new_cluster
 from tests.releases import FIXTURES, RELEASES, data
+from tests.releases.busy_hub import busy
 from tests.releases.crashing import crash_at
 from tests.releases.installed import ReleaseDaemon
 from tests.releases.load import Load
@@ -411,7 +413,7 @@ def trials_from(releases):
         trial.__name__: {f"{trial.__name__} from {old}": partial(trial, old) for old in releases}
         for trial in (rolling, repair, guard, setup)
     }
-    others = people, rights, format3, killed, replay
+    others = busy, people, rights, format3, killed, replay
     return for_each_release | {trial.__name__: {trial.__name__: trial} for trial in others}
 
 
