@@ -170,6 +170,18 @@ async def test_the_first_attempt_allows_more_if_the_leaders_own_change_was_slow(
     assert called(node) == ["b", ""]
 
 
+@pytest.mark.parametrize(("stalled", "transfers"), [((), [("b", 0)]), (("c",), [])])
+async def test_no_detour_leads_to_a_voter_whose_disk_has_stalled(nursery, stalled, transfers):
+    node = SwitchingNode(nursery)
+    node.report("ab", may_lead=False)
+    node.silence("c")
+    node.surveyed("a", stalled=stalled)
+    node.behind_detour = HealthReport()
+    await running(nursery, node)
+    await trio.sleep(5)
+    assert node.raft_transfers == transfers
+
+
 async def test_a_leader_in_trouble_takes_a_detour_through_the_witness_and_then_backs_off(nursery):
     node = SwitchingNode(nursery)
     node.report("b", may_lead=False)

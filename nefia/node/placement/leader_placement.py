@@ -164,7 +164,9 @@ class LeaderPlacement:
         decision = decide(picture)
         if isinstance(decision, Move) or not picture.has_trouble:
             return decision
-        found = await self._detours.search(picture.others)
+        # A voter whose disk has stalled is silent too, but no other path would change that.
+        working = [it for it in picture.others if it.node_id not in self._findings.own.stalled]
+        found = await self._detours.search(working)
         picture = self._evidence.picture(leader)  # The search may have taken seconds.
         others = (it if it.is_heard else found.get(it.node_id, it) for it in picture.others)
         return decide(evolve(picture, others=tuple(others)))
