@@ -58,6 +58,8 @@ class Bounds:
     """A sync on the slowest disk of a node that has been restarted."""
     bulk: float = 0.0
     """The time in which the narrowest link carries a large change to all other voters."""
+    cut: float = 0.0
+    """The longest cut of a flapping link. A leader cannot judge its results or resign during it."""
 
     @property
     def _slowness(self) -> float:
@@ -65,7 +67,7 @@ class Bounds:
 
     @property
     def writes(self) -> float:
-        return WRITE_TIMEOUTS * self.timeout + self._slowness
+        return WRITE_TIMEOUTS * self.timeout + self._slowness + self.cut
 
     @property
     def services(self) -> float:

@@ -56,6 +56,7 @@ class Truth:
             start=max((each.seconds for each in self._of(Kind.SLOW_START)), default=0.0),
             restarted_sync=max(map(world.sync_seconds, restarted), default=0.0),
             bulk=self._bulk_seconds(),
+            cut=max((each.seconds for each in self._of(Kind.FLAP)), default=0.0),
         )
         self.flaps = self._of(Kind.FLAP, Kind.PAUSES, Kind.TURNS, Kind.NARROW)
         """The faults that recur."""
