@@ -88,7 +88,9 @@ def link_in(output: str) -> str:
 def scan(page: Page) -> str:
     """Return the file in the page's QR code, read from a screenshot as a camera would."""
     page.get_by_role("img", name="QR code").scroll_into_view_if_needed()
-    [code] = zxingcpp.read_barcodes(Image.open(io.BytesIO(page.screenshot())))
+    picture = Image.open(io.BytesIO(page.screenshot()))
+    # Other formats are now and then found in the page's text.
+    [code] = zxingcpp.read_barcodes(picture, formats=zxingcpp.BarcodeFormat.QRCode)
     return code.text
 
 
