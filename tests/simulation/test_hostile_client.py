@@ -10,7 +10,7 @@ from tests.simulation.jobs import SIMULATORS
 
 pytestmark = pytest.mark.release
 
-SEEDS, SECONDS = 5, 4.0
+SEEDS, SECONDS = 8, 4.0
 
 
 def test_no_request_crashes_a_node_or_leaves_one_stuck() -> None:
