@@ -58,6 +58,8 @@ until [ -s "$NOTES" ]; do sleep 0.1; done
 """Only the first attempt is the subject. A later one shows when it has begun."""
 ENDLESS = 3000
 LEASE_SECONDS = 8
+FREEZE_SECONDS = LEASE_SECONDS + 3
+"""From 13 s on, the unit's watchdog may end a frozen daemon."""
 QUIET_SECONDS = 2.0
 """Work that has made no note for this long is gone."""
 PID_OF_DAEMON = "grep -lzx 'daemo[n]' /proc/[0-9]*/cmdline | cut -d/ -f3"
@@ -237,7 +239,7 @@ class Trial:
         """The worker is frozen, while its idle threads wait for tasks."""
         leader, ids = self.begin()
         worker = f"$(cat {leader.inside}/jobs.pid)"
-        leader.shell(f"w={worker}; kill -STOP $w; sleep {LEASE_SECONDS + 3}; kill -CONT $w")
+        leader.shell(f"w={worker}; kill -STOP $w; sleep {FREEZE_SECONDS}; kill -CONT $w")
         return self.repeated(ids)
 
     def switchover(self) -> dict[str, str]:
@@ -252,7 +254,7 @@ class Trial:
 
     def leader_frozen(self) -> dict[str, str]:
         leader, ids = self.begin()
-        leader.shell(f"d=$({PID_OF_DAEMON}); kill -STOP $d; sleep 15; kill -CONT $d")
+        leader.shell(f"d=$({PID_OF_DAEMON}); kill -STOP $d; sleep {FREEZE_SECONDS}; kill -CONT $d")
         return self.repeated(ids)
 
     def leader_killed(self) -> dict[str, str]:
