@@ -131,11 +131,11 @@ def in_containers(options: argparse.Namespace) -> Iterator[list[Node]]:
             config = f"cluster: {json.dumps(cluster)}\n{services()}"
             (machine.volume / "config/nefia.yaml").write_text(config)
             run = partial(machine.run, "docker", "exec", "nefia")
-            if machine.name == "node-1":
-                run("nefia", "cluster", "init")
             machine.run("docker", "restart", "nefia")
             node = Node(run, machine.volume / "state", machine.volume / "jobs", "/data/jobs")
             at_leisure(partial(node.ask, "status"), "the daemon answers")
+            if machine.name == "node-1":
+                run("nefia", "cluster", "init")
             return node
 
         with ThreadPoolExecutor() as pool:
