@@ -51,7 +51,7 @@ class Bounds:
     sync: float
     """A sync on the slowest working disk."""
     round_trip: float = 0.0
-    """The longest round trip of a slow link, but no more than `round_trip_limit`."""
+    """The longest round trip of a slow link, usually no more than `round_trip_limit`."""
     start: float = 0.0
     """The slowest start of the services."""
     restarted_sync: float = 0.0

@@ -101,9 +101,17 @@ class Truth:
         return self._world.network.longest_round_trip(leader, other) >= self._limit(leader)
 
     def _longest_round_trip(self) -> float:
-        """No promise relies on a link above the limit, so such a link adds no more time."""
+        """No promise relies on a link above the limit, so such a link adds no more time.
+
+        The exception is a leader that loses large packets. Its surveys wait for every probe.
+        """
+
+        def limit(name: str) -> float:
+            timeout = self._world.options_of(name).heartbeat_timeout
+            return timeout if self._of(Kind.MTU) else self._limit(name)
+
         round_trip = self._world.network.longest_round_trip
-        limited = (min(round_trip(a, b), self._limit(a)) for a, b in self._slow_links())
+        limited = (min(round_trip(a, b), limit(a)) for a, b in self._slow_links())
         return max(limited, default=0.0)
 
     def _bulk_seconds(self) -> float:
