@@ -4,6 +4,7 @@ import json
 import re
 import signal
 import subprocess
+import sys
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from urllib.request import urlopen
@@ -57,6 +58,19 @@ def guard_pid(daemon):
 
 def states(daemon):
     return {each["state"] for each in daemon.status()["services"]}
+
+
+def test_not_for_the_first_condition():
+    """The test below meets a condition only by chance."""
+    program = """
+import sys, nefia.daemon.daemon
+from nefia.api.remarks import kind_of
+used = []
+sys.addaudithook(lambda event, _: event in ("open", "os.listdir") and used.append(event))
+assert kind_of("low_disk")
+assert not used, used
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
 
 
 @needs_strace

@@ -16,11 +16,17 @@ from nefia.api.remarks.remark import Cause, Coded, Fault, Notice, Remark, Status
 __all__ = ["Cause", "Coded", "Fault", "Notice", "Remark", "StatusWarning", "declared", "kind_of"]
 
 
-def declared(base: type[Remark]) -> dict[str, type[Remark]]:
-    """Return the remarks that derive from `base`, by code."""
+@cache
+def _import_declarations() -> None:
+    """This reads the disk, so the daemon's loop must find it done by the daemon's imports."""
     import_module("nefia.api.services")
     for module in iter_modules(__path__):
         import_module(f"{__name__}.{module.name}")
+
+
+def declared(base: type[Remark]) -> dict[str, type[Remark]]:
+    """Return the remarks that derive from `base`, by code."""
+    _import_declarations()
     found = {kind.code(): kind for kind in derived_from(base) if kind.code()}
     return dict(sorted(found.items()))
 
