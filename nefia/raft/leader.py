@@ -40,7 +40,7 @@ from nefia.raft.pacing import Pacer
 from nefia.raft.progress import MEASURED_ANSWERS, Mode, Progress
 from nefia.raft.quorum import agreed_value, majority
 from nefia.raft.repair import RepairCoordinator
-from nefia.raft.timing import Rounds, tenure_covering
+from nefia.raft.timing import MAX_SYNC_SECONDS, SYNCS_PER_WRITE, Rounds, tenure_covering
 
 if TYPE_CHECKING:
     from nefia.raft.core import Raft
@@ -65,9 +65,9 @@ SILENT_HEARTBEATS = 1.5
 DEPARTURE_TIMEOUTS = 10
 """The leader tries for this many heartbeat timeouts to tell a node of its removal."""
 
-STORE_TERM_SECONDS = 7.5
-"""A new leader waits this long for a voter to store its term: three syncs of the slowest disk that
-counts as working. Until then, a disk that hangs looks the same."""
+STORE_TERM_SECONDS = SYNCS_PER_WRITE * MAX_SYNC_SECONDS
+"""A new leader waits this long for a voter to store its term. Until then, a disk that hangs looks
+like the slowest one that works."""
 
 
 @frozen

@@ -73,6 +73,12 @@ QUICK_RETRIES = 8 + len(EAGER_RETRY_SECONDS)
 GRANT_HOLD_SECONDS = (0.100, 0.150)
 """A node that grants a pre-vote delays its own campaign by a random time in this range."""
 
+SYNCS_PER_WRITE = 3
+"""A write may need the time of this many syncs, counting those that it waits for."""
+
+MAX_SYNC_SECONDS = 2.5
+"""A disk that needs longer for a sync does not count as working."""
+
 MAX_EPOCHS_AHEAD = 16
 """A member that is offline may miss this many runs of `recover` and `snapshot restore`."""
 

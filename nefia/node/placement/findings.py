@@ -17,6 +17,7 @@ from nefia.base.clock import NodeClock
 from nefia.node.placement.survey_messages import Reach
 from nefia.raft.core import Raft
 from nefia.raft.quorum import majority
+from nefia.raft.timing import MAX_SYNC_SECONDS, SYNCS_PER_WRITE
 
 PROBE_TIMEOUTS = 1.5
 """A probe may take this many heartbeat timeouts."""
@@ -27,11 +28,8 @@ PAUSE_SECONDS = 2.0
 VALID_SURVEYS = 2.5
 """A result is ignored once this many later ones are missing."""
 TEST_WRITE_TIMEOUTS = 0.5
-SYNCS_PER_WRITE = 3
-"""A disk has stalled if a test write takes `TEST_WRITE_TIMEOUTS` heartbeat timeouts, plus this many
+"""A disk has stalled if a test write takes this many heartbeat timeouts, plus `SYNCS_PER_WRITE`
 syncs of the slowest disk that works."""
-MAX_SYNC_SECONDS = 2.5
-"""A disk that needs longer for a sync does not count as working."""
 
 
 @frozen

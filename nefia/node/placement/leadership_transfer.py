@@ -23,10 +23,11 @@ from nefia.base.errors import (
 from nefia.node.cluster import followers
 from nefia.node.history import EventRecorder
 from nefia.node.leader_services import LeaderServices, services_stopped
-from nefia.node.placement.findings import MAX_SYNC_SECONDS, SYNCS_PER_WRITE, Findings
+from nefia.node.placement.findings import Findings
 from nefia.node.replication.replica import Replica
 from nefia.raft.leader_preference import UNKNOWN, rank, successor_among
 from nefia.raft.quorum import majority
+from nefia.raft.timing import MAX_SYNC_SECONDS, SYNCS_PER_WRITE
 
 RECORD_SECONDS = 0.5
 """How long a transfer waits for its event in the history, which may be queued behind a flood."""
