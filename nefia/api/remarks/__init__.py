@@ -18,7 +18,10 @@ __all__ = ["Cause", "Coded", "Fault", "Notice", "Remark", "StatusWarning", "decl
 
 @cache
 def _import_declarations() -> None:
-    """This reads the disk, so the daemon's loop must find it done by the daemon's imports."""
+    """Import every module that declares remarks.
+
+    This reads the disk, which may hang. So it runs only once, while the daemon imports its modules.
+    """
     import_module("nefia.api.services")
     for module in iter_modules(__path__):
         import_module(f"{__name__}.{module.name}")
