@@ -4,8 +4,8 @@
 
 It needs root. The sites are those of `virtual_ip`, for this checkout and a release, and take
 turns. A hub is a gateway behind a virtual IP, and its client asks through the tunnel. Every peer
-has a preshared key and has had a handshake, so a new hub calls them all. Only the client answers,
-and its place among them is random. The large hub has access rules.
+has a preshared key and has had a handshake, so a new hub calls them all. Only the client is still
+connected. The large hub has access rules.
 """
 
 from __future__ import annotations

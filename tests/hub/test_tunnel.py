@@ -7,6 +7,7 @@ import re
 import shutil
 import socket
 from collections.abc import Mapping, Sequence
+from itertools import permutations
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -39,7 +40,7 @@ from nefia.hub.service import (
 )
 from nefia.services.interface import Tenure
 from nefia.state.commands import AdvanceTime, RecordSightings
-from nefia.state.records import Refusal
+from nefia.state.records import PeerSighting, Refusal
 from nefia.tls.tunnel_keys import seal
 from tests.end_to_end.tunnels import write_tunnel
 from tests.node.simulated import at_once, run_simulated
@@ -347,6 +348,23 @@ async def test_peers_come_with_their_endpoints_and_keepalives(inner: FakeGuardSe
         f"{B} Endpoint=[2001:db8::1]:7 PersistentKeepalive=8",
         f"{C} AllowedIPs=10.77.0.13/32 Endpoint=192.0.2.3:8 PersistentKeepalive=3",
         f"{A} AllowedIPs=10.77.0.11/32 PersistentKeepalive=off",
+    ]
+
+
+@simulated
+@pytest.mark.parametrize("newest_first", [*permutations([A, B, C])])
+async def test_the_peers_that_were_heard_last_are_called_first(inner, newest_first):
+    tools, store = FakeTools(), FakeStore()
+    newest, older, oldest = newest_first
+    store.known[oldest] = store.known[older] = "192.0.2.9:9"  # The older form has no time.
+    await store.record([PeerSighting("wg0", older, "192.0.2.1:1", 1000)])
+    await store.record([PeerSighting("wg0", newest, "192.0.2.2:2", 2000)])
+    await started(inner, tools, store)
+    [told] = tools.told
+    assert re.findall(r"PublicKey=(\S+) .*?Endpoint=(\S+)", told) == [
+        (newest, "192.0.2.2:2"),
+        (older, "192.0.2.1:1"),
+        (oldest, "192.0.2.9:9"),
     ]
 
 

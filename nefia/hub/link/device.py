@@ -209,7 +209,7 @@ class Device:
                 endpoint = _valid_endpoint(endpoints, key) or peer.endpoint
                 keepalive = peer.keepalive if with_keepalives else ""
                 staged[key] = evolve(peer, endpoint=endpoint, keepalive=keepalive)
-            return staged, _peer_sections(staged.values(), clears_key=False)
+            return staged, _peer_sections(staged.values(), endpoints, clears_key=False)
 
         staged, sections = await _in_thread(compose)
         await self._add(sections)
@@ -225,8 +225,8 @@ class Device:
     ) -> None:
         """Add or correct the `wanted` peers, and leave those alone that are already right.
 
-        The hub starts a handshake with each new peer that is in `endpoints`. All three mappings are
-        by public key.
+        The hub starts a handshake with each new peer that is in `endpoints`, in their order. All
+        three mappings are by public key.
         """
 
         def compose() -> tuple[set[str], set[str], str]:
@@ -237,7 +237,7 @@ class Device:
                 if peer.keepalive and not has_endpoint:
                     due[key] = evolve(peer, keepalive="")
                     held.add(key)
-            return set(due), held, _peer_sections(due.values(), clears_key=True)
+            return set(due), held, _peer_sections(due.values(), endpoints, clears_key=True)
 
         due, held, sections = await _in_thread(compose)
         if due:
@@ -395,9 +395,15 @@ async def _in_thread(work: Callable[[], T]) -> T:
     return await trio.to_thread.run_sync(work, abandon_on_cancel=True)
 
 
-def _peer_sections(peers: Iterable[WireguardPeer], *, clears_key: bool) -> str:
-    # wireguard-go takes a second for 1,000 peers, so those that await a handshake come first.
-    in_order = sorted(peers, key=lambda peer: not peer.endpoint)
+def _peer_sections(
+    peers: Iterable[WireguardPeer], first_keys: Iterable[str], *, clears_key: bool
+) -> str:
+    """Begin with `first_keys`, in their order, and end with the peers that cannot be called.
+
+    wireguard-go adds and calls the peers one by one, so each waits for all before it.
+    """
+    place = {key: number for number, key in enumerate(first_keys)}
+    in_order = sorted(peers, key=lambda it: (not it.endpoint, place.get(it.public_key, len(place))))
     return "".join([_peer_section(peer, clears_key) for peer in in_order])
 
 

@@ -10,6 +10,7 @@ import math
 from collections.abc import Collection, Container, Iterator, Mapping, Sequence
 from contextlib import suppress
 from heapq import nlargest
+from operator import attrgetter
 from typing import Protocol
 
 from nefia.api.services import SourceMissing
@@ -63,9 +64,13 @@ class EndpointStore(Protocol):
 
 
 def last_endpoints(memory: EndpointStore) -> dict[str, str]:
-    """Return each peer's last known endpoint. A sighting wins over the older form."""
-    sighted = {key: each.endpoint for key, each in memory.sightings().items()}
-    return {**memory.remembered(), **sighted}
+    """Return each peer's last known endpoint, the one with the newest handshake first.
+
+    A sighting wins over the older form, which has no time and comes last.
+    """
+    sightings = sorted(memory.sightings().values(), key=attrgetter("handshake"), reverse=True)
+    sighted = {each.public_key: each.endpoint for each in sightings}
+    return sighted | {key: at for key, at in memory.remembered().items() if key not in sighted}
 
 
 def recently_connected(sightings: Mapping[str, PeerSighting], unix_time: float) -> set[str]:
