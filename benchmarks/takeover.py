@@ -29,7 +29,7 @@ from tests.releases import RELEASES
 from tests.releases.installed import install
 from tests.waiting import at_leisure, until
 
-FAULTS = ("kill", "switchover")
+FAULTS = ("kill", "vanish", "switchover")
 RULES = ("staff any --default group:staff", "contractors 10.1.5.0/24 --port 22/tcp")
 PEERS_AT_ONCE = 50
 SHAKE_HANDS = 'for file; do wg setconf crowd "$file"; sleep 0.002; done'
