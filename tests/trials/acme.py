@@ -108,7 +108,8 @@ def _die_at(trial: Trial, step: str) -> None:
     leader, old, before = trial.site.serving(), trial.served(), trial.pebble.requests.copy()
     is_dead, began = threading.Event(), time.monotonic()
     trial.pebble.instead_of_answer[step] = lambda: (leader.kill(), is_dead.set())
-    leader.cli("portal", "renew")
+    # Despite its setting, pebble reuses one authorization in a hundred. A new account has none.
+    leader.cli("portal", "renew", *(["--new-account"] if step == "chalZ" else []))
     assert is_dead.wait(RENEWAL_SECONDS)
     trial.replace(leader)
     assert trial.served()
