@@ -277,9 +277,11 @@ def repair(old, directory):
 def own_guard(daemon, release):
     """Run the guard as nefia-guard.service does: as a process that outlives the daemon."""
     with daemon.log.open("ab") as log:
+        earlier = daemon.log_text.count("guard_ready")
         process = subprocess.Popen(daemon.argv_of(release, "guard"), stdout=log, stderr=log)
     try:
-        until((daemon.state_dir / ipc.SOCKET_NAME).exists, "the guard listens")
+        # The socket's file shows nothing, since an earlier guard leaves it behind.
+        until(lambda: daemon.log_text.count("guard_ready") > earlier, "the guard listens")
         yield
     finally:
         process.terminate()
