@@ -162,6 +162,7 @@ class Task(Value, Record, frozen=True):
             and self.finished_ms == (self.updated_ms if self.is_finished else 0)
             and bool(self.result) is (self.state is TaskState.DONE)
             and (self.state is not TaskState.LEASED or self.attempt > 0)
+            and (self.state is not TaskState.PENDING or self.attempt < self.max_attempts)
         )
 
     @property
