@@ -127,6 +127,12 @@ async def test_a_result_names_few_members_so_that_it_passes_a_black_hole(nursery
     assert (await node.result()).stalled == tuple(others[:MAX_NAMED])
 
 
+def test_the_longest_result_is_smaller_than_an_ethernet_packet():
+    names = ("n" * 63,) * MAX_NAMED
+    lists = {"black_holes": names, "stalled": names, "presumed": names, "offers": FIT}
+    assert len(NOTES.encode(Reach(**lists, lapse=2**52, outlasted=2**52, sync_ms=10**6))) < 1500
+
+
 async def test_each_version_is_told_the_part_of_the_result_that_it_can_read(nursery):
     node = Surveyor(nursery, "abcd")
     node.mesh.levels.update(b=3, c=4, d=5)

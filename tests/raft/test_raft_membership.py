@@ -13,6 +13,7 @@ from nefia.raft.core import Raft
 from nefia.raft.effects import ConfigurationChanged, Removed
 from nefia.raft.entries import Entry
 from nefia.raft.messages import AppendEntries, PreVote, RequestVote, TimeoutNow, VoteReply
+from tests.raft.disk import Disk
 from tests.raft.raft_cluster import Cluster, members
 
 
@@ -319,3 +320,13 @@ def test_changes_and_leadership_transfers_exclude_each_other() -> None:
     leader.transfer(cluster.now, "b")
     with pytest.raises(ChangeInProgress):
         leader.change(cluster.now, members("ab"))
+
+
+@pytest.mark.parametrize("index", [1, 2])
+def test_a_reported_removal_is_announced_once(index: int) -> None:
+    cluster = Cluster()
+    cluster.add("d", Disk())
+    cluster["d"].removal.reported = (1, index)
+    for _ in range(3):
+        cluster.perform("d")
+    assert [each for each in cluster.notices["d"] if isinstance(each, Removed)] == [Removed(index)]

@@ -163,6 +163,16 @@ def test_a_change_of_members_does_not_wait():
     assert holders(cluster, index) == "abc"
 
 
+def test_nothing_waits_while_a_change_of_members_is_uncommitted():
+    cluster = busy()
+    cluster.pass_time(2 * BATCH_SECONDS)
+    cluster.slow_disks |= {"b", "c"}
+    leader = cluster["a"]
+    leader.change(cluster.now, leader.log.configuration.with_member(member("d", voter=False)))
+    cluster.deliver()
+    assert holders(cluster, write(cluster)) == "abc"
+
+
 def test_followers_apply_in_batches_and_the_next_heartbeat_completes_them():
     cluster = busy()
     before = cluster["b"].applied_index

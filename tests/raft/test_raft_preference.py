@@ -5,10 +5,12 @@ from __future__ import annotations
 from random import Random
 
 import pytest
+from attrs import fields_dict
 
 from nefia.raft.leader_preference import (
     Ability,
     Eligibility,
+    FailedChecks,
     best_first,
     should_defer,
 )
@@ -51,3 +53,10 @@ def test_a_witness_with_the_newest_entry_leads_soon_but_only_if_it_must(voters, 
         cluster[name].peer_lost(cluster.now, "a")
     cluster.pass_time(0.3)
     assert cluster[heir].leader
+
+
+@pytest.mark.parametrize("kind", fields_dict(FailedChecks))
+def test_no_count_of_failed_checks_is_negative(kind):
+    """A member that sent one would outrank all that pass their checks."""
+    with pytest.raises(ValueError, match="negative"):
+        FailedChecks(**{kind: -1})

@@ -400,6 +400,15 @@ def test_discarding_a_contradicted_log_does_not_end_amnesia() -> None:
     assert raft.repair.has_amnesia
 
 
+def test_a_node_that_discards_its_log_follows_nobody() -> None:
+    cluster = Cluster(members("abc"))
+    leading(cluster, "a")
+    raft = cluster["b"]
+    assert raft.leader_id == "a"
+    raft.discard_log(HardState(raft.term, repair=RepairState(generation=1, index=1)))
+    assert raft.leader_id is None
+
+
 def test_a_node_with_a_forged_term_rejoins() -> None:
     cluster = Cluster(members("abc"))
     leader = cluster.elect("a")

@@ -3,7 +3,7 @@
 import pytest
 
 from nefia.raft.leader import PROMOTION_LAG_ENTRIES, RESEND_HEARTBEATS
-from nefia.raft.messages import AppendEntries, AppendReply, PreVote, PreVoteReply
+from nefia.raft.messages import AppendEntries, AppendReply, Heartbeat, PreVote, PreVoteReply
 from nefia.raft.timing import EAGER_RETRY_SECONDS, QUICK_RETRIES, RETRY_SECONDS
 from tests.raft.raft_cluster import Cluster, member, members
 
@@ -62,3 +62,12 @@ def test_a_learner_is_promoted_once_it_lags_by_little_enough(excess):
     answer = {"sender": "d", "recipient": "a", "term": leader.term, "round": 1}
     leader.step(cluster.now, AppendReply(**answer, success=True, match_index=stored))
     assert ("d" in leader.log.configuration.voters) == (not excess)
+
+
+def test_a_heartbeat_is_repeated_only_to_the_voters_that_have_not_answered_it():
+    cluster = Cluster(members("abcde"))
+    cluster.elect("a")
+    cluster.cut("a", "cde")
+    cluster.sent.clear()
+    cluster.pass_time(1.9 * cluster.options.heartbeat_interval)
+    assert {each.recipient for each in cluster.said("a", Heartbeat)} == {"c", "d", "e"}

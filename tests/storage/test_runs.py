@@ -93,3 +93,14 @@ def test_a_snapshot_is_continued_by_entries_that_are_not_older(base_term, salvag
 )
 def test_a_log_has_a_gap_unless_it_is_whole_and_as_new_as_it_once_was(log, reached, gap):
     assert runs_of(log).gap(reached) == gap
+
+
+@pytest.mark.parametrize("first", [1, 2, 3, 4, 6, 7, 8, 9, 11, 12])
+def test_a_cut_leaves_the_runs_of_a_log_that_never_had_those_entries(first):
+    def bounds(runs):
+        return [(run.first_index, run.last_index) for run in (runs.log, *runs.behind)]
+
+    terms = "112..334..5"
+    runs = runs_of(terms)
+    runs.cut(first)
+    assert bounds(runs) == bounds(runs_of(terms[: first - 1]))
