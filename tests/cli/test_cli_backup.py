@@ -506,6 +506,8 @@ def test_a_backup_is_refused(machine: Machine, tmp_path: Path) -> None:
     assert "node-1 is a witness" in told()
 
 
+# The CliRunner of click 8.2 wraps the file that it gets as stdin, and never closes its wrapper.
+@pytest.mark.filterwarnings("ignore:unclosed file .* name='<stdin>':ResourceWarning")
 def test_a_backup_goes_through_stdout_and_stdin(machine: Machine) -> None:
     recipient = ("--recipient", str(machine.identity.to_public()))
     with FakeDaemon(machine.root / "state", **follower(), snapshot={"term": 2, "index": 4}):
