@@ -121,6 +121,14 @@ def test_work_learns_that_its_lease_was_not_extended(client, tmp_path, error):
     assert failure.params.error.startswith("LeaseLost(")
 
 
+def test_a_worker_for_a_host_claims_no_task_for_any_host_unless_it_is_asked_to(client, tmp_path):
+    one = nefia.Worker(client, "mail", lambda *_: one.stop(), host="web-1")
+    with FakeDaemon(tmp_path, queue_claim=ANSWER, queue_extend=ANSWER, queue_ack=ANSWER) as daemon:
+        one.run()
+    [claim] = [each.params for each in daemon.requests if each.action == "queue_claim"]
+    assert (claim.host, claim.or_no_host) == ("web-1", False)
+
+
 def test_a_worker_repeats_its_answer_under_one_request_id(client, tmp_path):
     answers = in_turn(nefia.Overloaded("full"), nefia.OutcomeUnknown("?"), ANSWER)
     requests = work_once(client, tmp_path, lambda *_: {1}, queue_ack=answers)

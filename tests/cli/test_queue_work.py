@@ -13,6 +13,7 @@ import pytest
 import nefia
 from nefia.admin.worker import AttemptFailed
 from nefia.cli.tasks import task_command
+from nefia.cli.tasks.pool import Pool
 from nefia.cli.tasks.task_command import MAX_OUTPUT_BYTES, Secrets, TaskCommand
 from nefia.config.schema.services import CommandConfig
 from nefia.guard.ipc import Start
@@ -47,7 +48,8 @@ def test_the_task_arrives_as_data():
 
 
 @pytest.mark.parametrize(
-    ("payload", "text"), [("df -h", "df -h"), ("", ""), ([1], "[1]\n"), (None, "null\n")]
+    ("payload", "text"),
+    [("df -h", "df -h"), ("", ""), ([1], "[1]\n"), (None, "null\n"), ("\ud800", r"\ud800")],
 )
 def test_a_raw_string_has_no_quotes(payload, text):
     assert command("cat", is_raw=True).run(task(payload=payload), HELD).whole["output"] == text
@@ -186,6 +188,11 @@ def test_a_permanent_error_ends_the_worker_after_its_tasks(tmp_path):
     assert (result.exit_code, json.loads(result.stdout)["exit_code"]) == (6, 0)
     [ack] = [each.params for each in daemon.requests if each.action == "queue_ack"]
     assert json.loads(ack.result.text)["output"] == "hi"
+
+
+def test_a_worker_says_at_once_that_no_daemon_listens(tmp_path, capsys):
+    Pool([], command("true"), stop_timeout=1).run(tmp_path / "admin.sock")
+    assert "Waiting for the daemon" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

@@ -12,6 +12,7 @@ from nefia.raft.leader_preference import (
     Eligibility,
     FailedChecks,
     best_first,
+    is_second_choice,
     should_defer,
 )
 from tests.raft.raft_cluster import Cluster, members
@@ -60,3 +61,15 @@ def test_no_count_of_failed_checks_is_negative(kind):
     """A member that sent one would outrank all that pass their checks."""
     with pytest.raises(ValueError, match="negative"):
         FailedChecks(**{kind: -1})
+
+
+@pytest.mark.parametrize(
+    ("own", "other", "is_second"),
+    [
+        (Eligibility(Ability.SUSPECT), Eligibility(), True),
+        (Eligibility(Ability.SUSPECT), Eligibility(Ability.SUSPECT, priority=90), False),
+        (Eligibility(), Eligibility(priority=90), False),
+    ],
+)
+def test_only_a_suspect_voter_lets_a_sound_one_go_first(own, other, is_second):
+    assert is_second_choice("a", ["b"], {"a": own, "b": other}) is is_second

@@ -71,3 +71,13 @@ def test_a_heartbeat_is_repeated_only_to_the_voters_that_have_not_answered_it():
     cluster.sent.clear()
     cluster.pass_time(1.9 * cluster.options.heartbeat_interval)
     assert {each.recipient for each in cluster.said("a", Heartbeat)} == {"c", "d", "e"}
+
+
+def test_a_new_connection_repeats_the_request_only_to_a_voter_that_has_not_answered():
+    cluster = Cluster(members("abcde", "f"))
+    cluster.cut("a", "cde")
+    raft = cluster.elect("a")
+    cluster.sent.clear()
+    for peer in "bcf":
+        raft.connected(cluster.now, peer)
+    assert [(type(each), each.recipient) for each in cluster.collect("a")] == [(PreVote, "c")]

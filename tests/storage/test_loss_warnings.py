@@ -76,6 +76,12 @@ def test_each_loss_is_logged_and_durably_saved_once_with_its_date(tmp_path, monk
     ]
 
 
+def test_saving_a_loss_leaves_no_file_open(tmp_path):
+    LossFile(tmp_path).add("first")
+    opened = {each.resolve() for each in Path("/proc/self/fd").iterdir()}
+    assert tmp_path / "lost-entries.txt" not in opened
+
+
 def test_the_file_stops_growing_at_its_limit(tmp_path):
     path, losses = tmp_path / "lost-entries.txt", LossFile(tmp_path)
     path.write_text("".join(f"loss {number}\n" for number in range(MAX_LINES - 1)))

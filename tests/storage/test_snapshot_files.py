@@ -451,3 +451,15 @@ async def test_an_operator_can_read_the_metadata(tmp_path: Path) -> None:
     assert shown["cluster_id"] == "cluster-a"
     assert shown["members"] == ["node-1", "node-2"]
     assert shown["kinds"]["task"][0] == 3
+
+
+def test_a_large_file_is_synced_as_it_grows(tmp_path, monkeypatch):
+    """One sync of a whole snapshot would hold up the log's syncs on the same disk."""
+    sizes = []
+    monkeypatch.setattr(snapshot_files, "SYNC_BYTES", 100)
+    monkeypatch.setattr(files, "sync", lambda fd: sizes.append(os.fstat(fd).st_size))
+    data = snapshot_files._DataFile(os.open(tmp_path / "data", os.O_WRONLY | os.O_CREAT))
+    for _ in range(5):
+        data.append(bytes(50))
+    data.close()
+    assert sizes == [100, 200]

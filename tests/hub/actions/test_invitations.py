@@ -171,6 +171,13 @@ async def test_a_link_ends_when_it_expires_or_is_replaced_or_revoked(office):
     await Visitor(office, secret_in(again)).use()
 
 
+async def test_the_history_says_that_an_invitation_is_made_and_revoked(office):
+    await office.invite("bob")
+    await office.ask("tunnel_uninvite", name="bob")
+    said = {detail for detail, _ in await office.history()}
+    assert {f"the invitation of bob to wg0 is {change}" for change in ("made", "revoked")} <= said
+
+
 async def test_an_invitation_can_override_the_tunnels_lifetime(office):
     await office.tunnel("defaults", lifetime="1h")
     guest, boss = await office.invite("guest"), await office.invite("boss", unset=["expires"])
