@@ -126,7 +126,9 @@ def test_a_hub_that_is_stopped_just_after_losing_its_majority_leaves_no_table(tm
                 each.kill()
         until(lambda: leader.status()["state"] != "Leader", "its lease has lapsed")
         leader.stop()
-        assert "nefia" not in hub.run("nft", "list tables")
+        assert not tables(hub)
+        # The guard outlives the daemon, and removes the tables of its leases last.
+        until(lambda: "nefia" not in hub.run("nft", "list tables"), "no table is left")
 
 
 def test_a_guest_reaches_raft_only_by_a_rule_that_no_restore_brings_back(tmp_path: Path) -> None:
