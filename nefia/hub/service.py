@@ -40,7 +40,7 @@ from nefia.hub.link.endpoints import (
     CONNECTED_SECONDS,
     EndpointRecorder,
     are_most_unanswered,
-    last_endpoints,
+    last_sightings,
     missing_source,
 )
 from nefia.hub.link.foreign_links import require_free_name
@@ -278,7 +278,7 @@ class Tunnel:
         # A hook that turns a keepalive off leaves a trace only if the keepalive was on.
         sets_keepalives = any("keepalive" in hook.lower() for hook in file.post_up)
         staged = await device.stage(
-            admitted.peers, dormant, last_endpoints(self.store), with_keepalives=sets_keepalives
+            admitted.peers, dormant, last_sightings(self.store), with_keepalives=sets_keepalives
         )
         if routes_first:
             routes = await trio.to_thread.run_sync(routed_networks, file, file.peers)
@@ -638,7 +638,7 @@ class Tunnel:
         await self._routes.route(admission.routes)
         await self._connections.admit(wanted)
         async with self._enforcer.changing_peers(restriction, wanted, present):
-            await self._device.set_peers(wanted, present, last_endpoints(self.store))
+            await self._device.set_peers(wanted, present, last_sightings(self.store))
 
     def _admission_inputs(self, hub: TunnelFile) -> _Inputs:
         return hub, self.store.registry(), self._resolver.addresses, self.overrides

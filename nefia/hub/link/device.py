@@ -24,6 +24,7 @@ from nefia.api.services import Traffic
 from nefia.base.execute import Execute, execute
 from nefia.base.text import format_second, parse_address
 from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer
+from nefia.state.records import PeerSighting
 from nefia.state.tunnels.validation import is_endpoint
 
 OVERHEAD_BYTES = 80
@@ -187,7 +188,7 @@ class Device:
         self,
         wanted: Mapping[str, WireguardPeer],
         dormant: Iterable[str],
-        endpoints: Mapping[str, str],
+        sightings: Mapping[str, PeerSighting],
         *,
         with_keepalives: bool,
     ) -> dict[str, WireguardPeer]:
@@ -206,10 +207,10 @@ class Device:
                 for key in dormant
             }
             for key, peer in wanted.items():
-                endpoint = _valid_endpoint(endpoints, key) or peer.endpoint
+                endpoint = _last_endpoint(sightings, key) or peer.endpoint
                 keepalive = peer.keepalive if with_keepalives else ""
                 staged[key] = evolve(peer, endpoint=endpoint, keepalive=keepalive)
-            return staged, _peer_sections(staged.values(), endpoints, clears_key=False)
+            return staged, _peer_sections(staged.values(), sightings, clears_key=False)
 
         staged, sections = await _in_thread(compose)
         await self._add(sections)
@@ -221,23 +222,23 @@ class Device:
         self,
         wanted: Mapping[str, WireguardPeer],
         present: Mapping[str, PeerStatus],
-        endpoints: Mapping[str, str],
+        sightings: Mapping[str, PeerSighting],
     ) -> None:
         """Add or correct the `wanted` peers, and leave those alone that are already right.
 
-        The hub starts a handshake with each new peer that is in `endpoints`, in their order. All
-        three mappings are by public key.
+        The hub starts a handshake with each new peer that is in `sightings`. All three mappings are
+        by public key.
         """
 
         def compose() -> tuple[set[str], set[str], str]:
-            due, held = dict(self._updates(wanted, present, endpoints)), set()
+            due, held = dict(self._updates(wanted, present, sightings)), set()
             for key, peer in due.items():
                 # A keepalive without an endpoint would start a handshake that goes nowhere.
                 has_endpoint = peer.endpoint or (key in present and present[key].endpoint)
                 if peer.keepalive and not has_endpoint:
                     due[key] = evolve(peer, keepalive="")
                     held.add(key)
-            return set(due), held, _peer_sections(due.values(), endpoints, clears_key=True)
+            return set(due), held, _peer_sections(due.values(), sightings, clears_key=True)
 
         due, held, sections = await _in_thread(compose)
         if due:
@@ -253,16 +254,16 @@ class Device:
         self,
         wanted: Mapping[str, WireguardPeer],
         present: Mapping[str, PeerStatus],
-        endpoints: Mapping[str, str],
+        sightings: Mapping[str, PeerSighting],
     ) -> Iterator[tuple[str, WireguardPeer]]:
         """Yield each peer that has to be written, as it should be written."""
         for key, peer in wanted.items():
             status = present.get(key)
             if status is None:
-                yield key, self._with_handshake(peer, _valid_endpoint(endpoints, key))
+                yield key, self._with_handshake(peer, _last_endpoint(sightings, key))
             elif key in self._staged:
                 heard = (
-                    status.endpoint if status.latest_handshake else _valid_endpoint(endpoints, key)
+                    status.endpoint if status.latest_handshake else _last_endpoint(sightings, key)
                 )
                 yield key, self._with_handshake(peer, heard)
             elif self._differs(peer, status):
@@ -332,9 +333,9 @@ class Device:
         return evolve(peer, endpoint=endpoint, keepalive=peer.keepalive or self._keepalive)
 
 
-def _valid_endpoint(endpoints: Mapping[str, str], key: str) -> str:
+def _last_endpoint(sightings: Mapping[str, PeerSighting], key: str) -> str:
     """Accept only an IP address and a port, since another node wrote the value and wg gets it."""
-    endpoint = endpoints.get(key, "")
+    endpoint = sightings[key].endpoint if key in sightings else ""
     return endpoint if is_endpoint(endpoint) else ""
 
 
@@ -396,14 +397,18 @@ async def _in_thread(work: Callable[[], T]) -> T:
 
 
 def _peer_sections(
-    peers: Iterable[WireguardPeer], first_keys: Iterable[str], *, clears_key: bool
+    peers: Iterable[WireguardPeer], sightings: Mapping[str, PeerSighting], *, clears_key: bool
 ) -> str:
-    """Begin with `first_keys`, in their order, and end with the peers that cannot be called.
+    """Begin with the peers that were heard last, and end with those that cannot be called.
 
     wireguard-go adds and calls the peers one by one, so each waits for all before it.
     """
-    place = {key: number for number, key in enumerate(first_keys)}
-    in_order = sorted(peers, key=lambda it: (not it.endpoint, place.get(it.public_key, len(place))))
+
+    def urgency(peer: WireguardPeer) -> tuple[bool, int]:
+        sighting = sightings.get(peer.public_key)
+        return bool(peer.endpoint), sighting.handshake if sighting else 0
+
+    in_order = sorted(peers, key=urgency, reverse=True)
     return "".join([_peer_section(peer, clears_key) for peer in in_order])
 
 

@@ -10,7 +10,6 @@ import math
 from collections.abc import Collection, Container, Iterator, Mapping, Sequence
 from contextlib import suppress
 from heapq import nlargest
-from operator import attrgetter
 from typing import Protocol
 
 from nefia.api.services import SourceMissing
@@ -63,14 +62,11 @@ class EndpointStore(Protocol):
         """Commit one endpoint in the older form. An empty `value` deletes it."""
 
 
-def last_endpoints(memory: EndpointStore) -> dict[str, str]:
-    """Return each peer's last known endpoint, the one with the newest handshake first.
-
-    A sighting wins over the older form, which has no time and comes last.
-    """
-    sightings = sorted(memory.sightings().values(), key=attrgetter("handshake"), reverse=True)
-    sighted = {each.public_key: each.endpoint for each in sightings}
-    return sighted | {key: at for key, at in memory.remembered().items() if key not in sighted}
+def last_sightings(memory: EndpointStore) -> dict[str, PeerSighting]:
+    """Return each peer's last sighting. It wins over the older form, which has no time."""
+    remembered = memory.remembered().items()
+    older = {key: PeerSighting(memory.service, key, endpoint, 0) for key, endpoint in remembered}
+    return {**older, **memory.sightings()}
 
 
 def recently_connected(sightings: Mapping[str, PeerSighting], unix_time: float) -> set[str]:
