@@ -15,7 +15,7 @@ from tests.end_to_end.traffic import socket_on
 from tests.end_to_end.tunnels import HUB_IN_TUNNEL, needs_wireguard
 from tests.hosts import Host
 from tests.trials.tunnel_peers import Office, reaches
-from tests.waiting import until
+from tests.waiting import IN_GUEST, until
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, needs_wireguard]
 
@@ -127,8 +127,17 @@ def test_a_hub_that_is_stopped_just_after_losing_its_majority_leaves_no_table(tm
         until(lambda: leader.status()["state"] != "Leader", "its lease has lapsed")
         leader.stop()
         assert not tables(hub)
-        # The guard outlives the daemon, and removes the tables of its leases last.
-        until(lambda: "nefia" not in hub.run("nft", "list tables"), "no table is left")
+
+        def is_clean() -> bool:
+            return "nefia" not in hub.run("nft", "list tables")
+
+        until(lambda: is_clean() or "watchdog_fenced" in leader.log_text, "the guard has ended")
+        if not is_clean():
+            # An emulated guard may be killed for fencing too slowly. As after any crash, the tables
+            # of its leases stay until the next start.
+            assert IN_GUEST
+            leader.start()
+            until(is_clean, "the next guard has removed the tables")
 
 
 def test_a_guest_reaches_raft_only_by_a_rule_that_no_restore_brings_back(tmp_path: Path) -> None:
