@@ -189,7 +189,13 @@ class Simulation:
             own = world.up[name].raft.eligibility.get(name, UNKNOWN)
             return own.ability is Ability.FIT or serves(name)
 
-        if not await world.wait_for(lambda: _is_settled(world) and must_stay(world.leader), limit):
+        def is_settled() -> bool:
+            return _is_settled(world) and must_stay(world.leader)
+
+        has_settled = await world.wait_for(is_settled, limit)
+        if not has_settled and await self._finish_moves(world):
+            has_settled = await world.wait_for(is_settled, limit)
+        if not has_settled:
             states = {
                 name: (p.raft.state_name, p.raft.term, p.machine.applied_index)
                 for name, p in sorted(world.up.items())
@@ -199,6 +205,25 @@ class Simulation:
         await trio.sleep(STABLE_SECONDS)
         require(world.leader == leader, f"{leader} hands over to {world.leader} for no reason")
         require(await world.wait_for(partial(serves, leader), limit), f"{leader} does not serve")
+
+    async def _finish_moves(self, world: World) -> bool:
+        """Run add-peer for each moved node that has lost its log. Return False if there is none.
+
+        The operator's first request may have failed. Any other node calls the leader by itself,
+        but this one knows no member.
+        """
+        if (leader := world.leader) is None:
+            return False
+        lost = [
+            member.id
+            for member in world.up[leader].raft.log.configuration.members
+            if member.address != world.addresses[member.id]
+            if member.id in world.up and not world.up[member.id].raft.log.configuration.members
+        ]
+        for name in lost:
+            self.journal.count("moves of a node that has lost its log")
+            await world.order(leader, "add_peer", id=name, addr=world.addresses[name])
+        return bool(lost)
 
     async def _read_all(self, world: World, shared: dict[str, list[str]]) -> None:
         """Read all acknowledged tasks and sessions, so that the history shows any loss."""
