@@ -347,8 +347,8 @@ def go_through(
 ) -> None:
     old = company.settled()
     of_standby = leftovers(next(node for node in company.nodes if node is not old))
+    observer.read()  # From here on it sees the old hub, which answers as the connections open.
     with open_connections(company) as traffic:
-        observer.read()
         event(company, old)
         assert company.settled() is not old
         assert lost_among(traffic) == {}
