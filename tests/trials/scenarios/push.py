@@ -6,6 +6,7 @@ import re
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 from tests.end_to_end.nspawn import LOOK_SECONDS, Machine
@@ -154,6 +155,10 @@ def broken(hub: Hub) -> None:
         shown = hub.machines[0].run("nefia", "cluster", "members", "-o", "wide").stdout
         return shown.count("times in a row") == len(hub.machines)
 
+    def runs_everything(machine: Machine) -> bool:
+        time.sleep(LOOK_SECONDS)
+        return {each["state"] for each in status_of(machine)["services"]} == {"running"}
+
     for remedy, is_stopped in (("on_promote: [/bin/true]", False), ("", False), ("", True)):
         leader = hub.settled()
         push_first(leader, "on_promote: [/bin/false]", fails=True)
@@ -181,7 +186,11 @@ def broken(hub: Hub) -> None:
             hub.type(machine, "rm /run/ok")
         until(lambda: all_have_given_up() and hub.answers(), "the hub answers")
         hub.type(pusher, "nefia service list")
-        hub.type(hub.leader(), "touch /run/ok")
+        leader = hub.leader()
+        hub.type(leader, "touch /run/ok")
+        until(partial(runs_everything, leader), "the service is back")
+        # The others would stay suspect for minutes, unless their configuration changed.
+        push_first(pusher, "")
 
 
 def refusals(hub: Hub) -> None:
