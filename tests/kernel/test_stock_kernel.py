@@ -39,14 +39,16 @@ def denials():
 
 
 KILLED_WHILE_DELETING = """
-import base64, fcntl, os, subprocess, sys, time
+import base64, fcntl, os, pathlib, subprocess, sys, time
 from nefia.guard.kinds.wireguard import _Link
 subprocess.run("ip link add wg0 up type wireguard".split(), check=True)
 keys = [base64.b64encode(os.urandom(32)).decode() for _ in range(500)]
 subprocess.run(["wg", "set", "wg0", *(word for key in keys for word in ("peer", key))], check=True)
 lock = open(sys.argv[1], "w")
 fcntl.flock(lock, fcntl.LOCK_EX)
-link = _Link("wg0")
+link = _Link("wg0", pathlib.Path("/etc/wireguard/wg0.conf"))
+if sys.argv[2] == "own":
+    link.claim(link.find())
 link.delete()
 while link.is_present():
     time.sleep(0.01)
@@ -55,7 +57,8 @@ os.kill(os.getpid(), 9)
 """
 
 
-def test_a_guard_that_is_killed_while_it_deletes_a_link_releases_its_locks(tmp_path):
+@pytest.mark.parametrize("link", ["own", "leftover"])
+def test_a_guard_that_is_killed_while_it_deletes_a_link_releases_its_locks(tmp_path, link):
     """The fence units of systemd services wait for such locks."""
 
     def is_free():
@@ -64,10 +67,8 @@ def test_a_guard_that_is_killed_while_it_deletes_a_link_releases_its_locks(tmp_p
             return True
         return False
 
-    with (
-        Host() as host,
-        host.start(sys.executable, "-c", KILLED_WHILE_DELETING, str(tmp_path / "lock")) as guard,
-    ):
+    argv = (sys.executable, "-c", KILLED_WHILE_DELETING, str(tmp_path / "lock"), link)
+    with Host() as host, host.start(*argv) as guard:
         assert guard.stdout.readline() == "deleting\n"
         as_soon_as(is_free, "the lock is free")
         time.sleep(0.5)
