@@ -33,6 +33,7 @@ from nefia.guard.plan import Do, KernelLock, Plan, Step
 from nefia.hub.link.device import Device
 from nefia.hub.link.routes import Routes, routed_networks
 from nefia.services.guarded.hook_script import build_hook_script
+from nefia.state.records import PeerSighting
 from tests.hosts import Host
 from tests.opened import Opened
 
@@ -107,6 +108,7 @@ def _plan(values: dict[str, Any]) -> Plan:
     if kind == "address":
         return address.plan_of(msgspec.convert({"name": "floating", **values}, AddressConfig))
     endpoints = values.pop("endpoints", {})
+    sightings = {key: PeerSighting("tunnel", key, at, 0) for key, at in endpoints.items()}
     config = WireguardConfig(name="tunnel", config=Path(values.pop("config")), **values)
     hub = read_tunnel_file(config.config)
     device = None
@@ -119,7 +121,7 @@ def _plan(values: dict[str, Any]) -> Plan:
     async def give_peers() -> None:
         wanted = {peer.public_key: peer for peer in read_tunnel_file(config.config).peers}
         await Routes(config.interface, hub, execute).route(routed_networks(hub, wanted.values()))
-        await device.set_peers(wanted, await device.read_peers(), endpoints)
+        await device.set_peers(wanted, await device.read_peers(), sightings)
 
     link_comes_up = Do("the daemon's part", lambda: trio.run(bring_up))
     peers_come = Do("the daemon's part", lambda: trio.run(give_peers))
