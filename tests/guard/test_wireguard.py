@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from nefia.base import procfs
 from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.wg_quick import MAX_HOOK_BYTES, read_tunnel_file
 from nefia.guard.kinds import wireguard
@@ -91,6 +92,14 @@ def until_no_process(host: Host) -> None:
     while processes(host) and time.monotonic() < deadline:
         time.sleep(0.01)
     assert processes(host) == []
+
+
+def until_all_threads_end(pids: list[int]) -> None:
+    """A host lists a process until its main thread ends, but other threads keep its sockets."""
+    at_leisure(
+        lambda: all(each.has_ended for each in procfs.all_processes() if each.pid in pids),
+        "the killed processes have ended",
+    )
 
 
 def commands(steps: tuple[Step, ...]) -> list[tuple[str, ...]]:
@@ -172,11 +181,13 @@ def test_it_starts_again_after_its_processes_were_killed(network: Network) -> No
         run("lease", LONG_LEASE)
         for _ in range(2):
             run("start")
-            for pid in processes(network.hubs[0]):
+            killed = processes(network.hubs[0])
+            for pid in killed:
                 os.kill(pid, signal.SIGKILL)
             run("fence")
             assert run("present") is False
             # A guard waits for this before it starts anything again.
+            until_all_threads_end(killed)
             until_no_process(network.hubs[0])
         run("start")
         network.bring_up_remotes("10.231.8.1")
