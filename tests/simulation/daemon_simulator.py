@@ -189,12 +189,12 @@ class Simulation:
             own = world.up[name].raft.eligibility.get(name, UNKNOWN)
             return own.ability is Ability.FIT or serves(name)
 
-        def is_settled() -> bool:
+        def has_lasting_leader() -> bool:
             return _is_settled(world) and must_stay(world.leader)
 
-        has_settled = await world.wait_for(is_settled, limit)
+        has_settled = await world.wait_for(has_lasting_leader, limit)
         if not has_settled and await self._finish_moves(world):
-            has_settled = await world.wait_for(is_settled, limit)
+            has_settled = await world.wait_for(has_lasting_leader, limit)
         if not has_settled:
             states = {
                 name: (p.raft.state_name, p.raft.term, p.machine.applied_index)
