@@ -89,6 +89,11 @@ def wait_idle(pid: int) -> None:
     at_leisure(rests, "the process is idle")
 
 
+def cpu_wait_seconds(pid: int) -> float:
+    """Return how long the process's main thread has been on a run queue, without running."""
+    return int(Path(f"/proc/{pid}/schedstat").read_text().split()[1]) / 1e9
+
+
 def pid_in(path: Path) -> int:
     """Wait until a process has written its pid to `path`, and return it."""
     return int(until(lambda: path.exists() and path.read_text().strip(), f"a number in {path}"))

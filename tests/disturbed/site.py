@@ -29,6 +29,7 @@ from tests.end_to_end.tunnels import HUB_IN_TUNNEL, PORT, VIRTUAL_IP, new_pair, 
 from tests.end_to_end.vpn import Hub, address_service
 from tests.hosts import Host, Switch
 from tests.opened import Opened
+from tests.processes import cpu_wait_seconds
 from tests.releases.installed import ReleaseDaemon
 from tests.waiting import at_leisure
 
@@ -242,11 +243,6 @@ class KeepalivedSite(Site):
 
 def name_of(node: int) -> str:
     return f"node-{node + 1}"
-
-
-def cpu_wait_seconds(pid: int) -> float:
-    """Return how long the process's main thread has been on a run queue, without running."""
-    return int(Path(f"/proc/{pid}/schedstat").read_text().split()[1]) / 1e9
 
 
 def exit_on_signals() -> None:

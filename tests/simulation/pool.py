@@ -11,6 +11,8 @@ from typing import Generic, TypeVar
 
 from attrs import frozen
 
+from tests.processes import cpu_wait_seconds
+
 START_LIMIT_SECONDS = 120.0
 """The time that a worker may take to start and import its modules."""
 
@@ -34,8 +36,9 @@ def outcomes(
     """Yield each job with the result of `task`, in order of completion.
 
     Each process holds at most one job and one result. A job that takes longer than `limit_seconds`
-    of real time is aborted, and its process is replaced. `task` and the jobs must be picklable.
-    Raises RuntimeError if a process fails to start.
+    is aborted, and its process is replaced. Time in which it waits for a CPU does not count, so a
+    busy machine fails no job. `task` and the jobs must be picklable. Raises RuntimeError if a
+    process fails to start.
     """
     left = iter(jobs)
     workers = [_Worker(task) for _ in range(processes)]
@@ -64,17 +67,28 @@ class _Worker(Generic[J, R]):
     def __init__(self, task: Callable[[J], R]) -> None:
         self.connection, far_end = PROCESSES.Pipe()
         self.job: J | None = None
-        self.deadline: float | None = time.monotonic() + START_LIMIT_SECONDS
         self._process = PROCESSES.Process(target=_work, args=(task, far_end), daemon=True)
         self._process.start()
         far_end.close()
+        self._waited_seconds = 0.0
+        self.deadline: float | None = self._clock() + START_LIMIT_SECONDS
+
+    def _clock(self) -> float:
+        """Return a time that stands still while the process waits for a CPU."""
+        with suppress(OSError):  # Starting another process reaps this one, if it has died.
+            self._waited_seconds = cpu_wait_seconds(self._process.pid)
+        return time.monotonic() - self._waited_seconds
+
+    def seconds_left(self) -> float:
+        assert self.deadline is not None
+        return max(0.0, self.deadline - self._clock())
 
     def begin(self, job: J | None, limit_seconds: float) -> None:
         self.job = job
         self.deadline = None
         if job is not None:
             self.connection.send(job)
-            self.deadline = time.monotonic() + limit_seconds
+            self.deadline = self._clock() + limit_seconds
 
     def outcome(self) -> R | Aborted | None:
         """Return the outcome of its job, or None if it has only just started."""
@@ -95,16 +109,9 @@ class _Worker(Generic[J, R]):
 
 def _ended(busy: list[_Worker[J, R]]) -> list[_Worker[J, R]]:
     """Wait for workers that have a result or are past their deadline, and return them."""
-    nearest = min(worker.deadline for worker in busy if worker.deadline is not None)
-    ready = connection.wait(
-        [worker.connection for worker in busy], max(0.0, nearest - time.monotonic())
-    )
-    now = time.monotonic()
-    return [
-        worker
-        for worker in busy
-        if worker.connection in ready or (worker.deadline is not None and worker.deadline <= now)
-    ]
+    timeout = min(worker.seconds_left() for worker in busy)
+    ready = connection.wait([worker.connection for worker in busy], timeout)
+    return [worker for worker in busy if worker.connection in ready or worker.seconds_left() == 0]
 
 
 def _work(task: Callable[[J], R], to_parent: Connection) -> None:

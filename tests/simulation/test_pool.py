@@ -40,6 +40,25 @@ def test_a_job_that_hangs_or_dies_is_aborted_and_the_others_continue() -> None:
     }
 
 
+def compute_on_first_cpu(seconds: float) -> str:
+    os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})
+    end = time.process_time() + seconds
+    while time.process_time() < end:
+        pass
+    return "done"
+
+
+def test_waiting_for_a_cpu_does_not_count_against_the_limit() -> None:
+    """Four jobs share one CPU, so each needs about twice its limit in real time."""
+    got = outcomes(compute_on_first_cpu, [1.0] * 4, processes=4, limit_seconds=2.0)
+    assert [outcome for _, outcome in got] == ["done"] * 4
+
+
+def test_a_job_that_computes_for_ever_is_aborted() -> None:
+    got = dict(outcomes(compute_on_first_cpu, [NEVER_SECONDS], processes=1, limit_seconds=0.5))
+    assert got == {NEVER_SECONDS: Aborted("it took too long and was cut")}
+
+
 def test_jobs_are_taken_one_by_one() -> None:
     """Neither the jobs nor the results of twenty thousand seeds are held in memory."""
     taken = 0
