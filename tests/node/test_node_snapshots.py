@@ -387,6 +387,7 @@ async def test_days_of_rare_writes_leaves_little_behind(
         "monitors.stalled_disks.CHECK",
         "monitors.standbys.CHECK",
         "monitors.state_limit.MEMORY",
+        "placement.leader_placement.CHECK",
         "cluster.duplicate_cluster.ASK",
         "fence_proofs.GREETING",
     ):
