@@ -241,7 +241,9 @@ def test_a_route_that_cannot_be_had_is_a_failure(lan) -> None:
 
 
 def source_for(lan, ip):
-    return json.loads(lan.ip(f"-json route get {ip}"))[0]["prefsrc"]
+    """Return None without a route, as in the moment in which the kernel promotes an address."""
+    routes = lan.node.run("ip", "-json", "route", "get", ip, check=False)
+    return json.loads(routes)[0]["prefsrc"] if routes else None
 
 
 def test_no_virtual_ip_is_the_source_of_the_nodes_own_connections(lan) -> None:
