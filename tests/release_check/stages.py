@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 
+from tests.kernel.__main__ import SESSION
 from tests.release_check.needs import (
     AS_ROOT,
     CONTAINERS,
@@ -40,15 +41,6 @@ EVERY_DEPENDENCY = (
     "tests/services/reactor tests/state/test_codec.py tests/tls"
 )
 """Between them these tests use every dependency."""
-KERNEL_FENCES = (
-    "tests/guard/test_kernel_lease.py tests/guard/test_kernel_locks.py "
-    "tests/guard/test_kill_timer.py tests/guard/test_watchdog.py"
-)
-"""A file for each shard."""
-KERNEL_HUBS = "tests/kernel/test_stock_kernel.py"
-"""In the guest, this file takes as long as two shards of the others."""
-UNDER_LOAD = "deletes or thousand or outlasts"
-"""Its tests with many peers or a large ruleset."""
 
 TESTS = (
     *shards(
@@ -310,28 +302,46 @@ DEBIAN = (
     Stage("socket", ["tests.trials.worker_socket"], CONTAINERS),
     Stage("schedule", ["tests.trials.scheduled_jobs --rounds {1|2|10}"], CONTAINERS),
     Stage("attempts", ["tests.trials.attempts", "{|tests.trials.attempts --docker}"], CONTAINERS),
-    *shards(
-        "kernel",
-        4,
-        f"tests.kernel {PLUGIN} --shard $I/$N {{{KERNEL_FENCES}|--ignore {KERNEL_HUBS}}}",
-        GUEST,
-        alone=True,  # The guest is so slow that its leases run out if it must share a core.
-    ),
-    *(
-        Stage(
-            f"kernel-{name}",
-            [f"tests.kernel {PLUGIN} {KERNEL_HUBS} -k '{tests}'"],
-            GUEST,
-            alone=True,
-        )
-        for name, tests in (
-            ("hubs", f"{{apparmor|not ({UNDER_LOAD})}}"),
-            ("load", f"{{deletes|{UNDER_LOAD}}}"),
-        )
-    ),
 )
 
-STAGES = (*TESTS, *SIMULATIONS, *DAEMONS, *DEBIAN)
+
+def kernel(name: str, tests: str, sample: str) -> Stage:
+    """Return a stage that runs `tests` in the guest, or in its short form those named `sample`."""
+    # pytest follows only the last -k.
+    command = f"tests.kernel {PLUGIN} {tests} {{-k {sample}|}}"
+    # The guest is so slow that its leases run out if it must share a core.
+    return Stage(f"kernel-{name}", [command], GUEST, alone=True)
+
+
+def for_guest_in(directory: str) -> str:
+    return " ".join(path for path in SESSION if path.startswith(directory))
+
+
+def end_to_end(*names: str) -> str:
+    return " ".join(f"tests/end_to_end/test_{name}.py" for name in names)
+
+
+HUBS = "tests/kernel/test_stock_kernel.py"
+UNDER_LOAD = "deletes or thousand or outlasts"
+CONNECTIONS = end_to_end("open_connections")
+SURVIVAL = "survive or outlast"
+CLIENTS = "client or gateway"
+KERNEL = (
+    kernel("1", for_guest_in("tests/guard/"), sample="kernel_lease"),
+    kernel("2", for_guest_in("tests/hub/"), sample="inherited_entries"),
+    kernel("3", f"tests/kernel --ignore {HUBS}", sample="module"),
+    kernel("4", end_to_end("networkd", "like_wg_quick", "protection"), sample="networkd"),
+    kernel("5", end_to_end("access", "flows"), sample="flows"),
+    kernel("6", end_to_end("gateway", "tunnel_test"), sample="test_gateway"),
+    kernel("hubs", f"{HUBS} -k 'not ({UNDER_LOAD})'", sample="apparmor"),
+    kernel("load", f"{HUBS} -k '{UNDER_LOAD}'", sample="deletes"),
+    kernel("survival", f"{CONNECTIONS} -k '{SURVIVAL}'", sample="outlast"),
+    kernel("clients", f"{CONNECTIONS} -k '{CLIENTS}'", sample="clamps"),
+    kernel("copies", f"{CONNECTIONS} -k 'not ({SURVIVAL} or {CLIENTS})'", sample="inherited"),
+)
+"""The guest's tests, divided so that each part keeps the time limit on a slow CPU."""
+
+STAGES = (*TESTS, *SIMULATIONS, *DAEMONS, *DEBIAN, *KERNEL)
 
 if __name__ == "__main__":  # The workflow makes a job of each name.
     print(json.dumps([stage.name for stage in STAGES]))

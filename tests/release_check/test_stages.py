@@ -10,10 +10,11 @@ import pytest
 
 from tests import ROOT
 from tests.end_to_end.patched import planted
+from tests.kernel.__main__ import SESSION
 from tests.release_check.run import named
 from tests.release_check.source_tree import SourceTree
-from tests.release_check.stage import FORMS, NORMAL
-from tests.release_check.stages import SCENARIOS, STAGES
+from tests.release_check.stage import FORMS, NORMAL, SHORT
+from tests.release_check.stages import KERNEL, SCENARIOS, STAGES
 from tests.simulation.run import SIMULATORS
 from tests.trials import failover_mutants, machines
 
@@ -29,6 +30,13 @@ def column(heading, number):
     table = (ROOT / "docs/design/testing.md").read_text().partition(heading)[2].partition("\n\n")[0]
     cells = [line.split("|")[number] for line in table.splitlines()[2:]]
     return set(re.findall(r"`([^`]+)`", " ".join(cells)))
+
+
+def collected(arguments):
+    """Return the tests that pytest selects."""
+    command = [sys.executable, "-m", "pytest", "--collect-only", "--quiet", *arguments]
+    listed = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    return {line for line in listed.stdout.splitlines() if "::" in line}
 
 
 @pytest.mark.parametrize("form", FORMS)
@@ -77,6 +85,17 @@ def test_each_scenario_runs_once():
     names = [name for module, *names in COMMANDS if module == SCENARIOS for name in names]
     staged = [scenario for name in names for scenario in machines.named(name)]
     assert sorted(staged) == sorted(machines.all_scenarios())
+
+
+@pytest.mark.release
+def test_each_test_of_the_guest_runs_once_and_each_sample_is_of_its_stage():
+    staged = []
+    for stage in KERNEL:
+        [[_, *whole]], [[_, *sample]] = stage.commands(NORMAL), stage.commands(SHORT)
+        tests = collected(whole)
+        assert set() < collected(sample) < tests, stage.name
+        staged += tests
+    assert sorted(staged) == sorted(collected(SESSION))
 
 
 def test_the_mutants_of_the_failovers_still_apply():
