@@ -19,9 +19,16 @@ MACHINE = (
     "-accel tcg,thread=multi -cpu qemu64 -smp 2 -m 3072 -device virtio-rng-pci "
     "-nic none -display none -monitor none -no-reboot"
 )
+TSC_KHZ = 5_000_000
+"""The guest tells the time by its host's cycles. This overstates their rate, to slow its clocks.
+
+At the real pace, the heartbeats and polls of three daemons fill both emulated cores on a host of
+2 GHz, and their leases run out.
+"""
 KERNEL_OPTIONS = (
     "root=/dev/vda rw console=ttyS0 quiet panic=-1 mitigations=off systemd.unit=job.service "
     "tsc=reliable clocksource=tsc "  # The kernel would otherwise choose the slow, emulated HPET.
+    f"tsc_early_khz={TSC_KHZ} "
     "norandmaps"  # qemu translates a library again for each address at which it is loaded.
 )
 
