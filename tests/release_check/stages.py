@@ -326,6 +326,9 @@ UNDER_LOAD = "deletes or thousand or outlasts"
 CONNECTIONS = end_to_end("open_connections")
 SURVIVAL = "survive or outlast"
 CLIENTS = "client or gateway"
+ONLY_ON_THE_HOST = "last_release"
+"""The guest would skip this test, for lack of the git history. The stage `tests` runs it."""
+COPIES = f"not ({SURVIVAL} or {CLIENTS} or {ONLY_ON_THE_HOST})"
 KERNEL = (
     kernel("1", for_guest_in("tests/guard/"), sample="kernel_lease"),
     kernel("2", for_guest_in("tests/hub/"), sample="inherited_entries"),
@@ -337,7 +340,7 @@ KERNEL = (
     kernel("load", f"{HUBS} -k '{UNDER_LOAD}'", sample="deletes"),
     kernel("survival", f"{CONNECTIONS} -k '{SURVIVAL}'", sample="outlast"),
     kernel("clients", f"{CONNECTIONS} -k '{CLIENTS}'", sample="clamps"),
-    kernel("copies", f"{CONNECTIONS} -k 'not ({SURVIVAL} or {CLIENTS})'", sample="inherited"),
+    kernel("copies", f"{CONNECTIONS} -k '{COPIES}'", sample="inherited"),
 )
 """The guest's tests, divided so that each part keeps the time limit on a slow CPU."""
 

@@ -14,7 +14,7 @@ from tests.kernel.__main__ import SESSION
 from tests.release_check.run import named
 from tests.release_check.source_tree import SourceTree
 from tests.release_check.stage import FORMS, NORMAL, SHORT
-from tests.release_check.stages import KERNEL, SCENARIOS, STAGES
+from tests.release_check.stages import KERNEL, ONLY_ON_THE_HOST, SCENARIOS, STAGES
 from tests.simulation.run import SIMULATORS
 from tests.trials import failover_mutants, machines
 
@@ -89,7 +89,8 @@ def test_each_scenario_runs_once():
 
 @pytest.mark.release
 def test_each_test_of_the_guest_runs_once_and_each_sample_is_of_its_stage():
-    staged = []
+    [left_out] = collected([*SESSION, "-k", ONLY_ON_THE_HOST])
+    staged = [left_out]
     for stage in KERNEL:
         [[_, *whole]], [[_, *sample]] = stage.commands(NORMAL), stage.commands(SHORT)
         tests = collected(whole)
