@@ -171,8 +171,13 @@ def layer_of(module: str) -> int:
     return LAYERS[package_of(module)]
 
 
-def imported(tree: ast.AST) -> Iterator[str]:
+@functools.cache
+def imported(tree: ast.AST) -> tuple[str, ...]:
     """Return the full names of all imports, including nested ones, such as "random.Random"."""
+    return tuple(find_imports(tree))
+
+
+def find_imports(tree: ast.AST) -> Iterator[str]:
     for node in ast.walk(tree):
         match node:
             case ast.Import(names=names):
@@ -322,6 +327,7 @@ def test_every_top_level_package_has_a_layer() -> None:
     assert modules == {"__init__.py", "__main__.py", "errors.py", "features.py", "logs.py"}
 
 
+@pytest.mark.release
 def test_the_daemon_needs_its_assertions(tmp_path: Path) -> None:
     config = tmp_path / "nefia.yaml"
     config.write_text("")
