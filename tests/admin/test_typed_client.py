@@ -95,6 +95,7 @@ def work_once(client, tmp_path, do, **answers):
     return daemon.requests
 
 
+@pytest.mark.release
 def test_a_worker_keeps_its_lease_during_long_work(client, tmp_path):
     def do(lease, requests):
         until(lambda: len(requests) > 5 and lease.held, "the lease outlasts its first second")
@@ -108,6 +109,7 @@ def test_a_worker_keeps_its_lease_during_long_work(client, tmp_path):
     assert with_id == ["queue_claim", "queue_ack"], "a full state has room for no more"
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("error", [nefia.LeaseLost("over"), nefia.NoQuorum("alone")])
 def test_work_learns_that_its_lease_was_not_extended(client, tmp_path, error):
     def do(lease, requests):
@@ -140,6 +142,7 @@ def test_a_worker_repeats_its_answer_under_one_request_id(client, tmp_path):
     assert acks == [(acks[0][0], b'"{1}"')] * 3
 
 
+@pytest.mark.release
 def test_a_worker_drops_a_result_for_which_there_is_no_room(client, tmp_path):
     def ack(request):
         return nefia.Overloaded("full") if len(request.params.result.text) > 200 else ANSWER

@@ -185,6 +185,7 @@ class TestNothingIsLostSilently:
         assert len((head + tail).encode()) + int(count) == 100_023
         assert len(error.encode()) <= task_text.MAX_ERROR_BYTES == limits.MAX_ERROR_BYTES
 
+    @pytest.mark.release
     def test_an_error_that_does_not_fit_still_fails_the_attempt(self, client, tmp_path):
         def fail(request):
             return nefia.Overloaded("full") if len(request.params.error) > 200 else ANSWER

@@ -325,6 +325,7 @@ class NoCleanup(ExitStack):
         return False
 
 
+@pytest.mark.release
 def test_a_killed_restore_can_be_repeated(
     machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:

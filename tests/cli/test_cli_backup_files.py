@@ -192,6 +192,7 @@ def test_variables_and_private_files_count_as_secrets(machine: Machine, site: Pa
     assert "hunter" not in shown.stdout + shown.stderr
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("is_garbage", [False, True])
 @pytest.mark.parametrize(("key", "public"), [(CA_KEY, CA), (OPERATOR_KEY, OPERATOR_PIN)])
 def test_a_mismatched_key_counts_as_missing(

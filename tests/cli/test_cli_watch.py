@@ -181,6 +181,7 @@ class TestWatch:
         result = run("cluster", "watch", "--interval", interval)
         assert result.exit_code == 2
 
+    @pytest.mark.release
     def test_on_a_terminal_it_goes_on(self, tmp_path: Path) -> None:
         """It refreshes until Ctrl-C, and no more often than it says."""
         ours, theirs = pty.openpty()

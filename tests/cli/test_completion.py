@@ -35,6 +35,7 @@ def completed(place: Path, *words: str) -> list[str]:
     return [line.removeprefix("plain,") for line in done.stdout.splitlines() if line]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("answers", "words", "expected"),
     [

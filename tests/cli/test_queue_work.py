@@ -119,6 +119,7 @@ def test_a_stubborn_command_is_killed_with_its_children(tmp_path, monkeypatch, c
     until(lambda: not os.path.exists(directory), "its child is gone")
 
 
+@pytest.mark.release
 def test_a_command_that_has_exited_is_not_stopped_while_its_output_is_awaited(
     tmp_path, monkeypatch
 ):

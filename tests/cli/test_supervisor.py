@@ -91,6 +91,7 @@ def test_a_daemon_that_dies_or_hangs_is_restarted(tmp_path):
         next_daemon(supervisor)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("has_died_before", [False, True])
 def test_a_stop_waits_for_the_guard_of_a_daemon_that_has_failed(tmp_path, has_died_before):
     with supervising(tmp_path) as supervisor, (tmp_path / "guard.lock").open("w") as lock:

@@ -367,6 +367,7 @@ def test_a_validator_that_fails(pair: Pair, command: list[str], said: str) -> No
     assert "hunter2" not in caught.value.message
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("script", ["yes", "exec >&- 2>&-; sleep 60"])
 def test_a_validator_has_a_time_limit(pair: Pair, monkeypatch, script: str) -> None:
     monkeypatch.setattr(validator, "VALIDATE_SECONDS", 1.0)

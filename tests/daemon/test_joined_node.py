@@ -206,6 +206,7 @@ async def test_http_listens_on_the_new_nodes_own_address(elsewhere, there, here)
     assert ("http: is not copied" in result.stderr) == (here is None)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("is_valid", [True, False])
 async def test_the_files_of_a_unit_replace_those_of_its_package(elsewhere, is_valid):
     write_file(path := elsewhere.shared / "haproxy.cfg", b"ours", 0o640)

@@ -81,6 +81,7 @@ def test_a_blocked_log_loses_the_newest_lines_and_counts_them() -> None:
     assert writer.note_event(None, "", {}) == {}
 
 
+@pytest.mark.release
 def test_a_log_that_nobody_reads_holds_up_neither_the_process_nor_its_exit() -> None:
     program = "from nefia.daemon.logs import *; configure({}); log = structlog.get_logger(); "
     program += "[log.info('x' * 1000) for _ in range(200)]"

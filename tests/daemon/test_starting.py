@@ -63,6 +63,7 @@ def test_a_plain_daemon_imports_only_what_it_needs() -> None:
     assert loaded & off == set()
 
 
+@pytest.mark.release
 def test_a_sighup_during_the_start_becomes_a_reload(tmp_path: Path) -> None:
     """The signal comes right after nefia.yaml was read, with a change that must not be lost."""
     program = """

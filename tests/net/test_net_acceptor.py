@@ -308,6 +308,7 @@ async def test_a_bug_is_not_hidden(autojump_clock: MockClock) -> None:
             await trio.sleep(1)
 
 
+@pytest.mark.release
 async def test_a_flood_of_garbage_does_not_fill_the_log(
     autojump_clock: MockClock, here: Here
 ) -> None:

@@ -58,6 +58,7 @@ async def test_a_peers_welcome_is_refreshed(
     assert one.mesh.met("two") == welcome, "the lanes go to that one still"
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("body", [b"", b"nefia\xff\xff\xff\xff", encode(Rejection("busy", ""))])
 async def test_a_lane_ends_if_something_else_comes_for_the_welcome(
     autojump_clock: MockClock, meshes: Meshes, monkeypatch: pytest.MonkeyPatch, body: bytes
@@ -131,6 +132,7 @@ async def test_entries_that_wait_do_not_delay_a_heartbeat(
     await eventually(lambda: sent_by(two, "one") == [99, 1, 2, 3, 4])
 
 
+@pytest.mark.release
 async def test_a_slow_listener_keeps_its_lanes_and_bounds_what_waits(
     autojump_clock: MockClock,
     meshes: Meshes,
@@ -189,6 +191,7 @@ async def test_a_broken_lane_reconnects_at_once_and_no_peer_is_lost(
     assert one.events.reported("peer_disconnected") == [{"peer": "two", "error": "reset"}]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("both", [True, False])
 async def test_a_silent_network_closes_the_lanes_and_loses_no_peer(
     autojump_clock: MockClock, meshes: Meshes, both: bool

@@ -137,6 +137,7 @@ async def test_the_old_connection_may_end_before_the_new_one_is_up(
     assert harm(*pair) == []
 
 
+@pytest.mark.release
 async def test_no_datagram_is_lost_to_a_redial(autojump_clock, meshes, pair) -> None:
     a, b = pair
     meshes.net.cut("a", "b")
@@ -174,6 +175,7 @@ async def test_a_crash_after_a_redial_is_noticed_at_once(autojump_clock, meshes,
     assert len(b.events.lost) == 1
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("deterministic_scheduling")
 @pytest.mark.parametrize("delay_seconds", [0.0002, 0.075])
 async def test_random_loss_causes_no_redial(autojump_clock, meshes, pair, delay_seconds) -> None:
@@ -182,6 +184,7 @@ async def test_random_loss_causes_no_redial(autojump_clock, meshes, pair, delay_
     assert [node.events.replaced for node in pair] == [[], []]
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("deterministic_scheduling")
 @pytest.mark.parametrize("jitter_seconds", [0.06, 0.12])
 async def test_datagrams_that_overtake_each_other_show_no_cut(

@@ -156,6 +156,7 @@ async def test_a_switchover_from_a_node_that_has_given_up_is_made_once(services)
     assert [shown(each).detail for each in events if each.kind == "transfer"].count("from n3") == 1
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("on_failure", ["auto", "yield"])
 async def test_a_common_fault_does_not_pin_another_service(services, on_failure):
     stub(services, "n3", "a").config = evolve(
@@ -181,6 +182,7 @@ async def test_a_new_service_that_cannot_start_does_not_take_the_later_ones_down
     assert waiting.error == "it waits for c; to go on without it, run nefia service stop c"
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("is_stopped", [False, True])
 async def test_removing_a_service_that_all_have_given_up_on_moves_nothing(services, is_stopped):
     break_on(services, "b", "n1", "n2", "n3")
@@ -244,6 +246,7 @@ async def test_a_node_that_comes_back_is_tried_too(services):
     assert leaders(services) == ["n1", "n2", "n3"]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("broken", [("n1", "n2"), ("n1", "n2", "n3")])
 async def test_a_failure_after_a_long_run_begins_a_new_round(services, short_waits, broken):
     break_on(services, "a", *broken)
@@ -255,6 +258,7 @@ async def test_a_failure_after_a_long_run_begins_a_new_round(services, short_wai
     assert leaders(services) == ["n1", "n2", "n3", "n1"]
 
 
+@pytest.mark.release
 async def test_no_node_stays_suspect_after_a_common_fault_is_repaired(services):
     break_on(services, "a", "n1", "n2", "n3")
     await trio.sleep(6)
@@ -267,6 +271,7 @@ async def test_no_node_stays_suspect_after_a_common_fault_is_repaired(services):
     assert leaders(services) == ["n1", "n2", "n3"]
 
 
+@pytest.mark.release
 async def test_a_fault_that_returns_needs_a_longer_run_to_be_forgotten(services, short_waits):
     for rounds, seconds in ((1, 4.5), (2, 3)):
         break_on(services, "a", "n1", "n2", "n3")
@@ -290,6 +295,7 @@ async def test_a_node_that_may_still_be_broken_becomes_fit_but_does_not_preempt(
     assert leaders(services) == ["n1", "n2"]
 
 
+@pytest.mark.release
 async def test_a_broken_node_does_not_preempt_one_that_has_recovered(services, short_waits):
     services.prefer("n1", 90)
     break_on(services, "a", "n1", "n2", "n3")

@@ -110,6 +110,7 @@ async def test_services_begin_once_the_peers_were_asked_and_not_in_a_stop(
     assert len(services.lives.lives) == begun
 
 
+@pytest.mark.release
 async def test_a_node_without_peers_learns_of_the_other_cluster_when_probed(
     nodes: Cluster, nursery: trio.Nursery
 ) -> None:

@@ -42,6 +42,7 @@ def priorities(services, seen_by):
     return [eligibility[name].priority for name in NODES]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("weight", [0, -10])
 async def test_the_node_that_fails_fewer_checks_takes_over(nodes, nursery, weight):
     services = await form(nodes, nursery, upstream=0, proxy=weight)
@@ -63,6 +64,7 @@ async def test_a_node_names_all_checks_that_it_fails(nodes, nursery):
     assert members[1]["unfit_because"] == "upstream could not run; proxy could not run"
 
 
+@pytest.mark.release
 async def test_what_keeps_services_from_starting_outweighs_any_can_run(nodes, nursery):
     services = await form(nodes, nursery, upstream=0, proxy=0)
     services.guards["n2"].vanish()
@@ -111,6 +113,7 @@ async def test_a_weighted_check_overrides_an_operators_switchover(nodes, nursery
     assert leaders(services) == ["n1", "n2", "n1"]
 
 
+@pytest.mark.release
 async def test_a_flapping_weighted_check_moves_the_services_once(nodes, nursery, monkeypatch):
     monkeypatch.setattr("nefia.state.cluster.placement.FIRST_FAILBACK_MS", 4000)
     monkeypatch.setattr("nefia.state.cluster.placement.SECOND_FAILBACK_MS", 4000)
@@ -138,6 +141,7 @@ def short_faults(monkeypatch):
     monkeypatch.setattr("nefia.node.placement.records.ONE_FAULT_MS", 500)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("flapping", ["n1", "n2"])
 async def test_a_flapping_check_that_moved_nothing_is_no_fault(
     nodes, nursery, short_faults, flapping
@@ -181,6 +185,7 @@ async def test_a_small_weight_does_not_outweigh_the_priority_of_an_unfit_node(no
     assert leaders(services) == ["n1"]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("weight", [0, -20])
 async def test_flapping_checks_stop_moving_the_services_between_unfit_nodes(
     nodes, nursery, short_faults, weight
@@ -196,6 +201,7 @@ async def test_flapping_checks_stop_moving_the_services_between_unfit_nodes(
     assert leaders(services) == ["n1", "n2", "n1"], "a graver failure still moves them"
 
 
+@pytest.mark.release
 async def test_grave_failures_that_flap_move_leadership_between_unfit_nodes_ever_less(
     nodes, nursery, short_faults
 ):

@@ -343,6 +343,7 @@ async def with_retention(nursery: trio.Nursery, seconds: int, *others: str) -> C
     return nodes
 
 
+@pytest.mark.release
 async def test_the_expiry_of_a_dead_task_sends_no_all_clear(nursery: trio.Nursery) -> None:
     alone = await with_retention(nursery, 60)
     await run_task(alone, succeeds=False)
@@ -363,6 +364,7 @@ async def test_a_followers_late_report_makes_no_all_clear_of_an_expiry(
     assert told(nodes) == ["+tasks_dead"]
 
 
+@pytest.mark.release
 async def test_a_success_that_expires_first_revives_no_dead_task(nursery: trio.Nursery) -> None:
     alone = await with_retention(nursery, 60)
     await run_task(alone, succeeds=False, key="kept for a day")

@@ -35,6 +35,7 @@ async def test_the_lease_outlasts_a_brief_cut_by_udp(cluster, blocks_udp) -> Non
     await cluster.until(cluster.is_calm)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("seconds", "phase_seconds"), [(1, 0.01), (1, 0.43), (2, 0.99), (4, 0.5)])
 async def test_a_change_is_committed_when_a_cut_ends(cluster, seconds, phase_seconds) -> None:
     await trio.sleep_until(trio.current_time() // 1 + 1 + phase_seconds)

@@ -42,6 +42,7 @@ async def test_the_other_server_takes_over_when_the_leaders_cable_is_pulled(serv
     assert not services.lives.overlaps()
 
 
+@pytest.mark.release
 async def test_the_witness_waits_for_the_better_server_to_catch_up(services):
     services.cluster.cut("n1", "n2")
     for number in range(100):
@@ -59,6 +60,7 @@ async def test_a_service_that_keeps_failing_moves_through_the_witness_too(servic
     assert serving(services) == {"n2"}
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("handicap", ["lag", "suspicion", "drift"])
 async def test_the_witness_does_not_return_to_a_server_that_has_given_up(services, handicap):
     nodes = services.cluster
@@ -84,6 +86,7 @@ async def test_the_witness_does_not_return_to_a_server_that_has_given_up(service
     assert serving(services) == {"n2"}
 
 
+@pytest.mark.release
 async def test_a_server_that_recovers_behind_the_partition_is_noticed(services):
     services.links_down["n2"].set(True)
     await known(services, "n2", "UNFIT")
@@ -102,6 +105,7 @@ async def test_a_partition_alone_moves_nothing(services):
     assert leaders(services) == ["n1"]
 
 
+@pytest.mark.release
 async def test_nothing_stops_for_a_server_that_the_witness_has_just_lost(services):
     running = services.lives.running()
     services.cluster.isolate("n2")

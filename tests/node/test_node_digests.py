@@ -60,6 +60,7 @@ async def test_a_follower_fetches_its_state_again(cluster: Cluster, compacted: b
     await cluster.until(lambda: cluster.is_calm() and len(cluster.digests()) == 1)
 
 
+@pytest.mark.release
 async def test_a_leader_transfers_leadership_first(cluster: Cluster) -> None:
     await cluster.push("n1", 1)
     corrupt_state(cluster, "n1")

@@ -70,6 +70,7 @@ async def test_the_services_pass_it_over(services, cause):
     assert [each.node_id for each in cluster.leaderships] == ["n1", "n3"]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("flaw", ["drift", "suspicion"])
 async def test_its_timeout_ends_last_when_the_leader_falls_silent(services, flaw):
     cluster = services.cluster
@@ -86,6 +87,7 @@ async def test_its_timeout_ends_last_when_the_leader_falls_silent(services, flaw
     assert [each.node_id for each in cluster.leaderships] == ["n1", "n3"]
 
 
+@pytest.mark.release
 async def test_neither_its_priority_nor_a_suspect_alternative_gives_it_the_services(
     services, monkeypatch
 ):
@@ -111,6 +113,7 @@ async def test_it_is_refused_by_name_unless_no_other_node_is_eligible(services):
     await run_on(services, "n2")
 
 
+@pytest.mark.release
 async def test_a_witness_that_has_to_lead_passes_it_over_too(nodes, nursery):
     nodes.witnesses = {"n4"}
     services = ServiceCluster(nodes, nursery)

@@ -79,6 +79,7 @@ async def test_a_one_way_partition_moves_nothing(cluster: Cluster) -> None:
     assert (cluster.leader, cluster.up["n1"].raft.term) == ("n1", term)
 
 
+@pytest.mark.release
 async def test_a_partition_between_two_followers_moves_nothing(cluster: Cluster) -> None:
     term = cluster.up["n1"].raft.term
     cluster.cut("n2", "n3")
@@ -86,6 +87,7 @@ async def test_a_partition_between_two_followers_moves_nothing(cluster: Cluster)
     assert (cluster.leader, cluster.up["n1"].raft.term) == ("n1", term)
 
 
+@pytest.mark.release
 async def test_a_follower_that_hears_no_leader_disturbs_nobody(cluster: Cluster) -> None:
     """Pre-vote and stickiness let a fully connected majority keep its leader."""
     term = cluster.up["n1"].raft.term
@@ -138,6 +140,7 @@ async def test_a_node_with_a_failed_disk_acknowledges_nothing_more(cluster: Clus
     assert set(cluster.failures) == {"n2"}
 
 
+@pytest.mark.release
 async def test_a_followers_hanging_disk_stops_nothing(cluster: Cluster) -> None:
     cluster.disks["n2"].stall()
     term = cluster.up["n1"].raft.term

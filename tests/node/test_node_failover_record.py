@@ -70,6 +70,7 @@ async def test_the_first_start_is_no_failover(services):
     assert await records(services) == []
 
 
+@pytest.mark.release
 async def test_a_time_without_services_is_no_downtime(nodes, nursery):
     services = ServiceCluster(nodes, nursery, names=())
     await nodes.form("n1", "n2", "n3")
@@ -119,6 +120,7 @@ async def history_of(services):
     return [msgspec.convert(each, HistoryEvent).sentence for each in answer["events"]]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "reason", ["the guard's lease has expired", "a disk write has stalled", "an upgrade"]
 )
@@ -176,6 +178,7 @@ async def test_a_deeply_nested_cause_does_not_end_the_successor(services, detail
     assert any(f"as leader: {detail[:50]}" in each for each in await history_of(services))
 
 
+@pytest.mark.release
 async def test_a_failing_service_counts_from_its_first_failure_over_all_attempts(services):
     for name in ("n1", "n2"):
         services.guards[name].services[0].broken = "it cannot"
@@ -193,6 +196,7 @@ async def test_a_successor_that_dies_before_its_services_run_is_named_too(servic
     assert (await only_record(services, since)).endswith(": switchover, then no heartbeat")
 
 
+@pytest.mark.release
 async def test_a_successor_that_was_partitioned_asks_the_others(services):
     await services.cluster.ask("n1", "drain", id="n3")
     await trio.sleep(0.1)
@@ -235,6 +239,7 @@ async def test_nobody_knows_the_downtime_after_all_nodes_were_off(services):
     assert what_happened(record).downtime_ms is None
 
 
+@pytest.mark.release
 async def test_a_service_that_stays_down_does_not_suppress_the_record(services, monkeypatch):
     monkeypatch.setattr(failovers, "PATIENCE_SECONDS", 5.0)
     for name in ("n2", "n3"):

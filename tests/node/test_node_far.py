@@ -54,6 +54,7 @@ async def test_the_services_run_again_after_the_leaders_restart(nodes, nursery, 
         assert FAR not in serving(services)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("round_trip_ms", ROUND_TRIPS_MS)
 async def test_the_services_outlast_a_far_nodes_priority(nodes, nursery, round_trip_ms):
     services = await form(nodes, nursery)
@@ -67,6 +68,7 @@ async def test_the_services_outlast_a_far_nodes_priority(nodes, nursery, round_t
         assert (serving(services) == {FAR}) == (round_trip_ms < 400)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("round_trip_ms", ROUND_TRIPS_MS)
 async def test_a_leader_whose_links_become_slow_gives_way(nodes, nursery, round_trip_ms):
     services = await form(nodes, nursery)

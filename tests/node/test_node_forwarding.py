@@ -147,6 +147,7 @@ async def test_a_lying_leader_gives_an_unknown_outcome(cluster, answer):
     assert shown(answers)[0]["error"]["code"] == "timeout"
 
 
+@pytest.mark.release
 async def test_large_answers_to_small_changes_fit_their_batches(cluster):
     await cluster.push("n1", "x" * 262_000)
     token = (await cluster.ask("n1", "queue_claim", worker="w"))["task"]["token"]

@@ -335,6 +335,7 @@ async def test_cleanup_leaves_enough_voters_and_takes_learners(nodes: Cluster) -
     assert len(nodes.members()) == MIN_VOTERS_AFTER_CLEANUP
 
 
+@pytest.mark.release
 async def test_a_new_leader_counts_again(nodes: Cluster) -> None:
     """It cannot know how long a member was silent before."""
     await with_cleanup(nodes, "n1", "n2", "n3", "n4", "n5")
@@ -349,6 +350,7 @@ async def test_a_new_leader_counts_again(nodes: Cluster) -> None:
     assert set(nodes.members()) == {"n1", "n2", "n3", "n5"}
 
 
+@pytest.mark.release
 async def test_without_the_setting_nobody_is_removed(cluster: Cluster) -> None:
     await cluster.start("n4")
     await cluster.ask("n1", "add_peer", id="n4", addr="n4:9700")

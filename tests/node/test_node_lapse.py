@@ -200,6 +200,7 @@ async def test_with_stalled_disks_the_tunnel_goes_on_and_nothing_restarts(servic
     assert len(lives_of(services, TUNNEL)) == 1
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("is_acquired", [False, True])
 async def test_a_kept_tunnel_is_still_watched(services, is_acquired) -> None:
     await lapse(services)
@@ -338,6 +339,7 @@ async def test_a_planned_stop_that_a_freeze_breaks_off_ends_the_term(nodes, nurs
     assert services.lives.running()
 
 
+@pytest.mark.release
 async def test_status_says_why_nothing_restarts_with_stalled_disks(nodes, nursery) -> None:
     services = await formed(nodes, nursery, "a")
     await lapse(services)
@@ -348,6 +350,7 @@ async def test_status_says_why_nothing_restarts_with_stalled_disks(nodes, nurser
     release_disks(services)
 
 
+@pytest.mark.release
 async def test_kept_services_have_no_outage(nodes, nursery) -> None:
     services = await formed(nodes, nursery, TUNNEL)
     node, term = nodes.up["n1"].node, nodes.up["n1"].raft.term

@@ -208,6 +208,7 @@ async def test_a_slow_target_keeps_its_time_if_the_leader_loses_its_lease(slow_s
     assert nodes.up["n2"].raft.term == term + 1
 
 
+@pytest.mark.release
 async def test_a_second_switchover_does_not_wait_long_for_a_quick_target(nodes, nursery):
     nodes.witnesses = {"n3"}
     services = await form(nodes, nursery)
@@ -232,6 +233,7 @@ async def test_a_leader_whose_link_flaps_gives_way_for_good(services, nodes):
     assert not services.lives.overlaps()
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("ways", ["out", "in", "out in"])
 async def test_writes_return_soon_if_only_the_leaders_datagrams_pass(services, nodes, ways):
     pairs = {"out": [("n1", "n2"), ("n1", "n3")], "in": [("n2", "n1"), ("n3", "n1")]}
@@ -246,6 +248,7 @@ async def test_writes_return_soon_if_only_the_leaders_datagrams_pass(services, n
     assert not services.lives.overlaps()
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("cut_at", [1.2, 2.2, 3.8], ids=["first note", "offers", "election"])
 async def test_a_brief_cut_leaves_time_for_another_until_writes_return(services, nodes, cut_at):
     nodes.net.no_tcp.update(pair for it in ("n2", "n3") for pair in (("n1", it), (it, "n1")))

@@ -80,6 +80,7 @@ async def test_a_leader_whose_clients_cannot_reach_it_makes_way(services: Servic
     assert not services.lives.overlaps()
 
 
+@pytest.mark.release
 async def test_a_dead_interface_of_a_follower_moves_nothing(services: ServiceCluster) -> None:
     before = [*services.lives.lives]
     services.links_down["n2"].set(True)

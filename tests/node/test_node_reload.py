@@ -216,6 +216,7 @@ async def test_a_short_hold_delays_starts_and_moves_nothing(services):
     assert len(services.cluster.leaderships) == 1
 
 
+@pytest.mark.release
 async def test_a_node_that_is_held_starts_nothing_and_makes_way(services):
     services.holds["n2"] = "its configuration is behind"
     await services.cluster.ask("n1", "transfer_leader", to="n2")

@@ -199,7 +199,8 @@ async def test_an_abandoned_restore_delays_a_repair_but_no_commit(
     assert not cluster.failures, "a leader does not restart for it"
 
 
-@pytest.mark.parametrize("has_diverged", [False, pytest.param(True, marks=pytest.mark.release)])
+@pytest.mark.release
+@pytest.mark.parametrize("has_diverged", [False, True])
 async def test_without_a_leader_a_member_gets_out_of_an_abandoned_restore(
     nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch, has_diverged: bool
 ) -> None:

@@ -35,6 +35,7 @@ async def test_a_stalled_leader_resigns_after_two_timeouts(nodes, nursery, featu
     await nodes.new_leader("n1", seconds=0.3)
 
 
+@pytest.mark.release
 async def test_followers_that_stall_just_after_the_leader_are_found_out(services, nodes):
     stall(nodes, "n1")
     await nodes.push("n1", 1)
@@ -44,6 +45,7 @@ async def test_followers_that_stall_just_after_the_leader_are_found_out(services
     assert "It stays, because no other node has shown" in str(explain(nodes.up["n1"].node.status()))
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("later_seconds", "stays"), [(0.8, True), (1.7, False)])
 async def test_the_leaders_disk_may_come_back_a_little_later(services, nodes, later_seconds, stays):
     stall(nodes, *THREE)
@@ -57,6 +59,7 @@ async def test_the_leaders_disk_may_come_back_a_little_later(services, nodes, la
     assert (serving(services) == {"n1"}) is stays
 
 
+@pytest.mark.release
 async def test_a_voter_that_waits_for_the_stalled_disk_does_not_keep_the_leader(services, nodes):
     nodes.up["n1"].raft.leader.progress["n3"].fetching = True
     stall(nodes, "n1")
@@ -64,6 +67,7 @@ async def test_a_voter_that_waits_for_the_stalled_disk_does_not_keep_the_leader(
     await nodes.push(await nodes.new_leader("n1", seconds=3), 2)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("slow", "stays"), [(["n1"], False), (THREE, True)])
 async def test_a_slow_disk_costs_the_lead_unless_all_share_it(services, nodes, slow, stays):
     for name in slow:
@@ -159,6 +163,7 @@ async def test_a_shared_cut_neither_moves_the_lead_nor_excuses_later_ones(servic
     assert serving(services) in ({"n2"}, {"n3"})
 
 
+@pytest.mark.release
 async def test_a_service_that_is_down_anyway_is_not_interrupted(nodes, nursery):
     services = await formed(nodes, nursery, TUNNEL, "a")
     break_on(services, "a", *THREE)
@@ -170,6 +175,7 @@ async def test_a_service_that_is_down_anyway_is_not_interrupted(nodes, nursery):
     assert "lost its majority" not in warning(nodes, "n1")
 
 
+@pytest.mark.release
 async def test_a_leader_that_has_resigned_is_suspect(services, nodes):
     """Otherwise a witness that succeeds it might hand the lead straight back."""
     await flap(nodes, 3, pause=2)

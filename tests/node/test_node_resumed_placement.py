@@ -11,6 +11,7 @@ from tests.node.test_node_placement import run_on
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.release
 async def test_a_lapse_does_not_undo_a_switchover(nodes, nursery):
     services = await formed(nodes, nursery, "a", "b")
     await nodes.ask("n1", "transfer_leader", to="n2")

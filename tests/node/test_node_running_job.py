@@ -77,6 +77,7 @@ OUTAGES = {
 }
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("outage", ["pulled cable", "can_run of the virtual IP"])
 async def test_a_move_for_an_outage_interrupts_all_workers(nodes, nursery, outage):
     other = evolve(WORKER, name="other")
@@ -102,6 +103,7 @@ async def test_an_outage_ends_a_wait_that_has_begun(nodes, nursery, outage):
     assert not site.on_n1["job"].runs
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("check", ["wg0", "db"], ids=["weighted", "another kind of service"])
 async def test_a_move_for_another_check_waits_while_the_others_serve(nodes, nursery, check):
     site = await Site(nodes, nursery, WORKER, IP, TUNNEL, DATABASE).form()

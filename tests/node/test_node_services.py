@@ -377,6 +377,7 @@ async def test_no_witness_gets_the_leadership_while_another_node_answers(
     assert given["leader_id"] == "n2"
 
 
+@pytest.mark.release
 async def test_a_restart_shortens_the_wait_for_the_next_attempt(
     nodes: Cluster, nursery: trio.Nursery
 ) -> None:

@@ -37,6 +37,7 @@ def check(nodes):
     return "\n".join(degradations(nodes.up["n1"].node.status()))
 
 
+@pytest.mark.release
 async def test_a_lasting_lack_of_standbys_fails_the_check_until_one_is_back(nodes, nursery):
     services = await form(nodes, nursery)
     services.links_down["n2"].set(True)
@@ -53,6 +54,7 @@ async def test_a_lasting_lack_of_standbys_fails_the_check_until_one_is_back(node
     assert not check(nodes)
 
 
+@pytest.mark.release
 async def test_a_suspect_is_a_standby_unlike_a_node_that_lacks_services_or_is_drained(
     nodes, nursery
 ):
@@ -73,6 +75,7 @@ async def test_a_suspect_is_a_standby_unlike_a_node_that_lacks_services_or_is_dr
     assert "n3: its configuration lacks the services b; n4: an operator" in check(nodes)
 
 
+@pytest.mark.release
 async def test_a_standby_that_reaches_only_the_leader_is_none(nodes, nursery):
     await form(nodes, nursery, witnesses=["n3"])
     nodes.cut("n2", "n3")
@@ -89,6 +92,7 @@ async def test_a_standby_needs_the_witness(nodes, nursery):
     assert "n2: without n1 it gets 1 of the 2 votes needed; n3: it does not answer" in check(nodes)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("count", "witnesses", "drained", "notice"),
     [

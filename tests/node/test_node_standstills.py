@@ -29,6 +29,7 @@ def stop_applying(nodes, name, monkeypatch):
     monkeypatch.setattr(nodes.up[name].node.replica.applier, "apply", lambda entries: None)
 
 
+@pytest.mark.release
 async def test_a_member_that_refuses_an_entry_is_no_standby(nodes, nursery, monkeypatch):
     await form(nodes, nursery, witnesses=["n3"])
     refuse_entries(nodes, "n2", monkeypatch)

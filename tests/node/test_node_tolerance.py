@@ -84,6 +84,7 @@ async def test_all_nodes_count_the_standbys(nodes, nursery):
     assert "the services survive no failure" in " ".join(explain(nodes.up["n1"].node.status()))
 
 
+@pytest.mark.release
 async def test_a_forgotten_drain_alerts_but_passes_the_check(nodes, nursery, monkeypatch):
     monkeypatch.setattr(standbys, "MAINTENANCE_SECONDS", 20)
     await form(nodes, nursery, witnesses=["n3"])
@@ -96,6 +97,7 @@ async def test_a_forgotten_drain_alerts_but_passes_the_check(nodes, nursery, mon
     assert not list(degradations(nodes.up["n1"].node.status()))
 
 
+@pytest.mark.release
 async def test_a_restart_of_the_leader_does_not_forgive_a_drain(nodes, nursery, monkeypatch):
     monkeypatch.setattr(standbys, "MAINTENANCE_SECONDS", 20)
     await form(nodes, nursery, witnesses=["n3"])

@@ -89,6 +89,7 @@ def delay_answers(monkeypatch, name, seconds):
     return asked
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("fault", [Cluster.isolate, Cluster.pause])
 async def test_a_majority_waits_no_longer_for_a_voter_that_falls_silent_when_asked(
     nursery, monkeypatch, fault

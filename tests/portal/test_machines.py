@@ -159,6 +159,7 @@ async def test_a_maintained_machine_must_stay_on_once_a_standby_has_died(three):
     assert (await admin.open("/machines")).text.count("Do not switch n2 off now.") == 2
 
 
+@pytest.mark.release
 async def test_a_maintained_machine_must_stay_on_once_the_hub_has_died(three):
     admin, cluster = await three.admin(), three.office.cluster
     await maintain(admin, "n2")
@@ -182,6 +183,7 @@ async def test_a_standby_that_has_become_the_hub_needs_a_new_confirmation(three)
     await cluster.until(lambda: cluster.leader not in (None, "n2"))
 
 
+@pytest.mark.release
 async def test_a_machine_that_is_off_for_maintenance_is_no_fault_and_no_operators(three):
     admin, cluster = await three.admin(), three.office.cluster
     await maintain(admin, "n1")

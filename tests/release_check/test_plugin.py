@@ -21,6 +21,7 @@ def run_pytest(directory, bodies, *arguments):
     return subprocess.run(argv, cwd=directory, env=variables, capture_output=True, text=True)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("bodies", "arguments", "status", "notice"),
     [

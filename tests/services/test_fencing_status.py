@@ -80,6 +80,7 @@ def test_states(
     assert ("warning" in shown) == warns
 
 
+@pytest.mark.release
 async def test_a_service_shows_it_and_says_that_a_reload_does_nothing(tmp_path: Path) -> None:
     checks = ("sh", "-c", 'test "$OWN" = "a b"')
     config = HookConfig(name="hook", on_promote=checks, env=(("OWN", "a b"),))

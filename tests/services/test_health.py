@@ -105,6 +105,7 @@ async def test_a_check_that_is_just_starting_ends_with_the_daemon(tmp_path, monk
     await test_checks_end_with_the_daemon(tmp_path)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP])
 async def test_a_lost_helper_is_no_failed_check(checks: Checks, number: int) -> None:
     os.kill(await helper_of(checks), number)

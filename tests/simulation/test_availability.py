@@ -27,7 +27,7 @@ SEED_OF_FOUR = 19
 """The same with four servers."""
 
 
-@pytest.mark.parametrize("seed", mostly_for_release([3, 4, 7], landing=2))
+@pytest.mark.parametrize("seed", mostly_for_release([3, 4, 7], landing=1))
 def test_services_move_only_when_another_node_would_do_better(seed: int) -> None:
     job = Job("availability", seed, SECONDS)
     report = perform(job)
@@ -98,6 +98,7 @@ async def interrupt(world: FaultyWorld) -> None:
         await trio.sleep(0.2)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("harm", "complaint"),
     [

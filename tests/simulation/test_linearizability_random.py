@@ -210,6 +210,7 @@ def _wrong(operation: Operation, random: Random) -> Operation:
     return evolve(operation, result=dict(operation.result) | shown)
 
 
+@pytest.mark.release
 @settings(max_examples=60, deadline=None)
 @given(SEEDS, st.integers(5, 60))
 def test_a_wrong_answer_is_found(seed: int, length: int) -> None:

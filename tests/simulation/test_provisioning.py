@@ -13,6 +13,7 @@ pytestmark = pytest.mark.slow
 SEEDS, SECONDS = (1, 3), 30.0
 
 
+@pytest.mark.release
 def test_a_short_run_violates_nothing() -> None:
     report = simulate(SEEDS[0], 8.0)
     assert not report.violation

@@ -47,6 +47,7 @@ def restored(task):
     return driver
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("state", TaskState)
 def test_a_restored_task_stays_storable(state):
     tasks = (

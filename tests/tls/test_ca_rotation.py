@@ -226,6 +226,7 @@ async def test_an_absent_member_and_the_old_ca_are_locked_out_and_revocations_st
         assert "replaced without late" in leader.warning
 
 
+@pytest.mark.release
 async def test_a_disk_error_in_a_step_is_reported_and_retried(monkeypatch):
     def fail(*_):
         raise OSError(errno.EIO, "Input/output error")

@@ -34,6 +34,7 @@ def is_fresh(member):
     return not is_due(member.daemon._credentials.in_use, ago(NOW))
 
 
+@pytest.mark.release
 async def test_all_renew_through_a_follower_once_it_has_the_ca_key():
     async with tls_cluster(age=DUE, holder=None) as cluster:
         leader, _, holder = cluster.members
@@ -54,6 +55,7 @@ async def test_all_renew_through_a_follower_once_it_has_the_ca_key():
         await soon(lambda: "no reachable member has the CA key" in leader.warning)
 
 
+@pytest.mark.release
 async def test_a_key_that_the_leader_has_not_seen_is_renewed():
     """The leader's connections to a member outlast a change of that member's key."""
     async with tls_cluster(holder=1) as cluster:

@@ -12,6 +12,7 @@ def serves(member):
     return [each.state for each in member.node.services.status()] == ["running"]
 
 
+@pytest.mark.release
 @pytest.mark.simulated
 async def test_the_one_that_gives_way_keeps_doing_so():
     async with tls_cluster(formed=False) as cluster:

@@ -60,6 +60,7 @@ async def test_messages_pass(make: Make, nursery: trio.Nursery) -> None:
     nursery.cancel_scope.cancel()
 
 
+@pytest.mark.release
 async def test_a_closed_connection_is_freed_without_the_cycle_collector(
     make: Make, nursery: trio.Nursery
 ) -> None:

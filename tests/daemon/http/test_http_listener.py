@@ -242,6 +242,7 @@ async def test_an_idle_connection_is_closed(monkeypatch: pytest.MonkeyPatch) -> 
             assert await stream.receive_some() == b""
 
 
+@pytest.mark.release
 async def test_a_client_that_does_not_read_delays_no_end() -> None:
     with trio.fail_after(60) as patience:
         async with listening(Canned(WELL)) as port:

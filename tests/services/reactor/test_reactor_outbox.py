@@ -128,6 +128,7 @@ async def test_concurrency_is_limited(autojump_clock: MockClock) -> None:
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.release
 async def test_a_long_action_keeps_its_task(autojump_clock: MockClock) -> None:
     async def long() -> dict[str, Any]:
         await trio.sleep(3 * LEASE_SECONDS)

@@ -183,6 +183,7 @@ async def forge_term(config: Config, *, entry: bool) -> None:
     await store.close()
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("entry", [False, True])
 async def test_an_impossible_term_is_left_behind(tmp_path: Path, entry: bool) -> None:
     config, other = await survivor(tmp_path, "a", 20), await survivor(tmp_path, "b", 20)
