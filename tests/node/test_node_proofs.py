@@ -102,7 +102,6 @@ async def test_a_port_that_is_taken_is_reported_and_waited_for(
 
 
 @pytest.mark.release
-@pytest.mark.slow
 async def test_the_leader_has_nothing_to_warn_of(cluster: Cluster, proofs: FenceProofs) -> None:
     await trio.sleep(2 * SILENCE_SECONDS)
     assert proofs.warning

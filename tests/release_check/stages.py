@@ -323,6 +323,7 @@ def end_to_end(*names: str) -> str:
 
 HUBS = "tests/kernel/test_stock_kernel.py"
 UNDER_LOAD = "deletes or thousand or outlasts"
+"""Its tests with many peers or a large ruleset."""
 CONNECTIONS = end_to_end("open_connections")
 SURVIVAL = "survive or outlast"
 CLIENTS = "client or gateway"

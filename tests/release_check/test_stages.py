@@ -33,9 +33,10 @@ def column(heading, number):
 
 
 def collected(arguments):
-    """Return the tests that pytest selects."""
+    """Return the tests that pytest selects. It fails if there are none."""
     command = [sys.executable, "-m", "pytest", "--collect-only", "--quiet", *arguments]
     listed = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert listed.returncode == 0, listed.stdout + listed.stderr
     return {line for line in listed.stdout.splitlines() if "::" in line}
 
 
@@ -94,7 +95,7 @@ def test_each_test_of_the_guest_runs_once_and_each_sample_is_of_its_stage():
     for stage in KERNEL:
         [[_, *whole]], [[_, *sample]] = stage.commands(NORMAL), stage.commands(SHORT)
         tests = collected(whole)
-        assert set() < collected(sample) < tests, stage.name
+        assert collected(sample) < tests, stage.name
         staged += tests
     assert sorted(staged) == sorted(collected(SESSION))
 
