@@ -1,5 +1,8 @@
 """Today's daemons start on the data directories of each release's cluster."""
 
+import socket
+from contextlib import contextmanager
+
 import pytest
 
 from nefia import __version__
@@ -17,6 +20,25 @@ OUTERMOST_FIRST = (RELEASES[-1], *RELEASES[:-1])
 """The landing check starts from the newest and the oldest release."""
 STATE_LIMITS = dict.fromkeys(("6a9db37", "83fbd0e", "bda0c91", "7d08af8"), 4 << 30)
 """The default that a release has stored. An upgrade gives an older cluster no limit."""
+
+
+@contextmanager
+def reserved_addresses(release):
+    """Wait until no other test run uses the addresses that the release's directories fix.
+
+    Two runs would mix their nodes. An abstract socket's name is the reservation.
+    """
+    with socket.socket(socket.AF_UNIX) as reservation:
+
+        def reserve():
+            try:
+                reservation.bind(f"\0nefia-test-addresses-{release}")
+            except OSError:
+                return False
+            return True
+
+        until(reserve, f"another test run frees the addresses of {release}", seconds=200)
+        yield
 
 
 def start_and_check(cluster, release, *, keeps_tail):
@@ -51,7 +73,7 @@ def test_nodes_that_stopped_at_different_indexes_end_with_equal_state(release, t
     for keeps_tail in (True, False):
         directory = tmp_path / ("tail" if keeps_tail else "none")  # A socket's path is short.
         data.unpack(release, directory)
-        with cluster_of(release, directory, **PATIENT) as cluster:
+        with reserved_addresses(release), cluster_of(release, directory, **PATIENT) as cluster:
             tails[keeps_tail] = start_and_check(cluster, release, keeps_tail=keeps_tail)
     assert tails[False] == []
     assert sorted(state for _, state in tails[True]) == ["leased", "pending"]
