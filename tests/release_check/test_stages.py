@@ -11,6 +11,7 @@ import pytest
 from tests import ROOT
 from tests.end_to_end.patched import planted
 from tests.kernel.__main__ import SESSION
+from tests.release_check.not_tested import STATUS as NOT_TESTED
 from tests.release_check.run import named
 from tests.release_check.source_tree import SourceTree
 from tests.release_check.stage import FORMS, NORMAL, SHORT
@@ -36,7 +37,8 @@ def collected(arguments):
     """Return the tests that pytest selects. It fails if there are none."""
     command = [sys.executable, "-m", "pytest", "--collect-only", "--quiet", *arguments]
     listed = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
-    assert listed.returncode == 0, listed.stdout + listed.stderr
+    # The stages' plugin reports that no test has run.
+    assert listed.returncode in (0, NOT_TESTED), listed.stdout + listed.stderr
     return {line for line in listed.stdout.splitlines() if "::" in line}
 
 
