@@ -302,6 +302,7 @@ def test_the_portal_runs_without_privileges_and_comes_back(start: Start) -> None
     dev = start("--portal", "--nodes", "1")
     screen = dev.until(SCREEN)[0]
     assert "no tunnel runs" in screen
+    assert "the tunnel, nefia-demo, as stopped" in screen
     link, root = (
         re.search(r"http://\S+/login/\w+", screen)[0],
         re.search(r"logs: +(\S+)", screen)[1],

@@ -20,7 +20,7 @@ from pathlib import Path
 
 from nefia.base.errors import InvalidArgument
 from nefia.cli.dev.nodes import cluster_directory, lay_out
-from nefia.cli.dev.portal import DemoPortal, provide_programs, start_portal
+from nefia.cli.dev.portal import TUNNEL, DemoPortal, provide_programs, start_portal
 from nefia.cli.dev.supervisor import Supervisor, has_keyboard
 from nefia.cli.dev.web_client import WebClient
 from nefia.cli.output import show_event
@@ -107,6 +107,7 @@ def _introduction(
     if portal:
         yield f"VPN portal:   {portal.sign_in_url}  (signs you in once)"
         yield "              The portal is real, but no tunnel runs, so no device can connect."
+        yield f"              That is why commands show the tunnel, {TUNNEL}, as stopped."
     yield f"Files, logs:  {root}  ({'kept' if is_kept else 'removed'} on exit)\n"
     effect = "a failover" if count >= 3 else "a restart (a failover needs 3 nodes)"
     how = "press Enter here, or run" if has_keyboard() else "run"
