@@ -319,7 +319,14 @@ class Node:
         findings = self._findings
         own = HealthReport(priority=self._settings.priority, may_lead=self.may_lead)
         self.member_health = MemberHealth(
-            replica, findings, clock, mesh.calls, mesh.met, own, on_change=self._on_eligibility
+            replica,
+            findings,
+            clock,
+            mesh.calls,
+            mesh.met,
+            own,
+            on_change=self._on_eligibility,
+            drift_of=self.drift_monitor.drift_of,
         )
         self.drift_monitor.attach(self.member_health, mesh.met, self.forwarder, mesh.calls)
         self.failovers = FailoverRecorder(

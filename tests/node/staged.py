@@ -288,6 +288,7 @@ class StagedNode:
             self.mesh.met,
             HealthReport(),
             lambda *change: self.eligibility_changes.append(change),
+            drift_of=lambda node_id: "",
         )
         disk = SimpleNamespace(test_write=self._sync)
         self.survey = ReachSurvey(self.findings, self.health, disk, self.mesh, self.clock)

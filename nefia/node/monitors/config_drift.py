@@ -101,7 +101,6 @@ class DriftMonitor:
         """Take the parts that are built later, because the mesh needs `digest`."""
         self._health, self._met, self._forwarder, self._calls = member_health, met, forwarder, calls
         calls.serve(ALL_DIGESTS, lambda _, asked: SaltedDigests(_salted(self._raw, asked.salt)))
-        member_health.drift_of = self._drift_of
         member_health.update(settings=self.digest)
 
     def update(self, digests: Mapping[str, str]) -> None:
@@ -226,7 +225,8 @@ class DriftMonitor:
             if not _is_file(key) or (key in own and key in leaders)
         ]
 
-    def _drift_of(self, node_id: str) -> str:
+    def drift_of(self, node_id: str) -> str:
+        """Return in words how the member's settings differ from the leader's, or ""."""
         health = self._health
         keys, report = self._keys_of(node_id), health.report_of(node_id)
         if keys == [] and report and not health.own.may_lead and node_id != health.leader_id:
@@ -252,7 +252,7 @@ class DriftMonitor:
             judged = health.connected()
         else:
             judged = [node_id] if self._met(leader_id) else []
-        found = {each: self._drift_of(each) for each in judged if self._keys_of(each)}
+        found = {each: self.drift_of(each) for each in judged if self._keys_of(each)}
         if not found:
             return None
         keys = dict.fromkeys(key for each in found for key in self._keys_of(each) or ())

@@ -209,6 +209,7 @@ class MemberHealth:
         met: Callable[[str], Welcome | None],
         own: HealthReport,
         on_change: Callable[[str, Eligibility], None],
+        drift_of: Callable[[str], str],
     ) -> None:
         self.own = own
         """This node's report. Change it with `update`."""
@@ -219,8 +220,8 @@ class MemberHealth:
         self.node_id = replica.raft.node_id
         self.leader_id = ""
         """The last known leader other than a witness. Drift is measured against it."""
-        self.drift_of: Callable[[str], str] = lambda node_id: ""
-        """Returns `Eligibility.drift`. `node.monitors.config_drift` sets it."""
+        self.drift_of = drift_of
+        """Returns a member's `Eligibility.drift`."""
         self.replica = replica
         self._findings = findings
         self._clock = clock
