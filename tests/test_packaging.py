@@ -134,7 +134,7 @@ def test_the_manual_page_is_of_these_commands() -> None:
 
 
 def test_the_manual_page_names_defaults() -> None:
-    assert "The lifetime in days.\nDefault: 3650.\n" in manual.render()
+    assert "The lifetime in days.\nFrom 1 to 36500.\nDefault: 3650.\n" in manual.render()
 
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])

@@ -43,6 +43,15 @@ def spelling(option: click.Option) -> str:
     return names if option.is_flag else f"{names} {_metavar(option)}"
 
 
+def constraints(option: click.Option) -> Iterator[str]:
+    """Yield as sentences the constraints that `--help` shows in brackets."""
+    if isinstance(option.type, click.IntRange):
+        least, most = option.type.min, option.type.max
+        yield f"At least {least}." if most is None else f"From {least} to {most}."
+    if option.required:
+        yield "Required."
+
+
 def _options(command: click.Command) -> list[click.Option]:
     return [each for each in command.params if isinstance(each, click.Option) and not each.hidden]
 

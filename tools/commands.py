@@ -13,7 +13,7 @@ import click
 
 from nefia.cli.framework import commands_of
 from nefia.cli.root import HEADINGS, SHORTCUTS, root
-from tools.command_tree import global_options, own_options, spelling, usage, walk
+from tools.command_tree import constraints, global_options, own_options, spelling, usage, walk
 
 PAGE = Path(__file__).resolve().parent.parent / "docs/reference/commands.md"
 SHARED_BY = 40
@@ -86,9 +86,7 @@ def _command(name: str, command: click.Command, shared: list[str]) -> Iterator[s
 
 
 def _row(option: click.Option) -> str:
-    meaning = _escaped(option.help or "")
-    if option.required:
-        meaning += " Required."
+    meaning = " ".join([_escaped(option.help or ""), *constraints(option)])
     if option.show_default:
         meaning += f" Default: `{option.default}`."
     # A bar would end the cell, and only some renderers allow an escaped one in code.

@@ -9,7 +9,7 @@ import click
 
 from nefia import __version__
 from nefia.cli.root import root
-from tools.command_tree import global_options, own_options, spelling, usage, walk
+from tools.command_tree import constraints, global_options, own_options, spelling, usage, walk
 
 BEGINNING = """\
 .\\" Made by `python -m tools.manual`.
@@ -115,6 +115,7 @@ def _option(option: click.Option) -> Iterator[str]:
     yield ".TP"
     yield f".B {_text(spelling(option))}"
     yield _text(option.help or "")
+    yield from map(_text, constraints(option))
     if option.show_default:
         yield _text(f"Default: {option.default}.")
 

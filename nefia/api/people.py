@@ -23,6 +23,7 @@ from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, Duration, NextCursor
 from nefia.base.errors import InvalidArgument
 
 MAX_LISTED_NAMES = 1_000
+MAX_DEVICE_LIMIT = 100
 LOST = "(lost)"
 """Shown as the group of a device that has lost the source of its group. It is no valid name, so no
 access rule can open anything to it."""
@@ -132,7 +133,7 @@ class PersonSettings(Who):
     """The group of all of the person's devices, whatever they or the claims say."""
     expires: Duration | None = None
     """How long from now until all of the person's access ends."""
-    device_limit: Annotated[int, Meta(ge=0, le=100)] | None = None
+    device_limit: Annotated[int, Meta(ge=0, le=MAX_DEVICE_LIMIT)] | None = None
     """The maximum number of devices. Existing devices stay, but none can be added above it."""
     unset: tuple[PersonSetting, ...] = ()
     """Settings to delete."""

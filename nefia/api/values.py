@@ -19,6 +19,9 @@ MAX_REASON_CHARACTERS = 200
 """The length of the reason that an operator gives for a change."""
 MAX_PAGE_RECORDS = 1_000
 MAX_CLAIM_TASKS = 1_000
+MAX_PRIORITY = 1_000_000
+"""Priorities range from the negative of this to this."""
+MAX_ATTEMPTS = 1_000
 MAX_DELIVERY_BYTES = 32
 MAX_EVENTS = 1_000
 """The length of the history. A new event displaces the oldest."""

@@ -17,6 +17,8 @@ from nefia.cli.output import form, json_line, note, show_data, write_data
 
 PAGE_RECORDS = 500
 """The page size when all records are wanted."""
+LIMIT_RANGE = f"From 1 to {MAX_PAGE_RECORDS}, or more with -o json."
+"""What the help says of the `limit` of `show_list`."""
 
 
 class Page(Protocol):

@@ -17,7 +17,7 @@ from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS, Answer
 from nefia.admin.task_text import MAX_QUOTED_CHARACTERS
 from nefia.api import queue as api
 from nefia.api.action import Change
-from nefia.api.values import Json
+from nefia.api.values import MAX_CLAIM_TASKS, Json
 from nefia.base.encodings import decode_text
 from nefia.base.errors import InvalidArgument, NefiaError, TooLarge
 from nefia.cli.completion import queue_names, task_ids
@@ -40,7 +40,7 @@ from nefia.cli.output import (
     show_record,
     show_records,
 )
-from nefia.cli.paging import all_pages, show_list
+from nefia.cli.paging import LIMIT_RANGE, all_pages, show_list
 from nefia.cli.tasks import failures
 from nefia.cli.tasks.push import push
 from nefia.cli.tasks.result import outcome_text
@@ -86,7 +86,9 @@ queue.add_command(work)
 )
 @_duration_option("--lease", "How long the lease lasts. By default, 30s.")
 @_duration_option("--wait", "How long to wait for a task to become ready.")
-@click.option("--limit", type=int, help="Claim up to this many tasks at once.")
+@click.option(
+    "--limit", type=int, help=f"Claim up to this many tasks at once. From 1 to {MAX_CLAIM_TASKS}."
+)
 @changing
 @pass_setup
 def claim(setup: Setup, /, worker: str | None, **params: Any) -> None:
@@ -321,7 +323,7 @@ def show_one(setup: Setup, /, **params: Any) -> None:
     help="Only tasks that are dead, or whose command has not exited with 0. A task is left out if "
     "the same payload has since been pushed again for its queue and host.",
 )
-@click.option("--limit", type=int, help="Show at most this many tasks.")
+@click.option("--limit", type=int, help=f"Show at most this many tasks. {LIMIT_RANGE}")
 @click.option("--cursor", help="Continue after the previous page, with the cursor that it printed.")
 @reading_state
 @pass_setup

@@ -19,7 +19,7 @@ from nefia.base.errors import NefiaError
 from nefia.cli.framework import Group, Setup, given, pass_setup
 from nefia.cli.options import changing, reading_state, timeout_option
 from nefia.cli.output import show, show_data, show_error, show_record, show_records
-from nefia.cli.paging import show_list
+from nefia.cli.paging import LIMIT_RANGE, show_list
 
 
 @click.group(cls=Group)
@@ -110,7 +110,7 @@ def show_one(setup: Setup, /, **params: Any) -> None:
 
 @session.command("list")
 @click.option("--host", help="Only sessions on this host.")
-@click.option("--limit", type=int, help="Show at most this many sessions.")
+@click.option("--limit", type=int, help=f"Show at most this many sessions. {LIMIT_RANGE}")
 @click.option("--cursor", help="Continue after the previous page, with the cursor that it printed.")
 @reading_state
 @pass_setup

@@ -8,10 +8,12 @@ enforced while commands are applied, so all nodes of a cluster must have the sam
 
 from __future__ import annotations
 
+from nefia.api.values import MAX_ATTEMPTS as MAX_ATTEMPTS
 from nefia.api.values import MAX_CLAIM_TASKS as MAX_CLAIM_TASKS
 from nefia.api.values import MAX_DELIVERY_BYTES as MAX_DELIVERY_BYTES
 from nefia.api.values import MAX_EVENTS as MAX_EVENTS
 from nefia.api.values import MAX_PAGE_RECORDS as MAX_PAGE_RECORDS
+from nefia.api.values import MAX_PRIORITY as MAX_PRIORITY
 from nefia.api.values import MAX_REASON_CHARACTERS as MAX_REASON_CHARACTERS
 
 SECOND_MS = 1_000
@@ -45,8 +47,6 @@ MAX_MACHINE_NAME_BYTES = 40
 """The size of an embedded state machine's name. The handshake has no room for more."""
 MAX_APPLICATION_BYTES = 512 * 1024
 """The size of a command for an embedded state machine."""
-MAX_PRIORITY = 1_000_000
-"""Priorities range from the negative of this to this."""
 MAX_COUNTED = 2**63 - 1
 """The largest term, token or task number. msgpack and all file formats can hold it."""
 MAX_RESTORED = 2**53 - 1
@@ -69,7 +69,6 @@ MAX_PERIOD_MS = 32 * DAY_MS
 """The longest period of a schedule: a month, with room for a change of the clocks."""
 MIN_LEASE_MS = SECOND_MS
 MAX_LEASE_MS = DAY_MS
-MAX_ATTEMPTS = 1_000
 MIN_SESSION_ID_DIGITS = 8
 MAX_SESSION_ID_DIGITS = 64
 MAX_TASK_ID_DIGITS = 20

@@ -10,6 +10,7 @@ import click
 from nefia.cli.root import root
 from tests import ROOT
 from tools import commands
+from tools.command_tree import own_options, spelling
 
 PAGE = ROOT / "docs/reference/commands.md"
 
@@ -46,4 +47,16 @@ def test_every_command_has_a_section_with_all_its_options():
 def test_a_required_option_and_a_default_are_marked():
     page = commands.render()
     assert "| `--node ID` | The node's id. Required. |" in page
-    assert "The lifetime in days. Default: `3650`. |" in page
+    assert "The lifetime in days. From 1 to 36500. Default: `3650`. |" in page
+
+
+def test_every_option_that_takes_a_number_states_its_range():
+    rows = commands.render().splitlines()
+    for context in offered(click.Context(root, info_name="nefia")):
+        for option in own_options(context.command):
+            # A token is copied from a claim, so nobody chooses it.
+            if isinstance(option.type, click.types.IntParamType) and option.opts != ["--token"]:
+                found = [row for row in rows if row.startswith(f"| `{spelling(option)}` |")]
+                assert found, option
+                for row in found:
+                    assert re.search(r"From -?\d+ to \d+|At least \d+", row), row

@@ -12,6 +12,7 @@ from nefia.admin.why import faults
 from nefia.api.cluster import GetHistory, GetMembers, GetStatus
 from nefia.api.legacy.status import remarks_of
 from nefia.api.status import Status
+from nefia.api.values import MAX_EVENTS
 from nefia.base.errors import (
     EXIT_DEGRADED,
     AddressUnavailable,
@@ -146,7 +147,7 @@ def _remark(kind: str, *texts: str | None) -> None:
     "--limit",
     type=click.IntRange(1),
     metavar="N",
-    help="Show only the newest N events. By default, 100.",
+    help=f"Show only the newest N events. By default, 100. At most {MAX_EVENTS}.",
 )
 @reading_state
 @pass_setup

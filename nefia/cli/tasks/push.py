@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from nefia.admin.client import Answer
 from nefia.api import queue as api
 from nefia.api.action import Change
-from nefia.api.values import Duration
+from nefia.api.values import MAX_ATTEMPTS, MAX_PRIORITY, Duration
 from nefia.cli.completion import queue_names
 from nefia.cli.framework import NefiaCommand, Setup, given, pass_setup
 from nefia.cli.options import api_duration, changing, json_value
@@ -66,7 +66,11 @@ def _zone(_: click.Context, __: click.Parameter, name: str | None) -> ZoneInfo |
     "--queue", shell_complete=queue_names, help='The queue\'s name. By default, "default".'
 )
 @click.option("--host", help="The host that the task is for.")
-@click.option("--priority", type=int, help="Tasks with a higher priority are claimed first.")
+@click.option(
+    "--priority",
+    type=int,
+    help=f"Tasks with a higher priority are claimed first. From -{MAX_PRIORITY} to {MAX_PRIORITY}.",
+)
 @click.option(
     "--delay",
     metavar="DURATION",
@@ -74,7 +78,11 @@ def _zone(_: click.Context, __: click.Parameter, name: str | None) -> ZoneInfo |
     help="How long the task waits before it can be claimed.",
 )
 @click.option("--key", help="A deduplication key: a second push with it changes nothing.")
-@click.option("--max-attempts", type=int, help="The task is dead after this many attempts.")
+@click.option(
+    "--max-attempts",
+    type=int,
+    help=f"The task is dead after this many attempts. From 1 to {MAX_ATTEMPTS}.",
+)
 @click.option(
     "--hosts", metavar="HOST,...", help="Push one task for each of these hosts, with one payload."
 )

@@ -77,7 +77,12 @@ def add(setup: Setup, name: str, subject: str) -> None:
 @_who
 @click.option("--group", metavar="NAME", help="The group of all their devices.")
 @period_option("--expires", "All their access ends after this long, such as 30d, or never.")
-@click.option("--device-limit", type=int, metavar="COUNT", help="The most devices.")
+@click.option(
+    "--device-limit",
+    type=int,
+    metavar="COUNT",
+    help=f"The most devices. From 0 to {api.MAX_DEVICE_LIMIT}.",
+)
 @click.option("--unset", multiple=True, type=_SETTINGS, help="Delete this setting.")
 @changing
 @pass_setup
