@@ -32,6 +32,7 @@ echo MODULES=list > "$1/etc/initramfs-tools/conf.d/small"
 printf "virtio_pci\\nvirtio_blk\\next4\\ncrc32c_generic\\n" \
 > "$1/usr/share/initramfs-tools/modules.d/guest"
 """
+LOCK = ROOT / "packaging/development.txt"
 TEST_PACKAGES = ("pytest", "pytest-timeout", "pytest-trio", "hypothesis")
 SITE_PACKAGES = f"opt/venv/lib/python{PYTHON}/site-packages"
 CODE = ("nefia", "tests", "tools", "benchmarks", "packaging", "docs", "fixtures")
@@ -83,7 +84,7 @@ def system_disk() -> Path:
     """Return a disk of Debian with nefia's dependencies. It is rebuilt only when those change."""
     dependencies = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
     packages = (*dependencies, *TEST_PACKAGES)
-    base, recipe = debian(), repr((packages, FILES, SETUP))
+    base, recipe = debian(), repr((packages, LOCK.read_text(), FILES, SETUP))
     disk = base.with_name(f"{base.name}-{hashlib.sha256(recipe.encode()).hexdigest()[:8]}.img")
     if not disk.exists():
         with tempfile.TemporaryDirectory(dir=base.parent) as name:
@@ -96,7 +97,7 @@ def system_disk() -> Path:
 
 
 def _install(root: Path, packages: tuple[str, ...]) -> None:
-    pip = (sys.executable, "-m", "pip", "install", "-qq", "--no-compile")
+    pip = (sys.executable, "-m", "pip", "install", "-qq", "--no-compile", "--constraint", LOCK)
     for_guest = (f"--python-version={PYTHON}", "--only-binary=:all:", "--root-user-action=ignore")
     subprocess.run([*pip, *for_guest, "--target", root / SITE_PACKAGES, *packages], check=True)
     for name, text in FILES.items():

@@ -12,6 +12,7 @@ import subprocess
 import sys
 import sysconfig
 import tempfile
+from importlib.metadata import version
 from pathlib import Path
 
 import pytest
@@ -21,9 +22,12 @@ from tools.debian_system import system
 
 TESTS = ("kill_timer", "frozen_guard", "cgroups", "loop", "address", "kernel_lease")
 PACKAGES = "python3,python3-attr,libpython3-dev,libc6-dev,gcc"
+MSGSPEC = version("msgspec")
+BUILT = f"opt/msgspec-{MSGSPEC}"
+"""The directory in the cached system that has this environment's version of msgspec."""
 PYTHON = """#!/bin/sh
 lib={root}/lib/i386-linux-gnu
-export PYTHONHOME={root}/usr PYTHONPATH={checkout}:{root}/opt:{packages}
+export PYTHONHOME={root}/usr PYTHONPATH={checkout}:{root}/{built}:{packages}
 libraries=$lib:{root}/usr/lib/i386-linux-gnu
 exec $lib/ld-linux.so.2 --library-path $libraries {root}/usr/bin/python3 "$@"
 """
@@ -33,24 +37,24 @@ def build_msgspec(root: Path) -> None:
     """It has no wheel for i386."""
     with tempfile.TemporaryDirectory() as directory:
         pip = (sys.executable, "-m", "pip", "download", "--quiet", "--no-deps", "--dest", directory)
-        subprocess.run([*pip, "--no-binary=msgspec", "msgspec"], check=True)
+        subprocess.run([*pip, "--no-binary=msgspec", f"msgspec=={MSGSPEC}"], check=True)
         shutil.unpack_archive(next(Path(directory).iterdir()), directory)
         source = next(Path(directory).rglob("_core.c")).parent
-        shutil.copytree(source, root / "opt/msgspec", dirs_exist_ok=True)
+        shutil.copytree(source, root / BUILT / "msgspec", dirs_exist_ok=True)
     (root / "tmp").mkdir(exist_ok=True)
-    gcc = ("gcc", "-shared", "-fPIC", "-I/usr/include/python3.11", "-o", "/opt/msgspec/_core.so")
-    subprocess.run(["chroot", root, *gcc, "/opt/msgspec/_core.c"], check=True)
+    core = f"/{BUILT}/msgspec/_core"
+    gcc = ("gcc", "-shared", "-fPIC", "-I/usr/include/python3.11", "-o", f"{core}.so")
+    subprocess.run(["chroot", root, *gcc, f"{core}.c"], check=True)
 
 
 def main() -> int:
     root = system("bookworm", "--architectures=i386", "--variant=extract", f"--include={PACKAGES}")
-    if not (root / "opt/msgspec/_core.so").exists():
+    if not (root / BUILT / "msgspec/_core.so").exists():
         build_msgspec(root)
     with tempfile.TemporaryDirectory() as directory:
         python = Path(directory, "python")
-        python.write_text(
-            PYTHON.format(root=root, checkout=ROOT, packages=sysconfig.get_path("purelib"))
-        )
+        packages = sysconfig.get_path("purelib")
+        python.write_text(PYTHON.format(root=root, checkout=ROOT, built=BUILT, packages=packages))
         python.chmod(0o755)
         subprocess.run([python, "-c", "import sys; assert sys.maxsize < 2**32"], check=True)
         sys.executable = str(python)

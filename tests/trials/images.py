@@ -22,7 +22,12 @@ from tools.debian_system import layer
 
 INSTALL = "apt-get install --yes --no-install-recommends wireguard-tools wireguard-go"
 """It leaves out the recommended kernel, which a container does not need."""
-RECIPE = (ROOT / "packaging/requirements.txt", *sorted(ROOT.glob("packaging/debian/*")))
+RECIPE = (
+    ROOT / "pyproject.toml",
+    ROOT / "tools/debian_package.py",
+    ROOT / "packaging/requirements.txt",
+    *sorted(ROOT.glob("packaging/debian/*")),
+)
 DOWNLOADED = "--no-install-recommends haproxy ufw openresolv postgresql"
 """The packages that a scenario may install, although its machines have no network."""
 MEMORY, NEEDED_BYTES = Path("/dev/shm"), 3 << 30
