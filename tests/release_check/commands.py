@@ -43,6 +43,9 @@ def run_all(
             except TimeoutError:
                 failures.append(f"{module} was stopped at the limit of {minutes:g} minutes")
                 break
+            except Interrupted:
+                lacks.append("interrupted")
+                break
             lines = written.read().strip().splitlines() or ["no output"]
             notices = [line for line in lines if line.startswith(not_tested.PREFIX)]
             if status == not_tested.STATUS and notices:

@@ -37,7 +37,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 def pytest_sessionfinish(session: pytest.Session) -> None:
     is_worker = hasattr(session.config, "workerinput")
-    if is_worker or session.exitstatus != pytest.ExitCode.OK:
+    if is_worker or session.config.option.collectonly or session.exitstatus != pytest.ExitCode.OK:
         return
     reports = session.config.pluginmanager.get_plugin("terminalreporter").stats
     reasons = [each.longrepr[2].removeprefix("Skipped: ") for each in reports.get("skipped", ())]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import secrets
 import sys
 import time
@@ -10,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from attrs import asdict, evolve, field, frozen
-from attrs.validators import in_, instance_of, matches_re
+from attrs.validators import ge, in_, instance_of, lt, matches_re
 
 from tests.release_check.source_tree import SourceTree
 from tests.release_check.stage import FORMS, NORMAL, Stage
@@ -18,21 +19,24 @@ from tests.release_check.stage import FORMS, NORMAL, Stage
 PASSED, FAILED, NOT_RUN = "passed", "failed", "not run"
 COLUMNS = ("stage", "source tree", "result", "minutes", "reason")
 
+_TEXT = instance_of(str)
+_SECONDS = [ge(0), lt(math.inf)]
+
 
 @frozen
 class Result:
-    stage: str
-    product: str
+    stage: str = field(validator=_TEXT)
+    product: str = field(validator=_TEXT)
     """The id of the files on which every stage depends."""
-    tree: str
+    tree: str = field(validator=_TEXT)
     """The id of all that this stage depends on."""
     form: str = field(validator=in_(FORMS))
     log: str = field(validator=matches_re(r"\w[\w.-]*\.log"))
     """The name of the run's log, which no run on any other machine has."""
-    began: float = field(validator=instance_of((int, float)))
+    began: float = field(validator=_SECONDS)
     outcome: str = field(default=NOT_RUN, validator=in_((PASSED, FAILED, NOT_RUN)))
-    reason: str = "running, or killed"
-    seconds: float = field(default=0.0, validator=instance_of((int, float)))
+    reason: str = field(default="running, or killed", validator=_TEXT)
+    seconds: float = field(default=0.0, validator=_SECONDS)
 
 
 def encode(results: Iterable[Result]) -> str:
@@ -40,8 +44,20 @@ def encode(results: Iterable[Result]) -> str:
 
 
 def decode(text: str | bytes) -> list[Result]:
-    """Raise ValueError or TypeError if the text is corrupt."""
-    return [Result(**each) for each in json.loads(text)]
+    """Raise ValueError, with a message for people, if the text is corrupt."""
+    try:
+        runs = json.loads(text)
+    except ValueError:
+        raise ValueError("it is not JSON") from None
+    if not isinstance(runs, list):
+        raise ValueError("it is not a list of runs")
+    results = []
+    for number, run in enumerate(runs, start=1):
+        try:
+            results.append(Result(**run))
+        except (ValueError, TypeError):
+            raise ValueError(f"run {number} has a missing, unknown or invalid field") from None
+    return results
 
 
 def elapsed_seconds(results: Iterable[Result]) -> float:
@@ -67,9 +83,9 @@ class Record:
         self._path = path
         self.tree = tree
         try:
-            self.results = decode(path.read_text()) if path.exists() else []
-        except (ValueError, TypeError) as error:
-            sys.exit(f"{path} is corrupt ({error.args[0]}). Repair it, or delete it to start over.")
+            self.results = decode(path.read_bytes()) if path.exists() else []
+        except ValueError as error:
+            sys.exit(f"{path} is corrupt ({error}). Repair it, or delete it to start over.")
 
     def begin(self, stage: Stage, form: str) -> int:
         """Return the run's number, for `end`."""
@@ -84,12 +100,16 @@ class Record:
         self.results[number] = evolve(begun, outcome=outcome, reason=reason, seconds=seconds)
         self._save()
 
-    def merge(self, others: Iterable[Result]) -> list[Result]:
-        """Add the runs of another checkout, and return those that are news here."""
+    def news_in(self, others: Iterable[Result]) -> list[Result]:
+        """Return the runs that this record lacks, or whose end it lacks."""
         runs = {each.log: each for each in self.results}
         # A run that was exported before its end has no duration yet.
-        news = [new for new in others if new.log not in runs or new.seconds > runs[new.log].seconds]
-        runs |= {each.log: each for each in news}
+        return [new for new in others if new.log not in runs or new.seconds > runs[new.log].seconds]
+
+    def merge(self, others: Iterable[Result]) -> list[Result]:
+        """Add the runs of another checkout, and return those that are news here."""
+        news = self.news_in(others)
+        runs = {each.log: each for each in (*self.results, *news)}
         self.results = sorted(runs.values(), key=lambda each: each.began)
         self._save()
         return news
@@ -119,8 +139,8 @@ class Record:
         current = [runs[-1] for stage in stages if (runs := self._on_this_tree(stage))]
         attempts = [each for each in self.results if each.product == self.tree.product]
         return (
-            f"The current results took {_hours(elapsed_seconds(current))}, and their stages' "
-            f"own times add up to {_hours(sum(each.seconds for each in current))}.\n"
+            f"The current results took {_hours(elapsed_seconds(current))}. Stages can overlap, and "
+            f"their own times add up to {_hours(sum(each.seconds for each in current))}.\n"
             f"With the attempts before them, the check of this product took "
             f"{_hours(elapsed_seconds(attempts))}."
         )
@@ -135,7 +155,10 @@ class Record:
         if not runs:
             return stage.name, "", NOT_RUN, "", "never started"
         last = runs[-1]
-        reasons = [last.reason] if last.reason else []
+        result = last.outcome if last.form == NORMAL else f"{last.outcome} ({last.form})"
+        reasons = [] if here else [f"{result} on other files"]
+        if last.reason:
+            reasons.append(last.reason)
         # Neither a second attempt nor an edit of a test may hide that a stage has failed.
         attempts = [each for each in self.results if each.stage == stage.name and each is not last]
         failed_on = [each.product for each in attempts if each.outcome == FAILED]
@@ -143,8 +166,8 @@ class Record:
             reasons.append(f"other failures on this product: {failures}")
         return (
             stage.name,
-            last.tree if here else f"{last.tree} (outdated)",
-            last.outcome if last.form == NORMAL else f"{last.outcome} ({last.form})",
+            last.tree,
+            result if here else "outdated",
             f"{last.seconds / 60:.1f}",
             "; ".join(reasons).replace("|", "\\|"),
         )

@@ -20,7 +20,7 @@ from pathlib import Path
 
 from tests import ROOT
 from tests.release_check.archive import export_results, import_results
-from tests.release_check.commands import Interrupted, run_all
+from tests.release_check.commands import run_all
 from tests.release_check.needs import first_unmet
 from tests.release_check.record import FAILED, NOT_RUN, PASSED, Record
 from tests.release_check.source_tree import SourceTree
@@ -40,12 +40,18 @@ def state_for(stage: Stage, tree: SourceTree) -> object:
     return tree.id_for(stage), tree.modification_times(stage)
 
 
+def report(stage: Stage, news: str) -> None:
+    print(f"{time.strftime('%H:%M')} {stage.name}: {news}", flush=True)
+
+
 class Runner:
     """Runs stages in threads, and records their results, even if they are interrupted."""
 
     def __init__(self, record: Record, checkout: Path) -> None:
         self._record = record
         self._checkout = checkout
+        self._product = record.tree.product
+        """The product for which nox has installed the packages."""
         self._interrupted = threading.Event()
         self._recording = threading.Lock()
         self._installing = threading.Lock()  # apt refuses to run twice.
@@ -72,10 +78,13 @@ class Runner:
             return
         with self._recording:
             tree = self._record.tree = SourceTree(self._checkout)
+            if tree.product != self._product:
+                report(stage, "not started, since the product has changed. Start the check again.")
+                return
             before = state_for(stage, tree)
             number = self._record.begin(stage, form)
             log = DIRECTORY / self._record.results[number].log
-        print(f"{time.strftime('%H:%M')} {stage.name}: see {log}", flush=True)
+        report(stage, f"see {log}")
         began, outcome, reason = time.monotonic(), NOT_RUN, "interrupted"
         try:
             with self._installing:
@@ -91,14 +100,12 @@ class Runner:
             if ended[0] == PASSED and state_for(stage, SourceTree(self._checkout)) != before:
                 ended = NOT_RUN, "the source tree changed while it ran"
             outcome, reason = ended
-        except Interrupted:
-            pass
         finally:
             if outcome == FAILED:
                 reason = f"{reason} ({log.name})"
             with self._recording:
                 self._record.end(number, outcome, reason, time.monotonic() - began)
-            print(f"{time.strftime('%H:%M')} {stage.name}: {outcome}. {reason}".strip(), flush=True)
+            report(stage, f"{outcome}. {reason}".strip())
 
 
 @contextmanager
@@ -148,6 +155,8 @@ def parse(arguments: Sequence[str] | None, stages: Sequence[Stage]) -> argparse.
     options = parser.parse_intermixed_args(arguments)
     if options.jobs < 1:
         parser.error("--jobs must be at least 1")
+    if (options.export or options.imports) and (options.names or options.form != NORMAL):
+        parser.error("--export and --import take one file with all results, and no stage or form")
     for name in options.names:
         if not named(name, stages):
             parser.error(f"no such stage: {name}; there are {', '.join(s.name for s in stages)}")
@@ -171,12 +180,17 @@ def main(
     (checkout / DIRECTORY).mkdir(parents=True, exist_ok=True)
     record = Record(checkout / DIRECTORY / "results.json", SourceTree(checkout))
     if options.export:
+        if options.export.resolve().is_relative_to(checkout.resolve()):
+            sys.exit(
+                f"Nothing was exported: {options.export} is in the checkout, where a new file can "
+                "outdate all results. Choose a place outside it."
+            )
         export_results(record, checkout / DIRECTORY, options.export)
         return 0
     if options.imports:
         with locked(checkout):
             for path in options.imports:
-                import_results(record, checkout / DIRECTORY, path)
+                import_results(record, checkout / DIRECTORY, path, {each.name for each in stages})
         return 0
     if options.list:
         for stage in chosen:

@@ -19,7 +19,7 @@ class Stage:
     """Each template is a module with its arguments, for `python -m`.
 
     `{a|b|c}` stands for a in the short form, b in the normal and c in the full one, and `{a|b}`
-    for `{a|b|b}`. A template that is then empty is left out. `$SEED` depends on the source tree.
+    for `{a|b|b}`. A template that is then empty is left out. `$SEED` depends on the product.
     """
 
     name: str

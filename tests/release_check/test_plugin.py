@@ -29,6 +29,7 @@ def run_pytest(directory, bodies, *arguments):
         (["pass", LACKS], "-p xdist.plugin -n 1", 77, "NOT TESTED: 1 skipped (needs wg)"),
         ([ELSEWHERE], "", 77, "NOT TESTED: no test has run"),
         (["assert 0", LACKS], "", 1, ""),
+        (["pass"], "--collect-only", 0, ""),
     ],
 )
 def test_a_skip_is_no_pass_and_hides_no_failure(tmp_path, bodies, arguments, status, notice):

@@ -1,6 +1,8 @@
 """The runner, on stages of a few lines in a repository of their own."""
 
+import errno
 import fcntl
+import json
 import re
 import shutil
 import signal
@@ -32,6 +34,7 @@ IS_B = 'do \'open(".nox/b", "w")\''
 PAUSES = "do 'import signal; signal.pause()'"
 HANGS_UP = "do 'import os, signal; os.kill(os.getppid(), signal.SIGHUP)'"
 INTERRUPTS = "do 'import os, signal; os.kill(os.getppid(), signal.SIGTERM); signal.pause()'"
+RUN = {"stage": "a", "product": "", "tree": "", "form": "short", "log": "a.log", "began": 0}
 
 
 class Check:
@@ -89,7 +92,7 @@ def restored_signals():
         ([FAILS, PASSES], "failed", "do exited with 1: AssertionError: two owners (001-a-"),
         ([LACKS, PASSES], "not run", "needs a freezer"),
         ([LACKS, "do exit(77)"], "failed", "do exited with 77: no output; needs a freezer"),
-        (['do \'open("new", "w")\''], "not run", "the source tree changed while it ran"),
+        (['do \'open("new", "w")\''], "outdated", "not run on other files; the source tree"),
         ([UNDOES_AN_EDIT], "not run", "the source tree changed while it ran"),
     ],
 )
@@ -119,6 +122,20 @@ def test_it_resumes_after_an_interruption(check):
     assert check.row("c") == ("", "not run", "never started")
     assert check("", first, Stage("b", ["do 2"]), last) == 0
     assert [call for call in check.calls() if call.isdigit()] == ["1", "2", "3"]
+
+
+@pytest.mark.usefixtures("restored_signals")
+def test_an_interruption_does_not_hide_a_command_that_has_failed(check):
+    run.interrupt_on_signals()
+    check("", Stage("a", [FAILS, INTERRUPTS]))
+    assert check.row("a")[1] == "failed"
+    assert "two owners; interrupted" in check.row("a")[2]
+
+
+def test_no_stage_starts_after_the_product_has_changed(check, capsys):
+    assert check("", Stage("a", ['do \'open("lock.txt", "w")\'']), Stage("b", [PASSES])) == 1
+    assert check.row("b") == ("", "not run", "never started")
+    assert "b: not started, since the product has changed" in capsys.readouterr().out
 
 
 def test_stages_run_side_by_side_and_each_keeps_its_result(check):
@@ -159,7 +176,7 @@ def test_a_pass_counts_only_for_its_tree_which_has_its_own_seed(check):
     tree = check.row("a")[0]
     (check.checkout / "do.py").write_text(f"{PROGRAM}\n")
     assert check("--table", stage) == 1
-    assert check.row("a")[0] == f"{tree} (outdated)"
+    assert check.row("a") == (tree, "outdated", "passed on other files")
     assert check("", stage) == 0
     first, second, third = check.calls()
     assert first == second != third
@@ -175,7 +192,7 @@ def test_an_edit_of_markdown_outdates_only_the_stages_that_read_it(check):
     assert check("--table", *stages) == 0
     (check.checkout / "guide.md").write_text("second")
     assert check("--table", *stages) == 1
-    assert ["outdated" in check.row(name)[0] for name in "ab"] == [False, True]
+    assert [check.row(name)[1] for name in "ab"] == ["passed", "outdated"]
 
 
 def test_a_corrected_test_runs_again_alone_and_meets_the_same_seed(check):
@@ -199,7 +216,7 @@ def test_a_change_of_a_stage_outdates_only_that_stage(check, change):
     a, b = Stage("a", ["do 1"]), Stage("b", ["do 1"])
     check("", a, b)
     assert check("--table", evolve(a, **change), b) == 1
-    assert ["outdated" in check.row(name)[0] for name in "ab"] == [True, False]
+    assert [check.row(name)[1] for name in "ab"] == ["outdated", "passed"]
 
 
 def test_another_machine_resumes_from_an_export(check, elsewhere, tmp_path):
@@ -216,14 +233,15 @@ def test_another_machine_resumes_from_an_export(check, elsewhere, tmp_path):
     assert "246" in (directory / results[0].log).read_text()
 
 
-def test_an_imported_pass_counts_only_for_the_same_files(check, elsewhere, tmp_path):
+def test_an_imported_pass_counts_only_for_the_same_files(check, elsewhere, tmp_path, capsys):
     stage = Stage("a", [PASSES])
     check("", stage)
     check(f"--export {tmp_path}/a.zip", stage)
     elsewhere.write("nefia/new.py", "")
     elsewhere(f"--import {tmp_path}/a.zip", stage)
     assert elsewhere("--table", stage) == 1
-    assert "outdated" in elsewhere.row("a")[0]
+    assert elsewhere.row("a")[1] == "outdated"
+    assert "and so outdated: 1 run." in capsys.readouterr().out
 
 
 def test_an_imported_pass_does_not_hide_a_later_failure(check, elsewhere, tmp_path):
@@ -250,15 +268,79 @@ def test_an_export_during_a_run_gives_way_to_a_later_export(check, elsewhere, tm
     assert rows == ["not run", "passed", "passed"]
 
 
-def test_a_file_that_is_no_export_is_refused(check, tmp_path):
-    results = '[{"stage":"","product":"","tree":"","form":"short","log":"../a.log","began":0}]'
-    with zipfile.ZipFile(tmp_path / "outside.zip", "w") as archive:
-        archive.writestr("results.json", results)
-        archive.writestr("../a.log", "")
-    for path in (tmp_path / "outside.zip", tmp_path / "missing.zip", check.checkout / "do.py"):
-        with pytest.raises(SystemExit, match="is not a file that --export wrote"):
-            check(f"--import {path}")
+@pytest.mark.parametrize(
+    ("files", "cause"),
+    [
+        ({"letter.txt": ""}, "it has no results.json"),
+        ({"results.json": "[]", "letter.txt": ""}, "belongs to no run, 'letter.txt'"),
+        ({"results.json": "["}, "it is not JSON"),
+        ({"results.json": "{}"}, "it is not a list of runs"),
+        ({"results.json": json.dumps([RUN, 1])}, "run 2 has"),
+        ({"results.json": json.dumps([RUN | {"reason": 1}])}, "run 1 has"),
+        ({"results.json": json.dumps([RUN | {"seconds": float("nan")}])}, "run 1 has"),
+        ({"results.json": json.dumps([RUN | {"log": "../a.log"}]), "../a.log": ""}, "run 1 has"),
+    ],
+)
+def test_an_archive_that_is_no_export_is_not_imported_or_replaced(check, tmp_path, files, cause):
+    check.write(run.DIRECTORY / "results.json", json.dumps([RUN]))
+    with zipfile.ZipFile(path := tmp_path / "other.zip", "w") as archive:
+        for name, text in files.items():
+            archive.writestr(name, text)
+    before = path.read_bytes()
+    for option in ("--import", "--export"):
+        with pytest.raises(SystemExit, match=cause):
+            check(f"{option} {path}")
+    assert path.read_bytes() == before
     assert not (check.checkout / ".nox/a.log").exists()
+
+
+def test_a_wrong_path_is_refused(check, tmp_path):
+    check.write(run.DIRECTORY / "results.json", json.dumps([RUN]))
+    (tmp_path / "letter").write_text("text")
+    (tmp_path / "link").symlink_to(check.checkout)
+    causes = {"letter": "not a ZIP file", "no/a.zip": "No such file", ".": "not a regular file"}
+    for option in ("--import", "--export"):
+        for name, cause in causes.items():
+            with pytest.raises(SystemExit, match=cause):
+                check(f"{option} {tmp_path / name}")
+    with pytest.raises(SystemExit, match="is in the checkout"):
+        check(f"--export {tmp_path}/link/a.zip")
+    assert (tmp_path / "letter").read_text() == "text"
+    assert not (check.checkout / "a.zip").exists()
+
+
+def test_an_export_replaces_another_only_if_no_run_is_lost(check, elsewhere, tmp_path, capsys):
+    a, b = Stage("a", [PASSES]), Stage("b", [PASSES])
+    export = f"--export {tmp_path}/a.zip"
+    with pytest.raises(SystemExit, match="nothing to export"):
+        check(export, a)
+    assert check("", a) == check(export, a) == elsewhere("", b) == 0
+    with pytest.raises(SystemExit, match="it has 1 run that this checkout lacks"):
+        elsewhere(export, b)
+    elsewhere(f"--import {tmp_path}/a.zip", b)
+    assert "the stages that this checkout lacks: a." in capsys.readouterr().out
+    assert elsewhere(export, b) == 0
+    assert "Exported 2 runs" in capsys.readouterr().out
+
+
+def test_a_full_disk_leaves_the_earlier_export(check, tmp_path, monkeypatch):
+    def fail(*_):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    check("", Stage("a", [PASSES]))
+    check(f"--export {tmp_path}/a.zip")
+    before = (tmp_path / "a.zip").read_bytes()
+    monkeypatch.setattr(zipfile.ZipFile, "write", fail)
+    with pytest.raises(SystemExit, match="No space left"):
+        check(f"--export {tmp_path}/a.zip")
+    assert (tmp_path / "a.zip").read_bytes() == before
+
+
+@pytest.mark.parametrize("arguments", ["--export x a", "--import x a", "--export x --short"])
+def test_an_archive_cannot_be_limited_to_some_results(check, capsys, arguments):
+    with pytest.raises(SystemExit):
+        check(arguments, Stage("a", [PASSES]))
+    assert "no stage or form" in capsys.readouterr().err
 
 
 def test_the_table_says_how_long_the_check_took_without_its_pauses(check, capsys):
