@@ -15,32 +15,8 @@ import signal
 import sys
 
 from tests.kernel.guest import run_in_guest
+from tests.kernel.session import SESSION
 
-SESSION = (
-    "tests/guard/test_kernel_lease.py",
-    "tests/guard/test_kernel_locks.py",
-    "tests/guard/test_kill_timer.py",
-    "tests/guard/test_watchdog.py",
-    "tests/guard/test_cgroups.py",
-    "tests/guard/test_address.py",
-    "tests/guard/test_address_fencing.py",
-    "tests/guard/test_wireguard.py",
-    "tests/guard/test_link_owner.py",
-    "tests/guard/test_tunnel_source.py",
-    "tests/hub/access/test_access_tables.py",
-    "tests/hub/answers/test_answer_table.py",
-    "tests/hub/connections/test_conntrack.py",
-    "tests/hub/connections/test_inherited_entries.py",
-    "tests/end_to_end/test_access.py",
-    "tests/end_to_end/test_networkd.py",
-    "tests/end_to_end/test_flows.py",
-    "tests/end_to_end/test_gateway.py",
-    "tests/end_to_end/test_tunnel_test.py",
-    "tests/end_to_end/test_open_connections.py",
-    "tests/end_to_end/test_like_wg_quick.py",
-    "tests/end_to_end/test_protection.py",
-    "tests/kernel",
-)
 PYTEST = (
     *("pytest", "-p", "no:cacheprovider", "-p", "tests.kernel.early_report"),
     *("--timeout=900", "--verbose", "--durations=25"),

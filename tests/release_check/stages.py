@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from tests.kernel.__main__ import SESSION
+from tests.kernel.session import SESSION
 from tests.release_check.needs import (
     AS_ROOT,
     CONTAINERS,
@@ -65,11 +65,6 @@ TESTS = (
         for version in ("3.12", "3.13", "3.14")
     ),
     Stage(
-        "python-mixed",
-        ["tests.trials.mixed_pythons 3.11 3.14 --seed $SEED --stories {20|300|3000}"],
-        HISTORY,
-    ),
-    Stage(
         "lowest",
         [
             f"{OTHER_PYTHON} 3.11 --lowest {PARALLEL} {{{VERSION_SENSITIVE}|{EVERY_DEPENDENCY}}}",
@@ -82,20 +77,13 @@ TESTS = (
         [f"{OTHER_PYTHON} 3.11 --newest {PARALLEL} {{{VERSION_SENSITIVE}|{EVERY_DEPENDENCY}}}"],
         SUITE,
     ),
-    Stage("i386", [f"tests.trials.i386 {PLUGIN} --quiet {{-k kill_timer|}}"], NETWORK + IMAGES),
-    Stage(
-        "arm64",
-        [f"tests.trials.arm64 {PLUGIN} --quiet"],
-        (
-            *IMAGES,
-            debian("qemu-user-static", "qemu-aarch64-static"),
-            debian("gcc-aarch64-linux-gnu", "aarch64-linux-gnu-gcc"),
-            library("libc6-dev-arm64-cross"),
-        ),
-    ),
+    *shards("mutants", 4, "tests.mutants.run --jobs 1 --shard $I/{200|$N}", NETWORK),
+    Stage("manual", ["tools.website"]),
 )
+"""These use every page, and all but `manual` use all test code."""
 
 SIMULATIONS = (
+    Stage("oracle", [f"{SIMULATE} availability --seconds 10 --seeds {{2|200}}"]),
     Stage("fuzz", ["tests.fuzz.run --seed $SEED --inputs {10000|500000|6000000}"]),
     Stage("seeds-core", [f"{SIMULATE} core --seeds {{4|300|5000}} --hash-seeds {{1|20}}"]),
     Stage(
@@ -111,9 +99,12 @@ SIMULATIONS = (
             f"{SIMULATE} hostile-clients --seconds 10 --seeds {{1|30|500}} --hash-seeds {{1|4}}",
         ],
     ),
-    Stage("oracle", [f"{SIMULATE} availability --seconds 10 --seeds {{2|200}}"]),
     Stage("model", ["tests.model.run {late services:safety|}"], SPIN),
-    *shards("mutants", 4, "tests.mutants.run --jobs 1 --shard $I/{200|$N}", NETWORK),
+    Stage(
+        "python-mixed",
+        ["tests.trials.mixed_pythons 3.11 3.14 --seed $SEED --stories {20|300|3000}"],
+        HISTORY,
+    ),
 )
 
 DAEMONS = (
@@ -251,7 +242,6 @@ DAEMONS = (
 
 COMPANY = (*CONTAINERS, debian("pebble"), debian("curl"))
 DEBIAN = (
-    Stage("manual", ["tools.website"]),
     Stage("install", ["tests.trials.install"], AS_ROOT),
     Stage("setup", ["tests.trials.first_hub"], COMPANY),
     Stage("alerts", ["tests.trials.alerts"], COMPANY),
@@ -302,6 +292,17 @@ DEBIAN = (
     Stage("socket", ["tests.trials.worker_socket"], CONTAINERS),
     Stage("schedule", ["tests.trials.scheduled_jobs --rounds {1|2|10}"], CONTAINERS),
     Stage("attempts", ["tests.trials.attempts", "{|tests.trials.attempts --docker}"], CONTAINERS),
+    Stage("i386", [f"tests.trials.i386 {PLUGIN} --quiet {{-k kill_timer|}}"], NETWORK + IMAGES),
+    Stage(
+        "arm64",
+        [f"tests.trials.arm64 {PLUGIN} --quiet"],
+        (
+            *IMAGES,
+            debian("qemu-user-static", "qemu-aarch64-static"),
+            debian("gcc-aarch64-linux-gnu", "aarch64-linux-gnu-gcc"),
+            library("libc6-dev-arm64-cross"),
+        ),
+    ),
 )
 
 
@@ -331,12 +332,12 @@ ONLY_ON_THE_HOST = "last_release"
 """The guest would skip this test, for lack of the git history. The stage `tests` runs it."""
 COPIES = f"not ({SURVIVAL} or {CLIENTS} or {ONLY_ON_THE_HOST})"
 KERNEL = (
-    kernel("1", for_guest_in("tests/guard/"), sample="kernel_lease"),
-    kernel("2", for_guest_in("tests/hub/"), sample="inherited_entries"),
-    kernel("3", f"tests/kernel --ignore {HUBS}", sample="module"),
-    kernel("4", end_to_end("networkd", "like_wg_quick", "protection"), sample="networkd"),
-    kernel("5", end_to_end("access", "flows"), sample="flows"),
-    kernel("6", end_to_end("gateway", "tunnel_test"), sample="test_gateway"),
+    kernel("guard", for_guest_in("tests/guard/"), sample="kernel_lease"),
+    kernel("tables", for_guest_in("tests/hub/"), sample="inherited_entries"),
+    kernel("system", f"tests/kernel --ignore {HUBS}", sample="module"),
+    kernel("host", end_to_end("networkd", "like_wg_quick", "protection"), sample="networkd"),
+    kernel("access", end_to_end("access", "flows"), sample="flows"),
+    kernel("gateway", end_to_end("gateway", "tunnel_test"), sample="test_gateway"),
     kernel("hubs", f"{HUBS} -k 'not ({UNDER_LOAD})'", sample="apparmor"),
     kernel("load", f"{HUBS} -k '{UNDER_LOAD}'", sample="deletes"),
     kernel("survival", f"{CONNECTIONS} -k '{SURVIVAL}'", sample="outlast"),
@@ -345,7 +346,9 @@ KERNEL = (
 )
 """The guest's tests, divided so that each part keeps the time limit on a slow CPU."""
 
-STAGES = (*TESTS, *SIMULATIONS, *DAEMONS, *DEBIAN, *KERNEL)
+STAGES = (*SIMULATIONS, *DAEMONS, *DEBIAN, *KERNEL, *TESTS)
+"""Fresh seeds come first, since a bug that they find outdates everything. The correction of any
+trial outdates `TESTS`."""
 
 if __name__ == "__main__":  # The workflow makes a job of each name.
     print(json.dumps([stage.name for stage in STAGES]))

@@ -10,12 +10,11 @@ import pytest
 
 from tests import ROOT
 from tests.end_to_end.patched import planted
-from tests.kernel.__main__ import SESSION
-from tests.release_check.not_tested import STATUS as NOT_TESTED
+from tests.kernel.session import SESSION
 from tests.release_check.run import named
 from tests.release_check.source_tree import SourceTree
 from tests.release_check.stage import FORMS, NORMAL, SHORT
-from tests.release_check.stages import KERNEL, ONLY_ON_THE_HOST, SCENARIOS, STAGES
+from tests.release_check.stages import CONNECTIONS, KERNEL, ONLY_ON_THE_HOST, SCENARIOS, STAGES
 from tests.simulation.run import SIMULATORS
 from tests.trials import failover_mutants, machines
 
@@ -37,8 +36,7 @@ def collected(arguments):
     """Return the tests that pytest selects. It fails if there are none."""
     command = [sys.executable, "-m", "pytest", "--collect-only", "--quiet", *arguments]
     listed = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
-    # The stages' plugin reports that no test has run.
-    assert listed.returncode in (0, NOT_TESTED), listed.stdout + listed.stderr
+    assert listed.returncode == 0, listed.stdout + listed.stderr
     return {line for line in listed.stdout.splitlines() if "::" in line}
 
 
@@ -71,9 +69,11 @@ def test_a_stage_depends_on_the_pages_and_the_test_code_that_it_uses():
     assert "tests/trials/paths/programs.py" in used["paths-broken"]
     assert "tests/simulation/core_simulator.py" in used["seeds-core"]
     assert {"tests/guard/test_kill_timer.py", "tests/conftest.py"} <= used["i386"]
-    assert {"tests/end_to_end/conftest.py", "tests/guard/plan_runner.py"} <= used["kernel-1"]
+    assert "tests/guard/plan_runner.py" in used["kernel-guard"]
+    assert "tests/end_to_end/conftest.py" in used["kernel-copies"]
+    assert CONNECTIONS in used["kernel-copies"] - used["kernel-guard"]
     assert "docs/design/testing.md" in used["manual"] & used["tests-1"]
-    for name in ("setup", "package-bookworm", "oracle", "docker-life", "fleet", "kernel-1"):
+    for name in ("setup", "package-bookworm", "oracle", "docker-life", "fleet", "kernel-guard"):
         assert not used[name] & {"docs/design/testing.md", "tests/trials/soak.py"}, name
 
 
