@@ -133,6 +133,11 @@ def test_the_manual_page_is_of_these_commands() -> None:
     assert (PACKAGING / "nefia.1").read_text() == manual.render()
 
 
+def test_the_manual_page_describes_the_groups() -> None:
+    section = manual.render().partition(".SS nefia tunnel log\n")[2].partition(".SS")[0]
+    assert "personal data" in section
+
+
 def test_the_manual_page_names_defaults() -> None:
     assert "The lifetime in days.\nFrom 1 to 36500.\nDefault: 3650.\n" in manual.render()
 

@@ -47,6 +47,7 @@ def constraints(option: click.Option) -> Iterator[str]:
     """Yield as sentences the constraints that `--help` shows in brackets."""
     if isinstance(option.type, click.IntRange):
         least, most = option.type.min, option.type.max
+        assert least is not None, f"{option.name} has no minimum"
         yield f"At least {least}." if most is None else f"From {least} to {most}."
     if option.required:
         yield "Required."

@@ -96,7 +96,7 @@ def render() -> str:
         lines += _option(option)
     lines.append(".SH COMMANDS")
     for name, command in walk("nefia", root):
-        if not isinstance(command, click.Group):
+        if command is not root:
             lines += _command(name, command)
     lines.append(ENDING.rstrip())
     for code, meaning in EXITS:

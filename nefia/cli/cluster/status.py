@@ -145,9 +145,9 @@ def _remark(kind: str, *texts: str | None) -> None:
 @click.command(cls=NefiaCommand)
 @click.option(
     "--limit",
-    type=click.IntRange(1),
+    type=click.IntRange(1, MAX_EVENTS),
     metavar="N",
-    help=f"Show only the newest N events. By default, 100. At most {MAX_EVENTS}.",
+    help="Show only the newest N events. By default, 100.",
 )
 @reading_state
 @pass_setup
