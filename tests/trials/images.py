@@ -72,7 +72,8 @@ def _installed(release: str, base: Path) -> Path:
         built = build(ROOT, release, root / "var/tmp")
         run_in(root, f"{INSTALL} /var/tmp/{built.name}")
 
-    return cached_layer(base, "nefia", b"".join(path.read_bytes() for path in RECIPE), install)
+    recipe = INSTALL.encode() + b"".join(path.read_bytes() for path in RECIPE)
+    return cached_layer(base, "nefia", recipe, install)
 
 
 def _downloaded(base: Path) -> Path:

@@ -188,7 +188,8 @@ class Site(Opened):
         needs = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
         pip = (sys.executable, "-m", "pip", "install", "--quiet", "--root-user-action=ignore")
         options = ("--python-version=3.11", "--only-binary=:all:", "--target", root / CODE)
-        subprocess.run([*pip, *options, *needs], check=True)
+        locked = ("--constraint", ROOT / "packaging/development.txt")
+        subprocess.run([*pip, *options, *locked, *needs], check=True)
         shutil.copytree(ROOT / "nefia", root / CODE / "nefia")
         shipped = {
             f"etc/systemd/system/{p.name}": for_debian(p.read_text())
