@@ -43,7 +43,7 @@ def import_results(record: Record, logs: Path, path: Path, stage_names: Collecti
             (logs / result.log).write_bytes(contents[result.log])
     print(f"Imported {_runs(news)} from {path}, and already had {len(results) - len(news)}.")
     if foreign := [each for each in news if each.product != record.tree.product]:
-        print(f"Of another product than {record.tree.product}, and so outdated: {_runs(foreign)}.")
+        print(f"{_runs(foreign)} tested another product, and cannot count here.")
     if unknown := sorted({each.stage for each in news if each.stage not in stage_names}):
         print(f"The table leaves out the stages that this checkout lacks: {', '.join(unknown)}.")
 

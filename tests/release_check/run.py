@@ -16,6 +16,7 @@ import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from contextlib import contextmanager, suppress
+from itertools import groupby
 from pathlib import Path
 
 from tests import ROOT
@@ -40,8 +41,8 @@ def state_for(stage: Stage, tree: SourceTree) -> object:
     return tree.id_for(stage), tree.modification_times(stage)
 
 
-def report(stage: Stage, news: str) -> None:
-    print(f"{time.strftime('%H:%M')} {stage.name}: {news}", flush=True)
+def report(stage: Stage, message: str) -> None:
+    print(f"{time.strftime('%H:%M')} {stage.name}: {message}", flush=True)
 
 
 class Runner:
@@ -51,16 +52,17 @@ class Runner:
         self._record = record
         self._checkout = checkout
         self._product = record.tree.product
-        """The product for which nox has installed the packages."""
+        self.product_has_changed = False
+        """Then no more stages start, since the packages that nox installed may be stale."""
         self._interrupted = threading.Event()
         self._recording = threading.Lock()
         self._installing = threading.Lock()  # apt refuses to run twice.
 
     def run(self, stages: Sequence[Stage], form: str, jobs: int) -> None:
-        """Run up to `jobs` stages at a time. Those that must be alone come last."""
+        """Start the stages in order, up to `jobs` at a time unless one must be alone."""
         with suppress(KeyboardInterrupt):
-            self._side_by_side([stage for stage in stages if not stage.alone], form, jobs)
-            self._side_by_side([stage for stage in stages if stage.alone], form, 1)
+            for alone, group in groupby(stages, key=lambda stage: stage.alone):
+                self._side_by_side(list(group), form, 1 if alone else jobs)
         self._record.tree = SourceTree(self._checkout)
 
     def _side_by_side(self, stages: Sequence[Stage], form: str, jobs: int) -> None:
@@ -74,12 +76,12 @@ class Runner:
                 raise
 
     def _run(self, stage: Stage, form: str, jobs: int) -> None:
-        if self._interrupted.is_set():
+        if self._interrupted.is_set() or self.product_has_changed:
             return
         with self._recording:
             tree = self._record.tree = SourceTree(self._checkout)
             if tree.product != self._product:
-                report(stage, "not started, since the product has changed. Start the check again.")
+                self.product_has_changed = True
                 return
             before = state_for(stage, tree)
             number = self._record.begin(stage, form)
@@ -196,6 +198,7 @@ def main(
         for stage in chosen:
             describe(stage, form, first_seed(record.tree))
         return 0
+    runner = Runner(record, checkout)
     if not options.table:
         due = [stage for stage in chosen if options.again or not record.has_passed(stage, form)]
         with locked(checkout):
@@ -203,7 +206,7 @@ def main(
                 return 0
             if skipped := ", ".join(stage.name for stage in chosen if stage not in due):
                 print(f"Skipping what has passed on this tree, unless you add --again: {skipped}")
-            Runner(record, checkout).run(due, form, options.jobs)
+            runner.run(due, form, options.jobs)
     passed = [stage for stage in stages if record.has_passed(stage, form)]
     summary = (
         f"{record.table(stages)}\n\n{len(passed)} of {len(stages)} stages have passed "
@@ -211,6 +214,9 @@ def main(
     )
     (checkout / DIRECTORY / "table.md").write_text(summary)
     print(f"\n{summary}", end="")
+    if runner.product_has_changed:
+        print("The check stopped early, because the product has changed. Start it again.")
+        return 1
     return 0 if all(stage in passed for stage in chosen) else 1
 
 

@@ -43,11 +43,11 @@ EVERY_DEPENDENCY = (
 """Between them these tests use every dependency."""
 
 TESTS = (
+    Stage("tests-alone", [f"pytest {PLUGIN} --quiet -m alone"], NETWORK, alone=True),
     *shards(
         "tests-simulated", 2, f"pytest {PARALLEL} -m '{SIMULATED}' --shard $I/{{24|$N}}", SUITE
     ),
     *shards("tests", 2, f"pytest {PARALLEL} -m '{SIDE_BY_SIDE}' --shard $I/{{30|$N}}", SUITE),
-    Stage("tests-alone", [f"pytest {PLUGIN} --quiet -m alone"], NETWORK, alone=True),
     Stage(
         "properties",
         [f"pytest {PARALLEL} -m hypothesis --hypothesis-profile thorough {{--shard 1/20|}}"],
@@ -123,16 +123,6 @@ DAEMONS = (
         ],
         NETWORK,
     ),
-    Stage(
-        "placement",
-        [
-            "tests.trials.eligibility --count {1|3|20} clients frozen one successor drain newest "
-            "preferred {|kills|kills flapping}",
-            "tests.trials.pauses_in_turn",
-        ],
-        NETWORK,
-        alone=True,
-    ),
     Stage("addresses", ["tests.trials.virtual_ips --count {2|5|20} many services frozen"], NETWORK),
     Stage("interruption", ["tests.trials.running_job --rounds {3|5|20}"], NETWORK),
     Stage("tunnels", ["tests.trials.tunnel_peers --trials {1|5|20} --peers {50|1000}"], NETWORK),
@@ -156,16 +146,6 @@ DAEMONS = (
         "rest",
         ["tests.trials.ssh_rest {--unacknowledged 30|--unacknowledged 30|}"],
         (*NETWORK, debian("openssh-server", "sshd"), debian("openssh-client", "ssh")),
-    ),
-    Stage(
-        "narrow",
-        [
-            "tests.trials.narrow_link {--narrow all|}",
-            "{|tests.trials.narrow_link --narrow all --delay-ms 10}",
-            "tests.trials.narrow_link --upload",
-        ],
-        NETWORK,
-        alone=True,
     ),
     Stage(
         "browser",
@@ -227,7 +207,6 @@ DAEMONS = (
         NETWORK,
     ),
     Stage("overload", ["tests.trials.overload {many_requests small_events pings|}"]),
-    Stage("ruleset", ["tests.trials.ruleset {idle --seconds 5|idle load}"], NETWORK, alone=True),
     Stage(
         "disturbances",
         [
@@ -236,7 +215,6 @@ DAEMONS = (
         ],
         NETWORK + HISTORY,
     ),
-    Stage("speed", ["benchmarks.regression --rounds {1|9|21}"], NETWORK + HISTORY, alone=True),
     Stage("soak", ["tests.trials.soak --minutes {5.25|7|60} --every {15|20|60}"], NETWORK),
 )
 
@@ -305,6 +283,32 @@ DEBIAN = (
     ),
 )
 
+ALONE = (
+    Stage(
+        "placement",
+        [
+            "tests.trials.eligibility --count {1|3|20} clients frozen one successor drain newest "
+            "preferred {|kills|kills flapping}",
+            "tests.trials.pauses_in_turn",
+        ],
+        NETWORK,
+        alone=True,
+    ),
+    Stage(
+        "narrow",
+        [
+            "tests.trials.narrow_link {--narrow all|}",
+            "{|tests.trials.narrow_link --narrow all --delay-ms 10}",
+            "tests.trials.narrow_link --upload",
+        ],
+        NETWORK,
+        alone=True,
+    ),
+    Stage("ruleset", ["tests.trials.ruleset {idle --seconds 5|idle load}"], NETWORK, alone=True),
+    Stage("speed", ["benchmarks.regression --rounds {1|9|21}"], NETWORK + HISTORY, alone=True),
+)
+"""They stand together, since the runner must let all others end before each such stage."""
+
 
 def kernel(name: str, tests: str, sample: str) -> Stage:
     """Return a stage that runs `tests` in the guest, or in its short form those named `sample`."""
@@ -346,7 +350,7 @@ KERNEL = (
 )
 """The guest's tests, divided so that each part keeps the time limit on a slow CPU."""
 
-STAGES = (*SIMULATIONS, *DAEMONS, *DEBIAN, *KERNEL, *TESTS)
+STAGES = (*SIMULATIONS, *DAEMONS, *DEBIAN, *ALONE, *KERNEL, *TESTS)
 """Fresh seeds come first, since a bug that they find outdates everything. The correction of any
 trial outdates `TESTS`."""
 

@@ -135,7 +135,7 @@ def test_an_interruption_does_not_hide_a_command_that_has_failed(check):
 def test_no_stage_starts_after_the_product_has_changed(check, capsys):
     assert check("", Stage("a", ['do \'open("lock.txt", "w")\'']), Stage("b", [PASSES])) == 1
     assert check.row("b") == ("", "not run", "never started")
-    assert "b: not started, since the product has changed" in capsys.readouterr().out
+    assert "stopped early, because the product has changed" in capsys.readouterr().out
 
 
 def test_stages_run_side_by_side_and_each_keeps_its_result(check):
@@ -143,10 +143,11 @@ def test_stages_run_side_by_side_and_each_keeps_its_result(check):
     assert [check.row(name)[1] for name in "ab"] == ["passed", "failed"]
 
 
-def test_a_stage_that_must_be_alone_begins_when_the_others_have_ended(check):
-    others = Stage("a", [AWAITS_B, "do 1"]), Stage("b", [IS_B])
-    assert check("--jobs 3", Stage("c", ["do 3"], alone=True), *others) == 0
-    assert check.calls()[-1] == "3"
+def test_a_stage_that_must_be_alone_keeps_its_place_and_overlaps_no_other(check):
+    before = Stage("a", [AWAITS_B, "do 1"]), Stage("b", [IS_B])
+    alone, after = Stage("c", ["do 3", "do 4"], alone=True), Stage("d", ["do 5"])
+    assert check("--jobs 4", *before, alone, after) == 0
+    assert check.calls()[-3:] == ["3", "4", "5"]
 
 
 @pytest.mark.usefixtures("restored_signals")
@@ -241,7 +242,7 @@ def test_an_imported_pass_counts_only_for_the_same_files(check, elsewhere, tmp_p
     elsewhere(f"--import {tmp_path}/a.zip", stage)
     assert elsewhere("--table", stage) == 1
     assert elsewhere.row("a")[1] == "outdated"
-    assert "and so outdated: 1 run." in capsys.readouterr().out
+    assert "1 run tested another product" in capsys.readouterr().out
 
 
 def test_an_imported_pass_does_not_hide_a_later_failure(check, elsewhere, tmp_path):

@@ -24,7 +24,7 @@ RUN_THE_SUITE = ("pytest", "tests.release_check.other_python")
 READ_EVERY_PAGE = ("tools.website",)
 ONLY_COPY = ("tests/kernel/image.py", "tests/mutants/tree.py", "tests/trials/docker.py")
 """These name the whole of tests/ only to copy it, or to leave it out of a copy."""
-GUESTS_DEFAULT = "tests/kernel/session.py"
+DEFAULT_GUEST_TESTS = "tests/kernel/session.py"
 """What it names does not count, because each stage of the guest names its own tests."""
 RUNNER = "tests/release_check/"
 LIST_OF_STAGES = "tests/release_check/stages.py"
@@ -80,13 +80,13 @@ class Usage:
         return any(map(path.match, FOUND_BY_NAME)) or self._references(name).is_program
 
     def _read(self, name: str) -> References:
-        if name == GUESTS_DEFAULT:
-            return References()
         package = name.rpartition("/")[0].replace("/", ".")
         try:
             found = references.in_source((self._checkout / name).read_bytes(), package)
         except (OSError, SyntaxError):  # Somebody is editing it.
             return References(files=frozenset({"*.py", "*.md"}))
+        if name == DEFAULT_GUEST_TESTS:
+            return References(modules=found.modules)
         return evolve(found, places=found.places - {*TEST_CODE}) if name in ONLY_COPY else found
 
     def _resolve_file(self, name: str) -> set[str]:
