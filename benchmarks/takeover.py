@@ -134,18 +134,14 @@ def main() -> None:
     install(options.release)
     versions = VERSIONS | {"release": options.release}
     titles = [LARGE_HUB] if options.only_large else [*SITES]
-    systems = {
-        f"{version} {title}": partial(SITES[title], release=release)
-        for title in titles
-        for version, release in versions.items()
-    }
     rows = []
-    with side_by_side(systems) as sites:
-        for fault in options.faults or FAULTS:
-            found = in_turn(sites, fault, options.trials)
-            for title in titles:
-                figures = [quantiles(found[f"{version} {title}"]) for version in versions]
-                rows.append([fault, title, *figures])
+    # Only two clusters run at once. Six can starve each other of CPU until their leases run out.
+    for title in titles:
+        systems = {name: partial(SITES[title], release=it) for name, it in versions.items()}
+        with side_by_side(systems) as sites:
+            for fault in options.faults or FAULTS:
+                found = in_turn(sites, fault, options.trials)
+                rows.append([fault, title, *(quantiles(found[name]) for name in versions)])
     print(table(["median / 90th percentile / worst", "", *versions], rows))
 
 
