@@ -100,6 +100,7 @@ from nefia.raft.timing import Options
 from nefia.raft.validation import ProtocolViolation
 from nefia.state.application import Host
 from nefia.state.cluster.clock import ClusterClock
+from nefia.state.cluster.events import detail_decoder
 from nefia.state.codec import Malformed
 from nefia.state.machine import Machine
 from nefia.storage.interface import LogStore
@@ -329,6 +330,7 @@ class Node:
             drift_of=self.drift_monitor.drift_of,
         )
         self.drift_monitor.attach(self.member_health, mesh.met, self.forwarder, mesh.calls)
+        detail_decoder()  # Otherwise a new leader would build it while its services wait to start.
         self.failovers = FailoverRecorder(
             self.history, self.member_health, lambda: self.services, self.calls, mesh.queue_seconds
         )

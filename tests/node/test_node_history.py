@@ -19,7 +19,7 @@ from nefia.base.errors import (
 )
 from nefia.node.cluster.member_reconciler import MIN_VOTERS_AFTER_CLEANUP
 from nefia.node.conditions.recorder import REPEAT_MS as QUIET_MS
-from nefia.state.cluster.events import shown, what_happened
+from nefia.state.cluster.events import detail_decoder, shown, what_happened
 from nefia.state.codec import FEATURES
 from nefia.state.commands import RemoveTasks
 from nefia.state.limits import CODED_PREFIX
@@ -438,3 +438,9 @@ async def test_codes_are_stored_only_once_every_voter_reads_them(nodes):
         assert (shown(drained).code, shown(drained).detail) == ("drained", f"{name} is drained")
         assert len(nodes.digests()) == 1
         await nodes.ask(nodes.leader, "resume", id=name)
+
+
+async def test_a_node_builds_the_slow_decoder_before_it_leads(nodes: Cluster) -> None:
+    detail_decoder.cache_clear()
+    await nodes.start("n1")
+    assert detail_decoder.cache_info().currsize == 1

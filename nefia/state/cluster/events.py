@@ -45,14 +45,15 @@ def decode_detail(
     if len(detail) > MAX_CODED_CHARACTERS:  # Its causes may nest too deeply to be put into words.
         return Undescribed(kind, detail)
     try:
-        what = _decoder().decode(detail)
+        what = detail_decoder().decode(detail)
     except (msgspec.MsgspecError, RecursionError):
         return Undescribed(kind, detail)
     return what if what.stored_kind == kind else Undescribed(kind, detail)
 
 
 @cache
-def _decoder() -> msgspec.json.Decoder[Happening]:
+def detail_decoder() -> msgspec.json.Decoder[Happening]:
+    """The first call takes tens of milliseconds, to resolve the annotations of all events."""
     return msgspec.json.Decoder(Union[*HAPPENINGS.values()])
 
 
