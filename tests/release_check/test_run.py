@@ -92,7 +92,11 @@ def restored_signals():
         ([FAILS, PASSES], "failed", "do exited with 1: AssertionError: two owners (001-a-"),
         ([LACKS, PASSES], "not run", "needs a freezer"),
         ([LACKS, "do exit(77)"], "failed", "do exited with 77: no output; needs a freezer"),
-        (['do \'open("new", "w")\''], "outdated", "not run on other files; the source tree"),
+        (
+            ['do \'open("new", "w")\''],
+            "outdated",
+            "not run on other files; the source tree changed while it ran",
+        ),
         ([UNDOES_AN_EDIT], "not run", "the source tree changed while it ran"),
     ],
 )
