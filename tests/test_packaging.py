@@ -19,14 +19,13 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from nefia import __version__
-from tests import PLAIN_FILES, ROOT
+from tests import DEVELOPMENT_LOCK, PLAIN_FILES, ROOT
 from tools import manual
 
 pytestmark = pytest.mark.release
 
 PACKAGING = ROOT / "packaging"
 LOCK = PACKAGING / "requirements.txt"
-DEVELOPMENT_LOCK = PACKAGING / "development.txt"
 INSTALLED = {
     "share/man/man1/nefia.1": "nefia.1",
     "share/bash-completion/completions/nefia": "completions/nefia.bash",

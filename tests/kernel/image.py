@@ -10,7 +10,7 @@ import tempfile
 import tomllib
 from pathlib import Path
 
-from tests import ROOT
+from tests import DEVELOPMENT_LOCK, ROOT
 from tools.debian_system import layer, system
 
 RELEASE, PYTHON = "bookworm", "3.11"
@@ -32,7 +32,6 @@ echo MODULES=list > "$1/etc/initramfs-tools/conf.d/small"
 printf "virtio_pci\\nvirtio_blk\\next4\\ncrc32c_generic\\n" \
 > "$1/usr/share/initramfs-tools/modules.d/guest"
 """
-LOCK = ROOT / "packaging/development.txt"
 TEST_PACKAGES = ("pytest", "pytest-timeout", "pytest-trio", "hypothesis")
 SITE_PACKAGES = f"opt/venv/lib/python{PYTHON}/site-packages"
 CODE = ("nefia", "tests", "tools", "benchmarks", "packaging", "docs", "fixtures")
@@ -84,7 +83,7 @@ def system_disk() -> Path:
     """Return a disk of Debian with nefia's dependencies. It is rebuilt only when those change."""
     dependencies = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
     packages = (*dependencies, *TEST_PACKAGES)
-    base, recipe = debian(), repr((packages, LOCK.read_text(), FILES, SETUP))
+    base, recipe = debian(), repr((packages, DEVELOPMENT_LOCK.read_text(), FILES, SETUP))
     disk = base.with_name(f"{base.name}-{hashlib.sha256(recipe.encode()).hexdigest()[:8]}.img")
     if not disk.exists():
         with tempfile.TemporaryDirectory(dir=base.parent) as name:
@@ -97,7 +96,7 @@ def system_disk() -> Path:
 
 
 def _install(root: Path, packages: tuple[str, ...]) -> None:
-    pip = (sys.executable, "-m", "pip", "install", "-qq", "--no-compile", "--constraint", LOCK)
+    pip = (sys.executable, "-m", "pip", "install", "-qq", "--no-compile", "-c", DEVELOPMENT_LOCK)
     for_guest = (f"--python-version={PYTHON}", "--only-binary=:all:", "--root-user-action=ignore")
     subprocess.run([*pip, *for_guest, "--target", root / SITE_PACKAGES, *packages], check=True)
     for name, text in FILES.items():

@@ -11,10 +11,11 @@ import subprocess
 import sys
 import tempfile
 
+from tests import DEVELOPMENT_LOCK
 from tests.release_check.not_tested import not_tested
 
 UV = (sys.executable, "-m", "uv", "--quiet")
-LOCK = "packaging/development.txt"
+LOCKED = ("--constraints", DEVELOPMENT_LOCK)
 LOWEST = "--resolution=lowest-direct --only-binary=:all: --all-extras -r pyproject.toml"
 
 
@@ -39,7 +40,7 @@ def main() -> int:
         install = (*UV, "pip", "install", "--python", venv)
         if options.lowest:
             subprocess.run([*install, *LOWEST.split()], check=True)
-        lock = () if options.lowest or options.newest else ("--constraints", LOCK)
+        lock = () if options.lowest or options.newest else LOCKED
         # Some tests install an earlier release with uv.
         subprocess.run([*install, *lock, "uv", "--editable", ".", "--group", "test"], check=True)
         os.environ["PATH"] = f"{venv}/bin:{os.environ['PATH']}"

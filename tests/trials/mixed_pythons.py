@@ -22,7 +22,7 @@ from nefia.base.errors import InvalidArgument, TooLarge
 from tests import ROOT
 from tests.end_to_end.cluster import PATIENT, Daemon, all_tasks, new_cluster
 from tests.release_check.not_tested import not_tested
-from tests.release_check.other_python import LOCK, UV, find
+from tests.release_check.other_python import LOCKED, UV, find
 from tests.state.any_python import NEW_CHARACTERS, UnicodeChoices, stories
 from tests.waiting import until
 
@@ -33,7 +33,7 @@ PUSHES = 300
 def environment(python, source, directory):
     """Install `source` for this Python, and return the environment's own Python."""
     subprocess.run([*UV, "venv", "--python", python, directory], check=True)
-    install = (*UV, "pip", "install", "--python", directory, "--constraints", ROOT / LOCK)
+    install = (*UV, "pip", "install", "--python", directory, *LOCKED)
     subprocess.run([*install, source], check=True)
     return f"{directory}/bin/python"
 

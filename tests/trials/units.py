@@ -33,7 +33,7 @@ from pathlib import Path
 from nefia.admin.client import AdminClient
 from nefia.base.errors import NefiaError
 from nefia.guard.linux import cgroups
-from tests import ROOT
+from tests import DEVELOPMENT_LOCK, ROOT
 from tests.end_to_end.nspawn import Machine
 from tests.end_to_end.patched import Patch, planted
 from tests.end_to_end.tunnels import new_pair, write_tunnel
@@ -188,7 +188,7 @@ class Site(Opened):
         needs = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
         pip = (sys.executable, "-m", "pip", "install", "--quiet", "--root-user-action=ignore")
         options = ("--python-version=3.11", "--only-binary=:all:", "--target", root / CODE)
-        locked = ("--constraint", ROOT / "packaging/development.txt")
+        locked = ("--constraint", DEVELOPMENT_LOCK)
         subprocess.run([*pip, *options, *locked, *needs], check=True)
         shutil.copytree(ROOT / "nefia", root / CODE / "nefia")
         shipped = {
