@@ -7,9 +7,9 @@ connections are put into the leader's kernel directly, spread over the peers. Be
 opens and closes 250 real TCP connections a second, which makes 500 changes. A takeover is the pause
 of a UDP stream, which has a packet every 20 ms. CPU is that of the daemons alone.
 
-Throughput is that of one upload through the idle hub, and through a tunnel of two peers that plain
-wg-quick runs with a masquerade rule. The exit status is 1 if the load has caused a failover, or a
-takeover has lost the connections.
+For throughput, uploads alternate between the idle hub and a tunnel of two peers that plain wg-quick
+runs with a masquerade rule. The exit status is 1 if the load has caused a failover, or a takeover
+has lost the connections.
 """
 
 from __future__ import annotations
@@ -52,6 +52,8 @@ LISTENERS = 8
 """A laptop's ports would not last for a single one, since each waits for a minute after its use."""
 EVENTS = ("switchover", "kill")
 SETTLE_SECONDS = 3.0
+UPLOADS = 9
+UPLOAD_SECONDS = 3
 
 
 def add_peers(office: NefiaOffice) -> None:
@@ -130,9 +132,9 @@ def figures(office: NefiaOffice, connections: int, trials: int, seconds: int) ->
     return found
 
 
-def megabits(office: NefiaOffice, seconds: int) -> float:
+def megabits(office: NefiaOffice) -> float:
     until(lambda: office.reaches_server(0), "the laptop reaches the server")
-    said = office.laptops[0].run("iperf3", "--json", "-c", IPV4.server, "-t", str(min(seconds, 15)))
+    said = office.laptops[0].run("iperf3", "--json", "-c", IPV4.server, "-t", str(UPLOAD_SECONDS))
     return json.loads(said)["end"]["sum_received"]["bits_per_second"] / 1e6
 
 
@@ -143,10 +145,21 @@ def replace_by_wg_quick(office: NefiaOffice) -> None:
     hub.run("sysctl", "-qw", "net.ipv4.ip_forward=1")
     hub.run("nft", f"flush ruleset\n{MASQUERADE.replace('outside', 'eth0')}")
     hub.run("ip", "address", "replace", f"{IPV4.virtual_ip}/24", "dev", "eth0")
-    hub.run("wg-quick", "up", str(office.write_hub_file()))  # It would take long for 1,000 peers.
-    office.laptops[0].run("ip", "link", "delete", "wg0")
-    office.laptops[0].run("ip", "neighbour", "flush", "all")
-    office.connect(0)
+    hub.run("wg-quick", "up", str(office.write_hub_file()))
+
+
+def throughputs(office: NefiaOffice) -> list[list[object]]:
+    with tempfile.TemporaryDirectory() as directory, NefiaOffice(Path(directory)) as plain:
+        replace_by_wg_quick(plain)
+        plain.connect(0)
+        sites = {"nefia": office, "wg-quick": plain}
+        for site in sites.values():
+            site.server.keep("iperf3", "-s", "-B", IPV4.server)
+        rates: dict[str, list[float]] = {name: [] for name in sites}
+        for _ in range(UPLOADS):
+            for name, site in sites.items():
+                rates[name].append(megabits(site))
+    return [[name, statistics.median(each), min(each), max(each)] for name, each in rates.items()]
 
 
 def main() -> None:
@@ -167,8 +180,7 @@ def main() -> None:
             office.connect(0)
             office.connect(1)
             office.await_endpoints()
-            office.server.keep("iperf3", "-s", "-B", IPV4.server)
-            speeds = [["nefia", megabits(office, options.seconds)]]
+            print(table(["Mbit/s", "median", "least", "most"], throughputs(office)), flush=True)
             rows = [["none", *figures(office, 0, options.trials, options.seconds)]]
             crowd = [str(FIRST_PEER + each) for each in range(PEERS - len(office.laptop_keys))]
             office.plant_connections(crowd, options.connections)
@@ -177,9 +189,6 @@ def main() -> None:
             rows.append([f"{options.connections:,}", *found])
             costs = ("leader's CPU", "standby's CPU", "leader's memory", "standby's memory")
             print(table(["connections", *costs, *EVENTS], rows), flush=True)
-            replace_by_wg_quick(office)
-            speeds.append(["wg-quick", megabits(office, options.seconds)])
-            print(table(["hub", "Mbit/s"], speeds))
 
 
 if __name__ == "__main__":
