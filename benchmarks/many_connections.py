@@ -53,7 +53,7 @@ LISTENERS = 8
 EVENTS = ("switchover", "kill")
 SETTLE_SECONDS = 3.0
 UPLOADS = 9
-UPLOAD_SECONDS = 3
+MAX_UPLOAD_SECONDS = 15
 
 
 def add_peers(office: NefiaOffice) -> None:
@@ -132,9 +132,10 @@ def figures(office: NefiaOffice, connections: int, trials: int, seconds: int) ->
     return found
 
 
-def megabits(office: NefiaOffice) -> float:
+def megabits(office: NefiaOffice, seconds: int) -> float:
     until(lambda: office.reaches_server(0), "the laptop reaches the server")
-    said = office.laptops[0].run("iperf3", "--json", "-c", IPV4.server, "-t", str(UPLOAD_SECONDS))
+    length = str(min(seconds, MAX_UPLOAD_SECONDS))
+    said = office.laptops[0].run("iperf3", "--json", "-c", IPV4.server, "-t", length)
     return json.loads(said)["end"]["sum_received"]["bits_per_second"] / 1e6
 
 
@@ -145,10 +146,11 @@ def replace_by_wg_quick(office: NefiaOffice) -> None:
     hub.run("sysctl", "-qw", "net.ipv4.ip_forward=1")
     hub.run("nft", f"flush ruleset\n{MASQUERADE.replace('outside', 'eth0')}")
     hub.run("ip", "address", "replace", f"{IPV4.virtual_ip}/24", "dev", "eth0")
+    # The file has only the two laptops, since wg-quick would take long for 1,000 peers.
     hub.run("wg-quick", "up", str(office.write_hub_file()))
 
 
-def throughputs(office: NefiaOffice) -> list[list[object]]:
+def throughputs(office: NefiaOffice, seconds: int) -> list[list[object]]:
     with tempfile.TemporaryDirectory() as directory, NefiaOffice(Path(directory)) as plain:
         replace_by_wg_quick(plain)
         plain.connect(0)
@@ -158,7 +160,7 @@ def throughputs(office: NefiaOffice) -> list[list[object]]:
         rates: dict[str, list[float]] = {name: [] for name in sites}
         for _ in range(UPLOADS):
             for name, site in sites.items():
-                rates[name].append(megabits(site))
+                rates[name].append(megabits(site, seconds))
     return [[name, statistics.median(each), min(each), max(each)] for name, each in rates.items()]
 
 
@@ -180,7 +182,8 @@ def main() -> None:
             office.connect(0)
             office.connect(1)
             office.await_endpoints()
-            print(table(["Mbit/s", "median", "least", "most"], throughputs(office)), flush=True)
+            rates = throughputs(office, options.seconds)
+            print(table(["Mbit/s", "median", "least", "most"], rates), flush=True)
             rows = [["none", *figures(office, 0, options.trials, options.seconds)]]
             crowd = [str(FIRST_PEER + each) for each in range(PEERS - len(office.laptop_keys))]
             office.plant_connections(crowd, options.connections)
