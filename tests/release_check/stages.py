@@ -206,7 +206,6 @@ DAEMONS = (
         ],
         NETWORK,
     ),
-    Stage("overload", ["tests.trials.overload {many_requests small_events pings|}"]),
     Stage(
         "disturbances",
         [
@@ -304,6 +303,7 @@ ALONE = (
         NETWORK,
         alone=True,
     ),
+    Stage("overload", ["tests.trials.overload {many_requests small_events pings|}"], alone=True),
     Stage("ruleset", ["tests.trials.ruleset {idle --seconds 5|idle load}"], NETWORK, alone=True),
     Stage("speed", ["benchmarks.regression --rounds {1|9|21}"], NETWORK + HISTORY, alone=True),
 )

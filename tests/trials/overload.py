@@ -453,7 +453,7 @@ def withstands(name: str, cluster: Cluster) -> bool:
     ended = set(cluster.daemons) - set(cluster.running)
     faults += [f"{each.node_id} ENDED\n{each.log_text[-1500:]}" for each in ended]
     if not status.get("is_leader") or status["term"] != term:
-        faults.append("DEPOSED")
+        faults.append(f"DEPOSED\n{leader.log_text[-1500:]}")
     if peak[grown] - before[grown] > MAX_GROWTH_MIB:
         faults.append("MEMORY")
     memory = f"{before[grown]} > {peak[grown]} > {after.get(grown)} MiB"
@@ -474,5 +474,6 @@ def run_attack(name: str) -> bool:
 
 
 if __name__ == "__main__":
-    withstood = [run_attack(name) for name in sys.argv[1:] or ATTACKS]
-    sys.exit(not all(withstood))
+    failed = [name for name in sys.argv[1:] or ATTACKS if not run_attack(name)]
+    if failed:
+        sys.exit(f"not withstood: {', '.join(failed)}")
