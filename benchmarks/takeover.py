@@ -32,7 +32,17 @@ from tests.waiting import at_leisure, until
 FAULTS = ("kill", "vanish", "switchover")
 RULES = ("staff any --default group:staff", "contractors 10.1.5.0/24 --port 22/tcp")
 PEERS_AT_ONCE = 50
-SHAKE_HANDS = 'for file; do wg setconf crowd "$file"; sleep 0.002; done'
+# wireguard-go deadlocks if its key changes while it reads the answer to a handshake. So the hub
+# is removed before the next file sets its key.
+SHAKE_HANDS = """
+hub=$1
+shift
+for file; do
+    wg setconf crowd "$file"
+    sleep 0.002
+    wg set crowd peer "$hub" remove
+done
+"""
 
 
 class Hub(Nefia):
@@ -93,7 +103,7 @@ class Hub(Nefia):
             files = [
                 *map(self._file_of, [key for key in peers if key not in heard][:PEERS_AT_ONCE])
             ]
-            host.run("sh", "-c", SHAKE_HANDS, "sh", *files)
+            host.run("sh", "-c", SHAKE_HANDS, "sh", public_key_of(self._key), *files)
             return not files
 
         until(are_connected, "all peers have had a handshake", 300)
