@@ -4,8 +4,8 @@
 
 Each attack gets three fresh nodes and lasts some seconds. Its line shows the longest wait of a
 bystander for a change, and the memory of the node that grew most: before, at its peak and after. It
-fails if a node has exited, the term has changed, or a node has grown too much. The leader's lease
-is half a second, so the machine must be otherwise idle.
+fails if a node has exited, stays silent or has grown too much, or if the leader was deposed. Its
+lease is half a second, so the machine must be otherwise idle.
 """
 
 from __future__ import annotations
@@ -449,10 +449,17 @@ def withstands(name: str, cluster: Cluster) -> bool:
         bystander.join()
     before, peak, after = bystander.before, bystander.peak, bystander.memory_mib()
     grown = max(peak, key=lambda node: peak[node] - before[node])
-    status = leader.ask("status", timeout=10.0) or {}
+    # After a flood of `status`, the leader would answer only when it has worked off the backlog.
+    follower = next(each for each in cluster.daemons if each is not leader)
+    asked = follower if name == "many_requests" else leader
+    status = asked.ask("status", timeout=10.0)
     ended = set(cluster.daemons) - set(cluster.running)
     faults += [f"{each.node_id} ENDED\n{each.log_text[-1500:]}" for each in ended]
-    if not status.get("is_leader") or status["term"] != term:
+    if status is None:
+        faults.append(f"{asked.node_id} SILENT")
+    elif (status["leader_id"], status["term"]) != (leader.node_id, term) or (
+        asked is leader and not status["is_leader"]
+    ):
         faults.append(f"DEPOSED\n{leader.log_text[-1500:]}")
     if peak[grown] - before[grown] > MAX_GROWTH_MIB:
         faults.append("MEMORY")
