@@ -5,9 +5,11 @@ never written again. If a test here fails, restore what was lost.
 """
 
 import hashlib
+import json
 import re
 import subprocess
 import sys
+import tempfile
 from contextlib import suppress
 from pathlib import Path
 
@@ -15,6 +17,7 @@ import pytest
 
 import nefia
 from tests import ROOT
+from tests.end_to_end.cluster import PATIENT, new_cluster
 from tests.manual.pages import blocks, commands, misuse
 from tools import surface
 
@@ -53,6 +56,10 @@ NEW_DEFAULTS = {
 }
 """`auto` differs from `retry` only where a service would stay down beside healthy nodes."""
 
+TESTED_WITH_ONE_VOTER = {"action status answers remarks[].data.voters"}
+"""`surface.answers` has two voters. Until the second has reported its health, the leader says that
+no standby is ready, instead of the remark that has this field."""
+
 
 def listing(release):
     return set((FIXTURES / release / "surface.txt").read_text().splitlines())
@@ -86,7 +93,20 @@ def today():
 @pytest.mark.end_to_end
 def test_nothing_of_any_release_is_lost(today):
     promised = set().union(*map(listing, DIGESTS)) - REPLACED_BY_C22B662 - CORRECTED - NEW_DEFAULTS
-    assert lost(promised, today) == []
+    assert lost(promised - TESTED_WITH_ONE_VOTER, today) == []
+
+
+@pytest.mark.end_to_end
+def test_a_remark_of_the_status_counts_the_voters():
+    service = {"name": "nothing", "kind": "hook", "on_promote": ["true"], "on_demote": ["true"]}
+    with (
+        tempfile.TemporaryDirectory(prefix="nefia-", ignore_cleanup_errors=True) as directory,
+        new_cluster(Path(directory), 1, raft=PATIENT) as cluster,
+    ):
+        config = cluster.daemons[0].config
+        config.write_text(json.dumps(json.loads(config.read_text()) | {"services": [service]}))
+        remarks = cluster.form().wait_leader().status()["remarks"]
+    assert {each["code"]: each["data"] for each in remarks}["too_few_voters"] == {"voters": 1}
 
 
 def test_only_what_c22b662_has_dropped_counts_as_a_conflict():
