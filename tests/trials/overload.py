@@ -453,13 +453,12 @@ def withstands(name: str, cluster: Cluster) -> bool:
     follower = next(each for each in cluster.daemons if each is not leader)
     asked = follower if name == "many_requests" else leader
     status = asked.ask("status", timeout=10.0)
+    unchanged = {"leader_id": leader.node_id, "term": term, "is_leader": asked is leader}
     ended = set(cluster.daemons) - set(cluster.running)
     faults += [f"{each.node_id} ENDED\n{each.log_text[-1500:]}" for each in ended]
     if status is None:
         faults.append(f"{asked.node_id} SILENT")
-    elif (status["leader_id"], status["term"]) != (leader.node_id, term) or (
-        asked is leader and not status["is_leader"]
-    ):
+    elif any(status[field] != value for field, value in unchanged.items()):
         faults.append(f"DEPOSED\n{leader.log_text[-1500:]}")
     if peak[grown] - before[grown] > MAX_GROWTH_MIB:
         faults.append("MEMORY")
