@@ -439,5 +439,5 @@ def test_a_hub_that_hangs_with_a_wrong_key_is_restarted_for_its_clients(tmp_path
         moved.touch()
         at_leisure(hung.exists, "the hub has a random key")
         new.host.run("nft", "delete", "table", "ip", "cloud")
-        at_leisure(lambda: "event=service_failed" in new.log_text, "the tunnel counts as failed")
+        at_leisure(lambda: "service_failed " in new.log_text, "the tunnel counts as failed")
         at_leisure(lambda: office.reaches_server(0), "a hub serves with the right key")
