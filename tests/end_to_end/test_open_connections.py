@@ -262,8 +262,9 @@ def test_a_copy_goes_with_its_device(tmp_path):
         # Only the next leader reads the file, in which another device has the second address.
         office.laptop_keys[1] = new_pair()
         office.write_hub_file()
-        office.cause("switchover")
-        second = office.active()
+        # The nodes notice the edit one by one, so a named successor could be refused for its drift.
+        office.nodes[first].call("transfer_leader")
+        second = office.active(but=first)
         assert not entries_of(office, second, IPV4.laptop(1))
         assert len(entries_of(office, second, IPV4.laptop(0))) >= len(traffic) - 1
         at_leisure(lambda: not entries_of(office, first, IPV4.laptop(0)), "the old ones are purged")
