@@ -5,7 +5,6 @@ never written again. If a test here fails, restore what was lost.
 """
 
 import hashlib
-import json
 import re
 import subprocess
 import sys
@@ -18,6 +17,7 @@ import pytest
 import nefia
 from tests import ROOT
 from tests.end_to_end.cluster import PATIENT, new_cluster
+from tests.end_to_end.test_power_loss import configure
 from tests.manual.pages import blocks, commands, misuse
 from tools import surface
 
@@ -103,8 +103,7 @@ def test_a_remark_of_the_status_counts_the_voters():
         tempfile.TemporaryDirectory(prefix="nefia-", ignore_cleanup_errors=True) as directory,
         new_cluster(Path(directory), 1, raft=PATIENT) as cluster,
     ):
-        config = cluster.daemons[0].config
-        config.write_text(json.dumps(json.loads(config.read_text()) | {"services": [service]}))
+        configure(cluster.daemons[0], service)
         remarks = cluster.form().wait_leader().status()["remarks"]
     assert {each["code"]: each["data"] for each in remarks}["too_few_voters"] == {"voters": 1}
 
