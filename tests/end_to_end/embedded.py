@@ -6,7 +6,7 @@ The service locks the file LOCK while it runs, and prints OVERLAP if it cannot. 
 its behaviour:
 
 * LOCK.stubborn: it ignores cancellation.
-* LOCK.blocks: it blocks the event loop if the file names its node.
+* LOCK.blocks: it blocks the event loop while the file names its node.
 * LOCK.untimed: no kill timer ends its process.
 """
 
@@ -19,6 +19,7 @@ import runpy
 import signal
 import sys
 import time
+from contextlib import suppress
 from pathlib import Path
 
 import trio
@@ -31,7 +32,6 @@ from tests import ROOT
 COUNTER = ROOT / "fixtures" / "embedding" / "counter.py"
 LOCK_MODE = 0o600
 LOOK_SECONDS = 0.02
-BLOCKED_SECONDS = 3.0
 
 
 def is_stubborn(lock: str) -> bool:
@@ -39,9 +39,9 @@ def is_stubborn(lock: str) -> bool:
 
 
 def block_if_told(lock: str, node_id: str) -> None:
-    told = Path(f"{lock}.blocks")
-    if told.exists() and told.read_text() == node_id:
-        time.sleep(BLOCKED_SECONDS)
+    with suppress(FileNotFoundError):
+        while Path(f"{lock}.blocks").read_text() == node_id:
+            time.sleep(LOOK_SECONDS)
 
 
 async def main(path: str, lock: str) -> None:

@@ -132,7 +132,7 @@ def test_the_service_never_runs_twice(workdir: Path) -> None:
 def test_a_service_that_blocks_the_loop_is_gone_in_time(workdir: Path) -> None:
     """The kernel's timer kills it, since the loop cannot even cancel it. Without the timer, two
     run."""
-    with new_cluster(workdir, of=Locking) as cluster:
+    with new_cluster(workdir, of=Locking, raft=PATIENT) as cluster:
         cluster.form()
         for is_timed in (True, False):
             serving(cluster)
