@@ -46,7 +46,7 @@ fit. Decoding this much blocks the node for up to 0.1 s."""
 MAX_REASON_CHARACTERS = 200
 """The length limit of the reason in `Malformed`, since some errors quote their whole input."""
 
-FEATURES = 7
+FEATURES = 8
 """The feature level: this program understands the commands of levels 1 to this one.
 
 Every release that adds commands raises it. Versions N and N+1 run together, so a command that N
