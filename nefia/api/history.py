@@ -88,6 +88,24 @@ class Switchover(Happening, tag="transfer"):
         return self.cause.reason if isinstance(self.cause, Requested) else str(self.cause)
 
 
+class DevicesBack(Struct, frozen=True):
+    """How the devices of all tunnels have answered the calls of a new hub."""
+
+    connected: Size
+    """The devices that were connected to the old hub, as far as the cluster knew. A device that
+    has left in the last few minutes counts too."""
+    answered: Size
+    """How many of them have completed a handshake with the new hub while it called them."""
+    within_ms: Size | None = None
+    """The time from the start of the downtime to the last answer. Null if no device has answered,
+    or if the downtime is unknown."""
+
+    def __str__(self) -> str:
+        devices = "device" if self.connected == 1 else "devices"
+        within = "" if self.within_ms is None else f" within {_in_seconds(self.within_ms)}"
+        return f"{self.answered} of {self.connected} {devices} answered{within}"
+
+
 class Failover(Happening, tag="failover"):
     """The services have moved, by a failover or a switchover."""
 
@@ -101,14 +119,22 @@ class Failover(Happening, tag="failover"):
     """Null if no member knows when the services last ran."""
     down: tuple[str, ...] = ()
     """The services that did not run yet when the event was recorded."""
+    devices: DevicesBack | None = None
+    """Null if no device was connected, or if the event is from before 0.7.0."""
 
     def __str__(self) -> str:
-        ms = self.downtime_ms
-        took = "" if ms is None else f"{ms / 1000:.{2 if ms < 1000 else 1}f} s"
+        took = "" if self.downtime_ms is None else _in_seconds(self.downtime_ms)
         outcome = f"services down {took or 'for an unknown time'}"
         if self.down:
             outcome = f"still down{took and f' after {took}'}: {', '.join(self.down)}"
+        if self.devices:
+            outcome += f"; {self.devices}"
         return f"{self.old} to {self.new}: {', then '.join(map(str, self.causes))}; {outcome}"
+
+
+def _in_seconds(ms: int) -> str:
+    decimals = 2 if ms < 1000 else 1
+    return f"{ms / 1000:.{decimals}f} s"
 
 
 # Members.
@@ -653,3 +679,5 @@ class LastFailover(Struct, kw_only=True):
     """All of it in one line."""
     causes: list[Coded] = []
     """Why they have moved."""
+    devices: DevicesBack | None = None
+    """How many of the connected devices have answered the new hub. Absent before 0.7.0."""

@@ -179,6 +179,7 @@ class FailoverRecorder:
             downtime_ms=what.downtime_ms,
             detail=str(what),
             causes=[cause.coded() for cause in what.causes],
+            devices=what.devices,
         )
 
     def _events(self) -> list[Event]:
