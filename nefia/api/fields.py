@@ -3,11 +3,26 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TypeVar
+from functools import cache
+from typing import Annotated, TypeAlias, TypeVar, get_args
 
-from msgspec import field
+from msgspec import Struct, field, structs
 
 T = TypeVar("T")
+
+_PUBLIC = object()
+Public: TypeAlias = Annotated[T, _PUBLIC]
+"""Marks a field of a warning, a cause or an event whose text is a name, or nefia's own words.
+
+Alerts and the HTTP listener show only such texts. Never mark a field that can hold a program's
+output or a client's public address.
+"""
+
+
+@cache
+def public_fields(kind: type[Struct]) -> frozenset[str]:
+    """Return the names of the fields that are declared as `Public[...]`."""
+    return frozenset(each.name for each in structs.fields(kind) if _PUBLIC in get_args(each.type))
 
 
 def always_sent(default: T) -> T:

@@ -11,7 +11,7 @@ from typing import Any, ClassVar, Literal, TypeAlias
 from msgspec import Struct, field
 from msgspec.structs import astuple
 
-from nefia.api.fields import derived_from
+from nefia.api.fields import Public, derived_from
 from nefia.api.remarks import Coded
 from nefia.api.remarks.causes import AnyCause, Requested
 from nefia.api.remarks.node import LowDisk, MemberKnowsOfLoss, MemberNotFenced, StateNearlyFull
@@ -43,7 +43,7 @@ class Undescribed(Happening, tag="unrecognized"):
     """Another version has recorded the event, and only this text is known."""
 
     says = "{text}"
-    of_kind: str
+    of_kind: Public[str]
     """The `kind` of the event."""
     text: str
 
@@ -80,7 +80,7 @@ class Switchover(Happening, tag="transfer"):
     """`leader` begins a switchover to the node, or to the best one if the event has no node."""
 
     says = "from {leader}"
-    leader: str
+    leader: Public[str]
     cause: AnyCause
 
     @property
@@ -109,15 +109,15 @@ class DevicesBack(Struct, frozen=True):
 class Failover(Happening, tag="failover"):
     """The services have moved, by a failover or a switchover."""
 
-    old: str = field(name="from")
+    old: Public[str] = field(name="from")
     """The node that ran the services before."""
-    new: str = field(name="to")
+    new: Public[str] = field(name="to")
     """The node that has taken them over."""
     causes: tuple[AnyCause, ...]
     """Why the old leadership has ended, and why a later one has before its services ran."""
     downtime_ms: Size | None = None
     """Null if no member knows when the services last ran."""
-    down: tuple[str, ...] = ()
+    down: Public[tuple[str, ...]] = ()
     """The services that did not run yet when the event was recorded."""
     devices: DevicesBack | None = None
     """Null if no device was connected, or if the event is from before 0.7.0."""
@@ -141,9 +141,9 @@ def _in_seconds(ms: int) -> str:
 
 
 class MembersChanged(Happening):
-    voters: tuple[str, ...]
+    voters: Public[tuple[str, ...]]
     """All voters after the change."""
-    learners: tuple[str, ...] = ()
+    learners: Public[tuple[str, ...]] = ()
 
     def __str__(self) -> str:
         learners = f"; learners: {', '.join(self.learners)}" if self.learners else ""
@@ -176,13 +176,13 @@ class Recovered(MembersChanged, tag="recovered"):
 
 class Moved(Happening, tag="moved"):
     says = "now at {address}"
-    address: str
+    address: Public[str]
 
 
 class NodeInvited(Happening, tag="invited"):
     """A user has created a token with which a machine can join as the node."""
 
-    node: str
+    node: Public[str]
     witness: bool
 
     def __str__(self) -> str:
@@ -194,20 +194,20 @@ class InvitationUsed(Happening, tag="invitation_used"):
     the services' files unless it is a witness. It names `address` as its own."""
 
     says = "the invitation of {node} was used from {remote}, for the address {address}"
-    node: str
+    node: Public[str]
     remote: str
-    address: str
+    address: Public[str]
     first_second: Size
 
 
 class Drained(Happening, tag="drained"):
     group, says = "maintenance", "{node} is drained"
-    node: str
+    node: Public[str]
 
 
 class Undrained(Happening, tag="undrained"):
     group, says = "maintenance", "{node} is resumed"
-    node: str
+    node: Public[str]
 
 
 # The health of a member.
@@ -224,7 +224,7 @@ class Unreachable(Happening, tag="unreachable"):
 
 class Returned(Happening, tag="returned"):
     says = "{node} is reachable again"
-    node: str
+    node: Public[str]
 
 
 class Unfit(Happening, tag="unfit"):
@@ -236,7 +236,7 @@ class Unfit(Happening, tag="unfit"):
 
 class FitAgain(Happening, tag="fit"):
     says = "{node} is eligible to lead again"
-    node: str
+    node: Public[str]
 
 
 class DiskLow(Happening, tag="disk_low"):
@@ -260,7 +260,7 @@ class CertificateExpiring(Happening, tag="certificate_expiring"):
     """A certificate that the node uses expires soon, or is not valid."""
 
     says = "{warning}"
-    warning: str
+    warning: Public[str]
 
 
 class LogCorrupted(Happening, tag="log_damaged"):
@@ -279,12 +279,12 @@ class LogRepaired(Happening, tag="log_healed"):
 
 class EntriesLost(Happening, tag="entries_lost"):
     says = MemberKnowsOfLoss.says
-    node: str
+    node: Public[str]
 
 
 class FencingFailed(Happening, tag="fencing_failed"):
     says = MemberNotFenced.says
-    node: str
+    node: Public[str]
 
 
 # The replicated state.
@@ -313,11 +313,11 @@ class StateFull(Happening, tag="state_full"):
     ratio: float
     """1 at the limit."""
     limit_bytes: Size | None
-    parts: str
+    parts: Public[str]
     """What takes the room, in words, with the largest part first."""
-    queue: str = ""
+    queue: Public[str] = ""
     """The largest queue. Empty unless the tasks are the largest part."""
-    task_state: str = ""
+    task_state: Public[str] = ""
     """The state of most tasks in that queue."""
 
     def __str__(self) -> str:
@@ -326,7 +326,7 @@ class StateFull(Happening, tag="state_full"):
 
 class CommandFailed(Happening, tag="command_failed"):
     says = "{action} could not be applied, and has changed nothing"
-    action: str
+    action: Public[str]
 
 
 # Conditions.
@@ -352,7 +352,7 @@ ConditionKey: TypeAlias = tuple[str, ...]
 class ConditionChange(Happening):
     condition: Coded
     """The fault, warning or notice."""
-    subject: tuple[str, ...]
+    subject: Public[tuple[str, ...]]
     """The names that tell it from other conditions with its code, such as a node and a service."""
     alerts: bool = False
     """True if somebody is to be told of this event."""
@@ -401,24 +401,24 @@ class ConfigPushed(Happening, tag="config_pushed"):
 
 class ServiceRuns(Happening, tag="service_runs"):
     group, says = "service", "{service} runs"
-    service: str
+    service: Public[str]
 
 
 class ServicesRunning(Happening, tag="services_running"):
     """All services run on the node."""
 
     says = "{services}"
-    services: tuple[str, ...]
+    services: Public[tuple[str, ...]]
 
 
 class ServiceStopped(Happening, tag="service_stopped"):
     group, says = "service", "{service} has stopped"
-    service: str
+    service: Public[str]
 
 
 class ServiceFailure(Happening, tag="service_failed"):
     says = "{service} failed: {error}"
-    service: str
+    service: Public[str]
     error: str
 
 
@@ -430,14 +430,14 @@ class RepeatedFailure(ServiceFailure, tag="service_failed_again"):
 
 class ServiceSwitched(Happening, tag="service_switched"):
     group, says = "service", "an operator has {change} {service}"
-    service: str
-    change: Literal["started", "stopped"]
+    service: Public[str]
+    change: Public[Literal["started", "stopped"]]
 
 
 class ServiceRefreshed(Happening, tag="service_refreshed"):
     group, says = "service", "{service} is {change}"
-    service: str
-    change: Literal["restarted", "reloaded"]
+    service: Public[str]
+    change: Public[Literal["restarted", "reloaded"]]
 
 
 class FlowsTakenOver(Happening, tag="flows_taken_over"):
@@ -457,10 +457,10 @@ def new_settings(before: object, after: object, *names: str) -> tuple[str, ...]:
 
 class PeerChanged(Happening, tag="peer_changed", omit_defaults=True):
     group, says = "tunnel", "{peer} of {service} is {change}: {networks}"
-    service: str
-    peer: str
-    change: Literal["added", "changed", "removed"]
-    networks: tuple[str, ...]
+    service: Public[str]
+    peer: Public[str]
+    change: Public[Literal["added", "changed", "removed"]]
+    networks: Public[tuple[str, ...]]
     """The peer's addresses and the networks behind it."""
     settings: tuple[str, ...] = ()
     """The new value of each of `owner`, `group` and `expires_at` that has changed."""
@@ -468,40 +468,40 @@ class PeerChanged(Happening, tag="peer_changed", omit_defaults=True):
 
 class PeerRenamed(Happening, tag="peer_renamed"):
     group, says = "tunnel", "{old_name} of {service} is renamed to {peer}"
-    service: str
-    peer: str
+    service: Public[str]
+    peer: Public[str]
     old_name: str
 
 
 class PeerSwitched(Happening, tag="peer_switched"):
     group, says = "tunnel", "{peer} of {service} is {change}"
-    service: str
-    peer: str
-    change: Literal["disabled", "enabled"]
+    service: Public[str]
+    peer: Public[str]
+    change: Public[Literal["disabled", "enabled"]]
 
 
 class PeerRotated(Happening, tag="peer_rotated"):
     group, says = "tunnel", "{peer} of {service} has a new key"
-    service: str
-    peer: str
+    service: Public[str]
+    peer: Public[str]
 
 
 class TunnelDefaultsChanged(Happening, tag="tunnel_defaults_changed"):
     group, says = "tunnel", "the defaults of {service} are changed"
-    service: str
+    service: Public[str]
 
 
 class InvitationChanged(Happening, tag="peer_invitation"):
     group, says = "tunnel", "the invitation of {peer} to {service} is {change}"
-    service: str
-    peer: str
-    change: Literal["made", "revoked"]
+    service: Public[str]
+    peer: Public[str]
+    change: Public[Literal["made", "revoked"]]
 
 
 class SignInLinkChanged(Happening, tag="sign_in_link"):
     group, says = "portal", "a link that signs {name} in to the portal is {change}"
     name: str
-    change: Literal["made", "used"]
+    change: Public[Literal["made", "used"]]
 
 
 class PasskeyEnrolled(Happening, tag="passkey_enrolled"):
@@ -540,22 +540,24 @@ class PersonChanged(Happening, tag="person_changed"):
     """The person's name."""
     person: str
     """The person's id."""
-    change: Literal["added", "changed", "suspended", "resumed", "removed", "refused", "readmitted"]
+    change: Public[
+        Literal["added", "changed", "suspended", "resumed", "removed", "refused", "readmitted"]
+    ]
     settings: tuple[str, ...] = ()
     """The new value of each of `group`, `expires_at` and `device_limit` that has changed."""
 
 
 class DeviceAssigned(Happening, tag="device_assigned"):
     group, says = "tunnel", "{peer} of {service} belongs to {person}"
-    service: str
-    peer: str
+    service: Public[str]
+    peer: Public[str]
     person: str
     """The person's id, or `nobody`."""
 
 
 class AccessAllowed(Happening, tag="access_allowed"):
     group, says = "tunnel", "the group {peer_group} of {service} may reach {rules}"
-    service: str
+    service: Public[str]
     peer_group: str
     rules: str
     """The first of these rules, in words."""
@@ -567,14 +569,14 @@ class AccessRevoked(AccessAllowed, tag="access_revoked"):
 
 class AccessDefaultSet(Happening, tag="access_default_set"):
     group, says = "tunnel", "{service} has access rules, and their default is {default}"
-    service: str
+    service: Public[str]
     default: str
     """What peers without a group may reach: `any`, `none` or `group:NAME`."""
 
 
 class AccessEnded(Happening, tag="access_ended"):
     group, says = "tunnel", "the access rules of {service} are deleted"
-    service: str
+    service: Public[str]
 
 
 class ConnectionLogKept(Happening, tag="connection_log_kept"):
@@ -596,9 +598,9 @@ class ConnectionsErased(Happening, tag="connections_erased"):
 
 class PeersImported(Happening, tag="peers_imported"):
     group, says = "tunnel", "{count} peers are imported into {service}: {names}"
-    service: str
+    service: Public[str]
     count: int
-    names: str
+    names: Public[str]
     """The first of their names, in words."""
 
 

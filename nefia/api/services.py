@@ -9,7 +9,7 @@ from typing import ClassVar, Self
 from msgspec import UNSET, Struct, UnsetType
 from msgspec.structs import replace
 
-from nefia.api.fields import always_sent
+from nefia.api.fields import Public, always_sent
 from nefia.api.remarks.remark import Coded, Notice, Remark, StatusWarning
 from nefia.base.container import how_to_turn_on
 from nefia.base.text import MAX_LISTED_KEYS
@@ -183,7 +183,7 @@ class WeakFencing(StatusWarning, tag="weak_fencing"):
         "them work, for example by running nefia with its shipped systemd unit."
     )
     subject_fields = ("kind",)
-    kind: str
+    kind: Public[str]
     """The kind of service."""
     mechanisms: list[Fencing]
     """Those that work without the guard. None of them is `ok`."""
@@ -201,7 +201,7 @@ class FencingFailed(StatusWarning, tag="fencing_failed"):
         "Processes in state D point to a hung disk or mount."
     )
     lasts_seconds = 3.0  # After a guard's death, the next has confirmed by then that all is gone.
-    services: list[str]
+    services: Public[list[str]]
     cause: str
 
     def __str__(self) -> str:
@@ -219,7 +219,7 @@ class UnitNotReloaded(StatusWarning, tag="unit_not_reloaded"):
 
     remedy = "Read `journalctl -u UNIT` on that node, correct the unit's files, and reload nefia."
     subject_fields = ("unit",)
-    unit: str
+    unit: Public[str]
 
     says = (
         "{unit} may still use its old files, since its reload has failed; see journalctl -u "
@@ -236,8 +236,8 @@ class UnitPartsUnlisted(StatusWarning, tag="unit_parts_unlisted"):
     )
     scope = "cluster"
     subject_fields = ("unit",)
-    unit: str
-    parts: tuple[str, ...]
+    unit: Public[str]
+    parts: Public[tuple[str, ...]]
     """The other units."""
 
     says = (
@@ -255,8 +255,8 @@ class UnitHasTimer(StatusWarning, tag="unit_has_timer"):
     )
     scope = "cluster"
     subject_fields = ("unit",)
-    unit: str
-    units: tuple[str, ...]
+    unit: Public[str]
+    units: Public[tuple[str, ...]]
     """The timers."""
 
     says = (
@@ -271,7 +271,7 @@ class StrayUnitRuns(StatusWarning, tag="stray_unit_runs"):
 
     remedy = "End the unit on that node with `systemctl kill UNIT`: it may run on two nodes."
     subject_fields = ("unit",)
-    unit: str
+    unit: Public[str]
     error: str
 
     says = (
@@ -283,7 +283,7 @@ class StrayUnitRuns(StatusWarning, tag="stray_unit_runs"):
 class UnitUngated(Notice, tag="unit_ungated"):
     """An enabled unit has left `services:`, so nothing keeps it from starting on every node."""
 
-    unit: str
+    unit: Public[str]
 
     says = (
         "{unit} was removed from services: but is enabled, so it starts on this node at the next "
@@ -305,7 +305,7 @@ class DemotionFailed(StatusWarning, tag="demotion_failed"):
         "{service} may still be on here, since its on_demote failed after a crash "
         "({error}). Switch it off by hand, and restart nefia to end this warning"
     )
-    service: str
+    service: Public[str]
     error: str
 
 
@@ -313,8 +313,8 @@ class PromotionNotRecorded(StatusWarning, tag="promotion_not_recorded"):
     """The disk cannot store the record that makes `on_demote` run after a power loss."""
 
     remedy = "Free or repair the disk with that directory. The daemon keeps trying."
-    services: list[str]
-    directory: str
+    services: Public[list[str]]
+    directory: Public[str]
     error: str
 
     def __str__(self) -> str:
@@ -333,7 +333,7 @@ class CheckCannotStart(StatusWarning, tag="check_cannot_start"):
         "config check` shows what is missing."
     )
     follows_from = ("node_unfit",)
-    service: str
+    service: Public[str]
     cause: str
 
     says = "can_run of {service} cannot be started on this node: {cause}"
@@ -358,8 +358,8 @@ class PortalCertificateExpires(StatusWarning, tag="portal_certificate_expires"):
 
     remedy = "Renew the portal's certificate file, and then run `nefia config push`."
     scope = "cluster"
-    service: str
-    file: str
+    service: Public[str]
+    file: Public[str]
     days: int
     """The whole days that are left. It is negative once the certificate has expired."""
 
@@ -378,7 +378,7 @@ class PortalHasNoCertificate(StatusWarning, tag="portal_has_no_certificate"):
     )
     scope = "cluster"
     lasts_seconds = 120.0  # The first order takes a while.
-    service: str
+    service: Public[str]
     why: str
     """Why the last attempt has failed. Empty if none has."""
 
@@ -399,8 +399,8 @@ class PortalCertificateNotRenewed(StatusWarning, tag="portal_certificate_not_ren
         "{service}: its certificate, which is valid until {expires_at}, was not renewed: {why}; to "
         "try again now, run nefia portal renew"
     )
-    service: str
-    expires_at: str
+    service: Public[str]
+    expires_at: Public[str]
     why: str
 
 
@@ -412,7 +412,7 @@ class PortalSilent(StatusWarning, tag="portal_silent"):
         "load and memory."
     )
     says = "{service}: it does not answer, and is restarted if that lasts for {seconds:g} s"
-    service: str
+    service: Public[str]
     seconds: float
 
 
@@ -427,7 +427,7 @@ class PortalOverloaded(StatusWarning, tag="portal_overloaded"):
         "{service}: all its connections were in use, and it has dropped requests; look for a "
         "flood, or for a slow OpenID provider"
     )
-    service: str
+    service: Public[str]
 
 
 # Virtual IPs.
@@ -445,10 +445,10 @@ class AddressConflict(StatusWarning, tag="address_conflict"):
         "the machine with the MAC address {mac} on {interface} has claimed the "
         "virtual IP {address}; remove the address there"
     )
-    address: str
-    mac: str
+    address: Public[str]
+    mac: Public[str]
     """The MAC address of the other machine."""
-    interface: str
+    interface: Public[str]
 
 
 class StrayAddress(StatusWarning, tag="stray_address"):
@@ -458,9 +458,9 @@ class StrayAddress(StatusWarning, tag="stray_address"):
         "Find out what adds the virtual IP on that node, such as keepalived or the network "
         "configuration, and switch that off."
     )
-    address: str
+    address: Public[str]
     """The first of `count` virtual IPs."""
-    interface: str
+    interface: Public[str]
     count: int
 
     def __str__(self) -> str:
@@ -497,7 +497,7 @@ class AddressRestored(StatusWarning, tag="address_restored"):
         "something else removed the virtual IP {address}, and nefia put it back with its "
         "`routes`; a route that a hook has added may be gone, so restart that hook"
     )
-    address: str
+    address: Public[str]
 
 
 class FlowsAtRisk(StatusWarning, tag="flows_at_risk"):
@@ -515,7 +515,7 @@ class FlowsAtRisk(StatusWarning, tag="flows_at_risk"):
 
 
 class _TunnelWarning(StatusWarning):
-    service: str
+    service: Public[str]
 
     see: ClassVar[str] = "nefia tunnel list"
 
@@ -526,7 +526,7 @@ class _TunnelWarning(StatusWarning):
 class _TunnelList(_TunnelWarning):
     """There may be thousands of items, so only the first are sent."""
 
-    first: list[str]
+    first: Public[list[str]]
     """The first items in alphabetical order."""
     count: int
     """The number of all items."""
@@ -577,7 +577,7 @@ class AccessNotApplied(StatusWarning, tag="access_not_applied"):
         "{service}: a change of access is not in force, since {error}. Until it is, the earlier "
         "rules apply, and no peer is added"
     )
-    service: str
+    service: Public[str]
     error: str
 
 
@@ -693,8 +693,8 @@ class AccessRulesOrphaned(StatusWarning, tag="access_rules_orphaned"):
         "renamed it, undo that or add the rules again. To delete the old ones, run nefia tunnel "
         "access off --service {former}"
     )
-    service: str
-    former: str
+    service: Public[str]
+    former: Public[str]
     """The tunnel that has the rules, but is not configured."""
 
 
@@ -740,7 +740,7 @@ class SourceMissing(_TunnelWarning, tag="tunnel_source_missing"):
     remedy = "Make the tunnel's `source` a list with a virtual IP of each IP version."
     scope = "cluster"
     ip_version: int
-    peers: str
+    peers: Public[str]
     """The first of their names, in words."""
 
     def __str__(self) -> str:
@@ -768,7 +768,7 @@ class ForwardingOff(_TunnelWarning, tag="tunnel_forwarding_off"):
         "/etc/sysctl.d."
     )
     is_outage = True
-    sysctls: list[str]
+    sysctls: Public[list[str]]
     """The settings that must be 1."""
 
     def __str__(self) -> str:
@@ -788,7 +788,7 @@ class GatewayWithoutNat(StatusWarning, tag="gateway_without_nat"):
         "{service}: what its peers send is not masqueraded, since nftables refuses: {error}; "
         "run modprobe -a nft_chain_nat nft_nat nft_masq nft_ct"
     )
-    service: str
+    service: Public[str]
     error: str
 
 
@@ -800,8 +800,8 @@ class GatewayBlocked(StatusWarning, tag="gateway_blocked"):
         "and save it with your rules."
     )
     is_outage = True
-    service: str
-    firewall: str
+    service: Public[str]
+    firewall: Public[str]
     """The program or the chain."""
     command: str
     """The shell command that admits the packets."""
@@ -824,7 +824,7 @@ class GatewayPassesNothing(StatusWarning, tag="gateway_passes_nothing"):
         "cluster status` there prints the commands."
     )
     is_outage = True
-    service: str
+    service: Public[str]
     packets: int
     """The packets that have tried to open a connection."""
     commands: dict[str, str]
@@ -852,14 +852,14 @@ class HookNatGone(StatusWarning, tag="tunnel_hook_nat_gone"):
         "Run nefia tunnel gateway {service}, and nefia keeps it in force; nefia service restart "
         "{service} helps until the next firewall reload"
     )
-    service: str
+    service: Public[str]
 
 
 class OnlyHubReachesPeers(Notice, tag="tunnel_routes_not_forwarded"):
     """Networks are routed to peers, but the kernel does not forward. That may be intended."""
 
-    service: str
-    sysctls: list[str]
+    service: Public[str]
+    sysctls: Public[list[str]]
 
     def __str__(self) -> str:
         return (
@@ -871,7 +871,7 @@ class OnlyHubReachesPeers(Notice, tag="tunnel_routes_not_forwarded"):
 class PeersCorrected(Notice, tag="tunnel_peers_corrected"):
     """In the last hour, nefia has undone a change by wg that the tunnel's file did not have."""
 
-    service: str
+    service: Public[str]
     removed: str
     """The peers that nefia has taken out again, or ""."""
     restored: str
@@ -906,7 +906,7 @@ class TunnelsNearlyFull(_TunnelWarning, tag="tunnels_nearly_full"):
     scope = "cluster"
     count: int
     limit: int
-    what: str
+    what: Public[str]
     """What is counted in `count` and `limit`, in words."""
 
     def __str__(self) -> str:
@@ -917,6 +917,6 @@ class FileNamesLockedOut(Notice, tag="tunnel_file_names_locked_out"):
     """A tunnel's file still has peers that are removed or have expired."""
 
     says = "{file} still names {peers}: they are removed or expired, so no hub admits them"
-    file: str
-    peers: str
+    file: Public[str]
+    peers: Public[str]
     """The first of their names, in words."""

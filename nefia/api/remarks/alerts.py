@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from nefia.api.fields import Public
 from nefia.api.remarks.remark import StatusWarning
 
 
@@ -15,9 +16,9 @@ class AlertChannelFails(StatusWarning, tag="alert_channel_fails"):
     )
     scope = "cluster"
     subject_fields = ("target",)
-    target: str
+    target: Public[str]
     """The channel's name."""
-    what: str
+    what: Public[str]
     """Why the last attempt has failed."""
 
 
@@ -27,6 +28,6 @@ class AlertChannelsUnreadable(StatusWarning, tag="alert_channels_unreadable"):
 
     says = "the alert channels cannot be loaded: {what}"
     remedy = "Correct the file's mode, or run nefia config push on another server to replace it."
-    file: str
-    what: str
+    file: Public[str]
+    what: Public[str]
     """What is wrong with the file."""

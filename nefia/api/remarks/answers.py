@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from nefia.api.fields import Public
 from nefia.api.remarks.remark import Notice, StatusWarning
 
 _NEXT_STEP = "nefia tunnel test shows the step that fails"
@@ -20,8 +21,8 @@ class DevicesSilent(StatusWarning, tag="tunnel_devices_silent"):
         "the internet connection, and whether the router still forwards the tunnel's port. The "
         "warning ends as soon as one device connects."
     )
-    service: str
-    leader: str
+    service: Public[str]
+    leader: Public[str]
     """The node on which the hub runs."""
     devices: int
     """How many devices were connected just before."""
@@ -55,8 +56,8 @@ class NetworkSilent(StatusWarning, tag="tunnel_network_silent"):
         "Fix the cause that `nefia cluster status` names. If it names none, run "
         "`nefia tunnel test` with a host of that network, and check the step that fails."
     )
-    service: str
-    target: str
+    service: Public[str]
+    target: Public[str]
     """The network. `0.0.0.0/0` and `::/0` stand for the addresses outside all other networks."""
     why: str
     """The cause, or empty if none is known."""
@@ -81,8 +82,8 @@ class NameServerSilent(StatusWarning, tag="tunnel_name_server_silent"):
         "Check that the name server runs, and that the leader reaches it. `nefia tunnel test` "
         "shows the step that fails."
     )
-    service: str
-    address: str
+    service: Public[str]
+    address: Public[str]
     why: str
     """The cause, or empty if none is known."""
 
@@ -105,7 +106,7 @@ class HandshakesUnanswered(StatusWarning, tag="tunnel_handshakes_fail"):
         "Open the tunnel's UDP port in the leader's firewall. If it is open, check `rp_filter` and "
         "the route back to the devices."
     )
-    service: str
+    service: Public[str]
     port: int
     why: str
     """The cause, or empty if none is known."""
@@ -126,7 +127,7 @@ class HostsSilent(Notice, tag="tunnel_hosts_silent"):
         "{service}: at least one client gets no answer from {hosts}; it is not yet clear whether "
         "that is an outage"
     )
-    service: str
+    service: Public[str]
     hosts: str
     """The first of their addresses, in words."""
 
@@ -139,5 +140,5 @@ class NotWatched(Notice, tag="tunnel_answers_not_watched"):
         "{service}: nefia cannot tell whether its clients get answers, since nftables says: "
         "{error}; run modprobe -a nf_tables nft_limit"
     )
-    service: str
+    service: Public[str]
     error: str

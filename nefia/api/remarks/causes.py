@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from msgspec import Struct
 
+from nefia.api.fields import Public
 from nefia.api.remarks.remark import Cause
 from nefia.api.remarks.worded import Size
 from nefia.base.text import format_duration, format_size
@@ -41,23 +42,23 @@ class AfterRecovery(Cause, tag="after_recovery"):
 
 class LeaderGaveUp(Cause, tag="leader_gave_up"):
     says = "{leader} has given up"
-    leader: str
+    leader: Public[str]
 
 
 class LeaderEnded(Cause, tag="leader_ended"):
     says = "the process of {leader} has ended"
-    leader: str
+    leader: Public[str]
 
 
 class LeaderSilent(Cause, tag="leader_silent"):
     says = "nothing heard from {leader} for {seconds:.2f} s"
-    leader: str
+    leader: Public[str]
     seconds: float
 
 
 class ToldToCampaign(Cause, tag="told_to_campaign"):
     says = "{leader} transferred the leadership"
-    leader: str
+    leader: Public[str]
 
 
 class MajorityReturned(Cause, tag="majority_returned"):
@@ -97,7 +98,7 @@ class FailedCheck(Struct):
     check: str
     """`guard`, `hold`, `nftables`, `files`, `units`, `link`, `uplink`, `port`, `can_run` or
     `apply`."""
-    service: str = ""
+    service: Public[str] = ""
     """The service of a `link`, an `uplink`, a `port` or a `can_run`."""
 
 
@@ -112,12 +113,12 @@ class ChecksFail(Cause, tag="checks_fail"):
 
 class LacksServices(Cause, tag="lacks_services"):
     says = "its configuration lacks the services {services}"
-    services: tuple[str, ...]
+    services: Public[tuple[str, ...]]
 
 
 class GaveUpOnService(Cause, tag="gave_up_on_service"):
     says = "{service} has failed on it {failures} times in a row"
-    service: str
+    service: Public[str]
     failures: int
     """The failures in a row."""
 
@@ -144,10 +145,10 @@ class DiskStalled(Cause, tag="own_disk_stalled"):
 class NoWorkingMajority(Cause, tag="no_working_majority"):
     """The node's large messages reach no majority of voters whose disks work."""
 
-    node: str
-    black_holes: tuple[str, ...] = ()
+    node: Public[str]
+    black_holes: Public[tuple[str, ...]] = ()
     """The voters to which its large messages are lost."""
-    stalled: tuple[str, ...] = ()
+    stalled: Public[tuple[str, ...]] = ()
     """The voters whose disks have stalled."""
 
     def __str__(self) -> str:
@@ -161,7 +162,7 @@ class NoWorkingMajority(Cause, tag="no_working_majority"):
 
 class EntriesNotStored(Cause, tag="entries_not_stored"):
     says = "the newest entries of {leader} reach no majority, although probes do"
-    leader: str
+    leader: Public[str]
 
 
 class LacksMemory(Cause, tag="lacks_memory"):
@@ -206,10 +207,10 @@ class ChecksRunning(Cause, tag="checks_running"):
 class TooFewVotes(Cause, tag="too_few_votes"):
     """Without the leader, the node would not be elected."""
 
-    leader: str
+    leader: Public[str]
     votes: int
     needed: int
-    cut_off: tuple[str, ...]
+    cut_off: Public[tuple[str, ...]]
     """The working voters that it does not reach."""
 
     def __str__(self) -> str:
@@ -241,13 +242,13 @@ class ServiceNotWorking(Cause, tag="service_not_working"):
 
 class HigherPriority(Cause, tag="higher_priority"):
     says = "{node} has the higher priority"
-    node: str
+    node: Public[str]
 
 
 class PriorityLowered(Cause, tag="priority_lowered"):
     says = "can_run of {services} fails on {node}, which lowers its priority to {priority}"
-    node: str
-    services: str
+    node: Public[str]
+    services: Public[str]
     """The services whose `can_run` fails, in words."""
     priority: int
     """The lowered priority."""
@@ -255,22 +256,22 @@ class PriorityLowered(Cause, tag="priority_lowered"):
 
 class FailsFewerChecks(Cause, tag="fails_fewer_checks"):
     says = "{node} fails fewer or less grave checks; here {cause}"
-    node: str
+    node: Public[str]
     cause: AnyCause
     """What fails on the leader."""
 
 
 class DetourBegun(Cause, tag="detour_begun"):
     says = "{node} is reachable only through {via}, and {cause}"
-    node: str
-    via: str
+    node: Public[str]
+    via: Public[str]
     """The voter that leads meanwhile, and passes the leadership on to `node`."""
     cause: AnyCause
 
 
 class DetourCompleted(Cause, tag="detour_completed"):
     says = "the previous leader chose {node}"
-    node: str
+    node: Public[str]
 
 
 # Why a leader steps down without a switchover.
@@ -283,7 +284,7 @@ class MajoritySilent(Cause, tag="majority_silent"):
 
 class NewerTerm(Cause, tag="newer_term"):
     says = "{node} has a newer term"
-    node: str
+    node: Public[str]
 
 
 class NewerSnapshot(Cause, tag="newer_snapshot"):
@@ -292,7 +293,7 @@ class NewerSnapshot(Cause, tag="newer_snapshot"):
 
 class AnotherLeads(Cause, tag="another_leads"):
     says = "{leader} leads"
-    leader: str
+    leader: Public[str]
 
 
 class LogDiscarded(Cause, tag="log_discarded"):
@@ -330,7 +331,7 @@ class TransferFailed(Cause, tag="transfer_failed"):
 
 class TargetNotElected(Cause, tag="target_not_elected"):
     says = "transferred to {node}, which did not become the leader"
-    node: str
+    node: Public[str]
 
 
 class YieldsToDuplicate(Cause, tag="yields_to_duplicate"):
@@ -376,8 +377,8 @@ class LinkCongested(Cause, tag="link_congested"):
     """Packets between two members have waited in a queue for a good part of the lease."""
 
     says = "the link between {node} and {peer} was congested (packets waited {seconds:.2f} s)"
-    node: str
-    peer: str
+    node: Public[str]
+    peer: Public[str]
     seconds: float
     """By how much a round trip was longer than on the idle link."""
 

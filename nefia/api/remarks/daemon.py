@@ -6,6 +6,7 @@ import shlex
 from datetime import datetime
 from pathlib import PurePath
 
+from nefia.api.fields import Public
 from nefia.api.remarks.remark import Notice, StatusWarning
 from nefia.base.text import listed
 
@@ -15,7 +16,7 @@ class CertificateNotYetValid(StatusWarning, tag="certificate_not_yet_valid"):
 
     remedy = "Synchronize the clocks of that machine and of the issuer with NTP."
     lasts_seconds = 0.0
-    subject: str
+    subject: Public[str]
 
     def __str__(self) -> str:
         return f"the certificate {self.subject} is not valid yet; is this machine's clock right?"
@@ -29,7 +30,7 @@ class CertificateExpiring(StatusWarning, tag="certificate_expiring"):
         "certificate of your own CA has to be replaced by you."
     )
     lasts_seconds = 0.0
-    subject: str
+    subject: Public[str]
     expires_at: datetime
 
     def __str__(self) -> str:
@@ -45,7 +46,7 @@ class CertificateExpired(StatusWarning, tag="certificate_expired"):
         "renews the certificate. If that does not happen, run `nefia cluster why` on that node."
     )
     lasts_seconds = 0.0
-    subject: str
+    subject: Public[str]
     expires_at: datetime
 
     def __str__(self) -> str:
@@ -76,7 +77,7 @@ class MembersExpired(StatusWarning, tag="members_expired"):
         "minute, run `nefia cluster why` on those members."
     )
     scope = "cluster"
-    members: tuple[str, ...]
+    members: Public[tuple[str, ...]]
     says = (
         "the certificate has expired on {members}; unless it is renewed within a minute, run "
         "nefia cluster why there"
@@ -88,8 +89,8 @@ class RenewByHand(StatusWarning, tag="certificate_needs_operator", kw_only=True)
 
     remedy = "Run `nefia cluster why` on that node, and then the commands that it prints."
     reason: str
-    node: str
-    host: str
+    node: Public[str]
+    host: Public[str]
     is_witness: bool
     lifetime_s: int
     cert_file: str
@@ -148,7 +149,7 @@ _REPLACE_CA = "replace it with nefia cert rotate-ca, or by hand if it is not nef
 class CaEndsWithinYear(Notice, tag="ca_expires_within_year"):
     """The CA of this node's certificate has less than a year left."""
 
-    subject: str
+    subject: Public[str]
     expires_at: datetime
     says = "the CA {subject} expires on {expires_at:%Y-%m-%d}: before then, " + _REPLACE_CA
 
@@ -158,7 +159,7 @@ class CaExpiring(StatusWarning, tag="ca_expiring"):
 
     remedy = "Replace the CA with `nefia cert rotate-ca`, or by hand if it is not nefia's own."
     lasts_seconds = 0.0
-    subject: str
+    subject: Public[str]
     expires_at: datetime
     says = (
         "the CA {subject} expires soon ({expires_at:%Y-%m-%d %H:%M} UTC), and all its "
@@ -174,7 +175,7 @@ class CaExpired(StatusWarning, tag="ca_expired"):
         "for a new CA."
     )
     lasts_seconds = 0.0
-    subject: str
+    subject: Public[str]
     expires_at: datetime
     says = (
         "the CA {subject} has expired ({expires_at:%Y-%m-%d %H:%M} UTC): no new connection can "
@@ -244,7 +245,7 @@ class CaKeyMissing(StatusWarning, tag="ca_key_missing"):
     )
     scope = "cluster"
     follows_from = ("member_unreachable",)
-    file: str
+    file: Public[str]
     """The name of the key's file."""
 
     def __str__(self) -> str:
@@ -290,9 +291,9 @@ class RotationWaits(StatusWarning, tag="ca_rotation_waits"):
     )
     scope = "cluster"
     lasts_seconds = 600.0
-    members: list[str]
+    members: Public[list[str]]
     """The members whose steps are missing."""
-    expires_at: str | None
+    expires_at: Public[str | None]
     """The end of this node's old certificate, if it still uses that."""
 
     def __str__(self) -> str:
@@ -311,7 +312,7 @@ class RotationUnconfirmed(StatusWarning, tag="ca_rotation_unconfirmed"):
         "remove-peer`."
     )
     scope = "cluster"
-    members: list[str]
+    members: Public[list[str]]
 
     def __str__(self) -> str:
         return (
@@ -328,7 +329,7 @@ class RotationLeftOut(StatusWarning, tag="ca_rotation_left_out"):
         "`nefia cluster invite`."
     )
     scope = "cluster"
-    members: list[str]
+    members: Public[list[str]]
 
     def __str__(self) -> str:
         names = ", ".join(self.members)
@@ -340,7 +341,7 @@ class WorkerSocketFailed(StatusWarning, tag="worker_socket_failed"):
 
     remedy = "Create that directory or correct its permissions, and reload nefia on that node."
     says = "workers cannot connect in {directory}: {error}; fix that, and reload nefia"
-    directory: str
+    directory: Public[str]
     error: str
 
 
@@ -352,7 +353,7 @@ class StatementRefused(StatusWarning, tag="statement_refused"):
         "than the others, correct that with `nefia cert operator-key`."
     )
     subject_fields = ("kind",)
-    kind: str
+    kind: Public[str]
     reason: str
 
     def __str__(self) -> str:
@@ -415,7 +416,7 @@ class RestartNeeded(StatusWarning, tag="restart_needed"):
         "time."
     )
     lasts_seconds = 300.0  # An operator is probably about to restart it.
-    keys: list[str]
+    keys: Public[list[str]]
 
     def __str__(self) -> str:
         return (
@@ -427,7 +428,7 @@ class RestartNeeded(StatusWarning, tag="restart_needed"):
 class NameLookupFails(Notice, tag="name_lookup_fails"):
     """A member's host name is no longer resolved, so its last addresses are used."""
 
-    host: str
+    host: Public[str]
     reason: str
 
     def __str__(self) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from nefia.api.fields import Public
 from nefia.api.remarks.remark import StatusWarning
 from nefia.base.container import reload_command
 from nefia.base.text import listed
@@ -17,9 +18,9 @@ class ConfigDrift(StatusWarning, tag="config_drift"):
     )
     scope = "cluster"
     lasts_seconds = 300.0  # An operator edits and reloads one node after the other.
-    leader: str
-    seen_by: str
-    keys: dict[str, str]
+    leader: Public[str]
+    seen_by: Public[str]
+    keys: Public[dict[str, str]]
     push_helps: bool
     unpushed: tuple[str, ...] = ()
     needs_restart: bool = False
@@ -58,8 +59,8 @@ class OperatorKeysDiffer(StatusWarning, tag="operator_keys_differ"):
         "on the others."
     )
     scope = "cluster"
-    groups: tuple[tuple[str, ...], ...]
-    unpinned: tuple[str, ...]
+    groups: Public[tuple[tuple[str, ...], ...]]
+    unpinned: Public[tuple[str, ...]]
 
     def __str__(self) -> str:
         found = [

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 
+from nefia.api.fields import Public
 from nefia.api.remarks.remark import Coded, Fault
 from nefia.base.text import format_duration
 
@@ -35,8 +36,8 @@ class NotAVoter(Fault, tag="not_a_voter"):
     says = "{node} is not a voter: its state is {state}"
     remedy = "Run `nefia cluster why` on that node. A learner becomes a voter by itself."
     lasts_seconds = 600.0  # A new member first receives the whole state.
-    node: str
-    state: str
+    node: Public[str]
+    state: Public[str]
     """`Uninitialized`, `Removed` or `Learner`."""
 
 
@@ -48,8 +49,8 @@ class MemberUnreachable(Fault, tag="member_unreachable"):
         "for good, replace it."
     )
     scope = "cluster"
-    node: str
-    address: str = ""
+    node: Public[str]
+    address: Public[str] = ""
     """Its Raft address."""
     silent_ms: int | None = None
     """For how long it has been silent. Null if it has never answered."""
@@ -57,7 +58,7 @@ class MemberUnreachable(Fault, tag="member_unreachable"):
     """True while its connections have not ended, as at first after a loss of power."""
     is_stopped: bool = False
     """True if its daemon was stopped."""
-    link_error: str = ""
+    link_error: Public[str] = ""
     """Why the last attempt to connect has failed."""
 
     def __str__(self) -> str:
@@ -87,7 +88,7 @@ class LogInRepair(Fault, tag="log_in_repair"):
         "the repair waits for. Then check its disk."
     )
     scope = "cluster"
-    node: str
+    node: Public[str]
 
 
 class DiskHangs(Fault, tag="disk_hangs"):
@@ -95,7 +96,7 @@ class DiskHangs(Fault, tag="disk_hangs"):
 
     remedy = "Check that machine's storage, and look for a running fsfreeze or backup."
     follows_from = ("disks_stalled",)
-    node: str
+    node: Public[str]
     pending_ms: int
     """The age of the write."""
 
@@ -109,7 +110,7 @@ class NodeUnfit(Fault, tag="node_unfit"):
 
     remedy = "Run `nefia cluster why` on that node, and repair what it names."
     scope = "cluster"
-    node: str
+    node: Public[str]
     cause: Coded
 
     def __str__(self) -> str:
@@ -126,10 +127,10 @@ class ServiceDown(Fault, tag="service_down"):
     scope = "cluster"
     is_outage = True
     lasts_seconds = 15.0
-    service: str
-    state: str
+    service: Public[str]
+    state: Public[str]
     """Its state on the leader."""
-    leader: str
+    leader: Public[str]
     error: str = ""
 
     def __str__(self) -> str:
@@ -150,8 +151,8 @@ class WorkerAwaitsJobs(Fault, tag="worker_awaits_jobs"):
     )
     scope = "cluster"
     lasts_seconds = 3600.0  # It is planned, and the clients are served meanwhile.
-    service: str
-    leader: str
+    service: Public[str]
+    leader: Public[str]
 
 
 class ServiceMissing(Fault, tag="service_missing"):
@@ -164,5 +165,5 @@ class ServiceMissing(Fault, tag="service_missing"):
     )
     scope = "cluster"
     is_outage = True
-    service: str
-    leader: str
+    service: Public[str]
+    leader: Public[str]

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from nefia.api.fields import Public
 from nefia.api.remarks.remark import Notice, StatusWarning
 
 
 class GatewaySendsFromNode(Notice, tag="gateway_sends_from_node"):
     """A gateway with NAT has no `nat_source`, so its connections end at every failover."""
 
-    service: str
+    service: Public[str]
     virtual_ips: list[str]
     """The addresses that `nat_source` could name. Empty if no service has one."""
 
@@ -26,8 +27,8 @@ class GatewaySendsFromNode(Notice, tag="gateway_sends_from_node"):
 class GatewayLinkWithoutSource(Notice, tag="gateway_link_without_source"):
     """A gateway sends by a link on which its `nat_source` has no virtual IP."""
 
-    service: str
-    interface: str
+    service: Public[str]
+    interface: Public[str]
     network: str
     """The node's network on that interface."""
     sources: list[str]
@@ -52,8 +53,8 @@ class GatewaySourceOverridden(Notice, tag="gateway_source_overridden"):
         "are from before that. Otherwise another MASQUERADE or SNAT rule, as in PostUp or ufw, "
         "translates them before the gateway does; remove that rule for {service}"
     )
-    service: str
-    address: str
+    service: Public[str]
+    address: Public[str]
     count: int
 
 
@@ -64,7 +65,7 @@ class GatewayUnclamped(Notice, tag="gateway_mss_not_clamped"):
         "{service}: TCP's MSS is not clamped, since nftables says: {error}. Downloads to a network "
         "behind a peer can hang if the server drops ICMP; clamp it on that peer"
     )
-    service: str
+    service: Public[str]
     error: str
 
 
@@ -76,7 +77,7 @@ class ConnectionsAtRisk(StatusWarning, tag="connections_at_risk"):
         "module nf_conntrack_netlink."
     )
     says = "{service}: open connections may not survive a failover, since {error}"
-    service: str
+    service: Public[str]
     error: str
 
 
@@ -93,15 +94,15 @@ class ConnectionCopyBehind(StatusWarning, tag="connection_copy_behind"):
         "{service}: open connections may not survive a failover to {node}, whose copy is not "
         "current: {cause}"
     )
-    service: str
-    node: str
+    service: Public[str]
+    node: Public[str]
     cause: str
 
 
 class ConnectionsOverCap(Notice, tag="connections_over_cap"):
     """Some open connections are not copied, since a device or the tunnel has too many."""
 
-    service: str
+    service: Public[str]
     count: int
     """The connections that a standby lacks for that reason."""
     devices: str
@@ -129,6 +130,6 @@ class ConnectionsRefused(StatusWarning, tag="connections_refused"):
         "{service}: the conntrack table is nearly full, so new connections from {devices} are "
         "refused; find out what opens them, or raise net.netfilter.nf_conntrack_max on all nodes"
     )
-    service: str
+    service: Public[str]
     devices: str
     """The names of the first few refused devices, or `all devices`."""

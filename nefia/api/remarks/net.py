@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from nefia.api.fields import Public
 from nefia.api.remarks.remark import StatusWarning
 
 
@@ -18,10 +19,10 @@ class ClonedNode(StatusWarning, tag="cloned_node"):
         "a second machine, at {host}, runs as {node_id}, whose recorded address is "
         "{address}: stop nefia on {host}, and empty its data directory"
     )
-    node_id: str
-    host: str
+    node_id: Public[str]
+    host: Public[str]
     """The IP address from which the copy connects."""
-    address: str
+    address: Public[str]
     """The member's recorded address."""
 
 
@@ -37,5 +38,5 @@ class MemberPortsOpen(StatusWarning, tag="tunnel_reaches_member_ports"):
         "nftables refuses to close them ({error}); use Linux 5.12 or later with nf_tables, or "
         "close them in your firewall"
     )
-    interface: str
+    interface: Public[str]
     error: str

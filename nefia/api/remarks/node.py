@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 
+from nefia.api.fields import Public
 from nefia.api.remarks.causes import AnyCause, PriorityLowered
 from nefia.api.remarks.remark import Coded, Notice, StatusWarning
 from nefia.api.remarks.worded import Worded
@@ -15,8 +16,8 @@ from nefia.base.text import format_duration, format_size
 class ClocksDiffer(Notice, tag="clocks_differ"):
     """The clocks of two members are over a second apart. No other two are further apart."""
 
-    behind: str
-    ahead: str
+    behind: Public[str]
+    ahead: Public[str]
     seconds: int
 
     def __str__(self) -> str:
@@ -28,8 +29,8 @@ class ClocksStrandClients(StatusWarning, tag="clocks_strand_clients"):
 
     remedy = "Synchronize all clocks with NTP."
     scope = "cluster"
-    behind: str
-    ahead: str
+    behind: Public[str]
+    ahead: Public[str]
     seconds: int
 
     def __str__(self) -> str:
@@ -68,7 +69,7 @@ class DisksStalled(StatusWarning, tag="disks_stalled"):
     remedy = "Check the storage of those machines, and look for a running fsfreeze or backup."
     follows_from = ("node_unfit",)
     scope = "cluster"
-    nodes: tuple[str, ...]
+    nodes: Public[tuple[str, ...]]
     changes_fail: bool
     """True if the leader's disk is among them, or the others are no majority."""
 
@@ -89,8 +90,8 @@ class LostEntries(StatusWarning, tag="entries_lost"):
     )
     lasts_seconds = 0.0
     says = "{record}. To end this warning, delete {file}"
-    record: str
-    file: str
+    record: Public[str]
+    file: Public[str]
 
 
 class MemberKnowsOfLoss(StatusWarning, tag="member_entries_lost"):
@@ -98,7 +99,7 @@ class MemberKnowsOfLoss(StatusWarning, tag="member_entries_lost"):
     scope = "cluster"
     follows_from = ("entries_lost",)
     says = "{node} knows of acknowledged entries that a node has lost; see its status"
-    node: str
+    node: Public[str]
 
 
 class MemberNotFenced(StatusWarning, tag="member_not_fenced"):
@@ -109,7 +110,7 @@ class MemberNotFenced(StatusWarning, tag="member_not_fenced"):
     scope = "cluster"
     follows_from = ("fencing_failed",)
     says = "{node} could not fence its services, and may still run some; see its status"
-    node: str
+    node: Public[str]
 
 
 class LogWasRepaired(Notice, tag="log_was_repaired"):
@@ -160,7 +161,7 @@ class LeaderStuck(StatusWarning, tag="leader_stuck"):
         "changes fail, because {cause}. {leader} stays the leader unless another node shows that "
         "it could commit"
     )
-    leader: str
+    leader: Public[str]
     cause: AnyCause
     """Why it cannot commit."""
 
@@ -173,7 +174,7 @@ class LargeMessagesLost(StatusWarning, tag="large_messages_lost"):
         "interfaces to what passes."
     )
     scope = "cluster"
-    links: list[list[str]]
+    links: Public[list[list[str]]]
 
     def __str__(self) -> str:
         links = ", and between ".join(" and ".join(pair) for pair in self.links)
@@ -187,8 +188,8 @@ class UdpUnavailable(StatusWarning, tag="udp_unavailable"):
     """The leader's datagrams do not arrive. `port_error` is set if this node cannot listen."""
 
     remedy = "Open the Raft port for UDP as well as TCP between all members."
-    leader: str
-    port_error: str
+    leader: Public[str]
+    port_error: Public[str]
     wait_seconds: float
     """How long services wait here after a crash of the leader."""
 
@@ -278,7 +279,7 @@ class SplitBrain(StatusWarning, tag="split_brain"):
         "{peers}), so the services may run twice. Stop their daemons, and keep them off until "
         "their data directories are emptied"
     )
-    peers: tuple[str, ...]
+    peers: Public[tuple[str, ...]]
     """The nodes that report the other leader."""
 
 
@@ -294,7 +295,7 @@ class ReplacedClusterRuns(StatusWarning, tag="replaced_cluster_runs"):
         "services may run twice. Stop its daemon, and keep it off until its data directory is "
         "emptied"
     )
-    peers: tuple[str, ...]
+    peers: Public[tuple[str, ...]]
 
 
 class PeerNotAsked(StatusWarning, tag="peer_not_asked"):
@@ -304,7 +305,7 @@ class PeerNotAsked(StatusWarning, tag="peer_not_asked"):
     )
     subject_fields = ("peer",)
     says = "cannot ask {peer} whether it has a cluster of its own: {error}"
-    peer: str
+    peer: Public[str]
     error: str
 
 
@@ -315,7 +316,7 @@ class UnprovenCluster(StatusWarning, tag="unproven_cluster"):
     )
     subject_fields = ("peer",)
     says = "{peer} says that it has a cluster of its own, and cannot prove it: {error}"
-    peer: str
+    peer: Public[str]
     error: str
 
 
@@ -327,10 +328,10 @@ class DuplicateCluster(StatusWarning, tag="duplicate_cluster"):
         "data away; then add the node to the kept cluster."
     )
     scope = "cluster"
-    own: str
+    own: Public[str]
     """The id of this cluster."""
-    other: str | None
-    how_to_join: str
+    other: Public[str | None]
+    how_to_join: Public[str]
     """The steps in words, or empty if no node of the other cluster answers."""
 
     def __str__(self) -> str:
@@ -351,7 +352,7 @@ class StateDiverged(StatusWarning, tag="state_differs"):
     )
     scope = "cluster"
     says = "the state of this node differs from that of {nodes}"
-    nodes: tuple[str, ...]
+    nodes: Public[tuple[str, ...]]
     """The voters whose digests differ from this node's."""
 
 
@@ -370,11 +371,11 @@ class StateNearlyFull(StatusWarning, tag="state_nearly_full"):
     ratio: float
     """1 at the limit."""
     limit_bytes: int | None
-    parts: str
+    parts: Public[str]
     """What takes the room, in words, with the largest part first."""
-    queue: str = ""
+    queue: Public[str] = ""
     """The largest queue. Empty unless the tasks are the largest part."""
-    task_state: str = ""
+    task_state: Public[str] = ""
     """The state of most tasks in that queue."""
 
     def __str__(self) -> str:
@@ -412,7 +413,7 @@ class TooLittleMemory(StatusWarning, tag="too_little_memory"):
     scope = "cluster"
     lasts_seconds = 0.0
     says = "{node} is too small: {cause}. Give it more memory or lower state_limit"
-    node: str
+    node: Public[str]
     cause: AnyCause
 
 
@@ -502,7 +503,7 @@ class DrainForgotten(Notice, tag="drain_forgotten"):
     alerts = True
     scope = "cluster"
     lasts_seconds = 0.0
-    nodes: tuple[str, ...]
+    nodes: Public[tuple[str, ...]]
     """The drained servers."""
 
     def __str__(self) -> str:
@@ -524,14 +525,14 @@ class TooFewVoters(Notice, tag="too_few_voters"):
 
 class StandbyNotReady(Notice, tag="standby_not_ready"):
     says = "{node} is not ready to take over: {cause}"
-    node: str
+    node: Public[str]
     cause: AnyCause
 
 
 class NodeSuspect(Notice, tag="node_suspect"):
     """The node has failed recently, so others are preferred for this much longer."""
 
-    node: str
+    node: Public[str]
     seconds: int
 
     def __str__(self) -> str:
@@ -544,7 +545,7 @@ class NodeSuspect(Notice, tag="node_suspect"):
 class TakeoverDelayed(Notice, tag="takeover_delayed"):
     """The node would do better than the leader, but has failed repeatedly and has to wait."""
 
-    node: str
+    node: Public[str]
     seconds: int
 
     def __str__(self) -> str:
@@ -556,8 +557,8 @@ class TakeoverDelayed(Notice, tag="takeover_delayed"):
 
 class WeightedCheckFails(Notice, tag="weighted_check_fails"):
     says = PriorityLowered.says
-    node: str
-    services: str
+    node: Public[str]
+    services: Public[str]
     """The services whose `can_run` fails, in words."""
     priority: int
     """The lowered priority."""
@@ -571,20 +572,20 @@ class NoVirtualIpInterface(StatusWarning, tag="no_virtual_ip_interface"):
     follows_from = ("node_unfit",)
     scope = "cluster"
     says = "{service} cannot run on {node}: {problem}"
-    service: str
-    node: str
+    service: Public[str]
+    node: Public[str]
     problem: str
 
 
 class _OtherNetwork(Worded):
-    service: str
-    address: str
+    service: Public[str]
+    address: Public[str]
     """The virtual IP."""
-    node: str
-    networks: tuple[str, ...]
+    node: Public[str]
+    networks: Public[tuple[str, ...]]
     """The networks of the service's interface on `node`."""
-    other_node: str
-    other_networks: tuple[str, ...]
+    other_node: Public[str]
+    other_networks: Public[tuple[str, ...]]
 
 
 _DIFFERS = (
@@ -614,9 +615,9 @@ class SourceFailed(StatusWarning, tag="conditions_unknown"):
 
     says = "warnings may be missing, because {source} has raised {kind}; see this node's log"
     remedy = "That is a bug in nefia. Report it, with the traceback from that node's log."
-    source: str
+    source: Public[str]
     """The function."""
-    kind: str
+    kind: Public[str]
     """The type of the exception."""
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from nefia.api.fields import Public
 from nefia.api.remarks.remark import StatusWarning
 
 
@@ -14,9 +15,9 @@ class PortDiverted(StatusWarning, tag="port_diverted"):
         "let the other program leave the virtual IP alone, or give one of the two another port."
     )
     subject_fields = ("service", "port")
-    service: str
-    protocol: str
+    service: Public[str]
+    protocol: Public[str]
     """`TCP` or `UDP`."""
     port: int
-    target: str
+    target: Public[str]
     """Where the packets go, and the command that shows the rule."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from nefia.api.fields import Public
 from nefia.api.remarks.remark import StatusWarning
 from nefia.base.text import format_size
 
@@ -15,7 +16,7 @@ class ActionsDead(StatusWarning, tag="reactor_actions_dead"):
     )
     scope = "cluster"
     count: int
-    target: str
+    target: Public[str]
     """The action of the oldest, as `RULE:NUMBER`."""
     error: str
     """Why its last attempt has failed."""
@@ -39,7 +40,7 @@ class SenderOverShare(StatusWarning, tag="reactor_sender_over_share"):
         "--state done`; or raise `state_limit`."
     )
     scope = "cluster"
-    host: str
+    host: Public[str]
     """The host that was refused last."""
     held_bytes: int
     """What its tasks count against `state_limit`."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from nefia.api.fields import Public
 from nefia.api.remarks.remark import Notice, StatusWarning
 
 
@@ -52,7 +53,7 @@ class RecheckGrace(_AboutPeople, tag="recheck_grace"):
         "their access for a grace period, and the first such period ends at {until}; see why with "
         "nefia portal rechecks, and fix the cause or run nefia portal confirm-losses"
     )
-    until: str
+    until: Public[str]
     """When the first grace ends."""
 
 
@@ -69,7 +70,7 @@ class RecheckSignInDue(_AboutPeople, tag="recheck_sign_in_due"):
         "them, or undo the change of the issuer, the client or the tunnel's key; nefia portal "
         "rechecks lists all of them"
     )
-    until: str
+    until: Public[str]
     """When the first of them has to have signed in."""
 
 
@@ -103,5 +104,5 @@ class RecheckOverdue(StatusWarning, tag="recheck_overdue"):
         "no recheck of all people has finished for {duration}; see whether the portal runs and "
         "what it logs, or raise recheck"
     )
-    duration: str
+    duration: Public[str]
     """The time since the last round, such as `1h5m`."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from nefia.api.fields import Public
 from nefia.api.remarks.remark import StatusWarning
 
 
@@ -18,7 +19,7 @@ class MemberNotStoring(StatusWarning, tag="member_not_storing"):
         "the leader."
     )
     scope = "cluster"
-    node: str
+    node: Public[str]
 
 
 class MemberNotApplying(StatusWarning, tag="member_not_applying"):
@@ -31,4 +32,4 @@ class MemberNotApplying(StatusWarning, tag="member_not_applying"):
     remedy = "Read the log of that member's daemon, check its disk, and then restart the daemon."
     scope = "cluster"
     follows_from = ("node_unfit",)
-    node: str
+    node: Public[str]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 
+from nefia.api.fields import Public
 from nefia.api.remarks.remark import Notice
 
 
@@ -21,10 +22,10 @@ class TasksDead(Notice, tag="tasks_dead"):
     is_replicated = True
     subject_fields = ("queue",)
     lasts_seconds = 0.0
-    queue: str
+    queue: Public[str]
     task: int
     """The id of the newest such task."""
-    host: str
+    host: Public[str]
     """Its host. Empty if it was for any worker."""
     other_hosts: int
     """How many other hosts have such a task in this queue."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from nefia.api.fields import Public
 from nefia.api.remarks.remark import Notice
 
 
@@ -17,7 +18,7 @@ class NetworkNearlyFull(Notice, tag="tunnel_network_nearly_full"):
         "the tunnel's file."
     )
     says = "{service} is running out of addresses for new devices: {free} of {total} are free"
-    service: str
+    service: Public[str]
     free: int
     """How many more devices can get an address."""
     total: int
