@@ -31,6 +31,7 @@ DIGESTS = {
     "83fbd0e": "1146332bae872914bcb0bf3bb2c9af2f9d90e73aa7ecd4c3b0a0e1c982f75a23",
     "bda0c91": "274202e0109e7ec20d69d0af92e85dbd792cd439e8c8387169e8819f95aae8b7",
     "7d08af8": "e8d70feccd9c602bf11879255a4c55679d61fac43f33dcdfbc7e6820e39d444c",
+    "fbd323d": "cd45b7fe63baa4224629275b3f4b25b769571c6bef1962326c1362ada57126a9",
 }
 """The releases, the oldest first, each with the SHA-256 of its files."""
 
@@ -55,10 +56,6 @@ NEW_DEFAULTS = {
     for kind in ("address", "command", "hook", "reactor", "wireguard")
 }
 """`auto` differs from `retry` only where a service would stay down beside healthy nodes."""
-
-TESTED_WITH_ONE_VOTER = {"action status answers remarks[].data.voters"}
-"""`surface.answers` has two voters. Until the second has reported its health, the leader says that
-no standby is ready, instead of the remark that has this field."""
 
 
 def listing(release):
@@ -93,7 +90,7 @@ def today():
 @pytest.mark.end_to_end
 def test_nothing_of_any_release_is_lost(today):
     promised = set().union(*map(listing, DIGESTS)) - REPLACED_BY_C22B662 - CORRECTED - NEW_DEFAULTS
-    assert lost(promised - TESTED_WITH_ONE_VOTER, today) == []
+    assert lost(promised, today) == []
 
 
 @pytest.mark.end_to_end

@@ -363,6 +363,7 @@ def _answers(leader: Node, follower: Node) -> Iterator[str]:
     ask("add_peer", id=follower.name, addr=follower.address, dry_run=True)
     ask("add_peer", id=follower.name, addr=follower.address)
     _until(lambda: follower.call("status")["healthy"])
+    _until(lambda: _knows_standby(leader))
     with AdminClient(leader.state_dir / "admin.sock") as client:
         events = client.watch(events=["queue", "session"])
         yield from _fields("watch watching", next(events))
@@ -383,6 +384,11 @@ def _answers(leader: Node, follower: Node) -> Iterator[str]:
         yield from (f"route {route} answers {name}" for name in json.loads(leader.get(route)))
     yield from _metrics(leader.get("/metrics") + follower.get("/metrics"))
     yield from lines
+
+
+def _knows_standby(leader: Node) -> bool:
+    """Until the follower has reported its health, the leader has other remarks and fields."""
+    return "too_few_voters" in {each["code"] for each in leader.call("status")["remarks"]}
 
 
 def _use_sessions_and_tasks(ask: Callable[..., dict[str, Any]]) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
+import sys
 import tarfile
 from contextlib import contextmanager
 
@@ -26,6 +27,7 @@ LISTINGS = (
     "portal sign-ins",
     "config history",
     "person list",
+    "alerts list",
 )
 CHANGES = (
     "tunnel defaults --route 192.168.1.0/24 --dns 192.168.1.53",
@@ -50,6 +52,14 @@ CHANGES = (
     "tunnel log keep 30d",
     "cluster invite node-2",
 )
+RECEIVER = """
+from wsgiref.simple_server import make_server
+def accept(request, respond):
+    request["wsgi.input"].read(int(request["CONTENT_LENGTH"] or 0))
+    respond("200 OK", [])
+    return []
+make_server("127.0.0.1", 8081, accept).serve_forever()
+"""
 
 
 class Hub(Machine):
@@ -98,7 +108,10 @@ def bare_hub(directory):
 def record_hub(release, directory, target):
     with bare_hub(directory) as hub:
         hub.release = release
+        hub.host.keep(sys.executable, "-c", RECEIVER)
         _found(hub)
+        hub.type("nefia alerts add json://127.0.0.1:8081/chat --name chat --cluster office")
+        hub.type("nefia alerts add http://127.0.0.1:8081/alive --name monitor --heartbeat")
         for version in ("first", "second"):
             hub.install(PAGE, version, 0o640)
             hub.type("nefia config push --yes")

@@ -23,7 +23,8 @@ def install(commit: str) -> Path:
             subprocess.run(["tar", "-x", "-C", source], input=archive, check=True)
             subprocess.run([*uv, "venv", "--clear", "-p", sys.executable, environment], check=True)
             pip = (*uv, "pip", "install", "--compile-bytecode")
-            subprocess.run([*pip, "-p", environment, f"{source}[backup,openid]"], check=True)
+            with_extras = f"{source}[alerts,backup,openid]"
+            subprocess.run([*pip, "-p", environment, with_extras], check=True)
     return environment / "bin"
 
 

@@ -22,6 +22,7 @@ HAS_LEVEL_3 = hasattr(commands, "SetStateLimit")
 HAS_LEVEL_4 = hasattr(commands, "AddGrant")
 HAS_LEVEL_5 = hasattr(commands, "ChangePerson")
 HAS_LEVEL_6 = hasattr(commands, "SetLogRetention")
+HAS_LEVEL_7 = hasattr(commands, "PushPeriod")
 if HAS_LEVEL_3:
     from nefia.state import codec, restore
 
@@ -148,6 +149,9 @@ def random_command(story, random):
     if HAS_LEVEL_6:
         choices += event_commands(tasks, task_id, token, random)
         choices += approval_commands(story, random)
+    if HAS_LEVEL_7:
+        choices += job_commands(task_id, token, random)
+        choices += connection_log_commands(story, random)
     return pick(choices)
 
 
@@ -297,6 +301,31 @@ def approval_commands(story, random):
         commands.Reseal("", (commands.NewSeal("token", b"sealed", b"SEALED"),)),
         *[commands.SetLogRetention(pick((0, 24 * HOUR_MS, 24 * HOUR_MS, 720 * HOUR_MS)))] * 2,
         *[commands.RecordSightings((sighting,))] * 3,
+    ]
+
+
+def job_commands(task_id, token, random):
+    """Return the commands of level 7 for periods and long texts."""
+    pick = random.choice
+    job = commands.NewTask(b"0", "backup", key=f"nightly-{random.randrange(30):02}")
+    period = ("nightly", pick((1000, 99 * HOUR_MS)), pick((False, True)))
+    return [
+        *[commands.PushPeriod((job,), *period)] * 3,
+        commands.AckWithLongResult(task_id, token, b'"%s"' % (b"x" * 2000)),
+        commands.FailWithLongError(task_id, token, "x" * 2000, None),
+    ]
+
+
+def connection_log_commands(story, random):
+    """Return the commands of level 7 for the connection log."""
+    pick = random.choice
+    keys = [each.public_key for each in held(story, "tunnel_peer")]
+    key = pick(keys or [b64encode(random.randbytes(32)).decode()])
+    sighting = records.PeerSighting("hub", key, "192.0.2.1:51820", 1 + story.now // 1000)
+    return [
+        commands.SetLogRetentionV7(pick((0, 24 * HOUR_MS, 720 * HOUR_MS))),
+        *[commands.RecordSightingsV7((sighting,))] * 3,
+        commands.EraseConnections(records.Identity("https://id.example.com", pick("ab"))),
     ]
 
 

@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.end_to_end, pytest.mark.smoke]
 
 OUTERMOST_FIRST = (RELEASES[-1], *RELEASES[:-1])
 """The landing check starts from the newest and the oldest release."""
-STATE_LIMITS = dict.fromkeys(("6a9db37", "83fbd0e", "bda0c91", "7d08af8"), 4 << 30)
+STATE_LIMITS = dict.fromkeys(RELEASES[2:], 4 << 30)
 """The default that a release has stored. An upgrade gives an older cluster no limit."""
 
 

@@ -24,6 +24,7 @@ CHECKSUMS = {
     "83fbd0e": "dd82b8ae7db7dc0f6285c39d896b407ee3592921b0d55a0cc325d0fd6915e2f8",
     "bda0c91": "2d7ea00d84819ae12051fa947a9cfb153fd92605524feb75876e9246c3efd427",
     "7d08af8": "2672b84a83e30e3597ec84f60a92acad580a24bdc726be7fe8183e5f0dfafe04",
+    "fbd323d": "3d08bae865379c6f20bf9d06090d0e293813250418afeaf2a72f436149b47918",
 }
 
 each_release = pytest.mark.parametrize("release", RELEASES)

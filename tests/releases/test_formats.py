@@ -25,6 +25,7 @@ RELEASED_FORMATS = {
     **dict.fromkeys(("person", "sealed_secret", "issued_file", "passkey", "level_5_values"), 4),
     **dict.fromkeys(("unchecked_person", "log_retention", "logged_connection"), 5),
     "level_6_values": 5,
+    "period": 6,
 }
 
 
@@ -38,7 +39,7 @@ def test_the_previous_release_reads_a_snapshot_or_calls_it_newer(kind, monkeypat
         assert json.loads(metadata.splitlines()[0])["format"] == 1
         assert snapshot_format.read_metadata(BytesIO(metadata), "file") == info
     else:
-        with pytest.raises(NewerFormat, match=f"has format {RELEASED_FORMATS.get(kind, 6)}"):
+        with pytest.raises(NewerFormat, match=f"has format {RELEASED_FORMATS.get(kind, 7)}"):
             snapshot_format.read_metadata(BytesIO(metadata), "file")
 
 
